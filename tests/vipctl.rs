@@ -318,8 +318,7 @@ async fn a_dry_run_says_what_would_happen() {
         ..Move::default()
     };
     fake.script(|s| {
-        let right =
-            Right { route_table: "rtb-0a".into(), allowed: true, age_ms: 12_300, error: String::new() };
+        let right = Right { route_table: "rtb-0a".into(), allowed: true, age_ms: 12_300, ..Right::default() };
         let answer = TransferLeaderResponse {
             last_move: Some(would),
             dry_run: true,

@@ -5,6 +5,7 @@
 pub mod advice;
 pub mod clients;
 pub mod config_drift;
+pub mod errors;
 pub mod notices;
 pub mod problem;
 pub mod relay;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::proto::{self, Problem};
 use crate::words::words;
-use vipd_model::route::split_advice;
+use vipd_model::route::Explanation;
 
 words! {
     /// The kinds of problem, in the order in which `status` lists them. Current outages come first, followed by risks
@@ -126,13 +126,13 @@ impl Problem {
 
     /// Sets the problem's reason, which is text quoted from a health check, a member or a service.
     pub fn because(self, reason: &str) -> Self {
-        Self { reason: quote(reason), ..self }
+        Self { cause: String::new(), reason: quote(reason), ..self }
     }
 
-    /// Sets the problem's reason from an EC2 error. If `error` includes advice, that advice replaces the remedy.
-    pub fn because_of_ec2(self, error: &str) -> Self {
-        let (cause, advice) = split_advice(error);
-        Self { remedy: advice.map_or(self.remedy, quote), reason: quote(cause), ..self }
+    /// Sets the problem's cause and reason from an EC2 error. If `error` has a remedy, that replaces the problem's.
+    pub fn because_of_ec2(self, error: &Explanation) -> Self {
+        let remedy = if error.remedy.is_empty() { self.remedy } else { quote(&error.remedy) };
+        Self { cause: quote(&error.cause), reason: quote(&error.reason), remedy, ..self }
     }
 
     pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
@@ -189,26 +189,19 @@ impl Problem {
         joined(&self.statement(), "; ", &self.full_remedy())
     }
 
-    /// Returns true if `later` has the same cause as this problem. EC2 errors are compared without the table id. IAM
-    /// denials also match if they have the same remedy, because their error text includes the calling instance and
-    /// therefore differs between members.
-    fn explains(&self, later: &Self) -> bool {
-        if self.reason.is_empty() || later.reason.is_empty() {
-            return false;
-        }
-        let is_same_denial = later.kind() == Kind::PermissionDenied
-            && !later.remedy.is_empty()
-            && self.without_resource(&self.remedy).contains(&later.without_resource(&later.remedy));
-        is_same_denial || self.without_resource(&self.reason) == later.without_resource(&later.reason)
+    /// Identifies the problem's cause. Empty if the problem quotes no reason.
+    fn cause_id(&self) -> &str {
+        if self.cause.is_empty() { &self.reason } else { &self.cause }
     }
 
-    fn without_resource(&self, text: &str) -> String {
-        self.resources.first().map_or_else(|| text.to_owned(), |id| text.replace(id, ""))
+    fn shares_cause_with(&self, other: &Self) -> bool {
+        !self.cause_id().is_empty() && self.cause_id() == other.cause_id()
     }
 
     fn can_share_a_line(&self, other: &Self) -> bool {
         let has_same_words = (&self.reason, &self.remedy) == (&other.reason, &other.remedy);
-        (&self.key, &self.summary) == (&other.key, &other.summary) && (has_same_words || self.explains(other))
+        (&self.key, &self.summary) == (&other.key, &other.summary)
+            && (has_same_words || self.shares_cause_with(other))
     }
 }
 
@@ -308,7 +301,8 @@ impl proto::Status {
         if self.problem_details.is_empty() {
             self.problem_details = self.all_problems();
         }
-        problem.repeats_cause = self.problem_details.iter().any(|earlier| earlier.explains(&problem));
+        problem.repeats_cause =
+            self.problem_details.iter().any(|earlier| earlier.shares_cause_with(&problem));
         let lines = match problem.severity() {
             Severity::Error | Severity::Notice => &mut self.problems,
             Severity::Warning => &mut self.warnings,

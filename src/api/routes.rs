@@ -29,7 +29,8 @@ pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
                 .with_remedy(how_to_create(status, vip, route)),
             _ => Problem::new(Kind::RouteWrong, summary),
         };
-        let problem = if route.error.is_empty() { problem } else { problem.because_of_ec2(&route.error) };
+        let problem =
+            if route.error.is_empty() { problem } else { problem.because_of_ec2(&route.explain_error()) };
         if problem.kind() == Kind::RouteMissing && status.set_up_by_init {
             return problem.first(CREATE_BY_SCRIPT);
         }

@@ -404,7 +404,7 @@ pub fn route_table(status: &Status, problems: &[Problem]) -> String {
     let failing =
         routes().map(|(_, route)| route).filter(|route| !route.error.is_empty() && !is_named(route));
     let error = |route: &Route, tables: &Names| {
-        Some(Problem::new(problem::Kind::Other, tables.to_string()).because_of_ec2(&route.error))
+        Some(Problem::new(problem::Kind::Other, tables.to_string()).because_of_ec2(&route.explain_error()))
     };
     for error in per_resource(failing, |route| &route.route_table, error) {
         if !problems.iter().any(|problem| problem.reason == error.reason) {

@@ -266,6 +266,7 @@ mod tests {
             not_eligible: String::new(),
             quarantined: false,
             cloud_error: String::new(),
+            cloud_error_parts: None,
             cloud_seen_ms: Some(tick),
             rights,
             configured_vips: Vec::new(),

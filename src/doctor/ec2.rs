@@ -8,7 +8,7 @@ use super::finding::{Finding, Level};
 use vipd_api::problem::{Kind, per_resource};
 use vipd_api::proto;
 use vipd_config::{Config, SourceDestCheck};
-use vipd_model::route::{ROUTES_MAX, UnmanagedRoute, create_command, split_advice};
+use vipd_model::route::{Explanation, ROUTES_MAX, UnmanagedRoute, create_command};
 use vipd_model::{EniId, Resource, RouteTableId, Vip};
 use vipd_node::rpc::status::unmanaged;
 use vipd_vpc::CloudError;
@@ -452,11 +452,10 @@ fn clock(seen: &Seen) -> Finding {
 
 /// Builds the problem to report when EC2 denies `action`. `on` names the affected resources. The suggested fix depends
 /// on `error`.
-fn denial(action: &str, on: impl std::fmt::Display, error: &str) -> proto::Problem {
-    let (cause, advice) = split_advice(error);
+fn denial(action: &str, on: impl std::fmt::Display, error: &Explanation) -> proto::Problem {
     proto::Problem::new(Kind::PermissionDenied, format!("ec2:{action} is denied on {on}"))
-        .because(cause)
-        .with_remedy(advice.unwrap_or("vipctl iam-policy prints all that the role needs"))
+        .with_remedy("vipctl iam-policy prints all that the role needs")
+        .because_of_ec2(error)
 }
 
 /// Reports the result of the ModifyNetworkInterfaceAttribute DryRun. vipd needs this permission only to turn the
@@ -472,7 +471,7 @@ pub fn may_fix(seen: &Seen, result: &Result<(), CloudError>) -> Option<Finding> 
             Some(Finding::from_problem(
                 if is_off { Level::Warn } else { Level::Fail },
                 PERMISSION,
-                &denial("ModifyNetworkInterfaceAttribute", eni, &error.to_string()),
+                &denial("ModifyNetworkInterfaceAttribute", eni, &error.explain()),
                 "aws.source_dest_check is \"fix\": a check that is on, as on every new interface, stays on, and this \
                  member may not own",
             ))
@@ -509,7 +508,7 @@ pub fn permissions(
     let denials = per_resource(
         denied,
         |right| &right.route_table,
-        |right, ids| Some(denial(action, ids, &right.error)),
+        |right, ids| Some(denial(action, ids, &right.explain_error())),
     );
     all.extend(denials.iter().map(|denial| Finding::from_problem(Level::Fail, PERMISSION, denial, why)));
     if !allowed.is_empty() {
@@ -527,7 +526,7 @@ pub fn permissions(
     for (id, result) in create {
         match result {
             Err(error @ CloudError::Unauthorized { .. }) => {
-                let denial = denial("CreateRoute", id, &error.to_string());
+                let denial = denial("CreateRoute", id, &error.explain());
                 all.push(Finding::from_problem(Level::Fail, PERMISSION, &denial, "aws.create_missing is on"));
             }
             Ok(()) => all.push(Finding::ok(PERMISSION, format!("ec2:CreateRoute is allowed on {id}"))),

@@ -409,15 +409,10 @@ fn swaps(config: &Config, me: &proto::Member, eni: &EniId, resource: &Resource) 
 fn right(table: &Resource, result: &Result<(), CloudError>) -> Option<proto::Right> {
     let denied = match result {
         Ok(()) => None,
-        Err(error @ CloudError::Unauthorized { .. }) => Some(error.to_string()),
+        Err(error @ CloudError::Unauthorized { .. }) => Some(error.explain()),
         Err(_) => return None,
     };
-    Some(proto::Right {
-        route_table: table.to_string(),
-        allowed: denied.is_none(),
-        age_ms: 0,
-        error: denied.unwrap_or_default(),
-    })
+    Some(proto::Right::new(table, denied.as_ref(), 0))
 }
 
 impl Examiner for Doctor {

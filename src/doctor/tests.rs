@@ -321,8 +321,8 @@ fn a_role_that_may_not_switch_the_check_off_is_named_where_the_file_asks_for_it(
     assert!(of(false, Err(throttled)).is_none(), "it says nothing about permission");
 }
 
-fn right(table: &str, error: &str) -> proto::Right {
-    proto::Right { route_table: table.into(), allowed: error.is_empty(), age_ms: 12_345, error: error.into() }
+fn right(table: &str, denial: Option<&CloudError>) -> proto::Right {
+    proto::Right::new(&table, denial.map(CloudError::explain).as_ref(), 12_345)
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn fault_38_a_denied_table_is_named_with_the_line_to_add() {
         CloudError::Unauthorized { action: "ReplaceRoute", resource: "arn:b".into(), message: "no".into() };
     let tables: Vec<RouteTableId> =
         ["rtb-0a", "rtb-0b", "rtb-0c"].map(|t| t.parse().expect("a table")).to_vec();
-    let rights = [right("rtb-0a", ""), right("rtb-0b", &denied.to_string())];
+    let rights = [right("rtb-0a", None), right("rtb-0b", Some(&denied))];
     let exists = CloudError::Other {
         action: "CreateRoute",
         code: "RouteAlreadyExists".into(),

@@ -7,7 +7,9 @@ use std::time::Duration;
 use super::{AllocationId, EniId, Epoch, Name, Observed, RouteKey, RouteMap, RouteTableId, Term, Vip};
 
 mod denial;
-pub use denial::{NEEDS_LOGIN, split_advice};
+mod explanation;
+pub use denial::NEEDS_LOGIN;
+pub use explanation::Explanation;
 
 /// The maximum number of routes (route tables times VIPs, plus Elastic IPs) that one group manages. A claim lists all
 /// the routes that it will change, and has to fit into one log entry of 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The
@@ -57,7 +59,7 @@ pub struct ObservedRoutes {
     pub own_elastic_ips: Vec<AllocationId>,
     /// The error, if the route tables could be read but the Elastic IPs could not. In that case `elastic_ips` may hold
     /// data from an earlier read.
-    pub elastic_ip_error: Option<String>,
+    pub elastic_ip_error: Option<Explanation>,
 }
 
 impl ObservedRoutes {
@@ -82,8 +84,8 @@ impl ObservedRoutes {
     }
 
     /// Returns the error that prevented `route` from being read, if any.
-    pub fn error_of(&self, route: &RouteKey) -> Option<&str> {
-        self.elastic_ip_error.as_deref().filter(|_| route.is_elastic())
+    pub fn error_of(&self, route: &RouteKey) -> Option<&Explanation> {
+        self.elastic_ip_error.as_ref().filter(|_| route.is_elastic())
     }
 
     /// Returns true if `route` refers to a route table or an Elastic IP that does not exist.
@@ -207,55 +209,63 @@ pub enum Outcome {
     Unknown(CloudError),
 }
 
-/// Why a call failed. The message names the cause and the next step.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+/// Why a call failed. It displays as its [`Explanation`].
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CloudError {
-    #[error(
-        "EC2 throttles {action} (RequestLimitExceeded): an account has {} of them in each region; vipd backs off; find in CloudTrail what else calls {action}",
-        budget(.action)
-    )]
-    Throttled { action: &'static str },
-    #[error(
-        "not allowed to call ec2:{action} on {resource} (UnauthorizedOperation): {message}; {}",
-        denial::advice(.action, .resource, .message)
-    )]
-    Unauthorized { action: &'static str, resource: String, message: String },
-    #[error("{action}: EC2 does not know it ({code}): {message}")]
-    NotFound { action: &'static str, code: String, message: String },
-    #[error(
-        "{action}: EC2 says that this machine's clock is wrong ({code}); set it by chrony or the Amazon Time Sync Service"
-    )]
-    Clock { action: &'static str, code: String },
-    #[error(
-        "{}: {message}; {}",
-        denial::credentials(.message).0,
-        denial::credentials(.message).1
-    )]
-    Credentials { message: String },
-    #[error(
-        "{action}: cannot reach {endpoint}: {message}; check the route, DNS and security group to the EC2 endpoint"
-    )]
-    Unreachable { action: &'static str, endpoint: String, message: String },
-    #[error("{action}: no answer within {ms} ms; if EC2 is slow here, raise aws.attempt_timeout_ms")]
-    Timeout { action: &'static str, ms: u64 },
+    Throttled {
+        action: &'static str,
+    },
+    Unauthorized {
+        action: &'static str,
+        resource: String,
+        message: String,
+    },
+    NotFound {
+        action: &'static str,
+        code: String,
+        message: String,
+    },
+    Clock {
+        action: &'static str,
+        code: String,
+    },
+    Credentials {
+        message: String,
+    },
+    Unreachable {
+        action: &'static str,
+        endpoint: String,
+        message: String,
+    },
+    Timeout {
+        action: &'static str,
+        ms: u64,
+    },
     /// Reading the route tables timed out. The timeout covers all pages of the response together.
-    #[error(
-        "{action}: the route tables could not be read within {seconds} s, so no route is checked; remove the tag from tables that vipd need not manage, or find out why EC2 answers slowly"
-    )]
-    SlowRead { action: &'static str, seconds: u64 },
-    #[error(
-        "{action}: dropped, since the lease under which it began ended before EC2 answered; EC2 may have it all the same, and the next owner reads what became of it"
-    )]
-    Dropped { action: &'static str },
-    #[error("{action}: the answer cannot be read: {message}")]
-    Garbled { action: &'static str, message: String },
+    SlowRead {
+        action: &'static str,
+        seconds: u64,
+    },
+    Dropped {
+        action: &'static str,
+    },
+    Garbled {
+        action: &'static str,
+        message: String,
+    },
     /// The endpoint reported success for a `DryRun` request, which means that it really made the change. EC2 itself
     /// always responds to a dry run with an error.
-    #[error("the endpoint ignores DryRun: it carried {action} out; vipd asks it for no DryRun again")]
-    DryRunIgnored { action: &'static str },
-    #[error("{action}: {code}: {message}")]
-    Other { action: &'static str, code: String, message: String },
+    DryRunIgnored {
+        action: &'static str,
+    },
+    Other {
+        action: &'static str,
+        code: String,
+        message: String,
+    },
 }
+
+impl std::error::Error for CloudError {}
 
 impl CloudError {
     /// Whether EC2 refused to create a route because it exists.
@@ -302,17 +312,6 @@ impl CloudError {
             CloudError::Garbled { .. } => "garbled",
             CloudError::DryRunIgnored { .. } | CloudError::Other { .. } => "error",
         }
-    }
-}
-
-/// Describes EC2's rate limit for `action`, which applies per account and region (Amazon EC2 Developer Guide, "Request
-/// throttling").
-fn budget(action: &str) -> &'static str {
-    match action {
-        "ModifyNetworkInterfaceAttribute" => "100 at once and then 5 a second",
-        "DescribeNetworkInterfaces" => "50 at once and then 10 a second",
-        _ if action.starts_with("Describe") => "100 at once and then 20 a second",
-        _ => "50 at once and then 5 a second",
     }
 }
 

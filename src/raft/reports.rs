@@ -80,12 +80,14 @@ fn truncate_report(mut mine: proto::Member) -> proto::Member {
             return mine;
         }
         if let Some(right) = mine.rights.get_mut(at) {
-            right.error.clear();
+            (right.error, right.error_parts) = Default::default();
         }
     }
     if check(&mine).is_ok() {
         return mine;
     }
+    mine.cloud_error_parts = None;
+    mine.rights.iter_mut().for_each(|right| right.error_parts = None);
     let texts = [
         &mut mine.zone,
         &mut mine.health_reason,

@@ -597,7 +597,7 @@ impl Cloud for Ec2 {
             Ok(all) => observed.set_elastic_ips(&self.elastic_ips, all),
             Err(error) if self.vips.is_empty() => return Err(error),
             // Still return the routes, because the overlay addresses do not depend on the Elastic IPs.
-            Err(error) => observed.elastic_ip_error = Some(error.to_string()),
+            Err(error) => observed.elastic_ip_error = Some(error.explain()),
         }
         Ok(observed)
     }

@@ -786,7 +786,7 @@ impl Cloud for SimCloud {
         self.ec2.lock().faults.long_reads += u64::from(pages > 1);
         let lacks_addresses = self.ec2.lock().read_trouble == Some(ReadTrouble::WithoutAddresses);
         routes.retain(|route, _| !(lacks_addresses && route.is_elastic()));
-        let elastic_ip_error = lacks_addresses.then(|| error("DescribeAddresses", "Unavailable").to_string());
+        let elastic_ip_error = lacks_addresses.then(|| error("DescribeAddresses", "Unavailable").explain());
         self.ec2.has_shown(self.seat, &routes);
         self.ec2.lock().have_read.insert(self.seat);
         self.ec2.referee.has_read(self.seat, &routes);

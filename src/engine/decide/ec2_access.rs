@@ -3,7 +3,7 @@
 
 use super::Engine;
 use super::timing::{INTERFACE_GONE_PERIOD, REPORT_DEADLINE};
-use vipd_model::route::{CloudError, ObservedRoutes};
+use vipd_model::route::{CloudError, Explanation, ObservedRoutes};
 use vipd_model::{EniId, Observed, Time};
 
 /// The number of consecutive failed reads after which EC2 counts as unreachable. Detection need not be fast while the
@@ -27,7 +27,7 @@ struct Lost {
     /// When EC2 first answered another member after `since`.
     other_reached: Option<Time>,
     reads: u32,
-    why: String,
+    why: Explanation,
 }
 
 impl Ec2Access {
@@ -42,9 +42,10 @@ impl Ec2Access {
             self.lost = None;
             return;
         }
-        let first = Lost { since: asked, latest: asked, other_reached: None, reads: 0, why: String::new() };
+        let first =
+            Lost { since: asked, latest: asked, other_reached: None, reads: 0, why: Explanation::default() };
         let lost = self.lost.get_or_insert(first);
-        (lost.latest, lost.reads, lost.why) = (asked, lost.reads.saturating_add(1), error.to_string());
+        (lost.latest, lost.reads, lost.why) = (asked, lost.reads.saturating_add(1), error.explain());
     }
 
     /// Notes that EC2 has answered another member, at about the time `at`.
@@ -100,8 +101,8 @@ impl Ec2Access {
 
 impl Engine {
     /// Why this member cannot reach EC2; `None` if it can, as far as is known.
-    pub fn cut_off(&self) -> Option<&str> {
-        self.reach.cut_off().map(|lost| lost.why.as_str())
+    pub fn cut_off(&self) -> Option<&Explanation> {
+        self.reach.cut_off().map(|lost| &lost.why)
     }
 
     /// Returns when this member last read from EC2 successfully.

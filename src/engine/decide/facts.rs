@@ -91,11 +91,11 @@ impl Engine {
             has_addresses: self.has_other_vips(),
             serves_some: self.serves_some(),
             refused: self.refused_vips(),
-            cut_off: self.cut_off().map(str::to_owned),
+            cut_off: self.cut_off().map(ToString::to_string),
             denied: self
                 .permissions
                 .denials()
-                .map(|(table, denied)| (table.clone(), denied.why.clone()))
+                .map(|(table, denied)| (table.clone(), denied.why.to_string()))
                 .collect(),
             disk: self.disk.problem(),
             is_stopping: self.is_stopping(),

@@ -20,7 +20,7 @@ use super::timing::{
 use super::{Effect, Engine, Notice, Now, Stage};
 use crate::ledger::{Claim, Command, Kind, REQUEST_IDS_KEPT};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, Outcome, ROUTES_MAX, Swap, create_command};
+use vipd_model::route::{CloudError, Explanation, Outcome, ROUTES_MAX, Swap, create_command};
 use vipd_model::{Epoch, Observed, Resource, RouteKey, Term, Time, WallMs};
 
 /// The owner's state. It is created afresh for each claim.
@@ -425,18 +425,18 @@ impl Engine {
                     // also restrict the target interface, so the cause may be that member's interface and not our own
                     // access.
                     CloudError::Unauthorized { .. } if is_for_me || !route.is_elastic() => {
-                        self.permissions.record_denied(now.time, &resource, error.to_string());
+                        self.permissions.record_denied(now.time, &resource, error.explain());
                     }
                     _ => {}
                 }
-                self.routes.set_error(route, error.to_string());
+                self.routes.set_error(route, error.explain());
             }
             Outcome::Fenced(why) => {
-                self.routes.set_error(route, why.to_string());
+                self.routes.set_error(route, Explanation::of_text(why.to_string()));
             }
             Outcome::Unknown(error) => {
                 o.calm_at = now.time + SIGNATURE_LIFETIME;
-                self.routes.set_error(route, error.to_string());
+                self.routes.set_error(route, error.explain());
             }
         }
         if o.swaps.under_way().next().is_none() {
@@ -449,7 +449,7 @@ impl Engine {
     }
 
     /// Returns instructions for the operator to fix a route that vipd cannot correct.
-    fn how_to_correct(&self, route: &RouteKey) -> String {
+    fn how_to_correct(&self, route: &RouteKey) -> Explanation {
         let (server, destination) = (self.server_of(route), self.destination(route, self.server_of(route)));
         let RouteKey::Overlay { table, vip } = route else {
             return match self
@@ -457,11 +457,14 @@ impl Engine {
                 .zip(destination)
                 .and_then(|(observed, to)| observed.foreign_ip_on(&to))
             {
-                Some(foreign) => {
-                    format!("it would displace {foreign} on {server}; assign another secondary address there")
-                }
-                None => "the Elastic IP does not exist in this region and account; correct vip.elastic_ips"
-                    .to_owned(),
+                Some(foreign) => Explanation::new(
+                    format!("it would displace {foreign} on {server}"),
+                    "assign another secondary address there",
+                ),
+                None => Explanation::new(
+                    "the Elastic IP does not exist in this region and account",
+                    "correct vip.elastic_ips",
+                ),
             };
         };
         let eni = destination.as_ref().map_or("ENI", |to| to.eni.as_str());
@@ -470,7 +473,8 @@ impl Engine {
         let why = advertiser.map_or(String::new(), |by| {
             format!(": the VIP is only advertised there, by {by}, and EC2 does not replace such a route")
         });
-        format!("the route is missing{why}; create it with {command}, or set aws.create_missing = true")
+        let remedy = format!("create it with {command}, or set aws.create_missing = true");
+        Explanation::new(format!("the route is missing{why}"), remedy)
     }
 
     /// Compares the result of a read with the desired routes, and proposes swaps for the routes that differ. `asked` is
@@ -522,8 +526,9 @@ impl Engine {
                     }
                 }
                 Fix::Missing => {
-                    let words = self.how_to_correct(&route);
-                    if self.routes.set_error(route.clone(), words.clone()) {
+                    let explanation = self.how_to_correct(&route);
+                    let words = explanation.to_string();
+                    if self.routes.set_error(route.clone(), explanation) {
                         out.push(Effect::Report(Notice::RouteMissing { route, words }));
                     }
                 }

@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 use super::timing::{DENIAL_RECHECK_INTERVAL, DRY_RUN_INTERVAL, DRY_RUN_QUIET_PERIOD};
 use super::{Effect, Engine, Notice, Now, Stage};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, Swap};
+use vipd_model::route::{CloudError, Explanation, Swap};
 use vipd_model::{Resource, RouteKey, Time};
 
 /// The latest result from EC2 on whether this member may change one table.
@@ -28,7 +28,7 @@ pub struct Permission {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Denied {
-    pub why: String,
+    pub why: Explanation,
     /// When EC2 first said so.
     pub since: Time,
 }
@@ -88,7 +88,7 @@ impl Permissions {
     }
 
     /// Records that EC2 denied us permission to change `table`. Returns true if the table was not already denied.
-    pub(super) fn record_denied(&mut self, now: Time, table: &Resource, why: String) -> bool {
+    pub(super) fn record_denied(&mut self, now: Time, table: &Resource, why: Explanation) -> bool {
         let before = self.denied_during(table).map(|period| *period.start());
         let denied = Some(Denied { why, since: before.unwrap_or(now) });
         self.known.insert(table.clone(), Permission { at: now, denied });
@@ -156,9 +156,9 @@ impl Permissions {
         match result {
             Ok(()) => self.record_allowed(now.time, &swap.route.resource()),
             Err(error @ CloudError::Unauthorized { .. }) => {
-                let (table, why) = (swap.route.resource(), error.to_string());
-                if self.record_denied(now.time, &table, why.clone()) {
-                    out.push(Effect::Report(Notice::Denied { resource: table, why }));
+                let table = swap.route.resource();
+                if self.record_denied(now.time, &table, error.explain()) {
+                    out.push(Effect::Report(Notice::Denied { resource: table, why: error.to_string() }));
                 }
             }
             Err(error @ CloudError::DryRunIgnored { .. }) => {

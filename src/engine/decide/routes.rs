@@ -11,7 +11,7 @@ use super::timing::{
 use super::{Effect, Engine, Now, Stage};
 use crate::ledger::Ledger;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, Destination, ObservedRoutes, ROUTES_MAX, Swap};
+use vipd_model::route::{CloudError, Destination, Explanation, ObservedRoutes, ROUTES_MAX, Swap};
 use vipd_model::{EniId, Name, Observed, Resource, RouteKey, RouteTableId, Time};
 
 /// The maximum number of wrong routes in a report. A few are enough, because any one of them can start a turn.
@@ -38,9 +38,9 @@ pub(super) struct Routes {
     asked: Option<Time>,
     /// When the next read is due.
     next: Time,
-    read_error: Option<String>,
+    read_error: Option<Explanation>,
     /// The error from each route's last failed swap. It is cleared once the route is correct again.
-    errors: BTreeMap<RouteKey, String>,
+    errors: BTreeMap<RouteKey, Explanation>,
     contended: BTreeMap<RouteKey, usize>,
     repairs: u64,
 }
@@ -138,7 +138,7 @@ impl Routes {
     }
 
     /// Records an error for `route`. Returns true if the route had no error before.
-    pub(super) fn set_error(&mut self, route: RouteKey, why: String) -> bool {
+    pub(super) fn set_error(&mut self, route: RouteKey, why: Explanation) -> bool {
         self.errors.insert(route, why).is_none()
     }
 
@@ -204,7 +204,7 @@ impl Routes {
     }
 
     pub(super) fn on_read_failed(&mut self, error: &CloudError) {
-        self.read_error = Some(error.to_string());
+        self.read_error = Some(error.explain());
     }
 
     /// Schedules the next read for `asked + interval`, where `asked` is the start of the last read. Does nothing if
@@ -240,18 +240,18 @@ impl Engine {
     }
 
     /// Why the newest read failed.
-    pub fn read_error(&self) -> Option<&str> {
-        self.routes.read_error.as_deref()
+    pub fn read_error(&self) -> Option<&Explanation> {
+        self.routes.read_error.as_ref()
     }
 
     /// Returns the error if the latest read failed, either entirely or just for `route`.
-    pub fn read_error_of(&self, route: &RouteKey) -> Option<&str> {
+    pub fn read_error_of(&self, route: &RouteKey) -> Option<&Explanation> {
         self.read_error().or_else(|| self.observed()?.error_of(route))
     }
 
     /// Returns the error from the last failed swap of `route`, or `None` once the route is correct again.
-    pub fn route_error(&self, route: &RouteKey) -> Option<&str> {
-        self.routes.errors.get(route).map(String::as_str)
+    pub fn route_error(&self, route: &RouteKey) -> Option<&Explanation> {
+        self.routes.errors.get(route)
     }
 
     /// Returns true if [`Self::route_error`] has an error for any route.

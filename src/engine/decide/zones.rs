@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::timing::{ZONE_READ_INTERVAL, ZONE_RETRY_PAUSE};
 use super::{Effect, Engine, Stage};
-use vipd_model::route::{CloudError, SubnetZones};
+use vipd_model::route::{CloudError, Explanation, SubnetZones};
 use vipd_model::{Name, Resource, RouteKey, RouteTableId, Routing, Time};
 
 /// The zone information that this member has read as the owner. It is discarded when the member loses ownership,
@@ -13,7 +13,7 @@ use vipd_model::{Name, Resource, RouteKey, RouteTableId, Routing, Time};
 #[derive(Debug, Default)]
 pub(super) struct Zones {
     subnets: Option<SubnetZones>,
-    error: Option<String>,
+    error: Option<Explanation>,
     next_read: Time,
     /// The tables covered by the read in progress.
     asking: Option<BTreeSet<RouteTableId>>,
@@ -26,7 +26,7 @@ impl Zones {
         self.asked.extend(self.asking.take().into_iter().flatten());
         match result {
             Ok(subnets) => (self.subnets, self.error) = (Some(subnets), None),
-            Err(error) => (self.error, self.next_read) = (Some(error.to_string()), now + ZONE_RETRY_PAUSE),
+            Err(error) => (self.error, self.next_read) = (Some(error.explain()), now + ZONE_RETRY_PAUSE),
         }
     }
 
@@ -126,12 +126,12 @@ impl Engine {
 /// Read access for `status`.
 impl Engine {
     /// Returns the error from the last read of the subnets, but only if the zone of some table is still unknown.
-    pub fn zone_error(&self) -> Option<&str> {
+    pub fn zone_error(&self) -> Option<&Explanation> {
         let is_unknown = |table: RouteTableId| {
             let was_read = self.zones.subnets.as_ref().is_some_and(|subnets| subnets.contains_key(&table));
             !was_read && !self.ledger.assignment.zones.contains_key(&table)
         };
-        self.zones.error.as_deref().filter(|_| self.tables_needing_subnets().any(is_unknown))
+        self.zones.error.as_ref().filter(|_| self.tables_needing_subnets().any(is_unknown))
     }
 
     /// Explains why traffic from the clients of `table` crosses zones despite zonal routing. Returns `None` if it does

@@ -4,52 +4,79 @@
 //! Adding an Allow to the role's policy helps only if AWS reports that "no identity-based policy allows" the call. The
 //! phrases that this module matches come from the IAM User Guide, "Troubleshoot access denied error messages".
 
-/// Splits an EC2 error message into its cause and the advice at its end. This works on text because the members'
-/// reports carry errors only as text.
-pub fn split_advice(text: &str) -> (&str, Option<&str>) {
-    text.rsplit_once(SEPARATOR).map_or((text, None), |(cause, advice)| (cause, Some(advice)))
-}
-
 /// An error message contains this phrase if the credentials need an interactive login. The error has to be recognized
 /// by its text, because the SDK exposes a credential provider's error only as a string.
 pub const NEEDS_LOGIN: &str = "for which a person has to log in";
 
-/// Separates the cause from the advice in an error message. The message is split at the last occurrence, so everything
-/// before that is shown as the cause.
-const SEPARATOR: &str = "; ";
+/// The kind of policy that has denied a call.
+#[derive(Clone, Copy, Debug)]
+enum Policy {
+    ServiceControl,
+    ResourceControl,
+    VpcEndpoint,
+    Boundary,
+    Session,
+    ExplicitDeny,
+    /// No policy of the caller allows the call, or EC2 gives no reason.
+    Identity,
+}
+
+impl Policy {
+    fn of(message: &str) -> Self {
+        let phrases = [
+            ("service control policy", Self::ServiceControl),
+            ("resource control policy", Self::ResourceControl),
+            ("VPC endpoint policy", Self::VpcEndpoint),
+            ("permissions boundary", Self::Boundary),
+            ("session policy", Self::Session),
+            ("explicit deny", Self::ExplicitDeny),
+        ];
+        phrases
+            .into_iter()
+            .find(|(phrase, _)| message.contains(phrase))
+            .map_or(Self::Identity, |(_, policy)| policy)
+    }
+}
+
+/// Identifies the policy that has denied a call, by its kind and the caller's role.
+pub(super) fn policy(message: &str) -> String {
+    format!("{:?}/{}", Policy::of(message), Caller::of(message).name.unwrap_or_default())
+}
 
 /// Returns advice on how to grant the permission for a denied call.
 pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
     let caller = Caller::of(message);
-    let says = |policy: &str| message.contains(policy);
-    if says("service control policy") || says("resource control policy") {
-        let kind = if says("service control policy") { "service" } else { "resource" };
+    let of_organization = |kind: &str| {
         let account = caller.account.map_or("this account".to_owned(), |id| format!("account {id}"));
-        return format!(
+        format!(
             "no line in a role's policy helps: whoever manages the AWS organization has to allow ec2:{action} in the \
              {kind} control policies that apply to {account}"
-        );
-    }
-    if says("VPC endpoint policy") {
-        return format!(
+        )
+    };
+    match Policy::of(message) {
+        Policy::ServiceControl => of_organization("service"),
+        Policy::ResourceControl => of_organization("resource"),
+        Policy::VpcEndpoint => format!(
             "allow ec2:{action} in the policy of the VPC endpoint for EC2: aws ec2 describe-vpc-endpoints shows it, \
              aws ec2 modify-vpc-endpoint --policy-document changes it (it replaces the whole policy: keep what it allows \
              now)"
-        );
-    }
-    if says("permissions boundary") {
-        return format!("allow ec2:{action} on {resource} in the permissions boundary of {caller} too");
-    }
-    if says("session policy") {
-        return format!(
+        ),
+        Policy::Boundary => {
+            format!("allow ec2:{action} on {resource} in the permissions boundary of {caller} too")
+        }
+        Policy::Session => format!(
             "allow ec2:{action} on {resource} in the session policy with which the credentials of {caller} are issued"
-        );
+        ),
+        Policy::ExplicitDeny => {
+            format!(
+                "take the Deny that matches ec2:{action} out of the policies of {caller}: no Allow outweighs it"
+            )
+        }
+        Policy::Identity => statement_to_add(action, resource, &caller),
     }
-    if says("explicit deny") {
-        return format!(
-            "take the Deny that matches ec2:{action} out of the policies of {caller}: no Allow outweighs it"
-        );
-    }
+}
+
+fn statement_to_add(action: &str, resource: &str, caller: &Caller<'_>) -> String {
     // A `resource` of `*` means that EC2 gave no reason for the denial. We then know neither the resource nor the
     // caller, and cannot suggest a policy statement. Describe calls are the exception, because a policy must always
     // allow them on `*`.
@@ -140,7 +167,7 @@ mod tests {
     fn denied(user: &str, reason: &str) -> String {
         let message = format!("User: {user} is not authorized to perform: ec2:ReplaceRoute {reason}");
         let error = CloudError::Unauthorized { action: "ReplaceRoute", resource: TABLE.into(), message };
-        split_advice(&error.to_string()).1.expect("advice").to_owned()
+        error.explain().remedy
     }
 
     #[test]
@@ -213,10 +240,9 @@ mod tests {
     }
 
     #[test]
-    fn advice_about_credentials_is_not_split() {
+    fn every_problem_with_credentials_has_advice() {
         for message in ["ExpiredToken", "AuthFailure", "sts:AssumeRole", NEEDS_LOGIN, "something else"] {
-            let text = CloudError::Credentials { message: message.into() }.to_string();
-            assert_eq!(split_advice(&text).1, Some(credentials(message).1));
+            assert!(!CloudError::Credentials { message: message.into() }.explain().remedy.is_empty());
         }
     }
 

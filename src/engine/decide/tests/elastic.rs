@@ -118,7 +118,7 @@ fn a_handover_waits_for_a_slow_association() {
 #[test]
 fn a_member_that_has_never_read_the_elastic_ips_says_so() {
     let mut w = World::with(|setup| setup.elastic_ips = vec![own()]);
-    w.cloud.elastic_ip_error = Some("denied".into());
+    w.cloud.elastic_ip_error = Some(vipd_model::route::Explanation::of_text("denied"));
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.run(secs(21));
     assert!(w.engine.fitness().is_unhealthy() && w.engine.serves_some());

@@ -172,7 +172,7 @@ fn a_fenced_swap_is_tried_again_under_a_new_permit() {
     let before = w.gate;
     w.pass(ms(300));
     w.finish(&Outcome::Fenced(Fenced::LeaseOver));
-    assert_eq!(w.engine.route_error(&route("rtb-1")), Some("the lease has expired"));
+    assert_eq!(w.engine.route_error(&route("rtb-1")).expect("an error").reason, "the lease has expired");
     w.forget();
     w.run(secs(3));
     assert_eq!(w.told(is_swap).len(), 2);

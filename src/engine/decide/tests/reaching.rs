@@ -19,7 +19,7 @@ fn fault_26_an_owner_cut_off_from_ec2_stays_while_its_routes_are_right() {
     for error in [unreachable(), timeout(), CloudError::Credentials { message: "none".into() }] {
         let mut w = World::steady();
         w.looks_fail(secs(15), &error);
-        assert_eq!(w.engine.cut_off(), Some(error.to_string().as_str()));
+        assert_eq!(w.engine.cut_off(), Some(&error.explain()));
         w.reaches("c");
         w.looks_fail(secs(15), &error);
         assert!(w.open() && w.transfers().is_empty());
@@ -252,7 +252,7 @@ fn fault_35_a_throttled_table_backs_off_and_the_others_go_on() {
     assert_eq!(w.cloud.routes.get(&route("rtb-2")), Some(&at("eni-a")));
     let again = of("rtb-1");
     assert!((4..=9).contains(&again.len()), "{again:?}");
-    let error = w.engine.route_error(&route("rtb-1")).expect("it is shown");
+    let error = w.engine.route_error(&route("rtb-1")).expect("it is shown").to_string();
     assert!(error.contains("RequestLimitExceeded"), "{error}");
 }
 
@@ -278,7 +278,7 @@ fn fault_22_a_wrong_clock_is_shown_and_makes_no_storm() {
     let clock = CloudError::Clock { action: "ReplaceRoute", code: "RequestExpired".into() };
     let w = refused_for(secs(60), &clock);
     assert!((4..=10).contains(&w.told(is_swap).len()), "{}", w.told(is_swap).len());
-    let error = w.engine.route_error(&route("rtb-1")).expect("it is shown");
+    let error = w.engine.route_error(&route("rtb-1")).expect("it is shown").to_string();
     assert!(error.contains("clock is wrong (RequestExpired)") && error.contains("chrony"), "{error}");
     // Its reads are refused as well.
     let mut w = World::steady();

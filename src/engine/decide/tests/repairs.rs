@@ -231,7 +231,7 @@ fn fault_40_a_missing_route_is_told_once_and_created_only_where_that_is_allowed(
     let w = missing(false);
     assert!(w.told(is_swap).is_empty());
     assert_eq!(w.told(told).len(), 1);
-    let error = w.engine.route_error(&route("rtb-1")).expect("an error");
+    let error = w.engine.route_error(&route("rtb-1")).expect("an error").to_string();
     let command = "create it with aws ec2 create-route --route-table-id rtb-1 --destination-cidr-block 192.168.77.10/32 \
                    --network-interface-id eni-a, or ";
     assert!(error.contains(command), "fault 40: {error}");
@@ -250,7 +250,7 @@ fn a_route_that_is_only_advertised_is_missing_and_the_words_name_what_advertises
     w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
     w.cloud.advertised.insert(route("rtb-1"), "vgw-0a, a virtual private gateway".to_owned());
     w.run(secs(12));
-    let error = w.engine.route_error(&route("rtb-1")).expect("it is named");
+    let error = w.engine.route_error(&route("rtb-1")).expect("it is named").to_string();
     assert!(error.contains("by vgw-0a, a virtual private gateway, and EC2 does not replace"), "{error}");
     assert!(error.contains("aws ec2 create-route --route-table-id rtb-1"), "{error}");
 }
@@ -300,7 +300,7 @@ fn a_look_that_failed_is_shown_and_asked_again() {
     let asked = w.asked.pop().expect("a look");
     let (result, before) = (Err(timeout()), w.engine.observed().cloned());
     w.event(Event::RoutesRead { asked, result });
-    let error = w.engine.read_error().unwrap();
+    let error = w.engine.read_error().unwrap().to_string();
     assert!(error.starts_with("ReplaceRoute: no answer within 1000 ms; "), "{error}");
     assert_eq!(w.engine.observed().cloned(), before, "what was seen stays");
     w.run(ms(1100));

@@ -13,11 +13,12 @@ use vipd_api::words::RouteState;
 use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::Verdict;
 use vipd_model::Name;
+use vipd_model::route::Explanation;
 
 impl View<'_> {
     /// Returns the error from this member's failed attempt to change `route`. Returns `None` if this member is not the
     /// owner, or if the route is in sync.
-    pub(super) fn swap_error(&self, vip: &proto::VipRoutes, route: &proto::Route) -> Option<&str> {
+    pub(super) fn swap_error(&self, vip: &proto::VipRoutes, route: &proto::Route) -> Option<&Explanation> {
         self.engine.route_error(&key(vip, route)?).filter(|_| self.engine.is_owner() && !route.in_sync)
     }
 
@@ -211,7 +212,7 @@ impl View<'_> {
 
     /// If an EC2 error is blocking the owner, returns the failed action ("change the route" or "read the routes") and
     /// the error.
-    fn ec2_error(&self, judged: &JudgedRoute<'_>) -> Option<(&'static str, &str)> {
+    fn ec2_error(&self, judged: &JudgedRoute<'_>) -> Option<(&'static str, &Explanation)> {
         let swap = self.swap_error(judged.vip, judged.route).map(|error| ("change the route", error));
         let read = self.engine.read_error().filter(|_| self.engine.is_owner() && !judged.route.in_sync);
         swap.or(read.map(|error| ("read the routes", error)))

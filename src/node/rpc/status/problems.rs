@@ -147,11 +147,13 @@ impl View<'_> {
         }
         if !m.cloud_error.is_empty() {
             let summary = format!("{who} {} not reach EC2", who.pick("does", "do"));
-            return Some(Problem::new(Kind::Ec2Unreachable, summary).because_of_ec2(&m.cloud_error));
+            return Some(
+                Problem::new(Kind::Ec2Unreachable, summary).because_of_ec2(&m.explain_cloud_error()),
+            );
         }
         let denied = || m.rights.iter().filter(|right| !right.allowed);
         let tables = || denied().map(|right| truncate(&right.route_table));
-        let error = &denied().next()?.error;
+        let error = &denied().next()?.explain_error();
         let summary = format!(
             "{who} {} a permission for {}, so {} the last choice as the owner",
             who.pick("lacks", "lack"),

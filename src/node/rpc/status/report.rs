@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{View, millis};
 use vipd_api::config_drift::health_settings;
+use vipd_api::errors;
 use vipd_api::notices::{self, read_notice};
 use vipd_api::proto;
 use vipd_api::report::{backends, health, read_backends, read_disk, read_health, read_proxies_down};
@@ -81,7 +82,8 @@ impl View<'_> {
             // Omit a drain from `not_eligible`, because all members already know from the ledger who is drained.
             not_eligible: d.ineligible_apart_from_drain().map(|why| why.to_string()).unwrap_or_default(),
             quarantined: self.quarantined,
-            cloud_error: d.cut_off().unwrap_or_default().to_owned(),
+            cloud_error: errors::text(d.cut_off()),
+            cloud_error_parts: errors::parts(d.cut_off()),
             config_refused: self.refused.unwrap_or_default().to_owned(),
             restart_for: self.restart.iter().map(ToString::to_string).collect(),
             cloud_seen_ms: d.reached().map(|at| millis(self.now.since(at))),
@@ -168,11 +170,9 @@ impl View<'_> {
     }
 
     fn rights(&self) -> Vec<proto::Right> {
-        let right = |(table, right): (&Resource, &Permission)| proto::Right {
-            route_table: table.to_string(),
-            allowed: right.denied.is_none(),
-            age_ms: millis(self.now.since(right.at)),
-            error: right.denied.as_ref().map(|d| d.why.clone()).unwrap_or_default(),
+        let right = |(table, right): (&Resource, &Permission)| {
+            let denial = right.denied.as_ref().map(|denied| &denied.why);
+            proto::Right::new(table, denial, millis(self.now.since(right.at)))
         };
         self.engine.permissions().iter().map(right).collect()
     }

@@ -1,11 +1,12 @@
 //! The part of `status` that shows the actual and the desired target of each route and Elastic IP.
 
 use super::View;
+use vipd_api::errors;
 use vipd_api::problem::{Kind, per_resource};
 use vipd_api::proto::{self, Problem};
 use vipd_api::routes::no_routes;
 use vipd_api::words::RouteState;
-use vipd_model::route::Destination;
+use vipd_model::route::{Destination, Explanation};
 use vipd_model::{AllocationId, Name, Observed, Release, RouteKey, Routing, Vip};
 
 impl View<'_> {
@@ -58,26 +59,7 @@ impl View<'_> {
         let is_outdated = is_stale && (!was_in_sync || self.engine.route_error(key).is_some());
         let in_sync = was_in_sync && !is_outdated;
         let (state, target) = if is_outdated { (RouteState::Unknown, None) } else { (state, target) };
-        let adoption = self.engine.pending_server(key).map(|member| {
-            format!(
-                "{member} serves the address, so vipd assigns it to {member} once a later read confirms that"
-            )
-        });
-        let error = match self
-            .engine
-            .route_error(key)
-            .or(self.engine.read_error_of(key))
-            .or(adoption.as_deref())
-        {
-            Some(error) => error,
-            None if is_absent && key.is_elastic() => {
-                "the Elastic IP does not exist in this region and account; correct vip.elastic_ips or aws.region"
-            }
-            None if is_absent => {
-                "the route table does not exist in this region and account; correct aws.route_tables or aws.region"
-            }
-            None => "",
-        };
+        let error = self.route_error(key, is_absent);
         let table = match key {
             RouteKey::Overlay { table, .. } => Some(table),
             RouteKey::Elastic { .. } => None,
@@ -87,13 +69,32 @@ impl View<'_> {
             target: target.map(ToString::to_string),
             state: state.into(),
             in_sync,
-            error: error.to_owned(),
+            error: errors::text(error.as_ref()),
+            error_parts: errors::parts(error.as_ref()),
             member: server.map(ToString::to_string),
             zone: table.and_then(|table| ledger.assignment.zones.get(table)).map(ToString::to_string),
             crosses_zones: table.and_then(|table| self.engine.why_crossing(table)),
             private_ip: None,
             is_absent,
         }
+    }
+
+    fn route_error(&self, key: &RouteKey, is_absent: bool) -> Option<Explanation> {
+        if let Some(error) = self.engine.route_error(key).or(self.engine.read_error_of(key)) {
+            return Some(error.clone());
+        }
+        if let Some(member) = self.engine.pending_server(key) {
+            return Some(Explanation::of_text(format!(
+                "{member} serves the address, so vipd assigns it to {member} once a later read confirms that"
+            )));
+        }
+        let (what, setting) = if key.is_elastic() {
+            ("Elastic IP", "vip.elastic_ips")
+        } else {
+            ("route table", "aws.route_tables")
+        };
+        let reason = format!("the {what} does not exist in this region and account");
+        is_absent.then(|| Explanation::new(reason, format!("correct {setting} or aws.region")))
     }
 
     /// Returns the destination that would route `key` to `member`. The ENI comes from the member's newest report.
@@ -127,10 +128,10 @@ impl View<'_> {
             let summary = "the zones of the route tables cannot be read, so a table without a known one leads to the owner";
             Problem::new(Kind::ZonesUnreadable, summary).because_of_ec2(error)
         }));
-        all.extend(
-            no_routes(status)
-                .map(|problem| problem.because_of_ec2(self.engine.read_error().unwrap_or_default())),
-        );
+        all.extend(no_routes(status).map(|problem| match self.engine.read_error() {
+            Some(error) => problem.because_of_ec2(error),
+            None => problem,
+        }));
         all.extend(per_resource(self.engine.contended().keys(), RouteKey::id, |route, ids| {
             let (subject, action) = match route {
                 RouteKey::Overlay { vip, .. } => (format!("{vip} in {ids}"), "ReplaceRoute"),

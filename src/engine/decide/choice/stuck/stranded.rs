@@ -4,6 +4,7 @@
 use crate::decide::choice::Facts;
 use crate::decide::choice::evidence::members::MemberState;
 use crate::decide::choice::evidence::service::Service;
+use vipd_model::route::Explanation;
 use vipd_model::{Name, RouteKey, Vip};
 
 /// What the owner knows of one route.
@@ -26,8 +27,8 @@ pub struct RouteState<'a> {
     /// Whether the route's VIP is on the local interface.
     pub is_address_here: bool,
     /// Why the last swap failed.
-    pub swap_error: Option<&'a str>,
-    pub read_error: Option<&'a str>,
+    pub swap_error: Option<&'a Explanation>,
+    pub read_error: Option<&'a Explanation>,
 }
 
 /// Where a route leads.

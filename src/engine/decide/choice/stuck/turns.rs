@@ -236,7 +236,7 @@ impl Facts<'_> {
             return Cause::Unserved.reason(me, &why);
         }
         let denial = self.local.permissions.denial().filter(|_| self.members.local.is_denied(table));
-        let why = match (denial.as_deref().or(state.swap_error), state.read_error) {
+        let why = match (denial.or_else(|| state.swap_error.map(ToString::to_string)), state.read_error) {
             (Some(error), _) => format!("{route} could not be changed: {error}"),
             (None, Some(error)) => format!("{route} could not be read: {error}"),
             (None, None) if state.may_be_right => {

@@ -28,7 +28,7 @@ fn denied(member: &str, policy: &str) -> proto::Member {
         );
         let error =
             CloudError::Unauthorized { action: "ReplaceRoute", resource: format!("arn:{table}"), message };
-        proto::Right { route_table: table.into(), error: error.to_string(), ..proto::Right::default() }
+        proto::Right::new(&table, Some(&error.explain()), 0)
     };
     proto::Member { rights: vec![right("rtb-0a"), right("rtb-0b")], ..standby(member) }
 }
@@ -54,6 +54,15 @@ fn members_share_a_denial_only_if_its_remedy_is_the_same() {
     scene.say("az-c", denied("az-c", "service control policy"));
     let all = scene.view().status().problem_details;
     assert!(all.len() == 2 && !all[1].repeats_cause && all[1].remedy.contains("organization"), "{all:#?}");
+}
+
+#[test]
+fn a_denial_from_an_older_member_is_shown_whole() {
+    let mut scene = Scene::steady();
+    let mut report = denied("az-b", "identity-based policy");
+    report.rights.iter_mut().for_each(|right| right.error_parts = None);
+    scene.say("az-b", report.clone());
+    assert!(scene.only_problem().line().ends_with(&report.rights[0].error));
 }
 
 #[test]

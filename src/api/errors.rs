@@ -1,0 +1,44 @@
+//! Carries an [`Explanation`] in a message: as one text for every reader, and in parts for those since 0.6.
+
+use crate::proto::{self, ErrorParts};
+use vipd_model::route::Explanation;
+
+/// The text of `error`, which is empty if there is none.
+pub fn text(error: Option<&Explanation>) -> String {
+    error.map(ToString::to_string).unwrap_or_default()
+}
+
+pub fn parts(error: Option<&Explanation>) -> Option<ErrorParts> {
+    error.cloned().map(|Explanation { cause, reason, remedy }| ErrorParts { cause, reason, remedy })
+}
+
+fn read(text: &str, parts: Option<&ErrorParts>) -> Explanation {
+    match parts.cloned() {
+        Some(ErrorParts { cause, reason, remedy }) => Explanation { cause, reason, remedy },
+        None => Explanation::of_text(text),
+    }
+}
+
+impl proto::Member {
+    pub fn explain_cloud_error(&self) -> Explanation {
+        read(&self.cloud_error, self.cloud_error_parts.as_ref())
+    }
+}
+
+impl proto::Route {
+    pub fn explain_error(&self) -> Explanation {
+        read(&self.error, self.error_parts.as_ref())
+    }
+}
+
+impl proto::Right {
+    /// Records whether EC2 lets a member change `resource`.
+    pub fn new(resource: &impl ToString, denial: Option<&Explanation>, age_ms: u64) -> Self {
+        let (error, error_parts) = (text(denial), parts(denial));
+        Self { route_table: resource.to_string(), allowed: denial.is_none(), age_ms, error, error_parts }
+    }
+
+    pub fn explain_error(&self) -> Explanation {
+        read(&self.error, self.error_parts.as_ref())
+    }
+}

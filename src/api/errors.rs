@@ -14,7 +14,11 @@ pub fn parts(error: Option<&Explanation>) -> Option<ErrorParts> {
 
 fn read(text: &str, parts: Option<&ErrorParts>) -> Explanation {
     match parts.cloned() {
-        Some(ErrorParts { cause, reason, remedy }) => Explanation { cause, reason, remedy },
+        Some(ErrorParts { cause, reason, remedy }) if !reason.is_empty() => {
+            Explanation { cause, reason, remedy }
+        }
+        // A long report keeps only the cause.
+        Some(ErrorParts { cause, .. }) => Explanation { cause, ..Explanation::of_text(text) },
         None => Explanation::of_text(text),
     }
 }

@@ -131,8 +131,12 @@ impl Problem {
 
     /// Sets the problem's cause and reason from an EC2 error. If `error` has a remedy, that replaces the problem's.
     pub fn because_of_ec2(self, error: &Explanation) -> Self {
-        let remedy = if error.remedy.is_empty() { self.remedy } else { quote(&error.remedy) };
-        Self { cause: quote(&error.cause), reason: quote(&error.reason), remedy, ..self }
+        let cause = quote(&error.cause);
+        if error.remedy.is_empty() {
+            // The reason may be the whole text of an older member, whose advice is at the end.
+            return Self { cause, reason: shorten(&error.reason, 2 * QUOTE_MAX), ..self };
+        }
+        Self { cause, reason: quote(&error.reason), remedy: quote(&error.remedy), ..self }
     }
 
     pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
@@ -194,7 +198,7 @@ impl Problem {
         if self.cause.is_empty() { &self.reason } else { &self.cause }
     }
 
-    fn shares_cause_with(&self, other: &Self) -> bool {
+    pub fn shares_cause_with(&self, other: &Self) -> bool {
         !self.cause_id().is_empty() && self.cause_id() == other.cause_id()
     }
 
@@ -210,7 +214,11 @@ fn joined(first: &str, separator: &str, second: &str) -> String {
 }
 
 fn quote(text: &str) -> String {
-    match text.split_at(text.floor_char_boundary(QUOTE_MAX)) {
+    shorten(text, QUOTE_MAX)
+}
+
+fn shorten(text: &str, bytes: usize) -> String {
+    match text.split_at(text.floor_char_boundary(bytes)) {
         (all, "") => all.to_owned(),
         (start, _) => format!("{start}..."),
     }

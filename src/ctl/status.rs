@@ -407,7 +407,7 @@ pub fn route_table(status: &Status, problems: &[Problem]) -> String {
         Some(Problem::new(problem::Kind::Other, tables.to_string()).because_of_ec2(&route.explain_error()))
     };
     for error in per_resource(failing, |route| &route.route_table, error) {
-        if !problems.iter().any(|problem| problem.reason == error.reason) {
+        if !problems.iter().any(|problem| problem.shares_cause_with(&error)) {
             table.push_str(&Width::of_stdout().paragraph("  ", &tone(Tone::Bad, &error.line())));
         }
     }

@@ -75,6 +75,12 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
 /// route table. They are dropped whole, because a truncated IAM policy line is useless. If the report is still too
 /// large, text fields are truncated, and finally list entries are dropped. Names, addresses and numbers are kept.
 fn truncate_report(mut mine: proto::Member) -> proto::Member {
+    // The parts repeat an error's text, and only the cause is needed to group it with the first error.
+    if check(&mine).is_err() {
+        for parts in mine.rights.iter_mut().skip(1).filter_map(|right| right.error_parts.as_mut()) {
+            (parts.reason, parts.remedy) = Default::default();
+        }
+    }
     for at in (1..mine.rights.len()).rev() {
         if check(&mine).is_ok() {
             return mine;

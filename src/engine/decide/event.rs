@@ -622,7 +622,7 @@ impl Refusal {
             Refusal::NobodyFit(_) => "repair one of those members; --force moves the clients anyway",
             Refusal::Ineligible(..) => "fix the named problem, or choose another member with --to",
             Refusal::Denied(..) => {
-                "do what the end of the message says, or choose another member with --to; vipctl iam-policy prints all that the role needs"
+                "do what the end of the message says, or choose another member with --to; vipctl iam-policy prints all that the role needs, and --force moves the VIP anyway"
             }
             Refusal::CutOff(..) => {
                 "check its path to EC2 (vipctl doctor: security groups, NAT or VPC endpoint, DNS, credentials), or choose another member with --to"

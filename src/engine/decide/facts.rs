@@ -141,17 +141,8 @@ impl Engine {
         self.ineligible_apart_from_drain().is_some() || (self.fitness().is_unhealthy() && !self.serves_some())
     }
 
-    pub(super) fn owner_state<'a>(
-        &'a self,
-        owning: &'a Owning,
-        routes: Vec<RouteState<'a>>,
-    ) -> OwnerState<'a> {
-        OwnerState {
-            routes,
-            stranded: owning.stranded(),
-            standings: &self.standings,
-            resting_since: owning.resting_since(),
-        }
+    pub(super) fn owner_state<'a>(owning: &'a Owning, routes: Vec<RouteState<'a>>) -> OwnerState<'a> {
+        OwnerState { routes, stranded: owning.stranded(), fit_since: owning.fit_since() }
     }
 
     /// Returns where each route leads. Omits a route if only an operator can fix it: either its table does not exist,
@@ -261,7 +252,7 @@ impl Engine {
     pub fn waits(&self, now: Time) -> Option<Waits> {
         let Stage::Owning(owning) = &self.stage else { return None };
         let facts = Facts { now, ..self.facts() };
-        let state = self.owner_state(owning, self.route_states(&facts, owning));
+        let state = Self::owner_state(owning, self.route_states(&facts, owning));
         facts.waiting_move(&state).filter(|_| self.has_lease(now))
     }
 
@@ -272,7 +263,7 @@ impl Engine {
             return Vec::new();
         }
         let facts = Facts { now, ..self.facts() };
-        let state = self.owner_state(owning, self.route_states(&facts, owning));
+        let state = Self::owner_state(owning, self.route_states(&facts, owning));
         // If every route is assigned, no client depends on who the owner is.
         let follows_owner = |resource: &Resource| !self.ledger.assignment.servers.contains_key(resource);
         let vip = facts.staying_vip(&state).filter(|_| self.managed_resources().iter().any(follows_owner));

@@ -159,7 +159,7 @@ impl Engine {
         request: &Request,
     ) -> Result<Successor, Refusal> {
         self.may_move_now(now, request.while_paused)?;
-        self.facts().successor(to, request.departure())
+        self.facts().requested_successor(to, request.departure())
     }
 
     /// Checks that a requested move or rebalance can start now.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::assigning::Assigner;
 use super::choice::Facts;
-use super::choice::place::owner::HandoverPlan;
+use super::choice::place::owner::{FitSince, HandoverPlan};
 use super::choice::stuck::turns::StrandedTimers;
 use super::move_times::MoveTimes;
 use super::proposal::Proposal;
@@ -46,8 +46,7 @@ pub(super) struct Owning {
     leave_at: Time,
     /// How many handovers were called off under this claim.
     call_offs: u32,
-    /// When the claim was applied, or a handover was last called off.
-    resting_since: Time,
+    fit_since: FitSince,
     request_ids: Vec<String>,
     in_sync: bool,
     has_to_correct: bool,
@@ -71,7 +70,7 @@ impl Owning {
             calm_at: now.time + SIGNATURE_LIFETIME,
             leave_at: now.time,
             call_offs: 0,
-            resting_since: now.time,
+            fit_since: FitSince::default(),
             request_ids: Vec::new(),
             in_sync: false,
             has_to_correct: true,
@@ -115,8 +114,8 @@ impl Owning {
         &self.stranded
     }
 
-    pub(super) fn resting_since(&self) -> Time {
-        self.resting_since
+    pub(super) fn fit_since(&self) -> &FitSince {
+        &self.fit_since
     }
 
     /// Returns true if this member may still have to correct a route. Ignores problems that only an operator can fix: a
@@ -147,10 +146,10 @@ impl Owning {
         self.recall.propose(now.time, Command::Recall { term: self.term, at })
     }
 
-    /// Delays the next automatic handover after one has been cancelled.
+    /// Delays the next automatic handover after one has been cancelled. The wait for a return starts over.
     pub(super) fn delay_next_handover(&mut self, now: Now) {
         self.call_offs = self.call_offs.saturating_add(1);
-        self.resting_since = now.time;
+        self.fit_since = FitSince::default();
         self.leave_at = now.time + HANDOVER_RETRY.after(self.call_offs);
     }
 }
@@ -214,10 +213,11 @@ impl Engine {
         let now = facts.now;
         let (routes, is_advancing) = (self.route_states(facts, o), o.swaps.is_advancing(now, STRANDED_LIMIT));
         o.stranded.follow(facts, &routes, is_advancing);
+        o.fit_since.follow(facts);
         if now < o.leave_at || !self.has_lease(now) {
             return None;
         }
-        facts.due_handover(&self.owner_state(o, routes))
+        facts.due_handover(&Self::owner_state(o, routes))
     }
 
     /// Resets the swap state of each route whose assigned server has changed in the ledger.

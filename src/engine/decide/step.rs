@@ -126,12 +126,12 @@ impl Engine {
             }
             self.reachability = next;
         }
-        // Standings are needed only for an assignment, for a failback, or while the local health check fails.
+        // Standings are needed only for an assignment, or while the local health check fails.
         let is_assigning = self.routing() == Routing::Zonal
             || self.needs_upgraded_members()
             || self.ledger.assignment.has_elastic_ips();
         let was_missed: Vec<bool> = self.standings.iter().map(|(_, record)| record.is_missed).collect();
-        self.standings = if is_assigning || self.settings.tunable.failback || self.health().is_unhealthy() {
+        self.standings = if is_assigning || self.health().is_unhealthy() {
             self.standings.next(&self.facts(), self.lease_deadline())
         } else {
             Standings::default()

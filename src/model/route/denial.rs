@@ -8,8 +8,8 @@
 /// by its text, because the SDK exposes a credential provider's error only as a string.
 pub const NEEDS_LOGIN: &str = "for which a person has to log in";
 
-/// The kind of policy that has denied a call.
-#[derive(Clone, Copy, Debug)]
+/// The kind of policy that has denied a call. The members exchange its number, so add a new kind at the end.
+#[derive(Clone, Copy)]
 enum Policy {
     ServiceControl,
     ResourceControl,
@@ -40,7 +40,7 @@ impl Policy {
 
 /// Identifies the policy that has denied a call, by its kind and the caller's role.
 pub(super) fn policy(message: &str) -> String {
-    format!("{:?}/{}", Policy::of(message), Caller::of(message).name.unwrap_or_default())
+    format!("{}/{}", Policy::of(message) as u8, Caller::of(message).name.unwrap_or_default())
 }
 
 /// Returns advice on how to grant the permission for a denied call.

@@ -51,16 +51,16 @@ impl CloudError {
             Self::Unauthorized { action, message, .. } => {
                 format!("{label}/{action}/{}", denial::policy(message))
             }
-            Self::Credentials { message } => format!("{label}/{}", denial::credentials(message).0),
+            // Only the message tells these apart, and it names no table.
+            Self::Credentials { .. } | Self::Unreachable { .. } | Self::Garbled { .. } => String::new(),
             Self::NotFound { action, code, .. } | Self::Other { action, code, .. } => {
                 format!("{label}/{action}/{code}")
             }
-            Self::Clock { .. } | Self::Unreachable { .. } => label.to_owned(),
+            Self::Clock { .. } => label.to_owned(),
             Self::Throttled { action }
             | Self::Timeout { action, .. }
             | Self::SlowRead { action, .. }
             | Self::Dropped { action }
-            | Self::Garbled { action, .. }
             | Self::DryRunIgnored { action } => format!("{label}/{action}"),
         }
     }

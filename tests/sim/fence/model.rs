@@ -422,10 +422,12 @@ impl World {
             .reign
             .as_mut()
             .filter(|_| member.role == Role::Leader && self.transfers < bounds.transfers)?;
-        reign.is_transferred = true;
         self.network.insert(Message::Transfer { from, to, term: reign.term });
         self.transfers += 1;
-        self.publish_permit(bounds, from, true)
+        // The engine closes the gate when the handover begins, and spends the term only with the trigger.
+        self.publish_permit(bounds, from, true)?;
+        self.members[from].reign.as_mut()?.is_transferred = true;
+        Some(())
     }
 
     /// Only the term is on disk (`raft/quarantine.rs`).

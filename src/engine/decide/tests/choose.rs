@@ -14,7 +14,8 @@ const FIT: Change = |_| {};
 const BARRED: Change = |offer| offer.obstacle = Obstacle::Barred;
 const LAST_RESORT: Change = |offer| offer.obstacle = Obstacle::LastResort;
 const UNKNOWN: Change = |offer| offer.service = Unknown;
-const AT_MAXCONN: Change = |offer| offer.drawback = Difference::Full;
+const AT_MAXCONN: Change = |offer| offer.drawback = Difference::AtMaxconn;
+const LACKS_PORT: Change = |offer| offer.drawback = Difference::MissingPort(443);
 const DENIED: Change = |offer| offer.drawback = Difference::Denied;
 const NOTICE: Change = |offer| offer.notice = Due;
 const JUST_FAILED: Change = |offer| offer.hold = secs(7);
@@ -52,6 +53,8 @@ fn clients_leave_a_failing_member_for_a_better_one() {
         (Partial, AT_MAXCONN, "b for Failure"),
         (Partial, UNKNOWN, "[Service, Obstacle]"),
         (Partial, LAST_RESORT, "[Obstacle, Obstacle]"),
+        (Partial, LACKS_PORT, "[Drawback, Obstacle]"),
+        (Absent, LACKS_PORT, "b for Failure"),
         (Absent, UNKNOWN, "[Service, Obstacle]"),
         (Nothing, |offer| offer.service = Absent, "b for Failure"),
         (Nothing, |offer| offer.service = Nothing, "[Service, Obstacle]"),
@@ -94,7 +97,7 @@ fn an_imminent_notice_lowers_the_demands() {
 
 #[test]
 fn the_best_offer_wins() {
-    let worst_first = [LAST_RESORT, UNKNOWN, DENIED, AT_MAXCONN, NOTICE, JUST_FAILED, FIT];
+    let worst_first = [LAST_RESORT, LACKS_PORT, UNKNOWN, DENIED, AT_MAXCONN, NOTICE, JUST_FAILED, FIT];
     for pair in worst_first.windows(2) {
         assert_eq!(decision(serving(Nothing), &pair[..1], &pair[1..]), "c for Failure");
     }
@@ -107,7 +110,7 @@ fn clients_skip_a_member_that_would_pass_them_on() {
 }
 
 #[test]
-fn only_a_notice_overrides_a_pause() {
+fn a_notice_moves_clients_that_are_kept() {
     let paused = |source| Source { keep: Some(Keep::Paused), ..source };
     assert_eq!(decision(paused(serving(Nothing)), &[], &[]), "Kept(Paused)");
     assert_eq!(decision(paused(serving(Full).leaving(Departure::Forced)), &[], &[]), "Kept(Paused)");

@@ -52,6 +52,18 @@ fn fault_28_one_that_comes_and_goes_is_not_gone_back_to() {
 }
 
 #[test]
+fn a_drawback_that_comes_and_goes_restarts_the_wait() {
+    let mut w = b_is_better();
+    for is_full in [true, false].repeat(4) {
+        w.peer("b", |p| p.is_full = is_full);
+        w.run(secs(5));
+    }
+    assert!(w.transfers().is_empty());
+    w.run(secs(6));
+    assert_eq!(w.transfers().first(), Some(&B));
+}
+
+#[test]
 fn the_new_owner_holds_it_for_min_hold_even_if_the_better_one_is_well() {
     let mut w = World::failed_over_with(|s| {
         s.tunable.failback = true;

@@ -160,6 +160,17 @@ fn fault_38_a_denied_member_is_no_target_and_the_refusal_says_what_to_add() {
 }
 
 #[test]
+fn force_overrides_a_denial_of_every_table() {
+    let mut w = World::steady();
+    w.peer("b", |p| p.denied = ["rtb-1", "rtb-2"].map(|id| (table(id), "not allowed".to_owned())).into());
+    let (to, reason) = (Some(name("b")), crate::ledger::Reason::asked());
+    let transfer = Requested::Transfer { to, reason, mode: TransferMode::Do, by: RequestedBy::Operator };
+    w.request(1, transfer, WhilePaused::Move);
+    w.run(ms(100));
+    assert_eq!(w.transfers(), [B]);
+}
+
+#[test]
 fn fault_38_a_swap_says_what_a_dry_run_says() {
     let mut w = World::failed_over();
     w.hands.swap = false;

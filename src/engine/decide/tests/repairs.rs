@@ -235,7 +235,7 @@ fn fault_40_a_missing_route_is_told_once_and_created_only_where_that_is_allowed(
     let command = "create it with aws ec2 create-route --route-table-id rtb-1 --destination-cidr-block 192.168.77.10/32 \
                    --network-interface-id eni-a, or ";
     assert!(error.contains(command), "fault 40: {error}");
-    let words = |s: &Notice| matches!(s, Notice::RouteMissing { words, .. } if words == error);
+    let words = |s: &Notice| matches!(s, Notice::RouteMissing { words, .. } if *words == error);
     assert_eq!(w.stories(words), 1, "the log has it as well");
     let w = missing(true);
     let create = |e: &Effect| matches!(e, Effect::Swap(s, _) if s.verb == vipd_model::route::Verb::Create);

@@ -75,7 +75,7 @@ fn a_partly_served_table_waits_for_a_member_that_has_just_failed() {
     w.reports("b", serves_some);
     w.reports("c", |_| {});
     w.run(secs(9));
-    let why = "c has just failed, and has to stay healthy first (policy.min_hold_s)";
+    let why = "c has failed, and has to stay healthy first (policy.min_hold_s)";
     assert_eq!((w.targets(), staying(&w)), ("abb".into(), vec![format!("[rtb-2, rtb-3] on b: {why}")]));
     w.run(secs(2));
     assert_eq!((w.targets(), staying(&w)), ("acc".into(), vec![]));

@@ -99,7 +99,8 @@ impl Facts<'_> {
                 member.service() == Service::Partial && self.service() >= Service::Partial
             }
             (Refusal::CutOff(..), _) => needs_no_access,
-            (Refusal::Denied(..), Named) if !self.is_denied_more(member) => true,
+            // A permission that only this member lacks is a drawback, which the operator can override.
+            (Refusal::Denied(..), Named) => true,
             (Refusal::Denied(..), _) => needs_no_access || member.access != Access::NoTable,
             // Such a member is the last resort: a move to it resets the open connections, but an outage is worse.
             (Refusal::TooOld(..), _) => needs_no_access || self.service() >= Service::Partial,

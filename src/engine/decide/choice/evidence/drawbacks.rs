@@ -32,7 +32,7 @@ pub enum Difference {
     /// That is no loss, but no proof of a gain either: the target may have forgotten that a server is in maintenance.
     FewerProxiesDown,
     MoreProxiesDown(u32),
-    Full,
+    AtMaxconn,
     /// The target would become the owner, and lacks a permission that the present one has.
     Denied,
     MissingPort(u16),
@@ -59,7 +59,7 @@ impl fmt::Display for Difference {
             Self::None => f.write_str("nothing differs"),
             Self::FewerProxiesDown => f.write_str("fewer of its frontends and backends are down"),
             Self::MoreProxiesDown(_) => f.write_str("more of its frontends or backends are down"),
-            Self::Full => f.write_str("its HAProxy is at maxconn"),
+            Self::AtMaxconn => f.write_str("its HAProxy is at maxconn"),
             Self::Denied => f.write_str("it lacks a permission"),
             Self::MissingPort(port) => write!(f, "no other member can connect to its port {port}"),
         }
@@ -92,7 +92,7 @@ impl Drawbacks {
             return Difference::MissingPort(port);
         }
         if self.is_full && !(source.is_full && source.serves) {
-            return Difference::Full;
+            return Difference::AtMaxconn;
         }
         // Clients that have to escape are best off where the fewest proxies are down.
         let usual = if source.serves { source.proxies_down } else { Some(0) };

@@ -43,20 +43,6 @@ impl Service {
         self < Service::Absent
     }
 
-    /// The worst grade for which clients should leave a member with this one, or `None` if they should stay. A doubt moves
-    /// nobody, and only clients that get nothing go to a member that is not known to serve in full.
-    pub fn worst_replacement(self) -> Option<Self> {
-        match self {
-            Service::Full | Service::Unknown => None,
-            Service::Partial | Service::Absent => Some(Service::Full),
-            Service::Nothing => Some(Service::Absent),
-        }
-    }
-
-    pub fn gives_way_to(self, other: Self) -> bool {
-        self.worst_replacement().is_some_and(|worst| other <= worst)
-    }
-
     /// The worst grade at which clients that have this one probably lose nothing.
     pub fn worst_match(self) -> Self {
         self.max(Service::Unknown)

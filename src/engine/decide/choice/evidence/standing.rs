@@ -1,6 +1,7 @@
-//! Tracks each member's *standing*, that is, how fit it is to serve clients, and when that standing last changed.
+//! Tracks each member's *standing*, that is, how fit it is to serve clients, and when that standing last changed. This
+//! includes rule 4 of CHOICE.md, which says when a member is lost.
 //!
-//! This is rule 4 of CHOICE.md. Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
+//! Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
 //! loss of a follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps
 //! its resources in four cases:
 //!
@@ -125,7 +126,7 @@ impl StandingRecord {
 }
 
 /// The records of all voters except witnesses. They are kept only when a decision needs them: with zonal routing, with
-/// Elastic IPs, with `policy.failback`, or during a failure of the local health check.
+/// Elastic IPs, or during a failure of the local health check.
 #[derive(Debug, Default)]
 pub struct Standings {
     records: BTreeMap<Name, StandingRecord>,
@@ -158,7 +159,7 @@ impl Standings {
     pub fn has_failed(&self, name: &Name) -> bool {
         self.get(name).is_some_and(|record| {
             let is_certain = record.departure.is_none() && record.standing != Standing::InDoubt;
-            is_certain && record.service.gives_way_to(Service::Full)
+            is_certain && record.service >= Service::Partial
         })
     }
 
@@ -384,9 +385,9 @@ impl Facts<'_> {
         self.members.contacts_with(member.name()).filter_map(|contact| contact.serves).min()
     }
 
-    /// Returns how long `member` may go without acknowledging an append. The timeout is longer than a lease, so that a
-    /// stalled leader never declares a healthy follower lost. If the leader stalls for that long, its lease expires,
-    /// and the measurement of the follower's silence starts over.
+    /// Returns how long `member` may go without acknowledging an append: 250 ms with the default timings (rule 4). The
+    /// timeout is longer than a lease, so that a stalled leader never declares a healthy follower lost. If the leader
+    /// stalls for that long, its lease expires, and the measurement of the follower's silence starts over.
     fn timeout(&self, member: &MemberState<'_>) -> Duration {
         self.settings.election_max * 5 / 4 + sync_allowance(member.disk())
     }

@@ -31,7 +31,7 @@ pub enum Returns {
     Never,
     /// When nothing speaks against that member (rule 7 of CHOICE.md).
     WhenFit,
-    /// At once, because they follow a move of the VIP that has been checked already.
+    /// At once, because an operator wants the Elastic IPs on the owner.
     Forced,
 }
 

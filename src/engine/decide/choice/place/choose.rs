@@ -11,6 +11,14 @@
 //! | The motive sets limits for the target. | 1, 2, 7 | [`Source::limits`] |
 //! | Clients that are being served wait for a member that has just failed. | 7, 8 | [`Source::wait_for`] |
 //! | They go to the best of the remaining members. | 3 | [`Offer::rank`], and then the caller's `tie` |
+//!
+//! What differs between the VIP and a resource comes in as data:
+//!
+//! | | the VIP | a route table or an Elastic IP |
+//! |---|---|---|
+//! | ties (rule 3) | priority, in `vip.rs` | zone and load, in `assignment.rs` |
+//! | who stays on a silent member (rule 5) | `elected.rs` | `possible_server.rs` |
+//! | who is a [`Home`] (rule 7) | `owner.rs` | `servers.rs` |
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -92,9 +100,10 @@ impl Source {
         let no_loss =
             Limits { service: self.service.worst_match(), drawback: Difference::HARMLESS, ..Limits::ANY };
         match motive {
-            // Rule 1. Only clients that get nothing go to a member that is not known to serve in full.
+            // Rule 1. Clients that are partly served do not trade that for a member that lacks a port.
             Motive::Failure => Limits {
                 service: self.service.worst_replacement().unwrap_or(Service::Full),
+                drawback: if self.service.is_up() { Difference::Denied } else { Difference::WORST },
                 obstacle: if self.service == Service::Nothing { Obstacle::Refused } else { self.obstacle },
                 ..Limits::ANY
             },
@@ -107,7 +116,7 @@ impl Source {
             // The target's host has to stay up longer. With minutes left, a small drawback is better than an outage.
             Motive::Notice if self.notice == NoticeUrgency::Imminent => Limits {
                 obstacle: Obstacle::None,
-                drawback: Difference::Full,
+                drawback: Difference::AtMaxconn,
                 notice: NoticeUrgency::Due,
                 ..no_loss
             },
@@ -133,6 +142,22 @@ impl Source {
     }
 }
 
+impl Service {
+    /// Rule 1: the worst grade for which clients leave a member with this one, or `None` if they stay. A doubt moves nobody,
+    /// and only clients that get nothing go to a member that is not known to serve in full.
+    fn worst_replacement(self) -> Option<Self> {
+        match self {
+            Service::Full | Service::Unknown => None,
+            Service::Partial | Service::Absent => Some(Service::Full),
+            Service::Nothing => Some(Service::Absent),
+        }
+    }
+
+    pub fn gives_way_to(self, other: Self) -> bool {
+        self.worst_replacement().is_some_and(|worst| other <= worst)
+    }
+}
+
 /// What the clients would get from another member.
 #[derive(Clone, Copy, Debug)]
 pub struct Offer<'a> {
@@ -149,7 +174,7 @@ pub struct Offer<'a> {
 impl Offer<'_> {
     /// Rule 3. The parts are compared in order, and lower is better.
     fn rank(&self) -> impl Ord + use<> {
-        (self.obstacle, self.service, self.drawback, self.notice, !self.hold.is_zero())
+        (self.obstacle, self.drawback.lowers(self.service), self.drawback, self.notice, !self.hold.is_zero())
     }
 
     /// Returns true if a notice from AWS would move the clients on from this member to `other` at once.
@@ -201,6 +226,7 @@ pub enum Motive {
 /// Why a member keeps its clients in spite of a failure or a departure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
+    /// The callers do not set this for a member that is lost or stopping, or for a move that an operator forces.
     Paused,
     /// The member might not have failed, or all members might have.
     InDoubt,

@@ -1,13 +1,14 @@
 //! Decides whether the owner hands over by itself. It does if [`choose`](super::choose::choose) moves the VIP, or if another
 //! member should get a turn at correcting a route (`stuck/turns.rs`).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::choose::{Decision, Home, Keep, Motive, Obstacle, Offer, Source};
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
-use crate::decide::choice::evidence::members::Departure;
-use crate::decide::choice::evidence::standing::Standings;
+use crate::decide::choice::evidence::members::{Departure, MemberState};
+use crate::decide::choice::evidence::service::Service;
 use crate::decide::choice::stuck::stranded::RouteState;
 use crate::decide::choice::stuck::turns::StrandedTimers;
 use crate::ledger::{Cause, Reason};
@@ -18,9 +19,19 @@ pub struct OwnerState<'a> {
     /// The state of each route. Empty in the steady state, where no route can be stranded.
     pub routes: Vec<RouteState<'a>>,
     pub stranded: &'a StrandedTimers,
-    pub standings: &'a Standings,
-    /// When the owner claimed the VIP, or last cancelled a handover. The wait for a return begins no earlier.
-    pub resting_since: Time,
+    pub fit_since: &'a FitSince,
+}
+
+/// For each member to which the VIP might return, since when nothing has spoken against that. The times begin with the claim.
+#[derive(Debug, Default)]
+pub struct FitSince(BTreeMap<Name, Time>);
+
+impl FitSince {
+    pub fn follow(&mut self, facts: &Facts<'_>) {
+        let fit = facts.members.others.iter().filter(|member| facts.is_fit_for_return(member));
+        let since = |name: &Name| self.0.get(name).copied().unwrap_or(facts.now);
+        self.0 = fit.map(|member| (member.name().clone(), since(member.name()))).collect();
+    }
 }
 
 /// A move that is delayed, because its target has not been healthy for long enough.
@@ -101,12 +112,11 @@ impl Facts<'_> {
     }
 
     /// The VIP returns to a member with a higher priority if `policy.failback` is on, and to the member that has kept the
-    /// Elastic IPs. The last move has to be finished. The member needs a sound disk, or it might lose the election.
+    /// Elastic IPs. The last move has to be finished.
     fn home(&self, offer: &Offer<'_>, state: &OwnerState<'_>) -> Option<Home> {
-        let member = self.members.get(offer.name)?;
         let is_move_done = self.ledger.claim.as_ref().is_some_and(|claim| claim.done);
-        if self.is_paused() || !is_move_done || offer.obstacle == Obstacle::Barred || member.disk().is_some()
-        {
+        let is_sound = self.members.get(offer.name).is_some_and(is_sound);
+        if self.is_paused() || !is_move_done || offer.obstacle == Obstacle::Barred || !is_sound {
             return None;
         }
         let priority = match self.higher_priority(offer.name) {
@@ -114,9 +124,23 @@ impl Facts<'_> {
             None if self.has_kept_elastic_ips(offer.name) => 0,
             None => return None,
         };
-        let until_healthy = self.wait_left(offer.name, state.standings.get(offer.name)?)?;
-        let until_rested = self.return_wait(offer.name).saturating_sub(self.now.since(state.resting_since));
-        Some(Home { priority, wait: until_healthy.max(until_rested) })
+        let fit_for = state.fit_since.0.get(offer.name).map(|since| self.now.since(*since));
+        Some(Home {
+            priority,
+            wait: self.return_wait(offer.name).saturating_sub(fit_for.unwrap_or_default()),
+        })
+    }
+
+    /// Returns true if the VIP could return to `member` once it has waited. A drain does not count against the member.
+    fn is_fit_for_return(&self, member: &MemberState<'_>) -> bool {
+        let may_be_home =
+            self.higher_priority(member.name()).is_some() || self.has_elastic_ips(member.name());
+        if !may_be_home || !is_sound(member) {
+            return false;
+        }
+        let home = Some(Home { priority: 0, wait: Duration::ZERO });
+        let offer = Offer { home, ..self.offer(member, &TargetFilter::Server) };
+        member.is_drained || self.choose_owner(&Source::serving(Service::Full), &[offer]).moves_to().is_some()
     }
 
     /// Returns the priority of `name`, if that is a reason for a failback.
@@ -159,4 +183,12 @@ impl Facts<'_> {
             }
         }
     }
+}
+
+/// A member with a sick disk might lose the election.
+fn is_sound(member: &MemberState<'_>) -> bool {
+    member.is_present()
+        && !member.is_stopping()
+        && member.service() == Service::Full
+        && member.disk().is_none()
 }

@@ -64,7 +64,7 @@ impl PossibleServer {
         Offer {
             name: &self.name,
             obstacle: if self.standing.takes() { obstacle_of(self.service) } else { Obstacle::Barred },
-            service: drawback.lowers(self.service),
+            service: self.service,
             drawback,
             notice: self.notice,
             hold: self.hold,

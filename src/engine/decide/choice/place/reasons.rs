@@ -35,10 +35,9 @@ impl Facts<'_> {
     pub(super) fn why_resource_stays(&self, decision: &Decision<'_>) -> Option<String> {
         match decision {
             Decision::Move { .. } => None,
-            Decision::Wait { to, .. } => Some(format!(
-                "{} has just failed, and has to stay healthy first (policy.min_hold_s)",
-                to.name
-            )),
+            Decision::Wait { to, .. } => {
+                Some(format!("{} has failed, and has to stay healthy first (policy.min_hold_s)", to.name))
+            }
             Decision::Stay(stay) => why_clients_stay(stay, |offer, objection| {
                 self.explain_for_resource(offer, objection).without_quote()
             }),
@@ -113,9 +112,7 @@ impl Facts<'_> {
             )),
             (Objection::Service, Some(Health::Unhealthy(why))) => Refusal::Unhealthy(name, why.clone()),
             (Objection::Service, Some(Health::Absent(why))) => Refusal::Worse(name, without_haproxy(why)),
-            (Objection::Service, Some(Health::Unknown(why))) if offer.service == member.service() => {
-                Refusal::HealthUnknown(name, why.clone())
-            }
+            (Objection::Service, Some(Health::Unknown(why))) => Refusal::HealthUnknown(name, why.clone()),
             (Objection::Service | Objection::Drawback, _) => match self.further_denial(member) {
                 Some(why) if offer.drawback == Difference::Denied => Refusal::Denied(name, why.to_owned()),
                 _ => Refusal::Worse(name, offer.drawback.to_string()),
@@ -129,7 +126,9 @@ impl Facts<'_> {
 fn why_clients_stay(stay: &Stay<'_>, explain: impl Fn(&Offer<'_>, Objection) -> String) -> Option<String> {
     let why = match stay {
         Stay::NoMotive | Stay::Kept(Keep::Paused) => return None,
-        Stay::Kept(Keep::InDoubt) => "the other members may have the same failure",
+        Stay::Kept(Keep::InDoubt) => {
+            "vipd is not yet sure that this member has failed, and that no other has"
+        }
         Stay::Kept(Keep::ElasticIp) => {
             "HAProxy there may still serve, and a move would reset every connection"
         }

@@ -15,7 +15,11 @@ use vipd_model::Name;
 
 impl Facts<'_> {
     /// Returns the member that gets the VIP from the local one. That is `named`, or else the best member.
-    pub fn successor(&self, named: Option<&Name>, departure: Departure) -> Result<Successor, Refusal> {
+    pub fn requested_successor(
+        &self,
+        named: Option<&Name>,
+        departure: Departure,
+    ) -> Result<Successor, Refusal> {
         if let Some(name) = named {
             let named = Successor { name: name.clone(), filter: TargetFilter::Named, departure };
             return self.check_successor(&named).map(|()| named);

@@ -55,12 +55,11 @@ impl Facts<'_> {
         } else {
             Obstacle::None
         };
-        let drawback = self.drawback_of(member);
         Offer {
             name: member.name(),
             obstacle,
-            service: drawback.lowers(member.service()),
-            drawback,
+            service: member.service(),
+            drawback: self.drawback_of(member),
             notice: member.outlook(),
             hold: self.hold_left(member.name()),
             home: None,

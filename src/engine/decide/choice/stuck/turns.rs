@@ -1,6 +1,6 @@
-//! Turns (rule 6 of CHOICE.md): if the clients of a route have had no service for some seconds, the owner hands over, which gives another
-//! member a *turn* at restoring the service. This rule looks only at the result, so it also covers causes that no other
-//! rule detects.
+//! Turns, which are rule 6 of CHOICE.md: if the clients of a route have had no service for some seconds, the owner hands
+//! over, which gives another member a *turn* at restoring the service. This rule looks only at the result, so it also covers
+//! causes that no other rule detects.
 //!
 //! A member is *abler* if it has proved that it can do what the owner cannot. It gets its turn at once. A turn moves the
 //! routes that follow the owner, so while some of those work, only an abler member gets a turn for a denied table or for a new

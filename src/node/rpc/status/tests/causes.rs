@@ -57,9 +57,21 @@ fn members_share_a_denial_only_if_its_remedy_is_the_same() {
 }
 
 #[test]
+fn members_with_different_credential_problems_keep_their_remedies() {
+    let mut scene = Scene::steady();
+    for (name, message) in [("az-b", "sts:AssumeRole is denied"), ("az-c", "no provider")] {
+        let error = CloudError::Credentials { message: message.into() }.explain();
+        let (cloud_error, cloud_error_parts) = (error.to_string(), vipd_api::errors::parts(Some(&error)));
+        scene.say(name, proto::Member { cloud_error, cloud_error_parts, ..standby(name) });
+    }
+    let all = scene.view().status().problem_details;
+    assert!(all.len() == 2 && !all[1].repeats_cause && all[0].remedy != all[1].remedy, "{all:#?}");
+}
+
+#[test]
 fn a_denial_from_an_older_member_is_shown_whole() {
     let mut scene = Scene::steady();
-    let mut report = denied("az-b", "identity-based policy");
+    let mut report = denied("az-b", &"very ".repeat(130));
     report.rights.iter_mut().for_each(|right| right.error_parts = None);
     scene.say("az-b", report.clone());
     assert!(scene.only_problem().line().ends_with(&report.rights[0].error));

@@ -17,7 +17,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.support.wait import WebDriverWait
 
 # `vipctl status` prints this in an outage (docs/TUTORIAL.md).
-MESSAGE = "no quorum: the routes stay as they are"
+MESSAGE = "no majority: the routes stay as they are"
 
 
 class Page(HTMLParser):

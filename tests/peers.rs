@@ -93,7 +93,7 @@ async fn restarted() -> Member {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir.path().join("data"));
     let store = open(&config);
-    store.set_group(GROUP).await.expect("the group is kept");
+    store.set_group(GROUP).await.expect("the cluster is kept");
     drop(store);
     let store = open(&config);
     assert!(!store.is_fresh());
@@ -343,7 +343,7 @@ async fn hole_9_a_removed_member_lends_no_vote_and_takes_no_transfer() {
     refusals.push(m.client.transfer(transfer).await.expect_err("a transfer"));
     for refused in refusals {
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
-        assert!(refused.message().contains("the group has removed this member"), "{refused}");
+        assert!(refused.message().contains("the cluster has removed this member"), "{refused}");
     }
     // Taken in again, it votes again.
     m.client.append(members_are(&m, 2, &[98, 99, m.me.0])).await.expect("it is taken in again");
@@ -412,7 +412,7 @@ async fn one_that_does_not_lead_takes_nobody_in() {
     };
     let answer = m.client.join(request).await.expect("an answer").into_inner();
     assert!(!answer.taken_in);
-    assert!(answer.reason.contains("not the leader"), "{}", answer.reason);
+    assert!(answer.reason.contains("not the owner"), "{}", answer.reason);
 }
 
 #[tokio::test]

@@ -170,7 +170,10 @@ async fn status_names_what_is_wrong() {
     ] {
         assert!(lines.contains(&expected), "{expected:?} in {lines:#?}");
     }
-    assert!(!lines.iter().any(|line| line.contains("may not own")), "drained says it already");
+    assert!(
+        !lines.iter().any(|line| line.contains("is not allowed to become the owner")),
+        "drained says it already"
+    );
     assert_eq!(code(output.status), 0);
 }
 
@@ -239,7 +242,7 @@ async fn status_without_a_quorum_is_printed_and_exits_3() {
     assert!(page.starts_with("edge  no-quorum   owner az-b   leader none"), "{page}");
     assert!(page.contains("  ! no leader since 12 s\n") && page.contains("rtb-0a"), "{page}");
     let words = text(&output.stderr);
-    assert!(words.starts_with("error: edge has no quorum\nnext: "), "{words}");
+    assert!(words.starts_with("error: edge has no majority\nnext: "), "{words}");
 
     let output = vipctl(&[&endpoint], &["status", "-o", "json"]).await;
     assert_eq!(code(output.status), 3);
@@ -392,7 +395,7 @@ async fn a_history_of_one_that_is_cut_off_says_so() {
     fake.script(|s| s.local = no_quorum());
     let output = vipctl(&[&fake.on_tcp().await], &["history"]).await;
     let lines: Vec<&str> = text(&output.stdout).lines().take(3).collect();
-    let says = "  ! it has no quorum: newer moves may be missing; ask another member: --endpoint URL";
+    let says = "  ! it has no majority: newer moves may be missing; ask another member: --endpoint URL";
     assert_eq!((code(output.status), lines), (0, vec!["edge   seen by az-b", says, ""]));
 }
 

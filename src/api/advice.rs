@@ -6,7 +6,7 @@ use crate::proto::{self, Problem};
 use vipd_model::{DiskProblem, Release, UPGRADE_ADVICE};
 
 /// The message for a lost quorum when `policy.on_quorum_loss` has its default value.
-pub const NO_QUORUM: &str = "no quorum: the routes stay as they are, and the VIP cannot fail over";
+pub const NO_QUORUM: &str = "no majority: the routes stay as they are, and the VIP cannot fail over";
 
 /// The advice shown when a member is unhealthy because it lacks a backend that works on another member.
 pub const PROXIES_MAY_DIFFER: &str = "if that is intended, take the name out of health.required_backends, or set \
@@ -34,7 +34,7 @@ pub fn held(status: &proto::Status) -> Vec<Problem> {
     let paused = status.paused_since.as_ref().map(|since| {
         Problem::new(
             Kind::Paused,
-            format!("paused since {since}: the VIP moves only if the leader dies or stops"),
+            format!("paused since {since}: the VIP moves only if its owner dies or stops"),
         )
         .with_remedy("vipctl resume")
     });
@@ -53,9 +53,11 @@ pub fn lingering(status: &proto::Status) -> Vec<Problem> {
     per_member(&status.members, |m, _| {
         let name = &m.name;
         let summary = format!("{name} is a learner for {} s, and no change is under way", m.learner_for_s?);
-        let remedy =
-            format!("vipctl member promote {name}, the same replace again, or vipctl member remove {name}");
-        Some(Problem::new(Kind::LearnerLingers, summary).with_remedy(remedy))
+        let problem =
+            Problem::new(Kind::LearnerLingers, summary).with_remedy(format!("vipctl member promote {name}"));
+        Some(problem.with_remark(format!(
+            "after an interrupted vipctl member replace, repeat that instead. To give up: vipctl member remove {name}"
+        )))
     })
 }
 

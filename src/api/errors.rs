@@ -27,6 +27,10 @@ impl proto::Member {
     pub fn explain_cloud_error(&self) -> Explanation {
         read(&self.cloud_error, self.cloud_error_parts.as_ref())
     }
+
+    pub fn explain_ineligibility(&self) -> Explanation {
+        read(&self.not_eligible, self.not_eligible_parts.as_ref())
+    }
 }
 
 impl proto::Route {

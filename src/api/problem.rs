@@ -31,6 +31,7 @@ words! {
         Unhealthy = "unhealthy",
         HealthUnknown = "health-unknown",
         NotEligible = "not-eligible",
+        CannotAnswer = "cannot-answer",
         Ec2Unreachable = "ec2-unreachable",
         PermissionDenied = "permission-denied",
         SecondHaproxy = "second-haproxy",
@@ -129,8 +130,8 @@ impl Problem {
         Self { cause: String::new(), reason: quote(reason), ..self }
     }
 
-    /// Sets the problem's cause and reason from an EC2 error. If `error` has a remedy, that replaces the problem's.
-    pub fn because_of_ec2(self, error: &Explanation) -> Self {
+    /// Sets the problem's cause and reason from `error`. If `error` has a remedy, that replaces the problem's.
+    pub fn because_of(self, error: &Explanation) -> Self {
         let cause = quote(&error.cause);
         if error.remedy.is_empty() {
             // The reason may be the whole text of an older member, whose advice is at the end.
@@ -143,15 +144,26 @@ impl Problem {
         Self { remedy: remedy.into(), ..self }
     }
 
-    /// Puts `step` before the rest of the remedy.
-    pub fn first(self, step: &str) -> Self {
-        Self { remedy: joined(step, "; ", &self.remedy), ..self }
+    /// Makes `step` the remedy. An earlier remedy becomes the first remark.
+    pub fn first(mut self, step: &str) -> Self {
+        let earlier = std::mem::replace(&mut self.remedy, step.to_owned());
+        self.remarks.splice(..0, Some(earlier).filter(|earlier| !earlier.is_empty()));
+        self
     }
 
-    /// Appends `step` to the remedy.
+    /// Makes `step` the remedy if there is none, and otherwise the last remark.
     pub fn then(self, step: &str) -> Self {
-        let remedy = if self.remedy.is_empty() { step.to_owned() } else { joined(&self.remedy, "; ", step) };
-        Self { remedy, ..self }
+        if self.remedy.is_empty() { self.with_remedy(step) } else { self.with_remark(step) }
+    }
+
+    pub fn with_remark(mut self, remark: impl Into<String>) -> Self {
+        self.remarks.push(remark.into());
+        self
+    }
+
+    /// Gives this problem the cause and the advice of `other`.
+    pub fn like(self, Self { cause, reason, remedy, remarks, .. }: Self) -> Self {
+        Self { cause, reason, remedy, remarks, ..self }
     }
 
     pub fn of_members(self, members: impl IntoIterator<Item = impl ToString>) -> Self {
@@ -176,21 +188,30 @@ impl Problem {
         joined(&self.summary, ": ", &self.reason)
     }
 
-    /// Returns the remedy. If the remedy mentions the first resource but omits others, appends "likewise for ...".
     pub fn full_remedy(&self) -> String {
+        self.for_all_resources(&self.remedy)
+    }
+
+    pub fn full_remarks(&self) -> Vec<String> {
+        self.remarks.iter().map(|remark| self.for_all_resources(remark)).collect()
+    }
+
+    /// Appends "likewise for ..." if `advice` mentions the first resource but omits others.
+    fn for_all_resources(&self, advice: &str) -> String {
         match self.resources.as_slice() {
             [first, others @ ..]
-                if others.iter().any(|id| !self.remedy.contains(id)) && self.remedy.contains(first) =>
+                if others.iter().any(|id| !advice.contains(id)) && advice.contains(first) =>
             {
-                format!("{}; likewise for {}", self.remedy, Names::of(others))
+                format!("{advice}; likewise for {}", Names::of(others))
             }
-            _ => self.remedy.clone(),
+            _ => advice.to_owned(),
         }
     }
 
-    /// Formats the statement and the remedy as one line, for the `problems` and `warnings` fields of a status.
+    /// Formats the statement, the remedy and the remarks as one line, for the `problems` and `warnings` fields of a status.
     pub fn line(&self) -> String {
-        joined(&self.statement(), "; ", &self.full_remedy())
+        let advice = [self.full_remedy()].into_iter().chain(self.full_remarks());
+        advice.fold(self.statement(), |line, part| joined(&line, "; ", &part))
     }
 
     /// Identifies the problem's cause. Empty if the problem quotes no reason.
@@ -203,7 +224,8 @@ impl Problem {
     }
 
     fn can_share_a_line(&self, other: &Self) -> bool {
-        let has_same_words = (&self.reason, &self.remedy) == (&other.reason, &other.remedy);
+        let has_same_words =
+            (&self.reason, &self.remedy, &self.remarks) == (&other.reason, &other.remedy, &other.remarks);
         (&self.key, &self.summary) == (&other.key, &other.summary)
             && (has_same_words || self.shares_cause_with(other))
     }

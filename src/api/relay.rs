@@ -38,7 +38,7 @@ pub fn failing_handshakes(members: &[proto::Member]) -> impl Iterator<Item = Pro
     members.iter().filter(|member| has_failing_handshakes(member)).map(|member| {
         let result = match forwards_to(member) {
             Some(target) => {
-                format!("{} cannot serve them, so they wait until the routes lead to {target}", member.name)
+                format!("{} cannot serve them, so they wait until the routes point to {target}", member.name)
             }
             None => format!("{} serves them itself until the routes have changed", member.name),
         };

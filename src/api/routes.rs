@@ -17,11 +17,14 @@ pub fn no_routes(status: &proto::Status) -> Option<Problem> {
 pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
     let problem = |vip: &proto::VipRoutes, route: &proto::Route, tables: &Names| {
         let subject = in_words(vip, tables);
-        let summary =
-            format!("{subject} points at {} ({})", route.target.as_deref().unwrap_or("nothing"), route.state);
+        let target = format!("{} ({})", route.target.as_deref().unwrap_or("nothing"), route.state);
+        let summary = match route.outdated_read_ms {
+            Some(ms) => format!("{subject} pointed to {target} {} s ago, before the last move", ms / 1000),
+            None => format!("{subject} points to {target}"),
+        };
         let problem = match route.state() {
             RouteState::Unknown => {
-                Problem::new(Kind::RouteUnread, format!("vipd has not read where {subject} leads"))
+                Problem::new(Kind::RouteUnread, format!("vipd has not read where {subject} points"))
             }
             // Advise creating the route only for an overlay address. vipd associates an Elastic IP by itself.
             RouteState::Missing if vip.allocation.is_none() => Problem::new(Kind::RouteMissing, summary)
@@ -30,7 +33,7 @@ pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
             _ => Problem::new(Kind::RouteWrong, summary),
         };
         let problem =
-            if route.error.is_empty() { problem } else { problem.because_of_ec2(&route.explain_error()) };
+            if route.error.is_empty() { problem } else { problem.because_of(&route.explain_error()) };
         if problem.kind() == Kind::RouteMissing && status.set_up_by_init {
             return problem.first(CREATE_BY_SCRIPT);
         }

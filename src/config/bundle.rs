@@ -112,7 +112,7 @@ pub enum BundleError {
     /// serde's message is omitted, because it could quote the private key.
     #[error("it has an invalid value in line {line}")]
     Invalid { line: usize },
-    #[error("it describes no valid group: {0}")]
+    #[error("it describes no valid cluster: {0}")]
     Group(Box<ConfigError>),
 }
 
@@ -295,7 +295,7 @@ mod tests {
         for (old, new) in
             [("\"member\": \"az-a", "\"member\": \"az-x"), ("10.0.2.10", "10.0.1.10"), ("\"rtb-0a\"", "")]
         {
-            assert!(refusal(&seal(&BODY.replace(old, new))).contains("no valid group"), "{new}");
+            assert!(refusal(&seal(&BODY.replace(old, new))).contains("no valid cluster"), "{new}");
         }
     }
 }

@@ -37,6 +37,7 @@ pub use check::{check_socket_beside, key_exposure, reachable_address, region_of_
 pub use document::{Document, KeyChange, toml_value};
 pub use filter::{FilterError, log_filter};
 pub use keys::Source;
+pub use raw::misplaced;
 pub use reason::Reason;
 pub use reload::InForce;
 pub use report::{ConfigError, Mistake};

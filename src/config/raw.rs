@@ -214,7 +214,8 @@ pub(super) struct Log {
 pub(super) fn parse<T: DeserializeOwned>(text: &Text) -> Result<T, ConfigError> {
     let tokens = toml::Deserializer::parse(text.as_str()).map_err(|e| {
         let line = line_at(text.as_str(), e.span().unwrap_or(0..0).start);
-        let reason = pasted(line).unwrap_or_else(|| Reason::Syntax { message: e.message().to_owned() });
+        let reason = pasted(line).or_else(|| slip(line, e.message()));
+        let reason = reason.unwrap_or_else(|| Reason::Syntax { message: e.message().to_owned() });
         mistake(text, &e, reason, "here")
     })?;
     T::deserialize(tokens).map_err(|e| {
@@ -252,6 +253,36 @@ fn pasted(line: &str) -> Option<Reason> {
     Some(Reason::Pasted { what, command })
 }
 
+/// Recognizes the habits of other configuration formats in a `line` that failed to parse with `message`.
+fn slip(line: &str, message: &str) -> Option<Reason> {
+    let code = line.split('#').next()?.trim();
+    if code.starts_with('[') && message.contains("duplicate key") {
+        return Some(Reason::TableTwice { header: code.to_owned() });
+    }
+    let word = code.split_once('=')?.1.trim();
+    let meant = match word.to_ascii_lowercase().as_str() {
+        _ if word == "true" || word == "false" => return None,
+        "yes" | "on" | "true" => true,
+        "no" | "off" | "false" => false,
+        _ => return None,
+    };
+    // `policy.on_unreachable` has the value "off".
+    (!code.contains("on_unreachable")).then(|| Reason::NotAFlag { word: word.to_owned(), meant })
+}
+
+/// Says in which table `key` belongs, if it is a key of exactly one.
+pub fn misplaced(key: &str) -> Option<String> {
+    const TABLES: [&str; 11] =
+        ["peer", "admin", "vip", "aws", "raft", "health", "policy", "relay", "tls", "metrics", "log"];
+    let has_key = |table: &&str| {
+        let error = toml::from_str::<Raw>(&format!("{table}.{key:?} = 0")).err();
+        error.is_none_or(|error| error.message().starts_with("invalid type"))
+    };
+    let mut tables = TABLES.into_iter().filter(has_key);
+    let only = tables.next().filter(|_| tables.next().is_none())?;
+    Some(format!("{key} belongs in [{only}]"))
+}
+
 fn mistake(text: &Text, e: &toml::de::Error, reason: Reason, label: &'static str) -> ConfigError {
     let span = e.span().unwrap_or(0..0);
     ConfigError::new(vec![Mistake::new(text, reason, vec![(span, label)])])
@@ -267,15 +298,20 @@ fn shape(message: &str) -> (Reason, &'static str) {
         let known: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
         let near = known.iter().min_by_key(|k| distance(k, key));
         let near = near.filter(|k| distance(k, key) <= key.len().min(9) / 3);
+        // The manual calls the relay forwarding.
+        let near = near.or_else(|| known.iter().find(|known| key == "forwarding" && **known == "relay"));
+        let hint =
+            misplaced(key).map(|place| format!("{place}; ")).or(near.map(|k| format!("did you mean {k}? ")));
         let reason = Reason::UnknownKey {
             key: key.to_owned(),
-            hint: near.map(|k| format!("did you mean {k}? ")).unwrap_or_default(),
+            hint: hint.unwrap_or_default(),
             known: known.join(", "),
         };
         return (reason, "not a key of this table");
     }
     let message = message
         .replace("expected i64", "expected a whole number")
+        .replace("expected a boolean", "expected a boolean: true or false, without quotes")
         .replace("expected a sequence", "expected an array");
     (Reason::WrongType { message }, "wrong type")
 }

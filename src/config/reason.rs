@@ -26,6 +26,12 @@ pub enum Reason {
     #[error("{what}")]
     #[diagnostic(help("{command}"))]
     Pasted { what: &'static str, command: &'static str },
+    #[error("the table {header} is in the file twice")]
+    #[diagnostic(help("move the keys below this line into the first {header}, and delete this line"))]
+    TableTwice { header: String },
+    #[error("{word} is not a value in TOML")]
+    #[diagnostic(help("write {meant}, without quotes"))]
+    NotAFlag { word: String, meant: bool },
     #[error("unknown key {key}")]
     #[diagnostic(help("{hint}the keys of this table are {known}"))]
     UnknownKey { key: String, hint: String, known: String },
@@ -159,26 +165,26 @@ pub enum Reason {
     NoRouteTables,
     #[error("{tables} route tables times {vips} VIPs are {} routes, and vipd supports at most {max}", tables * vips)]
     #[diagnostic(help(
-        "divide the VIPs or the tables among several groups (another cluster name, data directory and port each)"
+        "divide the VIPs or the tables among several clusters (another cluster name, data directory and port each)"
     ))]
     TooManyRoutes { tables: usize, vips: usize, max: usize },
     #[error("route tables are named, but vip.addresses has no address to route")]
     #[diagnostic(help(
-        "add the overlay address to vip.addresses; a group with Elastic IPs only needs no route tables"
+        "add the overlay address to vip.addresses; a cluster with Elastic IPs only needs no route tables"
     ))]
     TablesWithoutVip,
     #[error("aws.table_zones names {table}, which is not in aws.route_tables")]
     #[diagnostic(help("correct the id, or add the table to aws.route_tables"))]
     ZoneOfUnlistedTable { table: String },
     #[error(
-        "policy.on_quorum_loss = \"release\" contradicts vip.routing = \"zonal\", where every member serves without a quorum"
+        "policy.on_quorum_loss = \"release\" contradicts vip.routing = \"zonal\", where every member serves without a majority"
     )]
     #[diagnostic(help(
         "remove policy.on_quorum_loss; if only one HAProxy may ever serve, use routing = \"single\""
     ))]
     ZonalRelease,
     #[error("vip.elastic_ips has more than {max} entries")]
-    #[diagnostic(help("divide the Elastic IPs among several groups"))]
+    #[diagnostic(help("divide the Elastic IPs among several clusters"))]
     TooManyElasticIps { max: usize },
     #[error("aws.private_ips has {value:?}, which is not an IPv4 address")]
     #[diagnostic(help(
@@ -210,7 +216,7 @@ pub enum Reason {
     LeaseTooShort { heartbeat: u64, lease: u64, drift: f64, margin: f64, left: f64 },
 
     // Errors in the TLS settings.
-    #[error("there is no [tls]: the members would neither know each other nor hide what they say")]
+    #[error("there is no [tls], which the members need for authentication and encryption")]
     #[diagnostic(help(
         "add [tls] with ca, cert and key; for a trial on a closed network add [tls] with insecure = true"
     ))]
@@ -238,7 +244,9 @@ fn after(error: &ParseError) -> String {
             "copy the AllocationId from `aws ec2 describe-addresses`, not the address"
         }
         ParseError::Vip(text) => return as_vip(text),
-        ParseError::HostBits(_) => "write one address, /32 or /128; list further ones beside it",
+        ParseError::HostBits(_) | ParseError::Network(_) => {
+            "write one address, /32 or /128; list further ones beside it"
+        }
         ParseError::Reserved(..) => {
             "choose a unicast address outside the VPC's CIDRs, for instance \"192.168.77.10/32\""
         }

@@ -42,7 +42,7 @@ impl Config {
         let t = &self.timing;
         vec![
             Heading("raft"),
-            row("heartbeat", t.heartbeat, "from the leader to every member"),
+            row("heartbeat", t.heartbeat, "from the owner to every member"),
             row("election timeout, least", t.election_min, "drawn again for each election"),
             row("election timeout, most", t.election_max, ""),
             row("lease", t.lease(), "granted by this member: its longest election timeout"),
@@ -122,7 +122,7 @@ impl Config {
     }
 
     fn quorum_lines(&self) -> Vec<Line> {
-        let mut lines = vec![Heading("quorum lost")];
+        let mut lines = vec![Heading("majority lost")];
         lines.push(match self.policy.on_quorum_loss {
             OnQuorumLoss::Hold => count("address", "stays: policy.on_quorum_loss = hold"),
             OnQuorumLoss::Release => row(

@@ -1,6 +1,7 @@
 //! Warns of settings that are allowed but can do harm.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 
 use super::{Config, Routing, region_of_zone};
 
@@ -14,6 +15,7 @@ impl Config {
         self.warn_of_size(&mut all);
         self.warn_of_zones(&mut all);
         self.warn_of_addresses(&mut all);
+        self.warn_of_mix_ups(&mut all);
         if !self.health.has_check() {
             all.push("no health check: a member whose HAProxy is dead stays owner; set health.haproxy_socket, health.http or both".to_owned());
         }
@@ -51,7 +53,7 @@ impl Config {
         let able = self.members.iter().filter(|m| !m.witness).count();
         match self.members.len() {
             1 => all.push("a single member: there is nobody to fail over to; three members survive the loss of one".to_owned()),
-            2 => all.push("two members only: the group survives no loss, since a majority of two is two; add a third, a witness will do".to_owned()),
+            2 => all.push("two members only: the cluster survives no loss, since a majority of two is two; add a third, a witness will do".to_owned()),
             n if n % 2 == 0 => all.push(format!("{n} members survive the loss of {}, as {} would; add one or remove one", (n - 1) / 2, n - 1)),
             _ => {}
         }
@@ -70,8 +72,42 @@ impl Config {
         let crowded = zones.iter().find(|(_, n)| self.members.len() > 2 && **n >= majority);
         if let Some((zone, n)) = crowded {
             all.push(format!(
-                "{n} of {} members are in {zone}: the loss of that zone is the loss of the quorum",
+                "{n} of {} members are in {zone}: the loss of that zone is the loss of the majority",
                 self.members.len()
+            ));
+        }
+    }
+
+    /// Warns of values that are valid, but were probably meant for another key or another member.
+    fn warn_of_mix_ups(&self, all: &mut Vec<String>) {
+        let peers =
+            || self.members.iter().filter_map(|m| Some((&m.name, m.peer.parse::<SocketAddr>().ok()?.ip())));
+        let listened = self.peer_listen.ip();
+        let is_own = peers().any(|(name, ip)| *name == self.member && ip == listened);
+        if let Some((other, _)) = peers().find(|(_, ip)| *ip == listened && !is_own) {
+            all.push(format!(
+                "peer.listen has the address of {other}, but this member is {}; write its own address",
+                self.member
+            ));
+        }
+        for vip in &self.vip.addresses {
+            if let Some((member, ip)) = peers().find(|(_, ip)| are_neighbours(*ip, vip.ip())) {
+                all.push(format!(
+                    "the VIP {vip} seems to be in the subnet of {member} ({ip}), where no route can move it; choose an address outside the VPC's CIDRs"
+                ));
+            }
+        }
+        let is_configuration = |path: &&std::path::PathBuf| path.extension().is_some_and(|end| end == "cfg");
+        if let Some(path) = self.health.haproxy_socket.as_ref().filter(is_configuration) {
+            all.push(format!(
+                "health.haproxy_socket = \"{}\" looks like HAProxy's configuration; write the path from its `stats socket` line",
+                path.display()
+            ));
+        }
+        let port = self.peer_listen.port();
+        if self.health.service_ports.contains(&port) {
+            all.push(format!(
+                "health.service_ports has {port}, which is vipd's own peer port; list the ports of HAProxy"
             ));
         }
     }
@@ -95,5 +131,14 @@ impl Config {
         if self.admin_listen.is_none() && self.admin_socket.is_none() {
             all.push("neither admin.listen nor admin.socket: vipctl cannot reach this member".to_owned());
         }
+    }
+}
+
+/// Returns true if both addresses are probably in one subnet. The file has no masks, so this assumes /24 and /64.
+fn are_neighbours(one: IpAddr, other: IpAddr) -> bool {
+    match (one, other) {
+        (IpAddr::V4(one), IpAddr::V4(other)) => one.to_bits() >> 8 == other.to_bits() >> 8,
+        (IpAddr::V6(one), IpAddr::V6(other)) => one.to_bits() >> 64 == other.to_bits() >> 64,
+        _ => false,
     }
 }

@@ -22,7 +22,7 @@ const DEFAULT_CONFIG: &str = "/etc/vipd/vipd.toml";
 ///
 /// Each member examines itself: its EC2 permissions (by DryRun), the source/dest check, the route tables, the VIP's
 /// address, the clock, sysctls, HAProxy's bind lines, network agents, and its scheduling priority. Each member also
-/// connects to the others' service ports, to detect a host firewall. The group as a whole is checked too.
+/// connects to the others' service ports, to detect a host firewall. The cluster as a whole is checked too.
 ///
 /// Each finding has a level. ok: all is well. warn: something is wrong or could not be verified. fail: the next
 /// failover would fail, at least if that member is its target, or clients are not served now. The exit code is 1 if any finding has the level fail.
@@ -113,7 +113,7 @@ fn verdict(diagnosis: &Diagnosis) -> &'static str {
 fn together<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<(&'a Finding, String)> {
     let mut all: Vec<(&Finding, String)> = Vec::new();
     for f in findings {
-        let who = if f.member.is_empty() { "the group" } else { &f.member };
+        let who = if f.member.is_empty() { "the cluster" } else { &f.member };
         let same = |g: &Finding| (&g.check, &g.finding, &g.mend) == (&f.check, &f.finding, &f.mend);
         match all.iter_mut().find(|(g, _)| same(g)) {
             Some((_, names)) => names.push_str(&format!(", {who}")),

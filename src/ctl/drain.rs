@@ -15,7 +15,7 @@ use crate::{Output, duration, idle, render};
 /// Keep a member from owning the VIP, until undrain
 ///
 /// An owner hands over first, and the command returns when the route has moved. It is refused (exit 4) if no other
-/// member would serve the clients as well, or while the group is paused. A drained member still votes. The deadline is --timeout plus
+/// member would serve the clients as well, or while the cluster is paused. A drained member still votes. The deadline is --timeout plus
 /// --wait. With zonal routing the member's route tables and Elastic IPs go to the others. The route tables return
 /// after undrain.
 #[derive(Args)]
@@ -30,7 +30,7 @@ pub struct Arguments {
     /// How long the route may take to move: 500ms, 10s, 2m
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
     wait: Duration,
-    /// Hand over even if the group is paused, or the other members would serve the clients worse
+    /// Hand over even if the cluster is paused, or the other members would serve the clients worse
     #[arg(long)]
     force: bool,
     /// Then wait until the member serves no connection any more, and show how many are left
@@ -40,7 +40,7 @@ pub struct Arguments {
     /// following the old routes to the member.
     #[arg(long)]
     until_idle: bool,
-    /// Succeed without a change if the group has no such member
+    /// Succeed without a change if the cluster has no such member
     #[arg(long)]
     if_present: bool,
 }

@@ -12,7 +12,7 @@ use crate::render::{self, Column, Tone, clean, dash, ms, tone};
 
 /// Show past moves, newest first, with the duration of each phase
 ///
-/// The moves come from the asked member's copy of the log. The first line names that member. If it has no quorum, a
+/// The moves come from the asked member's copy of the log. The first line names that member. If it has no majority, a
 /// second line warns that newer moves may be missing. With -o json only the list is printed. If there are many moves
 /// and many route tables, the older moves are shown without EC2's request ids. The field request_ids_left_out counts
 /// the omitted ids.
@@ -27,7 +27,7 @@ Examples:
   vipctl history -n 3
   vipctl history -n 0 -o json | jq '.[] | [.at, .kind, .total_ms] | @tsv' -r")]
 pub struct Arguments {
-    /// How many moves to show; 0 shows all that the group keeps
+    /// How many moves to show; 0 shows all that the cluster keeps
     #[arg(short = 'n', long = "limit", value_name = "N", default_value_t = 10)]
     limit: u32,
 }
@@ -51,7 +51,7 @@ fn seen_by(member: Option<&Status>) -> String {
     let name = clean(&member.seen_by);
     let mut line = format!("{}   {} {name}\n", tone(Tone::Bold, &member.cluster), tone(Tone::Dim, "seen by"));
     if !member.has_quorum() {
-        let why = "it has no quorum: newer moves may be missing; ask another member: --endpoint URL";
+        let why = "it has no majority: newer moves may be missing; ask another member: --endpoint URL";
         line.push_str(&format!("  {} {why}\n", tone(Tone::Warn, "!")));
     }
     line + "\n"

@@ -125,7 +125,7 @@ fn lost(last: &RelayState, member: &Member) -> String {
 
 fn find<'a>(status: &'a Status, member: &str) -> Result<&'a Member, Error> {
     let gone = || {
-        let cause = format!("{member} is no longer a member of the group");
+        let cause = format!("{member} is no longer a member of the cluster");
         Error::new(Kind::Failed, cause, "vipctl member list shows the members")
     };
     status.members.iter().find(|m| m.name == member).ok_or_else(gone)

@@ -16,7 +16,7 @@ use crate::{Output, duration};
 
 /// Succeed once the asked member votes, has caught up, can serve the VIP and could start again
 ///
-/// Run it after replacing or upgrading a host, before you move on to the next host. Until it succeeds, the group must
+/// Run it after replacing or upgrading a host, before you move on to the next host. Until it succeeds, the cluster must
 /// not lose another member. If the member is not in service, the command prints the reason and exits 4. /in-service on
 /// the metrics port gives the same result.
 #[derive(Args, Default)]
@@ -26,7 +26,7 @@ Examples:
   vipctl in-service --wait 5m && aws autoscaling complete-lifecycle-action ...
   vipctl in-service --all --wait 5m")]
 pub struct Arguments {
-    /// Every member of the group
+    /// Every member of the cluster
     #[arg(long)]
     pub all: bool,
     /// Ask only whether the member votes, even if it cannot serve

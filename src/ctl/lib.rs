@@ -61,7 +61,7 @@ Exit codes:
   0  done
   1  failed
   2  wrong usage or configuration
-  3  no leader or no quorum, or a member that answered fell silent
+  3  no owner or no majority, or a member that answered fell silent
   4  refused, a precondition does not hold
   5  no endpoint reached
 
@@ -72,7 +72,7 @@ Example:
   vipctl --endpoint https://10.0.1.10:7401 --endpoint https://10.0.2.10:7401 \\
          --ca ca.pem --cert me.pem --key me.key status";
 
-/// Inspect and operate a vipd group, which keeps a VIP on a healthy HAProxy
+/// Inspect and operate a vipd cluster, which keeps a VIP on a healthy HAProxy
 #[derive(Parser)]
 #[command(name = "vipctl", version, long_version = vipd_api::LONG_VERSION, after_help = EXIT_CODES)]
 pub struct Cli {

@@ -51,7 +51,7 @@ enum Verb {
     },
     /// Make a learner a voter
     ///
-    /// Refused (exit 4) if the learner does not answer or lags, or if the group would lose its quorum.
+    /// Refused (exit 4) if the learner does not answer or lags, or if the cluster would lose its majority.
     #[command(after_help = "Example:\n  vipctl member promote az-d")]
     Promote {
         /// The learner, as vipctl member list names it
@@ -61,7 +61,7 @@ enum Verb {
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
         wait: Duration,
     },
-    /// Take a member out of the group, dead or alive
+    /// Take a member out of the cluster, dead or alive
     ///
     /// An owner hands over first. Refused (exit 4) if the remaining voters that answer are not a majority. The removed
     /// member's vipd reports that it was removed, and does no harm. Stop it.
@@ -75,10 +75,10 @@ Examples:
         /// The member, as vipctl member list names it
         #[arg(value_name = "NAME")]
         member: String,
-        /// Succeed without a change if the group has no such member
+        /// Succeed without a change if the cluster has no such member
         #[arg(long)]
         if_present: bool,
-        /// Hand over even if the group is paused, or the other members would serve the clients worse
+        /// Hand over even if the cluster is paused, or the other members would serve the clients worse
         #[arg(long)]
         force: bool,
         /// How long to wait, in addition to --timeout: 500ms, 10s, 2m
@@ -105,10 +105,10 @@ Examples:
         new: Option<String>,
         #[command(flatten)]
         newcomer: New,
-        /// If the group has no member OLD, add the new member and promote it
+        /// If the cluster has no member OLD, add the new member and promote it
         #[arg(long)]
         or_add: bool,
-        /// Hand over even if the group is paused, or the other members would serve the clients worse
+        /// Hand over even if the cluster is paused, or the other members would serve the clients worse
         #[arg(long)]
         force: bool,
         /// How long it may take, in addition to --timeout: 500ms, 10s, 2m
@@ -172,7 +172,7 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
             (ask(Change::Promote, member), wait, words)
         }
         Verb::Remove { member, force, wait, .. } => {
-            let words = format!("{member} is out of the group: stop its vipd");
+            let words = format!("{member} is out of the cluster: stop its vipd");
             (MembersRequest { force, ..ask(Change::Remove, member) }, wait, words)
         }
         Verb::Replace { old, new, newcomer, force, wait, .. } => {
@@ -266,7 +266,7 @@ async fn list(client: &Client, output: Output) -> Result<ExitCode, Error> {
 
 const COLUMNS: &[Column] = &[
     Column::left("NAME"),
-    Column::left("IN THE GROUP"),
+    Column::left("IN THE CLUSTER"),
     Column::right("PRIORITY"),
     Column::left("ZONE"),
     Column::left("PEER"),
@@ -278,7 +278,7 @@ const COLUMNS: &[Column] = &[
 fn page(members: &Members) -> String {
     let changing = if members.changing {
         format!(
-            "  {} a change of the voters is half done: keep every host until the leader has completed it\n",
+            "  {} a change of the voters is half done: keep every host until the owner has completed it\n",
             tone(Tone::Warn, "!")
         )
     } else {

@@ -20,6 +20,6 @@ pub struct Arguments {}
 
 pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let request = OrderRequest { order: Order::Pause.into(), ..OrderRequest::default() };
-    let words = "the group is paused: the VIP stays, unless its owner dies or stops, until vipctl resume";
+    let words = "the cluster is paused: the VIP stays, unless its owner dies or stops, until vipctl resume";
     order::give(client, output, request, None, words).await
 }

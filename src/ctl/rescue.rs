@@ -14,16 +14,16 @@ use crate::error::{Error, Kind};
 use crate::import::command::in_shell;
 use crate::{Output, render};
 
-/// Print the commands that change the routes while the group cannot
+/// Print the commands that change the routes while the cluster cannot
 ///
 /// It changes nothing: you run the script, on a machine that has the AWS CLI and may change the routes.
 ///
 /// Without a majority, run it on the last healthy host. The script points every route and Elastic IP at this member, and
-/// adds the VIPs there through ssh. vipd keeps them while a route leads there, and the group takes over when the majority
+/// adds the VIPs there through ssh. vipd keeps them while a route leads there, and the cluster takes over when the majority
 /// is back.
 ///
-/// If the group has a majority, but no path to EC2 or no permission, run it on any member. The script makes the changes
-/// that the owner cannot make. vipctl rescue refuses to run (exit 4) while the group can change the routes itself.
+/// If the cluster has a majority, but no path to EC2 or no permission, run it on any member. The script makes the changes
+/// that the owner cannot make. vipctl rescue refuses to run (exit 4) while the cluster can change the routes itself.
 #[derive(Args)]
 #[command(after_help = "\
 Example:
@@ -64,12 +64,12 @@ pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
 /// Plans the calls that the owner would make. The members add the addresses themselves, because they have a majority.
 fn for_the_owner(status: &Status) -> Result<Page<'_>, Error> {
     let Some(owner) = status.members.iter().find(|m| Some(&m.name) == status.owner.as_ref()) else {
-        let cause = "the group has a majority, but has not chosen an owner yet";
+        let cause = "the cluster has a majority, but has not chosen an owner yet";
         return Err(Error::new(Kind::Refused, cause, "vipctl status says why"));
     };
     if !rescue::is_owner_blocked(status) {
         let cause =
-            "the group has a majority and no trouble with EC2, so it would undo a change of the routes";
+            "the cluster has a majority and no trouble with EC2, so it would undo a change of the routes";
         return Err(Error::new(
             Kind::Refused,
             cause,
@@ -192,7 +192,7 @@ fn script(page: &Page<'_>) -> String {
     let commands = page.aws.iter().cloned().chain(over_ssh).map(|command| format!("{command} || failed=1"));
     let head = [
         "#!/bin/sh".to_owned(),
-        format!("# Changes the routes for {}, because the group cannot change them.", page.member),
+        format!("# Changes the routes for {}, because the cluster cannot change them.", page.member),
         "export AWS_PAGER=''".to_owned(),
         "failed=0".to_owned(),
     ];

@@ -19,5 +19,6 @@ pub struct Arguments {}
 
 pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let request = OrderRequest { order: Order::Resume.into(), ..OrderRequest::default() };
-    order::give(client, output, request, None, "the group is not paused: the VIP moves when it has to").await
+    order::give(client, output, request, None, "the cluster is not paused: the VIP moves when it has to")
+        .await
 }

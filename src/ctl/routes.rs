@@ -11,7 +11,7 @@ use crate::{Output, render, status};
 /// Show every VIP in every route table, and every Elastic IP: where it points, and whether that is in sync
 ///
 /// States: active, blackhole (the target is gone), missing (no such route, or not associated), unknown (not read yet, or reading failed).
-/// Without a quorum it prints what the asked member knows, and exits with 3.
+/// Without a majority it prints what the asked member knows, and exits with 3.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:

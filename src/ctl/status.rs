@@ -20,12 +20,12 @@ use crate::{Output, watch};
 
 /// Show whether clients are served, what is wrong, and what to do
 ///
-/// Each line that begins with ! is one problem, the most urgent first, and next: says what to do about it. The members,
-/// the routes and the last move follow. Without a quorum, the command prints the contacted member's own view and exits
+/// Each line that begins with ! is one problem, the most urgent first, next: is the step to take, and note: adds a remark. The members,
+/// the routes and the last move follow. Without a majority, the command prints the contacted member's own view and exits
 /// with 3. With -o json, no error message follows that view.
 #[derive(Args)]
 #[command(after_help = "\
-The state of the group, the first that applies:
+The state of the cluster, the first that applies:
   no-quorum  this member has no contact with a majority, so the VIP cannot move
   moving     a move is under way
   paused     an operator keeps the VIP where it is, until vipctl resume
@@ -33,10 +33,10 @@ The state of the group, the first that applies:
   steady     every route is right, and every member is healthy
 
 What the clients get:
-  served               every route leads to a member that serves
-  partly-served        some routes lead to no member that serves
-  not-served           no route leads to a member that serves
-  probably-not-served  a route leads to a member that is silent or not reached (in JSON: unknown, and outage_suspected)
+  served               every route points to a member that serves
+  partly-served        some routes point to no member that serves
+  not-served           no route points to a member that serves
+  probably-not-served  a route points to a target that seems unable to serve (in JSON: unknown, and outage_suspected)
   unknown              vipd cannot tell, so try the VIP from a client
 
 Examples:
@@ -101,10 +101,8 @@ impl View {
     /// that message, so that a calling program receives exactly one value.
     pub fn finish(&self, output: Output) -> ExitCode {
         let no_quorum = || {
-            let cause = format!("{} has no quorum", self.status.cluster);
-            let next = "run vipctl status on the other members: if a group works there, only this one is cut off; otherwise \
-                        bring members back until a majority runs. vipd keeps the routes as they are: if clients get no answer, \
-                        run vipctl rescue";
+            let cause = format!("{} has no majority", self.status.cluster);
+            let next = "run vipctl status on another member, to see whether only this one is cut off (RUNBOOK.md, \"No quorum\")";
             Error::new(Kind::NoQuorum, cause, next)
         };
         let lacking = match &self.short {
@@ -153,18 +151,18 @@ pub fn page(status: &Status) -> String {
     page
 }
 
-/// Renders each problem as a paragraph followed by its remedy. Repeated reasons and remedies are omitted.
+/// Renders each problem as a paragraph, followed by its remedy and its remarks. A cause and its advice appear only once.
 fn problem_lines(problems: &[Problem], width: Width) -> String {
     let mut shown: Vec<(&Problem, String)> = Vec::new();
     for problem in problems {
         if !problem.repeats_cause {
-            shown.push((problem, problem.full_remedy()));
+            shown.push((problem, advice_lines(problem, width)));
         } else if !shown.iter().any(|(earlier, _)| covers(earlier, problem)) {
             shown.push((problem, String::new()));
         }
     }
     let mut lines = String::new();
-    for (at, (problem, remedy)) in shown.iter().enumerate() {
+    for (at, (problem, advice)) in shown.iter().enumerate() {
         let mark = match problem.severity() {
             Severity::Error | Severity::Notice => tone(Tone::Warn, "!"),
             Severity::Warning => tone(Tone::Dim, "warning:"),
@@ -175,11 +173,19 @@ fn problem_lines(problems: &[Problem], width: Width) -> String {
             problem.statement()
         };
         lines.push_str(&width.paragraph(&format!("  {mark} "), &clean(&text)));
-        if !remedy.is_empty() && shown.get(at + 1).is_none_or(|(_, next)| next != remedy) {
-            lines.push_str(&width.paragraph(&format!("    {} ", tone(Tone::Bold, "next:")), &clean(remedy)));
+        if shown.get(at + 1).is_none_or(|(_, next)| next != advice) {
+            lines.push_str(advice);
         }
     }
     lines
+}
+
+fn advice_lines(problem: &Problem, width: Width) -> String {
+    let line = |label: String, text: &str| width.paragraph(&format!("    {label} "), &clean(text));
+    let remedy = Some(problem.full_remedy()).filter(|remedy| !remedy.is_empty());
+    let next = remedy.map(|remedy| line(tone(Tone::Bold, "next:"), &remedy));
+    let remarks = problem.full_remarks().into_iter().map(|remark| line(tone(Tone::Dim, "note:"), &remark));
+    next.into_iter().chain(remarks).collect()
 }
 
 /// Returns true if every member and resource listed in `later` is also listed in `earlier`.
@@ -334,7 +340,7 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
         notes.push(format!("after its last move, packets followed the old route for {lag:.1} s"));
     }
     if m.quarantined && m.reachable {
-        notes.push("has just started: takes no leadership yet".to_owned());
+        notes.push("has just started: cannot become the owner yet".to_owned());
     }
     let is_named = |kinds: &[problem::Kind]| {
         problems.iter().any(|problem| kinds.contains(&problem.kind()) && problem.members.contains(&m.name))
@@ -348,7 +354,7 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
         notes.push(m.health_reason.clone());
     }
     if !m.not_eligible.is_empty() && !m.witness && !m.drained && !is_named(&[problem::Kind::NotEligible]) {
-        notes.push(format!("may not own: {}", m.not_eligible));
+        notes.push(format!("is not allowed to become the owner: {}", m.not_eligible));
     }
     notes
 }
@@ -404,7 +410,7 @@ pub fn route_table(status: &Status, problems: &[Problem]) -> String {
     let failing =
         routes().map(|(_, route)| route).filter(|route| !route.error.is_empty() && !is_named(route));
     let error = |route: &Route, tables: &Names| {
-        Some(Problem::new(problem::Kind::Other, tables.to_string()).because_of_ec2(&route.explain_error()))
+        Some(Problem::new(problem::Kind::Other, tables.to_string()).because_of(&route.explain_error()))
     };
     for error in per_resource(failing, |route| &route.route_table, error) {
         if !problems.iter().any(|problem| problem.shares_cause_with(&error)) {

@@ -33,7 +33,7 @@ pub struct Arguments {
     /// Change nothing; say what would happen, and what EC2 said about the target's permissions
     #[arg(long)]
     dry_run: bool,
-    /// Move the VIP even if the group is paused, or the target would serve the clients worse
+    /// Move the VIP even if the cluster is paused, or the target would serve the clients worse
     #[arg(long)]
     force: bool,
 }

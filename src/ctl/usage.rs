@@ -19,14 +19,14 @@ const GROUPS: [(&str, &[&str]); 5] = [
         "Move the VIP, or keep it in place",
         &["transfer-leader", "drain", "undrain", "pause", "resume", "rebalance", "drill", "rescue"],
     ),
-    ("Set up or change a group", &["init", "install", "member", "certs", "iam-policy", "import"]),
+    ("Set up or change a cluster", &["init", "install", "member", "certs", "iam-policy", "import"]),
     ("Run beside vipd", &["check", "follow", "await-termination"]),
     ("Other commands", &["completion", "help"]),
 ];
 
 const WHERE_TO_BEGIN: &str = "\
 Something is wrong: begin with vipctl status, which says what to do next.
-A new group: begin with vipctl init --help.
+A new cluster: begin with vipctl init --help.
 The runbook is /usr/share/doc/vipd/docs/RUNBOOK.md.";
 
 pub fn parse() -> Result<Cli, clap::Error> {

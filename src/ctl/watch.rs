@@ -149,6 +149,7 @@ fn lasting(status: &Status) -> Status {
             relay.ends_in_s = relay.ends_in_s.map(|_| 0);
         }
     }
+    status.vips.iter_mut().flat_map(|vip| &mut vip.routes).for_each(|route| route.outdated_read_ms = None);
     status.waiting.iter_mut().for_each(|w| w.left_ms = 0);
     let problems = status.all_problems();
     (status.problems, status.warnings, status.problem_details) = Default::default();
@@ -228,12 +229,7 @@ mod tests {
     }
 
     fn member(tick: u64, health: &str) -> Member {
-        let rights = vec![Right {
-            route_table: "rtb-0a".to_owned(),
-            allowed: true,
-            age_ms: tick,
-            error: String::new(),
-        }];
+        let rights = vec![Right::new(&"rtb-0a", None, tick)];
         Member {
             routing: Some("single".to_owned()),
             zone_id: String::new(),
@@ -267,6 +263,8 @@ mod tests {
             quarantined: false,
             cloud_error: String::new(),
             cloud_error_parts: None,
+            not_eligible_parts: None,
+            blockers: Vec::new(),
             cloud_seen_ms: Some(tick),
             rights,
             configured_vips: Vec::new(),

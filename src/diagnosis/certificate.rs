@@ -51,7 +51,7 @@ pub fn validity(path: &str, now: WallMs, lifetime: Option<Lifetime>) -> Finding 
             Level::Fail,
             CHECK,
             format!("the certificate in {path} is valid from {} on", lifetime.from.rfc3339()),
-            "the other members refuse this one until then: it neither votes nor leads",
+            "the other members refuse this one until then: it neither votes nor becomes the owner",
             "timedatectl: is this host's clock behind? Else wait, or have one issued that is valid now",
         );
     }
@@ -61,7 +61,7 @@ pub fn validity(path: &str, now: WallMs, lifetime: Option<Lifetime>) -> Finding 
             Level::Fail,
             CHECK,
             format!("the certificate in {path} has expired"),
-            "the other members refuse this one: it neither votes nor leads",
+            "the other members refuse this one: it neither votes nor becomes the owner",
             mend,
         )
     } else if lifetime.warning(now).is_some() {

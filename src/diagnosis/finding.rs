@@ -1,6 +1,7 @@
 //! One line of a diagnosis.
 
 use vipd_api::proto;
+use vipd_model::Vip;
 
 /// How serious a finding is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -22,6 +23,15 @@ impl Level {
     }
 }
 
+/// The clients that get no answer from a member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Blocked {
+    /// Those of one VIP, or of the Elastic IP that arrives at this secondary address.
+    Address(Vip),
+    Vips,
+    ElasticIps,
+}
+
 /// The result of one check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
@@ -33,12 +43,14 @@ pub struct Finding {
     pub why: String,
     /// The command or configuration line that fixes the problem. Empty if the check passed.
     pub mend: String,
+    /// Set if clients get no answer from this member, for a reason that `status` learns only from this finding.
+    pub blocks: Option<Blocked>,
 }
 
 impl Finding {
     pub fn ok(check: &'static str, finding: impl Into<String>) -> Self {
         let (why, mend) = (String::new(), String::new());
-        Self { check, level: Level::Ok, finding: finding.into(), why, mend }
+        Self { check, level: Level::Ok, finding: finding.into(), why, mend, blocks: None }
     }
 
     pub fn new(
@@ -48,7 +60,12 @@ impl Finding {
         why: impl Into<String>,
         mend: impl Into<String>,
     ) -> Self {
-        Self { check, level, finding: finding.into(), why: why.into(), mend: mend.into() }
+        Self { check, level, finding: finding.into(), why: why.into(), mend: mend.into(), blocks: None }
+    }
+
+    /// Marks a failure because of which `clients` get no answer. A warning is not certain enough for that.
+    pub fn blocking(self, clients: Blocked) -> Self {
+        Self { blocks: (self.level == Level::Fail).then_some(clients), ..self }
     }
 
     /// Converts a problem from `status` into a finding with the same wording. `why` describes the consequence.
@@ -56,6 +73,7 @@ impl Finding {
         let remedy = Some(problem.full_remedy()).filter(|remedy| !remedy.is_empty());
         let mend = remedy
             .unwrap_or_else(|| "run vipctl status if this lasts for more than a few seconds".to_owned());
+        let why = [why.to_owned()].into_iter().chain(problem.full_remarks()).collect::<Vec<_>>().join("; ");
         Self::new(level, check, problem.statement(), why, mend)
     }
 

@@ -43,6 +43,9 @@ fn finding(check: &'static str, problem: &Problem) -> Finding {
             (Level::Fail, "clients there do not reach the VIP, and a failover does not change that")
         }
         Kind::RouteWrong => (Level::Warn, "clients there reach the wrong member, or none"),
+        Kind::RouteContended => {
+            (Level::Fail, "clients there get no answer until vipd has corrected the route")
+        }
         Kind::RouteUnread => (Level::Warn, "a wrong route would go unnoticed"),
         Kind::TooOld => (
             Level::Fail,
@@ -110,9 +113,9 @@ pub fn none(waits: &str) -> Finding {
     Finding::new(
         Level::Fail,
         "group",
-        format!("this member belongs to no running group yet: {waits}"),
-        "this member neither votes nor takes over; without any group the routes stay as they are",
-        "run vipctl status on the others. If a group works there, remove the cause that is named here. Otherwise start vipd on \
+        format!("this member belongs to no running cluster yet: {waits}"),
+        "this member neither votes nor takes over; without any cluster the routes stay as they are",
+        "run vipctl status on the others. If a cluster works there, remove the cause that is named here. Otherwise start vipd on \
          every listed member, with the same [[members]] in every file and the peer ports open. After a change of [[members]]: \
          systemctl restart vipd. Leave out a zone that is down, and add it later (vipctl member add)",
     )
@@ -123,7 +126,7 @@ fn outside() -> Finding {
     Finding::new(
         Level::Fail,
         "group",
-        "this host is not a member of the group yet",
+        "this host is not a member of the cluster yet",
         "it does not vote and cannot take over",
         "on a host that is a member: vipctl member list. If it shows this host's name and address, this host joins by \
          itself, 10 seconds after its old directory was last heard. If the address differs: vipctl member replace NAME \
@@ -170,7 +173,16 @@ fn majority(status: &proto::Status) -> Finding {
         match n {
             1 => "one member only".to_owned(),
             2 => "two members only: a majority of two is two".to_owned(),
-            _ => format!("{reached} of {n} members answer, and {need} are a majority"),
+            _ if reached < need => {
+                format!("only {reached} of {n} members answer, and a majority needs {need}")
+            }
+            _ => {
+                let silent = Names::of(voters.iter().filter(|m| !m.reachable).map(|m| &m.name));
+                format!(
+                    "one more lost member would end the majority: {silent} {} not answer",
+                    silent.pick("does", "do")
+                )
+            }
         },
         "with the loss of the owner the majority is lost: nobody could take over",
         mend,
@@ -194,16 +206,16 @@ fn targets(status: &proto::Status) -> Finding {
         return Finding::new(
             Level::Warn,
             check,
-            "who could take over is not known: no leader says it, or one of an earlier version",
+            "who could take over is not known: there is no owner, or it runs an earlier version",
             "the next failover may go to a member that does not serve, or to none",
-            "vipctl status; vipctl doctor again once there is a leader of this version",
+            "vipctl status; vipctl doctor again once there is an owner with this version",
         );
     }
     let fit: Vec<&proto::Member> = others().filter(|m| m.unfit.as_deref() == Some("")).collect();
     let names: Vec<&str> = fit.iter().map(|m| m.name.as_str()).collect();
     if fit.is_empty() {
         let why: Vec<_> = others().filter_map(unfit).collect();
-        let why = if why.is_empty() { "the group has one member".to_owned() } else { why.join("; ") };
+        let why = if why.is_empty() { "the cluster has one member".to_owned() } else { why.join("; ") };
         return Finding::new(
             Level::Fail,
             check,
@@ -219,7 +231,7 @@ fn targets(status: &proto::Status) -> Finding {
             Level::Warn,
             check,
             format!("fit to take over: {}; not fit: {}", names.join(", "), unfit.join("; ")),
-            "fewer failures are survived than the group was built for",
+            "the cluster tolerates fewer failures than it was built for",
             mend,
         );
     }
@@ -276,13 +288,13 @@ fn zones(status: &proto::Status) -> Option<Finding> {
     let majority = voters.len() / 2 + 1;
     Some(match zones.iter().find(|(_, n)| voters.len() - **n < majority) {
         None => {
-            Finding::ok(check, format!("the quorum survives the loss of any zone ({} zones)", zones.len()))
+            Finding::ok(check, format!("the majority survives the loss of any zone ({} zones)", zones.len()))
         }
         Some((zone, n)) => Finding::new(
             Level::Warn,
             check,
             format!("{n} of {} members are in {zone}", voters.len()),
-            "the loss of that zone is the loss of the quorum: the VIP would stay where it is",
+            "the loss of that zone is the loss of the majority: the VIP would stay where it is",
             "put one member into each of three zones; a witness will do",
         ),
     })
@@ -298,7 +310,7 @@ fn state_of_group(status: &proto::Status) -> Vec<Finding> {
     };
     let mut all = Vec::new();
     if Clients::of(status).are_served() == Some(false) {
-        all.push(reported(Kind::NotServed, "a route of the VIP leads to nobody who serves"));
+        all.push(reported(Kind::NotServed, "a route of the VIP points to no member that serves"));
     }
     if let Some(doubt) = status.problem_details.iter().find(|problem| problem.kind() == Kind::MaybeNotServed)
     {
@@ -313,7 +325,7 @@ fn state_of_group(status: &proto::Status) -> Vec<Finding> {
             Level::Fail,
             check,
             "nobody owns the VIP",
-            "the routes point at whoever had them last",
+            "the routes point to whoever had them last",
             "vipctl status says why",
         ));
     }
@@ -328,17 +340,19 @@ fn state_of_group(status: &proto::Status) -> Vec<Finding> {
 /// Reports the routes that do not point at their assigned member, according to the leader.
 fn routes(status: &proto::Status) -> Vec<Finding> {
     let check = "routes";
-    let mut all = findings(check, no_routes(status).into_iter().chain(out_of_sync(status)));
+    let contended = status.problem_details.iter().filter(|problem| problem.kind() == Kind::RouteContended);
+    let mut all =
+        findings(check, no_routes(status).into_iter().chain(out_of_sync(status)).chain(contended.cloned()));
     if all.is_empty() {
         let n: usize = status.vips.iter().map(|v| v.routes.len()).sum();
         let server = if is_zonal(status) { "the members to which they are assigned" } else { "the owner" };
-        all.push(Finding::ok(check, format!("all {n} point at {server}")));
+        all.push(Finding::ok(check, format!("all {n} point to {server}")));
     }
     if is_zonal(status) && status.vips.first().is_some_and(|vip| vip.allocation.is_none()) {
         let check = "zonal-routing";
         let crossing = crossing(status, |_| true);
         if crossing.is_empty() {
-            all.push(Finding::ok(check, "every table with subnets leads to a member in its own zone"));
+            all.push(Finding::ok(check, "every table with subnets points to a member in its own zone"));
         }
         all.extend(findings(check, crossing));
     }
@@ -362,7 +376,7 @@ fn agree(status: &proto::Status) -> Vec<Finding> {
                 Setting::Health => {
                     (Level::Warn, "the VIP may move to a member that does not notice the same fault")
                 }
-                Setting::Policy => (Level::Warn, "the owner's counts: a move changes what the group does"),
+                Setting::Policy => (Level::Warn, "the owner's counts: a move changes what the cluster does"),
             };
             Finding::new(level, "configuration", d.to_string(), why, d.remedy(status.set_up_by_init))
         })

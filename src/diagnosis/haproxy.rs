@@ -18,14 +18,14 @@ use std::ops::RangeInclusive;
 
 use self::config::Bind;
 pub use self::config::sockets;
-use super::finding::{Finding, Level};
+use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
 use vipd_api::proto;
 use vipd_model::Vip;
 use vipd_net::service;
 use vipd_net::survey::{Listener, Network};
 
-const CHECK: &str = "haproxy-bind";
+pub const CHECK: &str = "haproxy-bind";
 
 /// The maximum number of ports, and of `bind` lines, listed in one finding.
 const PORTS_SHOWN: usize = 16;
@@ -135,6 +135,15 @@ impl<'a> Listeners<'a> {
         bind.ports.clone().is_some_and(|mut ports| ports.all(|port| self.answered.contains(&port)))
     }
 
+    /// Returns true if every `bind` line has its sockets, and the VIP is answered on none of their ports. Whatever else
+    /// listens for the VIP is then another program.
+    fn is_bound_elsewhere(&self) -> bool {
+        let misses = |bind: &&Bind| {
+            !self.sockets_of(bind).is_empty() && !self.answered.iter().any(|port| bind.has_port(*port))
+        };
+        !self.binds.is_empty() && self.binds.iter().all(misses)
+    }
+
     /// Returns true if `bind` binds the VIP itself without `transparent`. On a standby, that requires
     /// `ip_nonlocal_bind`.
     fn needs_the_vip(&self, bind: &Bind) -> bool {
@@ -184,8 +193,8 @@ impl<'a> Listeners<'a> {
         if !nonlocal_bind && let Some(bind) = self.binds.iter().find(|bind| self.needs_the_vip(bind)) {
             return cannot_bind(vip, bind);
         }
-        if self.answered.is_empty() {
-            return self.nobody();
+        if self.answered.is_empty() || self.is_bound_elsewhere() {
+            return self.nobody().blocking(Blocked::Address(vip));
         }
         let (good, bad): (Vec<&Bind>, Vec<&Bind>) =
             self.binds.iter().partition(|bind| self.is_answered(bind));

@@ -257,7 +257,7 @@ pub fn scheduling(root: &Root) -> Finding {
             Level::Warn,
             check,
             format!("no real-time policy, nice {nice}"),
-            "on a busy host this member may be late with a heartbeat, and lose its leadership for nothing",
+            "on a busy host this member may be late with a heartbeat, and lose the VIP for nothing",
             "run vipd by the package's unit, and delete Nice= and ExecStartPost= from drop-ins (systemctl edit vipd)",
         ),
         _ => unread(

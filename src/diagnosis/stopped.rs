@@ -41,7 +41,7 @@ pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
     all.push(Finding::new(
         Level::Fail,
         CHECK,
-        "vipd is not running on this host, or does not answer, so EC2 and the group were not checked",
+        "vipd is not running on this host, or does not answer, so EC2 and the cluster were not checked",
         "this member neither votes nor takes over",
         "systemctl status vipd; journalctl -u vipd -n 50",
     ));

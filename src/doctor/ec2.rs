@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::finding::{Finding, Level};
+use super::finding::{Blocked, Finding, Level};
 use vipd_api::problem::{Kind, per_resource};
 use vipd_api::proto;
 use vipd_config::{Config, SourceDestCheck};
@@ -108,7 +108,7 @@ fn are_there(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding
             level,
             TABLES,
             format!("no other route table has the tag {key}={value} in {region}, in {}", account(config)),
-            "a table that was meant to have it is not swapped",
+            "vipd does not change the route in a table that lacks the tag",
             format!("aws ec2 create-tags --region {region} --resources RTB --tags Key={key},Value={value}"),
         ));
     }
@@ -186,7 +186,7 @@ fn too_many(config: &Config, tables: &[TableFacts]) -> Option<Finding> {
                 n * vips
             ),
             "after a failover the remaining routes change late, one batch after each read",
-            "remove the tag from some tables, or divide the VIPs or tables among several groups",
+            "remove the tag from some tables, or divide the VIPs or tables among several clusters",
         )
     })
 }
@@ -208,7 +208,7 @@ fn of_one_vpc(seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
                 Level::Fail,
                 check,
                 format!("{} is of {}, but {subject} of {vpc}", t.id, t.vpc),
-                "a route can name an interface of its own VPC only: EC2 refuses the swap",
+                "a route can name an interface of its own VPC only: EC2 refuses the change",
                 format!("take {} out of aws.route_tables (or its tag away)", t.id),
             )
         })
@@ -224,7 +224,7 @@ fn foreign((table, vpc): (&RouteTableId, &String)) -> Finding {
         Level::Warn,
         "vpc",
         format!("{table} has the tag, but belongs to another VPC, {vpc}: vipd leaves it alone"),
-        "a policy that goes by the tag lets this group's role change the routes of that VPC",
+        "a policy that goes by the tag lets this cluster's role change the routes of that VPC",
         "give the tables of each VPC their own tag value, and set aws.route_table_tag to it",
     )
 }
@@ -291,7 +291,7 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
             Level::Fail,
             ENI,
             "this member's network interface is not known",
-            "no route can be pointed at it",
+            "no route can be pointed to it",
             "set aws.eni, or switch IMDSv2 on (in a container with a hop limit of 2)",
         );
     };
@@ -317,24 +317,7 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
             ),
         ),
         Some(Ok(facts)) if !facts.source_dest_check => Finding::ok(ENI, format!("off, on {eni}")),
-        Some(Ok(_)) => Finding::new(
-            Level::Fail,
-            ENI,
-            format!("the source/dest check of {eni} is on"),
-            match config.aws.source_dest_check {
-                SourceDestCheck::Fix => {
-                    "EC2 drops what is sent from or to the VIP; vipd could not switch it off"
-                }
-                SourceDestCheck::Verify => {
-                    "EC2 drops what is sent from or to the VIP: this member may not own"
-                }
-                SourceDestCheck::Ignore => {
-                    "EC2 drops what is sent from or to the VIP; with aws.source_dest_check = \"ignore\" this member takes \
-                     the VIP all the same, and would answer nobody"
-                }
-            },
-            off,
-        ),
+        Some(Ok(_)) => check_is_on(config.aws.source_dest_check, eni, off),
         Some(Err(error @ CloudError::NotFound { .. })) => Finding::new(
             Level::Fail,
             ENI,
@@ -342,7 +325,7 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
                 "EC2 knows no {eni} in {}: {error}",
                 seen.region.as_deref().unwrap_or("an unknown region")
             ),
-            "no route can be pointed at it",
+            "no route can be pointed to it",
             "correct aws.eni or aws.region, or attach the interface",
         ),
         Some(Err(error)) => Finding::new(
@@ -363,6 +346,22 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
     }
 }
 
+fn check_is_on(setting: SourceDestCheck, eni: &EniId, off: String) -> Finding {
+    let finding = |result: &str| {
+        let why = format!("EC2 drops what is sent from or to the VIP{result}");
+        Finding::new(Level::Fail, ENI, format!("the source/dest check of {eni} is on"), why, off)
+    };
+    match setting {
+        SourceDestCheck::Fix => finding("; vipd could not switch it off"),
+        SourceDestCheck::Verify => finding(": this member is not allowed to become the owner"),
+        // With the other settings, the daemon reads the interface itself.
+        SourceDestCheck::Ignore => finding(
+            "; with aws.source_dest_check = \"ignore\" this member takes the VIP all the same, and would answer nobody",
+        )
+        .blocking(Blocked::Vips),
+    }
+}
+
 /// Checks the return path. A host with two interfaces may receive requests on one and send responses through the other.
 /// The responses have the VIP as their source address, so EC2 drops them if the outgoing interface has its source/dest
 /// check on.
@@ -380,7 +379,7 @@ fn way_back(seen: &Seen) -> Option<Finding> {
         format!(
             "aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check"
         ),
-    ))
+    ).blocking(Blocked::Vips))
 }
 
 /// Warns if forwarded packets and routed packets arrive on different interfaces. Forwarded packets arrive on the
@@ -392,7 +391,7 @@ fn forwarded_way_in(config: &Config, seen: &Seen) -> Option<Finding> {
         Finding::new(
             Level::Warn,
             "relay",
-            format!("forwarded packets arrive on {name}, but the routes lead to another interface ({eni})"),
+            format!("forwarded packets arrive on {name}, but the routes point to another interface ({eni})"),
             "a firewall rule by interface or a strict rp_filter can drop them, and clients get no answer during a move",
             format!("set vip.interface to the name of {eni} on this host, and restart vipd"),
         )
@@ -455,7 +454,7 @@ fn clock(seen: &Seen) -> Finding {
 fn denial(action: &str, on: impl std::fmt::Display, error: &Explanation) -> proto::Problem {
     proto::Problem::new(Kind::PermissionDenied, format!("ec2:{action} is denied on {on}"))
         .with_remedy("vipctl iam-policy prints all that the role needs")
-        .because_of_ec2(error)
+        .because_of(error)
 }
 
 /// Reports the result of the ModifyNetworkInterfaceAttribute DryRun. vipd needs this permission only to turn the
@@ -473,7 +472,7 @@ pub fn may_fix(seen: &Seen, result: &Result<(), CloudError>) -> Option<Finding> 
                 PERMISSION,
                 &denial("ModifyNetworkInterfaceAttribute", eni, &error.explain()),
                 "aws.source_dest_check is \"fix\": a check that is on, as on every new interface, stays on, and this \
-                 member may not own",
+                 member is not allowed to become the owner",
             ))
         }
         // Any other EC2 error is already reported by another finding.

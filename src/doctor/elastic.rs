@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
-use super::finding::{Finding, Level};
+use super::finding::{Blocked, Finding, Level};
 use vipd_config::Config;
 use vipd_model::route::{Destination, ElasticIp};
 use vipd_model::{AllocationId, EniId};
@@ -66,7 +66,7 @@ pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
         config.vip.elastic_ips.iter().map(|id| allocation(id, all.get(id))).collect();
     findings.extend(match &seen.interface {
         Ok(interface) => vec![
-            gateway(interface, &seen.default_route),
+            gateway(interface, &seen.default_route).blocking(Blocked::ElasticIps),
             secondary_addresses(config, &seen.eni, interface, all),
             secondary_source(interface, seen.source)
                 .unwrap_or_else(|| ec2_path(config, &seen.eni, interface, all)),
@@ -111,7 +111,7 @@ fn gateway(interface: &InterfaceAddresses, default_route: &Result<Option<String>
         Ok(Some(target)) => Finding::new(
             if target.starts_with("nat-") { Level::Fail } else { Level::Warn },
             GATEWAY,
-            format!("the default route of {subnet} leads to {target}, which is no internet gateway"),
+            format!("the default route of {subnet} points to {target}, which is no internet gateway"),
             why,
             format!("move the member to a public subnet, or: aws ec2 replace-route {route}"),
         ),
@@ -148,7 +148,7 @@ fn secondary_addresses(
     };
     for ip in &chosen {
         if let Some(foreign) = associated(all, eni, *ip).filter(|id| !config.vip.elastic_ips.contains(id)) {
-            let finding = format!("{ip} has the Elastic IP {foreign}, which is not the group's");
+            let finding = format!("{ip} has the Elastic IP {foreign}, which is not the cluster's");
             return fail(
                 &finding,
                 &format!("assign another secondary address to {eni}, and name it in aws.private_ips"),
@@ -168,7 +168,7 @@ fn secondary_source(interface: &InterfaceAddresses, source: Option<IpAddr>) -> O
         Level::Warn,
         EC2_PATH,
         format!("this host's connections leave from the secondary address {source}, not from {primary}"),
-        "without a VPC endpoint, this member may reach EC2 only while it has the group's Elastic IP",
+        "without a VPC endpoint, this member may reach EC2 only while it has the cluster's Elastic IP",
         format!("make {primary} the first address of the interface, or the src of the default route"),
     ))
 }
@@ -183,9 +183,10 @@ fn ec2_path(
 ) -> Finding {
     let primary = interface.primary;
     match associated(all, eni, primary).filter(|id| config.vip.elastic_ips.contains(id)) {
-        None => {
-            Finding::ok(EC2_PATH, format!("EC2 answers {primary}, which has none of the group's Elastic IPs"))
-        }
+        None => Finding::ok(
+            EC2_PATH,
+            format!("EC2 answers {primary}, which has none of the cluster's Elastic IPs"),
+        ),
         Some(id) => Finding::new(
             Level::Fail,
             EC2_PATH,

@@ -14,6 +14,7 @@
 //! The EC2 checks first collect all responses, and then evaluate them without further IO. Files are read relative to a
 //! root directory, which tests can replace.
 
+mod blockers;
 pub mod ec2;
 pub mod elastic;
 #[cfg(test)]
@@ -25,8 +26,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
+use self::blockers::Checks;
 use self::finding::{Finding, Level};
 use self::host::Root;
 use vipd_api::problem::Kind;
@@ -86,6 +88,10 @@ pub struct Doctor {
     pub metrics_problem: watch::Receiver<Option<String>>,
     /// Why AWS's notices for this host cannot be read.
     pub notices_problem: watch::Sender<Option<String>>,
+    /// The findings that go into this member's report (`blockers.rs`).
+    pub blockers: watch::Sender<Vec<proto::Blocker>>,
+    /// Makes the daemon read its interface at once, so that it knows what an examination has seen.
+    pub read_interface: Arc<Notify>,
 }
 
 /// The EC2 client for this member's region, and the member's network interface.
@@ -159,7 +165,9 @@ impl Doctor {
     pub async fn tell_of_ec2(&self) {
         let Some(place) = self.place.get() else { return };
         let (seen, of_elastic_ips) = tokio::join!(self.look(place, &[]), self.of_elastic_ips(place));
-        for found in ec2::judge(&self.config(), &seen).into_iter().chain(of_elastic_ips) {
+        let findings = [ec2::judge(&self.config(), &seen), of_elastic_ips].concat();
+        self.set_blockers(Checks::Ec2, &findings);
+        for found in findings {
             if found.level == Level::Fail {
                 tracing::error!(check = found.check, why = %found.why, fix = %found.mend, "{}", found.finding);
             }
@@ -294,6 +302,7 @@ impl Doctor {
             let mut all =
                 of_the_host(self.root.clone(), network, Arc::clone(&config), witness, rules, private_ips)
                     .await;
+            self.set_blockers(Checks::Bind, &all);
             all.extend(self.metrics_problem.borrow().clone().map(own_ports::metrics));
             let why = "vipd would not move the clients before AWS stops this host";
             all.extend(
@@ -336,10 +345,12 @@ impl Doctor {
         me: &mut proto::Member,
         all: &mut Vec<Finding>,
     ) {
+        self.read_interface.notify_one();
         let (seen, of_elastic_ips) =
             tokio::join!(self.look(place, &status.members), self.of_elastic_ips(place));
         all.extend(ec2::judge(&self.config(), &seen));
         all.extend(of_elastic_ips);
+        self.set_blockers(Checks::Ec2, all);
         if let Ok(tables) = &seen.tables {
             let tables: Vec<_> = tables.iter().map(|t| Resource::Table(t.id.clone())).collect();
             let elastic_ips: Vec<_> =

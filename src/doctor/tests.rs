@@ -361,7 +361,7 @@ fn tables_with_one_denial_share_a_finding() {
         let resource = format!("arn:{table}");
         right(
             table,
-            &CloudError::Unauthorized { action: "ReplaceRoute", resource, message: "no".into() }.to_string(),
+            Some(&CloudError::Unauthorized { action: "ReplaceRoute", resource, message: "no".into() }),
         )
     });
     let found = permissions(&tables.map(|table| table.parse().unwrap()), &rights, &[]);
@@ -415,4 +415,22 @@ fn a_tagged_table_of_another_vpc_is_a_warning() {
         one(&found).finding.contains("rtb-0s has the tag, but belongs to another VPC, vpc-0stage"),
         "{found:?}"
     );
+}
+
+#[test]
+fn findings_that_status_cannot_see_become_blockers() {
+    let blocked = |aws: &str, change: fn(&mut Seen)| {
+        let (config, mut seen) = (config(&format!("{TWO}\n{aws}")), seen(two()));
+        change(&mut seen);
+        let found = judge(&config, &seen);
+        let blockers =
+            found.iter().filter_map(|finding| super::blockers::blocker(finding, &config.vip.addresses));
+        blockers.map(|blocker| (blocker.vips.len(), blocker.elastic_ips)).collect::<Vec<_>>()
+    };
+    let check_is_on = |seen: &mut Seen| {
+        seen.interface.iter_mut().flatten().for_each(|facts| facts.source_dest_check = true)
+    };
+    assert_eq!(blocked("source_dest_check = \"ignore\"", check_is_on), [(2, false)]);
+    assert_eq!(blocked("", check_is_on), [], "the daemon reads that itself");
+    assert_eq!(blocked("", |_| {}), []);
 }

@@ -173,6 +173,8 @@ pub enum ParseError {
     Vip(String),
     #[error("{0} has host bits: an overlay address is one address, /32 (IPv4) or /128 (IPv6)")]
     HostBits(String),
+    #[error("{0} is a network: an overlay address is one address, /32 (IPv4) or /128 (IPv6)")]
+    Network(String),
     #[error("{0} cannot be an overlay address: {1}")]
     Reserved(String, &'static str),
 }
@@ -299,7 +301,12 @@ impl FromStr for Vip {
             return Err(bad());
         }
         if len < whole {
-            return Err(ParseError::HostBits(truncate(text)));
+            let bits = match ip {
+                IpAddr::V4(ip) => u128::from(ip.to_bits()),
+                IpAddr::V6(ip) => ip.to_bits(),
+            };
+            let is_network = bits.trailing_zeros() >= u32::from(whole - len);
+            return Err(if is_network { ParseError::Network } else { ParseError::HostBits }(truncate(text)));
         }
         let reserved = |why| Err(ParseError::Reserved(truncate(text), why));
         if ip.is_unspecified() {
@@ -442,6 +449,7 @@ mod tests {
             ("192.168.77.10", "not an overlay"),
             ("192.168.77.10/24", "host bits"),
             ("fd00:77::10/64", "host bits"),
+            ("192.168.77.0/24", "is a network"),
             ("192.168.77.10/33", "not an overlay"),
             ("0.0.0.0/32", "unspecified"),
             ("224.0.0.9/32", "multicast"),

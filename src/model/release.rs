@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// How an operator gets rid of a member that is too old.
-pub const UPGRADE_ADVICE: &str = "upgrade the group one version at a time, or stop vipd on all members, upgrade them, and start \
+pub const UPGRADE_ADVICE: &str = "upgrade the cluster one version at a time, or stop vipd on all members, upgrade them, and start \
                                   them all (UPGRADE.md, \"Skip a version\")";
 
 /// A version of vipd, without its patch level.

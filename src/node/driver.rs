@@ -85,6 +85,8 @@ pub struct Adapters<C, N> {
     pub probes: watch::Sender<ProbePlan>,
     /// The routes for the VIPs in tables that vipd does not manage.
     pub unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
+    /// The findings of `doctor` because of which clients get no answer from this member.
+    pub blockers: watch::Receiver<Vec<proto::Blocker>>,
     /// Publishes the current term and epoch, so that code outside the driver can attach them to its EC2 requests.
     pub stamp: watch::Sender<Stamp>,
     /// The driver's event queue. Spawned tasks send their results here.
@@ -361,6 +363,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             now: clock::now(),
             certificate: self.adapters.credentials.as_ref().map(|c| c.lifetime()),
             unmanaged: &self.adapters.unmanaged,
+            blockers: &self.adapters.blockers,
         }
     }
 

@@ -89,7 +89,7 @@ async fn settled(shared: &Shared) -> Result<&Raft, Refusal> {
     let wait = raft(shared)?.wait(Some(CHANGE_DEADLINE));
     let waited = wait.metrics(is_settled, "the membership is committed").await;
     let late =
-        |_| Refusal::Unchanged(format!("no quorum committed the last change within {CHANGE_DEADLINE:?}"));
+        |_| Refusal::Unchanged(format!("no majority committed the last change within {CHANGE_DEADLINE:?}"));
     waited.map_err(late)?;
     raft(shared)
 }
@@ -165,7 +165,7 @@ async fn write_if(
     match runtime::timeout(CHANGE_DEADLINE, change).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(Refusal::Unchanged(error.to_string())),
-        Err(_) => Err(Refusal::Unchanged(format!("no quorum committed it within {CHANGE_DEADLINE:?}"))),
+        Err(_) => Err(Refusal::Unchanged(format!("no majority committed it within {CHANGE_DEADLINE:?}"))),
     }
 }
 
@@ -240,7 +240,7 @@ async fn newcomer(shared: &Shared, member: &Member) -> Result<Result<Incarnation
     }
     match GroupId::from_bytes(&there.group) {
         Some(group) if Some(group) == shared.store.group() => Ok(Ok(id)),
-        Some(group) => Err(another(format!("{} of another group ({group})", there.member))),
-        None => Ok(Err("it has not found this group yet".to_owned())),
+        Some(group) => Err(another(format!("{} of another cluster ({group})", there.member))),
+        None => Ok(Err("it has not found this cluster yet".to_owned())),
     }
 }

@@ -270,7 +270,7 @@ impl Shared {
     /// member's address.
     pub(super) fn on_called(&self) {
         if self.clones.set_clone(false) {
-            tracing::warn!("the group now reaches this host as {}: it takes part again", self.name);
+            tracing::warn!("the cluster now reaches this host as {}: it takes part again", self.name);
             self.update_elections();
         }
     }

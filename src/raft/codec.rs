@@ -62,7 +62,7 @@ pub enum CodecError {
     TooMany { what: &'static str, found: usize, max: usize },
     #[error("{what} has {found} bytes, more than {max}")]
     TooLong { what: &'static str, found: usize, max: usize },
-    #[error("{what} {found} is beyond what a group can reach")]
+    #[error("{what} {found} is beyond what a cluster can reach")]
     TooGreat { what: &'static str, found: u64 },
     #[error("voter {0:016x} has no node")]
     VoterWithoutNode(u64),

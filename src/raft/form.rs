@@ -28,7 +28,7 @@ const FORMATION_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Recovery advice for a directory that was emptied while the group was being founded. The advice must not lead an
 /// operator to wipe a running group.
-const START_OVER: &str = "if that does not end, run vipctl status on every member: where a group runs, empty only the data_dir of \
+const START_OVER: &str = "if that does not end, run vipctl status on every member: where a cluster runs, empty only the data_dir of \
                           members outside it; if none runs, stop every member, empty every data_dir and start them again";
 
 /// The reasons for which this member may refuse a founder's `Form` request.
@@ -40,9 +40,9 @@ pub enum FormError {
         "the member lists differ: here [{mine}], there [{theirs}]; make [[members]] the same in every file"
     )]
     ListsDiffer { mine: String, theirs: String },
-    #[error("{0} is not the first of the list: only that one founds the group")]
+    #[error("{0} is not the first of the list: only that one founds the cluster")]
     NotFirst(String),
-    #[error("this member belongs to another group already")]
+    #[error("this member belongs to another cluster already")]
     OtherGroup,
     #[error("the message cannot be read")]
     Garbled,
@@ -106,7 +106,7 @@ pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Fo
     while shared.store.group().is_none() {
         match ask_all(shared).await {
             Search::Group(group) => {
-                tracing::info!(%group, "a group answers: this member asks to join");
+                tracing::info!(%group, "a cluster answers: this member asks to join");
                 shared.store.set_group(group).await?;
             }
             Search::AllEmpty(members) if shared.is_first() => {
@@ -114,9 +114,10 @@ pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Fo
                 shared.store.set_forming(&serde_json::to_vec(&founding).unwrap_or_default()).await?;
                 return found(shared, founding).await;
             }
-            Search::AllEmpty(_) => {
-                log_once(shared, "every member answers: waiting for the first of the list to found the group")
-            }
+            Search::AllEmpty(_) => log_once(
+                shared,
+                "every member answers: waiting for the first of the list to found the cluster",
+            ),
             Search::Wait(why) => log_once(shared, &why),
         }
         runtime::sleep(ASK_INTERVAL).await;
@@ -132,7 +133,7 @@ fn log_once(shared: &Shared, words: &str) {
         is_new
     });
     if is_new {
-        tracing::warn!("no group yet: {words}");
+        tracing::warn!("no cluster yet: {words}");
     }
 }
 
@@ -163,7 +164,7 @@ async fn ask_all(shared: &Shared) -> Search {
             }
             Ok(answer) => match GroupId::from_bytes(&answer.group) {
                 Some(group) if answer.founded => return Search::Group(group),
-                Some(_) => wait.push(format!("{} knows a group, but has none of its log yet; {START_OVER}", member.name)),
+                Some(_) => wait.push(format!("{} knows a cluster, but has none of its log yet; {START_OVER}", member.name)),
                 None if answer.members != list(&shared.members) => wait.push(format!(
                     "the member lists differ: here [{}], {} has [{}]; make [[members]] the same in every file",
                     list(&shared.members).join(", "),
@@ -217,13 +218,13 @@ async fn found(shared: &Shared, founding: Founding) -> Result<Found, StoreError>
         if missing.is_empty() {
             break;
         }
-        log_once(shared, &format!("founding the group: {}; {START_OVER}", missing.join("; ")));
+        log_once(shared, &format!("founding the cluster: {}; {START_OVER}", missing.join("; ")));
         runtime::sleep(ASK_INTERVAL).await;
     }
     fault!(wait "form.agreed");
     shared.store.set_group(founding.group).await?;
     fault!(wait "form.founded");
-    tracing::info!(group = %founding.group, members = founding.members.len(), "the group is founded");
+    tracing::info!(group = %founding.group, members = founding.members.len(), "the cluster is founded");
     let node = |name: &Name| {
         let listed = shared.members.iter().find(|m| m.name == *name);
         listed.map_or_else(|| Node { name: name.to_string(), ..Node::default() }, Node::from)

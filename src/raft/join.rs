@@ -37,18 +37,20 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 /// Why a newcomer cannot join (yet).
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JoinError {
-    #[error("this member is not the leader")]
+    #[error("this member is not the owner")]
     NotLeader,
-    #[error("the request is of another cluster or group")]
+    #[error("the request is of another cluster or cluster")]
     Stranger,
-    #[error("the group has no member {0}: vipctl member add {0} --peer HOST:PORT on another member adds it")]
+    #[error(
+        "the cluster has no member {0}: vipctl member add {0} --peer HOST:PORT on another member adds it"
+    )]
     NoMember(String),
     #[error("{0} is running at {1} with another data directory: two members cannot have the same name")]
     AnotherLives(String, String),
-    #[error("{1}, where the group knows {0}, does not answer with that data directory")]
+    #[error("{1}, where the cluster knows {0}, does not answer with that data directory")]
     NotAtItsAddress(String, String),
     #[error(
-        "the group knows {name} at {known}, this host is {here}: vipctl member replace {name} --peer {peer} on another member lets this host join"
+        "the cluster knows {name} at {known}, this host is {here}: vipctl member replace {name} --peer {peer} on another member lets this host join"
     )]
     Elsewhere { name: String, known: String, here: String, peer: String },
     #[error(
@@ -244,7 +246,10 @@ mod tests {
             not_there("az-c".into(), peer.into(), Some(from.parse().unwrap())).to_string()
         };
         let moved = said("10.0.3.10:7400", "::ffff:10.0.4.10");
-        assert!(moved.starts_with("the group knows az-c at 10.0.3.10, this host is 10.0.4.10: "), "{moved}");
+        assert!(
+            moved.starts_with("the cluster knows az-c at 10.0.3.10, this host is 10.0.4.10: "),
+            "{moved}"
+        );
         assert!(moved.contains("vipctl member replace az-c --peer 10.0.4.10:7400"), "{moved}");
         let v6 = said("[fd00::3]:7400", "fd00::4");
         assert!(v6.contains("--peer [fd00::4]:7400"), "{v6}");

@@ -96,7 +96,7 @@ pub enum StartError {
 /// Why a proposal was not confirmed. The command may still be committed later.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    #[error("no quorum committed it within {0:?}")]
+    #[error("no majority committed it within {0:?}")]
     Timeout(Duration),
     #[error("{0}")]
     Raft(String),

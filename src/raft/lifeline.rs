@@ -127,7 +127,7 @@ pub enum Unheld {
     Garbled(#[from] prost::DecodeError),
     #[error("{}", .0.message())]
     Stranger(Box<tonic::Status>),
-    #[error("{0} is not in this group")]
+    #[error("{0} is not in this cluster")]
     NotMember(Incarnation),
     #[error("this member does not lead term {0}")]
     NotLeader(Term),
@@ -435,7 +435,7 @@ impl Shared {
             return;
         }
         fault!(wait "lifeline.ended");
-        tracing::warn!(%term, %leader, "the leader's process has exited");
+        tracing::warn!(%term, %leader, "the owner's vipd has exited");
         self.forget(leader);
         // Cancel openraft's lease by faking a transfer from the dead leader to itself. The only effect is that openraft
         // permanently drops that leader's lease (openraft raft_core.rs, HandleTransferLeader). Naming this member as
@@ -460,7 +460,7 @@ impl Shared {
     /// plus the margin.
     pub(super) fn was_wrong(self: &Arc<Self>, term: Term) {
         let Some(raft) = self.raft.get() else { return };
-        tracing::warn!(%term, "the leader is running: only its lifeline has ended");
+        tracing::warn!(%term, "the owner's vipd is running: only a connection to it has ended");
         raft.runtime_config().elect(false);
         let until = self.quarantine.begin();
         runtime::spawn(quarantine::end(Arc::clone(self), until));

@@ -129,7 +129,7 @@ impl Shared {
         };
         if let Some(at) = included {
             if self.inclusion.include(at) {
-                tracing::info!(entry = at - 1, "the group has added this member again");
+                tracing::info!(entry = at - 1, "the cluster has added this member again");
                 self.update_elections();
             }
         } else if let Some(at) = excluded
@@ -153,7 +153,7 @@ impl Shared {
         // `may_vote` releases the promise early only if both members have seen the exit.
         let bound = !self.promise().may_vote(now, Term(0));
         if leads || bound || at > MAX_NUMBER {
-            tracing::debug!(at, leads, bound, "ignoring a report that the group has removed this member");
+            tracing::debug!(at, leads, bound, "ignoring a report that the cluster has removed this member");
         } else {
             self.mark_removed(at);
         }
@@ -168,8 +168,8 @@ impl Shared {
         }
         tracing::error!(
             entry = at - 1,
-            "the group has removed this member: it neither votes nor leads, and gives up the address once no \
-             route leads to it; stop vipd here, or add this member again, on a host that is a member: vipctl member add {0} \
+            "the cluster has removed this member: it neither votes nor becomes the owner, and gives up the address once no \
+             route points to it; stop vipd here, or add this member again, on a host that is a member: vipctl member add {0} \
              --peer HOST:PORT, then vipctl member promote {0}",
             self.name
         );

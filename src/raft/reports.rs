@@ -62,6 +62,7 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
     let backends = report.backends.as_ref().map_or(0, |of| of.up.len() + of.down.len() + of.missing.len());
     let parts = report.rights.len()
         + backends
+        + report.blockers.iter().map(|blocker| 1 + blocker.vips.len()).sum::<usize>()
         + report.second_hosts.len()
         + report.contacts.len()
         + report.wrong_routes.len()
@@ -92,7 +93,7 @@ fn truncate_report(mut mine: proto::Member) -> proto::Member {
     if check(&mine).is_ok() {
         return mine;
     }
-    mine.cloud_error_parts = None;
+    (mine.cloud_error_parts, mine.not_eligible_parts) = (None, None);
     mine.rights.iter_mut().for_each(|right| right.error_parts = None);
     let texts = [
         &mut mine.zone,
@@ -107,6 +108,7 @@ fn truncate_report(mut mine: proto::Member) -> proto::Member {
     while check(&mine).is_err()
         && (mine.unresolved.pop().is_some()
             || mine.rights.pop().is_some()
+            || mine.blockers.pop().is_some()
             || mine.restart_for.pop().is_some()
             || mine.configured_health.pop().is_some()
             || mine.configured_table_zones.pop().is_some()
@@ -131,7 +133,8 @@ fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
     (fitness(old), state(old)) != (fitness(new), state(new))
         || (&old.health, &old.not_eligible, &old.cloud_error, &old.routing)
             != (&new.health, &new.not_eligible, &new.cloud_error, &new.routing)
-        || (&old.backends, &old.unbound_ports) != (&new.backends, &new.unbound_ports)
+        || (&old.backends, &old.unbound_ports, &old.blockers)
+            != (&new.backends, &new.unbound_ports, &new.blockers)
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
 }

@@ -108,7 +108,7 @@ impl Copies {
             "this data directory is an older copy of itself: it lacks entries or votes that this member had saved and reported \
              to the others, as after restoring a backup or a disk snapshot. This member does not vote. It starts over with an \
              empty directory as soon as the other members have a majority, so bring them back; do not empty data_dir by hand. \
-             In a group of two, restart vipd on the other member, and then here"
+             In a cluster of two, restart vipd on the other member, and then here"
         );
         true
     }

@@ -110,7 +110,7 @@ impl Shared {
             }
             (None, Principal::Unproven) => Ok(()),
             (None, Principal::Proven(_) | Principal::Local { .. }) => {
-                Err(Status::permission_denied(format!("{principal} is not a member of this group")))
+                Err(Status::permission_denied(format!("{principal} is not a member of this cluster")))
             }
         }
     }
@@ -122,7 +122,7 @@ impl Shared {
         s.is_ours(&envelope.cluster)?;
         let group = GroupId::from_bytes(&envelope.group);
         if group.is_none() || group != s.store.group() {
-            return Err(refused("this member is of another group, or of none yet"));
+            return Err(refused("this member is of another cluster, or of none yet"));
         }
         if Incarnation(envelope.to) != s.me && !mutant::on(Mutant::TargetIncarnation) {
             return Err(refused(format!("this data directory is {}, not {:016x}", s.me, envelope.to)));
@@ -173,7 +173,7 @@ impl PeerService {
         let own = raft.server_metrics().borrow_watched().vote.leader_id.term;
         if let Some(vote) = vote.filter(|vote| !in_reach(own, vote.term)) {
             let words =
-                format!("no group in term {own} comes to term {} from one message to the next", vote.term);
+                format!("no cluster in term {own} comes to term {} from one message to the next", vote.term);
             return Err(Status::invalid_argument(words));
         }
         Ok(raft)
@@ -186,7 +186,7 @@ impl PeerService {
                 Err(Status::unavailable("in quarantine after a start: no vote yet"))
             }
             _ if self.0.inclusion.removed_at().is_some() => {
-                Err(Status::failed_precondition("the group has removed this member: no vote"))
+                Err(Status::failed_precondition("the cluster has removed this member: no vote"))
             }
             Err(Abstention::Leading) => Err(Status::unavailable("this member leads and its lease is valid")),
             Ok(()) => Ok(()),
@@ -367,7 +367,7 @@ impl Peer for PeerService {
             return Err(Status::unavailable("in quarantine after a start: no transfer yet"));
         }
         if self.0.inclusion.removed_at().is_some() {
-            return Err(Status::failed_precondition("the group has removed this member: no transfer"));
+            return Err(Status::failed_precondition("the cluster has removed this member: no transfer"));
         }
         let targets_sync = Duration::from_millis(request.target_sync_ms.into());
         let rpc = TransferLeaderRequest::from_proto(request).map_err(garbled)?;
@@ -392,7 +392,7 @@ impl Peer for PeerService {
         }
         self.admit(&principal, request.envelope.as_ref())?;
         let Some(node) = self.0.node(from).filter(|node| node.name == member.name) else {
-            return Err(refused(format!("{from} is not {} in this group", member.name)));
+            return Err(refused(format!("{from} is not {} in this cluster", member.name)));
         };
         fault!(wait "serve.report", error(e) => return Err(internal(e)));
         let (clones, now) = (&self.0.clones, clock::now());

@@ -3,18 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use super::ec2::Ec2;
 use super::{CloudError, Stamp};
 use vipd_config::{InForce, SourceDestCheck};
 use vipd_engine::decide::Event;
 use vipd_model::EniId;
+use vipd_model::route::Explanation;
 
-/// How often the interface's attributes are read. Reloading the configuration triggers an immediate read.
-const READ_INTERVAL: Duration = Duration::from_secs(60);
+/// The interface is read every `aws.reconcile_s`, within these limits. With the shortest interval, seven members use 14 % of
+/// the calls that EC2 allows an account.
+const SHORTEST_INTERVAL: Duration = Duration::from_secs(5);
+const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Polls the attributes of `eni` until the process exits, and reports whether this member may own the VIP.
+/// Polls the attributes of `eni` until the process exits, and reports whether this member may own the VIP. A reload
+/// and `read_now` trigger an immediate read.
 ///
 /// EC2 drops the VIP's packets while the source/dest check is on, or while the interface is not attached.
 pub async fn watch(
@@ -23,63 +27,69 @@ pub async fn watch(
     eni: EniId,
     events: mpsc::Sender<Event>,
     stamp: watch::Receiver<Stamp>,
+    read_now: Arc<Notify>,
 ) {
-    let mut was_ineligible = false;
+    let (mut was_ineligible, mut was_unread) = (false, false);
     loop {
-        let check = config.borrow_and_update().config.aws.source_dest_check;
+        let in_force = Arc::clone(&config.borrow_and_update().config);
+        let (check, now) = (in_force.aws.source_dest_check, *stamp.borrow());
         let finding = match check {
             // A reload may have just set `ignore`, so withdraw any earlier report that this member is ineligible.
-            SourceDestCheck::Ignore => was_ineligible.then_some(None),
+            SourceDestCheck::Ignore => was_ineligible.then_some(Ok(None)),
             SourceDestCheck::Verify | SourceDestCheck::Fix => {
-                let now = *stamp.borrow();
-                ineligible(&cloud, &eni, check, now).await
+                Some(ineligible(&cloud, &eni, check, now).await)
             }
         };
-        if let Some(why) = finding {
-            was_ineligible = why.is_some();
-            if events.send(Event::Ineligible(why)).await.is_err() {
-                return;
+        match finding {
+            Some(Ok(why)) => {
+                (was_ineligible, was_unread) = (why.is_some(), false);
+                if events.send(Event::Ineligible(why)).await.is_err() {
+                    return;
+                }
             }
+            Some(Err(error)) if !was_unread => {
+                was_unread = true;
+                tracing::warn!(%eni, %error, "the source/dest check cannot be read");
+            }
+            Some(Err(_)) | None => {}
         }
-        let _ = tokio::time::timeout(READ_INTERVAL, config.changed()).await;
+        let interval = in_force.aws.reconcile.clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL);
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout(interval, config.changed()) => {}
+            () = read_now.notified() => {}
+        }
     }
 }
 
-/// Checks whether the state of `eni` prevents this member from owning the VIP. Returns `Some(Some(reason))` if the
-/// member is ineligible, and `Some(None)` if it is eligible. Returns `None` if the interface could not be read, in
-/// which case the caller keeps its previous result.
+/// Returns why the state of `eni` prevents this member from owning the VIP, if it does.
 pub async fn ineligible(
     cloud: &Ec2,
     eni: &EniId,
     check: SourceDestCheck,
     now: Stamp,
-) -> Option<Option<String>> {
+) -> Result<Option<Explanation>, CloudError> {
     let facts = match cloud.eni_facts(eni, now).await {
-        Ok(facts) => facts,
         Err(CloudError::NotFound { .. }) => {
-            return Some(Some(format!(
-                "EC2 knows no network interface {eni}; correct aws.eni, or attach one"
-            )));
+            let reason = format!("EC2 knows no network interface {eni}");
+            return Ok(Some(Explanation::new(reason, "correct aws.eni, or attach an interface")));
         }
-        Err(error) => {
-            tracing::warn!(%eni, %error, "the source/dest check cannot be read");
-            return None;
-        }
+        facts => facts?,
     };
     if !facts.attached {
-        return Some(Some(format!(
-            "the network interface {eni} is attached to no instance; attach it to this one, or correct aws.eni"
-        )));
+        let reason = format!("the network interface {eni} is attached to no instance");
+        return Ok(Some(Explanation::new(reason, "attach it to this one, or correct aws.eni")));
     }
     if !facts.source_dest_check {
-        return Some(None);
+        return Ok(None);
     }
-    if check != SourceDestCheck::Fix {
-        return Some(Some(format!(
-            "the source/dest check of {eni} is on: aws ec2 modify-network-interface-attribute --network-interface-id {eni} \
-             --no-source-dest-check, or set aws.source_dest_check = \"fix\""
-        )));
+    let mut reason = format!("the source/dest check of {eni} is on");
+    if check == SourceDestCheck::Fix {
+        let Err(error) = cloud.fix_source_dest_check(eni, now).await else { return Ok(None) };
+        reason = format!("{reason}, and vipd cannot switch it off: {}", error.explain().reason);
     }
-    let fixed = cloud.fix_source_dest_check(eni, now).await;
-    Some(fixed.err().map(|error| format!("its source/dest check is on: {error}")))
+    let remedy = format!(
+        "aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check"
+    );
+    Ok(Some(Explanation { cause: "source-dest-check".to_owned(), reason, remedy }))
 }

@@ -144,7 +144,7 @@ fn the_timeline_counts_what_the_file_says() {
 timeline of az-a in edge
 
 raft
-  heartbeat                      20 ms   from the leader to every member
+  heartbeat                      20 ms   from the owner to every member
   election timeout, least        60 ms   drawn again for each election
   election timeout, most        120 ms
   lease                         120 ms   granted by this member: its longest election timeout
@@ -195,7 +195,7 @@ fn warnings_name_what_the_group_does_not_survive() {
     warned(format!("{LEAST}\n[health]\nrequired_backends = [\"web\"]"), "required_backends has no effect");
     warned(LEAST.to_owned(), "tls.insecure");
     // 57
-    warned(group(&[member("b", "b", "")]), "the group survives no loss");
+    warned(group(&[member("b", "b", "")]), "the cluster survives no loss");
     warned(group(&[member("b", "a", ""), member("c", "c", "")]), "2 of 3 members are in a");
     warned(
         group(&[member("b", "b", ""), member("c", "c", ""), member("d", "d", "")]),

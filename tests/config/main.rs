@@ -13,6 +13,7 @@ mod accepted;
 mod faults;
 mod health;
 mod iam;
+mod newcomer;
 mod reload;
 mod routing;
 mod values;

@@ -74,7 +74,7 @@ fn more_routes_than_a_claim_holds() {
     let two = least_with("[\"192.168.77.10/32\"]", "[\"192.168.77.10/32\", \"fd00:77::10/128\"]");
     assert!(parse(two.replace("[\"rtb-0a\"]", &tables(175))).is_ok());
     let text = two.replace("[\"rtb-0a\"]", &tables(176));
-    refused(&text, (11, 16), &["176 route tables times 2 VIPs are 352 routes", "several groups"]);
+    refused(&text, (11, 16), &["176 route tables times 2 VIPs are 352 routes", "several clusters"]);
 }
 
 #[test]

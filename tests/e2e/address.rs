@@ -171,7 +171,7 @@ fn fault_75_a_member_without_its_interface_is_no_target_and_says_so() {
 
     lab.inside(&first, &["ip", "link", "del", "vip0"]);
     let second = lab.taken_over_from(&first);
-    let why = format!("{first} may not own: its interface vip0 is gone or renamed");
+    let why = format!("{first} is not allowed to become the owner: its interface vip0 is gone or renamed");
     let status = lab.says(&second, "why", |s| s.problems.iter().any(|p| p.starts_with(&why)));
     assert_eq!(status.state, "degraded");
     let moved = status.last_move.unwrap();
@@ -225,7 +225,7 @@ fn fault_77_a_packet_for_the_absent_vip_goes_no_rounds() {
 
     // Nobody puts the route right.
     MEMBERS.into_iter().for_each(|m| drop(lab.ok(&["cut", m, "--from", "members"])));
-    lab.says(&owner, "no quorum", |s| s.state == "no-quorum");
+    lab.says(&owner, "no majority", |s| s.state == "no-quorum");
     // The client's subnet sends it to the standby, and so does the standby's own.
     for table in ["rtb-0a", "rtb-0b", "rtb-0c"] {
         lab.ok(&["ec2", "set-route", "--table", table, "--eni", &eni(standby)]);
@@ -266,7 +266,7 @@ fn with_release_the_address_goes_with_the_quorum_and_comes_back_with_it() {
     let lab = Lab::up_with("release", &["--set", "policy.on_quorum_loss=release"]);
     let owner = lab.steady();
     others(&owner).into_iter().for_each(|m| drop(lab.ok(&["kill", m, "--only", "vipd"])));
-    lab.says(&owner, "no quorum", |s| s.state == "no-quorum");
+    lab.says(&owner, "no majority", |s| s.state == "no-quorum");
     lab.address_goes(&owner);
     lab.routes_are_on(&owner).unwrap();
     lab.logs(&owner, "address released");

@@ -145,7 +145,7 @@ fn a_replaced_host_with_a_new_address_is_told_the_command() {
     lab.steady();
     lab.ok(&["kill", "az-c"]);
     lab.ok(&["start", "az-d", "--only", "vipd"]);
-    let words = "the group knows az-c at 10.0.3.10, this host is 10.0.4.10";
+    let words = "the cluster knows az-c at 10.0.3.10, this host is 10.0.4.10";
     let status = lab.says("az-d", words, |s| says(s, words));
     let command = "vipctl member replace az-c --peer 10.0.4.10:7400";
     assert!(status.problems[0].starts_with(words) && status.problems[0].contains(command), "{status:?}");

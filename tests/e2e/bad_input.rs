@@ -139,7 +139,7 @@ fn fault_69_without_a_quorum_status_prints_and_is_exit_3() {
     let [one, two] = others(&owner)[..] else { unreachable!() };
     lab.ok(&["kill", one]);
     lab.ok(&["kill", two]);
-    lab.says(&owner, "no quorum", |s| s.state == "no-quorum");
+    lab.says(&owner, "no majority", |s| s.state == "no-quorum");
     let (code, json) = lab.vipctl_json(&owner, &["status"]);
     assert_eq!((code, &json["owner"]), (3, &owner.as_str().into()), "{json}");
     assert_eq!(json["members"].as_array().map(Vec::len), Some(3), "{json}");
@@ -155,7 +155,7 @@ fn fault_69_without_a_quorum_status_prints_and_is_exit_3() {
     // A follower that lives says the same.
     lab.ok(&["start", one]);
     lab.ok(&["kill", &owner]);
-    lab.says(one, "no quorum", |s| s.state == "no-quorum");
+    lab.says(one, "no majority", |s| s.state == "no-quorum");
     let (code, json) = lab.vipctl_json(one, &["transfer-leader"]);
     assert_eq!(code, 3, "{json}");
     has_cause_and_next(&json, "no-quorum", "");

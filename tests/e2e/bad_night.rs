@@ -1,16 +1,75 @@
 //! In each total outage, `status` says at once that clients are affected, and its first advice ends the outage.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
+
+use crate::elastic::PUBLIC;
 use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, text, until};
 use crate::rescue::{as_operator, follow_the_page};
 use crate::status::others;
 
 const LONGER_THAN_A_TURN: Duration = Duration::from_secs(7);
 
+/// The options of a lab for a fight: frequent reads, and a host to spare.
+const FOR_A_FIGHT: [&str; 4] = ["--set", "aws.reconcile_s=1", "--members", "4"];
+
+/// An interface that belongs to no member.
+const FOREIGN_ENI: &str = "eni-0d";
+
+/// How the name of the lab with zonal routing and an Elastic IP begins.
+const ZONAL: &str = "zonalnight";
+
+/// Causes an outage in a steady cluster with this owner, checks the advice, and ends the outage. Returns the next owner.
+type Outage = fn(&Lab, &str) -> String;
+
 impl Lab {
-    fn vip_answers(&self) -> Result<(u16, String), String> {
-        self.get("client", &format!("{VIP}:8080"), "/")
+    /// Starts a lab whose HAProxys answer 503 while the required backend `app` is down. A second backend is always up.
+    fn with_application(name: &str, options: &[&str]) -> Self {
+        let required = ["--no-vipd", "--set", "health.required_backends=[\"app\"]"];
+        let lab = Self::up_with(name, &[&required, options].concat());
+        for member in MEMBERS {
+            let refusal =
+                "http-request return status 503 if { nbsrv(app) eq 0 }\n    http-request return status 200";
+            lab.edit_haproxy_cfg(member, "http-request return status 200", refusal);
+        }
+        let backends = "backend app\n server one 127.0.0.1:8404\nbackend acme\n server one 127.0.0.1:8888\n";
+        lab.start_with_frontends(backends, |_| {});
+        lab
+    }
+
+    /// Removes the fourth member, so that [`FOREIGN_ENI`] belongs to a host outside the cluster.
+    fn without_fourth_member(self) -> Self {
+        self.says("az-a", "steady", |status| status.state == "steady" && status.owner.is_some());
+        until("az-d is removed", BOUND, || {
+            let output = self.vipctl("az-a", &["member", "remove", "az-d"]);
+            holds(output.status.success(), || text(&output.stdout))
+        });
+        self.ok(&["kill", "az-d", "--only", "vipd"]);
+        self.ok(&["kill", "az-d", "--only", "haproxy"]);
+        self
+    }
+
+    fn edit_haproxy_cfg(&self, member: &str, old: &str, new: &str) {
+        let path = self.dir.join(member).join("haproxy.cfg");
+        std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replacen(old, new, 1)).unwrap();
+    }
+
+    fn restart_haproxy(&self, member: &str) {
+        ["kill", "start"].into_iter().for_each(|verb| drop(self.ok(&[verb, member, "--only", "haproxy"])));
+    }
+
+    /// Checks that all clients are served: that of the VIP, and with zonal routing those of every zone and of the Elastic IP.
+    fn clients_are_served(&self) -> Result<(), String> {
+        let zonal = [("client-a", VIP), ("client-b", VIP), ("client-c", VIP), ("internet", PUBLIC[0])];
+        let clients = if self.name.starts_with(ZONAL) { &zonal[..] } else { &[("client", VIP)] };
+        clients.iter().try_for_each(|(client, address)| {
+            let (status, _) = self
+                .get(client, &format!("{address}:8080"), "/")
+                .map_err(|why| format!("{client}: {why}"))?;
+            holds(status == 200, || format!("{client} gets {status}"))
+        })
     }
 
     /// Waits until `member` reports the outage, with a first advice that contains `advice`. Returns the first problem.
@@ -20,15 +79,14 @@ impl Lab {
             let [headline, problem, next] = screen.lines().take(3).collect::<Vec<_>>()[..] else {
                 return Err(screen);
             };
-            let says_outage = headline.contains("not-served")
+            let says_outage = !headline.contains("clients served")
                 && ["nobody serves the VIP", "clients are probably not served"]
                     .iter()
                     .any(|words| problem.contains(words));
-            let first_step = next.strip_prefix("    next: ").and_then(|steps| steps.split("; ").next());
-            let is_advised = first_step.is_some_and(|step| step.contains(advice));
+            let is_advised = next.strip_prefix("    next: ").is_some_and(|step| step.contains(advice));
             holds(says_outage && is_advised, || screen.clone()).map(|()| problem.to_owned())
         });
-        assert!(self.vip_answers().is_err(), "this is no outage: {problem}");
+        until("this is an outage", BOUND, || holds(self.clients_are_served().is_err(), || problem.clone()));
         until("doctor begins with the outage", BOUND * 2, || {
             let (code, page) = self.vipctl_json(member, &["doctor"]);
             let first = &page["findings"][0];
@@ -40,11 +98,13 @@ impl Lab {
 
     /// Checks that the outage is over. Then ends all faults, and returns the owner of the steady group.
     fn recovers(&self) -> String {
-        until("the advice has ended the outage", BOUND, || self.vip_answers());
+        until("the advice has ended the outage", BOUND * 2, || self.clients_are_served());
         self.ok(&["heal", "all"]);
-        until("the group is steady", BOUND * 4, || {
+        until("the cluster is steady", BOUND * 4, || {
             let status = self.status("az-a")?;
-            let is_calm = status.state == "steady" && status.members.iter().all(|m| !m.quarantined);
+            let is_calm = status.state == "steady"
+                && status.clients == "served"
+                && status.members.iter().all(|m| !m.quarantined);
             status.owner.clone().filter(|_| is_calm).ok_or_else(|| format!("{:?}", status.problems))
         })
     }
@@ -55,10 +115,10 @@ fn haproxy_is_down_everywhere(lab: &Lab, owner: &str) -> String {
         lab.ok(&["kill", member, "--only", "haproxy"]);
         lab.says(owner, "it is unhealthy", |status| status.has("unhealthy", member));
     }
-    let problem = lab.advises(owner, "systemctl start haproxy there");
+    let problem = lab.advises(owner, "systemctl restart haproxy there");
     assert!(problem.contains(&format!("{owner}, which is unhealthy: HAProxy is not running")), "{problem}");
     lab.ok(&["start", owner, "--only", "haproxy"]);
-    until("the advice has ended the outage", BOUND, || lab.vip_answers());
+    until("the advice has ended the outage", BOUND, || lab.clients_are_served());
     others(owner).into_iter().for_each(|member| drop(lab.ok(&["start", member, "--only", "haproxy"])));
     lab.recovers()
 }
@@ -96,16 +156,17 @@ fn a_zone_and_its_nat_gateway_are_lost(lab: &Lab, owner: &str) -> String {
     });
     lab.advises(asked, "run vipctl rescue on any member");
     as_operator(lab, asked, &script);
-    until("the advice has ended the outage", BOUND, || lab.vip_answers());
+    until("the advice has ended the outage", BOUND, || lab.clients_are_served());
     let since = Instant::now();
     while since.elapsed() < LONGER_THAN_A_TURN {
-        assert_eq!(lab.vip_answers().err(), None, "the rescue lasts");
+        assert_eq!(lab.clients_are_served().err(), None, "the rescue lasts");
         std::thread::sleep(Duration::from_millis(200));
     }
     lab.recovers()
 }
 
-fn the_role_is_denied_and_the_owner_is_lost(lab: &Lab, owner: &str) {
+/// Leaves the cluster broken, so it has to come last.
+fn the_role_is_denied_and_the_owner_is_lost(lab: &Lab, owner: &str) -> String {
     others(owner)
         .into_iter()
         .for_each(|member| drop(lab.ok(&["ec2", "deny", "ReplaceRoute", "--member", member])));
@@ -113,15 +174,167 @@ fn the_role_is_denied_and_the_owner_is_lost(lab: &Lab, owner: &str) {
     let asked = others(owner)[0];
     lab.advises(asked, "run vipctl rescue on any member");
     follow_the_page(lab, asked);
-    until("the advice has ended the outage", BOUND * 2, || lab.vip_answers());
+    until("the advice has ended the outage", BOUND * 2, || lab.clients_are_served());
+    asked.to_owned()
+}
+
+fn haproxy_is_frozen_everywhere(lab: &Lab, owner: &str) -> String {
+    for member in others(owner).into_iter().chain([owner]) {
+        lab.ok(&["freeze", member, "--only", "haproxy"]);
+        lab.says(owner, "it is unhealthy", |status| status.has("unhealthy", member));
+    }
+    lab.advises(owner, "systemctl restart haproxy there");
+    MEMBERS.into_iter().for_each(|member| lab.restart_haproxy(member));
+    lab.recovers()
+}
+
+fn the_source_check_is_on_everywhere(lab: &Lab, owner: &str) -> String {
+    let switch = |to| MEMBERS.map(|member| lab.ok(&["ec2", "eni", member, "--source-dest-check", to]));
+    switch("on");
+    lab.advises(owner, "--no-source-dest-check");
+    let screen = text(&lab.run(&["vipctl", owner, "--", "status"]).stdout);
+    assert_eq!(screen.matches("modify-network-interface-attribute").count(), 1, "{screen}");
+    switch("off");
+    lab.vipctl(owner, &["doctor"]);
+    lab.recovers()
+}
+
+fn a_bind_line_misses_the_vip(lab: &Lab, owner: &str) -> String {
+    let own =
+        format!("bind 10.0.{}.10:8080", MEMBERS.iter().position(|member| *member == owner).unwrap() + 1);
+    // The pause keeps the clients in place during the restart, as a reload would.
+    lab.ok(&["vipctl", owner, "--", "pause"]);
+    lab.edit_haproxy_cfg(owner, "bind *:8080", &own);
+    lab.restart_haproxy(owner);
+    lab.says(owner, "it has noticed", |status| status.has("cannot-answer", owner));
+    lab.ok(&["vipctl", owner, "--", "resume"]);
+    let problem = lab.advises(others(owner)[0], &format!("vipctl drain {owner}"));
+    assert!(problem.contains("nobody listens for"), "{problem}");
+    lab.ok(&["vipctl", owner, "--", "drain", owner]);
+    until("the advice has ended the outage", BOUND, || lab.clients_are_served());
+    lab.edit_haproxy_cfg(owner, &own, "bind *:8080");
+    lab.restart_haproxy(owner);
+    lab.ok(&["vipctl", owner, "--", "undrain", owner]);
+    lab.recovers()
+}
+
+fn the_application_is_down(lab: &Lab, owner: &str) -> String {
+    MEMBERS.into_iter().for_each(|member| lab.tell_haproxy(member, "disable server app/one"));
+    let problem = lab.advises(owner, "repair the servers");
+    assert!(problem.contains("backend app"), "{problem}");
+    MEMBERS.into_iter().for_each(|member| lab.tell_haproxy(member, "enable server app/one"));
+    lab.recovers()
+}
+
+fn a_script_fights_for_the_routes(lab: &Lab, owner: &str) -> String {
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        // The script also ends by itself, so that a failed assertion cannot hang the test.
+        scope.spawn(|| {
+            for _ in (0..90).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                for (table, _) in lab.routes() {
+                    lab.ok(&["ec2", "set-route", "--table", &table, "--eni", FOREIGN_ENI]);
+                }
+                std::thread::sleep(Duration::from_secs(1));
+            }
+        });
+        lab.advises(owner, "stop the program that keeps changing the route");
+        for _ in 0..5 {
+            assert_ne!(lab.status(others(owner)[0]).unwrap().clients, "served");
+            assert_eq!(lab.vipctl_json(owner, &["doctor"]).0, 1);
+        }
+        is_over.store(true, Ordering::Relaxed);
+    });
+    until("vipd has forgotten the fight", BOUND * 8, || {
+        let status = lab.status(owner)?;
+        holds(status.state == "steady", || format!("{:?}", status.problems))
+    });
+    lab.recovers()
+}
+
+/// The clients are still served, but the cluster could not fail over.
+fn the_certificates_have_expired(lab: &Lab, owner: &str) -> String {
+    let cluster = lab.vipctl_json(owner, &["status"]).1["cluster"].as_str().unwrap().to_owned();
+    MEMBERS.into_iter().for_each(|member| issue_certificate(lab, &cluster, member, 12));
+    until("the first problem names the certificates", BOUND * 4, || {
+        // A connection outlasts its certificate by up to an hour.
+        for member in MEMBERS {
+            lab.run(&["ns", member, "--", "ss", "-K", "( dport = :7400 or sport = :7400 )"]);
+        }
+        let screen = text(&lab.run(&["vipctl", owner, "--", "status"]).stdout);
+        let next = screen.lines().find_map(|line| line.strip_prefix("    next: ")).unwrap_or_default();
+        let is_silent = screen.contains("not answer");
+        holds(is_silent && next.contains("replace the certificates") && !screen.contains("bootstrap"), || {
+            screen.clone()
+        })
+    });
+    MEMBERS.into_iter().for_each(|member| issue_certificate(lab, &cluster, member, 86_400));
+    lab.recovers()
+}
+
+fn issue_certificate(lab: &Lab, cluster: &str, member: &str, valid_for_s: i64) {
+    let read = |path: &str| std::fs::read_to_string(lab.dir.join(path)).unwrap();
+    let key = |path: &str| KeyPair::from_pem(&read(path)).unwrap();
+    let issuer = Issuer::from_ca_cert_pem(&read("pki/ca.pem"), key("pki/ca.key")).unwrap();
+    let mut params = CertificateParams::default();
+    params.subject_alt_names =
+        vec![SanType::URI(format!("spiffe://{cluster}/member/{member}").try_into().unwrap())];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    let now = time::OffsetDateTime::now_utc();
+    (params.not_before, params.not_after) =
+        (now - time::Duration::hours(1), now + time::Duration::seconds(valid_for_s));
+    let certificate = params.signed_by(&key(&format!("{member}/{member}.key")), &issuer).unwrap();
+    std::fs::write(lab.dir.join(format!("{member}/{member}.pem")), certificate.pem()).unwrap();
+}
+
+const OF_THE_SERVICE: [Outage; 4] = [
+    haproxy_is_frozen_everywhere,
+    a_bind_line_misses_the_vip,
+    the_application_is_down,
+    the_source_check_is_on_everywhere,
+];
+
+const SLOW_TO_SHOW: [Outage; 2] = [a_script_fights_for_the_routes, the_certificates_have_expired];
+
+const OF_THE_HOSTS: [Outage; 5] = [
+    haproxy_is_down_everywhere,
+    a_firewall_closes_the_port_everywhere,
+    two_zones_are_lost,
+    a_zone_and_its_nat_gateway_are_lost,
+    the_role_is_denied_and_the_owner_is_lost,
+];
+
+fn walk(lab: &Lab, outages: &[Outage]) {
+    outages.iter().fold(lab.recovers(), |owner, outage| outage(lab, &owner));
 }
 
 #[test]
 fn the_first_advice_ends_each_total_outage() {
-    let lab = Lab::up_with("badnight", &PATIENT_CHECK);
-    let owner = haproxy_is_down_everywhere(&lab, &lab.steady());
-    let owner = a_firewall_closes_the_port_everywhere(&lab, &owner);
-    let owner = two_zones_are_lost(&lab, &owner);
-    let owner = a_zone_and_its_nat_gateway_are_lost(&lab, &owner);
-    the_role_is_denied_and_the_owner_is_lost(&lab, &owner);
+    walk(&Lab::up_with("badnight", &PATIENT_CHECK), &OF_THE_HOSTS);
+}
+
+#[test]
+fn the_first_advice_ends_each_outage_of_the_service() {
+    walk(&Lab::with_application("appnight", &[]), &OF_THE_SERVICE);
+}
+
+#[test]
+#[ignore = "release: a fight and an expiry take a minute each"]
+fn the_first_advice_ends_a_fight_and_an_expiry() {
+    walk(
+        &Lab::up_with("slownight", &[&FOR_A_FIGHT[..], &PATIENT_CHECK].concat()).without_fourth_member(),
+        &SLOW_TO_SHOW,
+    );
+}
+
+#[test]
+#[ignore = "release: it walks all outages"]
+fn the_first_advice_ends_each_outage_in_zones() {
+    let options =
+        [&["--routing", "zonal", "--elastic-ips", "1", "--set", "policy.min_hold_s=2"][..], &FOR_A_FIGHT]
+            .concat();
+    let lab = Lab::with_application(ZONAL, &options);
+    lab.ok(&["start", "az-d", "--only", "vipd"]);
+    walk(&lab.without_fourth_member(), &[&OF_THE_SERVICE[..], &SLOW_TO_SHOW, &OF_THE_HOSTS].concat());
 }

@@ -48,7 +48,7 @@ fn take_image(lab: &Lab, member: &str) {
 /// Waits until no member has anything left to save, so that an image is as new as its original. Returns the owner.
 fn settle(lab: &Lab) -> String {
     // A clone that has stopped is named for another 6 s.
-    until("the group is steady", 2 * BOUND, || {
+    until("the cluster is steady", 2 * BOUND, || {
         let status = lab.status("az-a")?;
         holds(status.state == "steady", || format!("{status:?}"))
     });
@@ -151,7 +151,7 @@ fn a_clone_from_an_older_image_is_named_until_it_stops() {
     lab.says(&owner, "the clone is named", |s| s.problems.iter().any(|p| p.starts_with(&named)));
 
     lab.ok(&["stop", CLONE, "--only", "vipd"]);
-    until("the group is steady again, with the original", 2 * BOUND, || {
+    until("the cluster is steady again, with the original", 2 * BOUND, || {
         let status = lab.status(&owner)?;
         holds(
             status.state == "steady"

@@ -217,8 +217,11 @@ fn fault_48_a_member_whose_source_dest_check_is_on_is_no_target_and_says_why() {
     lab.ok(&["ec2", "eni", "az-b", "--source-dest-check", "on"]);
     lab.ok(&["start", "all", "--only", "vipd"]);
     let why = "the source/dest check of eni-0b is on";
-    let status = lab.says("az-a", "why az-b may not own", |s| {
-        let says = s.problems.iter().any(|p| p.starts_with("az-b may not own: ") && p.contains(why));
+    let status = lab.says("az-a", "why az-b is not allowed to become the owner", |s| {
+        let says = s
+            .problems
+            .iter()
+            .any(|p| p.starts_with("az-b is not allowed to become the owner: ") && p.contains(why));
         says && s.state == "degraded" && s.owner.is_some()
     });
     assert_ne!(status.owner.as_deref(), Some("az-b"), "{status:?}");

@@ -107,7 +107,7 @@ fn fault_54_who_is_cut_off_from_ec2_is_no_target_and_not_chosen() {
     let (code, json) = lab.vipctl_json(well, &["transfer-leader"]);
     let cause = json["error"]["cause"].as_str().unwrap();
     assert_eq!(code, 4, "{json}");
-    assert!(cause.starts_with("no other member may own") && cause.contains(&says), "{json}");
+    assert!(cause.starts_with("no other member can become the owner") && cause.contains(&says), "{json}");
     lab.ok(&["heal", "all"]);
     until("they are targets again", NOTICED + NOTICED, || {
         let (code, json) = lab.vipctl_json(well, &["transfer-leader", "--to", lost, "--dry-run"]);
@@ -125,8 +125,10 @@ fn fault_41_an_owner_whose_interface_is_gone_hands_over() {
     let first = lab.steady();
     lab.ok(&["ec2", "eni", &first, "--gone", "on"]);
     let second = another_owns(&lab, &first);
-    let status = lab.says(&second, "why the other may not own", |s| {
-        s.problems.iter().any(|p| p.starts_with(&format!("{first} may not own: its network interface")))
+    let status = lab.says(&second, "why the other is not allowed to become the owner", |s| {
+        s.problems.iter().any(|p| {
+            p.starts_with(&format!("{first} is not allowed to become the owner: its network interface"))
+        })
     });
     assert_eq!(status.owner.as_ref(), Some(&second));
     let (code, json) = lab.vipctl_json(&second, &["transfer-leader", "--to", &first]);

@@ -119,7 +119,7 @@ fn fault_25_without_a_quorum_nobody_calls() {
     for member in others(&owner) {
         lab.ok(&["cut", member, "--from", "members"]);
     }
-    lab.says(&owner, "no quorum", |s| s.state == "no-quorum");
+    lab.says(&owner, "no majority", |s| s.state == "no-quorum");
     assert!(lab.has_address(&owner), "on_quorum_loss = hold");
     let wrong = others(&owner)[0];
     let changed_ns =

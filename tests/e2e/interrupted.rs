@@ -15,7 +15,7 @@ fn groups_founded(lab: &Lab) -> Vec<String> {
         let log = lab.vipd_log(member);
         let group =
             |line: &str| line.split("group=").nth(1).and_then(|g| g.split(' ').next()).map(str::to_owned);
-        log.lines().filter(|l| l.contains("the group is founded")).filter_map(group).collect()
+        log.lines().filter(|l| l.contains("the cluster is founded")).filter_map(group).collect()
     };
     MEMBERS.iter().flat_map(|m| founded(m)).collect()
 }

@@ -34,7 +34,7 @@ impl Lab {
     fn is_by_way_of(&self, member: &str) {
         let number = 1 + u32::from(member.as_bytes()[3] - b'a');
         let get = ["ip", "-6", "route", "get", VIP_V6, "iif", "to-client", "from", "2001:db8:0:109::10"];
-        until(&format!("the route leads to {member}"), BOUND, || {
+        until(&format!("the route points to {member}"), BOUND, || {
             let looked = self.inside("router", &get);
             holds(looked.contains(&format!("via 2001:db8:0:10{number}::10")), || looked)
         });

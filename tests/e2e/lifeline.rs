@@ -75,7 +75,7 @@ fn resets_of_every_connection_between_the_members_move_nothing() {
     assert_eq!((after.term, after.epoch, after.owner), (before.term, before.epoch, before.owner));
     for member in others(&owner) {
         let log = lab.vipd_log(member);
-        assert!(!log.contains("process has exited"), "{member} took a reset for an end: {log}");
+        assert!(!log.contains("the owner's vipd has exited"), "{member} took a reset for an end: {log}");
     }
     lab.assert_fenced();
 }
@@ -94,7 +94,7 @@ fn an_owner_that_stops_hands_over_and_its_exit_moves_nothing() {
     let after = lab.status(&second).unwrap();
     assert_eq!((after.term, after.owner.as_deref()), (term, Some(second.as_str())));
     for member in MEMBERS {
-        assert!(!lab.vipd_log(member).contains("process has exited"), "{member}");
+        assert!(!lab.vipd_log(member).contains("the owner's vipd has exited"), "{member}");
     }
     lab.assert_fenced();
 }

@@ -80,16 +80,16 @@ fn fault_49_a_removed_leader_hands_over_first_and_does_no_harm() {
     lab.voters_are(ask, &[ask, third]);
     lab.voters_are(third, &[ask, third]);
     // It was told, says so plainly, and holds nothing.
-    lab.logs(&old, "the group has removed this member");
+    lab.logs(&old, "the cluster has removed this member");
     lab.address_goes(&old);
     let its = lab.says(&old, "it was removed", |s| s.member(&old).role == "removed");
-    assert!(its.problems[0].contains("the group has removed"), "{its:?}");
+    assert!(its.problems[0].contains("the cluster has removed"), "{its:?}");
     assert!(!its.member(&old).voter);
     // The two live on without a quorum's worth of it: it votes for nobody.
     let term = lab.status(&owner).unwrap().term;
     lab.ok(&["kill", &owner, "--only", "vipd"]);
     let left = if owner == ask { third } else { ask };
-    lab.says(left, "no quorum", |s| s.state == "no-quorum");
+    lab.says(left, "no majority", |s| s.state == "no-quorum");
     lab.ok(&["start", &owner, "--only", "vipd"]);
     let again = lab.says(left, "steady", |s| s.state == "steady");
     assert!(again.term > term, "{again:?}");
@@ -141,7 +141,7 @@ fn fault_50_a_removal_that_would_lose_the_quorum_is_exit_4() {
     let [living, dead] = others(&owner)[..] else { panic!() };
     lab.ok(&["kill", dead, "--only", "vipd"]);
     lab.says(&owner, "one is silent", |s| s.state == "degraded");
-    let cause = "the group would lose its quorum: 1 of 2 voters answer, 2 are needed";
+    let cause = "the cluster would lose its majority: 1 of 2 voters answer, 2 are needed";
     lab.members_refuse(living, &["remove", living], cause);
     lab.members_refuse(living, &["remove", &owner], cause);
     assert_eq!(lab.status(&owner).unwrap().owner, Some(owner.clone()), "nothing has moved");
@@ -225,7 +225,7 @@ fn a_new_member_gets_the_log_then_votes_then_owns() {
     let lab = Lab::up_with_a_newcomer("newcomer", &["--set", "az-d:members.az-d.priority=70"]);
     let owner = lab.steady();
     let ask = others(&owner)[0];
-    lab.logs("az-d", "the group has no member az-d: vipctl member add az-d");
+    lab.logs("az-d", "the cluster has no member az-d: vipctl member add az-d");
     lab.members_refuse(ask, &["promote", "az-d"], "no member is named az-d");
     lab.members_refuse(
         ask,
@@ -255,12 +255,12 @@ fn a_new_member_gets_the_log_then_votes_then_owns() {
     lab.client_reaches("az-d");
     // The owner is replaced by one that was put out before: in one change, from three voters to three.
     lab.members_change("az-d", &["remove", "az-c"]);
-    lab.logs("az-c", "the group has removed this member");
+    lab.logs("az-c", "the cluster has removed this member");
     let answer =
         lab.members_change(ask_but(&["az-c"]), &["replace", "az-d", "az-c", "--peer", "10.0.3.10:7400"]);
     assert_eq!(answer["last_move"]["from"], "az-d", "{answer}");
     let after = lab.voters_are("az-a", &MEMBERS);
-    lab.logs("az-d", "the group has removed this member");
+    lab.logs("az-d", "the cluster has removed this member");
     lab.voters_are("az-c", &MEMBERS);
     lab.client_reaches(after.owner.as_deref().unwrap());
     lab.address_goes("az-d");
@@ -277,7 +277,7 @@ fn fault_57_two_members_work_while_both_live_and_are_warned_of() {
     let lab = Lab::up_with("two", &["--zones", "2"]);
     let status = lab.says("az-a", "steady", |s| s.state == "steady");
     assert!(
-        status.warnings.iter().any(|w| w.contains("two voters only: the group survives no loss")),
+        status.warnings.iter().any(|w| w.contains("two voters only: the cluster survives no loss")),
         "{status:?}"
     );
     lab.logs("az-a", "two members only");
@@ -292,7 +292,7 @@ fn fault_57_two_members_work_while_both_live_and_are_warned_of() {
     lab.client_reaches(other);
     // It survives no loss: what is there stays, and nothing is called.
     lab.ok(&["kill", &owner, "--only", "vipd"]);
-    lab.says(other, "no quorum", |s| s.state == "no-quorum");
+    lab.says(other, "no majority", |s| s.state == "no-quorum");
     lab.client_reaches(other);
     lab.ok(&["start", &owner, "--only", "vipd"]);
     lab.says(other, "steady", |s| s.state == "steady");

@@ -107,7 +107,7 @@ impl Hosts<'_> {
             "systemctl disable --now keepalived" => stop(self.keepalived.remove(host).unwrap()),
             "systemctl enable --now vipd" => drop(self.lab.ok(&["start", host, "--only", "vipd"])),
             "systemctl disable --now vipd" => drop(self.lab.ok(&["stop", host, "--only", "vipd"])),
-            "vipctl status" => until("the group is steady", BOUND + BOUND, || {
+            "vipctl status" => until("the cluster is steady", BOUND + BOUND, || {
                 let said = self.shell(host, line)?;
                 holds(said.contains("steady"), || said)
             }),

@@ -59,7 +59,7 @@ fn fault_54_and_69_a_drained_owner_hands_over_and_owns_nothing_until_undrained()
     let third = others(&first).into_iter().find(|m| *m != second).unwrap();
     lab.ok(&["kill", &second]);
     assert_eq!(lab.taken_over_from(&second), third);
-    refused(&lab, third, &["drain", third], "no other member may own");
+    refused(&lab, third, &["drain", third], "no other member can become the owner");
     lab.ok(&["start", &second]);
     lab.steady();
 
@@ -207,7 +207,7 @@ fn fault_69_orders_to_a_group_without_a_quorum_are_exit_3() {
     let [one, two] = others(&owner)[..] else { unreachable!() };
     lab.ok(&["kill", one]);
     lab.ok(&["kill", two]);
-    lab.says(&owner, "no quorum", |s| s.state == "no-quorum");
+    lab.says(&owner, "no majority", |s| s.state == "no-quorum");
     for verb in [&["drain", one][..], &["drain", &owner], &["undrain", one], &["pause"], &["resume"]] {
         let (code, json) = lab.vipctl_json(&owner, verb);
         assert_eq!((code, &json["error"]["kind"]), (3, &"no-quorum".into()), "{verb:?}: {json}");

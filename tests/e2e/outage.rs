@@ -26,7 +26,7 @@ fn a_pause_that_holds_a_dead_haproxy_is_an_outage_on_every_member() {
     assert_eq!(lab.vipctl_json(&owner, &["pause"]).0, 0);
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
     for member in MEMBERS {
-        lab.nobody_serves(member, "the group is paused: vipctl resume");
+        lab.nobody_serves(member, "the cluster is paused: vipctl resume");
     }
     assert_eq!(lab.vipctl_json(&owner, &["resume"]).0, 0);
     lab.taken_over_from(&owner);
@@ -45,7 +45,7 @@ fn a_swap_that_ec2_refuses_is_named_as_the_cause() {
     assert_eq!(lab.vipctl_json(&owner, &["drain", drained]).0, 0);
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
     let line = lab.nobody_serves(next, "cannot change the route: ReplaceRoute");
-    assert!(line.contains(&format!("leads to {owner}, which is unhealthy")), "{line}");
+    assert!(line.contains(&format!("points to {owner}, which is unhealthy")), "{line}");
 }
 
 #[test]

@@ -250,7 +250,7 @@ fn fault_61_a_reload_before_there_is_a_group_is_kept_and_said() {
     lab.ok(&["start", "az-a", "--only", "vipd"]);
     lab.logs("az-a", "az-b (10.0.2.10:7400) does not answer");
     lab.hang_up("az-a");
-    lab.logs("az-a", "SIGHUP: this member belongs to no running group yet");
+    lab.logs("az-a", "SIGHUP: this member belongs to no running cluster yet");
     assert_eq!(lab.reloads("az-a"), 0);
     lab.ok(&["start", "all", "--only", "vipd"]);
     lab.steady();

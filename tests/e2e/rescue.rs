@@ -35,7 +35,7 @@ fn a_rescued_member_serves_until_the_majority_takes_over() {
     let lab = Lab::up_with("rescue", &PATIENT_CHECK);
     let owner = lab.steady();
     let [lost, survivor] = others(&owner)[..] else { panic!("three members") };
-    assert_eq!(lab.vipctl_json(survivor, &["rescue"]).0, 4, "the group has a majority");
+    assert_eq!(lab.vipctl_json(survivor, &["rescue"]).0, 4, "the cluster has a majority");
     for member in [lost, &owner] {
         lab.ok(&["cut", member]);
     }
@@ -52,7 +52,7 @@ fn a_rescued_member_serves_until_the_majority_takes_over() {
     assert_eq!(lab.swaps().len(), swaps + 3, "only the operator has changed the three routes");
 
     lab.ok(&["heal", "all"]);
-    let owner = until("the group has taken over", BOUND * 3, || {
+    let owner = until("the cluster has taken over", BOUND * 3, || {
         let status = lab.status(survivor)?;
         let owner = status.owner.clone().filter(|_| status.state == "steady").ok_or(status.state)?;
         lab.routes_are_on(&owner)?;

@@ -59,12 +59,12 @@ fn faults_of_haproxy_and_of_members_fit_one_screen() {
     let owner = lab.calm_owner();
     let [second, third] = others(&owner)[..] else { panic!("three members") };
     let dead_haproxy =
-        ["nobody serves the VIP", &format!("every route leads to {owner}, which is unhealthy")];
+        ["nobody serves the VIP", &format!("every route points to {owner}, which is unhealthy")];
 
     lab.ok(&["vipctl", &owner, "--", "pause"]);
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
     let screen = lab.shows(&owner, "paused   clients not-served", &dead_haproxy);
-    assert!(screen.contains("the group is paused: vipctl resume"), "{screen}");
+    assert!(screen.contains("the cluster is paused: vipctl resume"), "{screen}");
 
     for member in [second, third] {
         lab.ok(&["kill", member, "--only", "haproxy"]);
@@ -85,7 +85,7 @@ fn faults_of_haproxy_and_of_members_fit_one_screen() {
     assert!(row.contains(" silent "), "{screen}");
 
     lab.ok(&["cut", third]);
-    let cause = ["no quorum: the routes stay as they are", &format!("{second} and {third} do not answer")];
+    let cause = ["no majority: the routes stay as they are", &format!("{second} and {third} do not answer")];
     let screen = lab.shows(&owner, "no-quorum", &cause);
     assert_eq!(screen.matches(" healthy ").count(), 1, "{screen}");
 }
@@ -100,7 +100,7 @@ fn faults_of_ec2_fit_one_screen() {
         lab.ok(&["ec2", "delete-route", "--table", table]);
     }
     let screen =
-        lab.shows(&owner, "clients not-served", &["every route leads to nothing", "the route is missing"]);
+        lab.shows(&owner, "clients not-served", &["every route points to nothing", "the route is missing"]);
     assert_eq!(screen.matches("create-route").count(), 1, "{screen}");
     for table in TABLES {
         lab.ok(&["ec2", "set-route", "--table", table, "--eni", &owner]);
@@ -119,7 +119,7 @@ fn faults_of_ec2_fit_one_screen() {
     lab.ok(&["ec2", "deny", "ReplaceRoute", "--because", "service-control"]);
     lab.ok(&["cut", &owner]);
     let ask = MEMBERS.into_iter().find(|member| *member != owner).unwrap();
-    let cause = [&format!("every route leads to {owner}, which is silent"), "(UnauthorizedOperation)"];
+    let cause = [&format!("every route points to {owner}, which is silent"), "(UnauthorizedOperation)"];
     let screen = lab.shows(ask, "clients probably-not-served", &cause);
     assert_eq!(screen.matches("no line in a role's policy").count(), 1, "{screen}");
 }

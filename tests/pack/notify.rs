@@ -162,7 +162,7 @@ fn it_is_ready_and_fed_while_it_waits_for_the_others() {
     let mut member = Member::start(&["az-a", "az-b", "az-c"]);
     member.wait_for("READY=1");
     member.is_fed();
-    assert!(!member.log().contains("the group is founded"), "{}", member.log());
+    assert!(!member.log().contains("the cluster is founded"), "{}", member.log());
     member.signal(Signal::TERM);
     assert_eq!(member.ended().code(), Some(0), "{}", member.log());
 }

@@ -466,7 +466,7 @@ fn owned_by_another(vpc: &Vpc, admin: &Admin<'_>, old: &str, kind: &str) -> Stri
 
 /// Steady, every route on the owner, and no check of doctor fails; the owner.
 fn is_well(vpc: &Vpc, admin: &Admin<'_>) -> String {
-    let owner = until("the group is steady", BOUND + BOUND, || {
+    let owner = until("the cluster is steady", BOUND + BOUND, || {
         let (code, status) = admin.asks("az-b", &["status"]);
         let well = code == Some(0) && status["state"] == "steady";
         holds(well, || status.to_string()).map(|()| status["owner"].as_str().unwrap().to_owned())

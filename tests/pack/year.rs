@@ -56,7 +56,7 @@ pub fn documented(page: &str, start: &str) -> String {
 
 /// Waits until the group is steady with these members.
 pub fn settles(host: &Booted, members: &[&str]) {
-    until("the group is steady", BOUND * 3, || {
+    until("the cluster is steady", BOUND * 3, || {
         let output = host.run(&["vipctl", "-o", "json", "status"]);
         let status: Value = serde_json::from_slice(&output.stdout).map_err(|_| text(&output.stderr))?;
         let mut names: Vec<_> =
@@ -192,7 +192,7 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     let restart = "sed 's/^\\[vip\\]/&\\nlifetime_s = 60/' edge/group.toml >other/group.toml; vipctl init --dir other --offline";
     operator.ok(&format!("cp -r edge other; {restart}"));
     let install = "ssh 10.0.1.10 sudo vipctl install --replace-all --wait 1s - < other/az-a.bundle";
-    operator.is_refused(&hosts[0], install, "could cost the group its majority");
+    operator.is_refused(&hosts[0], install, "could cost the cluster its majority");
     carry_out(operator, "az-d=10.0.3.10");
     settles(&hosts[0], &["az-a", "az-b", "az-d"]);
 

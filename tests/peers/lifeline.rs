@@ -96,7 +96,7 @@ async fn member_renewing(
     };
     let store = open();
     if knows {
-        store.set_group(GROUP).await.expect("the group is kept");
+        store.set_group(GROUP).await.expect("the cluster is kept");
     }
     let gate = Arc::new(Gate::new(config.timing.margin()));
     let (sender, events) = mpsc::channel(4096);

@@ -542,6 +542,7 @@ impl Daemon {
             relay: relay_plan,
             probes: probe_plan,
             unmanaged: watch::channel(Vec::new()).1,
+            blockers: watch::channel(Vec::new()).1,
             stamp,
             events: seen_tx,
         };

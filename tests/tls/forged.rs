@@ -304,7 +304,7 @@ async fn fault_65_no_message_is_taken_from_another_than_its_sender() {
             let says = Says { name: "az-z", from: 1234, voted_for: 1234 };
             let refused = scene.say(&mut z, method, says).await.expect_err(method);
             assert_eq!(refused.code(), Code::PermissionDenied, "{method}: {refused}");
-            assert!(refused.message().contains("is not a member of this group"), "{method}: {refused}");
+            assert!(refused.message().contains("is not a member of this cluster"), "{method}: {refused}");
         }
     }
     assert_eq!(scene.known(), before, "a forged message has changed something");

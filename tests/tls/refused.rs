@@ -125,7 +125,7 @@ async fn fault_66_a_huge_newcomer_is_told_briefly_that_it_is_none() {
     };
     timeout(BOUND, leads).await.expect("it leads");
     let answer = client.join(join).await.unwrap().into_inner();
-    assert!(answer.reason.starts_with("the group has no member \n\n"), "{}", answer.reason);
+    assert!(answer.reason.starts_with("the cluster has no member \n\n"), "{}", answer.reason);
     assert!(answer.reason.chars().count() <= 2 * WORDS + 100, "{} characters", answer.reason.chars().count());
 }
 
@@ -243,7 +243,7 @@ async fn fault_66_orders_are_told_sixty_times_a_minute() {
         grpc.ready().await.unwrap();
         let codec = tonic_prost::ProstCodec::<OrderRequest, ()>::default();
         let path = "/vipd.v1.Admin/Order".parse().unwrap();
-        grpc.unary(Request::new(OrderRequest::default()), path, codec).await.expect_err("no group yet");
+        grpc.unary(Request::new(OrderRequest::default()), path, codec).await.expect_err("no cluster yet");
         let verb = Verb::Order(OrderRequest { order: 1, ..OrderRequest::default() });
         let by = Principal::Proven("spiffe://edge/member/az-b".parse().unwrap());
         let who = Who { name: "\u{1}".repeat(200), role: "operator".into() };

@@ -150,7 +150,10 @@ async fn init_proposes_a_free_vip_and_warns_of_a_zone_with_the_majority() {
         (&json!(["172.29.77.10/32"]), &json!(["rtb-0a"])),
         "{page}"
     );
-    assert_eq!(page["warnings"], json!(["the loss of eu-west-1a would leave the group without a majority"]));
+    assert_eq!(
+        page["warnings"],
+        json!(["the loss of eu-west-1a would leave the cluster without a majority"])
+    );
     assert_eq!(machine.bundle("az-a-2").group.hosts[1].address.to_string(), HOSTS[1]);
 }
 

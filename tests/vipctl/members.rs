@@ -23,7 +23,7 @@ async fn the_list_says_who_votes_and_where_each_lies() {
         members[0].incarnation = "00000000000000aa".into();
         members[1].witness = true;
         (members[2].voter, members[2].reachable) = (false, false);
-        let warnings = vec!["two voters only: the group survives no loss".to_owned()];
+        let warnings = vec!["two voters only: the cluster survives no loss".to_owned()];
         s.members = Answer::Is(Members { members, changing: true, warnings, last_move: None });
     });
     let endpoint = fake.on_tcp().await;
@@ -39,7 +39,7 @@ async fn the_list_says_who_votes_and_where_each_lies() {
     assert_eq!(line("az-b")[1], "witness");
     assert_eq!((line("az-c")[1], line("az-c")[6]), ("learner", "silent"));
     assert!(page.contains("\n  ! a change of the voters is half done"), "{page}");
-    assert!(page.ends_with("\nwarning: two voters only: the group survives no loss\n"), "{page}");
+    assert!(page.ends_with("\nwarning: two voters only: the cluster survives no loss\n"), "{page}");
     let list = json(&vipctl(&[&endpoint], &["member", "list", "-o", "json"]).await);
     assert_eq!((&list["members"][2]["voter"], &list["changing"]), (&false.into(), &true.into()));
     assert_eq!(list["last_move"], Value::Null);
@@ -66,7 +66,7 @@ async fn each_change_is_told_once_and_in_words() {
     for (arguments, words) in [
         (&add[..], "az-d gets the log, as a learner: vipctl member promote az-d makes it a voter\n"),
         (&["member", "promote", "az-d"], "az-d votes\n"),
-        (&["member", "remove", "az-c"], "az-c is out of the group: stop its vipd\n"),
+        (&["member", "remove", "az-c"], "az-c is out of the cluster: stop its vipd\n"),
         (
             &["member", "replace", "az-c", "az-d", "--peer", peer, "--force", "--wait", "2s"],
             "az-d is in the place of az-c: stop the vipd of az-c\n",
@@ -111,7 +111,7 @@ async fn the_removal_of_an_owner_prints_its_move_and_what_to_know() {
             ..Move::default()
         };
         let members = steady().members.into_iter().filter(|m| m.name != "az-b").collect();
-        let warnings = vec!["two voters only: the group survives no loss".to_owned()];
+        let warnings = vec!["two voters only: the cluster survives no loss".to_owned()];
         s.members = Answer::Is(Members { members, changing: false, warnings, last_move: Some(last_move) });
         s.local = Status { owner: Some("az-b".into()), ..steady() };
     });
@@ -127,7 +127,7 @@ async fn the_removal_of_an_owner_prints_its_move_and_what_to_know() {
     assert!(
         page.starts_with("switchover az-b -> az-a in 63 ms, term 8: az-b leaves the group\n")
             && page.ends_with(
-                "az-b is out of the group: stop its vipd\nwarning: two voters only: the group survives no loss\n"
+                "az-b is out of the cluster: stop its vipd\nwarning: two voters only: the cluster survives no loss\n"
             ),
         "{page}"
     );

@@ -27,9 +27,9 @@ async fn each_order_is_told_once_and_in_words() {
         (&["undrain", "az-c"], "az-c may own the VIP\n"),
         (
             &["pause"],
-            "the group is paused: the VIP stays, unless its owner dies or stops, until vipctl resume\n",
+            "the cluster is paused: the VIP stays, unless its owner dies or stops, until vipctl resume\n",
         ),
-        (&["resume"], "the group is not paused: the VIP moves when it has to\n"),
+        (&["resume"], "the cluster is not paused: the VIP moves when it has to\n"),
     ] {
         let output = vipctl(&[&endpoint], arguments).await;
         assert_eq!(code(output.status), 0, "{}", text(&output.stderr));

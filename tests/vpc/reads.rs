@@ -163,7 +163,7 @@ async fn fault_46_an_answer_that_is_too_slow_is_asked_for_in_smaller_pages() {
     assert_eq!(sizes, ["100", "25", "5", "5"], "the size that fits is kept");
     fake.answer(|_| Reply::Hang);
     let slow = ec2.read_routes(&[], STAMP).await.unwrap_err().to_string();
-    assert!(slow.ends_with("; if EC2 is slow here, raise aws.attempt_timeout_ms"), "{slow}");
+    assert!(slow.ends_with(", or raise aws.attempt_timeout_ms if EC2 is only slow"), "{slow}");
 }
 
 /// By tag that can be many pages, each of which is in time.
@@ -376,7 +376,7 @@ async fn an_interface_that_is_attached_to_no_instance_may_not_own() {
         let finding = ineligible(&ec2(&fake), &eni, SourceDestCheck::Verify, STAMP).await;
         let why = finding.expect("the interface was read");
         assert_eq!(why.is_none(), allowed, "{status}: {why:?}");
-        assert!(allowed || why.is_some_and(|why| why.contains("attach it")));
+        assert!(allowed || why.is_some_and(|why| why.remedy.contains("attach it")));
     }
 }
 

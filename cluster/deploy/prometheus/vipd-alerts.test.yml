@@ -181,7 +181,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'vipd-edge has a leader, but nobody owns the VIP'
-              description: 'No member may own, or the claim does not come through. vipctl status says why of each member.'
+              description: 'No member is allowed to own it, or the claim does not come through. vipctl status says why of each member.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
   - name: 'the owner cannot be scraped'
     interval: 10s
@@ -207,7 +207,7 @@ tests:
           - exp_labels: {job: 'vipd-core', severity: 'critical'}
             exp_annotations:
               summary: '2 members of vipd-core say that they own the VIP'
-              description: 'For a moment two scrapes straddle a move; for a minute the job holds two groups, or the fence is broken. Compare vipd_term.'
+              description: 'For a moment two scrapes straddle a move; for a minute the job holds two clusters, or the fence is broken. Compare vipd_term.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#two-members-own-the-vip'
   - name: 'a route out of sync counts where the owner sees it'
     interval: 10s
@@ -224,8 +224,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', vip: '192.168.77.10/32', route_table: 'rtb-0b', severity: 'critical'}
             exp_annotations:
-              summary: '192.168.77.10/32 in rtb-0b does not point at the member to which it is assigned'
-              description: 'Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error. If the group cannot reach EC2 or lacks the permission, run vipctl rescue.'
+              summary: '192.168.77.10/32 in rtb-0b does not point to the member to which it is assigned'
+              description: 'Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error. If the cluster cannot reach EC2 or lacks the permission, run vipctl rescue.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses'
   - name: 'HAProxy is down on one, then everywhere'
     interval: 10s
@@ -473,7 +473,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'The CA of vipd-edge ends in 29d 23h 45m 0s'
-              description: 'The members'' certificates end with it, and the group loses its failover. Replace the CA now.'
+              description: 'The members'' certificates end with it, and the cluster loses its failover. Replace the CA now.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires'
   - name: 'a member that would not start again'
     interval: 1m
@@ -602,7 +602,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
-              summary: 'az-a may not own the VIP'
+              summary: 'az-a is not allowed to own the VIP'
               description: 'One target fewer for a failover. vipctl status says why: drained and forgotten, its source/dest check is on, its network interface is gone.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
       - {eval_time: 5m, alertname: VipdHaproxyUnknown}
@@ -623,6 +623,23 @@ tests:
               summary: 'The configuration of az-a was refused'
               description: 'It goes on with the one before, and would not start with this one. vipd --check names line and column; then reload.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-runs-but-would-not-start-again'
+  - name: 'a backend is down on the member that serves, and on a standby'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_haproxy_proxies_down{job="vipd-edge",instance="az-a"}', values: '0x5 1x30'}
+      - {series: 'vipd_haproxy_proxies_down{job="vipd-edge",instance="az-b"}', values: '1x36'}
+      - {series: 'vipd_is_server{job="vipd-edge",instance="az-a"}', values: '1x36'}
+      - {series: 'vipd_is_server{job="vipd-edge",instance="az-b"}', values: '0x36'}
+    alert_rule_test:
+      - {eval_time: 90s, alertname: VipdBackendDown}
+      - eval_time: 4m
+        alertname: VipdBackendDown
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
+            exp_annotations:
+              summary: 'A backend or a frontend is down on az-a, which serves clients'
+              description: 'The requests that need it fail. vipctl status names it.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem'
   - name: 'nobody serves for a moment, and later for long; one member has not noticed'
     interval: 10s
     input_series:
@@ -636,7 +653,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
-              summary: 'A route of vipd-edge leads to nobody who serves the VIP'
+              summary: 'A route of vipd-edge points to nobody who serves the VIP'
               description: 'Its clients get no answer. The first line of vipctl status that begins with ! names the cause and the next step.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
   - name: 'one disk fills up, another hangs for a moment, and a log is blocked'
@@ -823,7 +840,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'Clients of vipd-edge are probably not served'
-              description: 'A route leads to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the group cannot change the routes, that is vipctl rescue.'
+              description: 'A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the cluster cannot change the routes, that is vipctl rescue.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
       - eval_time: 8m
         alertname: VipdClientsProbablyNotServed
@@ -831,5 +848,5 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'Clients of vipd-edge are probably not served'
-              description: 'A route leads to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the group cannot change the routes, that is vipctl rescue.'
+              description: 'A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the cluster cannot change the routes, that is vipctl rescue.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'

@@ -20,7 +20,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "A route of {{ $labels.job }} leads to nobody who serves the VIP"
+          summary: "A route of {{ $labels.job }} points to nobody who serves the VIP"
           description: "Its clients get no answer. The first line of vipctl status that begins with ! names the cause and the next step."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
       - alert: VipdClientsProbablyNotServed
@@ -31,7 +31,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Clients of {{ $labels.job }} are probably not served"
-          description: "A route leads to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the group cannot change the routes, that is vipctl rescue."
+          description: "A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the cluster cannot change the routes, that is vipctl rescue."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
       - alert: VipdNoLeader
         expr: max by (job) (vipd_has_leader) == 0
@@ -48,7 +48,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has a leader, but nobody owns the VIP"
-          description: "No member may own, or the claim does not come through. vipctl status says why of each member."
+          description: "No member is allowed to own it, or the claim does not come through. vipctl status says why of each member."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
       - alert: VipdTwoOwners
         expr: sum by (job) (vipd_is_owner) > 1
@@ -56,15 +56,15 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} members of {{ $labels.job }} say that they own the VIP"
-          description: "For a moment two scrapes straddle a move; for a minute the job holds two groups, or the fence is broken. Compare vipd_term."
+          description: "For a moment two scrapes straddle a move; for a minute the job holds two clusters, or the fence is broken. Compare vipd_term."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#two-members-own-the-vip"
       - alert: VipdRouteOutOfSync
         expr: vipd_route_in_sync{route_table!~"eipalloc-.*"} == 0 and on (job, instance) vipd_is_owner == 1
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.vip }} in {{ $labels.route_table }} does not point at the member to which it is assigned"
-          description: "Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error. If the group cannot reach EC2 or lacks the permission, run vipctl rescue."
+          summary: "{{ $labels.vip }} in {{ $labels.route_table }} does not point to the member to which it is assigned"
+          description: "Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error. If the cluster cannot reach EC2 or lacks the permission, run vipctl rescue."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdElasticIpOutOfSync
         # The label route_table of an Elastic IP is its allocation id.
@@ -98,7 +98,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The CA of {{ $labels.job }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
-          description: "The members' certificates end with it, and the group loses its failover. Replace the CA now."
+          description: "The members' certificates end with it, and the cluster loses its failover. Replace the CA now."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires"
       # Members that are down have no other series: the alerts above see nothing of them.
       - alert: VipdAllDown
@@ -150,6 +150,14 @@ groups:
           summary: "Whether HAProxy on {{ $labels.instance }} is healthy is not known"
           description: "No check of it has an answer, so that its death would move nothing. vipctl status shows why: often the path of the runtime socket, or its permissions."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
+      - alert: VipdBackendDown
+        expr: vipd_haproxy_proxies_down > 0 and on (job, instance) vipd_is_server == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A backend or a frontend is down on {{ $labels.instance }}, which serves clients"
+          description: "The requests that need it fail. vipctl status names it."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem"
       - alert: VipdMoveResetsConnections
         expr: max by (job, member) (vipd_move_resets_connections) == 1
         for: 15m
@@ -189,7 +197,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} may not own the VIP"
+          summary: "{{ $labels.instance }} is not allowed to own the VIP"
           description: "One target fewer for a failover. vipctl status says why: drained and forgotten, its source/dest check is on, its network interface is gone."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdPaused

@@ -284,6 +284,8 @@ impl Daemon {
             loop_rules: loops.rules(),
             metrics_problem,
             notices_problem: watch::Sender::default(),
+            blockers: watch::Sender::default(),
+            read_interface: Arc::default(),
         });
         self.handler.set_examiner(Arc::clone(&doctor) as _);
         if self.config.metrics_listen.is_some() {
@@ -343,7 +345,15 @@ impl Daemon {
         tokio::spawn(notices::watch(config(), self.events.clone(), doctor.notices_problem.clone()));
         if let Some(eni) = found.local_host.eni.clone() {
             let events = self.events.clone();
-            tokio::spawn(own_interface::watch(config(), cloud(), eni.clone(), events.clone(), stamp()));
+            let read_now = Arc::clone(&doctor.read_interface);
+            tokio::spawn(own_interface::watch(
+                config(),
+                cloud(),
+                eni.clone(),
+                events.clone(),
+                stamp(),
+                read_now,
+            ));
             if may_serve && !self.config.vip.elastic_ips.is_empty() {
                 private_ips::Keeper { config: config(), cloud: cloud(), eni, stamp: stamp(), events }
                     .start()
@@ -353,6 +363,7 @@ impl Daemon {
         let (unmanaged_tx, unmanaged_rx) = watch::channel(Vec::new());
         if may_serve {
             tokio::spawn(unmanaged::watch(config(), cloud(), Arc::clone(&self.gate), stamp(), unmanaged_tx));
+            tokio::spawn(Arc::clone(&doctor).watch_blockers(self.handler.clone()));
             tokio::spawn(async move { doctor.tell_of_ec2().await });
             tokio::spawn(warm::keep(config(), cloud(), stamp()));
         }
@@ -424,6 +435,7 @@ impl Daemon {
             cloud,
             addresses,
             unmanaged,
+            blockers: doctor.blockers.subscribe(),
         };
         let mut running = tokio::spawn(Driver::new(adapters, engine, self.readiness).run(inputs));
         let what = tokio::select! {
@@ -491,8 +503,8 @@ async fn show(systemd: Systemd, mut readiness: watch::Receiver<Readiness>) {
         };
         let line = match (owns, is_ready) {
             (true, _) => "owns the VIP",
-            (false, true) => "in the group, not the owner",
-            (false, false) => "no leader is heard",
+            (false, true) => "in the cluster, not the owner",
+            (false, false) => "no contact with a majority",
         };
         systemd.status(line).await;
     }

@@ -89,7 +89,7 @@ async fn own_address(host: &str, found: &watch::Sender<RelayView>) -> SocketAddr
         }
         let problem = format!("its own address {host} cannot be resolved");
         if found.borrow().problem.as_ref() != Some(&problem) {
-            tracing::warn!(%problem, "planned moves reset connections: the relay cannot be set up");
+            tracing::warn!(%problem, "planned moves reset connections: forwarding cannot be set up");
             found.send_modify(|view| view.problem = Some(problem));
         }
         tokio::time::sleep(RESOLVE_PAUSE).await;
@@ -125,7 +125,7 @@ impl Rest {
 async fn remove(removal: impl Future<Output = Result<(), RelayError>>) {
     match tokio::time::timeout(CLOSE_TIMEOUT, removal).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "the relay's rules could not be removed"),
-        Err(_) => tracing::debug!("the relay's rules were not removed in time"),
+        Ok(Err(error)) => tracing::debug!(%error, "the forwarding rules could not be removed"),
+        Err(_) => tracing::debug!("the forwarding rules were not removed in time"),
     }
 }

@@ -78,7 +78,7 @@ impl Reloader {
 pub async fn too_early(systemd: &Systemd) -> bool {
     systemd.reloading().await;
     tracing::warn!(
-        "SIGHUP: this member belongs to no running group yet, so the reload waits until it does. A change of [[members]] \
+        "SIGHUP: this member belongs to no running cluster yet, so the reload waits until it does. A change of [[members]] \
          needs a restart (systemctl restart vipd)"
     );
     systemd.ready().await;

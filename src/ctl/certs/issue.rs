@@ -52,7 +52,7 @@ pub struct Arguments {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Which {
-    /// A member of the group, on the peer port
+    /// A member of the cluster, on the peer port
     Member,
     /// An operator, who may run every command
     Operator,
@@ -176,6 +176,11 @@ impl Ca {
             let cause = format!("{} is not a usable key: {why}", key_file.display());
             Error::new(Kind::Usage, cause, "put the key of ca.pem there")
         };
+        if key_file.try_exists().is_ok_and(|exists| !exists) {
+            let cause = format!("{} is missing, so no certificate can be issued", key_file.display());
+            let next = "get ca.key from whoever made the CA, and put it there: it is kept out of git";
+            return Err(Error::new(Kind::Usage, cause, next));
+        }
         let key = private_key(&read(&key_file)?).map_err(|e| no_key(format!("it {e}")))?;
         let key = KeyPair::from_pem(&key.text).map_err(|e| no_key(e.to_string()))?;
         // Use the file's first certificate, which is the one that was checked above.
@@ -230,7 +235,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
         Error::new(
             Kind::Usage,
             cause,
-            "name the directory of the CA: --dir DIR; a new CA (vipctl certs init) is for a new group",
+            "name the directory of the CA: --dir DIR; a new CA (vipctl certs init) is for a new cluster",
         )
     })
 }

@@ -48,7 +48,7 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 /// member.
 ///
 /// With --watch it moves nothing. Cause a fault yourself meanwhile: it then lists the gaps, resets and hanging
-/// connections that its clients saw, beside the group's moves. Name every member with --endpoint, because the fault may
+/// connections that its clients saw, beside the cluster's moves. Name every member with --endpoint, because the fault may
 /// hit the one that it asks.
 #[derive(Args)]
 #[command(after_help = "\
@@ -66,7 +66,7 @@ pub struct Arguments {
     /// Only connect, for a service with TLS or without HTTP
     #[arg(long)]
     tcp: bool,
-    /// The VIP or Elastic IP to ask [default: the group's first]
+    /// The VIP or Elastic IP to ask [default: the cluster's first]
     #[arg(long, value_name = "ADDRESS")]
     vip: Option<IpAddr>,
     /// The member to move to [default: the best one]
@@ -169,7 +169,7 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
 fn vip(status: &Status, arguments: &Arguments) -> Result<(IpAddr, bool), Error> {
     let mut vips = status.vips.iter().filter_map(|vip| Some((address_of(vip)?, vip.allocation.is_some())));
     vips.find(|(ip, _)| arguments.vip.is_none_or(|asked| asked == *ip)).ok_or_else(|| {
-        Error::new(Kind::Usage, "the group does not have this VIP", "vipctl routes shows its VIPs")
+        Error::new(Kind::Usage, "the cluster does not have this VIP", "vipctl routes shows its VIPs")
     })
 }
 
@@ -181,11 +181,11 @@ fn address_of(vip: &VipRoutes) -> Option<IpAddr> {
 fn check_options(status: &Status, arguments: &Arguments) -> Result<(), Error> {
     let (cause, next) = match (is_zonal(status), &arguments.to, &arguments.from) {
         (true, Some(_), _) => (
-            "with zonal routing the drill drains a member, and the group chooses where its clients go",
+            "with zonal routing the drill drains a member, and the cluster chooses where its clients go",
             "leave --to out; --from NAME names the member to drain",
         ),
         (false, _, Some(_)) => (
-            "--from is for zonal routing, and this group has one owner for all clients",
+            "--from is for zonal routing, and this cluster has one owner for all clients",
             "leave --from out; --to NAME names the member to move to",
         ),
         _ => return Ok(()),
@@ -209,7 +209,7 @@ async fn check_host(status: &Status) -> Result<(), Error> {
 
 fn steady_owner(status: &Status) -> Result<String, Error> {
     status.owner.clone().filter(|_| status.state() == GroupState::Steady).ok_or_else(|| {
-        let cause = format!("the group is {}, not steady", status.state);
+        let cause = format!("the cluster is {}, not steady", status.state);
         Error::new(Kind::Refused, cause, "vipctl status says why")
     })
 }

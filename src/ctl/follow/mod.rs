@@ -60,7 +60,7 @@ pub struct Arguments {
     /// The command for the change to FAULT
     #[arg(long, value_name = "COMMAND", env = "VIPCTL_NOTIFY_FAULT", hide_env_values = true)]
     notify_fault: Option<String>,
-    /// The instance name to pass to the --notify command [default: the group's name]
+    /// The instance name to pass to the --notify command [default: the cluster's name]
     #[arg(long, value_name = "NAME", env = "VIPCTL_NOTIFY_INSTANCE", hide_env_values = true)]
     instance: Option<String>,
     /// Call the command with the word GROUP and this name. The priority is then 0

@@ -56,7 +56,7 @@ pub fn hosts(instances: &[&Statement], account: &mut Account) -> Hosts {
     hosts.all.sort();
     hosts.all.dedup();
 
-    let why = "a group has one list of members, and another instance of the sync group supplies it";
+    let why = "a cluster has one list of members, and another instance of the sync group supplies it";
     for (source, peers) in &named {
         let source = source.iter().map(|(ip, statement)| (ip, statement, 2, own == Some(*ip)));
         let peers = peers.iter().map(|(ip, statement)| (ip, statement, 1, hosts.all.contains(ip)));
@@ -113,7 +113,8 @@ pub fn vips(
                            inside the VPC: choose a VIP outside every CIDR of the VPC";
                 account.leave_out(entry, why);
             } else if of_others.contains(&ip) {
-                account.leave_out(entry, "an earlier instance has this VIP, and two groups cannot share one");
+                account
+                    .leave_out(entry, "an earlier instance has this VIP, and two clusters cannot share one");
             } else {
                 take_vip(entry, ip, prefix, account);
                 vips.extend((!vips.contains(&ip)).then_some(ip));

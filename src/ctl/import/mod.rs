@@ -44,8 +44,8 @@ use crate::render;
 ///
 /// The file says FILL IN wherever a value is missing. Every input line is either converted with the same meaning, or
 /// listed in the report with a reason. If a check has no built-in equivalent, vipctl prints the commands that install
-/// it. The instances of a vrrp_sync_group become one group with several VIPs, and each other instance becomes a group
-/// of its own. If there are several groups, each gets a directory, as the unit vipd@NAME expects it. vipctl reads the
+/// it. The instances of a vrrp_sync_group become one cluster with several VIPs, and each other instance becomes a cluster
+/// of its own. If there are several clusters, each gets a directory, as the unit vipd@NAME expects it. vipctl reads the
 /// scripts to find route tables, Elastic IPs and what else they change, but runs none of them. It never overwrites a
 /// file.
 #[derive(Args)]
@@ -108,7 +108,8 @@ fn read(arguments: &Arguments) -> Result<(Vec<Group>, Vec<LeftOut>), Error> {
     }
     if parts.len() > GROUPS_MAX {
         let cause = format!("{} has {} independent instances", arguments.file.display(), parts.len());
-        let next = format!("put them into vrrp_sync_groups: a host runs at most {GROUPS_MAX} groups of vipd");
+        let next =
+            format!("put them into vrrp_sync_groups: a host runs at most {GROUPS_MAX} clusters of vipd");
         return Err(Error::new(Kind::Usage, cause, next));
     }
     let groups = groups::convert(&parts, &statements, &mut account);

@@ -56,7 +56,7 @@ pub fn advise(context: &Context<'_>, elastic: &Elastic, folder: &str, account: &
                     "vipd moves the addresses of vip.elastic_ips itself".to_owned()
                 }
                 Ok(_) if followed.contains(&keyword) => {
-                    format!("vipctl follow runs one {keyword} for the group: call both from one script")
+                    format!("vipctl follow runs one {keyword} for the cluster: call both from one script")
                 }
                 Ok(words) => {
                     followed.push(keyword);

@@ -142,7 +142,7 @@ fn elastic_ips(group: &Group) -> Option<Entry> {
     let comment = if !public_ips.is_empty() {
         format!("FILL IN: the allocation ids, from aws ec2 describe-addresses --public-ips{public_ips}")
     } else if group.elastic_ips.contains(&ElasticIp::Unknown) {
-        "FILL IN: this group's allocation ids, as eipalloc-0a1b2c3d; aws ec2 describe-addresses lists them"
+        "FILL IN: this cluster's allocation ids, as eipalloc-0a1b2c3d; aws ec2 describe-addresses lists them"
             .to_owned()
     } else {
         "from the notify script: remove those that are not the service's".to_owned()

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
 use vipd_config::bundle::{Host, PEER_PORT};
-use vipd_config::{ConfigError, Document, Mistake, Reason, Source, toml_value};
+use vipd_config::{ConfigError, Document, Mistake, Reason, Source, misplaced, toml_value};
 use vipd_model::{Name, Routing};
 
 use super::fault::Fault;
@@ -19,7 +19,7 @@ use crate::error::{Error, Kind};
 pub const FILE: &str = "group.toml";
 
 const HEADER: &str = "\
-# The group. Edit this file, run vipctl init, and follow the steps that it prints.
+# The cluster. Edit this file, run vipctl init, and follow the steps that it prints.
 #
 # It takes the keys of vipd.toml, such as health.http: /usr/share/doc/vipd/docs/CONFIGURATION.md
 # A key for one host goes into its [[members]] entry: only.aws.eni = \"eni-0a\"
@@ -146,7 +146,11 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
     let group = &mut setup.group;
     if rest.take::<Option<Name>>("cluster", r#""edge""#)?.is_some_and(|cluster| cluster != group.cluster) {
         let why = format!("cluster has to be \"{}\", as in the certificates", group.cluster);
-        return Err(Fault::new("cluster", why, "write that name again; for a new group, name another --dir"));
+        return Err(Fault::new(
+            "cluster",
+            why,
+            "write that name again; for a new cluster, name another --dir",
+        ));
     }
     if rest.document.get("member").is_some() {
         return Err(Fault::new(
@@ -183,7 +187,10 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
     if let Some(left) = rest.document.get("setup") {
         let unknown = left.as_object().and_then(|table| table.keys().next());
         let key = unknown.map_or_else(|| "setup".to_owned(), |key| format!("setup.{key}"));
-        let next = "the keys of [setup] are ports, clients, operators, vpc, region and profile";
+        let next = unknown.and_then(|key| misplaced(key)).map_or_else(
+            || "the keys of [setup] are ports, clients, operators, vpc, region and profile".to_owned(),
+            |place| format!("move that line up: {place}"),
+        );
         return Err(Fault::new(&key, format!("unknown key {key}"), next));
     }
     setup.group.settings = rest.document;

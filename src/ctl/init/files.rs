@@ -35,11 +35,11 @@ pub fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
         return Ca::read(dir)?.cluster_of(dir, asked);
     }
     if dir.join(SETUP).exists() {
-        let cause = format!("{} has a group, but not its CA", dir.display());
+        let cause = format!("{} has a cluster, but not its CA", dir.display());
         return Err(Error::new(
             Kind::Refused,
             cause,
-            "put ca.pem and ca.key back; for a new group, name another --dir",
+            "put ca.pem and ca.key back; for a new cluster, name another --dir",
         ));
     }
     name(asked.map_or(DEFAULT_CLUSTER, Name::as_str))

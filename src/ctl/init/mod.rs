@@ -41,11 +41,11 @@ use self::steps::Planner;
 use crate::error::{Error, Kind};
 use crate::{Output, certs, iam_policy, render};
 
-/// Prepare or change a group: a CA, a bundle for each host, and a script for AWS
+/// Prepare or change a cluster: a CA, a bundle for each host, and a script for AWS
 ///
 /// Run it on your own machine, not on a member. It changes nothing in AWS. With the AWS CLI and credentials it finds
 /// the hosts' zones and the VPC's route tables, proposes a VIP, and checks the security groups. It writes the result to
-/// group.toml. To change the group, edit that file or name further values, and run it again: it prints the steps that
+/// group.toml. To change the cluster, edit that file or name further values, and run it again: it prints the steps that
 /// are needed. If nothing has changed, the steps renew the certificates.
 #[derive(Args)]
 #[command(after_help = "\
@@ -66,7 +66,7 @@ pub struct Arguments {
     /// A route table of the clients [default: all of the VPC's tables that are in use by subnets]
     #[arg(long = "route-table", value_name = "ID")]
     route_tables: Vec<RouteTableId>,
-    /// An Elastic IP for clients on the internet. Without --vip and --route-table the group has only Elastic IPs
+    /// An Elastic IP for clients on the internet. Without --vip and --route-table the cluster has only Elastic IPs
     #[arg(long = "elastic-ip", value_name = "ALLOCATION_ID")]
     elastic_ips: Vec<AllocationId>,
     /// single: one member serves all clients. zonal: each zone's member serves that zone [default: as before, or single]
@@ -94,10 +94,10 @@ pub struct Arguments {
     /// Do not ask AWS. It then needs --vip and --route-table, or --elastic-ip
     #[arg(long)]
     offline: bool,
-    /// The group's name [default: that of the directory's CA, or edge]
+    /// The cluster's name [default: that of the directory's CA, or edge]
     #[arg(long, value_name = "NAME", value_parser = certs::issue::name)]
     cluster: Option<Name>,
-    /// The directory for all files. It holds the CA's key, so keep it off the members [default: the group's name]
+    /// The directory for all files. It holds the CA's key, so keep it off the members [default: the cluster's name]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -271,7 +271,7 @@ fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
     if names_addresses {
         return Ok(());
     }
-    let cause = format!("{} has the CA of a group that vipctl init has not made", dir.display());
+    let cause = format!("{} has the CA of a cluster that vipctl init has not made", dir.display());
     Err(Error::new(
         Kind::Usage,
         cause,
@@ -336,7 +336,7 @@ fn summary(page: &Page<'_>) -> String {
         changes.iter().map(|change| format!("{:14}{}", "changed", render::clean(&change.to_string()))),
     );
     lines.push(format!(
-        "\n{dir}/group.toml describes the group. Keep {dir} safe and off the members: it has the CA's key."
+        "\n{dir}/group.toml describes the cluster. Keep {dir} safe and off the members: it has the CA's key."
     ));
     lines.extend(warnings.iter().map(|warning| format!("warning: {}", render::clean(warning))));
     if let Some(offer) = security_groups.and_then(|review| review.offer.as_ref()) {
@@ -351,7 +351,7 @@ fn instructions(page: &Page<'_>) -> String {
         let lines: Vec<String> = steps.iter().map(|step| format!("  {}\n", render::clean(step))).collect();
         if lines.is_empty() { String::new() } else { format!("\n{title}:\n{}", lines.concat()) }
     };
-    let renewal = "The group is as in the last run. The steps renew the certificates, and apply any change that a host \
+    let renewal = "The cluster is as in the last run. The steps renew the certificates, and apply any change that a host \
                    lacks. To renew only, write --replace instead of --replace-all.\n";
     [
         if page.is_renewal { renewal } else { "" }.to_owned(),

@@ -58,8 +58,8 @@ pub fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Resul
         ("policy", exact),
     ];
     let variables = variables.map(|(name, value)| format!("{name}={}\n", shell_word(&value))).concat();
-    let purpose = "# Prepares AWS for a vipd group, and lists in aws.added what it has added. You can run it again.\n\
-                   # It deletes nothing. With --prune it also removes what it has added and the group no longer needs.";
+    let purpose = "# Prepares AWS for a vipd cluster, and lists in aws.added what it has added. You can run it again.\n\
+                   # It deletes nothing. With --prune it also removes what it has added and the cluster no longer needs.";
     Ok(format!("{}{variables}\n{}", head(setup, purpose), include_str!("aws.sh")))
 }
 

@@ -118,6 +118,12 @@ impl Setup {
                 vip.ip()
             )
         }));
+        let peer_port = self.group.peer_port();
+        if self.ports.contains(&peer_port) {
+            warnings.push(format!(
+                "{peer_port} is vipd's own peer port, which clients must not reach. Name the ports of HAProxy instead"
+            ));
+        }
         if self.ports.is_empty() {
             warnings.push(
                 "without --port, the script opens no port for the clients. Allow them by CIDR: a security group as the source may not match"
@@ -353,7 +359,7 @@ impl Setup {
             .filter(|vip| last.is_none() && !self.group.vips.contains(vip));
         warnings.extend(others.collect::<BTreeSet<_>>().into_iter().map(|vip| {
             format!(
-                "{} already leads to these hosts. If it is meant to be the VIP, write {vip} into group.toml",
+                "{} already points to these hosts. If it is meant to be the VIP, write {vip} into group.toml",
                 vip.ip()
             )
         }));
@@ -361,7 +367,7 @@ impl Setup {
         let in_zone = |zone: &String| vpc.zones.values().filter(|other| *other == zone).count();
         let crowded = zones.into_iter().filter(|zone| 2 * in_zone(zone) >= self.group.hosts.len());
         warnings.extend(
-            crowded.map(|zone| format!("the loss of {zone} would leave the group without a majority")),
+            crowded.map(|zone| format!("the loss of {zone} would leave the cluster without a majority")),
         );
         warnings
     }
@@ -387,7 +393,7 @@ impl Setup {
         if let Some((key, option)) = self.missing() {
             let next = match key {
                 "setup.clients" => "add one of the two. Your clients are usually in the VPC's CIDR",
-                _ => "add one of the two. A group with only Elastic IPs has neither VIPs nor route tables",
+                _ => "add one of the two. A cluster with only Elastic IPs has neither VIPs nor route tables",
             };
             return Err(Fault::new(key, format!("{key} is empty, and {option} is missing"), next));
         }
@@ -453,7 +459,7 @@ impl Setup {
 fn check_size(members: usize) -> Result<(), Fault> {
     let next = match members {
         0 | 1 => {
-            "name the private addresses of three hosts, one in each zone. For an existing group, name its --dir"
+            "name the private addresses of three hosts, one in each zone. For an existing cluster, name its --dir"
         }
         2 => {
             "add a witness in a third zone: --witness ADDRESS. It only votes, so the smallest instance will do, without \
@@ -462,7 +468,7 @@ fn check_size(members: usize) -> Result<(), Fault> {
         _ => return Ok(()),
     };
     let why = format!(
-        "a group needs three members, so that a majority survives the loss of one; this one has {members}"
+        "a cluster needs three members, so that a majority survives the loss of one; this one has {members}"
     );
     Err(Fault::new("members", why, next))
 }

@@ -163,15 +163,17 @@ pub fn check(old: &Group, new: &Group) -> Result<(), Error> {
     let port = old.peer_port();
     if port != new.peer_port() {
         return refuse(
-            format!("the peer port cannot change, because the group has stored each member with port {port}"),
-            format!("write port {port} in [[members]] again, or set up a new group"),
+            format!(
+                "the peer port cannot change, because the cluster has stored each member with port {port}"
+            ),
+            format!("write port {port} in [[members]] again, or set up a new cluster"),
         );
     }
     for Host { name, address, .. } in &old.hosts {
         if let Some(heir) = new.hosts.iter().find(|host| host.address == *address && host.name != *name) {
             return refuse(
                 format!(
-                    "{} cannot join at {address}, because the group knows that host as {name}",
+                    "{} cannot join at {address}, because the cluster knows that host as {name}",
                     heir.name
                 ),
                 format!("keep the name {name} for that address, or give {} another address", heir.name),

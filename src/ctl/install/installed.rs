@@ -127,7 +127,7 @@ fn same_member(config: Config, bundle: &Bundle) -> Result<Config, Error> {
         config.member, config.cluster
     );
     let next = format!(
-        "to give that member up, remove it from its group, stop vipd, and delete {CONFIGURATION} and the contents of {}",
+        "to give that member up, remove it from its cluster, stop vipd, and delete {CONFIGURATION} and the contents of {}",
         config.data_dir.display()
     );
     Err(Error::new(Kind::Refused, cause, next))

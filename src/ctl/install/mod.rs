@@ -139,7 +139,7 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
     match output {
         Output::Json => render::print(&render::json(&page)?)?,
         Output::Table if installed.is_none() && !arguments.dry_run => {
-            render::print("When all members are installed, check the group: vipctl doctor\n")?;
+            render::print("When all members are installed, check the cluster: vipctl doctor\n")?;
         }
         Output::Table => {}
     }

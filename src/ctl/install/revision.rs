@@ -21,7 +21,7 @@ pub fn refuse_outdated(bundle: &Bundle, changes: &[KeyChange]) -> Result<(), Err
             "the bundle does not know this host's last change, and may undo it. It would change {}",
             changes.join("; ")
         ),
-        "get the newest copy of the group's directory, make your change there, and run vipctl init again. To go back on \
+        "get the newest copy of the cluster's directory, make your change there, and run vipctl init again. To go back on \
          purpose, add --roll-back. Nothing was changed",
     ))
 }

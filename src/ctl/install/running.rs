@@ -40,7 +40,7 @@ impl Running {
         let question = in_service::Arguments { all: true, votes: true, wait: None };
         wait(&self.client, &question, limit, Duration::ZERO).await.map_err(|error| {
             let cause =
-                format!("a restart could cost the group its majority, so nothing was changed: {error}");
+                format!("a restart could cost the cluster its majority, so nothing was changed: {error}");
             Error::new(
                 Kind::Refused,
                 cause,

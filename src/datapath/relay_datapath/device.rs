@@ -186,7 +186,7 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device
     }
     remove(port).await?;
     let mut random = [0; 4];
-    let what = "creating the relay's VXLAN device";
+    let what = "creating the forwarding VXLAN device";
     getrandom::fill(&mut random)
         .map_err(|error| RelayError::Io { what, source: std::io::Error::other(error) })?;
     let link = LinkVxlan::new(&name(port), NETWORK).port(port).learning(false).mtu(DEVICE_MTU);
@@ -223,7 +223,7 @@ impl Device {
         families: &BTreeSet<Family>,
     ) -> Result<(), RelayError> {
         let index = self.index;
-        request("setting up the relay's VXLAN device", async |handle| {
+        request("setting up the forwarding VXLAN device", async |handle| {
             handle.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await?;
             for other in others {
                 let mut entry = handle.neighbours().add_bridge(index, &Mac::of(&other.name).0).replace();
@@ -261,7 +261,7 @@ pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
     let name = name(port);
     match ask(|handle| async move { find_interface(&handle, &name).await }).await {
         Ok(index) => {
-            request("removing the relay's VXLAN device", async |handle| {
+            request("removing the forwarding VXLAN device", async |handle| {
                 handle.link().del(index).execute().await
             })
             .await

@@ -39,7 +39,7 @@ pub enum RelayError {
          members IPv4 addresses, or all of them IPv6 addresses"
     )]
     OtherFamily(Name),
-    #[error("nftables refused the relay's rules, so a planned move resets connections: {0}")]
+    #[error("nftables refused the forwarding rules, so a planned move resets connections: {0}")]
     Refused(String),
     #[error(
         "nft ({version}) was terminated by signal {signal}, so a planned move resets connections: install another version \

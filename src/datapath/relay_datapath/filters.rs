@@ -58,7 +58,7 @@ pub(super) async fn guard_resets(interface: &str, device: &Device, vips: &[Vip])
 /// empty. On the interfaces in `guarded`, an empty `clsact` is removed even if the filters are already gone.
 pub(super) async fn remove_guards(port: u16, guarded: &[String]) -> Result<(), RelayError> {
     for link in ask(|handle| async move { list_links(&handle).await }).await? {
-        request("removing the relay's traffic filter", async |handle| {
+        request("removing the forwarding traffic filter", async |handle| {
             if delete(&handle, link.index, EGRESS, port).await.is_err() && !guarded.contains(&link.name) {
                 return Ok(());
             }
@@ -109,7 +109,7 @@ async fn replace(
     port: u16,
     filters: Vec<Vec<TcAttribute>>,
 ) -> Result<(), RelayError> {
-    let replaced = request("adding the relay's traffic filter", async |handle| {
+    let replaced = request("adding the forwarding traffic filter", async |handle| {
         send(&handle, RouteNetlinkMessage::NewQueueDiscipline(clsact(index)), NLM_F_CREATE).await?;
         // Ignore errors, because there may be no old filters to delete.
         let _ = delete(&handle, index, place, port).await;

@@ -125,7 +125,9 @@ impl Upkeep {
             let is_repair = state.installed.take().is_some_and(|installed| installed.rules == rules);
             state.installed = Some(self.install(&device, rules).await?);
             if is_repair {
-                info!("another program had changed the relay's rules or its device, and they are restored");
+                info!(
+                    "another program had changed the forwarding rules or their device, and they are restored"
+                );
             }
         }
         // Poll more often while NAT is unused, because no event announces that the host has begun to track connections.
@@ -255,7 +257,7 @@ async fn watch(upkeep: Weak<Upkeep>) {
                 let _ = timeout(wait, next_change(&mut monitors)).await;
             }
             Err(error) => {
-                warn!(%error, "the relay's rules could not be restored, trying again");
+                warn!(%error, "the forwarding rules could not be restored, trying again");
                 sleep(RETRY_PAUSE).await;
             }
         }

@@ -129,9 +129,9 @@ fn one_silent_member_of_three_makes_the_next_failover_fail_and_of_five_does_not(
 
 #[test]
 fn a_group_in_which_nobody_else_may_own_is_told_why() {
-    let why = "may not own: the source/dest check of eni-0c is on";
+    let why = "is not allowed to become the owner: the source/dest check of eni-0c is on";
     let found = bad(&status(vec![member('a'), unfit('b', "is drained"), unfit('c', why)]));
-    let words = "nobody is fit to take over: az-b is drained; az-c may not own: the source/dest check of eni-0c is on";
+    let words = "nobody is fit to take over: az-b is drained; az-c is not allowed to become the owner: the source/dest check of eni-0c is on";
     assert_eq!(found, [(Level::Fail, "targets", words.to_owned())]);
 }
 

@@ -136,7 +136,11 @@ fn fault_84_a_service_on_the_hosts_own_address_is_named() {
     assert!(!found.finding.contains("9000"), "{found:?}");
     // Without the statistics HAProxy answers nothing on the VIP, even if another program listens.
     let found = bind(&haproxy("frontend s\n  bind 10.0.2.10:8080\n", &["10.0.2.10:8080", "0.0.0.0:9100"]));
-    assert_eq!(found.level, Level::Warn, "{found:?}");
+    assert!(found.level == Level::Fail && found.blocks.is_some(), "{found:?}");
+    assert!(found.finding.contains("/etc/haproxy/haproxy.cfg:2 binds 10.0.2.10:8080"), "{found:?}");
+    // A line that has not been loaded yet proves nothing, because the other program might be HAProxy.
+    let found = bind(&haproxy("frontend s\n  bind 10.0.2.10:8080\n", &["0.0.0.0:9100"]));
+    assert!(found.level == Level::Warn && found.blocks.is_none(), "{found:?}");
     assert!(found.finding.contains("no `bind` line serves it (/etc/haproxy/haproxy.cfg:2"), "{found:?}");
 }
 

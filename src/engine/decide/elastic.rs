@@ -153,7 +153,7 @@ impl Engine {
         addresses.values().find_map(|ip| {
             let foreign = observed.foreign_ip_on(&Destination { eni: eni.clone(), private_ip: Some(*ip) })?;
             Some(format!(
-                "its address {ip} has the Elastic IP {foreign}, which is not the group's; if nobody needs it there, \
+                "its address {ip} has the Elastic IP {foreign}, which is not the cluster's; if nobody needs it there, \
                  aws ec2 disassociate-address frees it; otherwise name another secondary address of {eni} in aws.private_ips"
             ))
         })

@@ -12,7 +12,7 @@ use crate::decide::relay_plan::{RelayPlan, RelayReport, RelayView};
 use crate::decide::stop::{Exit, Stop};
 use crate::decide::{Permit, PortVerdict, Tunable};
 use crate::ledger::{Command, Kind, Ledger, Phases, Reason, Reassignment};
-use vipd_model::route::{CloudError, ObservedRoutes, Outcome, SubnetZones, Swap};
+use vipd_model::route::{CloudError, Explanation, ObservedRoutes, Outcome, SubnetZones, Swap};
 use vipd_model::{
     AllocationId, Backends, Checkup, Disk, DiskProblem, EniId, Epoch, Health, HostNotice, Incarnation,
     Member, Name, PortSet, Release, Resource, RouteKey, Routing, Term, Time, UPGRADE_ADVICE, Vip, WallMs,
@@ -245,7 +245,7 @@ pub enum Event {
     Relay(RelayView),
     Peer(Name, Peer),
     /// Why this member must not own the VIP; `None` if it may.
-    Ineligible(Option<String>),
+    Ineligible(Option<Explanation>),
     /// The error if the interface configured for the VIP is missing; `None` if it exists.
     InterfaceGone(Option<String>),
     /// This member's secondary addresses, one for each Elastic IP, or an error if there are not enough.
@@ -426,7 +426,7 @@ pub enum Answer {
 /// do.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    #[error("this member is not the leader")]
+    #[error("this member is not the owner")]
     NotLeader,
     #[error("no member is named {0}")]
     Unknown(Name),
@@ -434,11 +434,11 @@ pub enum Refusal {
     Itself(Name),
     #[error("{0} is a witness: it votes, it never owns")]
     Witness(Name),
-    #[error("{0} is not a voter of the group")]
+    #[error("{0} is not a voter of the cluster")]
     NotVoter(Name),
     #[error("{0} does not answer")]
     Unreachable(Name),
-    #[error("{0} reports, but acknowledges nothing that the leader sends")]
+    #[error("{0} reports, but acknowledges nothing that the owner sends")]
     Deaf(Name),
     #[error("{0} cannot be elected: {1}")]
     Disk(Name, DiskProblem),
@@ -450,7 +450,7 @@ pub enum Refusal {
     NoTarget(Name, &'static str),
     #[error("{0} would serve the clients worse: {1}")]
     Worse(Name, String),
-    #[error("{0} may not own: {1}")]
+    #[error("{0} is not allowed to become the owner: {1}")]
     Ineligible(Name, String),
     #[error("{0} may not change every route: {1}")]
     Denied(Name, String),
@@ -462,9 +462,9 @@ pub enum Refusal {
     Stopping(Name),
     #[error("{0} lags by {1} log entries")]
     Lagging(Name, u64),
-    #[error("{0} has just started and takes no leadership yet")]
+    #[error("{0} has just started and cannot become the owner yet")]
     Quarantined(Name),
-    #[error("no other member may own: {0}")]
+    #[error("no other member can become the owner: {0}")]
     Nobody(String),
     /// Like `Nobody`, but a forced move would find a target.
     #[error("no other member is fit to take the clients: {0}")]
@@ -474,11 +474,11 @@ pub enum Refusal {
     /// Holds the number of milliseconds until the next transfer is allowed.
     #[error("at most one transfer a second is allowed: repeat the request in {0} ms")]
     TooSoon(u64),
-    #[error("the leader has not claimed the VIP yet")]
+    #[error("the new owner has not claimed the VIP yet")]
     NoClaim,
-    #[error("no quorum acknowledges the leader")]
+    #[error("the owner has no contact with a majority")]
     NoQuorum,
-    #[error("the group is paused")]
+    #[error("the cluster is paused")]
     Paused,
     #[error("{0} orders are already waiting for the log")]
     TooMany(usize),
@@ -488,13 +488,13 @@ pub enum Refusal {
     /// The request timed out. A triggered transfer cannot be cancelled, so the Raft election determines the next owner.
     #[error("the move to {0} did not end in time; the owner is {1}")]
     NotInTime(Name, String),
-    #[error("leadership went elsewhere: {0} owns the VIP, not {1}")]
+    #[error("another member has won the election: {0} owns the VIP, not {1}")]
     Elsewhere(Name, Name),
     #[error("the VIP moved to {0}, but EC2 does not show every route there")]
     NotInSync(Name),
     #[error("{0} is drained, but it still owns the VIP: {1}")]
     StillOwns(Name, String),
-    #[error("{0} is drained, but routes still lead to it")]
+    #[error("{0} is drained, but routes still point to it")]
     StillServes(Name),
     #[error("{0} was undrained before its routes had moved away, so it still serves")]
     Undrained(Name),
@@ -512,7 +512,9 @@ pub enum Refusal {
     LosesQuorum(String),
     #[error("{0} is the only voter")]
     LastVoter(Name),
-    #[error("{0} owns the VIP, and does not lead: no other member may own")]
+    #[error(
+        "{0} still has the VIP, although another member was elected: no other member can become the owner"
+    )]
     Owns(Name),
     #[error("the membership has {0} data directories, which is the maximum")]
     Crowded(usize),
@@ -522,7 +524,7 @@ pub enum Refusal {
     NotThere(Name, String, String),
     #[error("at {0} answers {1}, not {2}")]
     AnotherThere(String, String, Name),
-    #[error("{0} runs vipd {1}, which is too old for this group")]
+    #[error("{0} runs vipd {1}, which is too old for this cluster")]
     TooOld(Name, Release),
     #[error("the change of the members did not finish: {0}")]
     Unchanged(String),
@@ -534,7 +536,7 @@ impl Refusal {
         match self {
             Refusal::Unhealthy(name, _) => format!("{name} is unhealthy"),
             Refusal::HealthUnknown(name, _) => format!("the health of {name} is unknown"),
-            Refusal::Ineligible(name, _) => format!("{name} may not own"),
+            Refusal::Ineligible(name, _) => format!("{name} is not allowed to become the owner"),
             Refusal::Denied(name, _) => format!("{name} may not change every route"),
             Refusal::CutOff(name, _) => format!("{name} does not reach EC2"),
             _ => self.to_string(),
@@ -599,7 +601,7 @@ impl Refusal {
     pub fn next(&self) -> &'static str {
         match self {
             Refusal::NotLeader | Refusal::NoClaim => {
-                "wait for the election to end and ask again; vipctl status shows the leader"
+                "wait for the election to end and ask again; vipctl status shows the owner"
             }
             Refusal::NoQuorum => {
                 "see which members run (vipctl status) and whether they reach each other; a majority is needed"
@@ -632,7 +634,7 @@ impl Refusal {
             Refusal::Paused => "vipctl resume ends the pause; --force moves the VIP anyway",
             Refusal::TooMany(_) => "ask again in a moment",
             Refusal::StillOwns(..) => {
-                "it hands over as soon as another member may own; vipctl undrain NAME takes it back"
+                "it hands over as soon as another member can become the owner; vipctl undrain NAME takes it back"
             }
             Refusal::StillServes(_) => {
                 "vipctl routes shows which have not moved, and why; vipctl undrain NAME cancels the drain"
@@ -646,7 +648,7 @@ impl Refusal {
             }
             Refusal::TooSoon(_) => "vipctl status shows where the VIP is; ask again after that time",
             Refusal::UnderWay(_) => "wait for it to end; vipctl status --watch shows it",
-            Refusal::CalledOff(..) => "look at the leader's log, then ask again",
+            Refusal::CalledOff(..) => "look at the owner's journal, then ask again",
             Refusal::NotInTime(..) | Refusal::Elsewhere(..) => {
                 "vipctl status shows where the VIP is; ask again if need be"
             }
@@ -659,14 +661,16 @@ impl Refusal {
             }
             Refusal::LosesQuorum(_) => "bring a member back first (vipctl status), or add one and promote it",
             Refusal::LastVoter(_) => "add another member and promote it first",
-            Refusal::Owns(_) => "see why no other may own (vipctl status), or add a member that may",
+            Refusal::Owns(_) => {
+                "see why no other member can become the owner (vipctl status), or add one that can"
+            }
             Refusal::Crowded(_) => "vipctl member list shows them; remove what is not needed",
             Refusal::Changing => "wait for it to end (vipctl member list) and ask again",
             Refusal::NotThere(..) => {
-                "start vipd there with this group's members in its file, then ask again, or allow more --wait"
+                "start vipd there with this cluster's members in its file, then ask again, or allow more --wait"
             }
             Refusal::AnotherThere(..) => {
-                "compare the address with the file of the member that you mean; if its host was in another group that has ended, empty its data_dir first"
+                "compare the address with the file of the member that you mean; if its host was in another cluster that has ended, empty its data_dir first"
             }
             Refusal::TooOld(..) => UPGRADE_ADVICE,
             Refusal::Unchanged(_) => {

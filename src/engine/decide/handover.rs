@@ -243,7 +243,7 @@ impl Engine {
         let known = self.ledger.handover.as_ref().is_some_and(|x| h.is_record(x.term, &x.to, x.at));
         if !known {
             return if now.time.since(recorded) >= self.commit_wait() {
-                self.call_off(now, *h, "no quorum committed the handover", out)
+                self.call_off(now, *h, "no majority committed the handover", out)
             } else {
                 Stage::HandingOver(h)
             };

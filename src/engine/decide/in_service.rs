@@ -18,13 +18,13 @@ impl Engine {
     fn cannot_vote(&self, hears_quorum: bool, is_quarantined: bool) -> Option<String> {
         let votes = |voters: &std::collections::BTreeSet<_>| voters.contains(&self.settings.my_incarnation);
         if self.raft.removed.is_some() {
-            Some("the group has removed it".to_owned())
+            Some("the cluster has removed it".to_owned())
         } else if self.raft.configs.is_empty() || !self.raft.configs.iter().all(votes) {
             // The incarnation has to match, not only the name: the group may still have a voter of this name
             // whose data directory is gone.
             Some("it does not vote yet".to_owned())
         } else if !hears_quorum {
-            Some("no majority acknowledges a leader that it hears".to_owned())
+            Some("it has no contact with a majority".to_owned())
         } else if let Some(problem) = self.disk.problem() {
             Some(problem.to_string())
         } else if is_quarantined {
@@ -41,7 +41,7 @@ impl Engine {
             return None;
         }
         let Some(leader) = self.raft.leader_name().and_then(|name| self.peers.get(name)) else {
-            return Some("it has not heard yet how long the leader's log is".to_owned());
+            return Some("it has not heard yet how long the owner's log is".to_owned());
         };
         let lag = leader.applied.saturating_sub(self.applied);
         (lag > super::choice::eligible::objections::LAG_ALLOWED).then(|| format!("it lags {lag} log entries"))
@@ -59,7 +59,7 @@ impl Engine {
             Health::Healthy | Health::NotChecked => {}
         }
         if let Some(why) = self.ineligible_apart_from_drain() {
-            return Some(format!("it may not own: {why}"));
+            return Some(format!("it is not allowed to become the owner: {why}"));
         }
         // A drain of the next host would be refused meanwhile.
         if let Some(port) = self.reachability.unjudged_port() {

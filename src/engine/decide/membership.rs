@@ -280,7 +280,7 @@ impl Engine {
             return Ok(());
         }
         Err(Refusal::LosesQuorum(format!(
-            "{case} the group would lose its quorum: {answer} of {all} voters answer, {quorum} are needed ({} \
+            "{case} the cluster would lose its majority: {answer} of {all} voters answer, {quorum} are needed ({} \
              silent)",
             silent.join(", ")
         )))
@@ -366,7 +366,7 @@ impl Engine {
     pub fn size_warning(&self) -> Option<&'static str> {
         match self.raft.voters().len() {
             1 => Some("one voter only: nobody is there to fail over to; three survive the loss of one"),
-            2 => Some("two voters only: the group survives no loss; add a third, a witness will do"),
+            2 => Some("two voters only: the cluster survives no loss; add a third, a witness will do"),
             _ => None,
         }
     }

@@ -118,6 +118,7 @@ use silence::Silence;
 use stop::Stopping;
 use timing::{BUSY_TICK, IDLE_TICK, REST_TICK};
 use vipd_model::mutant::{self, Mutant};
+use vipd_model::route::Explanation;
 use vipd_model::{
     Checkup, Disk, Epoch, Health, HostNotice, Incarnation, Ineligible, Name, Routing, Term, Time, Vip,
 };
@@ -142,7 +143,7 @@ pub struct Engine {
     reachability: Reachability,
     disk: Disk,
     /// Why EC2 would not deliver the VIP's packets to this member's network interface.
-    eni_problem: Option<String>,
+    eni_problem: Option<Explanation>,
     /// The error message if the interface configured for the VIP does not exist on this host.
     without_interface: Option<String>,
     peers: BTreeMap<Name, Peer>,
@@ -383,13 +384,21 @@ impl Engine {
         if self.settings.eni.is_none() {
             return Some(Ineligible::UnknownInterface);
         }
-        let here = self.eni_problem.clone().or_else(|| self.without_interface.clone());
+        let in_ec2 = self.eni_problem.as_ref().map(|problem| problem.reason.clone());
+        let here = in_ec2.or_else(|| self.without_interface.clone());
         // A problem with the Elastic IPs makes the member ineligible only if the group has no overlay VIPs. Otherwise
         // the problem just lowers the member's rank (see `shortfall`).
         let serves_nothing = || self.private_ip_problem().filter(|_| self.settings.vips.is_empty());
         here.or_else(|| self.reach.no_interface().map(str::to_owned))
             .or_else(serves_nothing)
             .map(Ineligible::Host)
+    }
+
+    /// What is wrong with the network interface, if that is why this member must not own the VIP.
+    pub fn interface_problem(&self) -> Option<&Explanation> {
+        self.eni_problem
+            .as_ref()
+            .filter(|_| matches!(self.ineligible_apart_from_drain(), Some(Ineligible::Host(_))))
     }
 
     /// Returns true if the configuration, the operators' orders and the membership allow this member to own the VIP.

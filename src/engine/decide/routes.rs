@@ -227,6 +227,11 @@ impl Engine {
         self.routes.observed_since(self.routes.moved).is_some()
     }
 
+    /// When the read behind [`observed`](Self::observed) began, if routes have moved since.
+    pub fn outdated_read(&self) -> Option<Time> {
+        self.routes.observed.as_ref().map(|(asked, _)| *asked).filter(|_| !self.is_observed_current())
+    }
+
     /// Returns the routes that need a correction according to this member's latest read. Returns none if that read
     /// has failed, or if routes have moved since.
     pub fn wrong_routes(&self) -> impl Iterator<Item = (&RouteKey, &Option<EniId>)> {

@@ -115,7 +115,7 @@ fn find(checks: &[ExternalCheck], name: Option<&str>) -> Result<ExternalCheck, R
         let names = checks.iter().map(|check| check.name.as_str()).collect::<Vec<_>>().join(", ");
         let name = name.map(printable);
         let add =
-            format!("add [health.checks.{}] to vipd.toml and reload vipd; in a group of vipctl init, add it to group.toml", name.as_deref().unwrap_or("NAME"));
+            format!("add [health.checks.{}] to vipd.toml and reload vipd; in a cluster of vipctl init, add it to group.toml", name.as_deref().unwrap_or("NAME"));
         let (cause, next) = match name {
             _ if checks.is_empty() => ("vipd has no external check".to_owned(), add),
             Some(name) => {

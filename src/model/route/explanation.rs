@@ -27,6 +27,12 @@ impl Explanation {
     }
 }
 
+impl From<&str> for Explanation {
+    fn from(text: &str) -> Self {
+        Self::of_text(text)
+    }
+}
+
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.reason)?;
@@ -91,8 +97,8 @@ impl CloudError {
                 )
             }
             Self::Dropped { action } => format!(
-                "{action}: dropped, since the lease under which it began ended before EC2 answered; EC2 may have it all \
-                 the same, and the next owner reads what became of it"
+                "{action}: dropped, because this member lost its lease before EC2 answered. The route may have changed, and \
+                 the next owner checks it"
             ),
             Self::Garbled { action, message } => format!("{action}: the answer cannot be read: {message}"),
             Self::DryRunIgnored { action } => {
@@ -113,7 +119,9 @@ impl CloudError {
             Self::Clock { .. } => "set it by chrony or the Amazon Time Sync Service",
             Self::Credentials { message } => denial::credentials(message).1,
             Self::Unreachable { .. } => "check the route, DNS and security group to the EC2 endpoint",
-            Self::Timeout { .. } => "if EC2 is slow here, raise aws.attempt_timeout_ms",
+            Self::Timeout { .. } => {
+                "check this host's path to EC2 (its NAT gateway or VPC endpoint), or raise aws.attempt_timeout_ms if EC2 is only slow"
+            }
             Self::SlowRead { .. } => {
                 "remove the tag from tables that vipd need not manage, or find out why EC2 answers slowly"
             }

@@ -48,7 +48,7 @@ impl Failures {
         if self.swaps.failed(error.label()) {
             let (table, vip) = fields(&swap.route);
             let failed =
-                if swap.route.is_elastic() { "Elastic IP not associated" } else { "route not swapped" };
+                if swap.route.is_elastic() { "Elastic IP not associated" } else { "route not changed" };
             tracing::warn!(table, vip, %error, "{failed}");
         }
     }

@@ -108,7 +108,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_may_own",
-        help: "0 where this member may not own the VIP; vipctl status says why",
+        help: "0 where this member is not allowed to own the VIP; vipctl status says why",
         read: IfKnown(|s| Some(s.engine().ineligible().is_none().into())),
     },
     Row {
@@ -118,7 +118,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_paused",
-        help: "1 while operators keep the group from moving",
+        help: "1 while operators keep the cluster from moving",
         read: Always(|s| s.engine().ledger().paused.is_some().into()),
     },
     Row {
@@ -133,12 +133,12 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_clients_served",
-        help: "1 if every route leads to a member that serves, 0 if one does not; absent if this member cannot know",
+        help: "1 if every route points to a member that serves, 0 if one does not; absent if this member cannot know",
         read: IfKnown(|s| Clients::of(&s.status).are_served().map(f64::from)),
     },
     Row {
         name: "vipd_outage_suspected",
-        help: "1 if this member cannot know whether clients are served, but a route probably leads to a member that does not serve",
+        help: "1 if this member cannot know whether clients are served, but a route probably points to a member that does not serve",
         read: Always(|s| s.status.outage_suspected.into()),
     },
     Row {
@@ -225,7 +225,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_route_in_sync",
-        help: "1 where the route or the Elastic IP points at the member to which it is assigned",
+        help: "1 where the route or the Elastic IP points to the member to which it is assigned",
         read: ByLabels(&["vip", "route_table"], routes_in_sync),
     },
     Row {

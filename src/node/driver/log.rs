@@ -42,14 +42,14 @@ fn noun(route: &RouteKey) -> &'static str {
 /// Logs a swap, unless it has failed. `failures.rs` logs those.
 pub(super) fn swap_ended(swap: &Swap, outcome: &Outcome) {
     let (table, vip) = fields(&swap.route);
-    let done = if swap.route.is_elastic() { "Elastic IP associated" } else { "route swapped" };
+    let done = if swap.route.is_elastic() { "Elastic IP associated" } else { "route changed" };
     match outcome {
         Outcome::Done { request_id } => {
             let request_id = request_id.as_deref().unwrap_or("");
             tracing::info!(table, vip, eni = %swap.eni, request_id, "{done}");
         }
         Outcome::Refused(error) | Outcome::Unknown(error) => {
-            tracing::debug!(table, vip, %error, "a swap has failed");
+            tracing::debug!(table, vip, %error, "a change of a route has failed");
         }
         Outcome::Fenced(why) => tracing::warn!(table, vip, %why, "call stopped by the fence"),
     }
@@ -90,9 +90,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     pub(super) fn log_silence(&mut self) {
         match self.without_majority.look(!self.view().has_quorum()) {
             Some(true) => tracing::warn!(
-                "this member has no leader with a majority: vipctl status on another member says whether only this one is cut off"
+                "this member has no contact with a majority: vipctl status on another member says whether only this one is cut off"
             ),
-            Some(false) => tracing::info!("there is a leader with a majority again"),
+            Some(false) => tracing::info!("this member has contact with a majority again"),
             None => {}
         }
         for (_, Member { name, .. }) in self.engine.raft().members() {
@@ -147,10 +147,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 tracing::warn!(change = in_words(&change), %why, "the members have not changed")
             }
             Notice::FallingSilent { term } => {
-                tracing::warn!(%term, "no quorum acknowledges this leader in time: pausing its heartbeats, so that the others can elect another one");
+                tracing::warn!(%term, "no majority answers this owner in time: pausing its heartbeats, so that the others can elect another one");
             }
             Notice::AddressRestored { vip } => {
-                tracing::warn!(%vip, "no quorum, and routes still lead to this member: adding the address again");
+                tracing::warn!(%vip, "no majority, and routes still point to this member: adding the address again");
             }
             Notice::TrafficEnded { lag } => {
                 let lag_ms = lag.as_millis();
@@ -161,17 +161,17 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             }
             Notice::Claiming { term } => tracing::info!(%term, "elected: claiming the VIP"),
             Notice::LeaderDied { term, place } => {
-                tracing::info!(%term, place, "the leader's process has exited: asking for votes");
+                tracing::info!(%term, place, "the owner's vipd has exited: asking for votes");
             }
             Notice::Owning { term, epoch } => tracing::info!(%term, %epoch, "this member owns the VIP"),
             Notice::NotClaiming { reason, to: Some(to) } => {
-                tracing::warn!(%reason, %to, "not claiming the VIP: handing the leadership over");
+                tracing::warn!(%reason, %to, "not claiming the VIP: handing over");
             }
             Notice::NotClaiming { reason, to: None } => {
-                tracing::warn!(%reason, "not claiming the VIP, although no other member may own it")
+                tracing::warn!(%reason, "not claiming the VIP, although no other member is allowed to own it")
             }
             Notice::HandingOver { to, reason } => tracing::info!(%to, %reason, "handing over"),
-            Notice::TransferTriggered { to } => tracing::info!(%to, "leadership is being transferred"),
+            Notice::TransferTriggered { to } => tracing::info!(%to, "the next owner is being elected"),
             Notice::Repair { swap } => {
                 self.adapters.metrics.repairs.inc();
                 let found = self.engine.observed().and_then(|observed| observed.routes.get(&swap.route));
@@ -230,7 +230,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             }
             Notice::TooOld(member, release) => {
                 tracing::warn!(
-                    "{member} runs vipd {release}, which is too old for this group: {UPGRADE_ADVICE}"
+                    "{member} runs vipd {release}, which is too old for this cluster: {UPGRADE_ADVICE}"
                 );
             }
             Notice::PortClosed(None) => {

@@ -209,9 +209,9 @@ impl<R: Relay> Task<R> {
         if self.view.borrow().problem != problem {
             match &problem {
                 Some(problem) => {
-                    tracing::warn!(%problem, "planned moves reset connections: the relay cannot be set up")
+                    tracing::warn!(%problem, "planned moves reset connections: forwarding cannot be set up")
                 }
-                None => tracing::info!("the relay is set up again"),
+                None => tracing::info!("forwarding is set up again"),
             }
         }
         self.probe_once().await;

@@ -51,12 +51,14 @@ impl Failure {
 
     /// The failure returned while this member is not in a running group yet. `waits` describes what it is waiting for.
     fn starting(waits: Option<String>) -> Self {
-        let waits = waits.map(|words| format!(": {words}")).unwrap_or_default();
+        let Some(waits) = waits.filter(|waits| !waits.is_empty()) else {
+            let cause = "vipd is still starting, so this member belongs to no running cluster yet";
+            return Self::new(FailureKind::NoQuorum, cause, "try again in a few seconds");
+        };
         Self::new(
             FailureKind::NoQuorum,
-            format!("this member belongs to no running group yet{waits}"),
-            "run vipctl status on the other members. If no group works there, start them with the same [[members]] list (after a \
-             change of it: systemctl restart vipd). vipctl doctor on this host examines this member",
+            format!("this member belongs to no running cluster yet: {waits}"),
+            "run vipctl doctor on this host, which examines this member and says what to do",
         )
     }
 
@@ -68,7 +70,7 @@ impl Failure {
     fn unknown(leader: &str) -> Self {
         Self::new(
             FailureKind::Failed,
-            format!("{leader}, the leader, did not answer in time, so the outcome is unknown"),
+            format!("{leader}, the owner, did not answer in time, so the outcome is unknown"),
             "see vipctl history -n 1 and vipctl status before you ask again",
         )
     }
@@ -76,7 +78,7 @@ impl Failure {
     fn no_leader() -> Self {
         Self::new(
             FailureKind::NoQuorum,
-            "no leader answers",
+            "no owner answers",
             "see which members run (vipctl status) and whether they reach each other; a majority is needed",
         )
     }

@@ -89,7 +89,7 @@ impl Default for Readiness {
             ready: false,
             owner: false,
             server: false,
-            not_in_service: Some("it belongs to no group yet".to_owned()),
+            not_in_service: Some("it belongs to no cluster yet".to_owned()),
         }
     }
 }
@@ -173,7 +173,7 @@ mod tests {
             let body = axum::body::to_bytes(answer.into_body(), 1024).await.unwrap();
             (status, String::from_utf8(body.to_vec()).unwrap())
         };
-        let no = "no: it belongs to no group yet\n".to_owned();
+        let no = "no: it belongs to no cluster yet\n".to_owned();
         assert_eq!(ask().await, (StatusCode::SERVICE_UNAVAILABLE, no));
         readiness.send_replace(Readiness { ready: true, owner: false, server: false, not_in_service: None });
         assert_eq!(ask().await, (StatusCode::OK, "ok\n".to_owned()));

@@ -1,7 +1,9 @@
 //! The state of the group as operators see it.
 
 mod backends;
+mod certificates;
 mod clients;
+mod hindrances;
 mod history;
 mod hosts;
 mod outage;
@@ -68,6 +70,8 @@ pub struct View<'a> {
     pub certificate: Option<Lifetime>,
     /// The routes for the VIPs in tables that vipd does not manage.
     pub unmanaged: &'a watch::Receiver<Vec<UnmanagedRoute>>,
+    /// The findings of `doctor` because of which clients get no answer from this member.
+    pub blockers: &'a watch::Receiver<Vec<proto::Blocker>>,
 }
 
 /// The maximum length of a member's `unfit` reason. It is sized for an IAM denial, which includes EC2's message

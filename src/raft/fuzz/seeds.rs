@@ -95,7 +95,7 @@ fn group() -> Vec<(&'static str, Vec<u8>)> {
     let refused = proto::JoinResponse {
         by_leader: Some(false),
         taken_in: false,
-        reason: "this member is not the leader".into(),
+        reason: "this member is not the owner".into(),
         start_over: true,
     };
     let forward =

@@ -173,7 +173,7 @@ impl Scene {
     }
 
     fn wait_for_rest(&self) {
-        until("the group is at rest", BOUND, || {
+        until("the cluster is at rest", BOUND, || {
             std::thread::sleep(VIPCTL_INTERVAL);
             let status = self.lab.status("az-a")?;
             let keeps_connections =

@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(lease(&[(B, 1000, 100), (C, 1000, 300)]).deadline(ME, &three()), Some(ms(1297)));
         let five = vec![[ME, B, C, Incarnation(4), Incarnation(5)].into()];
         let l = lease(&[(B, 1000, 100), (C, 1000, 300)]);
-        assert_eq!(l.deadline(ME, &five), Some(ms(1099)), "the smallest of the quorum");
+        assert_eq!(l.deadline(ME, &five), Some(ms(1099)), "the smallest of the majority");
     }
 
     #[test]

@@ -152,7 +152,7 @@ fn fault_70_found_at_start_it_stays_until_another_owner_is_known() {
     assert!(w.told(is_remove).is_empty());
     w.claimed_by("b", 1, &[]);
     w.run(secs(3));
-    assert_eq!(w.told(is_remove).len(), 1, "every route leads to b");
+    assert_eq!(w.told(is_remove).len(), 1, "every route points to b");
 }
 
 #[test]

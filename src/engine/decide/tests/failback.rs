@@ -86,7 +86,7 @@ fn it_does_not_go_back_where_that_is_not_wanted_or_not_better() {
         ("lags", |w| drop(w.raft(|v| v.last_index = 1000))),
         ("drained", |w| drop(w.apply(Term(2), &Command::Drain { member: name("b") }))),
         ("paused", |w| drop(w.apply(Term(2), &Command::Pause { at: WallMs(1) }))),
-        ("no quorum", |w| w.hands.acknowledge = false),
+        ("no majority", |w| w.hands.acknowledge = false),
     ];
     for (case, change) in cases {
         let mut w = b_is_better();

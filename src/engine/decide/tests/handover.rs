@@ -88,7 +88,11 @@ fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
         (drained(&["b", "c"]), None, Refusal::Nobody("b is drained; c is drained".into())),
         (paused(), Some("b"), Refusal::Paused),
         (paused(), None, Refusal::Paused),
-        (nobody, None, Refusal::Nobody("b is unhealthy: down; c may not own: drained".into())),
+        (
+            nobody,
+            None,
+            Refusal::Nobody("b is unhealthy: down; c is not allowed to become the owner: drained".into()),
+        ),
         (
             {
                 let mut alone = World::with(|s| s.members.truncate(1));
@@ -97,7 +101,7 @@ fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
                 alone
             },
             None,
-            Refusal::Nobody("the group has one member".into()),
+            Refusal::Nobody("the cluster has one member".into()),
         ),
     ]
 }
@@ -254,7 +258,7 @@ fn called_off_before_the_trigger_the_permit_opens_again_and_the_owner_goes_on() 
             w.event(Event::Acknowledged { from: C, term: Term(2), sent: w.now, granted: ms(200) });
             w.apply_all();
         }),
-        ("no quorum committed the handover", |w| {
+        ("no majority committed the handover", |w| {
             w.hands.apply = false;
             w.run(ms(1000));
         }),

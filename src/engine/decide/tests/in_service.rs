@@ -47,7 +47,7 @@ fn a_member_is_in_service_once_it_votes_has_caught_up_and_can_serve() {
     );
     w.lacks_while(
         |w| drop(w.event(Event::InterfaceGone(Some("lo is gone".into())))),
-        "may not own: lo is gone",
+        "is not allowed to become the owner: lo is gone",
         |w| drop(w.event(Event::InterfaceGone(None))),
     );
     w.lacks_while(|w| w.looks_fail(secs(40), &unreachable()), "does not reach EC2", |w| w.run(secs(11)));
@@ -57,15 +57,8 @@ fn a_member_is_in_service_once_it_votes_has_caught_up_and_can_serve() {
         "lags 65 log entries",
         |w| drop(w.peer("b", |p| p.applied = behind - 1)),
     );
-    w.lacks_while(
-        |w| drop(w.follow(2, None)),
-        "how long the leader's log is",
-        |w| drop(w.follow(2, Some(B))),
-    );
-    assert_eq!(
-        w.engine.not_in_service(false, false).as_deref(),
-        Some("no majority acknowledges a leader that it hears")
-    );
+    w.lacks_while(|w| drop(w.follow(2, None)), "how long the owner's log is", |w| drop(w.follow(2, Some(B))));
+    assert_eq!(w.engine.not_in_service(false, false).as_deref(), Some("it has no contact with a majority"));
     assert_eq!(
         w.engine.not_in_service(true, true).as_deref(),
         Some("it has just started, and votes in a moment")
@@ -91,7 +84,7 @@ fn a_replaced_host_is_not_in_service_while_its_old_directory_votes() {
     w.raft(|v| v.configs = as_it_is);
     assert_eq!(w.lacks(), None);
     w.raft(|v| v.removed = Some(7));
-    assert_eq!(w.lacks().as_deref(), Some("the group has removed it"));
+    assert_eq!(w.lacks().as_deref(), Some("the cluster has removed it"));
 }
 
 #[test]

@@ -57,8 +57,8 @@ fn add_promote_replace_and_remove_are_made_one_at_a_time() {
     change(&mut w, 3, MemberChange::Promote(name("d")));
     assert_eq!(w.change, Some(Change::Promote(D)));
     w.change = None;
-    w.event(Event::MembersChanged(Err(Refusal::Unchanged("no quorum".into()))));
-    assert_eq!(answer(&w, 3), Some(&Err(Refusal::Unchanged("no quorum".into()))));
+    w.event(Event::MembersChanged(Err(Refusal::Unchanged("no majority".into()))));
+    assert_eq!(answer(&w, 3), Some(&Err(Refusal::Unchanged("no majority".into()))));
 
     // A learner that an interrupted replacement left takes its place all the same.
     let until = w.now + secs(10);
@@ -83,7 +83,7 @@ fn fault_53_a_learner_that_nothing_makes_a_voter_is_told_by_the_leader() {
     assert_eq!(w.engine.lingering(w.now), Some((ms(10_100), vec![&d])));
     change(&mut w, 1, MemberChange::Promote(name("d")));
     assert_eq!(w.engine.lingering(w.now), None, "it is under way");
-    w.event(Event::MembersChanged(Err(Refusal::Unchanged("no quorum".into()))));
+    w.event(Event::MembersChanged(Err(Refusal::Unchanged("no majority".into()))));
     assert!(w.engine.lingering(w.now).is_some(), "it is not any more");
     w.change = None;
     w.raft(|v| v.role = Role::Follower);
@@ -155,7 +155,7 @@ fn fault_50_a_removal_that_would_lose_the_quorum_is_refused() {
     assert!(refusal.is_precondition());
     assert_eq!(
         text,
-        "without b the group would lose its quorum: 1 of 2 voters answer, 2 are needed (c silent)"
+        "without b the cluster would lose its majority: 1 of 2 voters answer, 2 are needed (c silent)"
     );
     // The dead one may go; and it may be replaced.
     change(&mut w, 2, MemberChange::Replace { old: name("c"), new: member("d", 1) });
@@ -427,7 +427,7 @@ fn one_that_was_removed_lets_the_address_go() {
     assert!(!w.present.is_empty());
     w.follow(2, None);
     w.run(secs(60));
-    assert!(!w.present.is_empty(), "without a quorum it stays");
+    assert!(!w.present.is_empty(), "without a majority it stays");
     w.raft(|v| v.removed = Some(99));
     w.run(secs(5));
     assert!(!w.present.is_empty(), "clients still come here");

@@ -147,7 +147,7 @@ fn a_drain_whose_target_fails_says_that_the_owner_still_owns_and_goes_on_trying(
     w.order(1, drain("a"), WhilePaused::Refuse);
     w.peer("b", |p| p.reachable = false);
     w.apply_all();
-    let why = "no other member may own: b does not answer; c does not answer";
+    let why = "no other member can become the owner: b does not answer; c does not answer";
     assert_eq!(answer(&w), &Err(Refusal::StillOwns(name("a"), why.into())));
     assert!(w.open() && w.transfers().is_empty());
     assert!(w.engine.nobody_may_own().is_some_and(|why| why.starts_with("a: it is drained; ")));

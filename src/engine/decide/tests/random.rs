@@ -104,7 +104,7 @@ impl Chaos {
                 let ineligible = self.dice.one_in(3).then(|| "drained".to_owned());
                 let term = self.w.view.term;
                 self.w.event(if ineligible.is_none() { Event::LeaderDied { term } } else { Event::Tick });
-                self.w.event(Event::Ineligible(ineligible));
+                self.w.event(Event::Ineligible(ineligible.as_deref().map(Into::into)));
             }
         }
     }

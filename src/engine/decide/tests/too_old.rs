@@ -23,7 +23,7 @@ fn a_planned_move_to_an_old_member_is_refused() {
     w.peer("b", too_old);
     w.ask(1, Some("b"), TransferMode::Do);
     let refusal = w.answers.last().expect("an answer").1.as_ref().expect_err("a refusal");
-    assert_eq!(refusal.to_string(), "b runs vipd 0.3, which is too old for this group");
+    assert_eq!(refusal.to_string(), "b runs vipd 0.3, which is too old for this cluster");
     assert_eq!(refusal.next(), UPGRADE_ADVICE);
 }
 

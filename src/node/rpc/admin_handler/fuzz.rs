@@ -50,7 +50,7 @@ pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let add = proto::MembersRequest { change: proto::members_request::Change::Add.into(), ..add };
     let failure = proto::Failure {
         kind: "refused".into(),
-        cause: "the group is paused".into(),
+        cause: "the cluster is paused".into(),
         next: "vipctl resume".into(),
     };
     vec![

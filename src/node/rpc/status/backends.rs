@@ -18,16 +18,15 @@ impl View<'_> {
 }
 
 /// An HAProxy that serves nothing at all has a problem of its own.
-fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let remedy = if m.backends.as_ref().is_some_and(|backends| !backends.down.is_empty()) {
-        "repair the servers; the clients stay because no other member serves them better"
-    } else {
-        "repair the servers; this moves no client unless health.required_backends has the name"
-    };
+pub(super) fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
+    let is_optional = m.backends.as_ref().is_none_or(|backends| backends.down.is_empty());
+    let remark =
+        is_optional.then(|| "this moves no client unless health.required_backends has the name".to_owned());
     (m.proxies_down > Some(0) && !m.all_proxies_down).then(|| {
-        Problem::new(Kind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"))
+        let problem = Problem::new(Kind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
+        Problem { remarks: Vec::from_iter(remark), ..problem }
             .because(&m.proxies_down_reason)
-            .with_remedy(remedy)
+            .with_remedy("repair the servers")
     })
 }
 

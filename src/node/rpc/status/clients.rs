@@ -2,6 +2,7 @@
 //!
 //! The judgement uses only the routes and the table of members, so every member can make it, with or without a quorum.
 
+use super::hindrances::Hindrance;
 use vipd_api::clients::Clients;
 use vipd_api::proto;
 use vipd_engine::decide::Verdict;
@@ -24,9 +25,15 @@ pub(super) enum Target<'a> {
     Member(&'a proto::Member, Verdict),
     /// The route probably leads to this member, which does not serve. No read or report confirms that.
     Presumed(&'a proto::Member, Verdict),
+    /// The member that receives the packets passes its health checks, but probably does not serve.
+    Hindered(&'a proto::Member, Hindrance<'a>),
     /// The route is missing, or its target is gone.
     Nothing,
-    /// The route has not been read since the last move, or it leads to a host outside the group.
+    /// The owner has read that the route points to something that is no member.
+    Foreign,
+    /// The route is right at the moment, but something else keeps changing it.
+    Contended,
+    /// The route has not been read since the last move, or its target is not known.
     Unknown,
 }
 
@@ -44,7 +51,11 @@ impl JudgedRoute<'_> {
         match self.target {
             Target::Member(_, verdict) => verdict.is_failure(),
             Target::Nothing => true,
-            Target::Presumed(..) | Target::Unknown => false,
+            Target::Presumed(..)
+            | Target::Hindered(..)
+            | Target::Foreign
+            | Target::Contended
+            | Target::Unknown => false,
         }
     }
 }

@@ -32,7 +32,7 @@ impl View<'_> {
     fn clone_of(&self, m: &proto::Member, members: &[proto::Member]) -> Option<Problem> {
         let clone = self.second_hosts_of(m, members).find(|host| host.is_clone)?;
         let summary = format!(
-            "{0} runs as {1}, a clone from an image or a snapshot: the group ignores it, and knows {1} at {2}",
+            "{0} runs as {1}, a clone from an image or a snapshot: the cluster ignores it, and knows {1} at {2}",
             in_words(clone),
             m.name,
             m.peer
@@ -49,11 +49,11 @@ impl View<'_> {
             self.strays.iter().find(|stray| stray.member == m.name && stray.kind == StrayKind::Rival)?;
         let source = rival.source?;
         let summary = format!(
-            "two hosts report as {0}: the group knows {0} at {1}, so the second host at {source} is a clone from an image \
+            "two hosts report as {0}: the cluster knows {0} at {1}, so the second host at {source} is a clone from an image \
              or a snapshot",
             m.name, m.peer
         );
-        let remedy = format!("run systemctl disable --now vipd on {source}, even if it leads");
+        let remedy = format!("run systemctl disable --now vipd on {source}, even if it is the owner");
         Some(Problem::new(Kind::ClonedHost, summary).with_remedy(remedy))
     }
 
@@ -62,13 +62,12 @@ impl View<'_> {
         let namesake = self.second_hosts_of(m, members).find(|host| !host.is_clone)?;
         let name = &m.name;
         let summary = format!(
-            "{} asks to join as {name}, which is running at {}: the group refuses it",
+            "{} asks to join as {name}, which is running at {}: the cluster refuses it",
             in_words(namesake),
             m.peer
         );
-        Some(Problem::new(Kind::Namesake, summary).with_remedy(format!(
-            "stop vipd on the second host, or, if it is to replace {name}, stop the old one and run vipctl member replace \
-             {name} --peer HOST:PORT"
+        Some(Problem::new(Kind::Namesake, summary).with_remedy("stop vipd on the second host").with_remark(format!(
+            "if it is to replace {name}, stop the old one instead, and run vipctl member replace {name} --peer HOST:PORT"
         )))
     }
 
@@ -105,12 +104,15 @@ impl View<'_> {
         let name = &m.name;
         let summary =
             format!("{name} does not answer at {}, and reports in its name come from {source}", m.peer);
-        Some(Problem::new(Kind::WrongAddress, summary).with_remedy(format!(
-            "if {name} has moved there: vipctl member replace {name} --peer {}. If that host is not {name}, stop vipd on it. \
-             If both addresses are {name}'s, {}",
-            SocketAddr::new(source, port.parse().ok()?),
-            open_port(&m.peer)
-        )))
+        let address = SocketAddr::new(source, port.parse().ok()?);
+        Some(
+            Problem::new(Kind::WrongAddress, summary)
+                .with_remedy(format!(
+                    "if {name} has moved there: vipctl member replace {name} --peer {address}"
+                ))
+                .with_remark(format!("if that host is not {name}, stop vipd on it"))
+                .with_remark(format!("if both addresses are {name}'s, {}", open_port(&m.peer))),
+        )
     }
 
     /// Reports the host names that `m` cannot resolve. Open connections and cached addresses mask the DNS failure until

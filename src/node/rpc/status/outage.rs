@@ -1,8 +1,10 @@
 //! Describes an outage, which `status` lists before all other problems. The message includes the cause and the reason
-//! why the VIP is not moving. The remedy begins with the step that ends the outage soonest.
+//! why the VIP is not moving. The remedy is the step that ends the outage soonest.
 
 use super::View;
+use super::backends::proxies_down;
 use super::clients::{JudgedRoute, Target};
+use super::hindrances::{self, Hindrance};
 use super::ports::closed_port;
 use super::problems::{cannot_serve, not_healthy};
 use vipd_api::problem::{Kind, Names};
@@ -14,6 +16,8 @@ use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::Verdict;
 use vipd_model::Name;
 use vipd_model::route::Explanation;
+
+const NO_ALTERNATIVE: &str = "no other member can serve, so a move would not help";
 
 impl View<'_> {
     /// Returns the error from this member's failed attempt to change `route`. Returns `None` if this member is not the
@@ -57,28 +61,55 @@ impl View<'_> {
         } else {
             in_words(first.vip, &Names::of(tables()))
         };
-        let summary = format!("{result}: {subject} leads to {}", end.summary);
+        let summary = format!("{result}: {subject} {}", end.summary);
         Some(self.with_obstacle(Problem { summary, ..end.clone() }.of_resources(tables()), members, first))
     }
 
-    /// Describes what is wrong with a route's target. The summary is a fragment that the caller puts after "leads to".
+    /// Describes what is wrong with a route's target. The summary is a predicate, whose subject is the route.
     fn end_of(&self, kind: Kind, judged: &JudgedRoute<'_>) -> Option<Problem> {
-        let (m, verdict) = match judged.target {
-            Target::Member(member, verdict) | Target::Presumed(member, verdict) => (member, verdict),
-            Target::Nothing => return Some(Problem::new(kind, format!("nothing ({})", judged.route.state))),
+        let nameless = Names::default();
+        let route = |predicate: &str| Problem::new(kind, predicate);
+        Some(match judged.target {
+            Target::Member(member, verdict) | Target::Presumed(member, verdict) => {
+                self.end_at_member(kind, judged, member, verdict)?
+            }
+            Target::Hindered(member, Hindrance::Blocker(blocker)) => {
+                points_to(kind, member, "which does not answer them")
+                    .like(hindrances::problem(blocker, &nameless))
+            }
+            Target::Hindered(member, Hindrance::RequiredBackend) => {
+                points_to(kind, member, "where a required backend is down")
+                    .like(proxies_down(member, &nameless)?)
+            }
+            Target::Nothing if judged.route.state() == RouteState::Missing => route("points to nothing"),
+            Target::Nothing => route(&format!("points to nothing ({})", judged.route.state)),
+            Target::Foreign => {
+                let target = judged.route.target.as_deref().unwrap_or("a target");
+                let foreign = route(&format!("points to {target}, which is no member"));
+                foreign.with_remedy("ask again in a few seconds, because vipd is correcting the route")
+            }
+            Target::Contended => route("keeps being changed"),
             Target::Unknown => return None,
-        };
-        let at = |state: &str| Problem::new(kind, format!("{}, {state}", m.name)).of_members([&m.name]);
-        let like = |end: Problem, own: Problem| Problem { reason: own.reason, remedy: own.remedy, ..end };
+        })
+    }
+
+    fn end_at_member(
+        &self,
+        kind: Kind,
+        judged: &JudgedRoute<'_>,
+        m: &proto::Member,
+        verdict: Verdict,
+    ) -> Option<Problem> {
+        let at = |state: &str| points_to(kind, m, state);
         let nameless = Names::default();
         Some(match verdict {
             Verdict::Served | Verdict::Unknown => return None,
-            Verdict::Unhealthy => like(at("which is unhealthy"), not_healthy(m, &nameless)),
-            Verdict::NoSocket => like(at("where HAProxy may not be running"), not_healthy(m, &nameless)),
-            Verdict::PortClosed => like(at("which does not accept clients"), closed_port(m, &nameless)?),
-            Verdict::PortInDoubt => like(at("which may not accept clients"), closed_port(m, &nameless)?),
+            Verdict::Unhealthy => at("which is unhealthy").like(not_healthy(m, &nameless)),
+            Verdict::NoSocket => at("where HAProxy may not be running").like(not_healthy(m, &nameless)),
+            Verdict::PortClosed => at("which does not accept clients").like(closed_port(m, &nameless)?),
+            Verdict::PortInDoubt => at("which may not accept clients").like(closed_port(m, &nameless)?),
             Verdict::ProxiesDown => {
-                like(at("where HAProxy has no open frontend or no server"), cannot_serve(m, &nameless))
+                at("where HAProxy has no open frontend or no server").like(cannot_serve(m, &nameless))
             }
             // Do not advise adding the address by hand, because vipd would remove it again.
             Verdict::NoAddress
@@ -94,12 +125,12 @@ impl View<'_> {
             )),
             // The port of a frozen HAProxy answers too, and only an operator can tell the difference.
             Verdict::Silent if self.keeps_table_while_silent(m, judged.route) => at("which is silent")
-                .with_remedy(format!(
-                    "its service port still answers; if its clients fail: vipctl drain {}",
-                    m.name
-                )),
+                .with_remedy(format!("if its clients fail: vipctl drain {}", m.name))
+                .with_remark("its service port still answers"),
             Verdict::Silent => at("which is silent"),
-            Verdict::Ineligible => at("which may not own").because(&m.not_eligible),
+            Verdict::Ineligible => {
+                at("which is not allowed to become the owner").because_of(&m.explain_ineligibility())
+            }
         })
     }
 
@@ -130,17 +161,33 @@ impl View<'_> {
         if !self.has_quorum() {
             return self.without_majority(outage, members, judged);
         }
+        if self.is_contended(judged.vip, judged.route) {
+            return Problem { remarks: Vec::new(), ..outage }
+                .with_remedy("stop the program that keeps changing the route");
+        }
+        if let Target::Hindered(member, _) = judged.target {
+            let has_substitute =
+                members.iter().any(|m| m.name != member.name && !m.drained && self.could_serve(m, judged));
+            return if has_substitute {
+                outage.first(&format!(
+                    "vipctl drain {} moves the clients to a member that serves them",
+                    member.name
+                ))
+            } else {
+                outage.with_remark(NO_ALTERNATIVE)
+            };
+        }
         // Suggest a move only if it can help. Changing the owner does not create a missing route, nor does it move a
         // table that is routed by zone.
         let follows_owner = judged.route.zone.is_none() || self.engine.ledger().paused.is_some();
-        let can_move = follows_owner && !matches!(judged.target, Target::Nothing);
-        let alternative = self.alternative(members).filter(|_| can_move);
+        let can_move = follows_owner && !matches!(judged.target, Target::Nothing | Target::Foreign);
+        let alternative = self.alternative(members, judged).filter(|_| can_move);
         let owner = self.engine.ledger().owner().map(Name::as_str);
         let leads_to_owner = outage.members.iter().any(|name| Some(name.as_str()) == owner);
         let Some((action, error)) = self.ec2_error(judged) else {
             let step = match alternative {
                 Some(Alternative::Held(step) | Alternative::Free(step)) => step,
-                None if can_move && leads_to_owner => return outage.then("no other member can serve"),
+                None if can_move && leads_to_owner => return outage.with_remark(NO_ALTERNATIVE),
                 None => return outage,
             };
             // If the target merely lacks the VIP address, keep the `ip address add` advice too. That fix is as quick as
@@ -148,11 +195,13 @@ impl View<'_> {
             return if matches!(judged.target, Target::Member(_, Verdict::NoAddress)) {
                 outage.then(&step)
             } else {
-                outage.with_remedy(step)
+                Problem { remarks: Vec::new(), ..outage }.with_remedy(step)
             };
         };
-        outage.summary.push_str(&format!("; {} cannot {action}", self.config.member));
-        let outage = self.with_manual_change(outage.because_of_ec2(error), members, judged);
+        if !self.awaits_new_route(judged) {
+            outage.summary.push_str(&format!("; {} cannot {action}", self.config.member));
+        }
+        let outage = self.with_manual_change(outage.because_of(error), members, judged);
         // With zonal routing, a member can make the calls without serving any client.
         let is_zonal = self.engine.ledger().assignment.is_zonal;
         match (alternative, self.engine.members().drained_caller().filter(|_| is_zonal)) {
@@ -177,11 +226,9 @@ impl View<'_> {
         let is_survivor = |m: &&proto::Member| {
             self.reports(&m.name) && rescue::can_serve(m) && !outage.members.contains(&m.name)
         };
-        let states = self.engine.members();
-        let is_sound =
-            |m: &proto::Member| states.named(&m.name).is_some_and(|state| states.could_serve(state));
         let survivors = members.iter().filter(is_survivor);
-        let survivor = survivors.min_by_key(|m| (!is_sound(m), m.name != self.config.member.as_str()));
+        let survivor =
+            survivors.min_by_key(|m| (!self.could_serve(m, judged), m.name != self.config.member.as_str()));
         let Some(step) = survivor.map(|survivor| rescue::without_majority(&survivor.name)) else {
             return outage
                 .then("start one of the lost hosts, or repair a running one and run vipctl rescue there");
@@ -198,8 +245,7 @@ impl View<'_> {
         members: &[proto::Member],
         judged: &JudgedRoute<'_>,
     ) -> Problem {
-        let is_missing = judged.route.state() == RouteState::Missing && judged.vip.allocation.is_none();
-        if is_missing && !self.config.aws.create_missing {
+        if self.awaits_new_route(judged) {
             // The error already has the command that creates the route.
             return if self.config.is_set_up_by_init { outage.first(CREATE_BY_SCRIPT) } else { outage };
         }
@@ -208,6 +254,19 @@ impl View<'_> {
             return outage.first(rescue::WITH_MAJORITY);
         }
         outage
+    }
+
+    /// Returns true if the route is missing, and only an operator may create it.
+    fn awaits_new_route(&self, judged: &JudgedRoute<'_>) -> bool {
+        let is_missing = judged.route.state() == RouteState::Missing && judged.vip.allocation.is_none();
+        is_missing && !self.config.aws.create_missing
+    }
+
+    /// Returns true if `member` would serve every client of the route. Ignores a drain.
+    fn could_serve(&self, member: &proto::Member, judged: &JudgedRoute<'_>) -> bool {
+        let states = self.engine.members();
+        states.named(&member.name).is_some_and(|state| states.could_serve(state))
+            && hindrances::hindrance(member, judged.vip).is_none()
     }
 
     /// If an EC2 error is blocking the owner, returns the failed action ("change the route" or "read the routes") and
@@ -219,18 +278,15 @@ impl View<'_> {
     }
 
     /// Finds a member that could take over from the owner, and returns advice on how to move the VIP to it.
-    fn alternative(&self, members: &[proto::Member]) -> Option<Alternative> {
+    fn alternative(&self, members: &[proto::Member], judged: &JudgedRoute<'_>) -> Option<Alternative> {
         let ledger = self.engine.ledger();
         let is_owner = |m: &proto::Member| ledger.owner().is_some_and(|owner| owner.as_str() == m.name);
-        let states = self.engine.members();
-        let could_serve =
-            |m: &&proto::Member| states.named(&m.name).is_some_and(|state| states.could_serve(state));
-        let others = || members.iter().filter(could_serve).filter(|m| !is_owner(m));
+        let others = || members.iter().filter(|m| !is_owner(m) && self.could_serve(m, judged));
         // The leader sets `unfit` for each member that it would refuse as the target of a transfer.
         let is_target = |m: &&proto::Member| !m.drained && m.unfit.as_deref().is_none_or(str::is_empty);
         if let Some(proto::Member { name, .. }) = others().find(is_target) {
             return Some(if ledger.paused.is_some() {
-                Alternative::Held(format!("{name} could serve, but the group is paused: vipctl resume"))
+                Alternative::Held(format!("{name} could serve, but the cluster is paused: vipctl resume"))
             } else {
                 Alternative::Free(format!(
                     "if the VIP does not move within seconds: vipctl transfer-leader --to {name}"
@@ -242,6 +298,10 @@ impl View<'_> {
             "{name} could serve, but an operator has drained it: vipctl undrain {name}"
         )))
     }
+}
+
+fn points_to(kind: Kind, member: &proto::Member, state: &str) -> Problem {
+    Problem::new(kind, format!("points to {}, {state}", member.name)).of_members([&member.name])
 }
 
 /// Advice to the operator on how to move the VIP to another member.

@@ -14,9 +14,14 @@ pub(super) fn closure(member: &proto::Member) -> Option<PortVerdict> {
 pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem> {
     let cause = format!("no other member can connect to its port {}", member.closed_port?);
     let closed = |more: &str| {
+        let is_unbound = member.closed_port.is_some_and(|port| member.unbound_ports.contains(&port));
         Problem::new(Kind::PortClosed, format!("{who} {} not accept clients", who.pick("does", "do")))
             .because(&format!("{cause}{more}"))
-            .with_remedy(CHECK_FILTERS)
+            .with_remedy(if is_unbound {
+                "add a bind line for that port to haproxy.cfg"
+            } else {
+                CHECK_FILTERS
+            })
     };
     Some(match closure(member)? {
         PortVerdict::Unreachable => closed(""),
@@ -24,12 +29,12 @@ pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem
         PortVerdict::BackingOff => {
             closed(", and it failed in the same way lately, so its clients move only after a backoff")
         }
-        PortVerdict::Unanswered => Problem::new(Kind::ProbesFail, format!("{who} cannot be probed on a service port"))
-            .because(&format!("{cause}, and no member has reached that port on any host"))
-            .with_remedy(
-                "allow the port between the members, and exempt the members from rate limits. If HAProxy does not \
-                 use it, take it out of health.service_ports",
-            ),
+        PortVerdict::Unanswered => {
+            Problem::new(Kind::ProbesFail, format!("{who} cannot be probed on a service port"))
+                .because(&format!("{cause}, and no member has reached that port on any host"))
+                .with_remedy("allow the port between the members, and exempt the members from rate limits")
+                .with_remark("if HAProxy does not use the port, take it out of health.service_ports")
+        }
         PortVerdict::Unconfirmed => Problem::new(Kind::ProbesFail, format!("{who} may not accept clients"))
             .because(&cause)
             .with_remedy(format!("if a client cannot connect either, {CHECK_FILTERS}")),

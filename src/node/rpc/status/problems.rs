@@ -1,7 +1,8 @@
 //! Detects problems with the group and its members, and suggests remedies. Functions that need only a `proto::Status`
 //! are shared with `doctor`.
 
-use super::{View, ports, unmanaged};
+use super::certificates::{expired_certificates, expiry, lifetime};
+use super::{View, hindrances, ports, unmanaged};
 use vipd_api::advice::{NO_QUORUM, PROXIES_MAY_DIFFER, disk_remedy, held, lingering, too_old, two_haproxys};
 use vipd_api::config_drift::{Difference, differences};
 use vipd_api::problem::{Kind, Names, per_member};
@@ -11,9 +12,8 @@ use vipd_api::words::HealthState;
 use vipd_api::{notices, relay, routes};
 use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::{PortVerdict, Staying};
-use vipd_model::{DiskProblem, WallMs, truncate};
+use vipd_model::{DiskProblem, truncate};
 use vipd_runtime::clock;
-use vipd_transport::tls::Lifetime;
 
 impl View<'_> {
     /// Returns all problems and warnings, most serious first. The caller must have filled in every field of `status`
@@ -28,6 +28,7 @@ impl View<'_> {
         }
         all.extend(self.why_nothing_moves());
         all.extend(per_member(members, |m, who| self.trouble(m, who)));
+        all.extend(per_member(members, hindrances::blocked));
         all.extend(per_member(members, ports::closed_port));
         all.extend(per_member(members, ports::unbound_ports));
         all.extend(per_member(members, notices::problem));
@@ -46,7 +47,7 @@ impl View<'_> {
         all.extend(per_member(members, |m, who| refused_file(m, who, status.set_up_by_init)));
         all.extend(per_member(members, needs_restart));
         all.extend(per_member(members, |m, _| self.too_far(m)));
-        all.extend(per_member(members, |m, _| expiry(m)));
+        all.extend(per_member(members, |m, _| expiry(m, status.set_up_by_init)));
         all.extend(self.engine.size_warning().map(|warning| Problem::new(Kind::SmallGroup, warning)));
         // Warn only about tables that belong to a zone. For any other table, cross-zone traffic is expected.
         all.extend(routes::crossing(status, |route| route.zone.is_some()));
@@ -60,8 +61,14 @@ impl View<'_> {
         let Some(why) = self.engine.nobody_may_own() else {
             return self.engine.staying(self.now).into_iter().map(staying).collect();
         };
-        let summary = "no member may own the VIP, so the routes stay as they are";
-        vec![Problem::new(Kind::NoEligibleOwner, summary).because(&why)]
+        let summary = "no member is allowed to own the VIP, so the routes stay as they are";
+        let problem = Problem::new(Kind::NoEligibleOwner, summary);
+        // The problems of the members list each one's reason.
+        vec![
+            self.engine
+                .interface_problem()
+                .map_or(problem.clone().because(&why), |own| problem.because_of(own)),
+        ]
     }
 
     /// Returns a problem if this member has been removed, has not been added yet, or has no quorum.
@@ -69,7 +76,7 @@ impl View<'_> {
         let me = &self.config.member;
         if let Some(at) = self.engine.raft().removed {
             let summary =
-                format!("the group has removed {me} (log entry {at}), so it neither votes nor owns");
+                format!("the cluster has removed {me} (log entry {at}), so it neither votes nor owns");
             let remedy = "stop vipd here: systemctl disable --now vipd";
             return Some(Problem::new(Kind::Removed, summary).of_members([me]).with_remedy(remedy));
         }
@@ -86,11 +93,10 @@ impl View<'_> {
             return Problem::new(Kind::NotAMember, summary);
         }
         let me = &self.config.member;
-        let summary = format!("{me} is not a member of the group yet, and no leader has answered it");
-        Problem::new(Kind::NotAMember, summary).with_remedy(format!(
-            "vipctl status on another member says whether there is a leader, and vipctl member add {me} --peer HOST:PORT \
-             there adds this host"
-        ))
+        let summary = format!("{me} is not a member of the cluster yet, and no owner has answered it");
+        Problem::new(Kind::NotAMember, summary)
+            .with_remedy("run vipctl status on another member, to see whether the cluster has an owner")
+            .with_remark(format!("if it has, vipctl member add {me} --peer HOST:PORT there adds this host"))
     }
 
     fn no_quorum(&self, members: &[proto::Member]) -> Problem {
@@ -100,32 +106,45 @@ impl View<'_> {
         let result = match self.config.policy.on_quorum_loss {
             OnQuorumLoss::Hold => NO_QUORUM,
             OnQuorumLoss::Release => {
-                "no quorum: the owner removes the VIP (policy.on_quorum_loss), and the routes stay as they are"
+                "no majority: the owner removes the VIP (policy.on_quorum_loss), and the routes stay as they are"
             }
         };
+        let has_expired = |m: &&proto::Member| lifetime(m).is_some_and(|of| of.until <= clock::wall());
+        let expired: Vec<&String> = members.iter().filter(has_expired).map(|m| &m.name).collect();
+        if !expired.is_empty() {
+            return expired_certificates(result, &Names::of(&expired))
+                .of_members(members.iter().map(|m| &m.name));
+        }
         if self.engine.is_majority(|name| self.reports(name.as_str())) {
             let running = format!("{result}; a majority is running ({})", Names::of(names(true)));
-            return match members.iter().find_map(|m| self.delay(m)) {
+            let problem = match members.iter().find_map(|m| self.delay(m)) {
                 Some(delay) => Problem::new(Kind::NoQuorum, format!("{running}, but {}", delay.summary))
-                    .with_remedy(format!("keep this group, and {}", delay.remedy)),
-                None => Problem::new(Kind::NoQuorum, running)
-                    .with_remedy("keep this group; vipctl doctor says what is in the way"),
+                    .with_remedy(delay.remedy),
+                None => {
+                    Problem::new(Kind::NoQuorum, running).with_remedy("vipctl doctor says what is in the way")
+                }
             };
+            return problem.with_remark("keep this cluster, because its members are running");
         }
         let silent = Names::of(names(false));
         let summary = format!("{result}; {silent} {} not answer", silent.pick("does", "do"));
-        Problem::new(Kind::NoQuorum, summary).of_members(names(false)).with_remedy(format!(
-            "run vipctl status on {silent}: if a group works there, only {} is cut off; otherwise start vipd there. \
-             Meanwhile vipctl rescue can move the clients. If those hosts are lost for good, bootstrap a new cluster \
-             (RECOVERY.md, \"A majority is lost for good\")",
-            self.config.member
-        ))
+        let port = self.config.peer_listen.port();
+        Problem::new(Kind::NoQuorum, summary)
+            .of_members(names(false))
+            .with_remedy(format!("start vipd on {silent}"))
+            .with_remark(format!("if vipd runs there, check TCP {port} between the members"))
+            .with_remark("RUNBOOK.md, \"No quorum\", says when to run vipctl rescue, and what to do if those hosts are lost")
     }
 
     /// Returns the most serious problem of member `m`, with its remedy.
     fn trouble(&self, m: &proto::Member, who: &Names) -> Option<Problem> {
-        let may_not_own =
-            || Problem::new(Kind::NotEligible, format!("{who} may not own")).because(&m.not_eligible);
+        let may_not_own = || {
+            Problem::new(
+                Kind::NotEligible,
+                format!("{who} {} not allowed to become the owner", who.pick("is", "are")),
+            )
+            .because_of(&m.explain_ineligibility())
+        };
         if !m.reachable {
             return match self.wrong_address(m) {
                 _ if self.is_outside() => None,
@@ -147,9 +166,7 @@ impl View<'_> {
         }
         if !m.cloud_error.is_empty() {
             let summary = format!("{who} {} not reach EC2", who.pick("does", "do"));
-            return Some(
-                Problem::new(Kind::Ec2Unreachable, summary).because_of_ec2(&m.explain_cloud_error()),
-            );
+            return Some(Problem::new(Kind::Ec2Unreachable, summary).because_of(&m.explain_cloud_error()));
         }
         let denied = || m.rights.iter().filter(|right| !right.allowed);
         let tables = || denied().map(|right| truncate(&right.route_table));
@@ -160,7 +177,7 @@ impl View<'_> {
             Names::of(tables()),
             who.pick("it is", "they are")
         );
-        Some(Problem::new(Kind::PermissionDenied, summary).because_of_ec2(error).of_resources(tables()))
+        Some(Problem::new(Kind::PermissionDenied, summary).because_of(error).of_resources(tables()))
     }
 
     fn silence(&self, m: &proto::Member, who: &Names) -> Problem {
@@ -173,16 +190,15 @@ impl View<'_> {
         if !self.has_quorum() {
             // Do not advise replacing the silent host, because a replaced host loses its vote. We have no quorum, so
             // the fault may be on our side: the local member may be cut off.
-            return problem.with_remedy("change nothing there if vipctl status on that host shows a group");
+            return problem.with_remark("replace no host yet, because only this one might be cut off");
         }
         let replace = if self.config.is_set_up_by_init {
             format!("vipctl init {}=ADDRESS", m.name)
         } else {
             format!("vipctl member replace {} --peer HOST:PORT", m.name)
         };
-        problem.with_remedy(format!(
-            "systemctl status vipd there. If the host is lost, a new one at the same address joins by itself; at another \
-             address: {replace}"
+        problem.with_remedy("systemctl status vipd there").with_remark(format!(
+            "if the host is lost, a new one at the same address joins by itself; at another address: {replace}"
         ))
     }
 
@@ -200,7 +216,7 @@ impl View<'_> {
             ),
         };
         let summary = format!(
-            "{} reports, but acknowledges nothing that the leader sends, so it does not count for the quorum; {cause}",
+            "{} reports, but acknowledges nothing that the owner sends, so it does not count for the majority; {cause}",
             m.name
         );
         Problem::new(Kind::NotAcknowledging, summary).with_remedy(remedy)
@@ -258,15 +274,26 @@ pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {
         _ => Problem::new(Kind::HealthUnknown, format!("the health of {who} is unknown")),
     };
     let has_lost_comparison = m.serves_some_vips && m.refused_vips.is_empty() && m.proxies_down > Some(0);
-    let remedy = if m.haproxy_blamed {
-        "systemctl start haproxy there; if it runs already, see its log, and check the settings of [health]"
-            .to_owned()
+    let problem = problem.because(&m.health_reason);
+    // Only a dead or frozen HAProxy is sure to be a fault of that one host.
+    let is_lost = m.health() == HealthState::Unhealthy && m.failure_spread_ms() == 0;
+    if m.haproxy_blamed && is_lost {
+        problem.with_remedy("systemctl restart haproxy there")
+    } else if m.haproxy_blamed && m.haproxy_absent {
+        problem
+            .with_remedy("systemctl start haproxy there")
+            .with_remark("if HAProxy runs already, check health.haproxy_socket")
+    } else if m.haproxy_blamed {
+        problem
+            .with_remedy("systemctl status haproxy there")
+            .with_remark("if HAProxy works, check the settings of [health]")
     } else if has_lost_comparison {
-        format!("repair those proxies, which are up on another member; {PROXIES_MAY_DIFFER}")
+        problem
+            .with_remedy("repair those proxies, which are up on another member")
+            .with_remark(PROXIES_MAY_DIFFER)
     } else {
-        String::new()
-    };
-    problem.because(&m.health_reason).with_remedy(remedy)
+        problem
+    }
 }
 
 /// Returns the remedy for a peer port that the leader cannot reach.
@@ -318,21 +345,6 @@ fn needs_restart(m: &proto::Member, who: &Names) -> Option<Problem> {
     })
 }
 
-/// Warns of a certificate that expires soon, relative to its lifetime.
-pub(super) fn expiry(m: &proto::Member) -> Option<Problem> {
-    let at = |text: &str| {
-        let ms = text.parse::<jiff::Timestamp>().ok()?.as_millisecond();
-        u64::try_from(ms).ok().map(WallMs)
-    };
-    let until = at(m.certificate_expires.as_deref()?)?;
-    // Older versions do not report when their certificate became valid. Treat those certificates as long-lived.
-    let from = m.certificate_from.as_deref().and_then(at).unwrap_or(WallMs(0));
-    let (lifetime, now) = (Lifetime { from, until }, clock::wall());
-    lifetime.warning(now)?;
-    let summary = format!("the certificate of {} {}", m.name, lifetime.ending(now));
-    Some(Problem::new(Kind::CertificateExpires, summary).with_remedy(Lifetime::how_to_renew(&m.name)))
-}
-
 fn second_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
     let processes = m.second_haproxy.filter(|_| m.reachable)?;
     Some(two_haproxys([processes.older, processes.newer], who))
@@ -347,8 +359,8 @@ fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
     } else if !m.haproxy_busy.is_empty() {
         let problem =
             Problem::new(Kind::HaproxyBusy, format!("HAProxy on {who} is busy, so new clients wait"));
-        let remedy = "raise the limit in haproxy.cfg; a move of the VIP would not help";
-        Some(problem.because(&m.haproxy_busy).with_remedy(remedy))
+        let problem = problem.because(&m.haproxy_busy).with_remedy("raise the limit in haproxy.cfg");
+        Some(problem.with_remark("a move of the VIP would not help"))
     } else {
         None
     }
@@ -357,5 +369,6 @@ fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
 pub(super) fn cannot_serve(m: &proto::Member, who: &Names) -> Problem {
     Problem::new(Kind::HaproxyCannotServe, format!("HAProxy on {who} runs, but cannot serve"))
         .because(&m.proxies_down_reason)
-        .with_remedy("HAProxy's log says more. If that is intended, set health.haproxy_serving = false")
+        .with_remedy("repair the application or enable the frontends, as HAProxy's log suggests")
+        .with_remark("if that state is intended, set health.haproxy_serving = false")
 }

@@ -81,6 +81,8 @@ impl View<'_> {
             incarnation: d.incarnation().to_string(),
             // Omit a drain from `not_eligible`, because all members already know from the ledger who is drained.
             not_eligible: d.ineligible_apart_from_drain().map(|why| why.to_string()).unwrap_or_default(),
+            not_eligible_parts: errors::parts(d.interface_problem()),
+            blockers: self.blockers.borrow().clone(),
             quarantined: self.quarantined,
             cloud_error: errors::text(d.cut_off()),
             cloud_error_parts: errors::parts(d.cut_off()),

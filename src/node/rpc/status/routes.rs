@@ -1,6 +1,6 @@
 //! The part of `status` that shows the actual and the desired target of each route and Elastic IP.
 
-use super::View;
+use super::{View, millis};
 use vipd_api::errors;
 use vipd_api::problem::{Kind, per_resource};
 use vipd_api::proto::{self, Problem};
@@ -76,6 +76,9 @@ impl View<'_> {
             crosses_zones: table.and_then(|table| self.engine.why_crossing(table)),
             private_ip: None,
             is_absent,
+            // The owner reads the routes again within moments of a move.
+            outdated_read_ms: (self.engine.outdated_read().filter(|_| !self.engine.is_owner()))
+                .map(|at| millis(self.now.since(at))),
         }
     }
 
@@ -125,11 +128,11 @@ impl View<'_> {
             all.push(Problem::new(Kind::UpgradeNeeded, summary).of_members(older).with_remedy(remedy));
         }
         all.extend(self.engine.zone_error().map(|error| {
-            let summary = "the zones of the route tables cannot be read, so a table without a known one leads to the owner";
-            Problem::new(Kind::ZonesUnreadable, summary).because_of_ec2(error)
+            let summary = "the zones of the route tables cannot be read, so a table without a known one points to the owner";
+            Problem::new(Kind::ZonesUnreadable, summary).because_of(error)
         }));
         all.extend(no_routes(status).map(|problem| match self.engine.read_error() {
-            Some(error) => problem.because_of_ec2(error),
+            Some(error) => problem.because_of(error),
             None => problem,
         }));
         all.extend(per_resource(self.engine.contended().keys(), RouteKey::id, |route, ids| {
@@ -142,10 +145,10 @@ impl View<'_> {
                 "{subject} was changed by someone else {times} times within a minute, so vipd corrects it less and less often"
             );
             Some(Problem::new(Kind::RouteContended, summary).with_remedy(format!(
-                "CloudTrail names who, a few minutes later: aws cloudtrail lookup-events --start-time $(date -ud '-20 min' \
+                "ask CloudTrail who does that: aws cloudtrail lookup-events --start-time $(date -ud '-20 min' \
                  +%FT%TZ) --lookup-attributes AttributeKey=EventName,AttributeValue={action} --query \
                  \"Events[? ! contains(CloudTrailEvent, ' vipd/')].CloudTrailEvent\""
-            )))
+            )).with_remark("a call appears in CloudTrail after a few minutes"))
         }));
         all
     }

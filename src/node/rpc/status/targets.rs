@@ -2,6 +2,7 @@
 
 use super::View;
 use super::clients::{JudgedRoute, Target};
+use super::hindrances::hindrance;
 use vipd_api::proto;
 use vipd_api::relay::{forwards_to, has_failing_handshakes};
 use vipd_api::routes::key;
@@ -19,11 +20,24 @@ impl View<'_> {
         let mut judged = Vec::new();
         for vip in vips {
             for route in &vip.routes {
-                let target = self.target(&states, members, vip, route);
+                let target = match self.target(&states, members, vip, route) {
+                    served @ Target::Member(member, Verdict::Served | Verdict::Unknown) => {
+                        match hindrance(member, vip) {
+                            Some(hindrance) => Target::Hindered(member, hindrance),
+                            None if self.is_contended(vip, route) => Target::Contended,
+                            None => served,
+                        }
+                    }
+                    target => target,
+                };
                 judged.push(JudgedRoute { vip, route, target, is_suspect: is_suspect(&states, target) });
             }
         }
         judged
+    }
+
+    pub(super) fn is_contended(&self, vip: &proto::VipRoutes, route: &proto::Route) -> bool {
+        key(vip, route).is_some_and(|key| self.engine.contended().contains_key(&key))
     }
 
     /// Determines where a route leads, using the most recent information. A follower rarely reads the routes, so after
@@ -72,6 +86,11 @@ impl View<'_> {
         } else {
             forwarder
         };
+        // Only the owner reads often enough to know that the route has not been corrected since.
+        let knows_all = self.engine.is_owner() && self.engine.serving_interfaces().is_some();
+        if member.is_none() && is_read && !may_be_swapped && knows_all {
+            return Target::Foreign;
+        }
         let last_confirmed = || named(self.last_confirmed(members, &key, is_read));
         let Some((entry, state)) =
             member.or_else(last_confirmed).and_then(|m| Some((m, states.named(&m.name)?)))
@@ -125,8 +144,8 @@ impl View<'_> {
 fn is_suspect(states: &Members<'_>, target: Target<'_>) -> bool {
     let (member, verdict) = match target {
         Target::Member(member, verdict) | Target::Presumed(member, verdict) => (member, verdict),
-        Target::Nothing => return true,
-        Target::Unknown => return false,
+        Target::Nothing | Target::Hindered(..) | Target::Foreign => return true,
+        Target::Contended | Target::Unknown => return false,
     };
     match verdict {
         Verdict::Served | Verdict::Unknown => false,

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 
+use super::certificates::expiry;
 use super::history::HISTORY_MAX_BYTES;
-use super::problems::{expiry, open_port};
+use super::problems::open_port;
 use super::*;
 use vipd_engine::decide::{Event, Now, Peer, RaftView, Settings, Tunable};
 use vipd_engine::ledger::{Claim, Kind, Ledger, MOVES_KEPT, Move, Phases, REQUEST_IDS_KEPT};
@@ -58,6 +59,7 @@ struct Scene {
     heard: Heard,
     exits: BTreeMap<Name, Time>,
     unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
+    blockers: watch::Receiver<Vec<proto::Blocker>>,
 }
 
 impl Scene {
@@ -98,7 +100,16 @@ impl Scene {
         let engine = Engine::new(settings, Now { time: now, wall: WallMs(0) });
         let local_host = LocalHost { zone: String::new(), zone_id: None, eni };
         let (heard, unmanaged) = (Heard::new(), watch::channel(Vec::new()).1);
-        let mut scene = Self { local_host, config, engine, now, heard, exits: BTreeMap::new(), unmanaged };
+        let mut scene = Self {
+            local_host,
+            config,
+            engine,
+            now,
+            heard,
+            exits: BTreeMap::new(),
+            unmanaged,
+            blockers: watch::channel(Vec::new()).1,
+        };
         scene.found();
         scene
     }
@@ -176,6 +187,7 @@ impl Scene {
             now: self.now,
             certificate: None,
             unmanaged: &self.unmanaged,
+            blockers: &self.blockers,
         }
     }
 }
@@ -345,13 +357,13 @@ fn fault_66_a_history_has_a_bound_and_leaves_out_the_oldest_request_ids_first() 
 fn the_first_problem_says_what_to_type() {
     let mut scene = Scene::new();
     let first = |scene: &Scene| scene.view().status().problems[0].clone();
-    let next = "; run vipctl status on az-b and az-c: if a group works there, only az-a is cut off; otherwise start vipd there. \
-                Meanwhile vipctl rescue can move the clients. If those hosts are lost for good, bootstrap a new cluster (RECOVERY.md, \"A majority is lost for good\")";
-    assert!(first(&scene).ends_with(next), "{}", first(&scene));
+    let next =
+        "; start vipd on az-b and az-c; if vipd runs there, check TCP 7400 between the members; RUNBOOK.md";
+    assert!(first(&scene).contains(next), "{}", first(&scene));
     // It may be this member that is cut off.
     let all = scene.view().status().problems;
     assert!(!all.iter().any(|problem| problem.contains("member replace")), "{all:#?}");
-    assert!(first(&scene).starts_with("no quorum: the routes stay as they are"));
+    assert!(first(&scene).starts_with("no majority: the routes stay as they are"));
     scene.config.policy.on_quorum_loss = OnQuorumLoss::Release;
     assert!(first(&scene).contains("the owner removes the VIP"), "{}", first(&scene));
     for name in ["az-b", "az-c"] {
@@ -359,11 +371,11 @@ fn the_first_problem_says_what_to_type() {
         scene.say(name, member);
     }
     assert!(
-        first(&scene).ends_with("keep this group; vipctl doctor says what is in the way"),
+        first(&scene).ends_with("vipctl doctor says what is in the way; keep this cluster"),
         "{}",
         first(&scene)
     );
-    let refused = "the group knows az-a at 10.0.1.10, this host is 10.0.4.10: vipctl member replace az-a";
+    let refused = "the cluster knows az-a at 10.0.1.10, this host is 10.0.4.10: vipctl member replace az-a";
     let view = View { not_taken_in: refused.to_owned(), ..scene.view() };
     assert!(view.status().problems[0].starts_with(refused));
 }
@@ -372,13 +384,13 @@ fn the_first_problem_says_what_to_type() {
 #[test]
 fn a_host_that_is_not_taken_in_says_so_and_blames_nobody() {
     let mut scene = Scene::new();
-    let reason = "the group has no member az-a: vipctl member add az-a --peer HOST:PORT adds it".to_owned();
+    let reason = "the cluster has no member az-a: vipctl member add az-a --peer HOST:PORT adds it".to_owned();
     let told = View { not_taken_in: reason.clone(), ..scene.view() }.status().problems;
     assert_eq!(told[0], format!("{reason}; until then this host is not a member"));
     assert!(!told.iter().any(|p| p.contains("systemctl restart vipd there")), "{told:#?}");
     scene.step(Event::Raft(RaftView::default()));
     let silent = scene.view().status().problems;
-    assert!(silent[0].starts_with("az-a is not a member of the group yet"), "{silent:#?}");
+    assert!(silent[0].starts_with("az-a is not a member of the cluster yet"), "{silent:#?}");
     assert!(!silent.iter().any(|p| p.contains("systemctl")), "{silent:#?}");
 }
 
@@ -399,7 +411,7 @@ fn a_wrong_route_comes_before_a_standbys_trouble() {
     let route = RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: scene.config.vip.addresses[0] };
     let routes = [(route, Observed::Active(Some("eni-0b".parse().unwrap())))].into();
     scene.read(Ok(ObservedRoutes { routes, tables: vec!["rtb-0a".parse().unwrap()], ..Default::default() }));
-    assert!(first(&scene).contains("in rtb-0a points at eni-0b"), "{}", first(&scene));
+    assert!(first(&scene).contains("in rtb-0a points to eni-0b"), "{}", first(&scene));
 }
 
 #[test]
@@ -424,7 +436,7 @@ fn the_leader_says_who_is_unfit_to_take_over() {
     let peer = Peer { quarantined: true, ..scene.engine.peers()[&name].clone() };
     scene.step(Event::Peer(name, peer));
     let unfit: Vec<_> = scene.view().status().members.into_iter().map(|m| m.unfit).collect();
-    let started = "az-c has just started and takes no leadership yet";
+    let started = "az-c has just started and cannot become the owner yet";
     assert_eq!(unfit, [None, Some(String::new()), Some(started.to_owned())]);
 }
 
@@ -435,13 +447,13 @@ fn a_certificate_is_a_problem_by_the_share_of_its_lifetime_that_is_left() {
     let now = i64::try_from(clock::wall().0 / 1000).unwrap();
     let at = |s: i64| WallMs(u64::try_from(s * 1000).unwrap()).rfc3339();
     let said = |whole: Option<i64>, left: i64| {
-        expiry(&proto::Member {
+        let member = proto::Member {
             name: "az-b".into(),
             certificate_from: whole.map(|whole| at(now + left - whole)),
             certificate_expires: Some(at(now + left)),
             ..proto::Member::default()
-        })
-        .map(|problem| problem.line())
+        };
+        expiry(&member, false).map(|problem| problem.line())
     };
     assert_eq!(said(Some(24 * HOUR), 23 * HOUR), None);
     let missed = said(Some(24 * HOUR), 7 * HOUR).unwrap();

@@ -31,9 +31,11 @@ pub(super) fn problems(
             let summary =
                 format!("vipd does not manage {}, which has a route for the VIP: {then}", tables(&routes));
             let ids: BTreeSet<_> = routes.iter().take(NAMED_MAX).map(|route| &route.table).collect();
-            Problem::new(Kind::UnmanagedTable, summary)
-                .of_resources(ids)
-                .with_remedy(remedy(&routes, members, config))
+            let problem = Problem {
+                remarks: remarks(&routes, members, config),
+                ..Problem::new(Kind::UnmanagedTable, summary)
+            };
+            problem.of_resources(ids).with_remedy(manage(&routes, config))
         })
         .collect()
 }
@@ -47,22 +49,23 @@ fn tables(routes: &[&UnmanagedRoute]) -> String {
     format!("{}{more}", named.join(", "))
 }
 
-/// Returns advice on how to make vipd manage the tables. If a route leads to a non-member's interface, the advice adds
-/// that the interface may be a firewall. A route to a firewall must stay as it is, because another table routes the
-/// traffic from the firewall to the owner.
+/// Says how to make vipd manage the tables, and when not to, in one line.
 pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], config: &Config) -> String {
-    let how = manage(routes, config);
+    [vec![manage(routes, config)], remarks(routes, members, config)].concat().join("; ")
+}
+
+/// Names the cases in which vipd should not manage the tables.
+fn remarks(routes: &[&UnmanagedRoute], members: &[&str], config: &Config) -> Vec<String> {
     let is_foreign = |target: &&str| target.starts_with("eni-") && !members.contains(target);
     let targets = routes.iter().take(NAMED_MAX).map(|route| route.target.as_str());
     let foreign: BTreeSet<&str> = targets.filter(is_foreign).collect();
-    if foreign.is_empty() {
-        return how;
-    }
-    let foreign: Vec<&str> = foreign.into_iter().collect();
-    format!(
-        "{how}; unless {} is a firewall on the path to the VIP: then leave the table as it is",
-        foreign.join(" or ")
-    )
+    let unused = "or delete the route if no client in that table's subnets uses the VIP";
+    let firewall = format!(
+        "unless {} is a firewall on the path to the VIP: then leave the table as it is",
+        Vec::from_iter(foreign.iter().copied()).join(" or ")
+    );
+    let unused = config.aws.route_table_tag.is_none().then(|| unused.to_owned());
+    unused.into_iter().chain((!foreign.is_empty()).then_some(firewall)).collect()
 }
 
 fn manage(routes: &[&UnmanagedRoute], config: &Config) -> String {
@@ -78,10 +81,7 @@ fn manage(routes: &[&UnmanagedRoute], config: &Config) -> String {
             } else {
                 "on every member and to the role (vipctl iam-policy), then systemctl reload vipd"
             };
-            format!(
-                "add {} to aws.route_tables {how}; or delete the route if no client in that table's subnets uses the VIP",
-                ids.join(", ")
-            )
+            format!("add {} to aws.route_tables {how}", ids.join(", "))
         }
     }
 }

@@ -50,7 +50,7 @@ impl Facts<'_> {
             return why;
         }
         if self.is_paused() {
-            return "the group is paused".to_owned();
+            return "the cluster is paused".to_owned();
         }
         let possible = |name| Some(self.possible_server(name, standings.get(name)?));
         let (server, home_server) = (possible(server), possible(home));
@@ -144,5 +144,5 @@ fn why_clients_stay(stay: &Stay<'_>, explain: impl Fn(&Offer<'_>, Objection) -> 
 fn list(stay: &Stay<'_>, separator: &str, explain: impl Fn(&Offer<'_>, Objection) -> String) -> String {
     let reasons: Vec<String> =
         stay.objections().iter().map(|(offer, objection)| explain(offer, *objection)).collect();
-    if reasons.is_empty() { "the group has one member".to_owned() } else { reasons.join(separator) }
+    if reasons.is_empty() { "the cluster has one member".to_owned() } else { reasons.join(separator) }
 }

@@ -105,7 +105,7 @@ fn routes_with_one_fault_share_a_problem() {
     scene.renew_lease();
     assert_eq!(
         scene.only_problem().summary,
-        "192.168.77.10/32 in rtb-0a and rtb-0b points at eni-0b (active)"
+        "192.168.77.10/32 in rtb-0a and rtb-0b points to eni-0b (active)"
     );
 }
 
@@ -130,7 +130,7 @@ fn a_member_with_more_proxies_down_is_told_the_key() {
     let mut scene = Scene::steady();
     let worse = proto::Member { serves_some_vips: true, proxies_down: Some(1), ..standby("az-b") };
     scene.say("az-b", proto::Member { health: "unhealthy".into(), ..worse });
-    assert!(scene.only_problem().remedy.contains("health.haproxy_serving = false"));
+    assert!(scene.only_problem().remarks[0].contains("health.haproxy_serving = false"));
 }
 
 #[test]
@@ -141,6 +141,32 @@ fn status_says_why_the_vip_stays() {
     scene.step(Event::Health(Health::Unhealthy("down".into()).into()));
     let warnings = scene.view().status().warnings;
     assert_eq!(warnings, ["the VIP stays on az-a: az-b is unhealthy; az-c is stopping"]);
+}
+
+#[test]
+fn a_blocker_on_the_serving_member_is_an_outage() {
+    let mut scene = Scene::steady();
+    let blocker = |vips: &[&str]| proto::Blocker {
+        reason: "nobody listens".into(),
+        remedy: "bind *:PORT".into(),
+        vips: vips.iter().map(ToString::to_string).collect(),
+        ..proto::Blocker::default()
+    };
+    scene.blockers = watch::channel(vec![blocker(&["192.168.77.11/32"])]).1;
+    assert_eq!(
+        (scene.only_problem().kind(), scene.view().status().clients),
+        (Kind::CannotAnswer, "served".into())
+    );
+
+    scene.blockers = watch::channel(vec![blocker(&["192.168.77.10/32"])]).1;
+    let status = scene.view().status();
+    assert!(status.clients == "unknown" && status.outage_suspected, "{status:#?}");
+    assert!(status.problem_details[0].remedy.starts_with("vipctl drain az-a"), "{status:#?}");
+
+    for name in ["az-b", "az-c"] {
+        scene.say(name, proto::Member { blockers: vec![blocker(&["192.168.77.10/32"])], ..standby(name) });
+    }
+    assert_eq!(scene.view().status().problem_details[0].remedy, "bind *:PORT");
 }
 
 #[test]

@@ -85,8 +85,8 @@ fn an_order_that_holds_the_vip_on_a_dead_haproxy_is_named_first() {
     scene.step(Event::Health(Health::Unhealthy("http check: refused".into()).into()));
     assert_eq!(
         scene.first_line("not-served"),
-        "nobody serves the VIP: 192.168.77.10/32 in rtb-0a leads to az-a, which is unhealthy: http check: refused; \
-         az-b could serve, but the group is paused: vipctl resume"
+        "nobody serves the VIP: 192.168.77.10/32 in rtb-0a points to az-a, which is unhealthy: http check: refused; \
+         az-b could serve, but the cluster is paused: vipctl resume"
     );
     let name: Name = "az-b".parse().unwrap();
     scene.step(Event::Peer(name.clone(), Peer { quarantined: true, ..scene.engine.peers()[&name].clone() }));
@@ -109,12 +109,12 @@ fn an_order_that_holds_the_vip_on_a_dead_haproxy_is_named_first() {
 fn a_missing_address_comes_before_the_missing_quorum() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
-    assert!(scene.first_line("served").starts_with("no quorum"));
+    assert!(scene.first_line("served").starts_with("no majority"));
     scene.step(Event::Addresses([].into()));
     let line = scene.first_line("not-served");
     assert!(line.starts_with("nobody serves the VIP: "), "{line}");
     assert!(line.contains("ip address add 192.168.77.10/32 dev lo"));
-    assert!(scene.view().status().problems[1].starts_with("no quorum"));
+    assert!(scene.view().status().problems[1].starts_with("no majority"));
     scene.config.policy.on_quorum_loss = OnQuorumLoss::Release;
     assert!(!scene.first_line("not-served").contains("ip address add"));
 }
@@ -135,11 +135,11 @@ fn a_route_to_another_member_is_judged_by_that_member() {
     scene.renew_lease();
     assert!(scene.first_line("not-served").contains("az-b, which lacks the address"));
     scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
-    assert!(scene.first_line("served").contains("points at eni-0b"));
+    assert!(scene.first_line("served").contains("points to eni-0b"));
     scene.silence("az-b");
     assert!(scene.first_line("unknown").starts_with("clients are probably not served: "));
     scene.read_routes(&[active("eni-0f")]);
-    assert!(scene.first_line("unknown").starts_with("no quorum"));
+    assert!(scene.first_line("unknown").starts_with("no majority"));
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn a_majority_that_reports_is_not_told_to_found_a_group_or_to_open_a_port() {
     for (report, cause) in [(far, "takes 120 ms"), (hung, "az-b answers late, because its disk hangs")] {
         scene.say("az-b", report);
         assert!(scene.first_line("served").contains(cause), "{}", all_lines(&scene));
-        assert!(!all_lines(&scene).contains("new group") && !all_lines(&scene).contains("open its"));
+        assert!(!all_lines(&scene).contains("new cluster") && !all_lines(&scene).contains("open its"));
     }
 }
 

@@ -49,7 +49,7 @@ fn a_survivor_without_a_majority_advises_a_rescue_first() {
     scene.read_routes(&[active("eni-0b")]);
     ["az-b", "az-c"].into_iter().for_each(|name| scene.silence(name));
     let (is_suspected, line) = scene.suspicion();
-    let expected = "leads to az-b, which is silent; if clients get no answer, run vipctl rescue on az-a";
+    let expected = "points to az-b, which is silent; if clients get no answer, run vipctl rescue on az-a";
     assert!(
         is_suspected && line.starts_with("clients are probably not served") && line.contains(expected),
         "{line}"
@@ -89,7 +89,7 @@ fn an_unread_route_is_presumed_at_its_last_confirmed_server() {
     scene.step(Event::Raft(leading));
     scene.renew_lease();
     let (is_suspected, line) = scene.suspicion();
-    assert!(is_suspected && line.contains("leads to az-b, which is silent"), "{line}");
+    assert!(is_suspected && line.contains("points to az-b, which is silent"), "{line}");
 }
 
 #[test]

@@ -1,0 +1,36 @@
+//! Reports certificates that expire soon, or whose expiry has ended the majority.
+
+use vipd_api::problem::{Kind, Names};
+use vipd_api::proto::{self, Problem};
+use vipd_model::WallMs;
+use vipd_runtime::clock;
+use vipd_transport::tls::Lifetime;
+
+pub(super) fn lifetime(member: &proto::Member) -> Option<Lifetime> {
+    let until = WallMs::of_rfc3339(member.certificate_expires.as_deref()?)?;
+    // Older versions do not report when their certificate became valid. Treat those certificates as long-lived.
+    let from = member.certificate_from.as_deref().and_then(WallMs::of_rfc3339).unwrap_or(WallMs(0));
+    Some(Lifetime { from, until })
+}
+
+/// Warns of a certificate that expires soon, relative to its lifetime.
+pub(super) fn expiry(member: &proto::Member, is_set_up_by_init: bool) -> Option<Problem> {
+    let (lifetime, now) = (lifetime(member)?, clock::wall());
+    lifetime.warning(now)?;
+    let summary = format!("the certificate of {} {}", member.name, lifetime.ending(now));
+    let remedy = if is_set_up_by_init {
+        "run vipctl init, and the steps that it prints".to_owned()
+    } else {
+        Lifetime::how_to_renew(&member.name)
+    };
+    let remark = "by default the CA ends on the same day, and has to be replaced first (CERTIFICATES.md, \"Replace the CA\")";
+    Some(Problem::new(Kind::CertificateExpires, summary).with_remedy(remedy).with_remark(remark))
+}
+
+/// Blames the lack of a majority, which `result` describes, on the certificates of `who`.
+pub(super) fn expired_certificates(result: &str, who: &Names) -> Problem {
+    let (noun, verb) = (who.pick("certificate", "certificates"), who.pick("has", "have"));
+    Problem::new(Kind::NoQuorum, format!("{result}; the {noun} of {who} {verb} expired"))
+        .with_remedy("replace the certificates (CERTIFICATES.md, \"All certificates have expired\")")
+        .with_remark("do not restart vipd, because it does not start with an expired certificate")
+}

@@ -415,7 +415,8 @@ fn the_parts_do_not_know_the_engine() {
         directory.read_dir().expect("a directory").map(|entry| entry.expect("an entry").path())
     };
     let parts = entries(decide).filter(|path| path.is_dir() && !path.ends_with("tests"));
-    for path in parts.flat_map(entries) {
+    let files = |path: PathBuf| if path.is_dir() { entries(path).collect() } else { vec![path] };
+    for path in parts.flat_map(entries).flat_map(files) {
         assert!(
             !std::fs::read_to_string(&path).expect("a source file").contains("Engine"),
             "{}",

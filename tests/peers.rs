@@ -221,8 +221,8 @@ async fn hole_9_who_speaks_to_another_cluster_group_or_directory_is_refused() {
     let right = m.envelope();
     let wrong = [
         (Envelope { cluster: "other".into(), ..right.clone() }, "cluster"),
-        (Envelope { group: GroupId(8).to_bytes(), ..right.clone() }, "group"),
-        (Envelope { group: Vec::new(), ..right.clone() }, "group"),
+        (Envelope { group: GroupId(8).to_bytes(), ..right.clone() }, "another cluster"),
+        (Envelope { group: Vec::new(), ..right.clone() }, "another cluster"),
         (Envelope { to: m.me.0 ^ 1, ..right.clone() }, "data directory"),
     ];
     for (envelope, word) in wrong {

@@ -173,7 +173,7 @@ a wrong route is corrected, while a majority is running
   R                            2000 ms   plus one EC2 round trip, once visible, after a claim
   later                       12000 ms   aws.reconcile_s + R, plus one EC2 round trip, once visible
 
-quorum lost
+majority lost
   address removed               240 ms   lease + longest election timeout; the routes stay
   address gone, vipd frozen    4000 ms   at most, by the kernel: vip.lifetime_s + 1 s
 ";

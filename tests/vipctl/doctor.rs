@@ -64,7 +64,7 @@ warn  az-a, az-b  quorum: it is warn [2J
       why  it matters
       fix  do this
 
-warn  the group  quorum: all of it
+warn  the cluster  quorum: all of it
       why  it matters
       fix  do this
 

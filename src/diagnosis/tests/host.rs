@@ -196,7 +196,7 @@ fn a_drop_in_of_the_unit_names_the_configuration() {
     ] {
         let found = bind(&host(drop_in));
         assert!(
-            found.level == Level::Warn && found.finding.contains("/srv/ha.cfg:1"),
+            found.level == Level::Fail && found.finding.contains("/srv/ha.cfg:1"),
             "{drop_in}: {found:?}"
         );
     }

@@ -198,8 +198,18 @@ async fn a_leader_whose_transfer_is_late_does_not_campaign() {
 }
 
 #[tokio::test]
+async fn a_quarantined_member_asks_for_no_vote() {
+    let mut leader = leader();
+    leader.shared.quarantine.set(Time::MAX);
+    let request = VoteRequest::new(Vote::new(4, 1), None);
+    let error = leader.network().vote(request, RPCOption::new(SHORT_TIMEOUT)).await.unwrap_err();
+    assert!(error.to_string().contains("quarantine") && leader.requests.try_recv().is_err(), "{error}");
+}
+
+#[tokio::test]
 async fn a_pre_vote_outlasts_the_shortest_election_timeout() {
     let mut leader = leader();
+    leader.shared.quarantine.set(Time::default());
     let (mut network, vote) = (leader.network(), Vote::new(4, 1));
     let request = VoteRequest::new(vote, None);
     let call = network.pre_vote(request, RPCOption::new(SHORT_TIMEOUT));

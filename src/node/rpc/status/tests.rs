@@ -371,7 +371,9 @@ fn the_first_problem_says_what_to_type() {
         scene.say(name, member);
     }
     assert!(
-        first(&scene).ends_with("vipctl doctor says what is in the way; keep this cluster"),
+        first(&scene).ends_with(
+            "vipctl doctor says what is in the way; keep this cluster, because its members are running"
+        ),
         "{}",
         first(&scene)
     );

@@ -74,7 +74,7 @@ fn a_denial_from_an_older_member_is_shown_whole() {
     let mut report = denied("az-b", &"very ".repeat(130));
     report.rights.iter_mut().for_each(|right| right.error_parts = None);
     scene.say("az-b", report.clone());
-    assert!(scene.only_problem().line().ends_with(&report.rights[0].error));
+    assert!(scene.only_problem().line().contains(&report.rights[0].error));
 }
 
 #[test]

@@ -97,7 +97,9 @@ fn an_order_that_holds_the_vip_on_a_dead_haproxy_is_named_first() {
         scene.say(name, proto::Member { health: "unhealthy".into(), ..standby(name) });
     }
     assert!(
-        scene.first_line("not-served").ends_with("check the settings of [health]; no other member can serve")
+        scene
+            .first_line("not-served")
+            .ends_with("restart haproxy there; no other member can serve, so a move would not help")
     );
     scene.step(Event::Health(Health::Unknown("runtime socket: full".into()).into()));
     assert!(!scene.first_line("unknown").contains("nobody serves"));
@@ -139,7 +141,8 @@ fn a_route_to_another_member_is_judged_by_that_member() {
     scene.silence("az-b");
     assert!(scene.first_line("unknown").starts_with("clients are probably not served: "));
     scene.read_routes(&[active("eni-0f")]);
-    assert!(scene.first_line("unknown").starts_with("no majority"));
+    scene.renew_lease();
+    assert!(scene.first_line("unknown").contains("points to eni-0f, which is no member"));
 }
 
 #[test]

@@ -173,7 +173,8 @@ fn problem_lines(problems: &[Problem], width: Width) -> String {
             problem.statement()
         };
         lines.push_str(&width.paragraph(&format!("  {mark} "), &clean(&text)));
-        if shown.get(at + 1).is_none_or(|(_, next)| next != advice) {
+        // Neighbours share their advice, but the first step has to be on top.
+        if at == 0 || shown.get(at + 1).is_none_or(|(_, next)| next != advice) {
             lines.push_str(advice);
         }
     }

@@ -257,7 +257,11 @@ impl Names {
 
     /// Picks the singular or the plural, according to the number of names.
     pub fn pick<'w>(&self, one: &'w str, several: &'w str) -> &'w str {
-        if self.0.len() > 1 { several } else { one }
+        if self.are_several() { several } else { one }
+    }
+
+    pub fn are_several(&self) -> bool {
+        self.0.len() > 1
     }
 }
 

@@ -12,7 +12,7 @@ use crate::order::{self, Order};
 
 /// Keep the VIP where it is, until resume
 ///
-/// Health checks and failback no longer move the VIP, and manual moves need --force. A failover from a dead leader
+/// Health checks and failback no longer move the VIP, and manual moves need --force. A failover from a dead owner
 /// still happens, and an owner whose vipd is stopped still hands over.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl pause")]

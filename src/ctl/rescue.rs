@@ -19,7 +19,7 @@ use crate::{Output, render};
 /// It changes nothing: you run the script, on a machine that has the AWS CLI and may change the routes.
 ///
 /// Without a majority, run it on the last healthy host. The script points every route and Elastic IP at this member, and
-/// adds the VIPs there through ssh. vipd keeps them while a route leads there, and the cluster takes over when the majority
+/// adds the VIPs there through ssh. vipd keeps them while a route points there, and the cluster takes over when the majority
 /// is back.
 ///
 /// If the cluster has a majority, but no path to EC2 or no permission, run it on any member. The script makes the changes

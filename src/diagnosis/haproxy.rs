@@ -35,9 +35,20 @@ const SSH_PORT: u16 = 22;
 
 /// One finding for each VIP. The caller has removed vipd's own sockets from `network`.
 pub fn bind(root: &Root, network: &Network, vips: &[Vip]) -> Vec<Finding> {
+    bind_for_ports(root, network, vips, &BTreeSet::new())
+}
+
+/// Like [`bind`], but knows that clients use `service_ports`. Any other port might be only for statistics.
+pub fn bind_for_ports(
+    root: &Root,
+    network: &Network,
+    vips: &[Vip],
+    service_ports: &BTreeSet<u16>,
+) -> Vec<Finding> {
     let binds = config::binds(root);
-    let judge =
-        |vip: &Vip| Listeners::new(*vip, vips, &binds, network).judge(binds_foreign_addresses(root, *vip));
+    let judge = |vip: &Vip| {
+        Listeners::new(*vip, vips, &binds, network).judge(binds_foreign_addresses(root, *vip), service_ports)
+    };
     vips.iter().map(judge).collect()
 }
 
@@ -135,13 +146,21 @@ impl<'a> Listeners<'a> {
         bind.ports.clone().is_some_and(|mut ports| ports.all(|port| self.answered.contains(&port)))
     }
 
-    /// Returns true if every `bind` line has its sockets, and the VIP is answered on none of their ports. Whatever else
-    /// listens for the VIP is then another program.
-    fn is_bound_elsewhere(&self) -> bool {
-        let misses = |bind: &&Bind| {
-            !self.sockets_of(bind).is_empty() && !self.answered.iter().any(|port| bind.has_port(*port))
-        };
-        !self.binds.is_empty() && self.binds.iter().all(misses)
+    /// Marks `finding` as an outage, if this host shows a socket on one of HAProxy's ports. Without one, HAProxy may be
+    /// serving behind NAT, as in a container.
+    fn blocking(&self, finding: Finding) -> Finding {
+        let is_haproxys =
+            |socket: &Listener| self.binds.iter().any(|bind| bind.has_port(socket.address.port()));
+        if self.network.listeners.iter().any(is_haproxys) {
+            finding.blocking(Blocked::Address(self.vip))
+        } else {
+            finding
+        }
+    }
+
+    /// Returns true if HAProxy has loaded `bind`, and the VIP is answered on none of its ports.
+    fn is_bound_elsewhere(&self, bind: &Bind) -> bool {
+        !self.sockets_of(bind).is_empty() && !self.answered.iter().any(|port| bind.has_port(*port))
     }
 
     /// Returns true if `bind` binds the VIP itself without `transparent`. On a standby, that requires
@@ -188,13 +207,18 @@ impl<'a> Listeners<'a> {
     }
 
     /// Returns the finding for this VIP. `nonlocal_bind` is true if the `ip_nonlocal_bind` sysctl is set.
-    fn judge(&self, nonlocal_bind: bool) -> Finding {
+    fn judge(&self, nonlocal_bind: bool, service_ports: &BTreeSet<u16>) -> Finding {
         let vip = self.vip;
         if !nonlocal_bind && let Some(bind) = self.binds.iter().find(|bind| self.needs_the_vip(bind)) {
-            return cannot_bind(vip, bind);
+            let (finding, serves) =
+                (cannot_bind(vip, bind), self.binds.iter().any(|bind| self.is_answered(bind)));
+            return if serves { finding } else { self.blocking(finding) };
         }
-        if self.answered.is_empty() || self.is_bound_elsewhere() {
-            return self.nobody().blocking(Blocked::Address(vip));
+        // If all lines are bound elsewhere, whatever listens for the VIP is another program.
+        let are_all_elsewhere =
+            !self.binds.is_empty() && self.binds.iter().all(|bind| self.is_bound_elsewhere(bind));
+        if self.answered.is_empty() || are_all_elsewhere {
+            return self.blocking(self.nobody());
         }
         let (good, bad): (Vec<&Bind>, Vec<&Bind>) =
             self.binds.iter().partition(|bind| self.is_answered(bind));
@@ -206,7 +230,10 @@ impl<'a> Listeners<'a> {
         };
         let ports = shown(&good.iter().filter_map(|bind| bind.ports.clone()).flatten().collect());
         if !bad.is_empty() {
-            return self.partly(&ports, &bad);
+            let is_for_clients = |bind: &Bind| service_ports.iter().any(|port| bind.has_port(*port));
+            let is_refused = bad.iter().any(|bind| is_for_clients(bind) && self.is_bound_elsewhere(bind));
+            let level = if is_refused { Level::Fail } else { Level::Warn };
+            return self.blocking(Finding { level, ..self.partly(&ports, &bad) });
         }
         if let Some((bind, deaf)) = good.iter().find_map(|bind| Some((bind, self.deaf_interface(bind)?))) {
             return tied(bind, deaf);

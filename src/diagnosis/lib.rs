@@ -72,7 +72,8 @@ fn host_prerequisites(
     let mut all = vec![host::interface(root, &config.vip.interface)];
     match network {
         Ok(network) => {
-            all.extend(haproxy::bind(root, network, &[&config.vip.addresses, private_ips].concat()))
+            let addresses = [&config.vip.addresses, private_ips].concat();
+            all.extend(haproxy::bind_for_ports(root, network, &addresses, &config.health.service_ports));
         }
         Err(error) => all.push(haproxy::unlisted(error)),
     }
@@ -115,7 +116,7 @@ pub fn address(status: &proto::Status, me: &proto::Member) -> Option<Finding> {
             check,
             "this member does not own the VIP, and has the address",
             "its own connections to the VIP stay here instead of reaching the owner",
-            "wait: vipd removes it when no route leads here and the connections from before a move have ended (vipctl status \
+            "wait: vipd removes it when no route points here and the connections from before a move have ended (vipctl status \
              counts them); if it stays, who puts it there? ip monitor address",
         )),
         (false, _) => None,

@@ -25,6 +25,10 @@ const BLOCKED_EC2_INTERVAL: Duration = Duration::from_secs(10);
 const BLOCKERS_MAX: usize = 4;
 const TEXT_MAX: usize = 300;
 
+/// One step that ends every fault of the `bind` lines. `doctor` lists the alternatives.
+const BIND_REMEDY: &str =
+    "bind a wildcard address in haproxy.cfg there (*:PORT, or :::PORT for IPv6), and reload HAProxy";
+
 /// The checks whose blockers are replaced together.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Checks {
@@ -76,7 +80,9 @@ impl Doctor {
                 .extend(status.members.iter().filter(|m| m.name == status.seen_by).flat_map(private_ips));
         }
         let Ok(network) = network(&config).await else { return };
-        let findings = tokio::task::spawn_blocking(move || haproxy::bind(&root, &network, &addresses)).await;
+        let check =
+            move || haproxy::bind_for_ports(&root, &network, &addresses, &config.health.service_ports);
+        let findings = tokio::task::spawn_blocking(check).await;
         self.set_blockers(Checks::Bind, &findings.unwrap_or_default());
     }
 
@@ -87,15 +93,25 @@ impl Doctor {
             tokio::time::sleep(BLOCKED_EC2_INTERVAL).await;
             let Some(place) = self.place.get() else { continue };
             let (seen, of_elastic_ips) = tokio::join!(self.look(place, &[]), self.of_elastic_ips(place));
-            self.set_blockers(Checks::Ec2, &[ec2::judge(&self.config(), &seen), of_elastic_ips].concat());
+            self.set_ec2_blockers(&seen, &[ec2::judge(&self.config(), &seen), of_elastic_ips].concat());
+        }
+    }
+
+    /// A failed read proves no repair, so it leaves the blockers as they are.
+    pub(super) fn set_ec2_blockers(&self, seen: &ec2::Seen, findings: &[Finding]) {
+        if matches!(seen.interface, Some(Ok(_))) {
+            self.set_blockers(Checks::Ec2, findings);
         }
     }
 
     /// Replaces the blockers of `checks` with those among `findings`.
     pub(super) fn set_blockers(&self, checks: Checks, findings: &[Finding]) {
-        // An HAProxy that is down has no sockets, and `status` reports it anyway.
-        let is_news = checks == Checks::Ec2 || may_listen(&self.health.borrow());
-        let vips = &self.config().vip.addresses;
+        let config = self.config();
+        // An HAProxy that is down has no sockets, and `status` reports it anyway. `health.haproxy_serving = false` is for
+        // hosts on which NAT takes the clients to the address that HAProxy binds.
+        let is_news =
+            checks == Checks::Ec2 || (config.health.haproxy_serving && may_listen(&self.health.borrow()));
+        let vips = &config.vip.addresses;
         let found = findings.iter().filter(|_| is_news).filter_map(|finding| blocker(finding, vips));
         self.blockers.send_if_modified(|blockers| {
             let mut next: Vec<_> = blockers.iter().filter(|old| Checks::of(old) != checks).cloned().collect();
@@ -120,7 +136,11 @@ pub(super) fn blocker(finding: &Finding, vips: &[Vip]) -> Option<Blocker> {
     Some(Blocker {
         check: finding.check.to_owned(),
         reason: cut(&finding.finding, TEXT_MAX),
-        remedy: cut(&finding.mend, TEXT_MAX),
+        remedy: if finding.check == haproxy::CHECK {
+            BIND_REMEDY.to_owned()
+        } else {
+            cut(&finding.mend, TEXT_MAX)
+        },
         vips: vips.iter().map(Vip::to_string).collect(),
         elastic_ips,
     })

@@ -166,7 +166,7 @@ impl Doctor {
         let Some(place) = self.place.get() else { return };
         let (seen, of_elastic_ips) = tokio::join!(self.look(place, &[]), self.of_elastic_ips(place));
         let findings = [ec2::judge(&self.config(), &seen), of_elastic_ips].concat();
-        self.set_blockers(Checks::Ec2, &findings);
+        self.set_ec2_blockers(&seen, &findings);
         for found in findings {
             if found.level == Level::Fail {
                 tracing::error!(check = found.check, why = %found.why, fix = %found.mend, "{}", found.finding);
@@ -350,7 +350,7 @@ impl Doctor {
             tokio::join!(self.look(place, &status.members), self.of_elastic_ips(place));
         all.extend(ec2::judge(&self.config(), &seen));
         all.extend(of_elastic_ips);
-        self.set_blockers(Checks::Ec2, all);
+        self.set_ec2_blockers(&seen, all);
         if let Ok(tables) = &seen.tables {
             let tables: Vec<_> = tables.iter().map(|t| Resource::Table(t.id.clone())).collect();
             let elastic_ips: Vec<_> =

@@ -433,4 +433,10 @@ fn findings_that_status_cannot_see_become_blockers() {
     assert_eq!(blocked("source_dest_check = \"ignore\"", check_is_on), [(2, false)]);
     assert_eq!(blocked("", check_is_on), [], "the daemon reads that itself");
     assert_eq!(blocked("", |_| {}), []);
+    let answers_elsewhere = |seen: &mut Seen| {
+        let eni =
+            InstanceEni { eni: "eni-0b".parse().unwrap(), mac: "02:0a".into(), source_dest_check: true };
+        seen.answers_by = Some(("ens6".into(), eni));
+    };
+    assert_eq!(blocked("", answers_elsewhere), [(2, false)]);
 }

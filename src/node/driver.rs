@@ -362,6 +362,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             unresolved: dns::failures(),
             now: clock::now(),
             certificate: self.adapters.credentials.as_ref().map(|c| c.lifetime()),
+            ca: self.adapters.credentials.as_ref().and_then(|c| c.ca_lifetime()),
             unmanaged: &self.adapters.unmanaged,
             blockers: &self.adapters.blockers,
         }

@@ -240,7 +240,7 @@ async fn newcomer(shared: &Shared, member: &Member) -> Result<Result<Incarnation
     }
     match GroupId::from_bytes(&there.group) {
         Some(group) if Some(group) == shared.store.group() => Ok(Ok(id)),
-        Some(group) => Err(another(format!("{} of another cluster ({group})", there.member))),
+        Some(group) => Err(another(format!("{} of another cluster (id {group})", there.member))),
         None => Ok(Err("it has not found this cluster yet".to_owned())),
     }
 }

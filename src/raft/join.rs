@@ -39,7 +39,7 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 pub(super) enum JoinError {
     #[error("this member is not the owner")]
     NotLeader,
-    #[error("the request is of another cluster or cluster")]
+    #[error("the request is from another cluster")]
     Stranger,
     #[error(
         "the cluster has no member {0}: vipctl member add {0} --peer HOST:PORT on another member adds it"

@@ -97,7 +97,7 @@ impl Copies {
             tracing::debug!(
                 known,
                 saved,
-                "ignoring a report that this data directory is an older copy: this member leads"
+                "ignoring a report that this data directory is an older copy: this member is the owner"
             );
             return false;
         }

@@ -79,7 +79,7 @@ impl Lab {
             let [headline, problem, next] = screen.lines().take(3).collect::<Vec<_>>()[..] else {
                 return Err(screen);
             };
-            let says_outage = !headline.contains("clients served")
+            let says_outage = headline.contains("not-served")
                 && ["nobody serves the VIP", "clients are probably not served"]
                     .iter()
                     .any(|words| problem.contains(words));
@@ -184,7 +184,9 @@ fn haproxy_is_frozen_everywhere(lab: &Lab, owner: &str) -> String {
         lab.says(owner, "it is unhealthy", |status| status.has("unhealthy", member));
     }
     lab.advises(owner, "systemctl restart haproxy there");
-    MEMBERS.into_iter().for_each(|member| lab.restart_haproxy(member));
+    lab.restart_haproxy(owner);
+    until("the advice has ended the outage", BOUND * 2, || lab.clients_are_served());
+    others(owner).into_iter().for_each(|member| lab.restart_haproxy(member));
     lab.recovers()
 }
 
@@ -219,8 +221,12 @@ fn a_bind_line_misses_the_vip(lab: &Lab, owner: &str) -> String {
 }
 
 fn the_application_is_down(lab: &Lab, owner: &str) -> String {
+    // A backend that is not required is only named.
+    lab.tell_haproxy(owner, "disable server acme/one");
+    lab.says(owner, "it names the backend", |status| status.warnings.concat().contains("backend acme"));
+    lab.tell_haproxy(owner, "enable server acme/one");
     MEMBERS.into_iter().for_each(|member| lab.tell_haproxy(member, "disable server app/one"));
-    let problem = lab.advises(owner, "repair the servers");
+    let problem = lab.advises(owner, "bring that backend or frontend up again");
     assert!(problem.contains("backend app"), "{problem}");
     MEMBERS.into_iter().for_each(|member| lab.tell_haproxy(member, "enable server app/one"));
     lab.recovers()

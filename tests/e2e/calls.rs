@@ -83,9 +83,8 @@ impl Lab {
     /// the caller's own under its own claim, only late.
     pub fn assert_fenced_but(&self, late: impl Fn(&Call) -> bool) {
         // A group that was founded anew counts from one again.
-        let founded_ms =
-            self.told(" the cluster is founded group=").into_iter().map(|(_, at_ms, _)| at_ms).max();
-        let founded_ms = founded_ms.expect("a cluster");
+        let founded_ms = self.told(" is founded group=").into_iter().map(|(_, at_ms, _)| at_ms).max();
+        let founded_ms = founded_ms.expect("a group");
         let (moves, applied) = (self.moves(), self.applied(founded_ms));
         let oldest = moves.keys().next().copied().unwrap_or_default();
         let has_forgotten = |epoch| moves.len() >= vipd::ledger::MOVES_KEPT && epoch < oldest;

@@ -169,7 +169,9 @@ fn moto_has_every_vip_in_every_table_that_has_the_tag() {
     let made = moto.python(&["bare"]);
     let addresses = format!("vip.addresses={vips:?}");
     let tag = "aws.route_table_tag=vipd:cluster=edge";
-    start(&lab, &made, &["aws.route_tables=", tag, &addresses, "aws.create_missing=true"]);
+    // This lab's HAProxy does not bind the IPv6 address, which `status` would report.
+    let unchecked = "health.haproxy_serving=false";
+    start(&lab, &made, &["aws.route_tables=", tag, &addresses, "aws.create_missing=true", unchecked]);
     let first = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
     moto.routes_come_to(eni(&made, &first), 9, &vips);
     let second = moved(&lab, &first);

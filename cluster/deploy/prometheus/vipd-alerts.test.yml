@@ -100,7 +100,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
-              summary: 'vipd-edge has no leader'
+              summary: 'vipd-edge has no majority'
               description: 'No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RECOVERY.md).'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
       - {eval_time: 2m, alertname: VipdNoOwner}
@@ -109,17 +109,17 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
-              summary: 'az-a hears no leader'
+              summary: 'az-a has no contact with a majority'
               description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
           - exp_labels: {job: 'vipd-edge', instance: 'az-b', severity: 'warning'}
             exp_annotations:
-              summary: 'az-b hears no leader'
+              summary: 'az-b has no contact with a majority'
               description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
           - exp_labels: {job: 'vipd-edge', instance: 'az-c', severity: 'warning'}
             exp_annotations:
-              summary: 'az-c hears no leader'
+              summary: 'az-c has no contact with a majority'
               description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
   - name: 'every vipd of one group is down, one of another; a third job is none of ours'
@@ -159,7 +159,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', instance: 'az-c', severity: 'warning'}
             exp_annotations:
-              summary: 'az-c hears no leader'
+              summary: 'az-c has no contact with a majority'
               description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
       - {eval_time: 3m, alertname: VipdNoLeader}

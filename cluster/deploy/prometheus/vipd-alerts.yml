@@ -38,7 +38,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has no leader"
+          summary: "{{ $labels.job }} has no majority"
           description: "No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RECOVERY.md)."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum"
       - alert: VipdNoOwner
@@ -131,7 +131,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} hears no leader"
+          summary: "{{ $labels.instance }} has no contact with a majority"
           description: "It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum"
       - alert: VipdHaproxyUnhealthy

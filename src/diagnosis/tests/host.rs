@@ -134,6 +134,14 @@ fn fault_84_a_service_on_the_hosts_own_address_is_named() {
         "{found:?}"
     );
     assert!(!found.finding.contains("9000"), "{found:?}");
+    let host = haproxy(cfg, &["10.0.2.10:8080", "0.0.0.0:8404", "127.0.0.1:9000"]);
+    let named = haproxy::bind_for_ports(&host.root(), &host.1, &[vip()], &[8080].into()).remove(0);
+    assert!(found.blocks.is_none() && named.level == Level::Fail && named.blocks.is_some(), "{named:?}");
+    let unloaded = bind(&haproxy("frontend s\n  bind 192.168.77.10:8080\n", &["10.0.2.10:8080"]));
+    assert!(unloaded.finding.contains("ip_nonlocal_bind") && unloaded.blocks.is_some(), "{unloaded:?}");
+    for behind_nat in [Host::new(), haproxy("frontend s\n  bind *:8080\n", &[])] {
+        assert_eq!(bind(&behind_nat).blocks, None);
+    }
     // Without the statistics HAProxy answers nothing on the VIP, even if another program listens.
     let found = bind(&haproxy("frontend s\n  bind 10.0.2.10:8080\n", &["10.0.2.10:8080", "0.0.0.0:9100"]));
     assert!(found.level == Level::Fail && found.blocks.is_some(), "{found:?}");

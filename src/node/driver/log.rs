@@ -147,7 +147,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 tracing::warn!(change = in_words(&change), %why, "the members have not changed")
             }
             Notice::FallingSilent { term } => {
-                tracing::warn!(%term, "no majority answers this owner in time: pausing its heartbeats, so that the others can elect another one");
+                tracing::warn!(%term, "this member is the owner, but no majority answers it in time: pausing its heartbeats, so that the others can elect another one");
             }
             Notice::AddressRestored { vip } => {
                 tracing::warn!(%vip, "no majority, and routes still point to this member: adding the address again");

@@ -68,6 +68,8 @@ pub struct View<'a> {
     pub now: Time,
     /// The lifetime of this member's certificate. `None` without TLS.
     pub certificate: Option<Lifetime>,
+    /// The lifetime of the CA that has issued it.
+    pub ca: Option<Lifetime>,
     /// The routes for the VIPs in tables that vipd does not manage.
     pub unmanaged: &'a watch::Receiver<Vec<UnmanagedRoute>>,
     /// The findings of `doctor` because of which clients get no answer from this member.

@@ -37,7 +37,7 @@ pub enum StoreError {
         damage: Damage,
     },
     /// The group id cannot be changed, because the log already holds entries from the group `other`.
-    #[error("this data directory belongs to cluster {other}")]
+    #[error("this data directory belongs to another cluster (id {other})")]
     OtherGroup { other: GroupId },
     /// The appended entry does not directly follow the last entry in the log. openraft never sends such an entry.
     #[error("entry {found} does not follow {last:?}")]

@@ -138,6 +138,7 @@ async fn a_wrong_description_is_refused_and_changes_nothing() {
         ("[vip]", "[health]\nfall = 0\n[vip]", "fall", "health.fall"),
         ("[vip]", "[health]\ntimeout_ms = '300'\n[vip]", "timeout_ms", "health.timeout_ms: invalid type"),
         ("[vip]", "[setup]\nprots = [80]\n[vip]", "prots", "unknown key setup.prots"),
+        ("[vip]", "[setup]\nreconcile_s = 5\n[vip]", "reconcile_s", "belongs in [aws]"),
         ("[vip]", "[setup]\nports = ['80']\n[vip]", "ports = ", "expected a port"),
         ("[vip]", "[peer]\nlisten = '10.0.1.10:7400'\n[vip]", "listen", "another host's address"),
         ("\"rtb-0a\"", "\"0a\"", "route_tables", "aws.route_tables"),

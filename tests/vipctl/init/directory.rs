@@ -95,3 +95,17 @@ async fn a_setting_of_one_host_for_all_members_is_a_warning() {
     let warnings = page["warnings"].to_string();
     assert!(warnings.contains("health.http has one member's") && warnings.contains("only.aws.eni"), "{page}");
 }
+
+#[tokio::test]
+async fn a_colleague_without_the_cas_key_is_told_so() {
+    let machine = Machine::with_group().await;
+    let init = format!("rm edge/ca.key; {} init --offline 2>&1 || true", env!("CARGO_BIN_EXE_vipctl"));
+    let said = machine.shell(&init);
+    assert!(said.contains("ca.key is missing") && !said.contains("--dir"), "{said}");
+}
+
+#[tokio::test]
+async fn the_peer_port_as_a_service_port_is_a_warning() {
+    let (_, page) = Machine::new().init(&[&NAMED, &OFFLINE, &["--port=7400", "--clients=10.0.0.0/16"]]).await;
+    assert!(page["warnings"].to_string().contains("7400 is vipd's own peer port"), "{page}");
+}

@@ -26,7 +26,7 @@ pub(super) fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
         let problem = Problem::new(Kind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
         Problem { remarks: Vec::from_iter(remark), ..problem }
             .because(&m.proxies_down_reason)
-            .with_remedy("repair the servers")
+            .with_remedy("bring that backend or frontend up again")
     })
 }
 

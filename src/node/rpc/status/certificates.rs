@@ -13,18 +13,23 @@ pub(super) fn lifetime(member: &proto::Member) -> Option<Lifetime> {
     Some(Lifetime { from, until })
 }
 
-/// Warns of a certificate that expires soon, relative to its lifetime.
-pub(super) fn expiry(member: &proto::Member, is_set_up_by_init: bool) -> Option<Problem> {
+/// Warns of a certificate that expires soon, relative to its lifetime. `ca` is the lifetime of the local member's CA.
+pub(super) fn expiry(
+    member: &proto::Member,
+    ca: Option<Lifetime>,
+    is_set_up_by_init: bool,
+) -> Option<Problem> {
     let (lifetime, now) = (lifetime(member)?, clock::wall());
     lifetime.warning(now)?;
     let summary = format!("the certificate of {} {}", member.name, lifetime.ending(now));
-    let remedy = if is_set_up_by_init {
+    let remedy = if ca.is_some_and(|ca| ca.warning(now).is_some()) {
+        "replace the CA, because no certificate outlasts it (CERTIFICATES.md, \"Replace the CA\")".to_owned()
+    } else if is_set_up_by_init {
         "run vipctl init, and the steps that it prints".to_owned()
     } else {
         Lifetime::how_to_renew(&member.name)
     };
-    let remark = "by default the CA ends on the same day, and has to be replaced first (CERTIFICATES.md, \"Replace the CA\")";
-    Some(Problem::new(Kind::CertificateExpires, summary).with_remedy(remedy).with_remark(remark))
+    Some(Problem::new(Kind::CertificateExpires, summary).with_remedy(remedy))
 }
 
 /// Blames the lack of a majority, which `result` describes, on the certificates of `who`.

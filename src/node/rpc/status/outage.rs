@@ -166,15 +166,9 @@ impl View<'_> {
                 .with_remedy("stop the program that keeps changing the route");
         }
         if let Target::Hindered(member, _) = judged.target {
-            let has_substitute =
-                members.iter().any(|m| m.name != member.name && !m.drained && self.could_serve(m, judged));
-            return if has_substitute {
-                outage.first(&format!(
-                    "vipctl drain {} moves the clients to a member that serves them",
-                    member.name
-                ))
-            } else {
-                outage.with_remark(NO_ALTERNATIVE)
+            return match self.step_off(member, members, judged) {
+                Some(step) => outage.first(&step),
+                None => outage.with_remark(NO_ALTERNATIVE),
             };
         }
         // Suggest a move only if it can help. Changing the owner does not create a missing route, nor does it move a
@@ -254,6 +248,28 @@ impl View<'_> {
             return outage.first(rescue::WITH_MAJORITY);
         }
         outage
+    }
+
+    /// Returns the step that moves the clients off `hindered`, if another member could serve them. The engine does not know
+    /// which members are hindered, so the step names the target where that matters.
+    fn step_off(
+        &self,
+        hindered: &proto::Member,
+        members: &[proto::Member],
+        judged: &JudgedRoute<'_>,
+    ) -> Option<String> {
+        let others = || members.iter().filter(|m| m.name != hindered.name);
+        let target = others().filter(|m| self.could_serve(m, judged)).min_by_key(|m| m.drained)?;
+        let ledger = self.engine.ledger();
+        let force = if ledger.paused.is_some() { " --force" } else { "" };
+        let is_another_hindered = others().any(|m| hindrances::hindrance(m, judged.vip).is_some());
+        Some(if target.drained {
+            format!("{0} could serve, but an operator has drained it: vipctl undrain {0}", target.name)
+        } else if is_another_hindered && !ledger.assignment.is_zonal {
+            format!("vipctl transfer-leader --to {}{force}", target.name)
+        } else {
+            format!("vipctl drain {}{force}", hindered.name)
+        })
     }
 
     /// Returns true if the route is missing, and only an operator may create it.

@@ -12,7 +12,7 @@ use vipd_api::words::HealthState;
 use vipd_api::{notices, relay, routes};
 use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::{PortVerdict, Staying};
-use vipd_model::{DiskProblem, truncate};
+use vipd_model::{DiskProblem, Name, truncate};
 use vipd_runtime::clock;
 
 impl View<'_> {
@@ -47,7 +47,7 @@ impl View<'_> {
         all.extend(per_member(members, |m, who| refused_file(m, who, status.set_up_by_init)));
         all.extend(per_member(members, needs_restart));
         all.extend(per_member(members, |m, _| self.too_far(m)));
-        all.extend(per_member(members, |m, _| expiry(m, status.set_up_by_init)));
+        all.extend(per_member(members, |m, _| expiry(m, self.ca, status.set_up_by_init)));
         all.extend(self.engine.size_warning().map(|warning| Problem::new(Kind::SmallGroup, warning)));
         // Warn only about tables that belong to a zone. For any other table, cross-zone traffic is expected.
         all.extend(routes::crossing(status, |route| route.zone.is_some()));
@@ -111,7 +111,8 @@ impl View<'_> {
         };
         let has_expired = |m: &&proto::Member| lifetime(m).is_some_and(|of| of.until <= clock::wall());
         let expired: Vec<&String> = members.iter().filter(has_expired).map(|m| &m.name).collect();
-        if !expired.is_empty() {
+        let is_valid = |name: &Name| !expired.iter().any(|expired| *expired == name.as_str());
+        if !expired.is_empty() && (!is_valid(&self.config.member) || !self.engine.is_majority(is_valid)) {
             return expired_certificates(result, &Names::of(&expired))
                 .of_members(members.iter().map(|m| &m.name));
         }
@@ -139,11 +140,15 @@ impl View<'_> {
     /// Returns the most serious problem of member `m`, with its remedy.
     fn trouble(&self, m: &proto::Member, who: &Names) -> Option<Problem> {
         let may_not_own = || {
-            Problem::new(
+            let problem = Problem::new(
                 Kind::NotEligible,
                 format!("{who} {} not allowed to become the owner", who.pick("is", "are")),
             )
-            .because_of(&m.explain_ineligibility())
+            .because_of(&m.explain_ineligibility());
+            if m.not_eligible_parts.is_some() && who.are_several() {
+                return problem.with_remark("vipctl doctor prints the step for each of them");
+            }
+            problem
         };
         if !m.reachable {
             return match self.wrong_address(m) {
@@ -369,6 +374,6 @@ fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
 pub(super) fn cannot_serve(m: &proto::Member, who: &Names) -> Problem {
     Problem::new(Kind::HaproxyCannotServe, format!("HAProxy on {who} runs, but cannot serve"))
         .because(&m.proxies_down_reason)
-        .with_remedy("repair the application or enable the frontends, as HAProxy's log suggests")
+        .with_remedy("check the application, or enable the frontends")
         .with_remark("if that state is intended, set health.haproxy_serving = false")
 }

@@ -186,6 +186,7 @@ impl Scene {
             unresolved: Vec::new(),
             now: self.now,
             certificate: None,
+            ca: None,
             unmanaged: &self.unmanaged,
             blockers: &self.blockers,
         }
@@ -455,7 +456,7 @@ fn a_certificate_is_a_problem_by_the_share_of_its_lifetime_that_is_left() {
             certificate_expires: Some(at(now + left)),
             ..proto::Member::default()
         };
-        expiry(&member, false).map(|problem| problem.line())
+        expiry(&member, None, false).map(|problem| problem.line())
     };
     assert_eq!(said(Some(24 * HOUR), 23 * HOUR), None);
     let missed = said(Some(24 * HOUR), 7 * HOUR).unwrap();
@@ -465,6 +466,11 @@ fn a_certificate_is_a_problem_by_the_share_of_its_lifetime_that_is_left() {
     );
     assert!(said(None, 29 * 24 * HOUR).is_some(), "a member of an earlier version");
     assert_eq!(said(None, 31 * 24 * HOUR), None);
+
+    let member = proto::Member { certificate_expires: Some(at(now + HOUR)), ..proto::Member::default() };
+    let remedy = |ca| expiry(&member, ca, true).unwrap().remedy;
+    assert!(remedy(None).starts_with("run vipctl init"));
+    assert!(remedy(super::certificates::lifetime(&member)).starts_with("replace the CA"));
 }
 
 #[test]

@@ -163,10 +163,10 @@ fn a_blocker_on_the_serving_member_is_an_outage() {
     assert!(status.clients == "unknown" && status.outage_suspected, "{status:#?}");
     assert!(status.problem_details[0].remedy.starts_with("vipctl drain az-a"), "{status:#?}");
 
-    for name in ["az-b", "az-c"] {
+    for (name, step) in [("az-b", "vipctl transfer-leader --to az-c"), ("az-c", "bind *:PORT")] {
         scene.say(name, proto::Member { blockers: vec![blocker(&["192.168.77.10/32"])], ..standby(name) });
+        assert_eq!(scene.view().status().problem_details[0].remedy, step);
     }
-    assert_eq!(scene.view().status().problem_details[0].remedy, "bind *:PORT");
 }
 
 #[test]

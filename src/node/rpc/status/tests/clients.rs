@@ -344,3 +344,14 @@ fn only_the_owner_reports_a_deleted_route() {
     assert_eq!(follower.follower_view().status().clients, "not-served");
     assert_eq!(follower.follower_view().me().wrong_routes, []);
 }
+
+#[test]
+fn a_read_from_before_the_last_move_shows_its_age() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0a")]);
+    let mut status = scene.view().status();
+    let route = &mut status.vips[0].routes[0];
+    (route.in_sync, route.outdated_read_ms) = (false, Some(12_300));
+    let summary = &vipd_api::routes::out_of_sync(&status)[0].summary;
+    assert!(summary.ends_with("pointed to eni-0a (active) 12 s ago, before the last move"), "{summary}");
+}

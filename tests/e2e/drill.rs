@@ -1,6 +1,7 @@
 //! `vipctl drill` on the client's host, with an EC2 whose delays are known.
 
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -284,4 +285,30 @@ fn a_drill_of_an_elastic_ip_needs_force_and_measures_its_lag() {
             assert!(leg["held_broken"] == 10 && leg["route_lag_ms"].as_u64().unwrap() >= 500, "{leg}");
         }
     }
+}
+
+#[test]
+#[ignore = "release: it drills one more case, and each drill takes half a minute"]
+fn a_drill_times_the_new_path_and_outlasts_a_slow_call() {
+    const HOLE: Duration = Duration::from_secs(8);
+    let lab =
+        Lab::up_with("drillhole", &["--elastic-ips", "1", "--no-overlay", "--set", "policy.min_hold_s=1"]);
+    let holder = || lab.ask(&Request::Addresses)[0]["member"].clone();
+    until("the Elastic IP answers", BOUND, || lab.get("internet", "203.0.113.10:8080", "/"));
+    lab.says("az-a", "steady", |status| status.state == "steady");
+    let first = holder();
+    let nft = |rules: &str| lab.ok(&["ns", "internet", "--", "nft", rules]);
+    let (code, page) = std::thread::scope(|scope| {
+        let running = scope.spawn(|| drill(&lab, "internet", &["--port", "8080", "--force"]));
+        until("the Elastic IP has moved", BOUND, || holds(holder() != first, || first.to_string()));
+        nft("table ip hole { chain in { type filter hook input priority 0; ip saddr 203.0.113.10 drop; }; }");
+        std::thread::sleep(HOLE);
+        // The call for the move back times out once.
+        lab.ok(&["ec2", "hang", "--action", "AssociateAddress", "--times", "1"]);
+        nft("delete table ip hole");
+        running.join().unwrap()
+    });
+    assert_eq!((code, holder()), (Some(0), first), "{page}");
+    assert!(page["moves"][0]["route_lag_ms"].as_u64().unwrap() >= 6_000, "{page}");
+    assert_eq!(page["moves"][1]["has_followed"], true, "{page}");
 }

@@ -117,11 +117,11 @@ pub enum Fate {
     Closed,
 }
 
-/// Tracks how many held connections have terminated, and when the first one broke.
+/// Tracks how many held connections have terminated, and whether any of them broke.
 #[derive(Default)]
 struct Held {
     ended: usize,
-    first_break: Option<Instant>,
+    has_broken: bool,
 }
 
 pub struct Clients {
@@ -145,7 +145,7 @@ impl Clients {
                 let fate = frontend.hold(stopped).await;
                 held.send_modify(|held| {
                     held.ended += 1;
-                    held.first_break = held.first_break.or(fate.is_err().then(Instant::now));
+                    held.has_broken |= fate.is_err();
                 });
                 vec![Outcome::Held(fate)]
             });
@@ -153,12 +153,11 @@ impl Clients {
         Self { stop, held, tasks }
     }
 
-    /// Waits until a held connection breaks, and returns the time of the break. Returns `None` if the service has
-    /// closed all held connections cleanly.
-    pub async fn first_break(&self) -> Option<Instant> {
+    /// Waits until a held connection breaks. Returns false if the service has closed all of them cleanly instead.
+    pub async fn until_broken(&self) -> bool {
         let mut held = self.held.subscribe();
-        let held = held.wait_for(|held| held.first_break.is_some() || held.ended == HELD).await;
-        held.ok()?.first_break
+        let held = held.wait_for(|held| held.has_broken || held.ended == HELD).await;
+        held.is_ok_and(|held| held.has_broken)
     }
 
     /// Stops the clients, waits for their in-flight connections, and returns the totals.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use clap::Args;
 use hyper::http::uri::PathAndQuery;
 use serde::Serialize;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use vipd_api::proto::{Move, Status, TransferLeaderRequest, TransferLeaderResponse, VipRoutes};
 use vipd_api::relay::targets;
 use vipd_api::routes::{elastic_ips_move, is_zonal};
@@ -37,6 +37,9 @@ const LEAD_OUT: Duration = Duration::from_secs(3);
 const ASSOCIATION_WAIT: Duration = Duration::from_secs(10);
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pause between two attempts whose success ends a measured time.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Move the VIP away and back, and show what a client sees
 ///
@@ -95,7 +98,7 @@ struct Leg {
     seen: Seen,
     /// The time from the first EC2 call until EC2 reported all routes as changed.
     ec2_ms: Option<f64>,
-    /// How long packets followed the old route after EC2 showed the new one. `None` if it was not measured.
+    /// How long packets took to follow the new route after EC2 showed it. `None` if it was not measured.
     route_lag_ms: Option<u64>,
     /// Whether packets followed the new route within `--wait`.
     has_followed: bool,
@@ -266,8 +269,8 @@ impl Drill<'_> {
     async fn leg(&self, to: String) -> Result<Leg, Error> {
         let clients = Clients::start(&self.frontend);
         sleep(LEAD_IN).await;
-        let moved = match self.transfer(Some(to), false).await {
-            Ok(answer) => answer.last_move.unwrap_or_default(),
+        let moved = match self.move_to(&to).await {
+            Ok(moved) => moved,
             Err(error) => return Err(with_damage(error, clients).await),
         };
         let ec2_ms =
@@ -310,19 +313,44 @@ impl Drill<'_> {
         causes::of(seen, Circumstances { is_unreachable, lacks_forwarding })
     }
 
-    /// Waits until the new member responds on the Elastic IP. Returns the route lag in milliseconds. The lag is the
-    /// time until the first held connection breaks, which happens when packets start taking the new path.
+    /// Waits until the new member responds on the Elastic IP, and returns that time in milliseconds. A broken
+    /// connection only shows that the old path has ended, so a new connection has to succeed after it.
     async fn until_associated(&self, clients: &Clients) -> Option<u64> {
         let shown = Instant::now();
-        let broken = clients.first_break().await;
-        if broken.is_none() {
+        let has_broken = clients.until_broken().await;
+        if !has_broken {
             sleep_until(shown + ASSOCIATION_WAIT).await;
         }
         while self.frontend.try_once().await.is_err() {
-            sleep(STATUS_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
+        let lag_ms = u64::try_from(shown.elapsed().as_millis()).ok();
         sleep(LEAD_OUT).await;
-        u64::try_from(broken?.saturating_duration_since(shown).as_millis()).ok()
+        lag_ms.filter(|_| has_broken)
+    }
+
+    /// Moves the VIP to `to`. A transfer reports the first failed call to EC2, but the new owner repeats that call.
+    async fn move_to(&self, to: &str) -> Result<Move, Error> {
+        let deadline = Instant::now() + self.wait;
+        match self.transfer(Some(to.to_owned()), false).await {
+            Ok(answer) => Ok(answer.last_move.unwrap_or_default()),
+            Err(error) => timeout_at(deadline, self.until_steady_at(to)).await.ok().flatten().ok_or(error),
+        }
+    }
+
+    /// Waits until the cluster is steady, and returns its last move. Returns `None` as soon as `to` is not the owner.
+    async fn until_steady_at(&self, to: &str) -> Option<Move> {
+        let mut session = None;
+        loop {
+            let status = crate::status::look(self.client, &mut session).await.ok()?.status;
+            if status.owner.as_deref() != Some(to) {
+                return None;
+            }
+            if status.state() == GroupState::Steady {
+                return status.last_move;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
     }
 
     async fn transfer(&self, to: Option<String>, dry_run: bool) -> Result<TransferLeaderResponse, Error> {

@@ -5,6 +5,11 @@
 PORT=80
 # How long the cluster may take to recover; the wait before a fault; the watch of a fault and of a shutdown; the rest.
 RECOVERY_S=900 HOLD_S=15 WATCH_S=30 SHUTDOWN_S=120 REST_S=600
+# How long the trial waits for this machine's network, and how long the hosts run at most.
+NETWORK_S=300 LIFETIME_S=7200
+
+# shellcheck source=cluster/trial/preflight.sh
+source "$here/preflight.sh"
 
 export AWS_PAGER='' AWS_DEFAULT_OUTPUT=text TF_IN_AUTOMATION=1
 # These would move the state, or change the commands.
@@ -12,48 +17,13 @@ unset TF_WORKSPACE TF_DATA_DIR "${!TF_CLI_ARGS@}"
 
 site_name() { echo "It ran in $region, on $instance_type with Debian 13."; }
 
-# Checks the tools and the credentials, and sets `terraform` and `caller`.
+# log_in [PROGRAM...]: checks the tools and the credentials, and sets `terraform` and `caller`.
 log_in() {
     terraform="$(command -v tofu || command -v terraform)" || refuse "neither tofu nor terraform is installed" "install one of them"
-    need aws ssh ssh-keygen curl setsid
+    need aws ssh ssh-keygen curl setsid "$@"
     export AWS_REGION="$region" AWS_DEFAULT_REGION="$region"
     caller="$(aws sts get-caller-identity --query Arn)" ||
         refuse "the AWS CLI has no credentials that work in $region" "log in, or set AWS_PROFILE"
-}
-
-site_prepare() {
-    local answer in_use
-    [[ "$region" =~ ^[a-z]+(-[a-z]+)+-[0-9]+$ ]] || refuse "the trial needs a region" "$0 --region eu-west-1"
-    need dpkg-deb
-    if [[ -z "$package" ]]; then
-        need cargo cc dpkg-architecture
-    elif [[ "$(dpkg-deb --show --showformat '${Package} ${Architecture}' "$package")" != "vipd amd64" ]]; then
-        refuse "$package is not vipd's package for amd64" "name its .deb, or leave --package out to build one"
-    fi
-    [[ "$(uname -sm)" == "Linux x86_64" ]] || refuse "the trial runs the package's vipctl here" "use Linux on x86-64"
-    log_in
-    account="$(cut -d: -f5 <<<"$caller")"
-    in_use="$(aws ec2 describe-addresses --query 'length(Addresses)')" || refuse "$caller may not read EC2 in $region" "use an administrator's credentials"
-    ssh_from="${ssh_from:-$(curl --silent --max-time 10 https://checkip.amazonaws.com || true)}"
-    [[ "$ssh_from" =~ ^([0-9]{1,3}\.){3}[0-9]{1,3}$ ]] || refuse "this machine's public IPv4 address is unknown" "name it with --ssh-from"
-    cat >&2 <<END
-account   $account, as $caller
-creates   in $region, with the tag vipd-trial=$id: a VPC, 4 instances of $instance_type, 4 Elastic IPs,
-          3 IAM roles, 3 parameters and an Auto Scaling group. It changes nothing else.
-opens     SSH on the client to $ssh_from. No port is open to the whole internet: a security group
-          allows port 80 from 0.0.0.0/0 to end its tracking, but a network ACL denies that.
-needs     credentials that last for two hours, and 4 more Elastic IPs. The region has $in_use, and allows 5 by default.
-costs     about 0.60 USD with c7i.large, in about 80 minutes. It then removes everything.
-          If it is killed, the instances stop by themselves after two hours.
-END
-    if ((!yes)); then
-        read -rp 'Go on? [y/N] ' answer || true
-        [[ "$answer" == [yY] || "$answer" == yes ]] || refuse "nothing was created" "answer y, or add --yes"
-    fi
-    if [[ -z "$package" ]]; then
-        package="$("$here/../release.sh" deb)" ||
-            refuse "the package could not be built" "see the errors above, or name one with --package"
-    fi
 }
 
 site_resume() {
@@ -62,11 +32,33 @@ site_resume() {
         refuse "the trial ran in account $account, and these credentials are $caller" "set AWS_PROFILE to that account"
 }
 
+is_in_time() { [[ "$(date -u +%FT%TZ)" < "$(jq -r .deadline "$dir/private/trial/terraform.tfvars.json")" ]]; }
+
+# Whether AWS answers. Its refusal of the credentials counts too, because waiting does not cure that.
+api_answers() {
+    local answer
+    answer="$(aws sts get-caller-identity 2>&1)" || [[ "$answer" == *"An error occurred"* ]]
+}
+client_answers() { ! is_in_time || on_client true; }
+
+# These two wait until this machine has its network again.
+site_await_api() { patiently api "$NETWORK_S" api_answers || true; }
+site_await() {
+    site_await_api
+    patiently client "$NETWORK_S" client_answers || true
+}
+
 # Ends the step if the trial can no longer tell what AWS does.
 site_is_usable() {
-    [[ "$(date -u +%FT%TZ)" < "$(jq -r .deadline "$dir/private/trial/terraform.tfvars.json")" ]] || give_up "the two hours were over"
+    is_in_time || give_up "the two hours were over"
+    api_answers || break_off "this machine did not reach AWS"
     aws sts get-caller-identity >/dev/null || give_up "the credentials no longer worked"
-    on_client true || give_up "SSH to the client no longer worked"
+    on_client true || break_off "SSH to the client no longer worked"
+}
+
+# A host that Auto Scaling could not launch says nothing about vipd.
+site_check_hosts() {
+    [[ "$(instance_of "$REPLACED")" == i-* ]] || give_up "Auto Scaling launched no host: see logs/auto-scaling.json"
 }
 
 # Terraform runs in a session of its own, so no signal reaches it. It would cancel its calls, and its state
@@ -74,10 +66,24 @@ site_is_usable() {
 tf() { exec setsid "$terraform" -chdir="$dir/private/trial" "$1" -no-color -input=false "${@:2}"; }
 
 apply() {
+    local next_word=$((SECONDS + 60))
     tf apply -auto-approve &
-    trap 'trap "" INT TERM HUP; echo "Terraform has to finish first; please wait" >&3 || true; wait $!; exit 130' INT TERM HUP
-    wait $!
-    trap 'exit 130' INT TERM HUP
+    trap 'trap "" INT TERM HUP; echo "Terraform has to finish first; please wait" >&3 || true; wait $!; exit $INTERRUPTED' INT TERM HUP
+    while kill -0 $! 2>/dev/null; do
+        sleep 0.2
+        if ((SECONDS >= next_word)); then
+            echo "  $(tail -n 1 "$dir/logs/boot.log")" >&3
+            next_word=$((SECONDS + 60))
+        fi
+    done
+    wait $! || give_up "Terraform could not create the hosts: see logs/boot.log"
+    trap 'exit $INTERRUPTED' INT TERM HUP
+}
+
+# Writes Terraform's variables. The hosts' lifetime counts from now.
+write_variables() {
+    jq -n '$ARGS.named' --arg id "$id" --arg account "$account" --arg instance_type "$instance_type" --arg ssh_from "$ssh_from" \
+        --arg deadline "$(date -u -d "$LIFETIME_S seconds" +%FT%TZ)" >"$dir/private/trial/terraform.tfvars.json"
 }
 
 # fact PATH: a value of main.tf's output.
@@ -85,29 +91,30 @@ fact() { jq -er "$1" "$dir/private/facts.json"; }
 
 site_create() {
     local member private="$dir/private"
-    # The run keeps its own copy, so that a later checkout cannot change what it removes.
-    cp -r "$here" "$here/../terraform" "$private"
+    rm -rf "$private/pki"
     dpkg-deb --extract "$package" "$private/package"
     "$private/package/usr/bin/vipctl" certs init --cluster "$id" --dir "$private/pki"
     "$private/package/usr/bin/vipctl" certs issue operator trial --dir "$private/pki"
     for member in "${MEMBERS[@]}"; do "$private/package/usr/bin/vipctl" certs issue member "$member" --dir "$private/pki"; done
-    ssh-keygen -q -t ed25519 -N '' -C "$id" -f "$private/ssh"
-    jq -n '$ARGS.named' --arg id "$id" --arg account "$account" --arg instance_type "$instance_type" --arg ssh_from "$ssh_from" \
-        --arg deadline "$(date -u -d '2 hours' +%FT%TZ)" >"$private/trial/terraform.tfvars.json"
-    (tf init)
+    write_variables
     apply
     "$terraform" -chdir="$private/trial" output -json facts >"$private/facts.json"
+}
+
+# Reaches the client, and gives it the package and the operator's certificate.
+site_connect() {
+    local private="$dir/private"
     cat >"$private/ssh_config" <<END
 Host client
     HostName $(fact .client)
-    UserKnownHostsFile "$private/known_hosts"
+    UserKnownHostsFile known_hosts
 # A replaced member has a new host key, and only the client reaches the members.
 Host 10.0.*
     ProxyJump client
     UserKnownHostsFile /dev/null
 Host *
     User admin
-    IdentityFile "$private/ssh"
+    IdentityFile ssh
     IdentitiesOnly yes
     BatchMode yes
     StrictHostKeyChecking accept-new
@@ -115,15 +122,19 @@ Host *
     ServerAliveInterval 5
     LogLevel ERROR
 END
-    within 300 on_client true
+    patiently client "$NETWORK_S" on_client true
     # The members fetch the package from the client, so that it needs no bucket.
     on_client install -D -m 644 /dev/stdin /srv/trial/vipd.deb <"$package"
     tar --create --directory "$private/pki" ca.pem operator-trial.{pem,key} | on_client tar --extract --directory /root
     on_client dpkg-deb --extract /srv/trial/vipd.deb /root/vipd
-    on_client systemd-run python3 -m http.server --directory /srv/trial 8000
+    on_client systemctl is-active trial-package || on_client systemd-run --unit trial-package python3 -m http.server --directory /srv/trial 8000
 }
 
-save_console() { aws ec2 get-console-output --instance-id "$1" --query Output >"$dir/logs/console-$1.log"; }
+# Only a running instance has the latest output.
+save_console() {
+    local get=(aws ec2 get-console-output --instance-id "$1" --query Output)
+    { "${get[@]}" --latest || "${get[@]}"; } >"$dir/logs/console-$1.log"
+}
 
 site_save() {
     local member instance
@@ -170,13 +181,17 @@ remove() {
     if [[ -s "$dir/private/facts.json" ]]; then HOLD_S=0 track; fi
     # Terraform would wait for the launch hook of a host that never came up, and time out.
     aws autoscaling delete-auto-scaling-group --force-delete --auto-scaling-group-name "vipd-$id-$REPLACED" && within 600 group_is_gone
-    (tf destroy -auto-approve) || (tf destroy -auto-approve)
+    # The second attempt uses only the state, so nothing that has changed in the account can stop it.
+    (tf destroy -auto-approve) || { site_await_api && (tf destroy -auto-approve -refresh=false); }
 }
 
 site_destroy() {
     local left
     if [[ -e "$dir/private/trial/terraform.tfstate" ]]; then
-        remove >>"$dir/logs/destroy.log" 2>&1 </dev/null || echo "Terraform has failed: see $dir/logs/destroy.log" >&2
+        if ! remove >>"$dir/logs/destroy.log" 2>&1 </dev/null; then
+            echo "Terraform has failed: see $dir/logs/destroy.log" >&2
+            show_errors "$dir/logs/destroy.log"
+        fi
     fi
     if ! left="$(leftovers | xargs)"; then
         echo "error: AWS does not say what is left of $id in $region" >&2
@@ -187,12 +202,12 @@ site_destroy() {
         echo "Nothing is left of $id in $region." >&2
         return 0
     fi
-    echo "next: $0 --destroy --dir $dir; remove by hand what remains after that" >&2
+    echo "next: $(destroy_command); remove by hand what remains after that" >&2
     return 1
 }
 
-# as_root HOST COMMAND...
-as_root() { ssh -F "$dir/private/ssh_config" "$1" "sudo $(printf '%q ' "${@:2}")"; }
+# as_root HOST COMMAND...: the paths are relative, because OpenSSH passes them to its jump without quotes.
+as_root() { env --chdir "$dir/private" ssh -F ssh_config "$1" "sudo $(printf '%q ' "${@:2}")"; }
 on() { as_root "$(fact ".members[\"$1\"].address")" "${@:2}"; }
 on_client() { as_root client "$@"; }
 
@@ -263,15 +278,18 @@ prepare_to_lose() {
 
 terminate_host() { aws ec2 terminate-instances --instance-ids "$lost"; }
 
-# Returns when the termination hook has been completed, or has timed out.
+# Returns when the termination hook has been completed, or has timed out. Sets `hook_began`.
 scale_in() {
     aws autoscaling terminate-instance-in-auto-scaling-group --instance-id "$lost" --no-should-decrement-desired-capacity
+    within 180 has_reached_hook
+    hook_began=$SECONDS
     within 180 has_passed_hook
 }
 
 lifecycle_of() {
     aws autoscaling describe-auto-scaling-instances --instance-ids "$1" --query 'AutoScalingInstances[0].LifecycleState'
 }
+has_reached_hook() { [[ "$(lifecycle_of "$lost")" == Terminating:Wait ]] || has_passed_hook; }
 has_passed_hook() { [[ "$(lifecycle_of "$lost")" =~ ^(Terminating:Proceed|Terminated|None)$ ]]; }
 has_successor() {
     local now
@@ -291,7 +309,7 @@ use_elastic_ip() {
 use_zonal_routing() {
     local member
     for member in "${MEMBERS[@]}"; do
-        on "$member" sed -i '/^\[vip\]/a routing = "zonal"' /etc/vipd/vipd.toml
+        on "$member" sed -i -e '/^routing = /d' -e '/^\[vip\]/a routing = "zonal"' /etc/vipd/vipd.toml
         on "$member" systemctl reload vipd
     done
 }

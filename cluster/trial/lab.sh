@@ -16,6 +16,13 @@ site_prepare() {
 site_resume() { site_prepare; }
 site_is_usable() { lab status >/dev/null || give_up "the lab is gone"; }
 
+# The lab needs neither an account nor a network.
+site_rehearse() { :; }
+site_connect() { :; }
+site_await() { :; }
+site_await_api() { :; }
+site_check_hosts() { :; }
+
 site_create() {
     lab up --mtu 9001 --zone-clients --elastic-ips 1 --set policy.min_hold_s=2 --set policy.shutdown_wait_s=3
     lab ec2 delay 150
@@ -64,6 +71,7 @@ terminate_host() { stop_host "$1"; }
 
 scale_in() {
     lab notice "$1" termination
+    hook_began=$SECONDS
     on "$1" vipctl --endpoint "unix:/dev/shm/$id/$1/admin.sock" await-termination --wait 3s
     stop_host "$1"
     lab notice "$1" none

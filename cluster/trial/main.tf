@@ -5,7 +5,7 @@ terraform {
   required_providers {
     aws = {
       source  = "hashicorp/aws"
-      version = "~> 6.46"
+      version = "6.46.0" # the one that was tested
     }
   }
 }
@@ -18,6 +18,8 @@ variable "deadline" { type = string }
 
 provider "aws" {
   allowed_account_ids = [var.account]
+  # With the default of 25, a zone without capacity would hold up the creation for an hour.
+  max_retries = 9
   default_tags {
     tags = { vipd-trial = var.id }
   }
@@ -59,6 +61,8 @@ locals {
   # Each subnet has a route table of its own. The client is in the zone of az-a.
   subnets = merge(local.members, { client = 9 })
   setup   = "#!/bin/sh -e\nDEADLINE='${var.deadline}' PACKAGE_URL='%s'\n%s"
+  # A stopped instance has no public address, and the configuration has to stay valid for its removal.
+  client_address = coalesce(aws_instance.client.public_ip, "10.0.9.10")
 }
 
 resource "aws_vpc" "trial" {
@@ -105,7 +109,7 @@ resource "aws_network_acl" "member" {
   dynamic "ingress" {
     for_each = {
       10 = { action = "allow", cidr = aws_vpc.trial.cidr_block, port = 0 }
-      20 = { action = "allow", cidr = "${aws_instance.client.public_ip}/32", port = 80 }
+      20 = { action = "allow", cidr = "${local.client_address}/32", port = 80 }
       30 = { action = "deny", cidr = "0.0.0.0/0", port = 80 }
       40 = { action = "allow", cidr = "0.0.0.0/0", port = 0 }
     }

@@ -8,9 +8,9 @@ tracked|tracked|**Open connections survive a move behind a security group that t
 untracked|untracked|Forwarding works, and open connections survive a move without tracking|none breaks
 call|speed|**\`ReplaceRoute\` is quick**|150 ms; a median up to 500 ms holds
 lag|speed|**Packets follow a changed route soon**|within 2000 ms
-reboot|reboot|**A host keeps its network while EC2 reboots it**|no gap; fewer than 5 hang
-stop|stop|**A host keeps its network while EC2 stops it**|no gap; fewer than 5 hang
-terminate|terminate|**A host keeps its network while EC2 terminates it**|no gap; fewer than 5 hang
+reboot|reboot|**A host keeps its network while EC2 reboots it**|no gap; at most 1 hangs
+stop|stop|**A host keeps its network while EC2 stops it**|no gap; at most 1 hangs
+terminate|terminate|**A host keeps its network while EC2 terminates it**|no gap; at most 1 hangs
 rest|rest|The default timings cause no election in an idle cluster|none
 idle|rest|An idle, tracked connection survives a move after more than 350 s|it does
 entries|rest|The members' probes release their tracking entries|fewer than 1000 stay in use
@@ -18,9 +18,9 @@ haproxy|haproxy|A dead HAProxy costs little|100 ms; up to 300 ms holds
 haproxy-no-ec2|haproxy_no_ec2|The same holds while EC2 is unreachable|100 ms; up to 300 ms holds
 crash|crash|A route leaves a dead host quickly|2500 ms; up to 4000 ms holds
 isolation|isolation|A route leaves an isolated host quickly|2500 ms; up to 4000 ms holds
-elastic-ip|elastic_ip|Packets follow a moved Elastic IP soon|within 8000 ms
+elastic-ip|elastic_ip|Packets follow a moved Elastic IP soon|the new member answers within 8000 ms
 zonal|zonal|Zonal routing finds the tables' zones, and a drain breaks nothing|3 members serve; none breaks
-notice|scale_in|Auto Scaling announces a termination, and the clients leave that host|no gap; fewer than 5 hang
+notice|scale_in|Auto Scaling announces a termination, and the clients leave that host|no gap; at most 1 hangs
 hook|scale_in|That host completes its lifecycle hook|before the hook's 90 s are over
 successor|scale_in|Its successor gets the interface and joins|within 20 minutes
 successor-of-dead|dead_host|The successor of a dead host joins|within 20 minutes
@@ -30,17 +30,26 @@ scripts|scripts|\`vipctl init\`, \`aws.sh\` and \`aws-undo.sh\` work, also when 
 # record ROW true|false MEASURED: the only way in which a row gets a verdict.
 record() {
     local verdict='**FAILS**'
+    [[ "$2" == true || "$2" == false ]] || return 1
+    # The repetition of a step must not replace a verdict.
+    [[ ! -e "$dir/results/$1" ]] || return 0
     # A failure counts against AWS only if the trial itself could still look.
     if [[ "$2" == true ]]; then verdict=holds; else site_is_usable; fi
     printf '%s | %s\n' "$(tr '|\n' '/ ' <<<"$3" | sed 's/ *$//')" "$verdict" >"$dir/results/$1"
     printf '  %s: %s\n' "$1" "$(<"$dir/results/$1")" >&3
 }
 
-# Ends the step. Its rows that have no verdict yet show this reason.
+# The exit codes of a step that a second attempt would not help: it gave up, or the user pressed ^C.
+GAVE_UP=99 INTERRUPTED=130
+
+# give_up REASON [EXIT_CODE]: ends the step for good. Its rows that have no verdict yet show this reason.
 give_up() {
     echo "$1" >"$dir/results/$step.why"
-    exit 1
+    exit "${2:-$GAVE_UP}"
 }
+
+# Like give_up, but the step gets a second attempt.
+break_off() { give_up "$1" 1; }
 
 all_hold() {
     local row step

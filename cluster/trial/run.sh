@@ -15,6 +15,19 @@
 # The exit code is 0 if every assumption of the steps holds, 1 if one does not or was not measured, 2 if the trial did not
 # start, and 3 if something is left in the account.
 set -euo pipefail
+
+refuse() {
+    printf 'error: %s\nnext: %s\n' "$1" "$2" >&2
+    exit 2
+}
+
+# These lines have to work in the old bash of macOS.
+case " $* " in *" -h "* | *" --help "*) exec sed -En '2,/^set /s/^# ?//p' "$0" ;; esac
+case "$(uname -sm) $* " in
+"Linux x86_64 "* | Linux*" --lab "* | Linux*" --destroy "*) ;;
+*) refuse "the trial runs the package's vipctl here, and this is $(uname -sm)" "use Linux on x86-64, such as a small instance" ;;
+esac
+
 shopt -s inherit_errexit
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 # shellcheck source=cluster/trial/page.sh
@@ -22,14 +35,10 @@ source "$here/page.sh"
 # shellcheck source=cluster/trial/steps.sh
 source "$here/steps.sh"
 
-refuse() {
-    printf 'error: %s\nnext: %s\n' "$1" "$2" >&2
-    exit 2
-}
-
 need() {
-    local tool
-    for tool in "$@"; do command -v "$tool" >/dev/null || refuse "$tool is missing" "install it, and run this again"; done
+    local tool missing=()
+    for tool in "$@"; do command -v "$tool" >/dev/null || missing+=("$tool"); done
+    ((${#missing[@]} == 0)) || refuse "these programs are missing: ${missing[*]}" "install them, and run this again"
 }
 
 # within SECONDS COMMAND...: repeats the command until it succeeds.
@@ -40,6 +49,20 @@ within() {
         sleep 1
     done
 }
+
+# patiently NAME SECONDS COMMAND...: like `within`. After a wait in vain, later calls with that name try only once,
+# until one succeeds.
+patiently() {
+    local failed="$dir/results/$1.failed" patience="$2"
+    if [[ -e "$failed" ]]; then patience=0; fi
+    touch "$failed"
+    within "$patience" "${@:3}" && rm "$failed"
+}
+
+# show_errors LOG: prints Terraform's errors, each with the first line of its explanation.
+show_errors() { grep -s -A2 --no-group-separator '^Error' "$1" | awk 'NF && !seen[$0]++' >&2 || true; }
+
+destroy_command() { printf '%q --destroy --dir %q' "$0" "$dir"; }
 
 # The directory's lock keeps --destroy away from a trial that still runs.
 lock() {
@@ -53,13 +76,18 @@ finish() {
     trap '' INT TERM HUP PIPE
     local code=0
     echo "saving the reports and removing the trial; this takes a few minutes" >&2
+    rm -f "$dir"/results/*.failed
+    site_await_api
     if [[ ! -e "$dir/result.md" ]]; then
         site_save >"$dir/logs/save.log" 2>&1
         write_page >"$dir/result.md"
     fi
     site_destroy || code=3
     tar --create --gzip --directory "$dir" --file "$dir/result.tar.gz" result.md logs reports
-    if ((!destroy)); then cat "$dir/result.md"; fi
+    if ((!destroy)); then
+        cat "$dir/result.md"
+        show_errors "$dir/logs/boot.log"
+    fi
     echo "The page is $dir/result.md. Please send us $dir/result.tar.gz: it adds the logs, and has no keys." >&2
     if ((code == 0 && !destroy)) && ! all_hold; then code=1; fi
     exit "$code"
@@ -77,7 +105,6 @@ while (($#)); do
         printf -v "${name//-/_}" %s "$2"
         shift
         ;;
-    -h | --help) exec sed -n '2,/^set /s/^# \?//p' "$0" ;;
     *) refuse "there is no option \"$1\"" "$0 --help" ;;
     esac
     shift
@@ -99,7 +126,7 @@ if ((destroy)); then
     finish
 fi
 
-[[ ! -e "$dir/private" ]] || refuse "the trial in $dir has not been removed" "$0 --destroy --dir $dir"
+[[ ! -e "$dir/private" ]] || refuse "the trial in $dir has not been removed" "$(destroy_command)"
 [[ ! -e "$dir" ]] || refuse "$dir exists already" "move it away, or name a new directory with --dir"
 # shellcheck source=cluster/trial/aws.sh
 source "$here/$site.sh"
@@ -109,8 +136,11 @@ mkdir -p "$dir"/{logs,reports,results}
 mkdir -m 700 "$dir/private"
 lock
 declare -p site id account region instance_type steps began >"$dir/run"
-trap finish EXIT
 trap exit INT TERM HUP
+# Nothing exists outside the directory yet, so a refusal leaves nothing behind.
+trap 'rm -rf "$dir"' EXIT
+site_rehearse
+trap finish EXIT
 echo "creating $id; the logs are in $dir/logs" >&2
 run_step boot
 for step in $steps; do [[ "$step" == boot ]] || run_step "$step"; done

@@ -9,18 +9,32 @@ MEMBERS=(az-a az-b az-c)
 REPLACED=az-c
 VIP=192.168.77.10
 
-# A step runs in a subshell, and stops at its first error. The next step runs anyway.
+# A step that breaks off gets a second attempt. The next step runs in any case.
 run_step() {
-    local step="$1"
+    local step="$1" code log
     echo "$(date -u +%R) $step" >&2
+    attempt
+    if ((code != 0 && code != GAVE_UP && code != INTERRUPTED)); then
+        echo "  it broke off, and is tried once more" >&2
+        for log in "$dir/logs/$step".{log,json}; do [[ ! -e "$log" ]] || mv "$log" "$log.first"; done
+        rm -f "$dir/results/$step.why"
+        attempt
+    fi
+    if ((code != 0)); then echo "  not finished: $(cat "$dir/results/$step.why" 2>/dev/null || echo "see $dir/logs/$step.log")" >&2; fi
+}
+
+# Runs the step in a subshell, which stops at its first error, and sets `code`. Bash would ignore the errors if the
+# caller tested this function's result.
+attempt() {
     set +e
     (
         set -eE
         trap 'echo "failed in ${FUNCNAME[0]}: $BASH_COMMAND" >&2' ERR
         # ssh catches ^C, and the step would take that for one more failed command.
-        trap 'exit 130' INT
+        trap 'exit $INTERRUPTED' INT
         if [[ "$step" != boot ]]; then
             [[ -e "$dir/results/version" ]] || give_up "the hosts did not come up"
+            site_await
             site_is_usable
             is_ready || give_up "the cluster was not in service"
             # Only the steps that are about tracking run with it.
@@ -28,26 +42,30 @@ run_step() {
         fi
         "step_$step"
     ) 3>&2 >"$dir/logs/$step.log" 2>&1 </dev/null
-    # shellcheck disable=SC2181
-    if (($? != 0)); then echo "  not finished: $(cat "$dir/results/$step.why" 2>/dev/null || echo "see $dir/logs/$step.log")" >&2; fi
+    code=$?
     set -e
 }
 
-is_steady() { ctl in-service --all && ctl status -o json | jq -e '.state == "steady"'; }
-
-# Waits for the cluster to recover from the previous step. Once it has failed to, the later steps only look.
-is_ready() {
-    local patience="$RECOVERY_S"
-    if [[ -e "$dir/results/down" ]]; then patience=0; fi
-    touch "$dir/results/down"
-    within "$patience" is_steady && rm "$dir/results/down"
+# afterwards COMMANDS: repairs the step's fault, however the step ends.
+afterwards() {
+    # shellcheck disable=SC2064
+    trap "site_await; $1" EXIT
 }
+
+# is_true FILTER [FILE]: like `jq -e`, whose version 1.6 accepts empty input.
+is_true() { jq --slurp -e "length > 0 and all($1)" "${@:2}"; }
+
+is_steady() { ctl in-service --all && ctl status -o json | is_true '.state == "steady"'; }
+
+# Waits for the cluster to recover from the previous step.
+is_ready() { patiently cluster "$RECOVERY_S" is_steady; }
 
 owner() { ctl status -o json | jq -er .owner; }
 
 # Makes this member the owner, and waits until vipd allows the next move.
 own() {
-    [[ "$(owner)" == "$1" ]] || ctl transfer-leader --to "$1" --wait 1m
+    # The transfer reports a slow call to EC2 as an error, and vipd then repeats that call.
+    [[ "$(owner)" == "$1" ]] || ctl transfer-leader --to "$1" --wait 1m || within 60 is_steady
     sleep "$HOLD_S"
     [[ "$(owner)" == "$1" ]]
 }
@@ -55,6 +73,7 @@ own() {
 # judge ROW FILE HOLDS MEASURED: the last two are jq expressions on the list of the file's values.
 judge() {
     local holds measured
+    is_true 'type == "object"' "$2" || break_off "nothing was measured: see logs/$step.log"
     holds="$(jq --slurp "$3" "$2")"
     measured="$(jq --slurp -r "$4" "$2")"
     record "$1" "$holds" "$measured"
@@ -64,7 +83,9 @@ judge() {
 drill() {
     local page
     page="$("$1" -o json drill --port "$PORT" --force "${@:2}" || true)"
-    jq -e '.moves[]' <<<"$page" >>"$dir/logs/$step.json" || { echo "$page" && return 1; }
+    echo "$page"
+    is_true '.moves | length > 0' <<<"$page" || break_off "the drill measured no move: see logs/$step.log"
+    jq '.moves[]' <<<"$page" >>"$dir/logs/$step.json"
 }
 
 UNHARMED='all(.has_followed and .held_kept == 10 and .new_failed == 0)'
@@ -85,9 +106,11 @@ measure() {
     fault_began=$SECONDS
     "${@:4}"
     fault_ended=$SECONDS
-    wait "$watch" || jq -e .gaps "$seen"
-    jq -e '.moves_unknown == null or .gaps != []' "$seen" || give_up "the cluster's history could not be read"
-    jq -e '.moves + .gaps != []' "$seen" || give_up "the fault had no effect within $3 s"
+    # A watch also exits with 1 if it has seen a gap.
+    wait "$watch" || true
+    is_true '.new_answered > 0' "$seen" || break_off "the client measured nothing: see logs/$step.log"
+    is_true '.moves_unknown == null or .gaps != []' "$seen" || give_up "the cluster's history could not be read"
+    is_true '.moves + .gaps != []' "$seen" || give_up "the fault had no effect within $3 s"
     judge "$1" "$seen" ".[0] | all(.gaps[]; .is_open | not) and $2" '.[0] |
         (if .gaps == [] then "no gap" else "gap of \(.longest_gap_ms) ms\(if .gaps[-1].is_open then " or more" else "" end)" end)
         + ", \(.new_failed) of \(.new_failed + .new_answered) failed, \(.held_hung) of 10 held ones hung; "
@@ -96,19 +119,27 @@ measure() {
 
 # A host that leaves in order has to serve its open connections until it closes them. A cut network would leave
 # all ten hanging. A single one hangs if its request meets the moment at which the host goes off.
-NO_OUTAGE='.gaps == [] and .held_hung < 5'
+NO_OUTAGE='.gaps == [] and .held_hung <= 1'
 
 # vipd asks EC2 about a few permissions with each run of the doctor.
 knows_permissions() {
     ctl doctor -o json >"$dir/logs/boot.json"
-    jq -e '.findings | all(.check != "permission" or .level != "warn")' "$dir/logs/boot.json" || { sleep 5 && false; }
+    is_true '.findings | all(.check != "permission" or .level != "warn")' "$dir/logs/boot.json" || { sleep 5 && false; }
 }
 
 step_boot() {
-    site_create
+    if [[ ! -e "$dir/results/created" ]]; then
+        site_create
+        touch "$dir/results/created"
+    fi
+    site_connect
     ctl --version >"$dir/logs/version"
     sed 's/vipctl/vipd/' "$dir/logs/version" >"$dir/results/version"
-    is_ready || { record boot false "the members were not in service after $RECOVERY_S s" && return; }
+    if ! is_ready; then
+        site_check_hosts
+        record boot false "the members were not in service after $RECOVERY_S s"
+        return
+    fi
     within 180 knows_permissions || give_up "vipd did not learn its permissions: see logs/boot.json"
     judge boot "$dir/logs/boot.json" '.[0].verdict != "fail"' \
         'def checks(level): [.[0].findings[] | select(.level == level) | .check] | unique | if . == [] then "none" else join(", ") end;
@@ -131,7 +162,7 @@ step_speed() {
     figures="\"median \($median | round) ms, at most \(max | round) ms, in \(length) moves\""
     # vipd counts the lag from its read of the new route, so the time of that read is added.
     lags='map(select(.route_lag_ms) | .route_lag_ms + .move.phases_ms.verify)'
-    trap 'use_elastic_ip yes' EXIT
+    afterwards 'use_elastic_ip yes'
     use_elastic_ip no
     for _ in {1..5}; do
         is_ready
@@ -150,7 +181,7 @@ step_reboot() {
 
 step_stop() {
     own az-b
-    trap 'start_host az-b' EXIT
+    afterwards 'start_host az-b'
     measure stop "$NO_OUTAGE" "$SHUTDOWN_S" stop_host az-b
 }
 
@@ -198,13 +229,13 @@ step_rest() {
 
 step_haproxy() {
     own az-a
-    trap 'start_haproxy az-a' EXIT
+    afterwards 'start_haproxy az-a'
     measure haproxy '.longest_gap_ms <= 300' "$WATCH_S" kill_haproxy az-a
 }
 
 step_haproxy_no_ec2() {
     own az-b
-    trap 'unblock_ec2; start_haproxy az-b' EXIT
+    afterwards 'unblock_ec2; start_haproxy az-b'
     block_ec2
     measure haproxy-no-ec2 '.longest_gap_ms <= 300' "$WATCH_S" kill_haproxy az-b
 }
@@ -216,7 +247,7 @@ step_crash() {
 
 step_isolation() {
     own az-b
-    trap 'reconnect_host az-b' EXIT
+    afterwards 'reconnect_host az-b'
     measure isolation '.longest_gap_ms <= 4000' "$WATCH_S" isolate_host az-b
 }
 
@@ -225,7 +256,7 @@ step_elastic_ip() {
     sleep "$HOLD_S"
     drill ctl_outside --vip "$(ctl routes -o json | jq -r '.[] | select(.allocation).address | split("/")[0]')"
     judge elastic-ip "$dir/logs/elastic_ip.json" 'all(.has_followed and .route_lag_ms and .route_lag_ms <= 8000)' \
-        'map("EC2 took \(.ec2_ms | round) ms, and packets \(.route_lag_ms // "an unknown number of") ms more") | join("; ")'
+        'map("EC2 took \(.ec2_ms | if . then round else "an unknown number of" end) ms, and the new member answered \(.route_lag_ms // "an unknown number of") ms later") | join("; ")'
 }
 
 # await_successor ROW: judges the time since the fault.
@@ -241,7 +272,7 @@ step_scale_in() {
     own "$REPLACED"
     prepare_to_lose "$REPLACED"
     measure notice "$NO_OUTAGE"' and (.moves[0].reason | contains("notice"))' "$SHUTDOWN_S" scale_in "$REPLACED"
-    record hook "$(jq -n "$fault_ended - $fault_began < 90")" "after $((fault_ended - fault_began)) s"
+    record hook "$(jq -n "$fault_ended - $hook_began < 90")" "after $((fault_ended - hook_began)) s"
     await_successor successor
 }
 

@@ -95,6 +95,7 @@ mod status_screen;
 mod switchover;
 mod tls;
 mod trial;
+mod trial_laptop;
 mod tunnel_paths;
 mod tutorial;
 mod upgrade;

@@ -80,7 +80,7 @@ touch hang
 start killed
 await test -e reached
 (
-    dir="$PWD/killed" step=scripts
+    dir="$PWD/killed" here="$trial" step=scripts
     # shellcheck source=/dev/null
     for file in "$dir/run" "$trial"/{page,steps,aws}.sh; do source "$file"; done
     HOLD_S=0
@@ -120,6 +120,10 @@ read -r AWS_ID AWS_SECRET AWS_TOKEN < <(aws sts assume-role --role-arn arn:aws:i
     --query 'Credentials.[AccessKeyId,SecretAccessKey,SessionToken]')
 AWS_ACCESS_KEY_ID="$AWS_ID" AWS_SECRET_ACCESS_KEY="$AWS_SECRET" AWS_SESSION_TOKEN="$AWS_TOKEN" exits 2 --destroy --dir killed
 grep -q 'ran in account 123456789012' said
+# At the deadline the instances stop, and lose their public addresses.
+# shellcheck disable=SC2046
+aws ec2 stop-instances --instance-ids $(aws ec2 describe-instances --query 'Reservations[].Instances[].InstanceId' \
+    --filters 'Name=tag:Name,Values=*-client,*-az-a,*-az-b' Name=instance-state-name,Values=running) >/dev/null
 # Terraform's state lacks what was being created at the moment of a kill.
 stray="$(aws ec2 allocate-address --query AllocationId)"
 aws ec2 create-tags --resources "$stray" --tags "Key=vipd-trial,Value=$(grep -o 'trial-[0-9a-f]*' killed/run)"

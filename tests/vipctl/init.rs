@@ -43,7 +43,7 @@ impl Machine {
         let tables =
             json!([table("rtb-0a", json!({"Main": true})), table("rtb-0b", json!({"GatewayId": "igw-1"}))]);
         let script = format!(
-            "#!/bin/sh\necho \"$*\" >>calls\ncase $2 in *-tables) echo '{tables}' ;; *-interfaces) echo '{interfaces}' ;; *) . ./$2 ;; esac\n"
+            "#!/bin/sh\necho \"$*\" >>calls\ncase $* in *-interfaces*group-id*) [ ! -e neighbours ] || {{ . ./neighbours; exit; }} ;; esac\ncase $2 in *-tables) echo '{tables}' ;; *-interfaces) echo '{interfaces}' ;; *) . ./$2 ;; esac\n"
         );
         // This process must not have the file open while another test forks, or it could not be executed.
         let mut write = std::process::Command::new("sh");
@@ -350,6 +350,18 @@ async fn the_offer_names_each_family_and_the_public_hosts() {
         offer["caution"].to_string().contains("the internet, through the public addresses of az-c,"),
         "{page}"
     );
+}
+
+#[tokio::test]
+async fn the_offer_names_a_public_neighbour() {
+    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    machine.has_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
+    let neighbour = |id, address| json!({"NetworkInterfaceId": id, "PrivateIpAddress": "10.0.1.99", "AvailabilityZone": "eu-west-1a", "VpcId": "vpc-1", "PrivateIpAddresses": [address]});
+    let public = json!({"Association": {"PublicIp": "198.51.100.9"}});
+    machine.answers("neighbours", &json!([neighbour("eni-0d", public), neighbour("eni-0e", json!({}))]));
+    let (_, page) = machine.init(&[&HOSTS, &["--port=80"]]).await;
+    let caution = page["security_groups"]["offer"]["caution"].to_string();
+    assert!(caution.contains("public addresses of az-c, eni-0d, then"), "{page}");
 }
 
 #[tokio::test]

@@ -222,6 +222,12 @@ impl Vpc {
         describe(&self.cli, "security-groups", &[filter], "SecurityGroups")
     }
 
+    /// Reads all interfaces that have one of these security groups, also those of other instances than the hosts.
+    pub fn interfaces_in(&self, groups: &BTreeSet<&str>) -> Result<Vec<Interface>, Error> {
+        let filter = format!("Name=group-id,Values={}", Vec::from_iter(groups.iter().copied()).join(","));
+        describe(&self.cli, "network-interfaces", &[filter], "NetworkInterfaces")
+    }
+
     /// Looks up `allocations` in EC2. Allocations that do not exist are omitted from the result.
     pub fn elastic_ips(&self, allocations: &[AllocationId]) -> Result<Vec<ElasticIp>, Error> {
         let ids: Vec<&str> = allocations.iter().map(AllocationId::as_str).collect();

@@ -56,7 +56,8 @@ struct Server<'a> {
 pub fn review(setup: &Setup, vpc: Result<&Vpc, String>, init: &str) -> Review {
     let read = vpc.and_then(|vpc| {
         let groups = vpc.security_groups().map_err(|error| error.to_string())?;
-        Ok(judge(setup, &servers(setup, vpc, &groups)?, init))
+        let servers = servers(setup, vpc, &groups)?;
+        Ok(judge(setup, &servers, &neighbours(vpc, &servers)?, init))
     });
     read.unwrap_or_else(|why| without_rules(setup, &why, init))
 }
@@ -75,7 +76,17 @@ fn servers<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Resu
     Ok(servers)
 }
 
-fn judge(setup: &Setup, servers: &[Server<'_>], init: &str) -> Review {
+/// The other interfaces in the security groups that `aws.sh` changes. A rule for the clients applies to them too.
+fn neighbours(vpc: &Vpc, servers: &[Server<'_>]) -> Result<Vec<Interface>, String> {
+    let changed = servers.iter().filter_map(|server| Some(server.groups.first()?.group_id.as_str()));
+    let mut all = vpc.interfaces_in(&changed.collect()).map_err(|error| error.to_string())?;
+    all.retain(|other| {
+        servers.iter().all(|server| server.interface.network_interface_id != other.network_interface_id)
+    });
+    Ok(all)
+}
+
+fn judge(setup: &Setup, servers: &[Server<'_>], neighbours: &[Interface], init: &str) -> Review {
     let mut warnings = Vec::new();
     let (mut tracking, mut closed_inbound, mut closed_outbound) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -107,7 +118,11 @@ fn judge(setup: &Setup, servers: &[Server<'_>], init: &str) -> Review {
         let outbound =
             closed_outbound.iter().map(|(group, everywhere)| open_outbound(setup, group, *everywhere));
         Offer {
-            caution: caution(setup, servers, &closed_inbound, !closed_outbound.is_empty()),
+            caution: caution(
+                &exposed(setup, servers, neighbours, &closed_inbound),
+                !closed_inbound.is_empty(),
+                !closed_outbound.is_empty(),
+            ),
             commands: open_inbound(init, &closed_inbound).into_iter().chain(outbound).collect(),
         }
     });
@@ -218,23 +233,38 @@ fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
     )
 }
 
-/// Describes the access that the suggested rules would allow. `inbound` holds the networks that would gain access to
-/// the service ports.
-fn caution(setup: &Setup, servers: &[Server<'_>], inbound: &BTreeSet<IpNet>, opens_outbound: bool) -> String {
-    let is_exposed = |server: &&Server<'_>| {
-        inbound.iter().any(|everywhere| match everywhere {
-            IpNet::V4(_) => server.interface.has_public_ipv4() || !setup.group.elastic_ips.is_empty(),
-            IpNet::V6(_) => server.interface.has_ipv6(),
+/// The members and neighbours that the internet would reach if the service's ports were open to `networks`.
+fn exposed(
+    setup: &Setup,
+    servers: &[Server<'_>],
+    neighbours: &[Interface],
+    networks: &BTreeSet<IpNet>,
+) -> BTreeSet<String> {
+    let is_public = |interface: &Interface, gets_elastic_ip: bool| {
+        networks.iter().any(|everywhere| match everywhere {
+            IpNet::V4(_) => interface.has_public_ipv4() || gets_elastic_ip,
+            IpNet::V6(_) => interface.has_ipv6(),
         })
     };
-    let exposed: BTreeSet<&Name> = servers.iter().filter(is_exposed).map(|server| server.name).collect();
-    let who = if exposed.is_empty() {
-        "every network with a route to the VPC".to_owned()
+    let members =
+        servers.iter().filter(|server| is_public(server.interface, !setup.group.elastic_ips.is_empty()));
+    let others = neighbours.iter().filter(|interface| is_public(interface, false));
+    let members = members.map(|server| server.name.to_string());
+    members.chain(others.map(|interface| interface.network_interface_id.clone())).collect()
+}
+
+/// Describes the access that the suggested rules would allow.
+fn caution(exposed: &BTreeSet<String>, opens_inbound: bool, opens_outbound: bool) -> String {
+    let (who, later) = if exposed.is_empty() {
+        (
+            "every network with a route to the VPC".to_owned(),
+            ". So does the internet once one of them gets a public address",
+        )
     } else {
-        format!("the internet, through the public addresses of {},", list(&exposed))
+        (format!("the internet, through the public addresses of {},", list(exposed)), "")
     };
-    let inbound = (!inbound.is_empty()).then(|| {
-        format!("{who} then reaches the service's ports of every instance in these groups, unless a network ACL stops it")
+    let inbound = opens_inbound.then(|| {
+        format!("{who} then reaches the service's ports of every instance in these groups, unless a network ACL stops it{later}")
     });
     let outbound =
         opens_outbound.then(|| "every instance in these groups may then connect to any address".to_owned());

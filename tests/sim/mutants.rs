@@ -321,7 +321,7 @@ fn known_seed(mutant: Mutant) -> u64 {
         Mutant::Drift => 507,
         Mutant::VoteShutsGate => 121,
         Mutant::Margin => 149,
-        Mutant::GrantedLength => 134,
+        Mutant::GrantedLength => 233,
         Mutant::QuarantineCampaign => 108,
         Mutant::CallsInTheAir => 4,
         Mutant::VoterKnowsItIsIn => 115,

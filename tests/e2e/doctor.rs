@@ -81,7 +81,7 @@ fn a_member_that_does_not_answer_is_a_finding() {
     let (code, found) = lab.doctor(&owner);
     assert_eq!(code, 1, "two are left of three: the next failover would find no majority");
     assert_eq!(bad(&found, "", "reach").len(), 1, "{found:?}");
-    assert!(bad(&found, "", "quorum")[0]["finding"].as_str().unwrap().starts_with("2 of 3 members answer"));
+    assert!(bad(&found, "", "quorum")[0]["finding"].as_str().unwrap().starts_with("one more lost member"));
     logs_last(&lab, &owner, gone, "does not answer");
     lab.ok(&["start", gone, "--only", "vipd"]);
     logs_last(&lab, &owner, gone, "answers again");

@@ -20,6 +20,10 @@ use crate::world::World;
 
 pub mod findings;
 
+/// CHOICE.md: while its links lose packets, and for a while afterwards, the owner is slower to declare a member lost.
+const LINKS_DISTRUSTED_FOR: Duration = Duration::from_secs(10);
+const VERDICT_TAKES: Duration = Duration::from_millis(2_500);
+
 /// A member by its place when the troubles begin: the owner is 0, and a witness is the last.
 pub type Place = usize;
 
@@ -178,6 +182,7 @@ impl World {
 
     async fn endure(&mut self, scenario: &Scenario) -> Result<(), Broken> {
         let owner = self.until_settled().await?;
+        let may_distrust_links = !self.faults.is_empty() && scenario.lead < LINKS_DISTRUSTED_FOR;
         let members = self.around.founders;
         let is_one_trouble =
             Faults::count(scenario.troubles.iter().map(Gray::part), members).class == Class::One;
@@ -215,7 +220,9 @@ impl World {
             self.comparison = None;
         }
         self.until_packets_follow().await;
-        self.end_metering(&faults, scenario.blow, self.delay_by_ec2(scenario))?;
+        let waits_for_verdict = may_distrust_links && scenario.blow == LastFault::Power && victim != owner;
+        let delay = self.delay_by_ec2(scenario) + VERDICT_TAKES * u32::from(waits_for_verdict);
+        self.end_metering(&faults, scenario.blow, delay)?;
         let is_compared = self.comparison.is_some();
         self.end_comparison(|_| scenario.moves_max())?;
         if is_compared {

@@ -190,6 +190,7 @@ fn the_loss_of_the_leaders_zone_disturbs_no_other_zone() {
 
 #[test]
 fn a_killed_haproxy_is_replaced_by_the_kernel_alone() {
+    machine::whole("on an overloaded machine a request can time out while HAProxy starts");
     let (lab, _) = Lab::zonal("zonekernel", &[]);
     until("the kernel of az-b knows a substitute", BOUND, || {
         let rules = lab.inside("az-b", &["nft", "list", "ruleset"]);

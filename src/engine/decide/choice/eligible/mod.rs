@@ -1,5 +1,5 @@
-//! Who can be elected: what speaks against a member as the next leader ([`objections`]), and in which order the followers
-//! campaign when their leader has died ([`campaign`]).
+//! Decides which members can be elected. [`objections`] says what speaks against a member as the next leader, and
+//! [`campaign`] in which order the followers campaign when their leader has died.
 
 pub mod campaign;
 pub mod objections;

@@ -33,6 +33,8 @@ defaults
     timeout connect 2s
     timeout client 1h
     timeout server 10s
+    # The trial has to see whether connections hang.
+    no option clitcpka
 frontend trial
     bind *:80
     http-request return status 200 content-type text/plain string "vipd trial\n"

@@ -4,6 +4,7 @@ mod bind_lines;
 mod group;
 mod health;
 mod host;
+mod keepalives;
 mod own_ports;
 mod service_ports;
 

@@ -1,6 +1,6 @@
 """Three hosts in moto, and what the script of vipctl init has made of them.
 
-usage: init.py ENDPOINT make|show|targets|allocate|close|prepare
+usage: init.py ENDPOINT make|show|targets|allocate|close|expose|prepare
 
 make: az-a has a role and a security group of its own. The two others share a group and have no role.
 """
@@ -97,6 +97,13 @@ def close() -> None:
     ec2.revoke_security_group_egress(GroupId=group["GroupId"], IpPermissions=group["IpPermissionsEgress"])
 
 
+def expose() -> None:
+    """Gives az-a a public address."""
+    own = [{"Name": "private-ip-address", "Values": ["10.0.1.10"]}]
+    eni = ec2.describe_network_interfaces(Filters=own)["NetworkInterfaces"][0]["NetworkInterfaceId"]
+    ec2.associate_address(AllocationId=ec2.allocate_address(Domain="vpc")["AllocationId"], NetworkInterfaceId=eni)
+
+
 def prepare() -> None:
     """Does a part of the script's work beforehand: a rule for the clients, az-a's source/dest check, and one route."""
     (group,) = ec2.describe_security_groups(Filters=[{"Name": "group-name", "Values": ["x"]}])["SecurityGroups"]
@@ -110,5 +117,5 @@ def prepare() -> None:
     ec2.create_route(RouteTableId=used, DestinationCidrBlock="192.168.77.10/32", NetworkInterfaceId=eni)
 
 
-verbs = {"make": make, "show": show, "targets": targets, "allocate": allocate, "close": close, "prepare": prepare}
+verbs = {"make": make, "show": show, "targets": targets, "allocate": allocate, "close": close, "expose": expose, "prepare": prepare}
 print(json.dumps(verbs[verb]()))

@@ -114,10 +114,15 @@ fn the_offered_commands_end_the_tracking() {
     operate(&lab, &["sh", "edge/aws.sh"]);
     let rules = &moto.script("init.py", &["show"])["rules"];
     assert!(["x", "y"].iter().all(|group| rules[group].to_string().contains("tcp 80 0.0.0.0/0")), "{rules}");
+    assert!(rules["x"].to_string().contains("tcp 80 10.0.0.0/16"), "{rules}");
     // Without the first setup.json, only the rules in EC2 count.
     let said = operate(&lab, &[&init[..], &["--dir", "other"]].concat());
     let warns_of_tracking = said.lines().any(|line| line.starts_with("warning") && line.contains("track"));
     assert!(said.contains("do not track") && said.contains("rules allow it") && !warns_of_tracking, "{said}");
+
+    moto.script("init.py", &["expose"]);
+    let said = operate(&lab, &["sh", "-c", "! sh edge/aws.sh 2>&1"]);
+    assert!(said.contains("to the internet: delete untracked"), "{said}");
 }
 
 #[test]

@@ -16,6 +16,8 @@ mod changes;
 mod directory;
 #[path = "init/undo.rs"]
 mod undo;
+#[path = "init/untracked.rs"]
+mod untracked;
 
 const HOSTS: [&str; 3] = ["10.0.1.10", "10.0.2.10", "10.0.3.10"];
 const OFFLINE: [&str; 5] = ["--offline", "--vip", "192.168.77.10", "--route-table", "rtb-0a"];
@@ -33,7 +35,7 @@ impl Machine {
     /// Each VPC has the hosts in these zones, and a route table with `routed` beside the local route. The VPC is shared.
     /// A host has the security groups `sg-1` and `sg-ZONE`, which track nothing, and in zone c a public address.
     fn has_vpcs(self, vpcs: &[&str], zones: &str, routed: &str) -> Self {
-        let interface = |vpc, (host, zone)| json!({"NetworkInterfaceId": format!("eni-0{zone}"), "PrivateIpAddress": host, "AvailabilityZone": format!("eu-west-1{zone}"), "VpcId": vpc, "Attachment": {"InstanceId": format!("i-0{zone}"), "DeviceIndex": 0}, "OwnerId": HOST_ACCOUNT, "Groups": [{"GroupId": "sg-1"}, {"GroupId": format!("sg-{zone}")}], "PrivateIpAddresses": [if zone == 'c' { json!({"Association": {"PublicIp": "198.51.100.3"}}) } else { json!({}) }]});
+        let interface = |vpc, (host, zone)| json!({"NetworkInterfaceId": format!("eni-0{zone}"), "PrivateIpAddress": host, "AvailabilityZone": format!("eu-west-1{zone}"), "VpcId": vpc, "SubnetId": format!("subnet-{zone}"), "Attachment": {"InstanceId": format!("i-0{zone}"), "DeviceIndex": 0}, "OwnerId": HOST_ACCOUNT, "Groups": [{"GroupId": "sg-1"}, {"GroupId": format!("sg-{zone}")}], "PrivateIpAddresses": [if zone == 'c' { json!({"Association": {"PublicIp": "198.51.100.3"}}) } else { json!({}) }]});
         let interfaces: Value = vpcs
             .iter()
             .flat_map(|vpc| HOSTS.iter().zip(zones.chars()).map(move |host| interface(vpc, host)))
@@ -45,12 +47,16 @@ impl Machine {
         let script = format!(
             "#!/bin/sh\necho \"$*\" >>calls\ncase $* in *-interfaces*group-id*) [ ! -e neighbours ] || {{ . ./neighbours; exit; }} ;; esac\ncase $2 in *-tables) echo '{tables}' ;; *-interfaces) echo '{interfaces}' ;; *) . ./$2 ;; esac\n"
         );
-        // This process must not have the file open while another test forks, or it could not be executed.
-        let mut write = std::process::Command::new("sh");
-        write.args(["-c", "printf %s \"$0\" >aws && chmod +x aws", &script]).current_dir(self.0.path());
-        assert!(write.status().unwrap().success());
+        self.write_aws(&script);
         self.has_rules(&[rule("-1", 0, 0, "0.0.0.0/0")], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
         self
+    }
+
+    fn write_aws(&self, script: &str) {
+        // This process must not have the file open while another test forks, or it could not be executed.
+        let mut write = std::process::Command::new("sh");
+        write.args(["-c", "printf %s \"$0\" >aws && chmod +x aws", script]).current_dir(self.0.path());
+        assert!(write.status().unwrap().success());
     }
 
     /// Sets the rules of `sg-1`, and the outbound rules of `sg-a`.
@@ -60,6 +66,7 @@ impl Machine {
             {"GroupId": "sg-a", "IpPermissionsEgress": outbound_in_a},
             {"GroupId": "sg-b"},
             {"GroupId": "sg-c"},
+            {"GroupId": "sg-d"},
         ]);
         self.answers("describe-security-groups", &groups);
     }
@@ -346,10 +353,7 @@ async fn the_offer_names_each_family_and_the_public_hosts() {
          'IpProtocol=-1,Ipv6Ranges=[{CidrIpv6=::/0}]'",
     ]);
     assert_eq!(offer["commands"], commands, "{page}");
-    assert!(
-        offer["caution"].to_string().contains("the internet, through the public addresses of az-c,"),
-        "{page}"
-    );
+    assert!(offer["caution"].to_string().contains("The reason: az-c has a public address"), "{page}");
 }
 
 #[tokio::test]
@@ -361,7 +365,10 @@ async fn the_offer_names_a_public_neighbour() {
     machine.answers("neighbours", &json!([neighbour("eni-0d", public), neighbour("eni-0e", json!({}))]));
     let (_, page) = machine.init(&[&HOSTS, &["--port=80"]]).await;
     let caution = page["security_groups"]["offer"]["caution"].to_string();
-    assert!(caution.contains("public addresses of az-c, eni-0d, then"), "{page}");
+    assert!(
+        caution.starts_with("\"the internet then") && caution.ends_with("eni-0d has a public address\""),
+        "{page}"
+    );
 }
 
 #[tokio::test]

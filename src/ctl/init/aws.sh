@@ -105,6 +105,14 @@ give_addresses() {
     for address in $present $assigned; do need "address $1 $address"; done
 }
 
+# refuse_public GROUP NETWORK: fails if a rule for NETWORK, which is everywhere, would open an interface to the internet.
+refuse_public() {
+    case $2 in *:*) is_public=Ipv6Addresses ;; *) is_public='PrivateIpAddresses[?Association]' ;; esac
+    exposed=$(aws ec2 describe-network-interfaces --filters "Name=group-id,Values=$1" \
+        --query "NetworkInterfaces[?$is_public].NetworkInterfaceId")
+    [ -z "$exposed" ] || fail "a rule for $2 in $1 opens $exposed to the internet: delete untracked from group.toml, and run vipctl init"
+}
+
 if [ -n "$tables" ]; then
     # This fails before the first change if a table does not exist.
     vpc=$(aws ec2 describe-route-tables --route-table-ids $tables --query 'RouteTables[0].VpcId')
@@ -116,6 +124,14 @@ elif [ -z "$vpc" ]; then
 fi
 # So does this if an allocation does not exist.
 [ -z "$elastic_ips" ] || aws ec2 describe-addresses --allocation-ids $elastic_ips >/dev/null
+# An interface may have got a public address since vipctl init has checked.
+for network in $untracked; do
+    for host in $hosts $witnesses; do
+        found=$(interface "$host")
+        set -- $found
+        [ "$1" = None ] || refuse_public "$2" "$network"
+    done
+done
 # IAM is global, and another VPC may have a group of the same name.
 name=$(printf %.42s "$name")-$vpc
 groups='' outside='' first='' roles='' gone=''
@@ -170,7 +186,7 @@ groups=$(printf '%s\n' $groups | sort -u)
 for group in $groups; do
     for source in $groups $outside; do allow tcp "$peer_port" "$source"; done
     for source in $groups; do allow udp "$peer_port" "$source"; done
-    for port in $ports; do for source in $clients $groups; do allow tcp "$port" "$source"; done; done
+    for port in $ports; do for source in $clients $untracked $groups; do allow tcp "$port" "$source"; done; done
     for source in $operators; do allow tcp "$admin_port" "$source"; done
     # ICMP "too big" may come from any router. Without it, large responses hang on a path with a smaller MTU.
     allow icmp 3 0.0.0.0/0 4

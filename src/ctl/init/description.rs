@@ -23,7 +23,7 @@ const HEADER: &str = "\
 #
 # It takes the keys of vipd.toml, such as health.http: /usr/share/doc/vipd/docs/CONFIGURATION.md
 # A key for one host goes into its [[members]] entry: only.aws.eni = \"eni-0a\"
-# [setup] is for aws.sh: ports, clients, operators, vpc, region, profile. ports also sets health.service_ports.
+# [setup] is for aws.sh: ports, clients, untracked, operators, vpc, region, profile. ports also sets health.service_ports.
 ";
 
 pub struct Description {
@@ -130,6 +130,9 @@ pub fn document(setup: &Setup) -> Document {
         document.set("setup.ports", setup.ports.clone());
     }
     document.set_list("setup.clients", &setup.clients);
+    if setup.untracked {
+        document.set("setup.untracked", true);
+    }
     document.set_list("setup.operators", &setup.operators);
     for (key, value) in
         [("setup.vpc", &setup.vpc), ("setup.region", &setup.region), ("setup.profile", &setup.profile)]
@@ -178,6 +181,7 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
     let ports: Vec<NonZeroU16> = rest.take("setup.ports", "[80, 443]")?;
     setup.ports = ports.into_iter().map(NonZeroU16::get).collect();
     setup.clients = rest.take("setup.clients", r#"["10.0.0.0/16"]"#)?;
+    setup.untracked = rest.take("setup.untracked", "true")?;
     setup.operators = rest.take("setup.operators", r#"["10.0.9.0/24"]"#)?;
     setup.group.has_admin_port = !setup.operators.is_empty();
     setup.group.service_ports.clone_from(&setup.ports);
@@ -188,7 +192,10 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
         let unknown = left.as_object().and_then(|table| table.keys().next());
         let key = unknown.map_or_else(|| "setup".to_owned(), |key| format!("setup.{key}"));
         let next = unknown.and_then(|key| misplaced(key)).map_or_else(
-            || "the keys of [setup] are ports, clients, operators, vpc, region and profile".to_owned(),
+            || {
+                "the keys of [setup] are ports, clients, untracked, operators, vpc, region and profile"
+                    .to_owned()
+            },
             |place| format!("move that line up: {place}"),
         );
         return Err(Fault::new(&key, format!("unknown key {key}"), next));

@@ -53,9 +53,13 @@ pub struct ElasticIp {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Subnet {
-    subnet_id: String,
+pub struct Subnet {
+    pub subnet_id: String,
     availability_zone: String,
+    #[serde(default)]
+    pub map_public_ip_on_launch: bool,
+    #[serde(default)]
+    pub assign_ipv6_address_on_creation: bool,
 }
 
 #[derive(Deserialize)]
@@ -67,6 +71,7 @@ pub struct Interface {
     /// The security groups. `aws.sh` adds its rules to the first one.
     #[serde(default)]
     pub groups: Vec<GroupReference>,
+    pub subnet_id: Option<String>,
     availability_zone: String,
     vpc_id: String,
     owner_id: Option<String>,
@@ -235,13 +240,15 @@ impl Vpc {
         describe(&self.cli, "addresses", &[filter], "Addresses")
     }
 
+    pub fn subnets(&self) -> Result<Vec<Subnet>, Error> {
+        describe(&self.cli, "subnets", &[format!("Name=vpc-id,Values={}", self.id)], "Subnets")
+    }
+
     /// Returns the zones of each route table's subnets. A subnet without an explicit association uses the main table.
     pub fn table_zones(&self) -> Result<BTreeMap<RouteTableId, BTreeSet<String>>, Error> {
-        let filter = format!("Name=vpc-id,Values={}", self.id);
-        let subnets: Vec<Subnet> = describe(&self.cli, "subnets", &[filter], "Subnets")?;
         let main = self.tables.iter().find(|table| table.associations.iter().any(|one| one.main));
         let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
-        for Subnet { subnet_id, availability_zone } in subnets {
+        for Subnet { subnet_id, availability_zone, .. } in self.subnets()? {
             let names_it = |table: &&Table| {
                 table.associations.iter().any(|one| one.subnet_id.as_ref() == Some(&subnet_id))
             };

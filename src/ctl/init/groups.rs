@@ -8,13 +8,14 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use ipnet::IpNet;
 use serde::Serialize;
 use vipd_model::Name;
 
 use super::discovery::{Interface, Vpc};
+use super::exposure::Exposure;
 use super::rules::{Allowed, Protocol, SecurityGroup};
-use super::setup::{Cidr, Setup};
+use super::setup::Setup;
 use super::shell_word;
 
 const ALL_PORTS: RangeInclusive<u16> = 0..=u16::MAX;
@@ -57,7 +58,8 @@ pub fn review(setup: &Setup, vpc: Result<&Vpc, String>, init: &str) -> Review {
     let read = vpc.and_then(|vpc| {
         let groups = vpc.security_groups().map_err(|error| error.to_string())?;
         let servers = servers(setup, vpc, &groups)?;
-        Ok(judge(setup, &servers, &neighbours(vpc, &servers)?, init))
+        let exposure = Exposure::read(setup, vpc).map_err(|error| error.to_string())?;
+        Ok(judge(setup, &servers, &exposure, init))
     });
     read.unwrap_or_else(|why| without_rules(setup, &why, init))
 }
@@ -76,21 +78,11 @@ fn servers<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Resu
     Ok(servers)
 }
 
-/// The other interfaces in the security groups that `aws.sh` changes. A rule for the clients applies to them too.
-fn neighbours(vpc: &Vpc, servers: &[Server<'_>]) -> Result<Vec<Interface>, String> {
-    let changed = servers.iter().filter_map(|server| Some(server.groups.first()?.group_id.as_str()));
-    let mut all = vpc.interfaces_in(&changed.collect()).map_err(|error| error.to_string())?;
-    all.retain(|other| {
-        servers.iter().all(|server| server.interface.network_interface_id != other.network_interface_id)
-    });
-    Ok(all)
-}
-
-fn judge(setup: &Setup, servers: &[Server<'_>], neighbours: &[Interface], init: &str) -> Review {
+fn judge(setup: &Setup, servers: &[Server<'_>], exposure: &Exposure, init: &str) -> Review {
     let mut warnings = Vec::new();
     let (mut tracking, mut closed_inbound, mut closed_outbound) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for everywhere in everywhere_by_family(setup) {
+    for everywhere in setup.everywhere() {
         for server in servers {
             if !server.admits_everywhere(setup, everywhere) {
                 tracking.insert(server.name);
@@ -117,13 +109,11 @@ fn judge(setup: &Setup, servers: &[Server<'_>], neighbours: &[Interface], init: 
         ));
         let outbound =
             closed_outbound.iter().map(|(group, everywhere)| open_outbound(setup, group, *everywhere));
+        let exposed = exposure.to(&closed_inbound);
+        let inbound = open_inbound(init, &closed_inbound, !exposed.is_empty());
         Offer {
-            caution: caution(
-                &exposed(setup, servers, neighbours, &closed_inbound),
-                !closed_inbound.is_empty(),
-                !closed_outbound.is_empty(),
-            ),
-            commands: open_inbound(init, &closed_inbound).into_iter().chain(outbound).collect(),
+            caution: caution(&exposed, !closed_inbound.is_empty(), !closed_outbound.is_empty()),
+            commands: inbound.into_iter().chain(outbound).collect(),
         }
     });
     let obstacles = forwarding_obstacles(setup, servers);
@@ -134,25 +124,20 @@ fn judge(setup: &Setup, servers: &[Server<'_>], neighbours: &[Interface], init: 
 
 /// The fallback for when the security groups could not be read. It evaluates only the rules that `aws.sh` adds.
 fn without_rules(setup: &Setup, why: &str, init: &str) -> Review {
-    let mut closed = everywhere_by_family(setup);
-    closed.retain(|everywhere| !setup.clients.contains(&Cidr(*everywhere)));
+    let closed = &setup.everywhere() - &setup.admitted();
     let warning = format!(
         "the security groups were not read: {why}. Check that their outbound rules allow all traffic, or forwarding may \
          fail. The groups {} track the clients' connections, {RISK}",
         if closed.is_empty() { "may" } else { "probably" }
     );
-    let offer = open_inbound(init, &closed).filter(|_| !setup.ports.is_empty()).map(|command| Offer {
-        caution: "every network with a route to the hosts then reaches the service's ports, and so does the internet if a \
-                  host has a public address"
-            .to_owned(),
-        commands: vec![command],
-    });
+    let offer = open_inbound(init, &closed, false).filter(|_| !setup.ports.is_empty());
+    let offer = offer.map(|command| Offer { caution: caution(&[], true, false), commands: vec![command] });
     Review { tracks_clients: None, allows_forwarding: None, offer, warnings: vec![warning] }
 }
 
 /// Returns a warning for each kind of forwarded traffic that is blocked by the outbound rules.
 fn forwarding_obstacles(setup: &Setup, servers: &[Server<'_>]) -> Vec<String> {
-    let families = everywhere_by_family(setup);
+    let families = setup.everywhere();
     let clients = setup.clients.iter().map(|cidr| cidr.0);
     let clients: Vec<IpNet> = clients.filter(|net| families.iter().any(|all| all.contains(net))).collect();
     let (mut silent, mut unanswered, mut without_tunnel) =
@@ -196,7 +181,7 @@ impl Server<'_> {
             let rules = self.groups.iter().flat_map(|group| &group.inbound);
             Allowed::by(rules, Protocol::Tcp, *port..=*port).names(everywhere)
         };
-        setup.clients.contains(&Cidr(everywhere)) || setup.ports.iter().all(is_open)
+        setup.admitted().contains(&everywhere) || setup.ports.iter().all(is_open)
     }
 
     fn outbound(&self, protocol: Protocol, ports: RangeInclusive<u16>) -> Allowed<'_> {
@@ -209,15 +194,12 @@ impl Server<'_> {
     }
 }
 
-/// Returns `0.0.0.0/0` if the group has an IPv4 VIP, and `::/0` if it has an IPv6 VIP.
-fn everywhere_by_family(setup: &Setup) -> BTreeSet<IpNet> {
-    let all = [IpNet::from(Ipv4Net::default()), IpNet::from(Ipv6Net::default())];
-    all.into_iter().filter(|all| setup.group.vips.iter().any(|vip| all.contains(&vip.ip()))).collect()
-}
-
-fn open_inbound(init: &str, networks: &BTreeSet<IpNet>) -> Option<String> {
-    let options: Vec<String> = networks.iter().map(|network| format!("--clients {network}")).collect();
-    (!options.is_empty()).then(|| format!("{init} {}", options.join(" ")))
+/// The command that opens the ports to `networks`. If that exposes an interface, `--untracked` would be refused, and the
+/// operator has to name the internet as a client.
+fn open_inbound(init: &str, networks: &BTreeSet<IpNet>, exposes: bool) -> Option<String> {
+    let as_clients = || networks.iter().map(|network| format!(" --clients {network}")).collect();
+    let options: String = if exposes { as_clients() } else { " --untracked".to_owned() };
+    (!networks.is_empty()).then(|| format!("{init}{options}"))
 }
 
 fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
@@ -233,38 +215,18 @@ fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
     )
 }
 
-/// The members and neighbours that the internet would reach if the service's ports were open to `networks`.
-fn exposed(
-    setup: &Setup,
-    servers: &[Server<'_>],
-    neighbours: &[Interface],
-    networks: &BTreeSet<IpNet>,
-) -> BTreeSet<String> {
-    let is_public = |interface: &Interface, gets_elastic_ip: bool| {
-        networks.iter().any(|everywhere| match everywhere {
-            IpNet::V4(_) => interface.has_public_ipv4() || gets_elastic_ip,
-            IpNet::V6(_) => interface.has_ipv6(),
-        })
-    };
-    let members =
-        servers.iter().filter(|server| is_public(server.interface, !setup.group.elastic_ips.is_empty()));
-    let others = neighbours.iter().filter(|interface| is_public(interface, false));
-    let members = members.map(|server| server.name.to_string());
-    members.chain(others.map(|interface| interface.network_interface_id.clone())).collect()
-}
-
 /// Describes the access that the suggested rules would allow.
-fn caution(exposed: &BTreeSet<String>, opens_inbound: bool, opens_outbound: bool) -> String {
-    let (who, later) = if exposed.is_empty() {
+fn caution(exposed: &[String], opens_inbound: bool, opens_outbound: bool) -> String {
+    let (who, more) = if exposed.is_empty() {
         (
-            "every network with a route to the VPC".to_owned(),
-            ". So does the internet once one of them gets a public address",
+            "every network with a route to the VPC",
+            "So does the internet once one of them gets a public address".to_owned(),
         )
     } else {
-        (format!("the internet, through the public addresses of {},", list(exposed)), "")
+        ("the internet", format!("The reason: {}", exposed.join("; ")))
     };
     let inbound = opens_inbound.then(|| {
-        format!("{who} then reaches the service's ports of every instance in these groups, unless a network ACL stops it{later}")
+        format!("{who} then reaches the service's ports of every instance in these groups, unless a network ACL stops it. {more}")
     });
     let outbound =
         opens_outbound.then(|| "every instance in these groups may then connect to any address".to_owned());

@@ -9,6 +9,7 @@
 mod description;
 mod discovery;
 mod elastic;
+mod exposure;
 mod fault;
 mod files;
 mod groups;
@@ -19,6 +20,7 @@ mod script;
 mod setup;
 mod step;
 mod steps;
+mod untracked;
 mod zonal;
 
 use std::net::IpAddr;
@@ -79,6 +81,10 @@ pub struct Arguments {
     /// Where the clients are; 0.0.0.0/0 is the internet [default for a VIP: the VPC's CIDRs]
     #[arg(long, value_name = "CIDR")]
     clients: Vec<Cidr>,
+    /// End the security groups' connection tracking: also open the ports to 0.0.0.0/0, so that HAProxy has to limit the
+    /// clients. Refused while an interface in those groups has or would get a public address
+    #[arg(long)]
+    untracked: bool,
     /// A network from which operators run vipctl, for example for a drill. Also issues an operator's certificate
     #[arg(long, value_name = "CIDR")]
     operators: Vec<Cidr>,
@@ -129,6 +135,9 @@ struct Page<'a> {
     setup: &'a Setup,
     #[serde(skip_serializing_if = "Option::is_none")]
     security_groups: Option<&'a Review>,
+    /// The line for `haproxy.cfg` that admits only the clients. Set if the security groups no longer do that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    haproxy_filter: Option<String>,
     /// The configuration keys that have changed since the last run.
     changes: Vec<KeyChange>,
     warnings: Vec<String>,
@@ -154,6 +163,8 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     if let Some(done) = done {
         steps::check(&done.setup.group, &setup.group)?;
     }
+    let vpc = read_vpc(&setup, vpc, arguments);
+    untracked::check(&setup, &history.earlier(), vpc.as_ref().map_err(String::as_str), dir_word)?;
     let Survey { review, owner, gone } = survey(&setup, vpc, last.map(|run| &run.setup), arguments, dir_word);
     warnings.extend(review.iter().flat_map(|review| review.warnings.clone()));
     warnings.extend(script::warnings(&setup));
@@ -179,6 +190,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
         dir,
         setup: &run.setup,
         security_groups: review.as_ref(),
+        haproxy_filter: untracked::haproxy_filter(&run.setup),
         changes: last.map(changes).unwrap_or_default(),
         warnings,
         if_unfinished: commands(&history.reminders(&next)),
@@ -232,14 +244,23 @@ struct Survey {
     gone: Vec<Name>,
 }
 
-/// Reads the VPC, unless `vpc` has it already. A failure is no error, because the group can be set up without it.
-fn survey(setup: &Setup, vpc: Option<Vpc>, last: Option<&Setup>, arguments: &Arguments, dir: &str) -> Survey {
-    let vpc = match vpc {
+/// Reads the VPC, unless `vpc` has it already. Otherwise returns the reason: most clusters can be set up without it.
+fn read_vpc(setup: &Setup, vpc: Option<Vpc>, arguments: &Arguments) -> Result<Vpc, String> {
+    match vpc {
         Some(vpc) => Ok(vpc),
         None if arguments.offline => Err("--offline is set".to_owned()),
         None => setup.find_vpc().map_err(|error| error.to_string()),
-    };
-    let init = format!("vipctl init --dir {dir}{}", if arguments.offline { " --offline" } else { "" });
+    }
+}
+
+fn survey(
+    setup: &Setup,
+    vpc: Result<Vpc, String>,
+    last: Option<&Setup>,
+    arguments: &Arguments,
+    dir: &str,
+) -> Survey {
+    let init = format!("vipctl init --dir {dir}");
     let review = needs_review(setup, last, arguments)
         .then(|| groups::review(setup, vpc.as_ref().map_err(Clone::clone), &init));
     let vpc = vpc.ok().filter(|_| last.is_some());
@@ -299,13 +320,13 @@ fn newest(
 /// Returns true if this run should review the security groups. A group without VIPs needs no review, because only VIP
 /// traffic is forwarded.
 fn needs_review(setup: &Setup, last: Option<&Setup>, arguments: &Arguments) -> bool {
-    let is_asked = !arguments.ports.is_empty() || !arguments.clients.is_empty();
+    let is_asked = !arguments.ports.is_empty() || !arguments.clients.is_empty() || arguments.untracked;
     let has_news = last.is_none_or(|last| !script::covers(last, setup));
     (is_asked || has_news) && !setup.group.vips.is_empty()
 }
 
 fn summary(page: &Page<'_>) -> String {
-    let Page { dir, setup, security_groups, changes, warnings, .. } = page;
+    let Page { dir, setup, security_groups, haproxy_filter, changes, warnings, .. } = page;
     let group = &setup.group;
     let facts = [
         ("group", group.cluster.to_string()),
@@ -342,6 +363,11 @@ fn summary(page: &Page<'_>) -> String {
     if let Some(offer) = security_groups.and_then(|review| review.offer.as_ref()) {
         lines.push(format!("\noptional, to end the tracking; {}:", offer.caution));
         lines.extend(offer.commands.iter().map(|command| format!("  {}", render::clean(command))));
+    }
+    if let Some(filter) = haproxy_filter {
+        lines.push(format!(
+            "\nthe security groups admit everybody, so each frontend in haproxy.cfg needs this line before you run aws.sh:\n  {filter}"
+        ));
     }
     lines.join("\n") + "\n"
 }

@@ -51,6 +51,7 @@ pub fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Resul
         ("elastic_ips", words(&group.elastic_ips)),
         ("ports", words(&setup.ports)),
         ("clients", words(&setup.clients)),
+        ("untracked", words(&Vec::from_iter(setup.opened()))),
         ("operators", words(&setup.operators)),
         ("peer_port", group.peer_port().to_string()),
         ("admin_port", admin_port(&config).to_string()),
@@ -137,7 +138,7 @@ fn needs(setup: &Setup) -> BTreeSet<Need> {
     let mut needs: BTreeSet<Need> = group.hosts.iter().map(host).collect();
     needs.extend(group.vips.iter().copied().map(Need::Vip));
     needs.extend(setup.ports.iter().copied().map(Need::Port));
-    needs.extend(setup.clients.iter().map(|cidr| Need::Clients(cidr.0)));
+    needs.extend(setup.admitted().into_iter().map(Need::Clients));
     if let Ok(config) = configuration(setup) {
         needs.extend(setup.operators.iter().map(|cidr| Need::Operators(cidr.0, admin_port(&config))));
         let policies = iam_policy::texts(&policies(setup, &config)).unwrap_or_default();

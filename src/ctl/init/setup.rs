@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use vipd_config::bundle::{Group, Host};
 use vipd_config::iam::Whereabouts;
@@ -40,6 +40,9 @@ pub struct Setup {
     pub host_account: Option<String>,
     pub ports: Vec<u16>,
     pub clients: Vec<Cidr>,
+    /// Whether the operator has chosen to end the connection tracking, by opening `ports` to every address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub untracked: bool,
     pub operators: Vec<Cidr>,
     /// The home zone and member of each route table, for zonal routing. A table has an entry only if all its subnets
     /// are in one zone and that zone has a member.
@@ -133,6 +136,23 @@ impl Setup {
         Ok(Completed { setup: self, vpc, warnings })
     }
 
+    /// Returns `0.0.0.0/0` if the cluster has an IPv4 VIP, and `::/0` if it has an IPv6 VIP.
+    pub fn everywhere(&self) -> BTreeSet<IpNet> {
+        let all = [IpNet::from(Ipv4Net::default()), IpNet::from(Ipv6Net::default())];
+        all.into_iter().filter(|all| self.group.vips.iter().any(|vip| all.contains(&vip.ip()))).collect()
+    }
+
+    /// The networks to which `aws.sh` opens the ports only in order to end the tracking.
+    pub fn opened(&self) -> BTreeSet<IpNet> {
+        let is_opened = |all: &IpNet| self.untracked && !self.clients.contains(&Cidr(*all));
+        self.everywhere().into_iter().filter(is_opened).collect()
+    }
+
+    /// All networks to which `aws.sh` opens the ports.
+    pub fn admitted(&self) -> BTreeSet<IpNet> {
+        self.clients.iter().map(|cidr| cidr.0).chain(self.opened()).collect()
+    }
+
     pub fn cli(&self) -> Cli {
         Cli { region: self.region.clone(), profile: self.profile.clone() }
     }
@@ -189,6 +209,7 @@ impl Setup {
             host_account: None,
             ports: vec![],
             clients: vec![],
+            untracked: false,
             operators: vec![],
             homes: BTreeMap::new(),
         }
@@ -200,6 +221,7 @@ impl Setup {
         add(&mut self.group.route_tables, &arguments.route_tables);
         add(&mut self.ports, &arguments.ports);
         add(&mut self.clients, &arguments.clients);
+        self.untracked |= arguments.untracked;
         add(&mut self.operators, &arguments.operators);
         self.group.has_admin_port = !self.operators.is_empty();
         self.group.service_ports.clone_from(&self.ports);
@@ -396,6 +418,13 @@ impl Setup {
                 _ => "add one of the two. A cluster with only Elastic IPs has neither VIPs nor route tables",
             };
             return Err(Fault::new(key, format!("{key} is empty, and {option} is missing"), next));
+        }
+        if self.untracked && (self.group.vips.is_empty() || self.ports.is_empty()) {
+            return Err(Fault::new(
+                "setup.untracked",
+                "setup.untracked opens the ports of a VIP, and the cluster has no VIP or no port",
+                "add --vip and --port, or do without untracked",
+            ));
         }
         let configs = self.group.hosts.iter().map(|host| self.configuration(host));
         let configs = configs.collect::<Result<Vec<_>, _>>()?;

@@ -1,0 +1,81 @@
+//! The option `--untracked`, which ends the connection tracking by opening the service's ports to every address. The
+//! operator still means only the clients, so the option must never open a port to the internet.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::{IpNet, Ipv4Net};
+
+use super::discovery::Vpc;
+use super::exposure::Exposure;
+use super::setup::Setup;
+use super::words;
+use crate::error::{Error, Kind};
+
+/// Refuses `setup` unless its open rules are known to expose nothing. The rules of the `earlier` configurations may still
+/// exist. `vpc` is an `Err` with the reason if it was not read, and `dir` is quoted for a shell.
+pub fn check(setup: &Setup, earlier: &[&Setup], vpc: Result<&Vpc, &str>, dir: &str) -> Result<(), Error> {
+    let opened = setup.opened();
+    if opened.is_empty() {
+        return check_closed_first(setup, earlier, dir);
+    }
+    let unknown = |why: &str| {
+        let cause =
+            format!("setup.untracked needs a check for public addresses, and EC2 was not read: {why}");
+        Error::new(
+            Kind::Refused,
+            cause,
+            "run this again without --offline, with credentials that may read the VPC",
+        )
+    };
+    let exposure =
+        Exposure::read(setup, vpc.map_err(unknown)?).map_err(|error| unknown(&error.to_string()))?;
+    let exposed = exposure.to(&opened);
+    if !exposed.is_empty() {
+        let cause = format!(
+            "setup.untracked opens port {} to {}, which lets the internet in: {}",
+            words(&setup.ports),
+            words(&Vec::from_iter(opened)),
+            exposed.join("; ")
+        );
+        let next = if earlier.iter().any(|old| old.untracked) {
+            format!(
+                "to close the port, delete untracked from {dir}/group.toml, and run vipctl init --dir {dir}"
+            )
+        } else {
+            "do without untracked, and measure a move with vipctl drill".to_owned()
+        };
+        return Err(Error::new(Kind::Refused, cause, next));
+    }
+    exposure.subnets_unread.map_or(Ok(()), |error| Err(unknown(&error.to_string())))
+}
+
+/// Refuses Elastic IPs while an earlier open rule may exist, because `aws.sh --prune` removes it only as the last step.
+fn check_closed_first(setup: &Setup, earlier: &[&Setup], dir: &str) -> Result<(), Error> {
+    let internet = IpNet::from(Ipv4Net::default());
+    let is_left_open = earlier.iter().any(|old| old.opened().contains(&internet));
+    if !is_left_open || setup.group.elastic_ips.is_empty() || setup.admitted().contains(&internet) {
+        return Ok(());
+    }
+    Err(Error::new(
+        Kind::Refused,
+        format!(
+            "the rule for {internet} of setup.untracked may still exist, and would open the Elastic IPs to the internet"
+        ),
+        format!("first run vipctl init --dir {dir} without the Elastic IPs, and follow its steps"),
+    ))
+}
+
+/// The line for HAProxy's frontends that does what the security groups no longer do. It also admits the members' probes
+/// and the local health checks.
+pub fn haproxy_filter(setup: &Setup) -> Option<String> {
+    if setup.opened().is_empty() {
+        return None;
+    }
+    let clients = || setup.clients.iter().map(|cidr| cidr.0);
+    let hosts =
+        setup.group.hosts.iter().map(|host| host.address).chain([Ipv4Addr::LOCALHOST]).map(IpAddr::V4);
+    let others = hosts.filter(|host| !clients().any(|network| network.contains(host)));
+    let sources: Vec<String> =
+        clients().map(|network| network.to_string()).chain(others.map(|host| host.to_string())).collect();
+    Some(format!("tcp-request connection reject unless {{ src {} }}", sources.join(" ")))
+}

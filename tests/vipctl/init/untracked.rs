@@ -1,0 +1,140 @@
+//! `vipctl init --untracked`.
+
+use serde_json::{Value, json};
+
+use super::{HOSTS, Machine, OFFLINE, rule};
+
+const UNTRACKED: [&str; 2] = ["--port=80", "--untracked"];
+
+/// A VPC whose security groups track connections, and have only a private interface.
+fn private_vpc() -> Machine {
+    let machine = Machine::new().has_vpcs(&["vpc-1"], "abd", "0.0.0.0/0");
+    machine.has_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0"), rule("-1", 0, 0, "::/0")], &[]);
+    machine.answers("describe-subnets", &json!([subnet("MapPublicIpOnLaunch", false)]));
+    machine
+        .answers("describe-addresses", &json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10"}]));
+    machine
+}
+
+fn subnet(attribute: &str, value: bool) -> Value {
+    json!({"SubnetId": "subnet-a", "AvailabilityZone": "eu-west-1a", attribute: value})
+}
+
+fn add_neighbour(machine: &Machine, attribute: &str, value: &Value) {
+    let neighbour = json!({"NetworkInterfaceId": "eni-0f", "PrivateIpAddress": "10.0.1.99",
+        "AvailabilityZone": "eu-west-1a", "VpcId": "vpc-1", attribute: value});
+    machine.answers("neighbours", &json!([neighbour]));
+}
+
+fn add_public_neighbour(machine: &Machine) {
+    add_neighbour(machine, "PrivateIpAddresses", &json!([{"Association": {"PublicIp": "198.51.100.9"}}]));
+}
+
+fn delete_the_key(machine: &Machine) {
+    let path = machine.0.path().join("edge/group.toml");
+    let text = std::fs::read_to_string(&path).unwrap();
+    assert!(text.contains("untracked = true\n"), "{text}");
+    std::fs::write(path, text.replace("untracked = true\n", "")).unwrap();
+}
+
+#[tokio::test]
+async fn is_offered_but_not_the_default() {
+    let machine = private_vpc();
+    let (_, page) = machine.init(&[&HOSTS, &["--port=80"]]).await;
+    assert_eq!(page["security_groups"]["offer"]["commands"], json!(["vipctl init --dir edge --untracked"]));
+    assert!(page["haproxy_filter"].is_null() && machine.script().contains("\nuntracked=''\n"), "{page}");
+
+    let (code, page) = machine.init(&[&["--untracked"]]).await;
+    assert!(code == 0 && page["security_groups"]["tracks_clients"] == false, "{page}");
+    assert!(page["next"].to_string().contains("sh edge/aws.sh"), "{page}");
+    assert!(machine.script().contains("\nclients=10.0.0.0/16\nuntracked=0.0.0.0/0\n"));
+}
+
+#[tokio::test]
+async fn the_filter_admits_clients_and_probes() {
+    let (_, page) = private_vpc().init(&[&HOSTS, &UNTRACKED, &["--clients=10.0.2.0/23"]]).await;
+    assert_eq!(
+        page["haproxy_filter"],
+        "tcp-request connection reject unless { src 10.0.2.0/23 10.0.1.10 127.0.0.1 }"
+    );
+}
+
+#[tokio::test]
+async fn a_public_address_is_refused() {
+    let public_member = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    assert!(public_member.refusal(&[&HOSTS, &UNTRACKED]).await.contains("az-c has a public address"));
+
+    let machine = private_vpc();
+    let refusal =
+        machine.refusal(&[&HOSTS, &UNTRACKED, &["--vip=192.168.77.10", "--elastic-ip=eipalloc-01"]]).await;
+    assert!(refusal.contains("the members get Elastic IPs"), "{refusal}");
+
+    machine.answers("describe-subnets", &json!([subnet("MapPublicIpOnLaunch", true)]));
+    let refusal = machine.refusal(&[&HOSTS, &UNTRACKED]).await;
+    assert!(refusal.contains("az-a would get a public address from subnet-a"), "{refusal}");
+
+    add_public_neighbour(&machine);
+    assert!(machine.refusal(&[&HOSTS, &UNTRACKED]).await.contains("eni-0f has a public address"));
+}
+
+#[tokio::test]
+async fn the_group_of_a_witness_is_checked_too() {
+    let machine = private_vpc();
+    let script = machine.0.path().join("aws");
+    let own_group =
+        |text: String| text.replace(r#"{"GroupId":"sg-1"},{"GroupId":"sg-d"}"#, r#"{"GroupId":"sg-d"}"#);
+    machine.write_aws(&own_group(std::fs::read_to_string(script).unwrap()));
+    machine.init(&[&HOSTS[..2], &["--witness", HOSTS[2]], &UNTRACKED]).await;
+    let calls = std::fs::read_to_string(machine.0.path().join("calls")).unwrap();
+    assert!(calls.contains("NetworkInterfaces --filters Name=group-id,Values=sg-1,sg-d"), "{calls}");
+}
+
+#[tokio::test]
+async fn ipv6_addresses_count_only_for_an_ipv6_vip() {
+    let machine = private_vpc();
+    let ipv6: [&[&str]; 3] = [&HOSTS, &UNTRACKED, &["--vip=fd00:77::10", "--clients=2001:db8::/56"]];
+    machine.answers("describe-subnets", &json!([subnet("AssignIpv6AddressOnCreation", true)]));
+    assert!(machine.refusal(&ipv6).await.contains("az-a would get an IPv6 address from subnet-a"));
+    add_neighbour(&machine, "Ipv6Addresses", &json!([{"Ipv6Address": "2001:db8::9"}]));
+    assert!(machine.refusal(&ipv6).await.contains("eni-0f has an IPv6 address"));
+    assert_eq!(machine.init(&[&HOSTS, &UNTRACKED]).await.0, 0);
+}
+
+#[tokio::test]
+async fn is_refused_without_the_check() {
+    let machine = private_vpc();
+    let refusal = machine.refusal(&[&HOSTS, &UNTRACKED, &OFFLINE, &["--clients=10.0.0.0/16"]]).await;
+    assert!(refusal.contains("EC2 was not read: --offline"), "{refusal}");
+    assert!(machine.refusal(&[&HOSTS, &["--untracked"]]).await.contains("no VIP or no port"));
+    std::fs::remove_file(machine.0.path().join("describe-subnets")).unwrap();
+    assert!(machine.refusal(&[&HOSTS, &UNTRACKED]).await.contains("describe-subnets failed"));
+}
+
+#[tokio::test]
+async fn every_later_run_checks_again() {
+    let machine = private_vpc();
+    assert_eq!(machine.init(&[&HOSTS, &UNTRACKED]).await.0, 0);
+    add_public_neighbour(&machine);
+    let (code, page) = machine.init(&[]).await;
+    assert!(code == 4 && page.to_string().contains("delete untracked from edge/group.toml"), "{page}");
+
+    delete_the_key(&machine);
+    let (code, page) = machine.init(&[]).await;
+    assert!(code == 0 && page["next"].to_string().contains("aws.sh --prune"), "{page}");
+}
+
+#[tokio::test]
+async fn an_elastic_ip_waits_until_the_rule_is_gone() {
+    let machine = private_vpc();
+    let elastic_ip: [&[&str]; 1] = [&["--elastic-ip=eipalloc-01"]];
+    assert_eq!(machine.init(&[&HOSTS, &UNTRACKED]).await.0, 0);
+    assert_eq!(machine.init(&elastic_ip).await.0, 4);
+
+    delete_the_key(&machine);
+    assert_eq!(machine.init_without_steps(&[]).await.0, 0);
+    let (code, page) = machine.init_without_steps(&elastic_ip).await;
+    assert!(code == 4 && page.to_string().contains("may still exist"), "{page}");
+
+    assert_eq!(machine.init(&[]).await.0, 0);
+    assert_eq!(machine.init(&elastic_ip).await.0, 0);
+}

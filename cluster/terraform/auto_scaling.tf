@@ -5,11 +5,6 @@ locals {
   group_names = { for name, member in local.replaced : name => "vipd-${var.cluster}-${name}" }
 }
 
-data "aws_subnet" "member" {
-  for_each = local.replaced
-  id       = each.value.subnet_id
-}
-
 resource "aws_launch_template" "member" {
   for_each      = local.replaced
   name_prefix   = "${substr("vipd-${var.cluster}-${each.key}", 0, 90)}-"

@@ -43,6 +43,11 @@ check "hosts_start_vipd" {
   }
 }
 
+data "aws_subnet" "member" {
+  for_each = var.members
+  id       = each.value.subnet_id
+}
+
 resource "aws_network_interface" "member" {
   for_each        = var.members
   description     = "vipd ${var.cluster} ${each.key}"

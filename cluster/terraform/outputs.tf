@@ -60,6 +60,11 @@ output "vipd_toml" {
   }
 }
 
+output "haproxy_filter" {
+  description = "With untracked: the line for each frontend of haproxy.cfg that admits only the clients."
+  value       = local.haproxy_filter
+}
+
 output "elastic_ips" {
   description = "The public addresses for clients and DNS, in the order of vip.elastic_ips."
   value       = concat(data.aws_eip.given[*].public_ip, aws_eip.group[*].public_ip)

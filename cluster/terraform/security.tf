@@ -12,32 +12,15 @@ locals {
   internet_cidrs = coalesce(var.internet_cidrs, [])
   internet_ports = var.internet_ports == null ? var.service_ports : var.internet_ports
 
-  # One map for both lists, because EC2 refuses the same rule twice.
-  client_rules = merge(
+  # The networks that stand for everywhere: one for each IP version of the VIPs.
+  everywhere = distinct([for vip in var.vips : strcontains(vip, ":") ? "::/0" : "0.0.0.0/0"])
+
+  # One map for all rules, because EC2 refuses the same rule twice.
+  named_rules = merge(
     { for pair in setproduct(var.client_cidrs, var.service_ports) : "${pair[0]} ${pair[1]}" => pair },
     { for pair in setproduct(local.internet_cidrs, local.internet_ports) : "${pair[0]} ${pair[1]}" => pair },
   )
-
-  # AWS leaves a connection untracked only if its port is open to everywhere, and all outbound traffic is allowed. The
-  # outbound rules below do that, so they also allow forwarding.
-  tracked_families = distinct([
-    for pair in setproduct([for vip in var.vips : strcontains(vip, ":") ? "::/0" : "0.0.0.0/0"], var.service_ports) : pair[0]
-    if !contains(keys(local.client_rules), "${pair[0]} ${pair[1]}")
-  ])
-  has_public_address = local.has_elastic_ips || anytrue([for member in values(var.members) : member.associate_public_ip == true])
-}
-
-# Only a warning, because the remedy widens access.
-check "clients_are_not_tracked" {
-  assert {
-    condition = var.accept_connection_tracking || length(local.tracked_families) == 0
-    error_message = join(" ", [
-      "The security group tracks the clients' connections, so open connections may hang when the VIP moves.",
-      "To end the tracking, add ${join(" and ", local.tracked_families)} to client_cidrs, and limit the clients by network ACL.",
-      local.has_public_address ? "That opens service_ports to the internet, because members have public addresses." : "That opens service_ports to every network with a route to the members.",
-      "If vipctl drill shows that connections survive a move, accept_connection_tracking = true ends this warning.",
-    ])
-  }
+  client_rules = merge(local.named_rules, { for key, pair in local.untracking_rules : key => pair if var.untracked })
 }
 
 # Clients, by CIDR. Their own groups' egress rules must name the VIP by CIDR as well.
@@ -51,6 +34,12 @@ resource "aws_vpc_security_group_ingress_rule" "service" {
   from_port         = each.value[1]
   to_port           = each.value[1]
   tags              = var.tags
+  lifecycle {
+    precondition {
+      condition     = contains(keys(local.named_rules), each.key) || length(local.exposure) == 0
+      error_message = "untracked would open port ${each.value[1]} to the internet: ${join("; ", local.exposure)}. Remove untracked, and measure a move with vipctl drill."
+    }
+  }
 }
 
 # ICMP "too big" may come from any router. Without it, large responses hang on a path with a smaller MTU. For ICMP,

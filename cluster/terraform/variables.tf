@@ -137,6 +137,13 @@ variable "client_cidrs" {
   type        = list(string)
 }
 
+variable "untracked" {
+  description = "true ends the security group's connection tracking: service_ports are also opened to 0.0.0.0/0, or ::/0 for an IPv6 VIP. First add the output haproxy_filter to HAProxy's frontends. Every plan refuses this while an interface in the security group has or would get a public address."
+  type        = bool
+  default     = false
+  nullable    = false
+}
+
 variable "accept_connection_tracking" {
   description = "true ends the warning that the security group tracks the clients' connections. Set it once vipctl drill has shown that open connections survive a move, or if one of additional_security_group_ids opens service_ports to everywhere."
   type        = bool

@@ -4,6 +4,7 @@ usage: check.py made OUTPUTS   checks the resources, and moves a route and the E
        check.py plan <JSON     fails if the plan changes anything but what moto does not store
        check.py warned CHECK MODULE... <JSON   checks that the check of that name warns in exactly these modules
        check.py refused <JSON  compares the errors of a plan with REFUSALS
+       check.py untracked OUTPUTS   checks the open rules, and then puts an interface with a public address into their group
        check.py kept STATE N   checks that each serving member has N secondary addresses, among them those of the earlier STATE
 """
 
@@ -33,6 +34,8 @@ REFUSALS = [
     "vips has no route table",
     "internet_cidrs is for the clients of Elastic IPs",
     "internet_ports opens no port",
+    "untracked would open port 80 to the internet: the members get Elastic IPs.",
+    "untracked would open port 80 to the internet: the subnet of c assigns public addresses.",
 ]
 
 session = boto3.Session("test", "test", region_name="eu-west-1")
@@ -195,6 +198,18 @@ def kept(file: str, count: str) -> None:
         assert before <= now, (before, now)
 
 
+def untracked(file: str) -> None:
+    edge = json.loads(Path(file).read_text())["groups"]["value"]["edge"]
+    for port in (80, 443):
+        assert {("10.0.0.0/16", port), ("0.0.0.0/0", port)} <= client_rules(edge), client_rules(edge)
+    assert edge["haproxy_filter"].startswith("tcp-request connection reject unless { src 10.0.0.0/16 10.0."), edge
+    member = interface(edge["network_interfaces"]["bare"])
+    neighbour = ec2.create_network_interface(SubnetId=member["SubnetId"], Groups=[member["Groups"][0]["GroupId"]])["NetworkInterface"]
+    allocation = ec2.allocate_address(Domain="vpc")["AllocationId"]
+    ec2.associate_address(AllocationId=allocation, NetworkInterfaceId=neighbour["NetworkInterfaceId"])
+    print(neighbour["NetworkInterfaceId"])
+
+
 def refused() -> None:
     diagnostics = [line["diagnostic"] for line in map(json.loads, sys.stdin) if line["type"] == "diagnostic"]
     errors = sorted(one["detail"] for one in diagnostics if one["severity"] == "error")
@@ -223,4 +238,4 @@ def plan() -> None:
     assert not unexpected, "\n".join(unexpected)
 
 
-{"made": made, "plan": plan, "warned": warned, "refused": refused, "kept": kept}[sys.argv[1]](*sys.argv[2:])
+{"made": made, "plan": plan, "warned": warned, "refused": refused, "untracked": untracked, "kept": kept}[sys.argv[1]](*sys.argv[2:])

@@ -16,6 +16,11 @@ variable "client_cidr" {
   default = "10.0.0.0/16"
 }
 
+variable "untracked" {
+  type    = bool
+  default = false
+}
+
 provider "aws" {
   region                      = "eu-west-1"
   access_key                  = "test"
@@ -60,6 +65,7 @@ module "vipd" {
   source           = "../../cluster/terraform"
   vpc_id           = aws_vpc.all.id
   client_cidrs     = [var.client_cidr]
+  untracked        = var.untracked
   operator_cidrs   = ["10.0.9.0/24"]
   ami_id           = "ami-03cf127a"
   root_device_name = "/dev/sda1"

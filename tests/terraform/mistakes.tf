@@ -15,7 +15,15 @@ locals {
     vip_without_table       = { elastic_ip_count = 1 }
     clients_without_address = { internet_cidrs = ["0.0.0.0/0"] }
     ports_without_clients   = { internet_ports = [443] }
+    untracked_elastic_ip    = { untracked = true, elastic_ip_count = 1, route_table_ids = ["rtb-0a"] }
+    untracked_public_subnet = { untracked = true, subnet = aws_subnet.public.id }
   }
+}
+
+resource "aws_subnet" "public" {
+  vpc_id                  = aws_vpc.all.id
+  cidr_block              = "10.0.8.0/24"
+  map_public_ip_on_launch = true
 }
 
 module "mistake" {
@@ -34,7 +42,12 @@ module "mistake" {
   elastic_ip_allocation_ids = can(each.value.given) ? [aws_eip.given.allocation_id] : []
   internet_cidrs            = try(each.value.internet_cidrs, null)
   internet_ports            = try(each.value.internet_ports, null)
+  untracked                 = try(each.value.untracked, null)
+  service_ports             = [80]
   members = {
-    for index, name in ["a", "b", "c"] : name => { subnet_id = aws_subnet.member[index].id, private_ip = "10.0.${index + 1}.40" }
+    for index, name in ["a", "b", "c"] : name => {
+      subnet_id  = name == "c" && can(each.value.subnet) ? each.value.subnet : aws_subnet.member[index].id
+      private_ip = "10.0.${index + 1}.40"
+    }
   }
 }

@@ -1,8 +1,9 @@
-"""moto's server on loopback, with four corrections where it differs from AWS."""
+"""moto's server on loopback, with five corrections where it differs from AWS."""
 
 from typing import Any
 
 from moto.ec2.models.elastic_block_store import EBSBackend
+from moto.ec2.models.elastic_network_interfaces import NetworkInterface
 from moto.ec2.models.instances import Instance, InstanceBackend
 from moto.ec2.models.launch_templates import LaunchTemplateBackend
 from moto.ec2.responses.instances import InstanceResponse
@@ -10,6 +11,7 @@ from moto.server import main
 
 terminate, create_volume = Instance.terminate, EBSBackend.create_volume
 create_template, run = LaunchTemplateBackend.create_launch_template, InstanceBackend.run_instances
+filter_value = NetworkInterface.get_filter_value
 
 
 def terminate_and_free(instance: Instance) -> Any:
@@ -41,6 +43,12 @@ def run_on_interface_of_template(backend: InstanceBackend, *arguments: Any, **op
     return run(backend, *arguments, **options)
 
 
+def filter_value_with_public_ip(interface: NetworkInterface, name: str) -> Any:
+    """Interfaces can be selected by their public address."""
+    return (interface.public_ip or "") if name == "addresses.association.public-ip" else filter_value(interface, name)
+
+
+NetworkInterface.get_filter_value = filter_value_with_public_ip
 LaunchTemplateBackend.create_launch_template = create_template_as_given
 Instance.terminate, EBSBackend.create_volume = terminate_and_free, create_volume_of_image
 InstanceBackend.run_instances = run_on_interface_of_template

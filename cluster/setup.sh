@@ -3,7 +3,7 @@
 #   ./cluster/setup.sh haproxy iproute2 nftables python3-venv moto promtool firewalls cargo-deny cargo-fuzz released
 # Sourced: setup NAME...
 #
-# Names are Debian packages, except for eight. These go to ${XDG_CACHE_HOME:-~/.cache}/vipd and touch nothing else:
+# Names are Debian packages, except for these, which go to ${XDG_CACHE_HOME:-~/.cache}/vipd and touch nothing else:
 #   moto       a virtual environment with moto's EC2, against which the lab's own is checked
 #   awscli     another one with the AWS CLI, for the commands of docs/AWS.md; keepalived calls it in the failover benchmark
 #   promtool   Prometheus, its checks and its blackbox exporter, unpacked from Debian's packages, whose services must
@@ -13,6 +13,7 @@
 #   cargo-deny checks the dependencies against deny.toml; it is built from source, which takes a few minutes
 #   cargo-fuzz runs the fuzz targets; it is built from source too
 #   mdbook     builds the manual's site; it is built from source too
+#   debian-13  the image of the hosts on which tests/trial/booted runs the trial; building it takes five minutes, as root
 #   released   the previous release of vipd, from which the tests upgrade; it is built from the git history
 set -euo pipefail
 
@@ -173,6 +174,17 @@ setup_mdbook() {
     setup_cargo mdbook "$MDBOOK_VERSION"
 }
 
+setup_debian_13() {
+    local dir="${XDG_CACHE_HOME:-$HOME/.cache}/vipd/debian-13"
+    if [[ -d "$dir" ]]; then return 0; fi
+    setup_packages mmdebstrap debian-archive-keyring
+    echo "setup: building an image of Debian 13 in $dir (five minutes)" >&2
+    rm -rf --one-file-system "$dir.part"
+    mkdir -p "$(dirname "$dir")"
+    "$(dirname "${BASH_SOURCE[0]}")/../tests/trial/booted/image.sh" "$dir.part" >&2
+    mv "$dir.part" "$dir"
+}
+
 # Builds vipd and vipctl of the previous release, unless they exist.
 setup_released() {
     local root dir version commit
@@ -241,7 +253,7 @@ setup() {
         case "$name" in
         # Build scripts that were written for 0.4 name it. The package no longer needs it.
         cargo-deb) ;;
-        moto | awscli | promtool | firewalls | cargo-deny | cargo-fuzz | mdbook | released) own+=("$name") ;;
+        moto | awscli | promtool | firewalls | cargo-deny | cargo-fuzz | mdbook | debian-13 | released) own+=("$name") ;;
         *) packages+=("$name") ;;
         esac
     done

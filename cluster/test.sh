@@ -10,7 +10,7 @@ source cluster/setup.sh
 
 QUICK=(format build lints units)
 DEFAULT=(tools "${QUICK[@]}" simulation adapters demo packages programs e2e)
-RELEASE=("${DEFAULT[@]}" slow-e2e site benchmarks dependencies fuzz)
+RELEASE=("${DEFAULT[@]}" slow-e2e terraform trial site benchmarks dependencies fuzz)
 
 # These test targets need root or moto.
 ADAPTERS=(health lab model net relay)
@@ -65,6 +65,13 @@ run_e2e() {
 step_e2e() { VIPD_IGNORED='' run_e2e; }
 
 step_slow-e2e() { VIPD_IGNORED=--ignored run_e2e; }
+
+step_terraform() { ./cluster/scripts/terraform.sh; }
+
+step_trial() {
+    ./cluster/scripts/terraform.sh trial
+    ./cluster/scripts/terraform.sh booted
+}
 
 # In a network namespace, Chromium reaches nothing but the site's files.
 step_site() {

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Runs Terraform and OpenTofu against moto.
-#   ./cluster/scripts/terraform.sh          the module: validation by both, an upgrade from 0.4, a second plan, a fourth member,
-#                                           wrong arguments, a second Elastic IP, destroy
-#   ./cluster/scripts/terraform.sh trial    cluster/trial (tests/trial/moto.sh)
+# Runs the tests that need Terraform. They belong to the release tier, because the AWS provider takes 1.3 GB.
+#   ./cluster/scripts/terraform.sh          the module against moto: validation by Terraform and OpenTofu, an upgrade from 0.4, a
+#                                           second plan, a fourth member, wrong arguments, untracked, a second Elastic IP, destroy
+#   ./cluster/scripts/terraform.sh trial    cluster/trial against moto (tests/trial/moto.sh)
+#   ./cluster/scripts/terraform.sh booted [STEP...]    cluster/trial on booted Debian 13 hosts (tests/trial/booted), as root
 # Run the first after each change of the module, and commit tests/terraform/applied: tests/pack/terraform.rs compares that
-# with the module. The AWS provider takes 1.3 GB, so ./cluster/test.sh runs neither. They need micromamba, and ip (iproute2).
+# with the module. They need micromamba, and ip (iproute2).
 set -euo pipefail
 export LC_ALL=C
 cd "$(dirname "$0")/../.."
@@ -26,10 +27,16 @@ if [ "${1:-}" != --isolated ]; then
         echo "${packages[*]}" >"$cache/terraform/version"
     fi
     package=''
-    if [ "${1:-}" = trial ]; then
+    if [ "${1:-}" = trial ] || [ "${1:-}" = booted ]; then
         export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/cluster/scripts/rustc.sh}"
         cargo build --workspace --bins
         package="$(./cluster/deb/build.sh dev "${CARGO_TARGET_DIR:-target}/tmp/deb")"
+    fi
+    if [ "${1:-}" = booted ]; then
+        ./cluster/setup.sh haproxy nftables ethtool procps systemd-container debian-13
+        target="$(realpath "${CARGO_TARGET_DIR:-target}")"
+        PATH="$target/debug:$cache/terraform/bin:$PATH" CHECKPOINT_DISABLE=1 \
+            exec tests/trial/booted/run.sh "$cache/debian-13" "$package" "$target/test-logs/booted" "${@:2}"
     fi
     # Without a network, no call can reach a real account.
     exec unshare --map-root-user --net ./cluster/scripts/terraform.sh --isolated "$package"
@@ -40,6 +47,7 @@ repository="$PWD"
 work="$(mktemp -d)"
 export PATH="$cache/terraform/bin:$cache/moto/bin:$PATH" TF_CLI_CONFIG_FILE="$work/terraformrc" TF_IN_AUTOMATION=1
 export CHECKPOINT_DISABLE=1 AWS_EC2_METADATA_DISABLED=true AWS_ENDPOINT_URL=http://127.0.0.1:5000
+export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_DEFAULT_REGION=eu-west-1
 printf 'provider_installation {\n  filesystem_mirror { path = "%s" }\n}\n' "$cache/terraform/plugins" >"$TF_CLI_CONFIG_FILE"
 terraform fmt -check -diff cluster/terraform cluster/trial tests/terraform
 cp -r --parents cluster/terraform tests/terraform "$work"
@@ -99,6 +107,11 @@ step "a new address" plan -refresh=false -var bare_host=11
 grep -qF 'module.vipd.aws_instance.member["bare"] will be replaced' "$work/step.log"
 grep -qF 'module.vipd.aws_network_interface.member["bare"] will be replaced' "$work/step.log"
 sed -n '/module.vipd.aws_network_interface.member\["bare"\] will/,/^$/p' "$work/step.log" | grep -q '"10.0.3.11"'
+step "the end of the tracking" apply -auto-approve -var untracked=true -target module.vipd.aws_vpc_security_group_ingress_rule.service
+neighbour="$(python check.py untracked outputs.json)"
+if step "a public neighbour" plan -refresh=false -var untracked=true 2>/dev/null; then false; fi
+tr -s ' \n' ' ' <"$work/step.log" | grep -qF "to the internet: $neighbour has a public address"
+"$cache/awscli/bin/aws" ec2 delete-network-interface --network-interface-id "$neighbour"
 cp terraform.tfstate earlier.json
 step "a second Elastic IP" apply -auto-approve -var elastic_ip_count=2 -target module.public.aws_network_interface.member
 python check.py kept earlier.json 2

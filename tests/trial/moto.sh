@@ -10,7 +10,7 @@ trap '(($? == 0)) || { set +e; trap - ERR; tail -n 15 said ./*/logs/{boot,destro
 trial="$(cd "$(dirname "$0")/../../cluster/trial" && pwd)"
 package="$1"
 cd "$(mktemp -d -p .)"
-export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_DEFAULT_REGION=eu-west-1 AWS_DEFAULT_OUTPUT=text
+export AWS_DEFAULT_OUTPUT=text
 export PATH="$PWD/bin:$PATH"
 mkdir bin
 # It hangs while the file `hang` exists, and otherwise only answers the trial's first call.

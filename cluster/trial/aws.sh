@@ -76,7 +76,10 @@ apply() {
             next_word=$((SECONDS + 60))
         fi
     done
-    wait $! || give_up "Terraform could not create the hosts: see logs/boot.log"
+    if ! wait $!; then
+        if grep -q 'request send failed' "$dir/logs/boot.log"; then break_off "Terraform did not reach AWS: see logs/boot.log"; fi
+        give_up "Terraform could not create the hosts: see logs/boot.log"
+    fi
     trap 'exit $INTERRUPTED' INT TERM HUP
 }
 
@@ -89,14 +92,24 @@ write_variables() {
 # fact PATH: a value of main.tf's output.
 fact() { jq -er "$1" "$dir/private/facts.json"; }
 
-site_create() {
+make_certificates() {
     local member private="$dir/private"
     rm -rf "$private/pki"
     dpkg-deb --extract "$package" "$private/package"
     "$private/package/usr/bin/vipctl" certs init --cluster "$id" --dir "$private/pki"
     "$private/package/usr/bin/vipctl" certs issue operator trial --dir "$private/pki"
     for member in "${MEMBERS[@]}"; do "$private/package/usr/bin/vipctl" certs issue member "$member" --dir "$private/pki"; done
-    write_variables
+}
+
+site_create() {
+    local private="$dir/private"
+    # A second attempt keeps the CA and the deadline, because some hosts may have them already.
+    if [[ -e "$private/trial/terraform.tfstate" ]]; then
+        site_await_api
+    else
+        make_certificates
+        write_variables
+    fi
     apply
     "$terraform" -chdir="$private/trial" output -json facts >"$private/facts.json"
 }
@@ -280,9 +293,10 @@ terminate_host() { aws ec2 terminate-instances --instance-ids "$lost"; }
 
 # Returns when the termination hook has been completed, or has timed out. Sets `hook_began`.
 scale_in() {
+    hook_began=$SECONDS
     aws autoscaling terminate-instance-in-auto-scaling-group --instance-id "$lost" --no-should-decrement-desired-capacity
     within 180 has_reached_hook
-    hook_began=$SECONDS
+    if ! has_passed_hook; then hook_began=$SECONDS; fi
     within 180 has_passed_hook
 }
 
@@ -326,15 +340,19 @@ try_scripts() {
     if answer="$(aws ec2 create-route --route-table-id "$(fact .table)" --destination-cidr-block "$VIP/32" \
         --network-interface-id "$(route_target "$VIP")" 2>&1)"; then
         record repeat true accepted
-    else
+    elif [[ "$answer" == *"An error occurred"* ]]; then
         record repeat false "$answer"
+    else
+        break_off "this machine did not reach AWS"
     fi
     # shellcheck disable=SC2046
     if "$dir/private/package/usr/bin/vipctl" init $(fact '.members[].address') --vpc "$(fact .vpc)" --vip "$second" \
         --route-table "$(fact .table)" --port 8080 --cluster "$id" --dir "$files" &&
         sh "$files/aws.sh" && sh "$files/aws.sh" && [[ -n "$(route_target "$second")" ]] &&
-        sh "$files/aws-undo.sh" --yes && sh "$files/aws-undo.sh" --yes && [[ -z "$(route_target "$second")" ]]; then
+        sh "$files/aws-undo.sh" --yes && sh "$files/aws-undo.sh" --yes && answer="$(route_target "$second")" && [[ -z "$answer" ]]; then
         record scripts true "they did"
+    elif grep -qsE 'Could not connect to the endpoint|timeout on endpoint' "$dir/logs/$step.log"; then
+        break_off "this machine did not reach AWS"
     else
         record scripts false "see logs/scripts.log"
     fi

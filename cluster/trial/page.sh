@@ -21,7 +21,7 @@ isolation|isolation|A route leaves an isolated host quickly|2500 ms; up to 4000 
 elastic-ip|elastic_ip|Packets follow a moved Elastic IP soon|the new member answers within 8000 ms
 zonal|zonal|Zonal routing finds the tables' zones, and a drain breaks nothing|3 members serve; none breaks
 notice|scale_in|Auto Scaling announces a termination, and the clients leave that host|no gap; at most 1 hangs
-hook|scale_in|That host completes its lifecycle hook|before the hook's 90 s are over
+hook|scale_in|That host completes its lifecycle hook|within 75 s; it times out after 90
 successor|scale_in|Its successor gets the interface and joins|within 20 minutes
 successor-of-dead|dead_host|The successor of a dead host joins|within 20 minutes
 repeat|scripts|\`CreateRoute\` accepts a route that exists|it does

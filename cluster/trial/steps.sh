@@ -100,7 +100,9 @@ clients_run() { (($(on_client ss -Htn state established dst "$VIP" | wc -l) >= 1
 # jq expression HOLDS. Sets fault_began and fault_ended for the steps that also judge a duration.
 measure() {
     local seen="$dir/logs/$1.json" watch
-    ctl -o json drill --port "$PORT" --vip "$VIP" --watch "$3s" >"$seen" &
+    # The watch of an attempt that broke off may still run, and its connections would pass for this one's.
+    flock "$dir/private/watch.lock" true
+    { flock 8 && ctl -o json drill --port "$PORT" --vip "$VIP" --watch "$3s"; } 8>"$dir/private/watch.lock" >"$seen" &
     watch=$!
     within 20 clients_run
     fault_began=$SECONDS
@@ -272,7 +274,8 @@ step_scale_in() {
     own "$REPLACED"
     prepare_to_lose "$REPLACED"
     measure notice "$NO_OUTAGE"' and (.moves[0].reason | contains("notice"))' "$SHUTDOWN_S" scale_in "$REPLACED"
-    record hook "$(jq -n "$fault_ended - $hook_began < 90")" "after $((fault_ended - hook_began)) s"
+    # Both times come from polling, so the hook's timeout of 90 s may read as a few seconds less.
+    record hook "$(jq -n "$fault_ended - $hook_began <= 75")" "after $((fault_ended - hook_began)) s"
     await_successor successor
 }
 

@@ -96,6 +96,18 @@ fn it_outlasts_a_lost_network() {
 }
 
 #[test]
+fn a_repeated_apply_keeps_the_ca() {
+    let before = r#"if [[ $call == tofu*" apply "* ]]; then
+            touch "${1#-chdir=}/terraform.tfstate"
+            echo "ca $(cksum <"${1#-chdir=}/../pki/ca.pem")" >>"$WORLD/calls"
+            if first applied 1; then echo 'Error: request send failed' && exit 1; fi
+        fi"#;
+    let run = trial(before, &[]);
+    let cas: Vec<_> = run.calls.lines().filter(|line| line.starts_with("ca ")).collect();
+    assert!(run.code == Some(0) && cas.len() == 2 && cas[0] == cas[1], "{cas:?}: {}", run.terminal);
+}
+
+#[test]
 fn an_unfit_account_is_refused_early() {
     let quota = |code: &str| format!("if [[ $call == *{code}* ]]; then echo 3.0; exit; fi");
     let busy = r"if [[ $call == *CoreCount* ]]; then printf 'm5.large 13 2\np3.large 8 2\n'; exit; fi";

@@ -123,6 +123,11 @@ fn the_offered_commands_end_the_tracking() {
     moto.script("init.py", &["expose"]);
     let said = operate(&lab, &["sh", "-c", "! sh edge/aws.sh 2>&1"]);
     assert!(said.contains("to the internet: delete untracked"), "{said}");
+    operate(&lab, &["sed", "-i", "/^untracked/d", "edge/group.toml"]);
+    operate(&lab, &INIT);
+    operate(&lab, &["sh", "edge/aws.sh"]);
+    let rules = moto.script("init.py", &["show"])["rules"].to_string();
+    assert!(rules.contains("tcp 80 10.0.0.0/16") && !rules.contains("tcp 80 0.0.0.0/0"), "{rules}");
 }
 
 #[test]

@@ -6,17 +6,13 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::json;
 use tempfile::TempDir;
-use vipd::bundle::Bundle;
+use vipd_config::bundle::Bundle;
 
 use super::*;
 
-#[path = "init/changes.rs"]
 mod changes;
-#[path = "init/directory.rs"]
 mod directory;
-#[path = "init/undo.rs"]
 mod undo;
-#[path = "init/untracked.rs"]
 mod untracked;
 
 const HOSTS: [&str; 3] = ["10.0.1.10", "10.0.2.10", "10.0.3.10"];
@@ -99,7 +95,7 @@ impl Machine {
         page["error"].to_string()
     }
 
-    fn configuration(&self, member: &str) -> vipd::config::Config {
+    fn configuration(&self, member: &str) -> vipd_config::Config {
         let bundle = self.bundle(member);
         bundle.group.check(&bundle.member).unwrap()
     }
@@ -289,6 +285,7 @@ async fn an_elastic_ip_beside_a_vip_opens_no_port_to_the_internet() {
 #[tokio::test]
 async fn init_judges_tracking_and_forwarding_by_all_groups_of_a_host() {
     let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    machine.answers("neighbours", &json!([]));
     let all = || vec![rule("-1", 0, 0, "0.0.0.0/0")];
     let web = || vec![rule("tcp", 80, 443, "0.0.0.0/0")];
     let tunnel = || rule("udp", 7400, 7400, "sg-1");
@@ -342,33 +339,31 @@ async fn init_judges_tracking_and_forwarding_by_all_groups_of_a_host() {
 }
 
 #[tokio::test]
-async fn the_offer_names_each_family_and_the_public_hosts() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+async fn the_offer_covers_both_ip_versions() {
+    let machine = Machine::new().has_vpcs(&["vpc-1"], "abd", "0.0.0.0/0");
     machine.has_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
     let (_, page) = machine.init(&[&HOSTS, &["--port=80", "--vip=192.168.77.10", "--vip=fd00:77::10"]]).await;
     let offer = &page["security_groups"]["offer"];
     let commands = json!([
-        "vipctl init --dir edge --clients 0.0.0.0/0 --clients ::/0",
+        "vipctl init --dir edge --untracked",
         "aws ec2 authorize-security-group-egress --region eu-west-1 --group-id sg-1 --ip-permissions \
          'IpProtocol=-1,Ipv6Ranges=[{CidrIpv6=::/0}]'",
     ]);
     assert_eq!(offer["commands"], commands, "{page}");
-    assert!(offer["caution"].to_string().contains("The reason: az-c has a public address"), "{page}");
+
 }
 
 #[tokio::test]
-async fn the_offer_names_a_public_neighbour() {
+async fn a_public_neighbour_prevents_the_offer() {
     let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
     machine.has_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
     let neighbour = |id, address| json!({"NetworkInterfaceId": id, "PrivateIpAddress": "10.0.1.99", "AvailabilityZone": "eu-west-1a", "VpcId": "vpc-1", "PrivateIpAddresses": [address]});
     let public = json!({"Association": {"PublicIp": "198.51.100.9"}});
     machine.answers("neighbours", &json!([neighbour("eni-0d", public), neighbour("eni-0e", json!({}))]));
     let (_, page) = machine.init(&[&HOSTS, &["--port=80"]]).await;
-    let caution = page["security_groups"]["offer"]["caution"].to_string();
-    assert!(
-        caution.starts_with("\"the internet then") && caution.ends_with("eni-0d has a public address\""),
-        "{page}"
-    );
+    assert!(page["security_groups"]["offer"].is_null(), "{page}");
+    let warning = "ending the tracking would let the internet in: eni-0d has a public address";
+    assert!(page["warnings"].as_array().unwrap().contains(&json!(warning)), "{page}");
 }
 
 #[tokio::test]

@@ -61,7 +61,7 @@ undo() {
 
 # The newest comes first, because it may depend on older ones.
 things=$(sed -n '1!G;h;$p' "$added" | while read -r thing; do
-    case $thing in '' | account* | region* | host*) continue ;; esac
+    case $thing in '' | account* | region* | host* | untracked*) continue ;; esac
     printf '%s\n' "$kept" | grep -qxF "$thing" || echo "$thing"
 done)
 if [ -z "$things" ]; then echo "removals: 0"; exit; fi
@@ -84,7 +84,7 @@ while read -r thing; do
     *NotFound* | *NoSuchEntity*) ;;
     *) echo "error: $(in_words "$thing") stays: $error" >&2; failed=$((failed + 1)); continue ;;
     esac
-    grep -vxF "$thing" "$added" >"$added.new" || [ $? = 1 ]
+    grep -vxF -e "$thing" -e "untracked $thing" "$added" >"$added.new" || [ $? = 1 ]
     mv "$added.new" "$added"
     removed=$((removed + 1))
     echo "removed $(in_words "$thing")"

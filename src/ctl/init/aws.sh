@@ -105,6 +105,12 @@ give_addresses() {
     for address in $present $assigned; do need "address $1 $address"; done
 }
 
+# allow_untracked PORT NETWORK: like allow, and marks the rule if it is this script's own.
+allow_untracked() {
+    allow tcp "$1" "$2"
+    if grep -qxF "rule $group $rule" "$dir/aws.added"; then record "untracked rule $group $rule"; fi
+}
+
 # refuse_public GROUP NETWORK: fails if a rule for NETWORK, which is everywhere, would open an interface to the internet.
 refuse_public() {
     case $2 in *:*) is_public=Ipv6Addresses ;; *) is_public='PrivateIpAddresses[?Association]' ;; esac
@@ -186,12 +192,17 @@ groups=$(printf '%s\n' $groups | sort -u)
 for group in $groups; do
     for source in $groups $outside; do allow tcp "$peer_port" "$source"; done
     for source in $groups; do allow udp "$peer_port" "$source"; done
-    for port in $ports; do for source in $clients $untracked $groups; do allow tcp "$port" "$source"; done; done
+    for port in $ports; do for source in $clients $groups; do allow tcp "$port" "$source"; done; done
+    for port in $ports; do for source in $untracked; do allow_untracked "$port" "$source"; done; done
     for source in $operators; do allow tcp "$admin_port" "$source"; done
     # ICMP "too big" may come from any router. Without it, large responses hang on a path with a smaller MTU.
     allow icmp 3 0.0.0.0/0 4
     allow icmpv6 2 ::/0 0
 done
+
+# A former rule of untracked does not wait for --prune. The clients do not need it, and the next steps may bring an Elastic IP.
+former=$(sed -n 's/^untracked //p' "$dir/aws.added" | grep -vxF "$needed" || true)
+[ -z "$former" ] || grep -vxF "$former" "$dir/aws.added" | sh "$dir/aws-undo.sh" --except-stdin
 
 for table in $tables; do
     target=$first

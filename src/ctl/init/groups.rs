@@ -102,20 +102,19 @@ fn judge(setup: &Setup, servers: &[Server<'_>], exposure: &Exposure, init: &str)
     } else {
         Some(!tracking.is_empty())
     };
-    let offer = (!tracking.is_empty()).then(|| {
-        warnings.push(format!(
-            "the security groups of {} track the clients' connections, {RISK}",
-            list(&tracking)
-        ));
-        let outbound =
-            closed_outbound.iter().map(|(group, everywhere)| open_outbound(setup, group, *everywhere));
+    let mut offer = None;
+    if !tracking.is_empty() {
+        warnings.push(format!("the security groups of {} track the clients' connections, {RISK}", list(&tracking)));
         let exposed = exposure.to(&closed_inbound);
-        let inbound = open_inbound(init, &closed_inbound, !exposed.is_empty());
-        Offer {
-            caution: caution(&exposed, !closed_inbound.is_empty(), !closed_outbound.is_empty()),
-            commands: inbound.into_iter().chain(outbound).collect(),
+        if exposed.is_empty() {
+            let inbound = (!closed_inbound.is_empty()).then(|| format!("{init} --untracked"));
+            let outbound = closed_outbound.iter().map(|(group, everywhere)| open_outbound(setup, group, *everywhere));
+            let caution = caution(inbound.is_some(), !closed_outbound.is_empty());
+            offer = Some(Offer { caution, commands: inbound.into_iter().chain(outbound).collect() });
+        } else {
+            warnings.push(format!("ending the tracking would let the internet in: {}", exposed.join("; ")));
         }
-    });
+    }
     let obstacles = forwarding_obstacles(setup, servers);
     let allows_forwarding = Some(obstacles.is_empty());
     warnings.extend(obstacles);
@@ -130,8 +129,8 @@ fn without_rules(setup: &Setup, why: &str, init: &str) -> Review {
          fail. The groups {} track the clients' connections, {RISK}",
         if closed.is_empty() { "may" } else { "probably" }
     );
-    let offer = open_inbound(init, &closed, false).filter(|_| !setup.ports.is_empty());
-    let offer = offer.map(|command| Offer { caution: caution(&[], true, false), commands: vec![command] });
+    let offer = (!closed.is_empty() && !setup.ports.is_empty())
+        .then(|| Offer { caution: caution(true, false), commands: vec![format!("{init} --untracked")] });
     Review { tracks_clients: None, allows_forwarding: None, offer, warnings: vec![warning] }
 }
 
@@ -194,14 +193,6 @@ impl Server<'_> {
     }
 }
 
-/// The command that opens the ports to `networks`. If that exposes an interface, `--untracked` would be refused, and the
-/// operator has to name the internet as a client.
-fn open_inbound(init: &str, networks: &BTreeSet<IpNet>, exposes: bool) -> Option<String> {
-    let as_clients = || networks.iter().map(|network| format!(" --clients {network}")).collect();
-    let options: String = if exposes { as_clients() } else { " --untracked".to_owned() };
-    (!networks.is_empty()).then(|| format!("{init}{options}"))
-}
-
 fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
     let ranges = match everywhere {
         IpNet::V4(_) => format!("IpRanges=[{{CidrIp={everywhere}}}]"),
@@ -216,20 +207,12 @@ fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
 }
 
 /// Describes the access that the suggested rules would allow.
-fn caution(exposed: &[String], opens_inbound: bool, opens_outbound: bool) -> String {
-    let (who, more) = if exposed.is_empty() {
-        (
-            "every network with a route to the VPC",
-            "So does the internet once one of them gets a public address".to_owned(),
-        )
-    } else {
-        ("the internet", format!("The reason: {}", exposed.join("; ")))
-    };
-    let inbound = opens_inbound.then(|| {
-        format!("{who} then reaches the service's ports of every instance in these groups, unless a network ACL stops it. {more}")
-    });
-    let outbound =
-        opens_outbound.then(|| "every instance in these groups may then connect to any address".to_owned());
+fn caution(opens_inbound: bool, opens_outbound: bool) -> String {
+    let inbound = opens_inbound.then_some(
+        "every network with a route to the VPC then reaches the service's ports of every instance in these groups, unless \
+         a network ACL stops it. So does the internet once one of them gets a public address",
+    );
+    let outbound = opens_outbound.then_some("every instance in these groups may then connect to any address");
     Vec::from_iter(inbound.into_iter().chain(outbound)).join("; ")
 }
 

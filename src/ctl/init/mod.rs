@@ -164,7 +164,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
         steps::check(&done.setup.group, &setup.group)?;
     }
     let vpc = read_vpc(&setup, vpc, arguments);
-    untracked::check(&setup, &history.earlier(), vpc.as_ref().map_err(String::as_str), dir_word)?;
+    untracked::check(&setup, last.map(|run| &run.setup), vpc.as_ref().map_err(String::as_str), dir_word)?;
     let Survey { review, owner, gone } = survey(&setup, vpc, last.map(|run| &run.setup), arguments, dir_word);
     warnings.extend(review.iter().flat_map(|review| review.warnings.clone()));
     warnings.extend(script::warnings(&setup));

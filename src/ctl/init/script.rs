@@ -60,7 +60,7 @@ pub fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Resul
     ];
     let variables = variables.map(|(name, value)| format!("{name}={}\n", shell_word(&value))).concat();
     let purpose = "# Prepares AWS for a vipd cluster, and lists in aws.added what it has added. You can run it again.\n\
-                   # It deletes nothing. With --prune it also removes what it has added and the cluster no longer needs.";
+                   # It deletes only former rules of untracked. With --prune it removes all that it has added and the cluster no longer needs.";
     Ok(format!("{}{variables}\n{}", head(setup, purpose), include_str!("aws.sh")))
 }
 

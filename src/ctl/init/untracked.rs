@@ -3,20 +3,18 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::{IpNet, Ipv4Net};
-
 use super::discovery::Vpc;
 use super::exposure::Exposure;
 use super::setup::Setup;
 use super::words;
 use crate::error::{Error, Kind};
 
-/// Refuses `setup` unless its open rules are known to expose nothing. The rules of the `earlier` configurations may still
-/// exist. `vpc` is an `Err` with the reason if it was not read, and `dir` is quoted for a shell.
-pub fn check(setup: &Setup, earlier: &[&Setup], vpc: Result<&Vpc, &str>, dir: &str) -> Result<(), Error> {
+/// Refuses `setup` unless its open rules are known to expose nothing. `last` is the configuration of the previous run.
+/// `vpc` is an `Err` with the reason if it was not read, and `dir` is quoted for a shell.
+pub fn check(setup: &Setup, last: Option<&Setup>, vpc: Result<&Vpc, &str>, dir: &str) -> Result<(), Error> {
     let opened = setup.opened();
     if opened.is_empty() {
-        return check_closed_first(setup, earlier, dir);
+        return Ok(());
     }
     let unknown = |why: &str| {
         let cause =
@@ -37,7 +35,7 @@ pub fn check(setup: &Setup, earlier: &[&Setup], vpc: Result<&Vpc, &str>, dir: &s
             words(&Vec::from_iter(opened)),
             exposed.join("; ")
         );
-        let next = if earlier.iter().any(|old| old.untracked) {
+        let next = if last.is_some_and(|last| last.untracked) {
             format!(
                 "to close the port, delete untracked from {dir}/group.toml, and run vipctl init --dir {dir}"
             )
@@ -47,22 +45,6 @@ pub fn check(setup: &Setup, earlier: &[&Setup], vpc: Result<&Vpc, &str>, dir: &s
         return Err(Error::new(Kind::Refused, cause, next));
     }
     exposure.subnets_unread.map_or(Ok(()), |error| Err(unknown(&error.to_string())))
-}
-
-/// Refuses Elastic IPs while an earlier open rule may exist, because `aws.sh --prune` removes it only as the last step.
-fn check_closed_first(setup: &Setup, earlier: &[&Setup], dir: &str) -> Result<(), Error> {
-    let internet = IpNet::from(Ipv4Net::default());
-    let is_left_open = earlier.iter().any(|old| old.opened().contains(&internet));
-    if !is_left_open || setup.group.elastic_ips.is_empty() || setup.admitted().contains(&internet) {
-        return Ok(());
-    }
-    Err(Error::new(
-        Kind::Refused,
-        format!(
-            "the rule for {internet} of setup.untracked may still exist, and would open the Elastic IPs to the internet"
-        ),
-        format!("first run vipctl init --dir {dir} without the Elastic IPs, and follow its steps"),
-    ))
 }
 
 /// The line for HAProxy's frontends that does what the security groups no longer do. It also admits the members' probes

@@ -131,10 +131,9 @@ async fn an_elastic_ip_waits_until_the_rule_is_gone() {
     assert_eq!(machine.init(&elastic_ip).await.0, 4);
 
     delete_the_key(&machine);
-    assert_eq!(machine.init_without_steps(&[]).await.0, 0);
-    let (code, page) = machine.init_without_steps(&elastic_ip).await;
-    assert!(code == 4 && page.to_string().contains("may still exist"), "{page}");
-
-    assert_eq!(machine.init(&[]).await.0, 0);
-    assert_eq!(machine.init(&elastic_ip).await.0, 0);
+    let (code, page) = machine.init(&elastic_ip).await;
+    let steps = page["next"].as_array().unwrap();
+    let closes = steps.iter().position(|step| step == "sh edge/aws.sh");
+    let installs = steps.iter().position(|step| step.to_string().contains("--wait"));
+    assert!(code == 0 && closes.is_some() && closes < installs, "{page}");
 }

@@ -36,12 +36,16 @@ resource "aws_vpc_security_group_ingress_rule" "service" {
   tags              = var.tags
   lifecycle {
     precondition {
-      condition     = contains(keys(local.named_rules), each.key) ? true : length(local.expected_exposure) == 0
-      error_message = "untracked would open port ${each.value[1]} to the internet: ${join("; ", local.expected_exposure)}. Remove untracked, and measure a move with vipctl drill."
+      condition     = contains(keys(local.named_rules), each.key) ? true : length(local.exposed_by_arguments) == 0
+      error_message = "untracked would open port ${each.value[1]} to the internet: ${join("; ", local.exposed_by_arguments)}. Remove untracked."
     }
     precondition {
-      condition     = contains(keys(local.named_rules), each.key) ? true : length(local.found_exposure) == 0
-      error_message = "untracked opens port ${each.value[1]} to the internet: ${join("; ", local.found_exposure)}. Remove untracked, or that address."
+      condition     = contains(keys(local.named_rules), each.key) ? true : length(local.exposed_by_subnets) == 0
+      error_message = "untracked would open port ${each.value[1]} to the internet: ${join("; ", local.exposed_by_subnets)}. Remove untracked."
+    }
+    precondition {
+      condition     = contains(keys(local.named_rules), each.key) ? true : length(local.exposed_interfaces) == 0
+      error_message = "untracked would open port ${each.value[1]} to the internet: ${join("; ", local.exposed_interfaces)}. Remove untracked."
     }
   }
 }

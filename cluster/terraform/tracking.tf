@@ -9,22 +9,19 @@ locals {
   }
   untracking_cidrs = distinct([for pair in values(local.untracking_rules) : pair[0]])
 
-  # Why those rules would let the internet in. The two lists are apart because the first is known to the first plan, and
-  # the second only when the security group exists.
-  expected_exposure = concat(
-    contains(local.untracking_cidrs, "0.0.0.0/0") ? local.expected_ipv4 : [],
-    contains(local.untracking_cidrs, "::/0") ? local.expected_ipv6 : [],
+  # Why those rules would let the internet in. The lists are apart because Terraform postpones the check of a list until it
+  # knows all of it. The first is known to every plan.
+  opens_ipv4 = contains(local.untracking_cidrs, "0.0.0.0/0")
+  opens_ipv6 = contains(local.untracking_cidrs, "::/0")
+  exposed_by_arguments = concat(
+    local.opens_ipv4 && local.has_elastic_ips ? ["the members get Elastic IPs"] : [],
+    [for name, member in var.members : "${name} has associate_public_ip" if local.opens_ipv4 && member.associate_public_ip == true],
   )
-  found_exposure = [for id in distinct(flatten(values(data.aws_network_interfaces.public)[*].ids)) : "${id} has a public address"]
-
-  expected_ipv4 = concat(
-    local.has_elastic_ips ? ["the members get Elastic IPs"] : [],
-    [for name, member in var.members : "${name} has associate_public_ip" if member.associate_public_ip == true],
-    [for name, subnet in data.aws_subnet.member : "the subnet of ${name} assigns public addresses" if subnet.map_public_ip_on_launch],
-  )
-  expected_ipv6 = [
-    for name, subnet in data.aws_subnet.member : "the subnet of ${name} assigns IPv6 addresses" if subnet.assign_ipv6_address_on_creation
+  exposed_by_subnets = [
+    for name, subnet in data.aws_subnet.member : "the subnet of ${name} assigns public addresses"
+    if(local.opens_ipv4 && subnet.map_public_ip_on_launch) || (local.opens_ipv6 && subnet.assign_ipv6_address_on_creation)
   ]
+  exposed_interfaces = [for id in distinct(flatten(values(data.aws_network_interfaces.public)[*].ids)) : "${id} has a public address"]
 
   # The members' probes and the local health checks have to pass too.
   haproxy_sources = concat(var.client_cidrs, local.internet_cidrs, [for member in values(var.members) : member.private_ip], ["127.0.0.1"])
@@ -50,10 +47,10 @@ check "clients_are_not_tracked" {
     condition = var.untracked || var.accept_connection_tracking || length(local.untracking_rules) == 0
     error_message = join(" ", [
       "The security group tracks the clients' connections, so open connections may hang when the VIP moves.",
-      length(local.expected_exposure) > 0
-      ? "Ending that with ${join(" and ", local.untracking_cidrs)} in client_cidrs would open service_ports to the internet: ${join("; ", local.expected_exposure)}."
-      : "untracked = true ends that. It opens service_ports to every network with a route to the members, so first add this line to HAProxy's frontends: ${local.haproxy_filter}",
-      "\nIf vipctl drill shows that connections survive a move, accept_connection_tracking = true ends this warning.",
+      length(local.exposed_by_arguments) > 0
+      ? "Ending the tracking would open service_ports to the internet: ${join("; ", local.exposed_by_arguments)}."
+      : "untracked = true ends that, unless it finds a public address. It opens service_ports to every network with a route to the members, so first add the output haproxy_filter to HAProxy's frontends.",
+      "If vipctl drill shows that connections survive a move, accept_connection_tracking = true ends this warning.",
     ])
   }
 }

@@ -15,6 +15,8 @@ use clap::Args;
 use hyper::http::uri::PathAndQuery;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use vipd_api::problem;
+use vipd_api::proto::Problem;
 use vipd_api::proto::{Move, Status, TransferLeaderRequest, TransferLeaderResponse, VipRoutes};
 use vipd_api::relay::targets;
 use vipd_api::routes::{elastic_ips_move, is_zonal};
@@ -338,12 +340,16 @@ impl Drill<'_> {
         }
     }
 
-    /// Waits until the cluster is steady, and returns its last move. Returns `None` as soon as `to` is not the owner.
+    /// Waits until the cluster is steady, and returns its last move. Returns `None` as soon as `to` is not the owner, or
+    /// lacks a permission.
     async fn until_steady_at(&self, to: &str) -> Option<Move> {
         let mut session = None;
         loop {
             let status = crate::status::look(self.client, &mut session).await.ok()?.status;
-            if status.owner.as_deref() != Some(to) {
+            let is_denied = |problem: &Problem| {
+                problem.kind() == problem::Kind::PermissionDenied && problem.members.iter().any(|name| name == to)
+            };
+            if status.owner.as_deref() != Some(to) || status.problem_details.iter().any(is_denied) {
                 return None;
             }
             if status.state() == GroupState::Steady {

@@ -49,7 +49,7 @@ pub(crate) fn keepalives(root: &Root) -> Option<Finding> {
         CHECK,
         format!("HAProxy sends no early keepalives to the clients of {}", places.join(", ")),
         "if a security group tracks their connections, these may hang after a move, and are not reset",
-        "add these lines to the frontend: option clitcpka, clitcpka-idle 2s, clitcpka-intvl 1s, clitcpka-cnt 3. If nothing \
-         is tracked, write: no option clitcpka",
+        "add these lines to the frontend: option clitcpka, clitcpka-idle 2s, clitcpka-intvl 1s, clitcpka-cnt 3. They also \
+         end idle connections in a network outage of 3 s. If nothing is tracked, write: no option clitcpka",
     ))
 }

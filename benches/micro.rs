@@ -13,15 +13,15 @@ use divan::Bencher;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage as _};
 use openraft::type_config::TypeConfigExt as _;
-use vipd::decide::{Effect, Engine, Event, Gate, Now, Peer, RaftView, Role, Settings, Tunable};
-use vipd::ledger::{Command, Ledger};
-use vipd::model::route::{ObservedRoutes, Outcome};
-use vipd::model::{
+use vipd_engine::decide::{Effect, Engine, Event, Gate, Now, Peer, RaftView, Role, Settings, Tunable};
+use vipd_engine::ledger::{Command, Ledger};
+use vipd_model::route::{ObservedRoutes, Outcome};
+use vipd_model::{
     Epoch, Health, Incarnation, Member as Listed, Name, Observed, OnQuorumLoss, RouteKey, RouteTableId, Term,
     Time, WallMs,
 };
-use vipd::raft::store::Store;
-use vipd::raft::types::{Entry, LogId, TypeConfig};
+use vipd_raft::store::Store;
+use vipd_raft::types::{Entry, LogId, TypeConfig};
 
 fn main() {
     divan::main();
@@ -87,7 +87,7 @@ impl Member {
                 tables: tables(count),
                 create_missing: false,
                 reconcile: Duration::from_secs(10),
-                on_unreachable: vipd::model::OnUnreachable::Move,
+                on_unreachable: vipd_model::OnUnreachable::Move,
                 service_ports: Default::default(),
                 shutdown_wait: std::time::Duration::ZERO,
                 on_quorum_loss: OnQuorumLoss::Hold,
@@ -252,7 +252,7 @@ fn ledger_apply_failover(bencher: Bencher<'_, '_>, tables: usize) {
         Command::Outcome { epoch, serial: 0, settled: routes(tables) },
         Command::Moved {
             epoch,
-            phases: vipd::ledger::Phases::default(),
+            phases: vipd_engine::ledger::Phases::default(),
             total_us: 300_000,
             in_sync: true,
             request_ids: Vec::new(),

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Boots Debian's cloud kernels under QEMU. On each, it runs the tests of the forwarding (tests/relay) and a group that
+# Boots Debian's cloud kernels under QEMU. On each, it runs the tests of the forwarding (src/datapath/tests/relay) and a group that
 # forwards and fails over.
 #   ./cluster/scripts/kernels.sh [VERSION...]     5.10 6.1 6.12
 # It needs Debian 12 on x86-64, and about 20 minutes for each kernel.

@@ -1,7 +1,7 @@
 //! The daemon, built with the `fault-points` feature (src/runtime/fault.rs). The binary has a different name so that it does
 //! not overwrite the normal build.
 
-#[path = "vipd.rs"]
+#[path = "vipd/main.rs"]
 mod daemon;
 
 fn main() -> std::process::ExitCode {

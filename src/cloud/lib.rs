@@ -4,6 +4,8 @@
 //! Invariant: the bytes of a swap leave only through a [`fence::AttemptFence`], which checks the permit each time.
 
 pub mod fence;
+pub mod inspect;
+pub mod private_ips;
 
 use std::future::Future;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 //! can report all missing ones at once.
 
 use std::collections::BTreeMap;
+use strsim::levenshtein;
 
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Deserializer, SeqAccess, Visitor};
@@ -296,8 +297,8 @@ fn shape(message: &str) -> (Reason, &'static str) {
     {
         // Extract the expected key names, which serde encloses in backticks.
         let known: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
-        let near = known.iter().min_by_key(|k| distance(k, key));
-        let near = near.filter(|k| distance(k, key) <= key.len().min(9) / 3);
+        let near = known.iter().min_by_key(|k| levenshtein(k, key));
+        let near = near.filter(|k| levenshtein(k, key) <= key.len().min(9) / 3);
         // The manual calls the relay forwarding.
         let near = near.or_else(|| known.iter().find(|known| key == "forwarding" && **known == "relay"));
         let hint =
@@ -314,21 +315,4 @@ fn shape(message: &str) -> (Reason, &'static str) {
         .replace("expected a boolean", "expected a boolean: true or false, without quotes")
         .replace("expected a sequence", "expected an array");
     (Reason::WrongType { message }, "wrong type")
-}
-
-/// Returns the Levenshtein edit distance between `a` and `b`.
-fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.chars().count()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut left = i + 1;
-        let mut next = vec![left];
-        for (y, pair) in b.chars().zip(row.windows(2)) {
-            if let [diagonal, up] = pair {
-                left = (diagonal + usize::from(x != y)).min(up + 1).min(left + 1);
-                next.push(left);
-            }
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or(0)
 }

@@ -7,9 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::finding::{Blocked, Finding};
-use super::{Doctor, ec2, haproxy, network, private_ips};
+use super::{Doctor, ec2, network, private_ips};
 use vipd_api::proto::Blocker;
+use vipd_diagnosis::finding::{Blocked, Finding};
+use vipd_diagnosis::haproxy;
 use vipd_model::{Checkup, Health, Vip, cut};
 use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::until;

@@ -4,17 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::finding::{Blocked, Finding, Level};
 use vipd_api::problem::{Kind, per_resource};
 use vipd_api::proto;
+use vipd_cloud::inspect::{EniFacts, ForeignTables, InstanceEni, Reached, TableFacts};
 use vipd_config::{Config, SourceDestCheck};
+use vipd_diagnosis::finding::{Blocked, Finding, Level};
+use vipd_model::route::CloudError;
 use vipd_model::route::{Explanation, ROUTES_MAX, UnmanagedRoute, create_command};
 use vipd_model::{EniId, Resource, RouteTableId, Vip};
 use vipd_node::rpc::status::unmanaged;
-use vipd_vpc::CloudError;
-use vipd_vpc::ec2::{EniFacts, InstanceEni, TableFacts};
-use vipd_vpc::own_vpc::ForeignTables;
-use vipd_vpc::proxy::Reached;
 
 const TABLES: &str = "route-tables";
 const ENI: &str = "source-dest-check";
@@ -268,7 +266,7 @@ pub fn silent(after: Duration) -> Finding {
 fn vip_outside(config: &Config, tables: &[TableFacts]) -> Vec<Finding> {
     let check = "vip-address";
     let local = || tables.iter().flat_map(|t| &t.local);
-    let one = |vip: &vipd_model::Vip| match local().find(|cidr| cidr.contains(vip.ip())) {
+    let one = |vip: &vipd_model::Vip| match local().find(|cidr| cidr.contains(&vip.ip())) {
         Some(cidr) => Finding::new(
             Level::Fail,
             check,

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
-use super::finding::{Blocked, Finding, Level};
+use vipd_cloud::inspect::{Inspect, InterfaceAddresses};
+use vipd_cloud::private_ips::Assigned;
 use vipd_config::Config;
+use vipd_diagnosis::finding::{Blocked, Finding, Level};
+use vipd_model::route::{CloudError, Stamp};
 use vipd_model::route::{Destination, ElasticIp};
 use vipd_model::{AllocationId, EniId};
-use vipd_vpc::ec2::{Ec2, InterfaceAddresses};
-use vipd_vpc::private_ips::Assigned;
-use vipd_vpc::{CloudError, Stamp};
 
 const ALLOCATION: &str = "elastic-ip";
 const GATEWAY: &str = "internet-gateway";
@@ -30,7 +30,7 @@ pub struct Seen {
     pub source: Option<IpAddr>,
 }
 
-pub async fn read(cloud: &Ec2, eni: &EniId, stamp: Stamp) -> Seen {
+pub async fn read(cloud: &dyn Inspect, eni: &EniId, stamp: Stamp) -> Seen {
     let (elastic_ips, interface) = tokio::join!(
         cloud.read_elastic_ips(std::slice::from_ref(eni), stamp),
         cloud.interface_addresses(eni, stamp)

@@ -1,17 +1,16 @@
 //! The checks on EC2's answers.
 
-use crate::doctor::certificate::{list, tls, validity};
-use crate::doctor::ec2::{Seen, judge, may_fix, permissions};
-use crate::doctor::finding::{Finding, Level};
-use crate::doctor::host::Root;
+use crate::ec2::{Seen, judge, may_fix, permissions};
 use vipd_api::proto;
+use vipd_cloud::inspect::{EniFacts, InstanceEni, Reached, TableFacts};
 use vipd_config::Config;
+use vipd_diagnosis::certificate::{list, tls, validity};
+use vipd_diagnosis::finding::{Finding, Level};
+use vipd_diagnosis::host::Root;
+use vipd_model::route::CloudError;
 use vipd_model::route::UnmanagedRoute;
 use vipd_model::{RouteTableId, WallMs};
 use vipd_transport::tls::Lifetime;
-use vipd_vpc::CloudError;
-use vipd_vpc::ec2::{EniFacts, InstanceEni, TableFacts};
-use vipd_vpc::proxy::Reached;
 
 fn config(aws: &str) -> Config {
     let text = format!(

@@ -616,3 +616,19 @@ async fn lease_ends(gate: &Gate, permit: Permit) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A reload passes the new file to `tunable`, together with the host as it was at the start.
+    #[test]
+    fn a_reloaded_zone_replaces_the_one_from_the_start() {
+        let text = "cluster = 'edge'\nmember = 'az-a'\npeer.listen = '10.0.1.10:7400'\ntls.insecure = true\n\
+                    vip.addresses = ['192.168.77.10/32']\naws.route_tables = ['rtb-0a']\n\
+                    members = [{ name = 'az-a', peer = '10.0.1.10:7400', zone = 'eu-west-1b' }]";
+        let config = Config::parse(text.as_bytes(), "vipd.toml", None).expect("a configuration");
+        let at_start = LocalHost { zone: "eu-west-1a".into(), zone_id: None, eni: None };
+        assert_eq!(tunable(&config, &at_start).own.zone.as_deref(), Some("eu-west-1b"));
+    }
+}

@@ -1,6 +1,7 @@
 //! Reads and changes EC2 route tables and network interfaces, using aws-sdk-ec2.
 
 mod addresses;
+mod inspect;
 mod zones;
 
 use std::future::Future;
@@ -17,31 +18,27 @@ use aws_sdk_ec2::config::{SharedCredentialsProvider, SharedHttpClient, StalledSt
 use aws_sdk_ec2::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_ec2::operation::RequestId;
 use aws_sdk_ec2::operation::describe_route_tables::DescribeRouteTablesOutput;
-use aws_sdk_ec2::types::{
-    AttributeBooleanValue, Filter, NetworkInterface, NetworkInterfaceStatus, RouteTable,
-};
+use aws_sdk_ec2::types::{AttributeBooleanValue, Filter, NetworkInterface, RouteTable};
 use futures_util::future::{join_all, try_join_all};
 
-pub use self::addresses::InterfaceAddresses;
 use super::call::{Call, ClockOffset};
 use super::credentials::Fetched;
 use super::errors::{Attempt, Effect, Failure};
 use super::fence::AttemptFence;
 use super::http::{IDLE_MAX, Network};
-use super::imds::Cidr;
 use super::offload::Offload;
-use super::own_vpc::{ForeignTables, OwnVpc};
-use super::proxy::{Proxy, Reached};
-use super::tables::{PAGE_SIZES, Tables, literal, of_vpc};
+use super::own_vpc::OwnVpc;
+use super::proxy::Proxy;
+use super::tables::{PAGE_SIZES, Tables, of_vpc};
 use super::{
-    Cloud, CloudError, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, UnmanagedRoute, Verb, imds, routes,
-    user_agent,
+    Cloud, CloudError, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, Verb, imds, routes, user_agent,
 };
+use vipd_cloud::inspect::Inspect as _;
 use vipd_config::AwsConfig;
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::route::ASSOCIATION_TIMEOUT;
 use vipd_model::route::READ_DEADLINE;
-use vipd_model::{AllocationId, EniId, Name, RouteTableId, Vip};
+use vipd_model::{AllocationId, EniId, Name, Vip};
 use vipd_runtime::clock;
 use vipd_runtime::fault;
 
@@ -74,40 +71,6 @@ pub type OnRequest = Arc<dyn Fn(Request) + Send + Sync>;
 pub enum ConnectError {
     #[error(transparent)]
     Region(#[from] imds::ImdsError),
-}
-
-/// The attributes of a network interface that a member needs.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct EniFacts {
-    /// True if the source/dest check is enabled, in which case EC2 drops packets to and from overlay addresses.
-    pub source_dest_check: bool,
-    /// True if the interface is attached to an instance. A route to a detached interface is a black hole.
-    pub attached: bool,
-    pub zone: String,
-    pub vpc: String,
-    /// Empty if the interface is not attached to an instance.
-    pub instance: String,
-}
-
-/// A network interface of an instance.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct InstanceEni {
-    pub eni: EniId,
-    pub mac: String,
-    pub source_dest_check: bool,
-}
-
-/// The attributes of a route table that `vipctl doctor` needs.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TableFacts {
-    pub id: RouteTableId,
-    pub vpc: String,
-    /// The AWS account that owns the table.
-    pub owner: String,
-    /// The VPC's own ranges, which the table routes locally.
-    pub local: Vec<Cidr>,
-    /// The VIPs that have only an advertised route in this table, each paired with the source of the advertisement.
-    pub advertised: Vec<(Vip, String)>,
 }
 
 /// An EC2 client for one region and one set of credentials.
@@ -264,24 +227,9 @@ impl Ec2 {
         first.map_or(Ok(()), |failure| Err(failure.error))
     }
 
-    /// Reports whether EC2 and STS are currently reached through the proxy or directly. Omits hosts for which no proxy
-    /// is configured.
-    pub fn reached(&self) -> Vec<Reached> {
-        self.network.reached()
-    }
-
     /// Resolves the names of the endpoints again, so that a failover does not have to.
     pub async fn refresh_addresses(&self) {
         self.network.resolver.refresh().await;
-    }
-
-    pub fn region(&self) -> Option<&str> {
-        self.region.as_deref()
-    }
-
-    /// How many seconds EC2's clock is ahead of this machine's wall clock. `None` before the first answer.
-    pub fn clock_ahead(&self) -> Option<i64> {
-        self.clock.ahead()
     }
 
     /// Returns how many seconds the signature's timestamp was behind EC2's clock, for the last request that got a
@@ -289,35 +237,6 @@ impl Ec2 {
     /// machine's clock is wrong: the SDK detects the skew from EC2's first response, and then signs with EC2's time.
     pub fn signature_behind(&self) -> Option<i64> {
         self.clock.signature_behind()
-    }
-
-    /// Reads the route table attributes that `vipctl doctor` needs.
-    pub async fn survey(&self, stamp: Stamp) -> Result<Vec<TableFacts>, CloudError> {
-        let chosen = self.tables_now();
-        let found = self.in_time(self.read_by_id_and_tag(&chosen, stamp)).await?;
-        let mut all: Vec<TableFacts> = Vec::new();
-        for table in found.iter().filter_map(|table| routes::facts(table, &self.vips)) {
-            if all.iter().all(|known| known.id != table.id) {
-                all.push(table);
-            }
-        }
-        Ok(all)
-    }
-
-    /// Returns the tables that have the configured tag but belong to another VPC. Each read by tag updates the list,
-    /// including the reads made by [`survey`](Self::survey).
-    pub fn foreign_tables(&self) -> ForeignTables {
-        self.own_vpc.foreign()
-    }
-
-    /// Returns the routes for the VIPs in the VPC's unmanaged tables.
-    pub async fn unmanaged_routes(&self, stamp: Stamp) -> Result<Vec<UnmanagedRoute>, CloudError> {
-        let Some(vpc) = self.vpc_of_tables(stamp).await?.filter(|_| !self.vips.is_empty()) else {
-            return Ok(Vec::new());
-        };
-        let (chosen, found) = (self.tables_now(), self.tables_of(vpc, stamp).await?);
-        let unmanaged = found.iter().filter(|table| !chosen.has(table));
-        Ok(unmanaged.flat_map(|table| routes::unmanaged(table, &self.vips)).collect())
     }
 
     /// The VPC of the managed tables. `None` if no managed table exists.
@@ -330,23 +249,6 @@ impl Ec2 {
 
     async fn tables_of(&self, vpc: &str, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
         self.in_time(self.read(&self.tables_now(), of_vpc(vpc), stamp)).await
-    }
-
-    /// Reads this member's interface `eni`. `NotFound` if it does not exist in this region and account.
-    pub async fn eni_facts(&self, eni: &EniId, stamp: Stamp) -> Result<EniFacts, CloudError> {
-        let found = self.interface(eni, stamp).await?;
-        let Some(source_dest_check) = found.source_dest_check() else {
-            let message = format!("no sourceDestCheck for {eni}");
-            return Err(CloudError::Garbled { action: DESCRIBE_INTERFACES, message });
-        };
-        self.own_vpc.set(found.vpc_id().unwrap_or_default());
-        Ok(EniFacts {
-            source_dest_check,
-            zone: found.availability_zone().unwrap_or_default().to_owned(),
-            vpc: found.vpc_id().unwrap_or_default().to_owned(),
-            attached: found.status() != Some(&NetworkInterfaceStatus::Available),
-            instance: found.attachment().and_then(|a| a.instance_id()).unwrap_or_default().to_owned(),
-        })
     }
 
     async fn interface(&self, eni: &EniId, stamp: Stamp) -> Result<NetworkInterface, CloudError> {
@@ -363,24 +265,6 @@ impl Ec2 {
         found.find(|found| found.network_interface_id() == Some(eni.as_str())).ok_or_else(missing)
     }
 
-    /// Reads all network interfaces of `instance`. All of them matter, because traffic for the VIP may arrive on one
-    /// interface while the responses leave through another.
-    pub async fn enis_of(&self, instance: &str, stamp: Stamp) -> Result<Vec<InstanceEni>, CloudError> {
-        let call = self.call(DESCRIBE_INTERFACES, stamp);
-        let of_instance = Filter::builder().name("attachment.instance-id").values(literal(instance)).build();
-        let request = self.own.describe_network_interfaces().filters(of_instance);
-        let send = request.customize().interceptor(call.clone()).send();
-        let output = self.run(&call, send).await.map_err(|failure| failure.error)?;
-        let one = |found: &NetworkInterface| {
-            Some(InstanceEni {
-                eni: found.network_interface_id()?.parse().ok()?,
-                mac: found.mac_address()?.to_ascii_lowercase(),
-                source_dest_check: found.source_dest_check()?,
-            })
-        };
-        Ok(output.network_interfaces().iter().filter_map(one).collect())
-    }
-
     /// Disables the source/dest check on `eni`. No permit is needed, because a member only ever does this to its own
     /// interface (FENCING.md, F-a).
     pub async fn fix_source_dest_check(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError> {
@@ -390,22 +274,6 @@ impl Ec2 {
         let request = request.network_interface_id(eni.as_str()).source_dest_check(off);
         let send = request.customize().interceptor(call.clone()).send();
         self.run(&call, send).await.map(drop).map_err(|failure| failure.error)
-    }
-
-    /// Sends one `DryRun` request to test whether [`fix_source_dest_check`](Self::fix_source_dest_check) would be
-    /// allowed. If the endpoint ignores `DryRun`, the request actually disables the source/dest check. That is
-    /// harmless, because vipd is configured to disable the check anyway.
-    pub async fn dry_run_fix(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError> {
-        let call = self.call("ModifyNetworkInterfaceAttribute", stamp);
-        let off = AttributeBooleanValue::builder().value(false).build();
-        let request = self.own.modify_network_interface_attribute().dry_run(true);
-        let request = request.network_interface_id(eni.as_str()).source_dest_check(off);
-        let send = request.customize().interceptor(call.clone()).send();
-        match self.run(&call, send).await {
-            Ok(_) => Ok(()),
-            Err(failure) if failure.is_dry_run_yes() => Ok(()),
-            Err(failure) => Err(failure.error),
-        }
     }
 
     fn call(&self, action: &'static str, stamp: Stamp) -> Call {

@@ -1,5 +1,5 @@
 //! The entry for the fuzz target (`crate::fuzz`). Any status and any body from EC2 go through the client's limit, the
-//! SDK's deserialiser and this adapter's error handling. No connection is made: `tests/vpc` has those.
+//! SDK's deserialiser and this adapter's error handling. No connection is made: `src/vpc/tests/vpc` has those.
 
 #![allow(
     clippy::unwrap_used,
@@ -28,6 +28,7 @@ use http_body_util::BodyExt as _;
 use super::ec2::Ec2;
 use super::http::bounded;
 use super::{Cloud, CloudError, Fenced, Outcome, Stamp, Swap, Verb};
+use vipd_cloud::inspect::Inspect as _;
 use vipd_config::{AwsConfig, SourceDestCheck};
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::{Epoch, RouteKey, Term, Vip};

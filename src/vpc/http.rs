@@ -20,7 +20,8 @@ use http_body_util::{BodyExt as _, Limited};
 
 use super::dns::Resolver;
 use super::pool::Pool;
-use super::proxy::{Proxy, ProxyClient, Reached};
+use super::proxy::{Proxy, ProxyClient};
+use vipd_cloud::inspect::Reached;
 use vipd_runtime::fault;
 use vipd_transport::tls;
 

@@ -1,7 +1,6 @@
 //! Queries the instance metadata service (IMDSv2) for settings that are not specified in `vipd.toml`.
 
-use std::net::{IpAddr, Ipv4Addr};
-use std::str::FromStr;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use aws_config::imds::Client;
@@ -11,6 +10,7 @@ use aws_config::provider_config::ProviderConfig;
 use super::dns::Resolver;
 use super::errors::chain;
 use super::http::http_client;
+use ipnet::IpNet;
 use vipd_model::{EniId, ParseError};
 use vipd_runtime::fault;
 
@@ -38,57 +38,7 @@ pub struct Identity {
     /// The primary network interface.
     pub eni: EniId,
     /// The VPC's IPv4 and IPv6 CIDR ranges. A VIP must be outside all of them.
-    pub vpc_cidrs: Vec<Cidr>,
-}
-
-/// A range of addresses.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Cidr {
-    ip: IpAddr,
-    len: u8,
-}
-
-impl Cidr {
-    pub fn prefix_len(&self) -> u8 {
-        self.len
-    }
-
-    /// Whether `ip` lies in the range.
-    pub fn contains(&self, ip: IpAddr) -> bool {
-        match (self.ip, ip) {
-            (IpAddr::V4(own), IpAddr::V4(ip)) => {
-                let rest = 32 - u32::from(self.len);
-                u32::from(own).checked_shr(rest) == u32::from(ip).checked_shr(rest)
-            }
-            (IpAddr::V6(own), IpAddr::V6(ip)) => {
-                let rest = 128 - u32::from(self.len);
-                u128::from(own).checked_shr(rest) == u128::from(ip).checked_shr(rest)
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-        }
-    }
-}
-
-impl std::fmt::Display for Cidr {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.ip, self.len)
-    }
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("\"{0}\" is not a range of addresses")]
-pub struct NotACidr(String);
-
-impl FromStr for Cidr {
-    type Err = NotACidr;
-
-    fn from_str(text: &str) -> Result<Self, NotACidr> {
-        let bad = || NotACidr(text.to_owned());
-        let (ip, len) = text.split_once('/').ok_or_else(bad)?;
-        let (ip, len): (IpAddr, u8) = (ip.parse().map_err(|_| bad())?, len.parse().map_err(|_| bad())?);
-        let whole = if ip.is_ipv4() { 32 } else { 128 };
-        if len <= whole { Ok(Self { ip, len }) } else { Err(bad()) }
-    }
+    pub vpc_cidrs: Vec<IpNet>,
 }
 
 /// Why a value could not be read from IMDS. The message names the configuration key that the user can set instead.
@@ -101,8 +51,10 @@ pub enum ImdsError {
     Read { what: &'static str, key: &'static str, message: String },
     #[error("the instance metadata service's {what} is unusable: {source}; set {key}")]
     Eni { what: &'static str, key: &'static str, source: ParseError },
-    #[error("the instance metadata service's {what} is unusable: {source}; set {key}")]
-    Cidr { what: &'static str, key: &'static str, source: NotACidr },
+    #[error(
+        "the instance metadata service's {what} is unusable: \"{text}\" is not a range of addresses; set {key}"
+    )]
+    Cidr { what: &'static str, key: &'static str, text: String },
 }
 
 /// A value to read from IMDS. `key` is the setting in `vipd.toml` that the user can set to avoid the request.
@@ -156,12 +108,11 @@ pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     let v4 = ask(&client, of_mac("vpc-ipv4-cidr-blocks"), CIDRS).await?;
     // IMDS returns 404 if the VPC has no IPv6 ranges.
     let v6 = if_any(&client, of_mac("vpc-ipv6-cidr-blocks"), CIDRS).await?.unwrap_or_default();
-    let vpc_cidrs = v4.split_whitespace().chain(v6.split_whitespace()).map(str::parse);
-    let vpc_cidrs = vpc_cidrs.collect::<Result<_, _>>().map_err(|source| ImdsError::Cidr {
-        what: CIDRS.what,
-        key: CIDRS.key,
-        source,
-    })?;
+    let parse = |text: &str| {
+        text.parse().map_err(|_| ImdsError::Cidr { what: CIDRS.what, key: CIDRS.key, text: text.to_owned() })
+    };
+    let vpc_cidrs =
+        v4.split_whitespace().chain(v6.split_whitespace()).map(parse).collect::<Result<_, _>>()?;
     Ok(Identity { region, zone, eni, vpc_cidrs })
 }
 

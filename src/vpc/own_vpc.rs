@@ -4,21 +4,19 @@
 //! template. But a route can only lead to an interface in its own VPC. A table that is listed by its id stays managed
 //! even if it is in another VPC, so that the configuration error is reported.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use aws_sdk_ec2::types::RouteTable;
 
+use vipd_cloud::inspect::ForeignTables;
 use vipd_model::{RouteTableId, Time};
 use vipd_runtime::clock;
 
 /// The minimum delay before retrying if neither EC2 nor IMDS returned the VPC id. Retries are spaced out because each
 /// one delays a read of the routes.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
-
-/// The tagged tables that vipd ignores because they are in another VPC, each with the id of that VPC.
-pub type ForeignTables = BTreeMap<RouteTableId, String>;
 
 /// The VPC of this member's network interface.
 #[derive(Default)]

@@ -27,6 +27,7 @@ use super::dns::Resolver;
 use super::errors::{chain, find};
 use super::fence::Over;
 use super::http::{IDLE_MAX, IDLE_TIMEOUT, provider};
+use vipd_cloud::inspect::Reached;
 use vipd_engine::decide::Fenced;
 
 /// The number of consecutive failures after which vipd abandons a previously working path. One failure is not enough,
@@ -58,16 +59,6 @@ struct Progress {
 enum Way {
     Proxy,
     Direct,
-}
-
-/// The current path to a host for which a proxy is configured.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Reached {
-    pub host: String,
-    /// The proxy's URL, without a password.
-    pub proxy: String,
-    /// Why vipd bypasses the proxy. `None` while it uses the proxy.
-    pub past: Option<String>,
 }
 
 /// Wraps a connection error to show that the request went through the proxy.

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use aws_sdk_ec2::types::{Route, RouteOrigin, RouteState, RouteTable};
 
-use super::ec2::TableFacts;
-use super::imds::Cidr;
 use super::{CloudError, ObservedRoutes, UnmanagedRoute};
+use ipnet::IpNet;
+use vipd_cloud::inspect::TableFacts;
 use vipd_model::{EniId, Observed, RouteKey, RouteTableId, Vip};
 
 const ACTION: &str = "DescribeRouteTables";
@@ -91,11 +91,11 @@ pub(super) fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute>
 }
 
 /// The longest prefix match for the VIP, which EC2 uses if the VIP has no host route.
-fn by_range(found: &RouteTable, vip: Vip) -> Option<(Cidr, &Route)> {
+fn by_range(found: &RouteTable, vip: Vip) -> Option<(IpNet, &Route)> {
     let ranges = found.routes().iter().filter_map(|route| {
         let destination = route.destination_cidr_block().or(route.destination_ipv6_cidr_block())?;
-        let range: Cidr = destination.parse().ok()?;
-        range.contains(vip.ip()).then_some((range, route))
+        let range: IpNet = destination.parse().ok()?;
+        range.contains(&vip.ip()).then_some((range, route))
     });
     ranges.max_by_key(|(range, _)| range.prefix_len())
 }

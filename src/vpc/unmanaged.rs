@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use super::ec2::Ec2;
 use super::{Stamp, UnmanagedRoute};
+use vipd_cloud::inspect::Inspect as _;
 use vipd_config::InForce;
 use vipd_engine::decide::Gate;
 

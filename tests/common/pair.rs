@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vipd::raft::Group;
+use vipd_raft::Group;
 
 /// Waits until one of them leads and each has its end of the other's lifeline; whether it is `a` that leads.
 pub async fn first_leads(a: &Group, b: &Group, bound: Duration) -> bool {

@@ -1,4 +1,4 @@
-//! Where foreign programs are. Taken in by path: `tests/common` is no test.
+//! Where foreign programs are.
 
 use std::path::PathBuf;
 

@@ -14,8 +14,8 @@ use prost::Message as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
-use vipd::proto::{AppendRequest, Entry, HelloRequest};
-use vipd::raft::lifeline::PREFACE;
+use vipd_api::proto::{AppendRequest, Entry, HelloRequest};
+use vipd_raft::lifeline::PREFACE;
 
 use self::attack::{APPEND, Body, HELLO, JOIN, ORDER, Pace, REFLECTION, Reset, Span};
 use self::ward::Ward;

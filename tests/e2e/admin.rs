@@ -12,7 +12,7 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use vipd::tls::{Credentials, ExpectedPeer, Files};
+use vipd_transport::tls::{Credentials, ExpectedPeer, Files};
 
 use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::status::others;

@@ -8,7 +8,7 @@ use vip_lab::control::Request;
 
 use crate::lab::{BOUND, Lab, text};
 use crate::status::others;
-use crate::verbs::TO_A_MEMBER;
+use vipd_testkit::verbs::TO_A_MEMBER;
 
 pub const GOOD: &str = r#"cluster = "edge"
 member = "az-a"

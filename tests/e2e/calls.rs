@@ -87,7 +87,7 @@ impl Lab {
         let founded_ms = founded_ms.expect("a group");
         let (moves, applied) = (self.moves(), self.applied(founded_ms));
         let oldest = moves.keys().next().copied().unwrap_or_default();
-        let has_forgotten = |epoch| moves.len() >= vipd::ledger::MOVES_KEPT && epoch < oldest;
+        let has_forgotten = |epoch| moves.len() >= vipd_engine::ledger::MOVES_KEPT && epoch < oldest;
         let mut newest = (0, 0);
         for call in self.swaps() {
             let came_ms = i64::try_from(call.received_unix_ms).unwrap();

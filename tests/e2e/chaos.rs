@@ -4,8 +4,8 @@ use vip_lab::chaos::episode::{Address, Episode, Kind};
 
 use crate::fault::vipd_faults;
 use crate::lab::{SLOW_TIMINGS, programs, text};
-use crate::lab_process::{lab_directory, with_priority};
 use crate::machine;
+use vipd_testkit::lab_process::{lab_directory, with_priority};
 
 const SEED: u64 = 1;
 

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use crate::lab::{BOUND, Lab, holds, until};
-use crate::tool::tool;
+use vipd_testkit::tool::tool;
 
 pub const AVAILABLE: &str = "vipd_ena_conntrack_allowance_available";
 pub const EXCEEDED: &str = "vipd_ena_conntrack_allowance_exceeded_total";

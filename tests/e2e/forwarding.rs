@@ -203,7 +203,7 @@ fn forwarding_outlasts_the_loss_of_the_quorum() {
         lab.ok(&["kill", member, "--only", "vipd"]);
     }
     // Longer than the owner's last directions hold.
-    std::thread::sleep(vipd::net::relay_datapath::NEW_TARGET_LIFETIME + Duration::from_secs(2));
+    std::thread::sleep(vipd_datapath::relay_datapath::NEW_TARGET_LIFETIME + Duration::from_secs(2));
     load.end(&lab, &second).assert_none_failed("no majority", &second);
 }
 

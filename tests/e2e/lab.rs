@@ -12,8 +12,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use vip_lab::control::{self, Request};
 
-use crate::lab_process::{lab_directory, with_priority};
 use crate::machine;
+use vipd_testkit::lab_process::{lab_directory, with_priority};
 
 /// No test waits longer for anything, unless it says why.
 pub const BOUND: Duration = Duration::from_secs(10);

@@ -14,22 +14,14 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
-#[path = "../common/anybody.rs"]
-mod anybody;
 mod calls;
 mod clients;
 mod fault;
 mod lab;
-#[path = "../common/lab_process.rs"]
-mod lab_process;
 mod load;
 mod machine;
 mod stalls;
 mod status;
-#[path = "../common/tool.rs"]
-mod tool;
-#[path = "../common/verbs.rs"]
-mod verbs;
 
 mod abuse;
 mod address;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::ena;
 use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 use crate::status::others;
-use crate::tool::tool;
+use vipd_testkit::tool::tool;
 
 /// These metrics have no series with single routing, or without ENA. `zonal.rs` and `ena.rs` check them.
 const CHECKED_ELSEWHERE: [&str; 3] = ["vipd_served_from_other_zone", ena::AVAILABLE, ena::EXCEEDED];

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::lab::{BOUND, Lab, holds, until};
-use crate::tool::tool;
+use vipd_testkit::tool::tool;
 
 const CONFIGURATION: &str = include_str!("../../cluster/deploy/prometheus/prometheus.yml");
 const ALERTS: &str = include_str!("../../cluster/deploy/prometheus/vipd-alerts.yml");

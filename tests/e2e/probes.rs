@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
-use vipd::decide::timing::PORT_PROBE_INTERVAL;
+use vipd_engine::decide::timing::PORT_PROBE_INTERVAL;
 
 use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, until};
 use crate::status::others;

@@ -497,7 +497,7 @@ fn switchovers(name: &str, many: usize) {
     load.end(&lab, &owner).assert_none_failed(&format!("{many} switchovers"), &owner);
     let history = lab.vipctl_json(&owner, &["history", "-n", "0"]).1;
     let planned = history.as_array().unwrap().iter().filter(|m| m["kind"] == "switchover").count();
-    assert!(planned == many || many > vipd::ledger::MOVES_KEPT, "{planned}");
+    assert!(planned == many || many > vipd_engine::ledger::MOVES_KEPT, "{planned}");
     for member in MEMBERS.into_iter().filter(|member| *member != owner) {
         lab.address_goes(member);
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 use vip_lab::control::Request;
-use vipd::proto::StatusRequest;
-use vipd::proto::admin_client::AdminClient;
+use vipd_api::proto::StatusRequest;
+use vipd_api::proto::admin_client::AdminClient;
 
 use crate::lab::{BOUND, Lab, MEMBERS, block_on, holds, text, until};
 

@@ -63,7 +63,7 @@ fn fault_09_a_stop_that_cannot_end_is_bounded() {
     let took = begun.elapsed();
     measured(&format!("a stop whose route does not move: {:.1} s", took.as_secs_f64()));
     assert_eq!(ended[0]["exit_code"], 0, "{ended}");
-    let bound = vipd::decide::timing::STOP_DEADLINE;
+    let bound = vipd_engine::decide::timing::STOP_DEADLINE;
     assert!((bound..bound + Duration::from_secs(3)).contains(&took), "{took:?}: {}", lab.vipd_log(&first));
     // It is the hang that it waited for: its successor's calls, one after the other.
     let hung: Vec<_> = lab

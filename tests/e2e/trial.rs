@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::lab::{programs, text};
-use crate::lab_process::with_priority;
 use crate::machine;
+use vipd_testkit::lab_process::with_priority;
 
 const TRACKED: &str = "**Open connections survive a move behind a security group that tracks them**";
 const FAILS: &str = "**FAILS**";

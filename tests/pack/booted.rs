@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::tool::tool;
 use crate::tools::{BOUND, holds, run, text, until};
+use vipd_testkit::tool::tool;
 
 /// `$0` is an empty directory, and `$@` are nspawn's options for the network. The mounts are in a namespace of this
 /// shell, so that they end with it. The target that is booted wants no unit of this machine.

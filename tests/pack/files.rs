@@ -5,8 +5,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::tool::tool;
 use crate::tools::{ok, read, repo};
+use vipd_testkit::tool::tool;
 
 fn promtool(arguments: &[&str]) -> String {
     ok(Command::new(tool("promtool")).args(arguments).current_dir(repo("cluster/deploy/prometheus")))

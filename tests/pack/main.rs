@@ -32,8 +32,6 @@ mod files;
 mod follow;
 mod group;
 mod groups;
-#[path = "../common/lab_process.rs"]
-mod lab_process;
 mod notify;
 mod others;
 mod package;
@@ -42,8 +40,6 @@ mod recovery;
 mod setup;
 mod stall;
 mod terraform;
-#[path = "../common/tool.rs"]
-mod tool;
 mod tools;
 mod trial;
 mod unit;

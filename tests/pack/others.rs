@@ -6,8 +6,8 @@ use std::process::Command;
 
 use crate::booted::Booted;
 use crate::package::{configure, package};
-use crate::tool::tool;
 use crate::tools::{BOUND, holds, ok, repo, text, until};
+use vipd_testkit::tool::tool;
 
 /// Runs the script on the Debian package, and returns the path of the result.
 fn build(script: &str) -> PathBuf {
@@ -115,7 +115,7 @@ fn the_demo_in_the_archive_needs_no_rust() {
     ok(Command::new("tar")
         .args(["--extract", "--strip-components=1", "--file", archive.trim()])
         .current_dir(&dir));
-    let mut demo = crate::lab_process::with_priority(&dir.path().join("lab/demo.sh"));
+    let mut demo = vipd_testkit::lab_process::with_priority(&dir.path().join("lab/demo.sh"));
     ok(demo.args(["--name", "archive"]).env_clear().env("PATH", "/usr/bin:/bin"));
 }
 

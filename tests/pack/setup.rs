@@ -11,10 +11,10 @@ use std::sync::atomic::AtomicBool;
 
 use crate::booted::Booted;
 use crate::package::package;
-use crate::tool::cache;
 use crate::tools::{BOUND, holds, read, text, until};
 use crate::walk::{APPLICATION, Ends, MEMBERS, Vpc, application, install_haproxy, ip};
 use crate::year::{after_edit, the_group_is_removed};
+use vipd_testkit::tool::cache;
 
 /// The CLI takes seconds to start. A test that changes no interface makes `~/answers`, and each is then read only once.
 const AWS: &str = r#"#!/bin/sh

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
-use crate::tool::tool;
+use vipd_testkit::tool::tool;
 
 /// Stops one thread of a process, and no other, until its standard input closes or the process ends: what a loop that
 /// never yields or a call that never returns does to the runtime. By ptrace(2), which std has not.

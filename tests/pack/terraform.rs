@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use vipd::config::Config;
+use vipd_config::Config;
 
 use crate::tools::{ROOT, ok, read};
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::tool::tool;
 use crate::tools::{ok, read, repo};
+use vipd_testkit::tool::tool;
 
 const UNIT: &str = "cluster/packaging/systemd/vipd.service";
 
@@ -31,7 +31,7 @@ fn its_exposure_is_at_most_2() {
 
 #[test]
 fn a_stop_has_time_to_hand_over() {
-    let handover_s = vipd::decide::timing::STOP_DEADLINE.as_secs();
+    let handover_s = vipd_engine::decide::timing::STOP_DEADLINE.as_secs();
     assert!(number("TimeoutStopSec") >= handover_s + 5, "the handover may take {handover_s} s");
 }
 

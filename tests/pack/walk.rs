@@ -21,9 +21,9 @@ use serde_json::Value;
 
 use crate::boot::{boot, completes_its_termination};
 use crate::booted::Booted;
-use crate::lab_process::{lab_directory, with_priority};
 use crate::package::package;
 use crate::tools::{BOUND, holds, ok, run, text, until};
+use vipd_testkit::lab_process::{lab_directory, with_priority};
 
 pub const MEMBERS: [&str; 3] = ["az-a", "az-b", "az-c"];
 const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];

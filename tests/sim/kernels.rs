@@ -1,5 +1,5 @@
 //! The members' kernels, as far as they forward: their switches, the messages that set them, and the path of a packet. It
-//! models `src/datapath/relay_datapath/rules/`, which `tests/relay` checks on a real kernel.
+//! models `src/datapath/relay_datapath/rules/`, which `src/datapath/tests/relay` checks on a real kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

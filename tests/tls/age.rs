@@ -10,13 +10,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
-use vipd::conn::caller::Age;
-use vipd::proto::admin_client::AdminClient;
-use vipd::proto::peer_client::PeerClient;
-use vipd::proto::{HelloRequest, StatusRequest};
-use vipd::raft::{Dial as _, GrpcDialer};
-use vipd::rpc::listen::{routes, serve_operators_until, serve_peers_until};
-use vipd::tls::{Credentials, ExpectedPeer, Files, Transport};
+use vipd_api::proto::admin_client::AdminClient;
+use vipd_api::proto::peer_client::PeerClient;
+use vipd_api::proto::{HelloRequest, StatusRequest};
+use vipd_node::rpc::listen::{routes, serve_operators_until, serve_peers_until};
+use vipd_raft::{Dial as _, GrpcDialer};
+use vipd_transport::conn::caller::Age;
+use vipd_transport::tls::{Credentials, ExpectedPeer, Files, Transport};
 
 use crate::member::{self, handler, name};
 use crate::pki::{Kind, Pki};
@@ -60,7 +60,7 @@ pub fn channel(mine: impl Into<Arc<Credentials>>, address: SocketAddr) -> (Chann
         async move {
             let wire = mine.connect(ExpectedPeer::AnyMember, &address.to_string()).await?;
             count.fetch_add(1, Ordering::SeqCst);
-            Ok::<_, vipd::tls::ConnectError>(TokioIo::new(wire))
+            Ok::<_, vipd_transport::tls::ConnectError>(TokioIo::new(wire))
         }
     });
     (Endpoint::from_static("http://vipd").connect_with_connector_lazy(connect), count)

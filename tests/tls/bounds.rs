@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
-use vipd::proto::{AppendRequest, Entry};
+use vipd_api::proto::{AppendRequest, Entry};
 
 use crate::raw;
 use crate::roles::{Scene, channel, methods};

@@ -6,7 +6,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
 };
 use time::{Duration, OffsetDateTime};
-use vipd::tls::{Credentials, Files, describe, private_key};
+use vipd_transport::tls::{Credentials, Files, describe, private_key};
 
 use crate::pki::chmod;
 

@@ -1,10 +1,10 @@
 //! What doctor says of a member's own certificate and of its list, read from where the configuration says.
 
-use vipd::config::Config;
-use vipd::doctor::certificate::tls;
-use vipd::doctor::finding::{Finding, Level};
-use vipd::doctor::host::Root;
-use vipd::model::WallMs;
+use vipd_config::Config;
+use vipd_diagnosis::certificate::tls;
+use vipd_diagnosis::finding::{Finding, Level};
+use vipd_diagnosis::host::Root;
+use vipd_model::WallMs;
 
 use crate::pki::Pki;
 

@@ -6,17 +6,17 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
-use vipd::ledger::Ledger;
-use vipd::model::{GroupId, Term, Time};
-use vipd::proto::peer_client::PeerClient;
-use vipd::proto::{
+use vipd_api::proto::peer_client::PeerClient;
+use vipd_api::proto::{
     AppendRequest, Blank, Entry, Envelope, ExamineRequest, FormRequest, ForwardRequest, HelloRequest,
     JoinRequest, LogId, MembersRequest, Membership, OrderRequest, RaftNode, RaftVote, ReportRequest,
     SnapshotRequest, StatusRequest, TransferLeaderRequest, TransferRequest, VoteRequest, Voters,
     append_response, entry,
 };
-use vipd::raft::{Answer, Delegated, Verb, Who};
-use vipd::tls::{Credentials, ExpectedPeer, Principal, Transport};
+use vipd_engine::ledger::Ledger;
+use vipd_model::{GroupId, Term, Time};
+use vipd_raft::{Answer, Delegated, Verb, Who};
+use vipd_transport::tls::{Credentials, ExpectedPeer, Principal, Transport};
 
 use crate::member::{self, GROUP, Running, name};
 use crate::pki::Pki;
@@ -127,7 +127,7 @@ async fn fault_65_a_forged_sender_is_refused() {
     }
     let report = |from: u64, name: &str, membership: u64| ReportRequest {
         envelope: scene.envelope(from),
-        member: Some(vipd::proto::Member { name: name.into(), ..Default::default() }),
+        member: Some(vipd_api::proto::Member { name: name.into(), ..Default::default() }),
         membership,
         ..Default::default()
     };
@@ -253,7 +253,7 @@ impl Scene {
                 client.transfer(request).await.map(drop)
             }
             "Report" => {
-                let member = Some(vipd::proto::Member { name: name.into(), ..Default::default() });
+                let member = Some(vipd_api::proto::Member { name: name.into(), ..Default::default() });
                 client.report(ReportRequest { envelope, member, ..Default::default() }).await.map(drop)
             }
             "Forward" => {
@@ -321,7 +321,7 @@ async fn fault_65_no_message_is_taken_from_another_than_its_sender() {
 
 /// What an operator may ask, and a viewer may not.
 fn orders() -> [Verb; 5] {
-    use vipd::proto::members_request::Change;
+    use vipd_api::proto::members_request::Change;
     let members = |change: Change| MembersRequest {
         change: change.into(),
         member: "az-b".into(),

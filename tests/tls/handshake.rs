@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
-use vipd::model::Name;
-use vipd::tls::{
+use vipd_model::Name;
+use vipd_transport::tls::{
     ConnectError, Credentials, ExpectedPeer, Files, Port, Principal, Refusal, Transport, Wire, refusal,
 };
 

@@ -9,20 +9,20 @@ use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use vipd::config::Config;
-use vipd::conn::caller::Age;
-use vipd::decide::{Event, Gate};
-use vipd::proto::peer_client::PeerClient;
-use vipd::proto::{Envelope, HelloRequest, LifelineGreeting};
-use vipd::raft::lifeline::{End, Held, PREFACE, grasp};
-use vipd::raft::store::Store;
-use vipd::raft::{Group, GrpcDialer, Lifelines, Renewal, Starting};
-use vipd::rpc::listen::serve_peers_until;
-use vipd::tls::{Credentials, ExpectedPeer, Port, Transport, Wire};
+use vipd_api::proto::peer_client::PeerClient;
+use vipd_api::proto::{Envelope, HelloRequest, LifelineGreeting};
+use vipd_config::Config;
+use vipd_engine::decide::{Event, Gate};
+use vipd_node::rpc::listen::serve_peers_until;
+use vipd_raft::lifeline::{End, Held, PREFACE, grasp};
+use vipd_raft::store::Store;
+use vipd_raft::{Group, GrpcDialer, Lifelines, Renewal, Starting};
+use vipd_transport::conn::caller::Age;
+use vipd_transport::tls::{Credentials, ExpectedPeer, Port, Transport, Wire};
 
 use crate::handshake::{member, member_a, name};
-use crate::pair::first_leads;
 use crate::pki::Pki;
+use vipd_testkit::pair::first_leads;
 
 const BOUND: Duration = Duration::from_secs(20);
 

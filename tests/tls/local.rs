@@ -4,9 +4,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use tokio::process::Command;
-use vipd::conn::socket::SocketAuthenticator;
-use vipd::rpc::listen::operators;
-use vipd::tls::Transport;
+use vipd_node::rpc::listen::operators;
+use vipd_transport::conn::socket::SocketAuthenticator;
+use vipd_transport::tls::Transport;
 
 use crate::member::{config, handler};
 

@@ -1,8 +1,6 @@
 //! The callers that are let in, and what each may call: `src/transport/tls`, `src/transport/conn/roles.rs` and what asks them.
 
 mod age;
-#[path = "../common/anybody.rs"]
-mod anybody;
 mod bounds;
 mod chains;
 mod doctor;
@@ -12,8 +10,6 @@ mod lifeline;
 mod local;
 mod material;
 mod member;
-#[path = "../common/pair.rs"]
-mod pair;
 mod pem;
 mod pki;
 mod places;

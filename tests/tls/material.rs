@@ -3,8 +3,8 @@
 use std::fs;
 
 use rcgen::ExtendedKeyUsagePurpose;
-use vipd::model::Name;
-use vipd::tls::{Credentials, Files, Identity, LoadError, Role};
+use vipd_model::Name;
+use vipd_transport::tls::{Credentials, Files, Identity, LoadError, Role};
 
 use crate::pki::{Kind, Pki, chmod, expired};
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use vipd::config::Config;
-use vipd::decide::{Event, Gate};
-use vipd::model::{GroupId, Incarnation, Name};
-use vipd::raft::store::{DurableState as _, Store};
-use vipd::raft::{Group, GrpcDialer, Starting};
-use vipd::rpc::admin_handler::{AdminHandler, Query};
-use vipd::rpc::listen::serve_peers;
-use vipd::tls::Transport;
+use vipd_config::Config;
+use vipd_engine::decide::{Event, Gate};
+use vipd_model::{GroupId, Incarnation, Name};
+use vipd_node::rpc::admin_handler::{AdminHandler, Query};
+use vipd_node::rpc::listen::serve_peers;
+use vipd_raft::store::{DurableState as _, Store};
+use vipd_raft::{Group, GrpcDialer, Starting};
+use vipd_transport::tls::Transport;
 
 pub const GROUP: GroupId = GroupId(7);
 

@@ -1,6 +1,6 @@
 //! PEM files as people save, join and copy them.
 
-use vipd::tls::{describe, private_key};
+use vipd_transport::tls::{describe, private_key};
 
 /// Two self-signed certificates: in PEM, and their serial numbers; the first one in DER.
 #[allow(clippy::unwrap_used, reason = "only the tests below call it")]

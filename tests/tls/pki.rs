@@ -10,7 +10,7 @@ use rcgen::{
 };
 use tempfile::TempDir;
 use time::{Duration, OffsetDateTime};
-use vipd::tls::Files;
+use vipd_transport::tls::Files;
 
 /// A CA with a folder of its own.
 pub struct Pki {

@@ -7,10 +7,10 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
-use vipd::proto::StatusRequest;
-use vipd::proto::admin_client::AdminClient;
-use vipd::rpc::listen::{routes, serve_operators};
-use vipd::tls::{Credentials, ExpectedPeer, Transport};
+use vipd_api::proto::StatusRequest;
+use vipd_api::proto::admin_client::AdminClient;
+use vipd_node::rpc::listen::{routes, serve_operators};
+use vipd_transport::tls::{Credentials, ExpectedPeer, Transport};
 
 use crate::member::{handler, name};
 use crate::pki::Pki;

@@ -8,11 +8,11 @@ use rustls::{ClientConfig, HandshakeKind};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
-use vipd::tls::{Credentials, Files, Port, Principal, Refusal, refusal};
+use vipd_transport::tls::{Credentials, Files, Port, Principal, Refusal, refusal};
 
-use crate::anybody::shown;
-pub use crate::anybody::{Shown, config};
 use crate::pki::Pki;
+use vipd_testkit::anybody::shown;
+pub use vipd_testkit::anybody::{Shown, config};
 
 const BOUND: Duration = Duration::from_secs(10);
 

@@ -11,11 +11,11 @@ use tonic::{Code, Request, Status};
 use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
-use vipd::decide::Role;
-use vipd::proto::peer_client::PeerClient;
-use vipd::proto::{FormRequest, HelloRequest, JoinRequest, OrderRequest};
-use vipd::raft::{Answer, Delegated, Verb, Who};
-use vipd::tls::{Principal, Transport};
+use vipd_api::proto::peer_client::PeerClient;
+use vipd_api::proto::{FormRequest, HelloRequest, JoinRequest, OrderRequest};
+use vipd_engine::decide::Role;
+use vipd_raft::{Answer, Delegated, Verb, Who};
+use vipd_transport::tls::{Principal, Transport};
 
 use crate::member::{self, handler};
 use crate::roles::{Scene, channel};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use vipd::tls::{Credentials, ExpectedPeer, Files, LoadError, Port};
+use vipd_transport::tls::{Credentials, ExpectedPeer, Files, LoadError, Port};
 
 use crate::handshake::{meet, member, member_a, name};
 use crate::pki::{Kind, Pki};

@@ -17,10 +17,10 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
-use vipd::conn::roles::{Denied, TABLE, check};
-use vipd::metrics::Metrics;
-use vipd::rpc::listen;
-use vipd::tls::{Credentials, Principal, Role, Transport};
+use vipd_node::metrics::Metrics;
+use vipd_node::rpc::listen;
+use vipd_transport::conn::roles::{Denied, TABLE, check};
+use vipd_transport::tls::{Credentials, Principal, Role, Transport};
 
 use crate::member::{self, handler, name};
 use crate::pki::{Kind, Pki, expired};
@@ -31,7 +31,7 @@ const BOUND: Duration = Duration::from_secs(10);
 /// The path of every method that is described, ours and the two services of gRPC's own.
 pub fn methods() -> Vec<String> {
     let sets = [
-        vipd::proto::DESCRIPTORS,
+        vipd_api::proto::DESCRIPTORS,
         tonic_health::pb::FILE_DESCRIPTOR_SET,
         tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
     ];
@@ -177,7 +177,7 @@ async fn ask(channel: Channel, path: &str) -> Came {
 
 /// The guard names cause and next step; the peer service does not.
 fn is_the_guards(status: &Status) -> bool {
-    let failure = vipd::proto::Failure::decode(status.details()).unwrap_or_default();
+    let failure = vipd_api::proto::Failure::decode(status.details()).unwrap_or_default();
     let code = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented);
     code && failure.kind == "refused" && !failure.next.is_empty()
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use vipd::tls::Files;
+use vipd_transport::tls::Files;
 
 use crate::pki::{Kind, Pki, chmod, expired};
 

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Output;
 
-use vipd::tls::{Credentials, Files};
+use vipd_transport::tls::{Credentials, Files};
 
 use crate::{code, json, text, vipctl};
 
@@ -151,9 +151,9 @@ async fn what_is_taken_back_stands_in_one_list_that_vipd_takes() {
     // Again, and another: the list keeps what it has, once.
     let list = made(dir, &["revoke", &file("operator-alice.pem"), &file("az-b.pem")]).await;
     assert_eq!(list["certificates"], 2, "{list}");
-    let revoked = vipd::tls::revoked(&std::fs::read(dir.join("crl.pem")).unwrap()).unwrap();
+    let revoked = vipd_transport::tls::revoked(&std::fs::read(dir.join("crl.pem")).unwrap()).unwrap();
     let serial = |name: &str| {
-        vipd::tls::describe(&std::fs::read(dir.join(name)).unwrap()).unwrap().remove(0).serial_bytes
+        vipd_transport::tls::describe(&std::fs::read(dir.join(name)).unwrap()).unwrap().remove(0).serial_bytes
     };
     let serials: Vec<_> = revoked.iter().map(|one| one.serial.clone()).collect();
     assert_eq!(serials, [serial("operator-alice.pem"), serial("az-b.pem")]);
@@ -192,8 +192,8 @@ async fn a_name_revokes_every_certificate_of_its_holder() {
     let list = made(dir, &["revoke", "operator", "alice"]).await;
     assert_eq!((&list["certificates"], &list["warnings"]), (&2.into(), &serde_json::json!([])), "{list}");
     let copy = std::fs::read(format!("{elsewhere}/operator-alice.pem")).unwrap();
-    let serial = vipd::tls::describe(&copy).unwrap().remove(0).serial_bytes;
-    let revoked = vipd::tls::revoked(&std::fs::read(dir.join("crl.pem")).unwrap()).unwrap();
+    let serial = vipd_transport::tls::describe(&copy).unwrap().remove(0).serial_bytes;
+    let revoked = vipd_transport::tls::revoked(&std::fs::read(dir.join("crl.pem")).unwrap()).unwrap();
     assert!(revoked.iter().any(|one| one.serial == serial));
 
     let output = certs(dir, &["revoke", "operator", "alcie"]).await;

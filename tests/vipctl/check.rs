@@ -14,10 +14,10 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use vipd::config::{Config, InForce};
-use vipd::health::external::protocol::{Connection, Hello, Outcome, Request};
-use vipd::health::external::serve;
-use vipd::model::{Checkup, Health, ProxiesDown, SERVER_SPREAD};
+use vipd_config::{Config, InForce};
+use vipd_health::external::protocol::{Connection, Hello, Outcome, Request};
+use vipd_health::external::serve;
+use vipd_model::{Checkup, Health, ProxiesDown, SERVER_SPREAD};
 
 const BOUND: Duration = Duration::from_secs(30);
 

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use vipd::proto::{Diagnosis, Finding, IamPolicies};
+use vipd_api::proto::{Diagnosis, Finding, IamPolicies};
 
 use super::fake::Fake;
 use super::{code, json, text, vipctl};

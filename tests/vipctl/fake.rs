@@ -8,8 +8,8 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio_stream::wrappers::{TcpListenerStream, UnixListenerStream};
 use tonic::transport::Server;
 use tonic::{Code, Request, Response};
-use vipd::proto::admin_server::{Admin, AdminServer};
-use vipd::proto::{
+use vipd_api::proto::admin_server::{Admin, AdminServer};
+use vipd_api::proto::{
     DiagnoseRequest, Diagnosis, Failure, History, HistoryRequest, IamPolicies, IamPoliciesRequest, Member,
     Members, MembersRequest, Move, OrderRequest, Phases, Route, StandingOrders, Status, StatusRequest,
     TransferLeaderRequest, TransferLeaderResponse, VipRoutes,

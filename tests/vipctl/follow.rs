@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use tempfile::TempDir;
 use tokio::process::Child;
-use vipd::proto::{History, Move};
+use vipd_api::proto::{History, Move};
 
 use super::fake::failover;
 use super::*;

@@ -5,19 +5,14 @@
 use std::path::Path;
 
 use tempfile::TempDir;
-use vipd::config::Config;
+use vipd_config::Config;
 
 use super::*;
 
-#[path = "import/checks.rs"]
 mod checks;
-#[path = "import/elastic.rs"]
 mod elastic;
-#[path = "import/hosts.rs"]
 mod hosts;
-#[path = "import/notify.rs"]
 mod notify;
-#[path = "import/property.rs"]
 mod property;
 
 /// Two hosts on AWS, as a user may have them.

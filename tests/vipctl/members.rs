@@ -1,7 +1,7 @@
 //! member list, add, promote, remove, replace.
 
-use vipd::proto::members_request::Change;
-use vipd::proto::{Members, Move, Newcomer};
+use vipd_api::proto::members_request::Change;
+use vipd_api::proto::{Members, Move, Newcomer};
 
 use super::*;
 
@@ -184,7 +184,7 @@ async fn fault_69_a_change_told_to_a_dead_group_ends_within_its_time() {
 
 #[tokio::test]
 async fn an_absent_member_fails_no_step_of_init() {
-    use vipd::proto::members_request::Change::{Add, Promote, Remove, Replace};
+    use vipd_api::proto::members_request::Change::{Add, Promote, Remove, Replace};
     for (line, expected) in [
         ("member remove az-x --if-present", &[][..]),
         ("member remove az-c --if-present", &[Remove]),

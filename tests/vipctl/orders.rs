@@ -1,8 +1,8 @@
 //! drain, undrain, pause, resume, and `--force`.
 
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use vipd::proto::order_request::Order;
-use vipd::proto::{Move, StandingOrders};
+use vipd_api::proto::order_request::Order;
+use vipd_api::proto::{Move, StandingOrders};
 
 use super::*;
 
@@ -64,7 +64,7 @@ async fn a_drain_until_idle_does_not_end_because_of_one_members_view() {
 async fn a_drain_until_idle_waits_while_packets_enter_at_the_member() {
     let fake = Fake::new();
     let mut entered = steady();
-    entered.members[2].relay = Some(vipd::proto::RelayState { has_traffic: true, ..Default::default() });
+    entered.members[2].relay = Some(vipd_api::proto::RelayState { has_traffic: true, ..Default::default() });
     fake.script(|s| s.group = Answer::Is(entered));
     let endpoint = fake.on_tcp().await;
     let mut drain = command(&[&endpoint], &["drain", "az-c", "--until-idle"]);
@@ -83,7 +83,7 @@ async fn a_drain_until_idle_tells_a_late_count_at_once() {
     let with = |has_traffic, connections| {
         let mut status = steady();
         status.members[2].relay =
-            Some(vipd::proto::RelayState { has_traffic, connections, ..Default::default() });
+            Some(vipd_api::proto::RelayState { has_traffic, connections, ..Default::default() });
         Answer::Is(status)
     };
     let fake = Fake::new();

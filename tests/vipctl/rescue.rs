@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
-use vipd::proto::VipRoutes;
+use vipd_api::proto::VipRoutes;
 
 use super::*;
 
@@ -80,7 +80,7 @@ async fn rescue_makes_the_calls_that_the_owner_cannot_make() {
     type Change = fn(&mut Status);
     let obstacles: [Change; 3] = [
         |s| s.members[0].cloud_error = "no answer".into(),
-        |s| s.members[0].rights.push(vipd::proto::Right::default()),
+        |s| s.members[0].rights.push(vipd_api::proto::Right::default()),
         |s| s.vips[0].routes[0].error = "InternalError".into(),
     ];
     for obstacle in obstacles {

@@ -1,8 +1,6 @@
 //! Writes the log to standard error. A reload may change its filter.
 
-#[path = "log/queue.rs"]
 mod queue;
-#[path = "log/targets.rs"]
 mod targets;
 
 use std::io::{self, Write};

@@ -11,11 +11,12 @@ use anyhow::Context as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use vipd::doctor::host::Root;
-use vipd::doctor::{Doctor, Place, haproxy};
 use vipd_config::{Config, InForce};
 use vipd_datapath::probes;
 use vipd_datapath::{Addresses, watch_ipv6};
+use vipd_diagnosis::haproxy;
+use vipd_diagnosis::host::Root;
+use vipd_doctor::{Doctor, Place};
 use vipd_engine::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, Stop};
 use vipd_health as health;
 use vipd_model::Vip;
@@ -308,7 +309,7 @@ impl Daemon {
         let local_host = wait::for_imds(&waits, || place::who_am_i(config)).await?;
         let cloud = Arc::new(wait::for_imds(&waits, || place::connect(config, self.metrics.clone())).await?);
         // This cannot fail, because nothing else sets `place`.
-        let _ = doctor.place.set(Place { cloud: Arc::clone(&cloud), eni: local_host.eni.clone() });
+        let _ = doctor.place.set(Place { cloud: cloud.clone(), eni: local_host.eni.clone() });
         // Start Raft and check the VIPs concurrently, so that a slow EC2 does not prevent this member from voting.
         let (group, ()) =
             tokio::try_join!(async { Ok(starting.start().await?) }, place::vips_are_outside(config, &cloud))?;

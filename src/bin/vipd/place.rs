@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
+use vipd_cloud::inspect::Inspect as _;
 use vipd_config::Config;
 use vipd_model::Vip;
 use vipd_node::metrics::Metrics;
@@ -52,10 +53,10 @@ async fn zone_id(config: &Config) -> Option<String> {
 
 fn outside<'a>(
     config: &Config,
-    cidrs: impl IntoIterator<Item = &'a imds::Cidr> + Clone,
+    cidrs: impl IntoIterator<Item = &'a ipnet::IpNet> + Clone,
 ) -> Result<(), InsideTheVpc> {
     for vip in &config.vip.addresses {
-        if let Some(cidr) = cidrs.clone().into_iter().find(|c| c.contains(vip.ip())) {
+        if let Some(cidr) = cidrs.clone().into_iter().find(|c| c.contains(&vip.ip())) {
             return Err(InsideTheVpc { vip: *vip, cidr: cidr.to_string() });
         }
     }

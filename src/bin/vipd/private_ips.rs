@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
+use vipd_cloud::private_ips::Assigned;
 use vipd_config::{Config, InForce};
 use vipd_datapath::{Addresses, Interface as _};
 use vipd_engine::decide::Event;
@@ -14,7 +15,7 @@ use vipd_model::{EniId, Vip};
 use vipd_net::NetError;
 use vipd_vpc::Stamp;
 use vipd_vpc::ec2::Ec2;
-use vipd_vpc::private_ips::{self, Assigned};
+use vipd_vpc::private_ips;
 
 /// The interval between reads of the interface's addresses. While there is a problem, `RETRY_PAUSE` applies instead. A
 /// reload triggers an immediate read.

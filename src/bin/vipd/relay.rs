@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::sync::watch;
 
-use vipd::doctor::haproxy;
-use vipd::doctor::host::Root;
 use vipd_config::Config;
 use vipd_datapath::relay_datapath::{Host, KernelRelay, Relay as _, RelayError};
+use vipd_diagnosis::haproxy;
+use vipd_diagnosis::host::Root;
 use vipd_engine::decide::{Gate, RelayPlan, RelayView};
 use vipd_model::Secret;
 use vipd_node::relay_task::{self, SecretFile, Task};

@@ -8,9 +8,9 @@ use rustix::process::nice;
 use super::attack::{APPEND, STATUS};
 use super::wire::{Target, Way};
 use super::{DESCRIPTORS_MAX, GROWTH_MAX_KIB};
-use crate::anybody::{config, shown};
 use crate::lab::{BOUND, Lab, MEMBERS, measured, until};
 use crate::status::Status;
+use vipd_testkit::anybody::{config, shown};
 
 /// Between two looks at the lease: it says the least of the last 15 s at least (`src/node/driver/lease_low.rs`).
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -139,7 +139,7 @@ impl Write for Wire {
 
 /// Whole, of a client that has no certificate to show; the same each time.
 pub fn client_hello() -> Vec<u8> {
-    let config = crate::anybody::config(None, &rustls::version::TLS13);
+    let config = vipd_testkit::anybody::config(None, &rustls::version::TLS13);
     let mut client = ClientConnection::new(config, ServerName::try_from("vipd").unwrap()).unwrap();
     let mut hello = Vec::new();
     client.write_tls(&mut hello).unwrap();

@@ -3,12 +3,10 @@
 //! The generator notes what each line means. The test looks for that meaning in the configuration as vipd loads it, so
 //! it does not rely on vipctl's own account.
 
-use self::random::Random;
 use super::*;
+use vipd_testkit::random::Random;
 
 #[allow(dead_code, reason = "only its numbers are used here")]
-#[path = "../../common/random.rs"]
-mod random;
 
 const FILES: u64 = 150;
 

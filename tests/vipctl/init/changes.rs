@@ -180,7 +180,7 @@ async fn aws_gains_first_and_loses_last() {
     assert_eq!(short(&page["next"]), [&["aws.sh"][..], &INSTALLS].concat());
     let page = machine.after_edit("80, ", "").await;
     assert_eq!(short(&page["next"]), [&INSTALLS[..], &["aws.sh --prune"]].concat());
-    let bundle = vipd::config::bundle::Bundle::read(machine.read("edge/az-a.bundle").as_bytes()).unwrap();
+    let bundle = vipd_config::bundle::Bundle::read(machine.read("edge/az-a.bundle").as_bytes()).unwrap();
     assert_eq!(bundle.group.check(&bundle.member).unwrap().health.service_ports, [443].into());
 }
 

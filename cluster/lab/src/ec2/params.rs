@@ -11,11 +11,7 @@ pub struct Params(BTreeMap<String, String>);
 impl Params {
     /// Decodes `a=b&c=d`. Later values win, and broken escapes stay as they are.
     pub fn parse(form: &str) -> Self {
-        let pairs = form.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (decode(key), decode(value))
-        });
-        Self(pairs.collect())
+        Self(form_urlencoded::parse(form.as_bytes()).into_owned().collect())
     }
 
     /// The action's own parameters: `Filter` of `Filter.1.Name`. Some may come more than once.
@@ -54,31 +50,6 @@ impl Params {
     pub fn flag(&self, key: &str) -> bool {
         self.get(key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
-}
-
-fn decode(text: &str) -> String {
-    let mut out = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'+' => out.push(b' '),
-            b'%' => match escaped(bytes.clone()) {
-                Some(value) => {
-                    out.push(value);
-                    bytes.nth(1);
-                }
-                None => out.push(b'%'),
-            },
-            plain => out.push(plain),
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
-}
-
-fn escaped(mut rest: std::str::Bytes<'_>) -> Option<u8> {
-    let mut digit = || char::from(rest.next()?).to_digit(16);
-    let (high, low) = (digit()?, digit()?);
-    u8::try_from(high * 16 + low).ok()
 }
 
 #[cfg(test)]

@@ -11,12 +11,13 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 /// Each module path in the code, and its name for users.
-const NAMES: [(&str, &str); 12] = [
+const NAMES: [(&str, &str); 13] = [
     ("vipd_datapath::addresses", "vipd::net::addresses"),
     ("vipd_datapath::blocked", "vipd::net::blocked"),
     ("vipd_datapath::probes", "vipd::probes"),
     ("vipd_datapath::relay_datapath", "vipd::net::relay_datapath"),
     ("vipd_datapath::watcher", "vipd::net::watcher"),
+    ("vipd_doctor", "vipd::doctor"),
     ("vipd_health", "vipd::health"),
     ("vipd_net", "vipd::net"),
     ("vipd_node::", "vipd::"),

@@ -1,0 +1,193 @@
+//! The daemon: `vipd --config FILE`.
+
+mod ena;
+mod files;
+mod leftovers;
+mod log;
+mod phases;
+mod place;
+mod private_ips;
+mod relay;
+mod reload;
+mod wait;
+
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::sync::Arc;
+
+use clap::{CommandFactory as _, Parser};
+
+use vipd_config::Config;
+use vipd_node::systemd::dump_no_core;
+use vipd_raft::store::StoreError;
+use vipd_transport::tls::{Credentials, Files, LoadError, Transport};
+
+use phases::{StartOver, run};
+use place::InsideTheVpc;
+
+/// Keeps an overlay IP on a healthy HAProxy across availability zones.
+#[derive(Parser)]
+#[command(
+    version,
+    long_version = vipd_api::LONG_VERSION,
+    after_help = "VIPD_LOG sets the log's filter (info, vipd=debug, ...); VIPD_MEMBER the member's name.\n\
+SIGHUP reads the file again: tables, routing, health, policy and log, and what the files of [tls] hold; the rest takes a restart, \
+and the log says so.\n\
+Exit codes: 0 stopped, 1 failed, 2 wrong configuration or data directory in use."
+)]
+struct Args {
+    /// The configuration file.
+    #[arg(long, default_value = "/etc/vipd/vipd.toml")]
+    config: PathBuf,
+    /// Check the file, print the timeline that follows from it, and exit.
+    #[arg(long)]
+    check: bool,
+    /// How the log is written to standard error.
+    #[arg(long, value_enum, default_value_t = log::Format::Text)]
+    log_format: log::Format,
+    /// Remove the forwarding rules and devices of every vipd on this host, and exit. Stop vipd first. Connections that
+    /// still depend on forwarding are reset.
+    #[arg(long)]
+    remove_relay: bool,
+    /// Print the manual page, for the package.
+    #[arg(long, hide = true)]
+    man: bool,
+}
+
+/// The exit code for a usage or configuration error.
+const USAGE: u8 = 2;
+const FAILURE: u8 = 1;
+
+pub fn main() -> ExitCode {
+    let args = Args::parse();
+    if args.man {
+        return print_manual();
+    }
+    if args.remove_relay {
+        return relay::remove_all();
+    }
+    // Disable core dumps before any key is read, so that no dump can contain a key.
+    if let Err(error) = dump_no_core() {
+        eprintln!("warning: cores of this process are not switched off: {error}");
+    }
+    let mut has_waited = false;
+    let load = || Config::load(&args.config);
+    let config = match if args.check { load() } else { wait::for_files(load, &mut has_waited) } {
+        Ok(config) => config,
+        Err(error) => {
+            let code = if wait::may_succeed_later(&error) { FAILURE } else { USAGE };
+            eprintln!("{:?}", miette::Report::new(error));
+            return ExitCode::from(code);
+        }
+    };
+    let load = || transport(&config);
+    let transport = match if args.check { load() } else { wait::for_files(load, &mut has_waited) } {
+        Ok(transport) => transport,
+        Err(error) => {
+            eprintln!("error: {error}\nnext: {}", error.next());
+            return ExitCode::from(if wait::may_succeed_later(&error) { FAILURE } else { USAGE });
+        }
+    };
+    if args.check {
+        let of_certificate = transport.credentials().map(|c| c.warnings()).unwrap_or_default();
+        let warnings = config.warnings().into_iter().chain(of_certificate);
+        let warnings: String = warnings.map(|warning| format!("warning: {warning}\n")).collect();
+        return print(&format!("{}{warnings}", config.timeline()));
+    }
+    let log_queue = match log::stderr_queue() {
+        Ok(queue) => queue,
+        Err(error) => {
+            eprintln!("error: no threads: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let log = match log::start(log_queue.clone(), args.log_format, config.log.as_deref()) {
+        Ok(log) => log,
+        Err(error) => {
+            eprintln!(
+                "error: VIPD_LOG is not a filter: {error}\nnext: write for instance VIPD_LOG=info or VIPD_LOG=vipd=debug"
+            );
+            return ExitCode::from(USAGE);
+        }
+    };
+    // A single-threaded runtime is enough, because the tasks are short and all blocking work runs on other threads
+    // (docs/internals/decisions/0007). Waking another thread for a task would cost more than running the task.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = match runtime {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            eprintln!("error: no threads: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let ended = runtime.block_on(run(args.config, config, transport, log, &log_queue));
+    // Do not wait for threads that are still in a DNS or user lookup, because those may hang for a long time.
+    runtime.shutdown_background();
+    let code = exit_code(ended);
+    log_queue.wait_until_written();
+    code
+}
+
+/// Logs the error in `ended`, if any, and returns the exit code. On `StartOver`, re-executes vipd instead.
+fn exit_code(ended: anyhow::Result<()>) -> ExitCode {
+    match ended {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.is::<StartOver>() => start_again(),
+        Err(error) => {
+            tracing::error!("{error:#}");
+            let wrong_data = error
+                .downcast_ref::<StoreError>()
+                .is_some_and(|e| matches!(e, StoreError::Held { .. } | StoreError::Stranger { .. }));
+            let wrong_use = wrong_data || error.is::<InsideTheVpc>();
+            ExitCode::from(if wrong_use { USAGE } else { 1 })
+        }
+    }
+}
+
+/// Restarts vipd with exec(3). The process does not exit, so systemd does not count the restart as a crash.
+fn start_again() -> ExitCode {
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    tracing::error!(%error, "vipd cannot start itself again; whoever started it has to");
+    ExitCode::FAILURE
+}
+
+/// Builds the transport for connections from members and operators. The TLS files are loaded and validated here, before
+/// anything starts.
+fn transport(config: &Config) -> Result<Transport, LoadError> {
+    match Files::of(&config.tls) {
+        None => Ok(Transport::Insecure),
+        Some(files) => {
+            let credentials = Credentials::of_member(files, &config.cluster, &config.member)?;
+            Ok(Transport::Mutual(Arc::new(credentials)))
+        }
+    }
+}
+
+/// Prints `text` to standard output. A broken pipe, for example from piping into `head`, is not an error.
+fn print(text: &str) -> ExitCode {
+    use std::io::Write as _;
+    let mut out = std::io::stdout().lock();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            eprintln!("error: the result cannot be written: {error}");
+            ExitCode::FAILURE
+        }
+        Ok(()) | Err(_) => ExitCode::SUCCESS,
+    }
+}
+
+fn print_manual() -> ExitCode {
+    let page = clap_mangen::Man::new(Args::command()).section("8");
+    match page.render(&mut std::io::stdout().lock()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: the manual page cannot be written: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}

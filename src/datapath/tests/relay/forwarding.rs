@@ -1,0 +1,255 @@
+//! Where the packets of clients end.
+
+use std::time::Instant;
+
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::time::timeout;
+use vipd_datapath::relay_datapath::{
+    HOLDER_LIFETIME, Host, KernelRelay, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Relay as _,
+};
+use vipd_engine::decide::Directions;
+
+use crate::group::{Group, name, owned_by};
+use crate::network::{NOTHING, Network, eventually, isolated, vips};
+
+/// Each member owns in turn, and the packets enter at each member. Every connection stays where it was opened.
+fn connections_stay_wherever_packets_enter(group: &Group) {
+    let mut held = Vec::new();
+    for (owner, former_owners) in [("b", &[][..]), ("c", &["b"]), ("a", &["b", "c"])] {
+        for entry in ["a", "b", "c"] {
+            group.move_to(owner, former_owners);
+            group.route_to(entry);
+            held =
+                held.into_iter().map(|(server, streams)| (server, group.answered(streams, server))).collect();
+            held.push((owner, group.connect(owner)));
+        }
+    }
+}
+
+#[test]
+fn moves_keep_connections_over_ipv4() {
+    isolated("forwarding::moves_keep_connections_over_ipv4", || {
+        connections_stay_wherever_packets_enter(&Group::new());
+    });
+}
+
+#[test]
+fn moves_keep_connections_over_ipv6() {
+    isolated("forwarding::moves_keep_connections_over_ipv6", || {
+        connections_stay_wherever_packets_enter(&Group::on(Network::new(&["a", "b", "c"]), true));
+    });
+}
+
+/// As with `bind 192.168.77.10:443`. nftables cannot tell such a listener from a connection.
+#[test]
+fn moves_keep_connections_of_a_listener_on_the_vip() {
+    isolated("forwarding::moves_keep_connections_of_a_listener_on_the_vip", || {
+        let addresses = vips().map(|vip| vip.ip());
+        connections_stay_wherever_packets_enter(&Group::on(
+            Network::listening_on(&addresses, &["a", "b", "c"]),
+            false,
+        ));
+    });
+}
+
+#[test]
+fn a_listener_on_an_absent_vip_keeps_no_packet() {
+    isolated("forwarding::a_listener_on_an_absent_vip_keeps_no_packet", || {
+        let group = Group::on(Network::listening_on(&vips().map(|vip| vip.ip()), &["a", "b"]), false);
+        group.host("b").sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo");
+        let held = group.connect("a");
+        group.move_to("a", &[]);
+        group.route_to("b");
+        group.answered(held, "a");
+    });
+}
+
+#[test]
+fn a_host_without_the_address_forwards_tcp_and_udp() {
+    isolated("forwarding::a_host_without_the_address_forwards_tcp_and_udp", || {
+        let group = Group::new();
+        group.host("a").sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo");
+        group.move_to("b", &[]);
+        group.connect("b");
+        for ip in vips().map(|vip| vip.ip()) {
+            let server = group.host("b").run(async move { UdpSocket::bind((ip, 443)).await }).unwrap();
+            let own = group.network.client.address(ip.is_ipv6());
+            group
+                .network
+                .client
+                .run(async move { UdpSocket::bind((own, 0)).await?.send_to(b"?", (ip, 443)).await })
+                .unwrap();
+            group
+                .host("b")
+                .run(async move { timeout(NOTHING, server.recv(&mut [0])).await })
+                .unwrap()
+                .unwrap();
+        }
+    });
+}
+
+/// Its segments do not fit through the tunnel in one packet.
+#[test]
+fn a_connection_from_before_vipds_start_is_forwarded() {
+    isolated("forwarding::a_connection_from_before_vipds_start_is_forwarded", || {
+        let network = Network::new(&["a", "b"]);
+        network.route_to(&network.members[0]);
+        let early = network.client.connect(vips()[0].ip(), 0).unwrap();
+        let group = Group::on(network, false);
+        group.move_to("b", &["a"]);
+        group.route_to("b");
+        group.answered(vec![early], "a");
+    });
+}
+
+/// The former owner still has a socket for the port: one that it has not noticed to be dead.
+#[test]
+fn a_port_that_is_used_again_belongs_to_the_new_connection() {
+    isolated("forwarding::a_port_that_is_used_again_belongs_to_the_new_connection", || {
+        let group = Group::new();
+        let client = &group.network.client;
+        let old = group.connect("a");
+        let ports: Vec<_> =
+            old.iter().map(|old| (old.peer_addr().unwrap().ip(), old.local_addr().unwrap().port())).collect();
+        client.sh("nft 'table inet mute { chain out { type filter hook output priority 0; tcp flags rst drop; }; }'");
+        old.into_iter().for_each(|old| old.set_zero_linger().unwrap());
+        client.sh("nft delete table inet mute");
+        group.move_to("b", &["a"]);
+        let mut again = ports.into_iter().map(|(ip, port)| client.connect(ip, port).unwrap()).collect();
+        for entry in ["a", "c", "b"] {
+            group.route_to(entry);
+            again = group.answered(again, "b");
+        }
+
+        assert_eq!(group.count("a"), 2);
+        let relay = group.relay("a");
+        group.host("a").run(async move { relay.close_connections(|| false).await }).unwrap();
+        assert_eq!(group.count("a"), 2, "the member has become the owner meanwhile");
+        let relay = group.relay("a");
+        group.host("a").run(async move { relay.close_connections(|| true).await }).unwrap();
+        assert_eq!(group.count("a"), 0);
+        group.move_to("a", &["b"]);
+        group.route_to("a");
+        group.answered(again, "b");
+    });
+}
+
+/// With SYN cookies a handshake leaves nothing in the kernel, and a flood may have filled the sets that note it.
+#[test]
+fn a_syn_flood_costs_the_owner_no_connection() {
+    isolated("forwarding::a_syn_flood_costs_the_owner_no_connection", || {
+        let group = Group::new();
+        let (b, client) = (group.host("b"), &group.network.client);
+        let _wire = group.network.allow_any_number_of_hops();
+        b.sh("echo 2 > /proc/sys/net/ipv4/tcp_syncookies");
+        // The SYN and the SYN-ACK pass vipd's rules under another address, so that they note neither.
+        b.sh("nft 'table ip flood {
+              chain in { type filter hook prerouting priority -360; tcp flags syn ip daddr 192.168.77.10 ip daddr set 192.168.77.11; }
+              chain in2 { type filter hook prerouting priority -340; ip daddr 192.168.77.11 ip daddr set 192.168.77.10; }
+              chain out { type filter hook postrouting priority 290; tcp flags syn,ack ip saddr 192.168.77.10 ip saddr set 192.168.77.11; }
+              chain out2 { type filter hook postrouting priority 310; ip saddr 192.168.77.11 ip saddr set 192.168.77.10; }; }'");
+        b.sh("nft insert rule ip flood in ip ttl 200 ip daddr 192.168.77.10 tcp flags syn ether daddr set 2:0:0:0:0:1");
+        group.move_to("b", &["a", "c"]);
+        for entry in ["b", "c"] {
+            group.route_to(entry);
+            let stream = client.connect(vips()[0].ip(), 0).unwrap();
+            assert_eq!(client.exchange(stream, 1).1.unwrap(), "b");
+        }
+        assert_eq!(Group::counter(b, "TcpExtSyncookiesRecv"), 2);
+        let noted = b.sh("nft list set ip vipd_7400 young; nft list set ip vipd_7400 cookies");
+        assert!(!noted.contains("elements"), "{noted}");
+    });
+}
+
+#[test]
+fn directions_expire() {
+    isolated("forwarding::directions_expire", || {
+        let group = Group::new();
+        group.move_to("b", &[]);
+        let (directed, held) = (Instant::now(), group.connect("b"));
+        std::thread::sleep(NEW_TARGET_LIFETIME);
+        group.connect("a");
+        let held = group.answered(held, "b");
+        std::thread::sleep((HOLDER_LIFETIME + NOTHING).saturating_sub(directed.elapsed()));
+        group.are_reset(held);
+    });
+}
+
+#[test]
+fn the_owners_directions_take_precedence_for_a_while() {
+    isolated("forwarding::the_owners_directions_take_precedence_for_a_while", || {
+        let group = Group::new();
+        group.move_to("b", &[]);
+        group.relay("a").suggest(&owned_by("c", &[]));
+        group.connect("b");
+        std::thread::sleep(OWNER_PRECEDENCE);
+        group.relay("a").suggest(&owned_by("c", &[]));
+        group.connect("c");
+        group.direct("b", &Directions { holders: [name("c")].into(), ..Directions::default() });
+        group.probe("b");
+        group.connect("a");
+    });
+}
+
+#[test]
+fn a_released_host_obeys_its_own_vipd() {
+    isolated("forwarding::a_released_host_obeys_its_own_vipd", || {
+        let group = Group::new();
+        // The owner releases its own host too.
+        for owner in ["b", "a"] {
+            group.move_to("b", &[]);
+            group.connect("b");
+            group.release(owner, "a");
+            group.connect("b");
+            group.suggest("a", &owned_by("c", &[]));
+            group.connect("c");
+        }
+    });
+}
+
+#[test]
+fn renewing_the_directions_disturbs_no_connection() {
+    isolated("forwarding::renewing_the_directions_disturbs_no_connection", || {
+        let group = Group::new();
+        let mut held = group.connect("a");
+        group.move_to("b", &["a"]);
+        group.route_to("b");
+        std::thread::scope(|scope| {
+            let renewing = scope.spawn(|| (0..50).for_each(|n| group.move_to("b", &["c", "a"][n % 2..])));
+            while !renewing.is_finished() {
+                held = group.answered(std::mem::take(&mut held), "a");
+            }
+        });
+    });
+}
+
+#[test]
+fn open_connections_to_the_vips_are_counted() {
+    isolated("forwarding::open_connections_to_the_vips_are_counted", || {
+        let group = Group::new();
+        let _other = group.network.client.connect(group.host("a").address(false), 0).unwrap();
+        let held = group.connect("a");
+        assert_eq!(group.count("a"), 2);
+        drop(held);
+        eventually("the connections have ended", || group.count("a") == 0);
+    });
+}
+
+#[test]
+fn only_haproxys_connections_are_closed() {
+    isolated("forwarding::only_haproxys_connections_are_closed", || {
+        let group = Group::new();
+        let (a, client, vip) = (group.host("a"), &group.network.client, vips()[0].ip());
+        let _other_service = a.run(TcpListener::bind((vip, 5432))).unwrap();
+        let _of_others = [a, client].map(|host| host.run(TcpStream::connect((vip, 5432))).unwrap());
+        let close = |haproxy_ports| {
+            let relay = KernelRelay::new(Host { haproxy_ports, ..a.settings(false) });
+            a.run(async move { relay.close_connections(|| true).await }).unwrap();
+            [8080, 5432].map(|port| a.sh(&format!("ss -Htn state established sport {port}")).lines().count())
+        };
+        let _held = group.connect("a");
+        assert_eq!(close(|| Some(vec![8000..=8999])), [0, 2]);
+        let _held = group.connect("a");
+        assert_eq!(close(|| None), [0, 1], "without HAProxy's ports, the local program's connection stays");
+    });
+}

@@ -1,0 +1,137 @@
+//! Members with a prepared relay, and directions for their kernels.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use vipd_datapath::relay_datapath::{KernelRelay, Probes, Relay as _, RelayError};
+use vipd_engine::decide::{Directions, Permit};
+use vipd_model::{Epoch, Name, Term, Time};
+
+use crate::network::{Host, Network, eventually};
+
+pub fn prepare(host: &Host, relay: &KernelRelay, others: &[&Host], v6: bool) -> Result<(), RelayError> {
+    let (relay, others) = (relay.clone(), others.iter().map(|other| other.peer(v6)).collect());
+    host.run(async move { relay.prepare(others).await })
+}
+
+pub fn name(text: &str) -> Name {
+    text.parse().unwrap()
+}
+
+pub fn names(texts: &[&str]) -> BTreeSet<Name> {
+    texts.iter().copied().map(name).collect()
+}
+
+/// The directions of an owner, with the former owners that have connections.
+pub fn owned_by(owner: &str, former_owners: &[&str]) -> Directions {
+    let holders = names(&[former_owners, &[owner]].concat());
+    Directions { new: Some(name(owner)), spare: None, likely: holders.clone(), holders, has_moved: true }
+}
+
+pub struct Group {
+    pub network: Network,
+    pub relays: Vec<KernelRelay>,
+}
+
+impl Group {
+    /// Members a, b and c. The routes lead to a.
+    pub fn new() -> Self {
+        Self::on(Network::new(&["a", "b", "c"]), false)
+    }
+
+    /// `v6`: whether the tunnel uses IPv6.
+    pub fn on(network: Network, v6: bool) -> Self {
+        let prepared = |member: &Host| {
+            let others: Vec<_> = network.members.iter().filter(|other| other.name != member.name).collect();
+            let relay = member.relay(v6);
+            prepare(member, &relay, &others, v6).unwrap();
+            relay
+        };
+        let relays = network.members.iter().map(prepared).collect();
+        network.route_to(&network.members[0]);
+        Self { network, relays }
+    }
+
+    pub fn host(&self, name: &str) -> &Host {
+        self.network.members.iter().find(|member| member.name == name).unwrap()
+    }
+
+    pub fn relay(&self, name: &str) -> KernelRelay {
+        self.relays[self.network.members.iter().position(|member| member.name == name).unwrap()].clone()
+    }
+
+    pub fn route_to(&self, name: &str) {
+        self.network.route_to(self.host(name));
+    }
+
+    /// `owner` directs every kernel. Returns when the messages have arrived: a probe takes the same path after them.
+    pub fn move_to(&self, owner: &str, former_owners: &[&str]) {
+        self.direct(owner, &owned_by(owner, former_owners));
+        eventually("the probes are answered", || self.probe(owner).answers.values().all(Option::is_some));
+    }
+
+    /// `host` directs its own kernel. Returns when the messages have arrived.
+    pub fn suggest(&self, host: &str, directions: &Directions) {
+        self.relay(host).suggest(directions);
+        eventually("the probes are answered", || self.probe(host).answers.values().all(Option::is_some));
+    }
+
+    /// Waits until the rules of `host` are no longer new, and so do not suppress every reset.
+    pub fn wait_until_settled(&self, host: &str) {
+        let listing =
+            || self.host(host).sh("nft list set ip vipd_7400 settling; nft list set ip6 vipd_7400 settling");
+        eventually("the rules let resets pass", || !listing().contains("expires"));
+    }
+
+    pub fn direct(&self, sender: &str, directions: &Directions) {
+        let permit = Permit::for_tests(Term(1), Epoch(1), Time::MAX);
+        for host in &self.network.members {
+            self.relay(sender).direct(&name(host.name), directions, &permit);
+        }
+    }
+
+    pub fn release(&self, sender: &str, host: &str) {
+        self.relay(sender).release(&name(host), &Permit::for_tests(Term(1), Epoch(1), Time::MAX));
+        self.probe(sender);
+    }
+
+    pub fn probe(&self, sender: &str) -> Probes {
+        let relay = self.relay(sender);
+        self.host(sender).run(async move { relay.probe().await }).unwrap()
+    }
+
+    pub fn count(&self, name: &str) -> usize {
+        let relay = self.relay(name);
+        self.host(name).run(async move { relay.count_connections().await }).unwrap()
+    }
+
+    /// A connection to each VIP, which `server` has answered.
+    pub fn connect(&self, server: &str) -> Vec<TcpStream> {
+        let streams = crate::network::vips().map(|vip| self.network.client.connect(vip.ip(), 0).unwrap());
+        self.answered(streams.into(), server)
+    }
+
+    /// Each connection carries a small request and a large one, and `server` answers them.
+    pub fn answered(&self, streams: Vec<TcpStream>, server: &str) -> Vec<TcpStream> {
+        let ask = |stream, bytes| {
+            let (stream, answer) = self.network.client.exchange(stream, bytes);
+            assert_eq!(answer.map_err(|error| error.kind()).as_deref(), Ok(server), "{stream:?}");
+            stream
+        };
+        streams.into_iter().map(|stream| ask(ask(stream, 1), 300_000)).collect()
+    }
+
+    pub fn are_reset(&self, streams: Vec<TcpStream>) {
+        for stream in streams {
+            let (stream, answer) = self.network.client.exchange_within(Duration::from_secs(5), stream, 1);
+            assert_eq!(answer.map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset), "{stream:?}");
+        }
+    }
+
+    /// A counter of the host's network stack, by its name in nstat(8).
+    pub fn counter(host: &Host, name: &str) -> u64 {
+        host.sh(&format!("nstat -asz {name}")).split_whitespace().nth(2).unwrap().parse().unwrap()
+    }
+}

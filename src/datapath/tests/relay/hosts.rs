@@ -1,0 +1,180 @@
+//! Hosts as they are: with firewalls, NAT, containers and programs of their own that use the VIP.
+
+use std::time::Duration;
+
+use vipd_datapath::relay_datapath::{Host, KernelRelay, Relay as _};
+
+use crate::group::{Group, owned_by, prepare};
+use crate::network::{Network, eventually, isolated, sh, vips};
+
+/// Longer than a connection counts as young.
+const OLD: Duration = Duration::from_millis(5_500);
+
+#[test]
+fn a_saved_ruleset_loads_on_a_host_without_vipd() {
+    isolated("hosts::a_saved_ruleset_loads_on_a_host_without_vipd", || {
+        let group = Group::new();
+        let held = group.connect("a");
+        group.move_to("b", &["a"]);
+        let _open = (group.answered(held, "a"), group.connect("b"));
+        group.host("a").sh("nft add table inet admin; nft list ruleset > /run/saved");
+        let loaded = sh("unshare -n sh -ec 'nft -f /run/saved; nft list tables'");
+        assert!(loaded.contains("inet admin") && loaded.contains("ip6 vipd_7400"), "{loaded}");
+    });
+}
+
+#[test]
+fn a_reload_of_the_firewall_resets_no_busy_connection() {
+    isolated("hosts::a_reload_of_the_firewall_resets_no_busy_connection", || {
+        let group = Group::new();
+        let (b, relay) = (group.host("b"), group.relay("b"));
+        let mut held = group.connect("a");
+        group.move_to("b", &["a"]);
+        group.route_to("b");
+        // As the relay's task does.
+        b.spawn(async move {
+            loop {
+                relay.reloaded().await;
+                relay.suggest(&owned_by("b", &["a"]));
+            }
+        });
+        std::thread::scope(|scope| {
+            let reloading = scope.spawn(|| b.sh("nft flush ruleset"));
+            while !reloading.is_finished() {
+                held = group.answered(std::mem::take(&mut held), "a");
+            }
+        });
+        group.answered(held, "a");
+        assert!(Group::counter(b, "TcpOutRsts") > 0, "no packet has met the host without its rules");
+    });
+}
+
+#[test]
+fn new_rules_reset_nothing_before_the_directions_arrive() {
+    isolated("hosts::new_rules_reset_nothing_before_the_directions_arrive", || {
+        let group = Group::new();
+        let (b, relay, client) = (group.host("b"), group.relay("b"), &group.network.client);
+        let mut held = group.connect("a").remove(0);
+        group.route_to("b");
+        b.sh("nft flush ruleset");
+        eventually("the rules are back", || b.sh("nft list tables").contains("vipd"));
+        let answer;
+        (held, answer) = client.exchange_within(Duration::from_millis(50), held, 1);
+        relay.suggest(&owned_by("b", &["a"]));
+        assert_eq!(answer.map_err(|error| error.kind()), Err(std::io::ErrorKind::TimedOut));
+        assert_eq!(client.exchange(held, 1).1.unwrap(), "a");
+    });
+}
+
+/// A strict reverse path filter, and rules that admit the port on one interface only.
+#[test]
+fn forwarded_packets_arrive_on_the_hosts_own_interface() {
+    isolated("hosts::forwarded_packets_arrive_on_the_hosts_own_interface", || {
+        let group = Group::new();
+        for host in &group.network.members {
+            host.sh("nft 'table inet filter {
+                  chain pre { type filter hook prerouting priority raw; tcp dport 8080 fib saddr . iif oif missing drop; }
+                  chain in { type filter hook input priority 0; tcp dport 8080 iifname != eth0 drop; }; }'");
+        }
+        let held = group.connect("a");
+        group.move_to("b", &["a"]);
+        group.connect("b");
+        group.route_to("b");
+        group.answered(held, "a");
+    });
+}
+
+#[test]
+fn forwarded_packets_arrive_on_the_vips_interface_if_the_default_route_has_another() {
+    isolated(
+        "hosts::forwarded_packets_arrive_on_the_vips_interface_if_the_default_route_has_another",
+        || {
+            let mut group = Group::on(Network::new(&["a", "b"]), false);
+            group.relays.pop();
+            let [a, b] = &group.network.members[..] else { panic!("two members") };
+            b.sh("ip link add eth1 type veth peer name other; ip addr add 10.5.0.1/24 dev eth1; ip link set eth1 up
+              ip link set other up; ip route replace default via 10.5.0.2; ip route add 10.9.0.0/16 via 10.0.0.1");
+            let relay = KernelRelay::new(Host { interface: "eth0".to_owned(), ..b.settings(false) });
+            prepare(b, &relay, &[a], false).unwrap();
+            group.relays.push(relay);
+            group.move_to("b", &[]);
+            group.connect("b");
+        },
+    );
+}
+
+#[test]
+fn connections_that_nat_leads_to_haproxy_stay_and_are_counted() {
+    isolated("hosts::connections_that_nat_leads_to_haproxy_stay_and_are_counted", || {
+        let network = Network::new(&["a", "b"]);
+        network.client.sh(
+            "nft 'table inet port { chain out { type nat hook output priority -100;
+              tcp dport 8080 dnat ip to 192.168.77.10:80; tcp dport 8080 dnat ip6 to [fd00:77::10]:80; }; }'",
+        );
+        let group = Group::on(network, false);
+        for host in &group.network.members {
+            assert!(
+                !host.sh("nft list ruleset").contains("ct "),
+                "vipd must not switch connection tracking on"
+            );
+            host.sh("nft 'table inet nat { chain pre { type nat hook prerouting priority -100; tcp dport 80 redirect to :8080; }; }'");
+        }
+        let held = group.connect("a");
+        std::thread::sleep(OLD);
+        group.move_to("b", &["a"]);
+        let (held, new) = (group.answered(held, "a"), group.connect("b"));
+        assert_eq!((group.count("a"), group.count("b")), (2, 2));
+        group.route_to("b");
+        drop((group.answered(held, "a"), group.answered(new, "b")));
+        eventually("the connections have ended", || group.count("a") == 0);
+    });
+}
+
+#[test]
+fn a_program_on_the_new_owners_host_keeps_its_connection() {
+    isolated("hosts::a_program_on_the_new_owners_host_keeps_its_connection", || {
+        let group = Group::new();
+        let b = group.host("b");
+        b.sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo
+              ip route add 192.168.77.10 via 10.0.0.2; ip -6 route add fd00:77::10 via fd00:1::2");
+        let held = vips().map(|vip| b.connect(vip.ip(), 0).unwrap());
+        group.move_to("b", &["a"]);
+        b.sh("ip addr add 192.168.77.10 dev lo; ip addr add fd00:77::10 dev lo nodad");
+        for stream in held {
+            assert_eq!(b.exchange(stream, 100_000).1.unwrap(), "a");
+        }
+        // A new one uses the VIP as its own address, so only this host can answer it.
+        let a = group.host("a");
+        for vip in vips() {
+            assert_eq!(a.exchange(a.connect(vip.ip(), 0).unwrap(), 1).1.unwrap(), "a");
+        }
+    });
+}
+
+#[test]
+fn a_host_without_ipv6_forwards_ipv4() {
+    isolated("hosts::a_host_without_ipv6_forwards_ipv4", || {
+        let network = Network::new(&["a", "b"]);
+        network.members[0].sh("echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6");
+        let group = Group::on(network, false);
+        group.move_to("b", &[]);
+        group.answered(vec![group.network.client.connect(vips()[0].ip(), 0).unwrap()], "b");
+    });
+}
+
+/// The owner could not answer the container's own address.
+#[test]
+fn a_containers_packets_are_not_forwarded() {
+    isolated("hosts::a_containers_packets_are_not_forwarded", || {
+        let group = Group::new();
+        group.move_to("b", &["a"]);
+        group.host("a").sh("ip netns add box; ip link add box0 type veth peer name eth0 netns box
+              ip addr add 172.17.0.1/24 dev box0; ip link set box0 up
+              ip -n box addr add 172.17.0.2/24 dev eth0; ip -n box link set eth0 up; ip -n box route add default via 172.17.0.1");
+        group.move_to("b", &["a"]);
+        let answer = sh(
+            "timeout 5 ip netns exec box bash -c 'exec 3<>/dev/tcp/192.168.77.10/8080; echo >&3; head -c1 <&3'",
+        );
+        assert_eq!(answer, "a");
+    });
+}

@@ -1,0 +1,37 @@
+//! What becomes of an operator's request when the leader that it was passed on to does not answer.
+
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt as _;
+use vipd_api::proto::TransferLeaderRequest;
+use vipd_raft::{Unanswered, Verb, Who};
+
+use super::lifeline::{BOUND, Follower};
+use super::until;
+
+#[tokio::test]
+async fn a_request_that_left_has_an_unknown_outcome_and_one_that_did_not_has_none() {
+    let f = Follower::start().await;
+    until("it follows its leader", || f.member.group.view().leader.is_some()).await;
+    let transfer = || Verb::Transfer(TransferLeaderRequest::default());
+    let (group, leader) = (f.member.group.clone(), f.leader);
+    let accepting = tokio::spawn(async move {
+        loop {
+            let (mut stream, _) = leader.accept().await.expect("a connection");
+            // It reads whatever it is sent, and never answers.
+            tokio::spawn(async move { while stream.read(&mut [0; 512]).await.is_ok_and(|n| n > 0) {} });
+        }
+    });
+    let answer = group.delegate(transfer(), &Who::default(), Duration::from_millis(500)).await;
+    assert_eq!(answer.err(), Some(Unanswered::Unknown("az-b".to_owned())), "it may have moved the VIP");
+
+    // Nobody listens there any more.
+    accepting.abort();
+    let _ = accepting.await;
+    let refused = async {
+        while group.delegate(transfer(), &Who::default(), Duration::from_millis(500)).await.err()
+            != Some(Unanswered::NotSent)
+        {}
+    };
+    tokio::time::timeout(BOUND, refused).await.expect("without a connection nothing was sent");
+}

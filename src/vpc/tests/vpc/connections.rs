@@ -1,0 +1,79 @@
+//! The connections to EC2: when they are opened, and when they are not used.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use vip_lab::serve;
+use vipd_transport::tls::{PublicClient, public_client};
+use vipd_vpc::CloudError;
+use vipd_vpc::pool::Pool;
+
+use super::fake_http::{status, xml};
+use super::fence::SlowDns;
+use super::*;
+
+const LONG: Duration = Duration::from_secs(10);
+
+/// A client that can open `dials` connections. Further ones wait for DNS.
+fn client(url: String, tls: PublicClient, dials: usize, connect_timeout: Duration) -> Ec2 {
+    let dns = SlowDns { asked: Arc::new(Semaphore::new(0)), go: Arc::new(Semaphore::new(dials)) };
+    let pool = Pool::new(dns, tls, connect_timeout);
+    ec2_with(&sdk().into_builder().http_client(pool).build(), &config(url))
+}
+
+/// Starts an HTTPS server that accepts one swap per connection. Returns its URL, and settings that trust it.
+async fn https_server() -> (String, PublicClient) {
+    let dir = tempfile::tempdir().unwrap();
+    vip_lab::tls::make(dir.path(), "ec2.test").unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://ec2.test:{}", listener.local_addr().unwrap().port());
+    let tls = Some(vip_lab::tls::acceptor(dir.path()).unwrap());
+    let router = axum::Router::new().fallback(|_: String| async { ([("connection", "close")], REPLACED) });
+    tokio::spawn(serve::http(listener, serve::Options { tls, idle_timeout: None }, router));
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(vip_lab::tls::certificate(dir.path())).unwrap()).unwrap();
+    (url, Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()))
+}
+
+async fn assert_swaps(ec2: &Ec2) {
+    let outcome = try_swap(ec2).await;
+    assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn a_swap_reaches_an_endpoint_with_a_trusted_certificate() {
+    let (url, trusting) = https_server().await;
+    assert_swaps(&client(url, trusting, 1, LONG)).await;
+}
+
+#[tokio::test]
+async fn a_dial_that_hangs_ends_at_the_connect_timeout() {
+    let ec2 = client("http://ec2.test".to_owned(), public_client(), 0, Duration::from_millis(20));
+    let outcome = tokio::time::timeout(LONG / 2, try_swap(&ec2)).await.unwrap();
+    assert!(matches!(outcome, Outcome::Refused(CloudError::Timeout { .. })), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn a_connection_is_not_used_again_after_a_server_error() {
+    let fake = Fake::start(|_| status(500, error("InternalError", "try again"))).await;
+    let ec2 = ec2(&fake);
+    assert!(matches!(try_swap(&ec2).await, Outcome::Unknown(_)));
+    fake.answer(|_| xml(REPLACED));
+    assert_swaps(&ec2).await;
+    assert_eq!(fake.connections(), 2);
+}
+
+#[tokio::test]
+async fn an_endpoint_with_an_untrusted_certificate_gets_no_request() {
+    let (url, _) = https_server().await;
+    let ec2 = client(url, public_client(), 1, LONG);
+    let outcome = try_swap(&ec2).await;
+    assert!(
+        matches!(&outcome, Outcome::Refused(why) if why.to_string().contains("UnknownIssuer")),
+        "{outcome:?}"
+    );
+}

@@ -86,6 +86,9 @@ step "plan the upgrade" plan -target module.vipd -out plan
 terraform show -json plan | jq -e '[.resource_changes[] | select(.type == "aws_instance").change.actions[]] == ["no-op", "no-op"]' >/dev/null
 step "destroy the module of 0.4" destroy -auto-approve -parallelism=40
 
+step "a first plan" plan -target module.vipd
+tr -s ' \n' ' ' <"$work/step.log" | grep -qF "untracked = true ends that"
+
 # The provider mostly waits, so all groups are made at once.
 step apply apply -auto-approve -parallelism=40
 terraform output -json >outputs.json
@@ -117,6 +120,7 @@ step "a second Elastic IP" apply -auto-approve -var elastic_ip_count=2 -target m
 python check.py kept earlier.json 2
 step destroy destroy -auto-approve -parallelism=40
 
-cd "$repository"
-cat cluster/terraform/*.tf cluster/terraform/*.tftpl | sha256sum >tests/terraform/applied
+# The sum is that of the copy, which is what was applied.
+cd "$work"
+cat cluster/terraform/*.tf cluster/terraform/*.tftpl | sha256sum >"$repository/tests/terraform/applied"
 echo "the module applies, and a second plan changes nothing"

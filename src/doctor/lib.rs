@@ -38,9 +38,7 @@ use vipd_config::iam::{Policies, Whereabouts};
 use vipd_config::{Config, InForce, SourceDestCheck};
 use vipd_diagnosis::finding::{Finding, Level};
 use vipd_diagnosis::host::Root;
-use vipd_diagnosis::{
-    address, disk, group, health, host, of_the_host, own_ports, service_ports,
-};
+use vipd_diagnosis::{address, disk, group, health, host, of_the_host, own_ports, service_ports};
 use vipd_engine::decide::Event;
 use vipd_model::route::{CloudError, Stamp, Swap, Verb};
 use vipd_model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Time, Vip};

@@ -350,7 +350,6 @@ async fn the_offer_covers_both_ip_versions() {
          'IpProtocol=-1,Ipv6Ranges=[{CidrIpv6=::/0}]'",
     ]);
     assert_eq!(offer["commands"], commands, "{page}");
-
 }
 
 #[tokio::test]

@@ -347,7 +347,8 @@ impl Drill<'_> {
         loop {
             let status = crate::status::look(self.client, &mut session).await.ok()?.status;
             let is_denied = |problem: &Problem| {
-                problem.kind() == problem::Kind::PermissionDenied && problem.members.iter().any(|name| name == to)
+                problem.kind() == problem::Kind::PermissionDenied
+                    && problem.members.iter().any(|name| name == to)
             };
             if status.owner.as_deref() != Some(to) || status.problem_details.iter().any(is_denied) {
                 return None;

@@ -104,11 +104,15 @@ fn judge(setup: &Setup, servers: &[Server<'_>], exposure: &Exposure, init: &str)
     };
     let mut offer = None;
     if !tracking.is_empty() {
-        warnings.push(format!("the security groups of {} track the clients' connections, {RISK}", list(&tracking)));
+        warnings.push(format!(
+            "the security groups of {} track the clients' connections, {RISK}",
+            list(&tracking)
+        ));
         let exposed = exposure.to(&closed_inbound);
         if exposed.is_empty() {
             let inbound = (!closed_inbound.is_empty()).then(|| format!("{init} --untracked"));
-            let outbound = closed_outbound.iter().map(|(group, everywhere)| open_outbound(setup, group, *everywhere));
+            let outbound =
+                closed_outbound.iter().map(|(group, everywhere)| open_outbound(setup, group, *everywhere));
             let caution = caution(inbound.is_some(), !closed_outbound.is_empty());
             offer = Some(Offer { caution, commands: inbound.into_iter().chain(outbound).collect() });
         } else {

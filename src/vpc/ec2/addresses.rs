@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use aws_sdk_ec2::types::{Address, Filter};
 
 use super::Ec2;
-use vipd_model::route::{CloudError, Destination, ElasticIp, Stamp};
 use vipd_model::AllocationId;
+use vipd_model::route::{CloudError, Destination, ElasticIp, Stamp};
 
 impl Ec2 {
     pub(super) async fn describe_addresses(

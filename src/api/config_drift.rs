@@ -91,15 +91,12 @@ pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
     all.extend(of(Setting::Tables, &reported, |m| {
         [&m.configured_tables[..], &m.configured_table_zones].concat()
     }));
-    // When comparing `vip.elastic_ips` and `vip.routing`, skip witnesses and members that run an older version.
-    // Witnesses do not need these keys, and older versions do not have them.
-    let serving: Vec<_> = reported.iter().copied().filter(|m| m.routing.is_some() && !m.witness).collect();
+    // A witness needs neither `vip.elastic_ips` nor `vip.routing`.
+    let serving: Vec<_> = reported.iter().copied().filter(|m| !m.witness).collect();
     all.extend(of(Setting::ElasticIps, &serving, |m| m.configured_elastic_ips.clone()));
     all.extend(of(Setting::Routing, &serving, |m| m.routing.iter().cloned().collect()));
     all.extend(of(Setting::Timings, &reported, timings));
-    // Skip members that run an older version, which does not report `[policy]`.
-    let said: Vec<_> = reported.into_iter().filter(|m| m.min_hold_s.is_some()).collect();
-    all.extend(of(Setting::Policy, &said, |m| policy(m).collect()));
+    all.extend(of(Setting::Policy, &reported, |m| policy(m).collect()));
     all
 }
 
@@ -209,8 +206,7 @@ mod tests {
         let said =
             |of: [proto::Member; 3]| differences(&of).iter().map(ToString::to_string).collect::<Vec<_>>();
         let like = |name| with(name, Some(false), Some(10));
-        // The third member runs a version that does not report its policy.
-        assert_eq!(said([like("az-a"), like("az-b"), member("az-c", &["v"], &["t"], "fast")]), [""; 0]);
+        assert_eq!(said([like("az-a"), like("az-b"), like("az-c")]), [""; 0]);
         assert_eq!(
             said([like("az-a"), like("az-b"), with("az-c", Some(true), Some(10))]),
             [

@@ -319,8 +319,7 @@ fn per_cause<'a, T: 'a>(
 }
 
 impl proto::Status {
-    /// Returns all problems and warnings. A vipd before 0.4 sends them only as lines of text, which are
-    /// converted to problems of kind `Other`.
+    /// Returns all problems and warnings. If the status has them only as lines of text, they get the kind `Other`.
     pub fn all_problems(&self) -> Vec<Problem> {
         if !self.problem_details.is_empty() {
             return self.problem_details.clone();

@@ -212,7 +212,6 @@ fn headline(status: &Status, width: Width) -> String {
         named("owner", status.owner.as_deref()),
     ];
     parts.extend_from_slice(&details);
-    // `clients` is empty if the member runs version 0.2, which does not report whether clients are served.
     if !status.clients.is_empty() {
         let clients = match Clients::of(status).are_served() {
             Some(true) => tone(Tone::Good, &status.clients),

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
-use vipd_api::problem;
 use vipd_api::proto::Status;
 use vipd_api::words::HealthState;
 
@@ -154,12 +153,7 @@ fn lasting(status: &Status) -> Status {
     let problems = status.all_problems();
     (status.problems, status.warnings, status.problem_details) = Default::default();
     for mut problem in problems {
-        problem.summary = match problem.kind() {
-            // Version 0.3 reports a problem only as free text. Strip the digits from that text, because they may change
-            // on every poll.
-            problem::Kind::Other => problem.summary.replace(|c: char| c.is_ascii_digit(), ""),
-            _ => format!("{} {:?} {:?}", problem.key, problem.members, problem.resources),
-        };
+        problem.summary = format!("{} {:?} {:?}", problem.key, problem.members, problem.resources);
         status.add_problem(problem);
     }
     status
@@ -195,6 +189,7 @@ fn line(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
+    use vipd_api::problem;
     use vipd_api::proto::{Member, Problem, RelayState, Right, Waiting};
 
     use super::*;
@@ -209,8 +204,11 @@ mod tests {
             owner: Some("az-a".to_owned()),
             state: "steady".to_owned(),
             clients: "served".to_owned(),
-            problems: vec![format!("the VIP waits {tick} s on az-a: vipctl transfer-leader")],
-            problem_details: Vec::new(),
+            problems: vec![format!("az-b is silent for {tick} s")],
+            problem_details: vec![Problem::new(
+                problem::Kind::Silent,
+                format!("az-b is silent for {tick} s"),
+            )],
             outage_suspected: false,
             set_up_by_init: false,
             warnings: Vec::new(),

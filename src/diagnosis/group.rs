@@ -302,8 +302,7 @@ fn zones(status: &proto::Status) -> Option<Finding> {
 
 fn state_of_group(status: &proto::Status) -> Vec<Finding> {
     let check = "state";
-    // Fall back to `summary` if the status has no problem of this kind. A leader before version 0.4 does not label its
-    // problems with a kind.
+    // `summary` is the fallback for a status that has no problem of this kind.
     let reported = |kind: Kind, summary: &str| {
         let problem = status.problem_details.iter().find(|problem| problem.kind() == kind);
         finding(check, problem.unwrap_or(&Problem::new(kind, summary)))

@@ -57,7 +57,7 @@ pub fn judge(
     examined: &BTreeMap<String, proto::Findings>,
 ) -> Vec<Finding> {
     let Some(own) = examined.get(&member.name).filter(|_| !member.witness) else { return vec![] };
-    let Some(listed) = &own.service_ports else { return vec![too_old(&member.version)] };
+    let Some(listed) = &own.service_ports else { return vec![] };
     // A member that listens on no port is already reported by the check `haproxy-bind`.
     if listed.ports.is_empty() && member.service_ports.is_empty() {
         return vec![];
@@ -211,16 +211,6 @@ fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePor
         "clients of such a port are refused after a failover to this member",
         format!("give haproxy.cfg the frontends that {owner} has; then systemctl reload-or-restart haproxy"),
     ))
-}
-
-fn too_old(version: &str) -> Finding {
-    Finding::new(
-        Level::Warn,
-        CHECK,
-        format!("vipd {version} does not list its service ports for the other members: not checked"),
-        "a host firewall or a security group may block them",
-        "upgrade this member; by hand, on another member: nc -vz ADDRESS PORT",
-    )
 }
 
 fn shown(port: &proto::ServicePort) -> String {

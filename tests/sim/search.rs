@@ -50,6 +50,7 @@ fn seeds() -> impl Iterator<Item = u64> + Send {
 
 fn assert_holds(tally: &Tally) {
     println!("{tally}");
+    assert!(tally.seeds > 0 && tally.moves > 0, "the seeds have tested nothing");
     assert!(tally.failed.is_empty(), "{} seeds with a violation", tally.failed.len());
 }
 

@@ -167,10 +167,9 @@ impl Drain<'_> {
         let clients = Clients::start(&drill.frontend);
         sleep(LEAD_IN).await;
         self.undrain().await?;
-        // An Elastic IP moves back only after a rebalance. Ignore errors, because a version 0.3 leader rejects this
-        // request and moves the Elastic IP back by itself.
+        // An Elastic IP moves back only after a rebalance.
         if drill.is_elastic_ip {
-            let _ = order::ask(drill.client, self.request(Order::Rebalance), None).await;
+            order::ask(drill.client, self.request(Order::Rebalance), None).await?;
         }
         // Move the leadership back too, because the leader serves the route tables that belong to no single zone.
         if self.before.owner.as_deref() == Some(member) && drained.owner != self.before.owner {

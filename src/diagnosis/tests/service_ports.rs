@@ -94,11 +94,6 @@ fn ports_that_only_the_owner_serves_are_named() {
 }
 
 #[test]
-fn an_older_member_is_not_said_to_be_ok() {
-    Group::new().lists("b", None).says("b", Level::Warn, "vipd 0.2.0 does not list");
-}
-
-#[test]
 fn the_list_is_shown_with_its_source_and_with_the_ports_that_cannot_be_probed() {
     let with = |to_probe: &[u32], derived| {
         let ports = proto::ServicePorts { to_probe: to_probe.into(), derived, ..listed(VIP, [80]) };

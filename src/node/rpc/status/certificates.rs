@@ -8,7 +8,7 @@ use vipd_transport::tls::Lifetime;
 
 pub(super) fn lifetime(member: &proto::Member) -> Option<Lifetime> {
     let until = WallMs::of_rfc3339(member.certificate_expires.as_deref()?)?;
-    // Older versions do not report when their certificate became valid. Treat those certificates as long-lived.
+    // A certificate whose start is unknown counts as long-lived.
     let from = member.certificate_from.as_deref().and_then(WallMs::of_rfc3339).unwrap_or(WallMs(0));
     Some(Lifetime { from, until })
 }

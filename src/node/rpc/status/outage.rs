@@ -142,7 +142,7 @@ impl View<'_> {
     }
 
     /// The interface on which `member` configures the VIP. Falls back to the local one if the reported name is unsafe
-    /// in a shell command, or if it is missing, as it is before version 0.4.
+    /// in a shell command, or if the member has not reported.
     fn vip_interface_of(&self, member: &proto::Member) -> String {
         let name = &member.vip_interface;
         let is_plain =

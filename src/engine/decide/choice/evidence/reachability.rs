@@ -50,8 +50,6 @@ impl PortVerdict {
     }
 
     pub fn of_word(word: &str) -> Option<Self> {
-        // A member of version 0.4 may report this word.
-        let word = if word == "follows-clients" { Self::BackingOff.word() } else { word };
         Self::ALL.into_iter().find(|verdict| verdict.word() == word)
     }
 

@@ -380,6 +380,7 @@ nothing_else! {
     snapshot: SnapshotRequest -> SnapshotResponse,
     transfer: TransferRequest -> TransferResponse,
     forward: ForwardRequest -> ForwardResponse,
+    relay: RelayRequest -> RelayResponse,
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ setup_has() {
     haproxy) PATH="$sbin_path" command -v haproxy >/dev/null ;;
     iproute2) PATH="$sbin_path" command -v ip >/dev/null ;;
     nftables) PATH="$sbin_path" command -v nft >/dev/null ;;
-    curl | jq) command -v "$1" >/dev/null ;;
+    curl | jq | shellcheck) command -v "$1" >/dev/null ;;
     keepalived) PATH="$sbin_path" command -v keepalived >/dev/null ;;
     systemd-container) command -v systemd-nspawn >/dev/null ;;
     systemd) command -v systemd-analyze >/dev/null ;;

@@ -24,7 +24,7 @@ step_tools() {
         exit 2
     fi
     setup haproxy iproute2 nftables ethtool ca-certificates util-linux curl jq python3-venv moto awscli \
-        systemd systemd-container dpkg-dev rpm promtool
+        systemd systemd-container dpkg-dev rpm promtool shellcheck
     if [[ "$VIPD_TIER" == release ]]; then setup firewalls keepalived; fi
 }
 

@@ -31,6 +31,8 @@ eventually() {
 ctl() { lab vipctl "$1" -- --timeout 30s -o json "${@:2}"; }
 is_steady() { [[ "$(ctl az-a status | jq -r .state)" == steady ]]; }
 answer() { lab ns client -- curl --silent --max-time 5 "http://$VIP:8080/"; }
+# is_answered_by PATTERN
+# shellcheck disable=SC2053
 is_answered_by() { [[ "$(answer)" == $1 ]]; }
 up() {
     quietly up --heartbeat 500 --election 4000,8000 --set health.interval_ms=2000 --set health.timeout_ms=10000 \

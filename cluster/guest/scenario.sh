@@ -9,6 +9,7 @@ can_forward() {
     said="$(lab vipctl "$1" -- transfer-leader --to "$2" --dry-run 2>&1)" && [[ "$said" != *reset* ]]
 }
 
+# shellcheck disable=SC2119
 up
 eventually "the group forms" is_steady
 

@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154
+# shellcheck shell=bash disable=SC2154,SC2034
 # The trial's assumptions, their results, and the page that shows both.
 
 # The row's name, its step, the assumption, and the assumed figure.

@@ -2,7 +2,7 @@
 # Runs cluster/trial/run.sh against moto: creation, the faults' calls, and each way in which a run can end.
 # cluster/scripts/terraform.sh starts this in a network namespace with moto. moto boots no host, so `ssh` is a stand-in.
 #   tests/trial/moto.sh PACKAGE.deb
-# shellcheck disable=SC2034,SC2154
+# shellcheck disable=SC2034,SC2154,SC2317
 set -euo pipefail
 set -E
 trap 'echo "error: line $LINENO has failed" >&2' ERR

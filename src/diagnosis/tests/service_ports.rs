@@ -24,7 +24,6 @@ fn member(name: &str) -> proto::Member {
         name: name.into(),
         reachable: true,
         service_ports: vec!["10.0.2.10:80".into()],
-        version: "0.2.0".into(),
         ..Default::default()
     }
 }

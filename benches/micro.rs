@@ -55,7 +55,7 @@ fn claim(member: &str, term: Term, count: usize) -> Command {
     Command::Claim { member: parsed(member), term, at: WallMs(0), routes: routes(count) }
 }
 
-/// A member whose adapters do at once what `step` asks for.
+/// A member whose fake adapters execute the engine's effects immediately.
 struct Member {
     engine: Engine,
     ledger: Ledger,
@@ -65,7 +65,7 @@ struct Member {
 }
 
 impl Member {
-    /// A follower. az-b was the owner in the term before, and the routes point at it.
+    /// Returns a follower. az-b owned the VIP in the previous term, and the routes point to it.
     fn follower(count: usize) -> Self {
         let names = ["az-a", "az-b", "az-c"];
         let settings = Settings {
@@ -113,7 +113,7 @@ impl Member {
         this
     }
 
-    /// The leader and owner of its term, a minute after its move has ended.
+    /// Returns a member that became the leader and owner a minute ago.
     fn owner(count: usize) -> Self {
         let mut this = Self::follower(count);
         this.event(Event::Raft(this.view(Role::Leader, TERM, Some(ME))));
@@ -198,7 +198,7 @@ impl Member {
     }
 }
 
-/// The most frequent event of an owner: the answer to a heartbeat, some sixty times a second.
+/// Measures an owner's most frequent event: a heartbeat's acknowledgement, which arrives about sixty times a second.
 #[divan::bench(args = [3, 50])]
 fn step_owner_acknowledged(bencher: Bencher<'_, '_>, tables: usize) {
     let mut owner = Member::owner(tables);
@@ -217,7 +217,7 @@ fn step_owner_tick(bencher: Bencher<'_, '_>, tables: usize) {
     bencher.bench_local(|| owner.step(black_box(Event::Tick)));
 }
 
-/// The decisive step of a failover: the claim is applied, the gate opens, and every swap starts.
+/// Measures the decisive step of a failover: the claim is applied, the gate opens, and every route change starts.
 #[divan::bench(args = [3, 50])]
 fn step_claim_applied(bencher: Bencher<'_, '_>, tables: usize) {
     bencher
@@ -239,7 +239,7 @@ fn step_claim_applied(bencher: Bencher<'_, '_>, tables: usize) {
         });
 }
 
-/// The log entries of a whole failover: claim, outcome, move.
+/// Measures applying the log entries of a whole failover: the claim, the outcome and the move.
 #[divan::bench(args = [3, 50])]
 fn ledger_apply_failover(bencher: Bencher<'_, '_>, tables: usize) {
     let mut full = Ledger::default();
@@ -267,7 +267,7 @@ fn ledger_apply_failover(bencher: Bencher<'_, '_>, tables: usize) {
     });
 }
 
-/// This check runs at every poll of a swap's body.
+/// Measures the gate's check, which runs each time the request body of a route change is polled.
 #[divan::bench]
 fn gate_check(bencher: Bencher<'_, '_>) {
     let owner = Member::owner(3);
@@ -279,7 +279,7 @@ fn gate_check(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| gate.check(black_box(&permit), black_box(now)));
 }
 
-/// Saves one claim as a follower does before it answers: append, flush and sync.
+/// Measures storing one claim as a follower does before it responds: append, flush and sync.
 #[divan::bench(args = [3, 50], sample_count = 300, sample_size = 1)]
 fn store_append_fdatasync(bencher: Bencher<'_, '_>, tables: usize) {
     let dir = tempfile::tempdir().expect("a directory");

@@ -1,8 +1,8 @@
-//! The tables of the forms `aws` and `elastic-ip`: failovers that take effect late.
+//! Renders the tables for `aws` and `elastic-ip`, in which EC2's changes take effect late.
 
 use std::fmt::Write as _;
 
-use crate::plan::{EC2_DOWN, Fault, LAGS_MS, LANES, SHORT_LAG_MS, SLOW_EC2_MS, System};
+use crate::plan::{EC2_DOWN, Fault, LAGS_MS, COMPARED_SYSTEMS, SHORT_LAG_MS, SLOW_EC2_MS, System};
 use crate::ranks::Ranks;
 use crate::results::{Case, Results};
 use crate::run::Run;
@@ -11,7 +11,7 @@ use crate::tables::{self, table};
 pub fn markdown(results: &Results) -> String {
     let mut parts = vec![tables::machine(results)];
     parts.extend(LAGS_MS.map(|lag_ms| failovers(results, lag_ms)));
-    parts.extend([tables::mended(results), tables::failed(results)]);
+    parts.extend([tables::restarts(results), tables::failed(results)]);
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
 }
@@ -25,7 +25,7 @@ pub fn elastic_ip_markdown(results: &Results) -> String {
     );
     let comparison = comparison(results, SHORT_LAG_MS, &legend);
     let mut parts =
-        vec![tables::machine(results), comparison, tables::mended(results), tables::failed(results)];
+        vec![tables::machine(results), comparison, tables::restarts(results), tables::failed(results)];
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
 }
@@ -41,11 +41,11 @@ fn failovers(results: &Results, lag_ms: u64) -> String {
     comparison(results, lag_ms, &legend)
 }
 
-/// One row for each fault, and three columns for each system.
+/// Renders a table with one row for each fault, and three columns for each system.
 fn comparison(results: &Results, lag_ms: u64, legend: &str) -> String {
     let cases: Vec<&Case> = results.cases.iter().filter(|case| case.route_lag_ms == lag_ms).collect();
     let systems: Vec<System> =
-        LANES.into_iter().filter(|s| cases.iter().any(|case| case.kept_by == *s)).collect();
+        COMPARED_SYSTEMS.into_iter().filter(|s| cases.iter().any(|case| case.kept_by == *s)).collect();
     if systems.is_empty() {
         return String::new();
     }
@@ -87,7 +87,7 @@ fn cells(case: &Case) -> [String; 3] {
     [outage, range(case.runs.iter().map(|run| run.failed as f64)), lost]
 }
 
-/// What the medians do not show of vipd's runs.
+/// Summarizes the facts that the medians of vipd's runs hide: late failures and the slowest response.
 fn aftermath(cases: &[&Case]) -> String {
     let of_vipd = cases.iter().filter(|case| matches!(case.kept_by, System::Vipd(_)));
     let runs: Vec<&Run> = of_vipd.flat_map(|case| &case.runs).collect();
@@ -102,7 +102,7 @@ fn aftermath(cases: &[&Case]) -> String {
     )
 }
 
-/// `316 (305 to 340)`, or `none` if all values are 0.
+/// Formats the median and the range as `316 (305 to 340)`, or as `none` if all values are 0.
 pub fn range(values: impl Iterator<Item = f64>) -> String {
     let whole = |n: f64| if n.is_finite() { format!("{n:.0}") } else { "endless".into() };
     match Ranks::of(values) {

@@ -1,4 +1,4 @@
-//! The lab for one group of runs. It is the same for vipd and for keepalived.
+//! The testbed: the lab for one group of runs, and its client. vipd and keepalived get the same testbed.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -21,27 +21,26 @@ use crate::plan::{CROWD, EC2_IDLE_TIMEOUT, Fault, Group, Layout, Profile, System
 use crate::{held, zones};
 
 /// How often the client opens a new connection.
-const EVERY: Duration = Duration::from_millis(5);
-/// How long the client runs at most. Each run ends it earlier.
-const LONGEST_RUN: Duration = Duration::from_secs(300);
-/// How many answers in a row show that the client is served. They take a fifth of a second.
-const IN_A_ROW: usize = 40;
-/// How long to wait for a move. The CLI needs some twenty seconds for fifty route tables on two cores. A move that
-/// takes longer than this is stuck.
-pub const PATIENCE: Duration = Duration::from_secs(180);
-/// How often a condition is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
+/// The client's maximum lifetime. Every run stops the client earlier.
+const CLIENT_LIFETIME: Duration = Duration::from_secs(300);
+/// The client counts as served after this many consecutive responses, which take a fifth of a second.
+const SERVED_STREAK: usize = 40;
+/// A move that takes longer than this is stuck. The AWS CLI needs about twenty seconds for fifty route tables on two
+/// cores.
+pub const MOVE_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Where a lab is made, and with which programs.
+/// The name and directory of a lab, and the programs that it runs.
 pub struct Site {
     pub name: String,
     pub dir: PathBuf,
-    /// The directory of vipd and vipctl, unless they are the ones that cargo has built with the benchmark.
+    /// The directory of vipd and vipctl. `None` selects the binaries that cargo built with the benchmark.
     pub programs: Option<PathBuf>,
 }
 
 impl Site {
-    /// The site of one of several labs that run side by side.
+    /// Returns a numbered copy of this site, so that several labs can run side by side.
     pub fn numbered(&self, number: u8) -> Self {
         let name = format!("{}{number}", self.name);
         Self { dir: self.dir.with_file_name(&name), name, programs: self.programs.clone() }
@@ -52,12 +51,12 @@ impl Site {
     }
 }
 
-/// A lab that is up. It is taken down when this is dropped.
-pub struct Bed {
+/// A running lab. Dropping it takes the lab down.
+pub struct Testbed {
     pub spec: Spec,
 }
 
-impl Bed {
+impl Testbed {
     pub fn up(site: &Site, group: &Group) -> anyhow::Result<Self> {
         let mut spec = Spec::new(&site.name, &site.dir, 3, group.tables)?;
         match group.layout {
@@ -82,10 +81,10 @@ impl Bed {
             profile,
             ec2_tls: matches!(group.system, System::Vipd(profile) if profile.is_over_tls()),
             ec2_idle_timeout: group.is_rested().then_some(EC2_IDLE_TIMEOUT),
-            sets: sets(group),
+            sets: vipd_overrides(group),
             ..Vipd::default()
         };
-        // This program is the lab's daemon too, so nothing else has to be built.
+        // The benchmark's binary also runs as the lab's daemon, so vip-lab does not have to be built.
         lifecycle::up(&spec, &std::env::current_exe()?)?;
         let bed = Self { spec };
         if group.held == CROWD {
@@ -95,24 +94,26 @@ impl Bed {
         Ok(bed)
     }
 
-    /// Delays EC2's answers, and the effect of a change after its answer.
+    /// Delays EC2's responses by `delay_ms`. A change takes effect `lag_ms` after its response.
     pub fn slow_down(&self, delay_ms: u64, lag_ms: u64) -> anyhow::Result<()> {
         if delay_ms > 0 {
             self.ask(&Request::Fault(Rule::always(Effect::Delay { ms: delay_ms })))?;
         }
         if lag_ms > 0 {
-            // The lab counts from the change, which EC2 makes half a round trip before its answer arrives.
+            // Add half the delay, because the lab counts the lag from the change, which EC2 makes half a round trip
+            // before the response arrives.
             self.ask(&Request::Lag { ms: lag_ms + delay_ms / 2, table: self.allocation().cloned() })?;
         }
         Ok(())
     }
 
-    /// The lab's Elastic IP. If there is one, it takes the place of the VIP, and its association that of the routes.
+    /// Returns the allocation id of the lab's Elastic IP, if it has one. The Elastic IP then replaces the VIP, and its
+    /// association replaces the routes.
     pub fn allocation(&self) -> Option<&String> {
         self.spec.elastic_ips.first().map(|ip| &ip.allocation)
     }
 
-    /// The address that clients ask.
+    /// Returns the address to which clients connect.
     pub fn address(&self) -> anyhow::Result<IpAddr> {
         match self.spec.elastic_ips.first() {
             Some(elastic_ip) => Ok(elastic_ip.public_ip.into()),
@@ -132,23 +133,23 @@ impl Bed {
         self.spec.zones.iter().map(|zone| zone.member.clone()).collect()
     }
 
-    /// The member to which every route table points, as EC2 says.
+    /// Returns the member to which every route points according to EC2.
     pub fn routed_to(&self) -> anyhow::Result<Option<String>> {
-        self.in_every_route("member")
+        self.common_route_field("member")
     }
 
-    /// The member to which the router sends the packets of every table.
-    pub fn entry(&self) -> anyhow::Result<Option<String>> {
-        self.in_every_route("effective_member")
+    /// Returns the member that actually receives the packets of every route table.
+    pub fn effective_member(&self) -> anyhow::Result<Option<String>> {
+        self.common_route_field("effective_member")
     }
 
-    /// The member to which every route points, once all of them have taken effect.
+    /// Returns the member to which every route points, once all routes have taken effect.
     pub fn settled_on(&self) -> anyhow::Result<Option<String>> {
-        let entry = self.entry()?;
+        let entry = self.effective_member()?;
         Ok(self.routed_to()?.filter(|member| Some(member) == entry.as_ref()))
     }
 
-    fn in_every_route(&self, field: &str) -> anyhow::Result<Option<String>> {
+    fn common_route_field(&self, field: &str) -> anyhow::Result<Option<String>> {
         let allocation = self.allocation().map(String::as_str);
         let routes = self.ask(&if allocation.is_some() { Request::Addresses } else { Request::Routes })?;
         let members: Vec<Option<&str>> = routes
@@ -162,13 +163,13 @@ impl Bed {
         Ok(first.filter(|_| members.iter().all(|m| *m == first)).map(str::to_owned))
     }
 
-    /// The calls that EC2 received since then.
+    /// Returns the calls that EC2 has received since `since_ns`.
     pub fn calls(&self, since_ns: u64) -> anyhow::Result<Vec<Call>> {
         Ok(serde_json::from_value(self.ask(&Request::Calls { since_ns })?)?)
     }
 
-    /// When the tables were first pointed at `member` after `since_ns`.
-    pub fn swaps(&self, member: &str, since_ns: u64) -> anyhow::Result<Option<Swaps>> {
+    /// Returns the times at which the routes were first pointed at `member` after `since_ns`.
+    pub fn route_change_times(&self, member: &str, since_ns: u64) -> anyhow::Result<Option<RouteChangeTimes>> {
         let calls = self.calls(since_ns)?;
         let eni = &self.spec.zone(member)?.eni;
         let first = |table: &str| {
@@ -181,15 +182,15 @@ impl Bed {
             Some(allocation) => first(allocation).map(|at_ns| vec![at_ns]),
             None => self.spec.tables.iter().map(|table| first(&table.id)).collect(),
         };
-        Ok(all.and_then(|all| Some(Swaps { client_ns: *all.first()?, last_ns: *all.iter().max()? })))
+        Ok(all.and_then(|all| Some(RouteChangeTimes { client_ns: *all.first()?, last_ns: *all.iter().max()? })))
     }
 
-    pub fn haproxy(&self, member: &str, verb: fn(Target) -> Request) -> anyhow::Result<()> {
-        self.one(member, Program::Haproxy, verb)
+    pub fn haproxy(&self, member: &str, make_request: fn(Target) -> Request) -> anyhow::Result<()> {
+        self.control_program(member, Program::Haproxy, make_request)
     }
 
-    pub fn one(&self, member: &str, only: Program, verb: fn(Target) -> Request) -> anyhow::Result<()> {
-        self.ask(&verb(Target { member: member.into(), only: Some(only) })).map(drop)
+    pub fn control_program(&self, member: &str, only: Program, make_request: fn(Target) -> Request) -> anyhow::Result<()> {
+        self.ask(&make_request(Target { member: member.into(), only: Some(only) })).map(drop)
     }
 
     pub fn cut(&self, member: &str) -> anyhow::Result<()> {
@@ -215,8 +216,8 @@ impl Bed {
         Ok(())
     }
 
-    /// Ends the part of a fault that does not concern the daemon.
-    pub fn mend(&self, member: &str, fault: Fault) -> anyhow::Result<()> {
+    /// Restores HAProxy and the network after `fault`. `Daemons::restore_daemon` restores the daemon.
+    pub fn restore_host(&self, member: &str, fault: Fault) -> anyhow::Result<()> {
         match fault {
             Fault::OwnerKilled | Fault::HaproxyKilled | Fault::Ec2Down => {
                 self.haproxy(member, Request::Start)
@@ -231,16 +232,16 @@ impl Bed {
         }
     }
 
-    /// Waits until all routes lead to another member than `old`, then for `linger`, and then until that member serves
-    /// the client. `None` if this does not happen.
+    /// Waits until all routes point to a member other than `old`, then for `linger`, and then until the new member
+    /// serves the client. Returns the new member, or `None` on timeout.
     ///
-    /// Earlier answers do not end the wait: they may have been forwarded, and the change of the route can still break
-    /// requests.
-    pub fn wait_moved(&self, client: &Client, old: &str, linger: Duration) -> anyhow::Result<Option<String>> {
+    /// Earlier responses do not end the wait, because they may have been forwarded, and the route change can still
+    /// break requests.
+    pub fn wait_for_move(&self, client: &Client, old: &str, linger: Duration) -> anyhow::Result<Option<String>> {
         let begun = Instant::now();
         let linger_ns = u64::try_from(linger.as_nanos())?;
         let mut settled_ns = None;
-        while begun.elapsed() < PATIENCE {
+        while begun.elapsed() < MOVE_TIMEOUT {
             match self.settled_on()?.filter(|member| member != old) {
                 Some(new) if client.is_served(&new, *settled_ns.get_or_insert_with(boot_ns) + linger_ns) => {
                     return Ok(Some(new));
@@ -248,22 +249,22 @@ impl Bed {
                 Some(_) => {}
                 None => settled_ns = None,
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(None)
     }
 }
 
-/// When EC2 changed the routes.
-pub struct Swaps {
-    /// The route in the client's own table.
+/// The times at which EC2 changed the routes.
+pub struct RouteChangeTimes {
+    /// When the route in the client's own table changed.
     pub client_ns: u64,
     pub last_ns: u64,
 }
 
-/// Settings that differ from the lab's own configuration. benches/README.md names them.
-fn sets(group: &Group) -> Vec<String> {
-    // This is vipd's default. The lab's own value is 200.
+/// Returns the vipd settings that override the lab's configuration. benches/README.md lists them.
+fn vipd_overrides(group: &Group) -> Vec<String> {
+    // Use vipd's default of 100 ms instead of the lab's 200 ms.
     let mut sets = vec!["health.interval_ms=100".to_owned()];
     if group.system == System::Vipd(Profile::HttpCheckAlone) {
         sets.push("health.haproxy_socket=".to_owned());
@@ -286,13 +287,13 @@ fn sets(group: &Group) -> Vec<String> {
         sets.push(format!("policy.min_hold_s={}", zones::MIN_HOLD.as_secs()));
         return sets;
     }
-    // Runs follow each other within seconds. The member that lost the VIP in the last run has to be a possible target
-    // in this one.
+    // Disable the hold time. Runs are only seconds apart, and the member that lost the VIP in the last run must be a
+    // possible target in this one.
     sets.push("policy.min_hold_s=0".into());
     sets
 }
 
-impl Drop for Bed {
+impl Drop for Testbed {
     fn drop(&mut self) {
         for error in lifecycle::down(&self.spec.name, &self.spec.dir) {
             eprintln!("failover: {error:#}");
@@ -300,22 +301,22 @@ impl Drop for Bed {
     }
 }
 
-/// Checks again and again until it is so.
-pub fn until(
+/// Polls the condition until it holds, and fails after the timeout.
+pub fn wait_until(
     what: &str,
-    patience: Duration,
-    mut is_so: impl FnMut() -> anyhow::Result<bool>,
+    timeout: Duration,
+    mut condition: impl FnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
     let begun = Instant::now();
-    while !is_so()? {
-        ensure!(begun.elapsed() < patience, "waited {} s for {what}", patience.as_secs());
-        std::thread::sleep(LOOK_EVERY);
+    while !condition()? {
+        ensure!(begun.elapsed() < timeout, "waited {} s for {what}", timeout.as_secs());
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
-/// The processes in a member's namespace whose names begin with `name`. A child comes before its parent.
-pub fn pids(bed: &Bed, member: &str, name: &str) -> anyhow::Result<Vec<i32>> {
+/// Returns the processes in a member's namespace whose names begin with `name`, children before their parents.
+pub fn pids(bed: &Testbed, member: &str, name: &str) -> anyhow::Result<Vec<i32>> {
     let stat = |pid: i32| std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let is_named = |pid: &i32| stat(*pid).split_once('(').is_some_and(|(_, rest)| rest.starts_with(name));
     let parent = |pid: i32| {
@@ -330,7 +331,7 @@ pub fn pids(bed: &Bed, member: &str, name: &str) -> anyhow::Result<Vec<i32>> {
     Ok(found)
 }
 
-/// The client. It has its own namespace, and a thread of its own.
+/// A client that opens new connections from its own namespace, on its own thread.
 pub struct Client {
     samples: Samples,
     stop: watch::Sender<bool>,
@@ -339,21 +340,21 @@ pub struct Client {
 }
 
 impl Client {
-    /// Returns when `owner` has served the client for a while.
-    pub fn start(bed: &Bed, owner: &str) -> anyhow::Result<Self> {
+    /// Starts the default client, and waits until `owner` serves it.
+    pub fn start(bed: &Testbed, owner: &str) -> anyhow::Result<Self> {
         Self::start_on(bed, bed.client_host(), owner)
     }
 
-    /// Returns when `member` has served a client on `host` for a while.
-    pub fn start_on(bed: &Bed, host: &str, member: &str) -> anyhow::Result<Self> {
-        let client = Self::spawn(bed, host, EVERY)?;
-        until("the client's first answers", PATIENCE, || Ok(client.is_served(member, 0)))?;
+    /// Starts a client on `host`, and waits until `member` serves it.
+    pub fn start_on(bed: &Testbed, host: &str, member: &str) -> anyhow::Result<Self> {
+        let client = Self::spawn(bed, host, CONNECT_INTERVAL)?;
+        wait_until("the client's first answers", MOVE_TIMEOUT, || Ok(client.is_served(member, 0)))?;
         Ok(client)
     }
 
     /// Starts a client on `host` that connects at this interval, and returns at once.
-    pub fn spawn(bed: &Bed, host: &str, interval: Duration) -> anyhow::Result<Self> {
-        let load = Load::to(bed.address()?, interval, LONGEST_RUN);
+    pub fn spawn(bed: &Testbed, host: &str, interval: Duration) -> anyhow::Result<Self> {
+        let load = Load::to(bed.address()?, interval, CLIENT_LIFETIME);
         let (stop, stopped) = watch::channel(false);
         let samples = Samples::default();
         let (ns, plan, shared) = (bed.spec.namespace(host)?, load.clone(), samples.clone());
@@ -361,21 +362,21 @@ impl Client {
         Ok(Self { samples, stop, thread, load })
     }
 
-    /// Whether the last requests that ended were all answered, by any member.
+    /// Returns true if the latest finished requests all succeeded, no matter which member served them.
     pub fn is_answered(&self) -> bool {
         let all = self.samples.all();
-        all.len() >= IN_A_ROW && all.iter().rev().take(IN_A_ROW).all(|sample| sample.result.is_ok())
+        all.len() >= SERVED_STREAK && all.iter().rev().take(SERVED_STREAK).all(|sample| sample.result.is_ok())
     }
 
-    /// Whether `member` has answered the last requests that ended, and all of them began after `since_ns`.
+    /// Returns true if `member` served all of the latest finished requests, and they all began after `since_ns`.
     fn is_served(&self, member: &str, since_ns: u64) -> bool {
         let all = self.samples.all();
-        let last = all.iter().rev().take(IN_A_ROW);
-        all.len() >= IN_A_ROW
+        let last = all.iter().rev().take(SERVED_STREAK);
+        all.len() >= SERVED_STREAK
             && last.into_iter().all(|s| s.start_ns >= since_ns && s.result.as_deref() == Ok(member))
     }
 
-    /// Ends the client and returns every request, also those that take long to fail.
+    /// Stops the client and returns all its requests, including those that were slow to fail.
     pub fn end(self) -> anyhow::Result<Vec<Sample>> {
         self.stop.send_replace(true);
         match self.thread.join() {

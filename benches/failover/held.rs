@@ -1,4 +1,4 @@
-//! Connections that are open when the VIP moves, as browsers and connection pools keep them.
+//! Keep-alive connections that are open while the VIP moves, like those of browsers and connection pools.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -13,34 +13,35 @@ use vip_lab::load::held::{Clients, Plan, Seen};
 use vip_lab::ns;
 use vip_lab::spec::VIP_PORT;
 
-use crate::bed::Bed;
+use crate::bed::Testbed;
 use crate::plan::CROWD;
 use crate::run::ms;
 
 /// How often a connection carries a request.
-const EVERY: Duration = Duration::from_secs(1);
-/// The same in a crowd, which is mostly idle.
-const CROWD_EVERY: Duration = Duration::from_secs(60);
-/// A crowd is shared by so many processes, because many systems allow a process 20 000 open files. Each client process
-/// has an HAProxy and a port of its own.
-const PROCESSES: u16 = 8;
+const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The request interval in a crowd (see [`CROWD`]), whose connections are mostly idle.
+const CROWD_REQUEST_INTERVAL: Duration = Duration::from_secs(60);
+/// The number of client processes that share a crowd, because many systems limit a process to 20 000 open files. Each
+/// client process has its own HAProxy and port.
+const CROWD_PROCESSES: u16 = 8;
 const FIRST_PORT: u16 = 9001;
 
-/// What became of them in one run, and of new connections meanwhile.
+/// The results of the held connections in one run, and of the new connections during that run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Held {
     pub open: usize,
-    /// They were reset or closed, or the last request on them got no answer.
+    /// The number of connections that were reset or closed, or whose last request got no response.
     pub lost: usize,
-    /// The lost connections that ended, by the kind of error. The others got no answer.
+    /// The number of reset or closed connections, by kind of error. The other lost connections hung.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub broken: BTreeMap<String, usize>,
-    /// The longest wait for an answer on one of them.
+    /// The longest response time on a held connection.
     pub slowest_ms: f64,
-    /// 99 of 100 new connections were answered as fast, from the fault on. Infinite if more than one of 100 failed.
+    /// The 99th percentile of the response time of new connections since the fault. It is infinite if more than 1 % of
+    /// them failed.
     pub new_p99_ms: f64,
-    /// The least that was left of the old owner's lease before the move, or of the new owner's until the connections
-    /// were closed.
+    /// The lowest remainder of a lease: the old owner's before the move, or the new owner's until the connections were
+    /// closed.
     pub lowest_lease_ms: Option<f64>,
 }
 
@@ -75,8 +76,8 @@ pub enum Open {
 }
 
 impl Open {
-    /// Returns when each connection has carried a request.
-    pub fn new(bed: &Bed, count: usize) -> anyhow::Result<Self> {
+    /// Opens `count` connections, and waits until each has carried a request.
+    pub fn new(bed: &Testbed, count: usize) -> anyhow::Result<Self> {
         if count < CROWD {
             return Self::on(bed, bed.client_host(), count);
         }
@@ -90,7 +91,7 @@ impl Open {
         }
         for child in &mut all {
             let mut ready = String::new();
-            // One byte at a time, so that nothing of the result is taken.
+            // Read one byte at a time, so that the buffer does not swallow the start of the result.
             let output = child.stdout.as_mut().context("no output")?;
             BufReader::with_capacity(1, output).read_line(&mut ready)?;
             ensure!(ready == "ready\n", "a client process could not open its connections");
@@ -99,9 +100,9 @@ impl Open {
     }
 
     /// Opens a few connections on this host.
-    pub fn on(bed: &Bed, host: &str, count: usize) -> anyhow::Result<Self> {
+    pub fn on(bed: &Testbed, host: &str, count: usize) -> anyhow::Result<Self> {
         let namespace = bed.spec.namespace(host)?;
-        let plan = Plan { target: SocketAddr::new(bed.address()?, VIP_PORT), count, every: EVERY };
+        let plan = Plan { target: SocketAddr::new(bed.address()?, VIP_PORT), count, every: REQUEST_INTERVAL };
         Ok(Self::Few(Clients::open(move || ns::enter(&namespace), plan)?))
     }
 
@@ -110,7 +111,7 @@ impl Open {
             Self::Few(clients) => return clients.end(),
             Self::Crowd(all) => all,
         };
-        // The end of its input tells each process to end.
+        // Each process exits when its stdin is closed.
         all.iter_mut().for_each(|child| drop(child.stdin.take()));
         let mut sum = Seen::default();
         for child in all {
@@ -126,13 +127,13 @@ impl Open {
 }
 
 fn ports() -> impl Iterator<Item = u16> {
-    FIRST_PORT..FIRST_PORT + PROCESSES
+    FIRST_PORT..FIRST_PORT + CROWD_PROCESSES
 }
 
-/// A client process of a crowd. It runs in the client's namespace.
+/// Runs one client process of a crowd, in the client's namespace, until stdin is closed.
 pub fn hold_until_eof(at: &[SocketAddr]) -> anyhow::Result<()> {
     let target = *at.first().context("no address")?;
-    let plan = Plan { target, count: CROWD / usize::from(PROCESSES), every: CROWD_EVERY };
+    let plan = Plan { target, count: CROWD / usize::from(CROWD_PROCESSES), every: CROWD_REQUEST_INTERVAL };
     let clients = Clients::open(|| Ok(()), plan)?;
     println!("ready");
     std::io::stdout().flush()?;
@@ -141,8 +142,8 @@ pub fn hold_until_eof(at: &[SocketAddr]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the additional HAProxy processes on every member. They end with the lab.
-pub fn serve_crowd(bed: &Bed) -> anyhow::Result<()> {
+/// Starts the crowd's additional HAProxy processes on every member. Taking the lab down terminates them.
+pub fn serve_crowd(bed: &Testbed) -> anyhow::Result<()> {
     for zone in &bed.spec.zones {
         for port in ports() {
             let file = bed.spec.member_dir(zone).join(format!("crowd-{port}.cfg"));
@@ -158,9 +159,10 @@ pub fn serve_crowd(bed: &Bed) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// HAProxy counts two files for each connection, and here one is enough.
+/// The configuration sets `ulimit-n`, because HAProxy would reserve two files for each connection, and needs only one
+/// here.
 fn crowd_config(member: &str, port: u16) -> String {
-    let most = CROWD / usize::from(PROCESSES) + 500;
+    let most = CROWD / usize::from(CROWD_PROCESSES) + 500;
     format!(
         r#"global
     nbthread 1

@@ -6,7 +6,7 @@ use serde::Serialize;
 use vip_lab::clock::boot_ns;
 use vip_lab::ec2::calls::Call;
 
-use crate::bed::Bed;
+use crate::bed::Testbed;
 use crate::daemons::Daemons;
 use crate::plan::{Group, System};
 
@@ -17,27 +17,27 @@ pub struct Idle {
     pub setting: &'static str,
     pub member: String,
     pub role: &'static str,
-    /// Percent of one core. Children that have ended are included, such as keepalived's checks.
+    /// CPU use in percent of one core. It includes child processes that have exited, such as keepalived's checks.
     pub core_percent: f64,
-    /// The sum over its processes. Pages that they share count in each.
+    /// The resident memory of all the daemon's processes. A shared page counts once for each process.
     pub rss_mib: f64,
-    /// Through the zone's interface, in both directions.
+    /// Bytes per second on the member's interface, in both directions.
     pub wire_bytes_s: f64,
-    /// How often it reads the route tables from EC2.
+    /// DescribeRouteTables calls per minute.
     pub route_reads_min: f64,
 }
 
 /// The kernel's figures for a member's processes.
 struct Reading {
-    /// In ticks of 10 ms (proc_pid_stat(5), USER_HZ).
+    /// CPU time in ticks of 10 ms (proc_pid_stat(5), USER_HZ).
     ticks: u64,
     rss_kib: u64,
     wire: u64,
 }
 
-/// Measures all members at once for a while, without a client.
+/// Waits for `settle`, and then measures all members for the duration `watch`. No client is running.
 pub fn watch(
-    bed: &Bed,
+    bed: &Testbed,
     daemons: &mut dyn Daemons,
     group: &Group,
     settle: Duration,
@@ -63,11 +63,11 @@ pub fn watch(
             system: group.system.name(),
             setting: group.system.setting(),
             role: role(group.system, member == owner),
-            route_reads_min: 60.0 * number(reads as u64) / seconds,
+            route_reads_min: 60.0 * to_f64(reads as u64) / seconds,
             member,
-            core_percent: number(new.ticks.saturating_sub(old.ticks)) / seconds,
-            rss_mib: number(new.rss_kib) / 1024.0,
-            wire_bytes_s: number(new.wire.saturating_sub(old.wire)) / seconds,
+            core_percent: to_f64(new.ticks.saturating_sub(old.ticks)) / seconds,
+            rss_mib: to_f64(new.rss_kib) / 1024.0,
+            wire_bytes_s: to_f64(new.wire.saturating_sub(old.wire)) / seconds,
         });
     }
     Ok(all)
@@ -82,8 +82,8 @@ fn role(system: System, first: bool) -> &'static str {
     }
 }
 
-/// A number to calculate with.
-pub fn number(n: u64) -> f64 {
+/// Converts a count to a float, saturating at `u32::MAX`.
+pub fn to_f64(n: u64) -> f64 {
     f64::from(u32::try_from(n).unwrap_or(u32::MAX))
 }
 
@@ -97,14 +97,14 @@ fn read(pids: &[i32]) -> anyhow::Result<Reading> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let rss = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap_or_default();
         reading.rss_kib += rss.split_whitespace().nth(1).and_then(|n| n.parse::<u64>().ok()).unwrap_or(0);
-        // The value is the namespace's, so it is the same for each process.
-        reading.wire = wire(&std::fs::read_to_string(format!("/proc/{pid}/net/dev"))?);
+        // Do not sum this value: the counters belong to the namespace, so every process reports the same.
+        reading.wire = wire_bytes(&std::fs::read_to_string(format!("/proc/{pid}/net/dev"))?);
     }
     Ok(reading)
 }
 
-/// Received and sent bytes of every interface but lo.
-fn wire(devices: &str) -> u64 {
+/// Sums the received and sent bytes of every interface except `lo`.
+fn wire_bytes(devices: &str) -> u64 {
     let others = devices.lines().skip(2).filter(|line| !line.trim_start().starts_with("lo:"));
     others
         .map(|line| {

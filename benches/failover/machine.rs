@@ -1,4 +1,4 @@
-//! The machine on which the figures were measured, and the programs.
+//! Describes the machine and the program versions with which the figures were measured.
 
 use std::fs;
 use std::path::Path;
@@ -17,11 +17,11 @@ pub struct Machine {
     pub memory_gib: u64,
     pub kernel: String,
     pub system: String,
-    /// The number of runnable processes in the minute before.
+    /// The one-minute load average before the benchmark.
     pub load: String,
-    /// The nice value (nice(1)) of everything that was measured. This process passes its own on.
+    /// The nice value (nice(1)) of this process, which all measured processes inherit.
     pub nice: i32,
-    /// The file system of the members' logs. Each sync of it counts.
+    /// The file system that holds the members' Raft logs. Its sync time affects the results.
     pub disk: String,
     pub vipd: String,
     pub build: String,
@@ -32,7 +32,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn look(site: &Site) -> anyhow::Result<Self> {
+    pub fn inspect(site: &Site) -> anyhow::Result<Self> {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let value = |text: &str, key: &str, by: char| {
             let line = text.lines().find(|line| line.starts_with(key)).unwrap_or_default();
@@ -45,7 +45,7 @@ impl Machine {
             None if cfg!(debug_assertions) => "dev profile (vipd is not optimized)".into(),
             None => "release profile".into(),
         };
-        let version = said(&site.vipd().display().to_string(), &["--version"]);
+        let version = first_output_line(&site.vipd().display().to_string(), &["--version"]);
         ensure!(
             !version.is_empty(),
             "{} does not run: --programs needs vipd and vipctl",
@@ -64,29 +64,28 @@ impl Machine {
             disk: filesystem(&site.dir)?,
             vipd: format!("{} ({commit})", word(&version, 1)),
             build,
-            haproxy: word(&said("haproxy", &["-v"]), 2),
-            keepalived: word(&said("keepalived", &["--version"]), 1),
-            aws_cli: word(&said(&aws.display().to_string(), &["--version"]), 0).replace("aws-cli/", ""),
-            wrk: word(&said("wrk", &["--version"]), 1).replace("debian/", ""),
+            haproxy: word(&first_output_line("haproxy", &["-v"]), 2),
+            keepalived: word(&first_output_line("keepalived", &["--version"]), 1),
+            aws_cli: word(&first_output_line(&aws.display().to_string(), &["--version"]), 0).replace("aws-cli/", ""),
+            wrk: word(&first_output_line("wrk", &["--version"]), 1).replace("debian/", ""),
         })
     }
 }
 
-/// The type of the file system on which this folder is, or will be. Its mount has the longest path of all those above
-/// the folder (proc_pid_mounts(5)).
+/// Returns the type of the file system that holds `dir`, which need not exist yet. That is the mount with the longest
+/// path above `dir` (proc_pid_mounts(5)).
 fn filesystem(dir: &Path) -> anyhow::Result<String> {
     let mounts = fs::read_to_string("/proc/mounts")?;
     let fields = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);
         Some((fields.next()?, fields.next()?))
     });
-    // If two are mounted on one folder, the last one is visible.
+    // If two file systems are mounted on one directory, the last one is visible.
     let holds = fields.filter(|(at, _)| dir.starts_with(at)).max_by_key(|(at, _)| at.len());
     Ok(holds.map_or("not known", |(_, kind)| kind).to_owned())
 }
 
-/// The time of all processors since the machine started, in ticks: all of it, and the part that the hypervisor took
-/// (proc_stat(5)).
+/// Returns the total CPU time since boot, and the part that the hypervisor stole, both in ticks (proc_stat(5)).
 pub fn ticks() -> (u64, u64) {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let line = stat.lines().next().unwrap_or_default();
@@ -94,8 +93,8 @@ pub fn ticks() -> (u64, u64) {
     (ticks.iter().sum(), ticks.get(7).copied().unwrap_or(0))
 }
 
-/// The commit of the folder in which cargo runs this, which is the package's. A commit that was noted at build time
-/// could be another checkout's.
+/// Returns the commit of the working directory, which cargo sets to the package's root. A commit recorded at build time
+/// could belong to another checkout.
 fn commit() -> anyhow::Result<String> {
     let output = Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=12"]).output()?;
     let commit = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -105,7 +104,7 @@ fn commit() -> anyhow::Result<String> {
 }
 
 /// The first line that the program prints to standard output or standard error.
-fn said(program: &str, args: &[&str]) -> String {
+fn first_output_line(program: &str, args: &[&str]) -> String {
     let Ok(output) = Command::new(program).args(args).output() else { return String::new() };
     let all = [output.stdout, output.stderr].concat();
     String::from_utf8_lossy(&all).lines().next().unwrap_or_default().to_owned()

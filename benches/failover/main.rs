@@ -1,4 +1,4 @@
-//! Measures how long clients get no answer, fault by fault: with vipd, and with keepalived and the AWS CLI, in one run.
+//! Measures the clients' outage after each kind of fault. One invocation compares vipd with keepalived and the AWS CLI.
 //!
 //! `cargo bench --workspace --bench failover -- [short|full|aws|zones|elastic-ip|hosts|traffic|idle] [--runs N] [--out DIR]`, as root.
 //!
@@ -9,8 +9,8 @@
 //!   zones: zonal routing, step by step                   hosts: notices and closed ports
 //! ```
 //!
-//! It asserts nothing about time. `short` shows within a quarter of an hour that everything works. Figures for
-//! publication come from `full` or its parts, on a machine that does nothing else.
+//! The benchmark asserts no time limits. `short` shows within a quarter of an hour that everything works. Published
+//! figures come from `full` or its parts, on an otherwise idle machine.
 
 mod aws;
 mod bed;
@@ -42,14 +42,14 @@ use vip_lab::clock::{rfc3339, unix_ms};
 use vip_lab::lifecycle;
 use vip_lab::spec::{Spec, default_dir};
 
-use bed::{Bed, Site};
+use bed::{Testbed, Site};
 use daemons::Daemons;
-use plan::{Fault, Group, LAB_UP, Plan, Section, System};
+use plan::{Fault, Group, LAB_START_TIME, Plan, Section, System};
 use results::{Case, Results};
 use run::Run;
 
-/// If more runs than this fail, the lab is given up. Its results are kept.
-const MOST_ERRORS: usize = 5;
+/// The benchmark abandons a lab after more failed runs than this, but keeps its results.
+const MAX_FAILED_RUNS: usize = 5;
 
 /// Measures failovers in the lab, of vipd and of keepalived.
 #[derive(Parser)]
@@ -119,7 +119,7 @@ enum Form {
 }
 
 impl Cli {
-    /// The options that change what is measured, for the command line above the tables.
+    /// Returns the options that change what is measured, for the command line that is printed above the tables.
     fn options(&self) -> String {
         let only = self.only.iter().map(|only| format!(" --only {only:?}"));
         let faults = self.fault.iter().filter_map(Fault::to_possible_value);
@@ -160,13 +160,14 @@ fn main() -> anyhow::Result<()> {
     }
     plans.retain(|plan| !plan.is_empty());
     ensure!(!plans.is_empty(), "no lab of the form {form} fits{}", cli.options());
-    // A missing AWS CLI is reported now, and not after the first hour.
+    // Report a missing AWS CLI now, rather than an hour into the benchmark.
     let is_keepalived = |group: &Group| matches!(group.system, System::Keepalived(_));
     if plans.iter().any(|plan| !plan.events.is_empty() || plan.groups.iter().any(is_keepalived)) {
         keepalived::aws()?;
     }
     let scratch = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("failover-{}", cli.name));
-    // Cargo runs this in the package's folder. A folder that was noted at build time could be another checkout's.
+    // Use a relative path, because cargo runs the benchmark in the package's root. A path recorded at build time could
+    // belong to another checkout.
     let out = cli.out.clone().unwrap_or(if cli.is_published() {
         PathBuf::from("benches/results")
     } else {
@@ -177,9 +178,9 @@ fn main() -> anyhow::Result<()> {
     }
     let site = Site { name: cli.name.clone(), dir, programs: cli.programs.clone() };
     take_down_when_interrupted(&site);
-    // This comes before anything is written into the checkout, which would mark the commit as dirty.
-    let machine = machine::Machine::look(&site)?;
-    let planned = plans.iter().map(Plan::takes).sum();
+    // Read the commit before writing any results into the checkout, which would mark it as dirty.
+    let machine = machine::Machine::inspect(&site)?;
+    let planned = plans.iter().map(Plan::estimated_time).sum();
     eprintln!(
         "failover: about {} min, as it goes in {}; ^C takes the lab down",
         minutes(planned),
@@ -207,7 +208,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn start(bed: &Bed, group: &Group) -> anyhow::Result<Box<dyn Daemons>> {
+fn start(bed: &Testbed, group: &Group) -> anyhow::Result<Box<dyn Daemons>> {
     Ok(match group.system {
         System::Vipd(_) => Box::new(vipd::Vipd),
         System::Keepalived(tuning) => Box::new(keepalived::Keepalived::start(bed, tuning)?),
@@ -223,7 +224,7 @@ struct Bench<'a> {
     progress: &'a mut Progress,
     results: Results,
     begun: Instant,
-    /// The processors' time before the first lab.
+    /// The total and the stolen CPU time before the first lab started.
     ticks: (u64, u64),
 }
 
@@ -249,47 +250,47 @@ impl Bench<'_> {
     fn measure_script(&mut self, script: &zones::Script, number: usize) {
         let what = format!("{script}, run {number}/{}", self.plan.runs);
         let ended = zones::measure(self.site, script, |outcome| {
-            self.progress.tell(&format!("{what}: {}", outcome.summary()));
+            self.progress.print(&format!("{what}: {}", outcome.summary()));
             self.results.steps.push(outcome);
         });
         if let Err(error) = ended {
-            self.progress.tell(&format!("{what}: {error:#}"));
+            self.progress.print(&format!("{what}: {error:#}"));
             self.results.errors.push(format!("{what}: {error:#}"));
         }
-        self.progress.done += script.takes();
-        self.keep();
+        self.progress.done += script.estimated_time();
+        self.save_results();
     }
 
     fn measure_event(&mut self, event: hosts::Event) {
-        self.progress.done += event.takes();
+        self.progress.done += event.estimated_time();
         for outcome in hosts::measure(self.site, event) {
             match outcome {
                 Ok(outcome) => {
-                    self.progress.tell(&outcome.summary());
+                    self.progress.print(&outcome.summary());
                     self.results.hosts.push(outcome);
                 }
                 Err(error) => {
-                    self.progress.tell(&format!("{}: {error:#}", event.label()));
+                    self.progress.print(&format!("{}: {error:#}", event.label()));
                     self.results.errors.push(format!("{}: {error:#}", event.label()));
                 }
             }
         }
-        self.keep();
+        self.save_results();
     }
 
-    /// Each run has new labs, so that no peculiarity of one lab passes for a cost of the rules.
+    /// Each run gets new labs, so that a quirk of one lab is not mistaken for a cost of the rules.
     fn measure_traffic(&mut self) {
         for number in 1..=self.plan.runs {
             match traffic::measure(self.site) {
                 Ok(series) => self.results.traffic.extend(series),
                 Err(error) => {
-                    self.progress.tell(&format!("traffic: {error:#}"));
+                    self.progress.print(&format!("traffic: {error:#}"));
                     self.results.errors.push(format!("traffic: {error:#}"));
                 }
             }
-            self.progress.done += traffic::RUN_TAKES;
-            self.progress.tell(&format!("traffic {number}/{}", self.plan.runs));
-            self.keep();
+            self.progress.done += traffic::ESTIMATED_RUN_TIME;
+            self.progress.print(&format!("traffic {number}/{}", self.plan.runs));
+            self.save_results();
         }
     }
 
@@ -298,18 +299,18 @@ impl Bench<'_> {
         let first = self.results.cases.len();
         let runs = self.plan.runs_of(group);
         self.results.cases.extend(group.faults.iter().map(|fault| Case::new(group, *fault, runs)));
-        if let Err(error) = self.lab(group, first) {
-            self.wrong(group, &error);
+        if let Err(error) = self.run_lab(group, first) {
+            self.record_error(group, &error);
         }
-        self.keep();
+        self.save_results();
     }
 
-    /// Makes each fault in turn, again and again, so that a noisy minute affects all of them.
-    fn lab(&mut self, group: &Group, first: usize) -> anyhow::Result<()> {
+    /// Starts the lab and interleaves the runs of its faults, so that a noisy minute affects all faults alike.
+    fn run_lab(&mut self, group: &Group, first: usize) -> anyhow::Result<()> {
         let (mut bed, mut daemons) = self.up(group)?;
-        self.progress.done += LAB_UP;
+        self.progress.done += LAB_START_TIME;
         if group.idle {
-            self.progress.tell(&format!("{group}: watching"));
+            self.progress.print(&format!("{group}: watching"));
             let (settle, watch) = (self.plan.settle, self.plan.watch);
             self.results.idle.extend(idle::watch(&bed, daemons.as_mut(), group, settle, watch)?);
             self.progress.done += settle + watch;
@@ -321,24 +322,23 @@ impl Bench<'_> {
                     continue;
                 }
                 errors += 1;
-                ensure!(errors <= MOST_ERRORS, "given up after {errors} runs that went wrong");
-                // The daemons end before their lab does, and the new lab has the old one's name.
+                ensure!(errors <= MAX_FAILED_RUNS, "given up after {errors} runs that went wrong");
+                // Stop the daemons before their lab, and the old lab before the new one, which reuses its name.
                 drop(daemons);
                 drop(bed);
                 (bed, daemons) = self.up(group)?;
             }
-            self.keep();
+            self.save_results();
         }
         drop(daemons);
         drop(bed);
         Ok(())
     }
 
-    /// Starts a lab, and tries once more if that fails. So a hiccup of the machine does not cost everything that this
-    /// lab would measure.
-    fn up(&mut self, group: &Group) -> anyhow::Result<(Bed, Box<dyn Daemons>)> {
+    /// Starts a lab, and retries once, so that a transient failure does not cost all the measurements of this lab.
+    fn up(&mut self, group: &Group) -> anyhow::Result<(Testbed, Box<dyn Daemons>)> {
         let once = || {
-            let bed = Bed::up(self.site, group)?;
+            let bed = Testbed::up(self.site, group)?;
             let daemons = start(&bed, group)?;
             anyhow::Ok((bed, daemons))
         };
@@ -347,15 +347,15 @@ impl Bench<'_> {
             Err(error) => error.context("it did not come up, and is tried again"),
         };
         let again = once();
-        self.wrong(group, &error);
+        self.record_error(group, &error);
         again
     }
 
-    /// Makes one run. Returns whether the lab can still be used. The results of the run count, whatever happens after
-    /// it.
+    /// Performs one run, and returns true if the lab is still usable. The run's results are kept even if the recovery
+    /// afterwards fails.
     fn run(
         &mut self,
-        bed: &Bed,
+        bed: &Testbed,
         daemons: &mut dyn Daemons,
         group: &Group,
         place: usize,
@@ -363,42 +363,42 @@ impl Bench<'_> {
     ) -> bool {
         let Some(case) = self.results.cases.get_mut(place) else { return false };
         std::thread::sleep(group.rest());
-        self.progress.done += group.run_takes(case.fault);
+        self.progress.done += group.estimated_run_time(case.fault);
         let what = format!("{} {number}/{}", case.name(), case.planned);
         let (run, error) = match Run::measure(bed, daemons, case.fault, group) {
             Ok(mut run) => {
-                let after = run.put_in_order(bed, daemons, case.fault);
+                let after = run.recover(bed, daemons, case.fault);
                 (Some(run), after.err())
             }
             Err(error) => (None, Some(error)),
         };
         if let Some(run) = run {
             let (ms, failed, all) = (run.outage_ms, run.failed, run.requests);
-            self.progress.tell(&format!("{what}: {ms:.0} ms, {failed} of {all} failed"));
+            self.progress.print(&format!("{what}: {ms:.0} ms, {failed} of {all} failed"));
             case.runs.push(run);
         }
         if let Some(error) = &error {
-            self.progress.tell(&format!("{what}: {error:#}"));
+            self.progress.print(&format!("{what}: {error:#}"));
             case.errors.push(format!("run {number}: {error:#}"));
         }
-        case.sum_up();
+        case.summarize();
         error.is_none()
     }
 
-    fn wrong(&mut self, group: &Group, error: &anyhow::Error) {
-        self.progress.tell(&format!("{group}: {error:#}"));
+    fn record_error(&mut self, group: &Group, error: &anyhow::Error) {
+        self.progress.print(&format!("{group}: {error:#}"));
         self.results.errors.push(format!("{group}: {error:#}"));
     }
 
-    /// Writes the results so far, so that a run of three hours that is broken off leaves what it has. Published files are
-    /// replaced only at the end.
-    fn keep(&mut self) {
+    /// Writes the results so far into the scratch directory, so that an aborted benchmark keeps them. Published files
+    /// are replaced only at the end.
+    fn save_results(&mut self) {
         self.results.took_s = self.begun.elapsed().as_secs();
         let ((all, stolen), (all_then, stolen_then)) = (machine::ticks(), self.ticks);
         let (part, whole) = (stolen.saturating_sub(stolen_then), all.saturating_sub(all_then));
-        self.results.stolen_percent = 100.0 * idle::number(part) / idle::number(whole).max(1.0);
+        self.results.stolen_percent = 100.0 * idle::to_f64(part) / idle::to_f64(whole).max(1.0);
         if let Err(error) = write(self.scratch, &self.results) {
-            self.progress.tell(&format!("cannot write into {}: {error:#}", self.scratch.display()));
+            self.progress.print(&format!("cannot write into {}: {error:#}", self.scratch.display()));
         }
     }
 }
@@ -424,7 +424,7 @@ fn write(out: &Path, results: &Results) -> anyhow::Result<()> {
     }
 }
 
-/// How much is done, in planned time.
+/// The progress of the benchmark, measured in estimated time.
 struct Progress {
     begun: Instant,
     planned: Duration,
@@ -432,10 +432,10 @@ struct Progress {
 }
 
 impl Progress {
-    fn tell(&self, text: &str) {
+    fn print(&self, text: &str) {
         let share = self.done.as_secs_f64() / self.planned.as_secs_f64().max(1.0);
         let gone = self.begun.elapsed();
-        // Until the real pace is known, the plan's own estimate counts.
+        // Use the plan's estimate until enough is done to extrapolate.
         let left = if share > 0.05 { gone.mul_f64((1.0 / share - 1.0).max(0.0)) } else { self.planned };
         eprintln!("[{:3.0} %, {:3} min to go] {text}", share * 100.0, minutes(left));
     }
@@ -445,7 +445,8 @@ fn minutes(time: Duration) -> u64 {
     time.as_secs().div_ceil(60)
 }
 
-/// Takes the labs down after ^C or SIGTERM. It has its own thread, because the main one waits for processes.
+/// Takes the labs down after ^C or SIGTERM. This needs its own thread, because the main thread blocks on child
+/// processes.
 fn take_down_when_interrupted(site: &Site) {
     let mut labs = vec![(site.name.clone(), site.dir.clone())];
     labs.extend(traffic::labs(site));

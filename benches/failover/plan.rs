@@ -1,5 +1,5 @@
-//! The plan of the measurements: the faults, and the settings under which each one is made. Only one setting is varied
-//! at a time. The base is balanced, an EC2 that adds no delay, and three route tables.
+//! Lists the faults to inject, and the settings under which each is measured. Only one setting varies at a time. The
+//! baseline is the profile `balanced`, an EC2 without delay, and three route tables.
 
 use std::fmt;
 use std::time::Duration;
@@ -66,7 +66,8 @@ impl Fault {
         Self::ZoneCut,
     ];
 
-    /// Whether connections are held open across the fault. That needs the owner's HAProxy to go on serving them.
+    /// Returns true if connections are held open across the fault. That requires the owner's HAProxy to keep serving
+    /// them.
     pub fn holds_connections(self) -> bool {
         matches!(self, Self::OwnerFrozen | Self::Transfer | Self::Sigterm | Self::DaemonKilled)
     }
@@ -88,7 +89,7 @@ impl Fault {
     }
 }
 
-/// vipd's timings.
+/// A configuration of vipd under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Profile {
     Steady,
@@ -98,11 +99,11 @@ pub enum Profile {
     HttpCheckAlone,
     /// Balanced, with EC2 called over TLS, as in AWS.
     Ec2OverTls,
-    /// Balanced, after a quiet time in which EC2 has closed the idle connections.
+    /// Balanced, after an idle period in which EC2 has closed vipd's connections.
     Rested,
-    /// The same over TLS.
+    /// Like `Rested`, with EC2 called over TLS.
     Ec2OverTlsRested,
-    /// Over TLS, with a connection for each table kept open by `aws.warm_connections`.
+    /// Balanced, with EC2 called over TLS. `aws.warm_connections` keeps one connection open for each table.
     Ec2OverTlsWarm,
     /// Balanced, with `relay.limit_s = 0`.
     NoRelay,
@@ -128,16 +129,16 @@ impl Profile {
 pub enum Tuning {
     /// `advert_int 1`, VRRPv2, and a check every second that has to fail twice.
     Default,
-    /// `advert_int 0.1`, VRRPv3, and a check every second (its smallest interval) that has to fail once.
+    /// `advert_int 0.1`, VRRPv3, and a check every second (keepalived's minimum) that has to fail once.
     Tuned,
 }
 
-/// The program that keeps the VIP.
+/// The system under test, which keeps the VIP available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum System {
     Vipd(Profile),
     Keepalived(Tuning),
-    /// No daemon, only the calls that a leader makes.
+    /// A baseline without a daemon, which only makes as many gRPC calls as a leader's heartbeats do.
     Yardstick,
 }
 
@@ -168,34 +169,34 @@ impl System {
     }
 }
 
-/// The address that the clients ask, and where they are.
+/// The kind of address to which the clients connect, and the location of the clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layout {
     /// An overlay address, and one client in the VPC.
     Overlay,
     /// An overlay address, and a client in each zone.
     ZoneClients(Routing),
-    /// Zonal routing with one client, so that the router counts no packets between zones.
+    /// Zonal routing with only one client. Without the zones' clients, the router does not count packets between zones.
     Zonal,
     /// An Elastic IP alone, and a client on the internet.
     ElasticIp,
 }
 
-/// One lab, and what is measured in it.
+/// The settings of one lab, and the faults to measure in it.
 #[derive(Clone, Debug)]
 pub struct Group {
     pub system: System,
     pub layout: Layout,
     pub ec2_delay_ms: u64,
-    /// How long after EC2's answer packets follow a route or an Elastic IP.
+    /// The time from EC2's response until a change of a route or an Elastic IP takes effect.
     pub route_lag_ms: u64,
     pub tables: usize,
     pub faults: Vec<Fault>,
     /// Whether the members are measured at rest, with vipd's defaults.
     pub idle: bool,
-    /// Whether the members have slow timings, so that those of several labs fit on one core.
+    /// Whether the members use slow timings, so that the members of several labs can share one core.
     pub is_slow: bool,
-    /// How many connections are open when a fault comes that leaves HAProxy running.
+    /// The number of connections to hold open across a fault that leaves HAProxy running.
     pub held: usize,
 }
 
@@ -241,30 +242,30 @@ impl Group {
         Self { held: CROWD, ..Self::new(system, 0, TABLES, &[Fault::Transfer]) }
     }
 
-    /// How long a run takes, with the wait until all is in order again. The times were measured, and are good enough
-    /// for an estimate.
-    pub fn run_takes(&self, fault: Fault) -> Duration {
-        // For each table the CLI's start takes half a second of one core, and there are two cores.
+    /// Estimates the duration of a run, including the recovery afterwards. The constants are rough measurements.
+    pub fn estimated_run_time(&self, fault: Fault) -> Duration {
+        // keepalived needs 250 ms per table: the CLI's startup takes half a second of one core, and there are two
+        // cores.
         let tables = u64::try_from(self.tables).unwrap_or(u64::MAX);
         let ms = match self.system {
             System::Vipd(_) | System::Yardstick => 2_600 + 2 * self.ec2_delay_ms,
             System::Keepalived(Tuning::Default) => 4_500 + 250 * tables,
             System::Keepalived(Tuning::Tuned) => 3_000 + 250 * tables,
         };
-        // On two cores some 5 000 connections a second are opened, and later closed.
+        // Two cores open about 5 000 connections a second, and later have to close them.
         let ms = ms + self.route_lag_ms + u64::try_from(self.held / 3).unwrap_or(u64::MAX);
         let ec2_down = if fault == Fault::Ec2Down { EC2_DOWN } else { Duration::ZERO };
         Duration::from_millis(ms) + self.rest() + self.linger() + ec2_down
     }
 
-    /// How long a run goes on after the last route has taken effect.
+    /// Returns how long a run continues after the last route has taken effect.
     pub fn linger(&self) -> Duration {
         if self.route_lag_ms > 0 { LINGER } else { Duration::ZERO }
     }
 
-    /// How long nothing happens before each fault.
+    /// Returns the idle time before each fault.
     pub fn rest(&self) -> Duration {
-        if self.is_rested() { REST } else { Duration::ZERO }
+        if self.is_rested() { IDLE_BEFORE_FAULT } else { Duration::ZERO }
     }
 
     pub fn is_rested(&self) -> bool {
@@ -292,37 +293,40 @@ impl fmt::Display for Group {
     }
 }
 
-/// How many connections are open, unless there is a crowd.
+/// The default number of held connections.
 pub const HELD: usize = 50;
 const HELD_WITH_LAG: usize = 200;
 pub const CROWD: usize = 100_000;
-/// The number of route tables, unless it is varied.
+/// The default number of route tables.
 pub const TABLES: usize = 3;
-/// EC2 accepts this many changes at once, so all of them start together.
+/// EC2 accepts a burst of this many changes, so all calls start together.
 pub const MANY_TABLES: usize = 50;
-/// How long a lab and its daemons take to come to order.
-pub const LAB_UP: Duration = Duration::from_secs(5);
-/// After a rest the next owner has at most one connection to EC2, and it needs one for each table.
+/// The estimated time until a new lab and its daemons are steady.
+pub const LAB_START_TIME: Duration = Duration::from_secs(5);
+/// The rested labs have many tables, because after an idle period the next owner has at most one connection to EC2, and
+/// needs one for each table.
 const TABLES_AFTER_REST: usize = 25;
-/// In the rested labs EC2 closes idle connections this soon. Otherwise each run would have to wait for 90 seconds, until
-/// vipd closes them.
+/// In the rested labs, EC2 closes an idle connection after this time. Otherwise each run would have to wait 90 seconds
+/// for vipd to close it.
 pub const EC2_IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
-const REST: Duration = Duration::from_secs(4);
-/// The rested and warm labs need more runs: they differ by a few milliseconds, and single runs vary by more.
+const IDLE_BEFORE_FAULT: Duration = Duration::from_secs(4);
+/// The rested and warm labs get this many times more runs, because they differ by only a few milliseconds, which is
+/// less than the noise of a single run.
 pub const RESTED_RUNS_FACTOR: usize = 6;
-/// A round trip to a slow EC2 endpoint.
+/// The round-trip time to a slow EC2 endpoint.
 pub const SLOW_EC2_MS: u64 = 150;
-/// How late routes take effect: beside keepalived, and for vipd alone. AWS publishes no figure.
+/// The delays until a route takes effect. vipd and keepalived are compared with the short one, and only vipd is
+/// measured with the long one. AWS publishes no figure.
 pub const LAGS_MS: [u64; 2] = [SHORT_LAG_MS, LONG_LAG_MS];
 pub const SHORT_LAG_MS: u64 = 2_000;
 pub const LONG_LAG_MS: u64 = 4_000;
 /// How long EC2 stays down after the fault. It is longer than every lag.
 pub const EC2_DOWN: Duration = Duration::from_secs(5);
-/// Each held connection carries a request within this time.
+/// This time is long enough for each held connection to carry a request.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// The three systems that are compared.
-pub const LANES: [System; 3] =
+pub const COMPARED_SYSTEMS: [System; 3] =
     [System::Vipd(Profile::Balanced), System::Keepalived(Tuning::Tuned), System::Keepalived(Tuning::Default)];
 
 /// A generated section of PERFORMANCE-TABLES.md. Each has its own plan and its own files.
@@ -342,7 +346,7 @@ pub enum Section {
 }
 
 impl Section {
-    /// The name of its files, and of its marks in the page.
+    /// Returns the name of the section's files, and of its markers in PERFORMANCE-TABLES.md.
     pub fn name(self) -> &'static str {
         match self {
             Self::Failover => "failover",
@@ -364,7 +368,7 @@ pub struct Plan {
     pub settle: Duration,
     pub watch: Duration,
     pub groups: Vec<Group>,
-    /// The labs with a client in each zone. Each run has new ones.
+    /// The scripts for the labs with a client in each zone. Each run gets new labs.
     pub scripts: Vec<Script>,
     pub events: Vec<hosts::Event>,
 }
@@ -372,9 +376,9 @@ pub struct Plan {
 impl Plan {
     pub fn full() -> Self {
         use Fault::{HaproxyFrozen, HaproxyKilled, OwnerKilled, Transfer};
-        let [balanced, tuned, _] = LANES;
+        let [balanced, tuned, _] = COMPARED_SYSTEMS;
         let mut groups = Self::at_rest();
-        groups.extend(LANES.map(|system| Group::new(system, 0, TABLES, &Fault::ALL)));
+        groups.extend(COMPARED_SYSTEMS.map(|system| Group::new(system, 0, TABLES, &Fault::ALL)));
         for profile in [Profile::Steady, Profile::Fast] {
             groups.push(Group::new(System::Vipd(profile), 0, TABLES, &Fault::ALL));
         }
@@ -394,7 +398,7 @@ impl Plan {
             groups.push(Group::new(system, SLOW_EC2_MS, MANY_TABLES, &[OwnerKilled]));
         }
         groups.push(Group::crowded(balanced));
-        // Long enough for two rounds of what a member does once a minute.
+        // Measure for two minutes, to cover two rounds of the work that a member does once a minute.
         let (settle, watch) = (Duration::from_secs(20), Duration::from_secs(120));
         Self {
             section: Section::Failover,
@@ -410,9 +414,9 @@ impl Plan {
 
     pub fn short() -> Self {
         use Fault::{HaproxyFrozen, HaproxyKilled, OwnerKilled, Transfer, ZoneCut};
-        let [balanced, tuned, _] = LANES;
+        let [balanced, tuned, _] = COMPARED_SYSTEMS;
         let mut groups = Self::at_rest();
-        groups.extend(LANES.map(|system| Group::new(system, 0, TABLES, &Fault::ALL)));
+        groups.extend(COMPARED_SYSTEMS.map(|system| Group::new(system, 0, TABLES, &Fault::ALL)));
         for profile in [Profile::Steady, Profile::Fast] {
             groups.push(Group::new(System::Vipd(profile), 0, TABLES, &[OwnerKilled, ZoneCut]));
         }
@@ -435,7 +439,7 @@ impl Plan {
 
     /// A slow EC2 whose routes take effect late.
     pub fn aws() -> Self {
-        let ([balanced, tuned, _], [short, long]) = (LANES, LAGS_MS);
+        let ([balanced, tuned, _], [short, long]) = (COMPARED_SYSTEMS, LAGS_MS);
         let host_lives: Vec<Fault> = Fault::WITH_LAG.into_iter().filter(|f| *f != Fault::ZoneCut).collect();
         let groups = vec![
             Group::with_lag(balanced, short, &Fault::WITH_LAG),
@@ -452,7 +456,7 @@ impl Plan {
 
     /// An Elastic IP, with vipd and with keepalived.
     pub fn elastic_ip() -> Self {
-        let [balanced, tuned, _] = LANES;
+        let [balanced, tuned, _] = COMPARED_SYSTEMS;
         let groups = [balanced, tuned].map(Group::with_elastic_ip).to_vec();
         Self { section: Section::ElasticIp, groups, ..Self::short() }
     }
@@ -472,7 +476,7 @@ impl Plan {
         }
     }
 
-    /// Every plan that is published, with the runs of `full`.
+    /// Returns every published plan, each with as many runs as `full`.
     pub fn all() -> Vec<Self> {
         let plans =
             [Self::traffic(), Self::aws(), Self::zones(), Self::elastic_ip(), Self::hosts(), Self::full()];
@@ -483,7 +487,7 @@ impl Plan {
         !self.traffic && self.groups.is_empty() && self.scripts.is_empty() && self.events.is_empty()
     }
 
-    /// Keeps the labs whose line contains `text`, and in them only these faults, if any are named.
+    /// Keeps only the labs whose progress line contains `text`. If `faults` is not empty, also keeps only these faults.
     pub fn select(&mut self, text: Option<&str>, faults: &[Fault]) {
         if let Some(text) = text {
             self.groups.retain(|group| group.to_string().contains(text));
@@ -506,26 +510,26 @@ impl Plan {
     }
 
     fn at_rest() -> Vec<Group> {
-        LANES.into_iter().chain([System::Yardstick]).map(Group::at_rest).collect()
+        COMPARED_SYSTEMS.into_iter().chain([System::Yardstick]).map(Group::at_rest).collect()
     }
 
-    /// How often each fault of `group` is made.
+    /// Returns the number of runs for each fault of `group`.
     pub fn runs_of(&self, group: &Group) -> usize {
         if group.is_rested() || group.is_warm() { self.runs * RESTED_RUNS_FACTOR } else { self.runs }
     }
 
-    pub fn takes(&self) -> Duration {
-        let traffic = if self.traffic { traffic::RUN_TAKES } else { Duration::ZERO };
-        let scripts: Duration = self.scripts.iter().map(Script::takes).sum();
-        let events: Duration = self.events.iter().map(|event| event.takes()).sum();
-        self.groups.iter().map(|group| self.group_takes(group)).sum::<Duration>()
+    pub fn estimated_time(&self) -> Duration {
+        let traffic = if self.traffic { traffic::ESTIMATED_RUN_TIME } else { Duration::ZERO };
+        let scripts: Duration = self.scripts.iter().map(Script::estimated_time).sum();
+        let events: Duration = self.events.iter().map(|event| event.estimated_time()).sum();
+        self.groups.iter().map(|group| self.estimated_group_time(group)).sum::<Duration>()
             + (traffic + scripts + events) * u32::try_from(self.runs).unwrap_or(u32::MAX)
     }
 
-    pub fn group_takes(&self, group: &Group) -> Duration {
+    pub fn estimated_group_time(&self, group: &Group) -> Duration {
         let runs = u32::try_from(self.runs_of(group)).unwrap_or(u32::MAX);
         let idle = if group.idle { self.settle + self.watch } else { Duration::ZERO };
-        let round: Duration = group.faults.iter().map(|fault| group.run_takes(*fault)).sum();
-        LAB_UP + round * runs + idle
+        let round: Duration = group.faults.iter().map(|fault| group.estimated_run_time(*fault)).sum();
+        LAB_START_TIME + round * runs + idle
     }
 }

@@ -1,5 +1,5 @@
-//! Draws `failover.svg`: for each fault the outages of all runs and their median, of vipd and of keepalived, on a
-//! logarithmic scale. The picture has a background of its own for light and for dark pages.
+//! Draws `failover.svg`, which shows the outage of each run and the median, by fault and system, on a logarithmic
+//! scale. The picture paints its own background, so that it works on light and dark pages.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -7,12 +7,13 @@ use std::path::Path;
 use crate::plan::{Fault, Profile, SHORT_LAG_MS, SLOW_EC2_MS, System, Tuning};
 use crate::results::{Case, Results, replace};
 
-/// The systems, each with its class in [`STYLE`].
-const LANES: [(System, &str); 2] =
+/// The plotted systems, each with its CSS class in [`STYLE`].
+const COMPARED_SYSTEMS: [(System, &str); 2] =
     [(System::Vipd(Profile::Balanced), "a"), (System::Keepalived(Tuning::Tuned), "b")];
 
 const WIDTH: f64 = 960.0;
-/// The positions of 1 ms and 10 s. Runs without an outage have a column left of the scale.
+/// `LEFT` and `RIGHT` are the x positions of 1 ms and 10 s. Runs without an outage are drawn left of the scale, at
+/// `NONE`.
 const LEFT: f64 = 340.0;
 const RIGHT: f64 = 850.0;
 const NONE: f64 = 284.0;
@@ -30,7 +31,7 @@ text{font:13px system-ui,-apple-system,'Segoe UI',Roboto,sans-serif}\
 .title{font-size:17px;font-weight:600}.small{font-size:11.5px}.end{text-anchor:end}.mid{text-anchor:middle}\
 .bar{opacity:.22}.dot{opacity:.65}";
 
-/// Writes nothing if no fault was made.
+/// Writes `failover.svg`, unless no fault was measured.
 pub fn write(out: &Path, results: &Results) -> anyhow::Result<()> {
     if results.cases.is_empty() {
         return Ok(());
@@ -42,7 +43,7 @@ fn draw(results: &Results) -> String {
     let case = |system, fault| {
         results.cases.iter().find(|c| (c.kept_by, c.fault, c.route_lag_ms) == (system, fault, SHORT_LAG_MS))
     };
-    let faults = Fault::WITH_LAG.into_iter().filter(|f| LANES.iter().any(|(s, _)| case(*s, *f).is_some()));
+    let faults = Fault::WITH_LAG.into_iter().filter(|f| COMPARED_SYSTEMS.iter().any(|(s, _)| case(*s, *f).is_some()));
     let faults: Vec<Fault> = faults.collect();
     let bottom = (0..faults.len()).fold(TOP, |y, _| y + ROW);
     let height = bottom + 62.0;
@@ -52,8 +53,8 @@ fn draw(results: &Results) -> String {
          <rect class=\"page\" width=\"{WIDTH}\" height=\"{height}\" rx=\"8\"/>\n\
          <text class=\"text title\" x=\"24\" y=\"34\">How long new connections failed</text>\n"
     );
-    legend(&mut svg);
-    scale(&mut svg, bottom);
+    draw_legend(&mut svg);
+    draw_scale(&mut svg, bottom);
     let mut y = TOP;
     for fault in faults {
         let middle = y + LANE + 4.0;
@@ -63,9 +64,9 @@ fn draw(results: &Results) -> String {
             escape(fault.label())
         );
         let mut lane = y;
-        for (system, class) in LANES {
+        for (system, class) in COMPARED_SYSTEMS {
             if let Some(case) = case(system, fault) {
-                runs(&mut svg, case, class, lane + LANE / 2.0);
+                draw_runs(&mut svg, case, class, lane + LANE / 2.0);
             }
             lane += LANE;
         }
@@ -88,9 +89,9 @@ fn draw(results: &Results) -> String {
     svg
 }
 
-fn legend(svg: &mut String) {
+fn draw_legend(svg: &mut String) {
     let mut x = 24.0;
-    for (system, class) in LANES {
+    for (system, class) in COMPARED_SYSTEMS {
         let text = match system {
             System::Vipd(_) => format!("vipd, {}", system.setting()),
             System::Keepalived(_) => format!("keepalived + AWS CLI, {}", system.setting()),
@@ -106,12 +107,12 @@ fn legend(svg: &mut String) {
     }
 }
 
-fn scale(svg: &mut String, bottom: f64) {
+fn draw_scale(svg: &mut String, bottom: f64) {
     let _ = writeln!(svg, "<text class=\"dim small mid\" x=\"{NONE}\" y=\"{}\">none</text>", TOP - 10.0);
     for (ms, label) in
         [(1.0, "1 ms"), (10.0, "10 ms"), (100.0, "100 ms"), (1_000.0, "1 s"), (10_000.0, "10 s")]
     {
-        let x = place(ms);
+        let x = x_position(ms);
         let _ = writeln!(
             svg,
             "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{}\" y2=\"{bottom}\"/>\
@@ -122,8 +123,8 @@ fn scale(svg: &mut String, bottom: f64) {
     }
 }
 
-/// The position of an outage. If it is longer than the scale, it is at the end.
-fn place(ms: f64) -> f64 {
+/// Returns the x position of an outage, clamped to the scale.
+fn x_position(ms: f64) -> f64 {
     if ms <= 0.0 {
         return NONE;
     }
@@ -131,9 +132,9 @@ fn place(ms: f64) -> f64 {
     LEFT + (RIGHT - LEFT) * decades
 }
 
-fn runs(svg: &mut String, case: &Case, class: &str, y: f64) {
+fn draw_runs(svg: &mut String, case: &Case, class: &str, y: f64) {
     let Some(spread) = case.outage_ms else { return };
-    let end = place(spread.median);
+    let end = x_position(spread.median);
     if spread.median > 0.0 {
         let _ = writeln!(
             svg,
@@ -146,7 +147,7 @@ fn runs(svg: &mut String, case: &Case, class: &str, y: f64) {
         let _ = writeln!(
             svg,
             "<circle class=\"{class} dot\" cx=\"{:.1}\" cy=\"{y:.1}\" r=\"3.4\"/>",
-            place(run.outage_ms)
+            x_position(run.outage_ms)
         );
     }
     let label = match spread.median {
@@ -155,8 +156,8 @@ fn runs(svg: &mut String, case: &Case, class: &str, y: f64) {
         median if median.is_finite() => format!("{median:.0} ms"),
         _ => "endless".into(),
     };
-    // The label is to the right of everything that it could cover.
-    let right = case.runs.iter().map(|run| place(run.outage_ms)).fold(end, f64::max);
+    // Put the label to the right of the bar and of all dots, so that it covers none of them.
+    let right = case.runs.iter().map(|run| x_position(run.outage_ms)).fold(end, f64::max);
     let _ = writeln!(
         svg,
         "<text class=\"text small\" x=\"{:.1}\" y=\"{:.1}\">{label}</text>",

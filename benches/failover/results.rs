@@ -9,12 +9,12 @@ use vip_lab::load::Spread;
 
 use crate::idle::Idle;
 use crate::machine::Machine;
-use crate::plan::{CROWD, Fault, Group, LANES, Plan, Section, System, TABLES};
+use crate::plan::{CROWD, Fault, Group, COMPARED_SYSTEMS, Plan, Section, System, TABLES};
 use crate::run::Run;
 use crate::traffic::Series;
 use crate::zones::Outcome;
 
-/// The results of one form of the benchmark.
+/// The results of one section of the benchmark.
 #[derive(Debug, Serialize)]
 pub struct Results {
     pub form: &'static str,
@@ -24,9 +24,9 @@ pub struct Results {
     #[serde(skip)]
     pub section: Section,
     pub took_s: u64,
-    /// How much of the processors' time other machines on the same hardware took meanwhile, in percent.
+    /// The percentage of CPU time that the hypervisor stole during the benchmark.
     pub stolen_percent: f64,
-    /// How many runs were asked for. `Case::planned` may be more.
+    /// The requested number of runs. `Case::planned` may be higher.
     pub runs: usize,
     pub machine: Machine,
     pub cases: Vec<Case>,
@@ -37,7 +37,7 @@ pub struct Results {
     pub traffic: Vec<Series>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<crate::hosts::Outcome>,
-    /// Labs that did not start or were given up, with the reason.
+    /// The errors of labs that failed to start or were abandoned.
     pub errors: Vec<String>,
 }
 
@@ -56,12 +56,12 @@ pub struct Case {
     pub all_tables_ms: Option<Spread>,
     pub phases_ms: BTreeMap<String, Spread>,
     pub open_broken: usize,
-    /// How many connections stayed open over all runs, and how many of them were lost.
+    /// The number of held connections over all runs, and how many of them were lost.
     pub held: (usize, usize),
     pub runs: Vec<Run>,
-    /// Runs that did not end, or whose lab did not come to order, with the reason.
+    /// The errors of runs that failed, or after which the lab did not recover.
     pub errors: Vec<String>,
-    /// How often the daemons had to be started again after such a fault.
+    /// The number of runs after which the benchmark had to restart the daemons.
     pub mended: usize,
     #[serde(skip)]
     pub kept_by: System,
@@ -98,7 +98,7 @@ impl Case {
     }
 
     /// Computes the figures for all runs so far.
-    pub fn sum_up(&mut self) {
+    pub fn summarize(&mut self) {
         let runs = &self.runs;
         self.outage_ms = Spread::of(runs.iter().map(|run| run.outage_ms));
         self.failed =
@@ -123,13 +123,13 @@ impl Case {
         self.crowd == CROWD
     }
 
-    /// The setting and the fault, in words.
+    /// Returns a description of the lab and the fault.
     pub fn name(&self) -> String {
         format!("{}: {}", self.lab, self.fault.label())
     }
 }
 
-/// The phases in their order.
+/// The phases of a move, in order.
 pub const PHASES: [&str; 6] = ["detect", "elect", "claim", "address", "route", "verify"];
 
 impl Results {
@@ -167,19 +167,19 @@ impl Results {
         replace(&out.join(format!("{}.json", self.section.name())), text.as_bytes())
     }
 
-    /// The runs of this system and fault with no delay and three tables.
+    /// Returns the baseline case of this system and fault: no EC2 delay, and three tables.
     pub fn base(&self, system: System, fault: Fault) -> Option<&Case> {
         self.cases.iter().find(|c| c.kept_by == system && c.fault == fault && c.is_base())
     }
 
     /// The cases in which a setting is varied.
     pub fn varied(&self) -> impl Iterator<Item = &Case> {
-        let is_compared = |case: &Case| LANES.contains(&case.kept_by) && case.is_base();
+        let is_compared = |case: &Case| COMPARED_SYSTEMS.contains(&case.kept_by) && case.is_base();
         self.cases.iter().filter(move |case| !case.is_crowded() && !is_compared(case))
     }
 }
 
-/// Rounds every number to a thousandth: a microsecond, where the unit is milliseconds.
+/// Rounds every number to three decimals, which is a microsecond for times in milliseconds.
 fn round(value: &mut serde_json::Value) {
     match value {
         serde_json::Value::Number(number) if number.is_f64() => {
@@ -192,7 +192,7 @@ fn round(value: &mut serde_json::Value) {
     }
 }
 
-/// Replaces a file. If this is interrupted, the file is either the old one or the new one, whole.
+/// Replaces a file atomically.
 pub fn replace(path: &Path, text: &[u8]) -> anyhow::Result<()> {
     let part = path.with_extension("part");
     std::fs::write(&part, text)?;

@@ -1,4 +1,4 @@
-//! One run: what the client saw of one fault.
+//! Injects one fault, and records what the client saw.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,55 +9,56 @@ use vip_lab::clock::boot_ns;
 use vip_lab::control::Request;
 use vip_lab::load::{Failure, Report, Sample};
 
-use crate::bed::{Bed, Client, PATIENCE};
+use crate::bed::{Testbed, Client, MOVE_TIMEOUT};
 use crate::daemons::Daemons;
 use crate::held::{Held, Open};
 use crate::plan::{CROWD, EC2_DOWN, Fault, Group};
 
-/// The pause before each fault. It is longer than a quarantine. By then a member that has just come back has its
-/// connections to EC2 open.
-const REST: Duration = Duration::from_secs(1);
+/// The pause before each fault. It outlasts vipd's quarantine, and lets a member that has just restarted open its
+/// connections to EC2.
+const PAUSE_BEFORE_FAULT: Duration = Duration::from_secs(1);
 
 /// The result of one run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Run {
     pub from: String,
-    /// `None` if no member had the VIP and served the client in time (`bed::PATIENCE`). Such a run is endless.
+    /// The new owner. `None` if no member took over and served the client within `bed::MOVE_TIMEOUT`.
     pub to: Option<String>,
-    /// How long new connections failed: from the first failure to the next answer. If that happened more than once, the
-    /// sum. Infinite if the run is endless (null in JSON).
+    /// The sum of all outages, each from the first failed request to the next successful one. It is infinite (null in
+    /// JSON) if `to` is `None`.
     pub outage_ms: f64,
     /// The longest time between the starts of two successive answered requests.
     pub longest_gap_ms: f64,
-    /// The answered request that took longest.
+    /// The response time of the slowest successful request.
     pub slowest_ok_ms: f64,
-    /// The requests that failed, without those in `open_broken`.
+    /// The number of failed requests, excluding those in `open_broken`.
     pub failed: usize,
     pub failed_by_kind: BTreeMap<String, usize>,
-    /// The failed requests that began after the new owner's first answer: when the route took effect, for example.
+    /// The number of failed requests that began after the new owner's first response, for example when the route took
+    /// effect.
     pub failed_after_takeover: usize,
-    /// EC2 was down, and requests still failed when it came back. `outage_ms` then depends on how long it was down.
+    /// True if requests were still failing when EC2 came back. `outage_ms` then depends on how long EC2 was down.
     pub waited_for_ec2: bool,
-    /// Connections that were open when the VIP moved, were reset at once, and whose immediate second try was answered.
-    /// Where routes take effect late, such requests count as failed.
+    /// The number of requests in flight that the move reset at once, and whose immediate retry succeeded. If routes
+    /// take effect late, such requests count as failed instead.
     pub open_broken: usize,
     pub requests: usize,
-    /// Connections that stayed open meanwhile, if the fault left HAProxy running.
+    /// The results of the held connections, if the fault left HAProxy running.
     pub held: Option<Held>,
-    /// From the fault until the last route table named the new owner.
+    /// The time from the fault until EC2 pointed the last route to the new owner.
     pub all_tables_ms: Option<f64>,
     /// The phases as the daemons measured them.
     pub phases_ms: BTreeMap<String, f64>,
-    /// The failed requests of a second client, which runs from before the fault ends until all is in order.
+    /// The number of requests that failed while the former owner recovered. A second client measures this.
     pub failed_on_return: Option<usize>,
-    /// The daemons did not come to order by themselves afterwards, and were started again.
+    /// True if the daemons did not recover by themselves, so that the benchmark restarted them.
     pub mended: bool,
 }
 
 impl Run {
-    /// Makes the fault, and waits until the VIP has moved. After an error the lab must not be used any more.
+    /// Injects the fault, and waits until the VIP has moved. The lab is unusable after an error.
     pub fn measure(
-        bed: &Bed,
+        bed: &Testbed,
         daemons: &mut dyn Daemons,
         fault: Fault,
         group: &Group,
@@ -68,18 +69,19 @@ impl Run {
         if fault == Fault::Ec2Down {
             bed.cut_ec2()?;
         }
-        std::thread::sleep(REST);
+        std::thread::sleep(PAUSE_BEFORE_FAULT);
         let mut leases = Vec::new();
         if held == CROWD {
-            // The figure covers the last 30 s at most: not the time in which the connections are opened.
+            // The lease metric covers the last 30 s at most. Wait until it no longer includes the opening of the
+            // connections.
             std::thread::sleep(Duration::from_secs(31));
             leases.extend(daemons.lowest_lease_ms(bed, &from)?);
         }
         let client = Client::start(bed, &from)?;
         let since_ns = boot_ns();
-        daemons.inflict(bed, fault, &from)?;
+        daemons.inject(bed, fault, &from)?;
         let ec2_back_ns = (fault == Fault::Ec2Down).then(|| restore_ec2(bed)).transpose()?;
-        let to = bed.wait_moved(&client, &from, group.linger())?;
+        let to = bed.wait_for_move(&client, &from, group.linger())?;
         let load = client.load.clone();
         let samples = client.end()?;
         let held = match (open, &to) {
@@ -88,7 +90,8 @@ impl Run {
                     leases.extend(daemons.lowest_lease_ms(bed, to)?);
                 }
                 let seen = open.end()?;
-                // Closing a crowd loads the owner most. If that has cost it the VIP, `put_in_order` reports it.
+                // Read the lease again, because closing a crowd is the heaviest load on the owner. If the owner has
+                // lost the VIP meanwhile, `recover` reports that.
                 if held == CROWD && bed.routed_to()?.as_ref() == Some(to) {
                     leases.extend(daemons.lowest_lease_ms(bed, to)?);
                 }
@@ -98,15 +101,16 @@ impl Run {
             _ => None,
         };
         let swaps = match &to {
-            Some(to) => bed.swaps(to, since_ns)?,
+            Some(to) => bed.route_change_times(to, since_ns)?,
             None => None,
         };
-        // A connection that was opened after its route moved was broken by the new owner, not by the move.
-        let stood = |sample: &Sample| {
+        // Excuse only connections that were opened before their route changed. A later one was broken by the new owner,
+        // not by the move.
+        let predates_move = |sample: &Sample| {
             group.route_lag_ms == 0 && swaps.as_ref().is_some_and(|s| sample.start_ns < s.client_ns)
         };
         let (open, counted): (Vec<Sample>, Vec<Sample>) =
-            samples.into_iter().partition(|sample| sample.broke_and_recovered() && stood(sample));
+            samples.into_iter().partition(|sample| sample.broke_and_recovered() && predates_move(sample));
         let report = Report::new(&load, &counted);
         let outage_ms = report.outages.iter().fold(0.0, |sum, outage| sum + outage.ms);
         let by_new_owner = counted.iter().filter(|s| s.result.as_ref().is_ok_and(|by| *by != from));
@@ -135,40 +139,41 @@ impl Run {
         })
     }
 
-    /// Ends the fault and waits until all is in order, before the next one. So everything that this fault leaves behind
-    /// is counted here.
-    pub fn put_in_order(&mut self, bed: &Bed, daemons: &mut dyn Daemons, fault: Fault) -> anyhow::Result<()> {
+    /// Ends the fault and waits until the daemons are steady, so that all its after-effects count towards this run and
+    /// not the next.
+    pub fn recover(&mut self, bed: &Testbed, daemons: &mut dyn Daemons, fault: Fault) -> anyhow::Result<()> {
         let Some(to) = &self.to else {
-            bail!("nobody had the VIP and served the client within {} s", PATIENCE.as_secs());
+            bail!("nobody had the VIP and served the client within {} s", MOVE_TIMEOUT.as_secs());
         };
         if let Some(other) = bed.routed_to()?.filter(|routed| routed != to) {
             bail!("the VIP moved a second time, from {to} to {other}");
         }
-        let mended = daemons.mended();
-        // This is a second client. The first one's last requests have ended, so the member that comes back answers none
-        // of them.
+        let mended = daemons.restarts();
+        // Start a second client. The first client's requests have all finished, so the returning member cannot serve
+        // any of them.
         let client = Client::start(bed, to)?;
         match fault {
-            // A daemon that is cut off has to be killed before it can send anything again.
+            // Restore the daemon before the network, because a keepalived that was cut off must be killed before it can
+            // send an advert.
             Fault::ZoneCut => {
-                daemons.bring_back(bed, fault, &self.from)?;
-                bed.mend(&self.from, fault)?;
+                daemons.restore_daemon(bed, fault, &self.from)?;
+                bed.restore_host(&self.from, fault)?;
             }
             _ => {
-                bed.mend(&self.from, fault)?;
-                daemons.bring_back(bed, fault, &self.from)?;
+                bed.restore_host(&self.from, fault)?;
+                daemons.restore_daemon(bed, fault, &self.from)?;
             }
         }
         daemons.ready(bed)?;
-        self.mended = daemons.mended() > mended;
+        self.mended = daemons.restarts() > mended;
         self.failed_on_return = Some(client.end()?.iter().filter(|sample| sample.result.is_err()).count());
         self.phases_ms = daemons.phases_ms(bed, &self.from, to)?;
         Ok(())
     }
 }
 
-/// Leaves EC2 down for a while, and returns when its outage ended.
-fn restore_ec2(bed: &Bed) -> anyhow::Result<u64> {
+/// Keeps EC2 down for `EC2_DOWN`, and then restores it. Returns the time of the restoration.
+fn restore_ec2(bed: &Testbed) -> anyhow::Result<u64> {
     std::thread::sleep(EC2_DOWN);
     let back_ns = boot_ns();
     bed.ask(&Request::Heal { member: "all".into() })?;

@@ -1,4 +1,4 @@
-//! The results as Markdown tables that can also be read as text.
+//! Renders the results as Markdown tables that are also readable as plain text.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -6,14 +6,14 @@ use std::path::Path;
 use anyhow::Context as _;
 use vip_lab::load::Spread;
 
-use crate::plan::{Fault, LANES, RESTED_RUNS_FACTOR, Section};
+use crate::plan::{Fault, COMPARED_SYSTEMS, RESTED_RUNS_FACTOR, Section};
 use crate::results::{Case, PHASES, Results, replace};
 
-/// How much of an error is shown. It contains what the daemons printed.
-const MOST_OF_ERROR: usize = 240;
+/// Errors are truncated to this many characters, because they include the daemons' output.
+const MAX_ERROR_CHARS: usize = 240;
 
-/// Writes the section to a file of its name. If this directory has PERFORMANCE-TABLES.md, it replaces the text
-/// between the section's marks in that page instead.
+/// Replaces the text between the section's markers in PERFORMANCE-TABLES.md. If `out` has no such page, writes the
+/// section to a file of its own.
 pub fn write(out: &Path, section: Section, tables: &str) -> anyhow::Result<()> {
     let name = section.name();
     let (begin, end) = (format!("<!-- {name}: begin -->\n"), format!("<!-- {name}: end -->\n"));
@@ -42,7 +42,7 @@ pub fn markdown(results: &Results) -> String {
         varied(results),
         phases(results),
         idle(results),
-        mended(results),
+        restarts(results),
         failed(results),
     ];
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
@@ -81,7 +81,7 @@ pub fn machine(results: &Results) -> String {
     )
 }
 
-/// `316 (335, 340)`, or `none` if no new connection failed in any run.
+/// Formats the median, p95 and maximum as `316 (335, 340)`, or as `none` if all are 0.
 fn spread(of: Option<&Spread>) -> String {
     let whole = |n: f64| if n.is_finite() { format!("{n:.0}") } else { "endless".into() };
     match of {
@@ -103,11 +103,11 @@ fn median(case: Option<&Case>) -> Option<f64> {
     Some(case?.outage_ms?.median)
 }
 
-/// How many times longer the second outage is than the first.
+/// Formats how many times longer `theirs` is than `ours`.
 fn ratio(ours: Option<f64>, theirs: Option<f64>) -> String {
     match (ours, theirs) {
         (Some(ours), Some(theirs)) if !ours.is_finite() || !theirs.is_finite() => "endless".into(),
-        // An outage is known only to within 5 ms, the time between two requests.
+        // Show few digits, because the resolution of an outage is 5 ms, the time between two requests.
         (Some(ours), Some(theirs)) if ours > 0.0 => match theirs / ours {
             many if many >= 10.0 => format!("{many:.0}"),
             few => format!("{few:.1}"),
@@ -120,7 +120,7 @@ fn ratio(ours: Option<f64>, theirs: Option<f64>) -> String {
 
 /// The faults that were measured for at least one of the three systems.
 fn measured(results: &Results) -> impl Iterator<Item = (Fault, [Option<&Case>; 3])> {
-    let lanes = move |fault| (fault, LANES.map(|system| results.base(system, fault)));
+    let lanes = move |fault| (fault, COMPARED_SYSTEMS.map(|system| results.base(system, fault)));
     Fault::ALL.into_iter().map(lanes).filter(|(_, cases)| cases.iter().any(Option::is_some))
 }
 
@@ -158,14 +158,15 @@ fn outages(results: &Results) -> String {
     )
 }
 
-/// The longest gaps between answers. They would show a client that was itself held up.
+/// Lists the longest gaps between responses in the cases without an outage. A long gap would reveal that the client
+/// itself had stalled.
 fn longest_gaps(results: &Results) -> String {
     let gap = |system| {
         let cases = Fault::ALL.into_iter().filter_map(|fault| results.base(system, fault));
         let none = cases.filter(|c| c.outage_ms.as_ref().is_some_and(|s| s.max == 0.0));
         none.flat_map(|c| &c.runs).map(|run| run.longest_gap_ms).max_by(f64::total_cmp)
     };
-    let told = LANES.map(|system| {
+    let told = COMPARED_SYSTEMS.map(|system| {
         let gap = gap(system).map_or("-".into(), |ms| format!("{ms:.0} ms"));
         format!("{} {} {gap}", system.name(), system.setting())
     });
@@ -198,11 +199,11 @@ fn failures(results: &Results) -> String {
         "**Failed requests** in the same runs. *Open, reset* counts the open connections that the move reset and whose immediate\n\
          retry succeeded, summed over all runs. They do not count as failed.\n\n{}{}",
         table(&head, &rows),
-        returned(results)
+        failures_during_recovery(results)
     )
 }
 
-/// Open connections, for the faults that leave HAProxy running.
+/// Renders the table of lost connections, for the faults that leave HAProxy running.
 fn held(results: &Results) -> String {
     let row = |(fault, cases): (Fault, [Option<&Case>; 3])| {
         let lost = |case: Option<&Case>| match case.map(|case| case.held) {
@@ -255,9 +256,10 @@ fn crowded(results: &Results) -> String {
     )
 }
 
-/// Only for vipd, because keepalived's daemons are ended and started by hand meanwhile.
-fn returned(results: &Results) -> String {
-    let cases = results.cases.iter().filter(|c| c.system == LANES[0].name());
+/// Reports the requests that failed while the former owner recovered. keepalived is left out, because the benchmark
+/// itself kills and restarts its daemons during that time.
+fn failures_during_recovery(results: &Results) -> String {
+    let cases = results.cases.iter().filter(|c| c.system == COMPARED_SYSTEMS[0].name());
     let (mut runs, mut failed, mut lines) = (0, 0, String::new());
     for case in cases {
         let returns: Vec<usize> = case.runs.iter().filter_map(|run| run.failed_on_return).collect();
@@ -310,7 +312,7 @@ fn varied(results: &Results) -> String {
 fn phases(results: &Results) -> String {
     let mut head = vec!["fault"];
     head.extend(PHASES);
-    let cases = Fault::ALL.into_iter().filter_map(|fault| results.base(LANES[0], fault));
+    let cases = Fault::ALL.into_iter().filter_map(|fault| results.base(COMPARED_SYSTEMS[0], fault));
     let rows: Vec<Vec<String>> = cases
         .map(|case| {
             let mut row = vec![case.fault.label().to_owned()];
@@ -354,8 +356,8 @@ fn idle(results: &Results) -> String {
     )
 }
 
-/// Runs after which the daemons had to be started again. The medians do not show them.
-pub fn mended(results: &Results) -> String {
+/// Lists the runs after which the benchmark had to restart the daemons. The medians do not show them.
+pub fn restarts(results: &Results) -> String {
     let mended = results.cases.iter().filter(|c| c.mended > 0);
     let lines: String =
         mended.map(|c| format!("- {}: {} of {} runs\n", c.name(), c.mended, c.runs.len())).collect();
@@ -367,26 +369,26 @@ pub fn mended(results: &Results) -> String {
     )
 }
 
-/// Everything that went wrong.
+/// Lists the errors of all labs and runs.
 pub fn failed(results: &Results) -> String {
     let cases = results.cases.iter();
     let runs = cases.flat_map(|c| c.errors.iter().map(|error| format!("{}: {error}", c.name())));
-    let lines: String = results.errors.iter().cloned().chain(runs).map(|line| brief(&line)).collect();
+    let lines: String = results.errors.iter().cloned().chain(runs).map(|line| shorten_error(&line)).collect();
     if lines.is_empty() {
         return lines;
     }
     format!("These labs and runs failed. The JSON file has the full errors:\n\n{lines}")
 }
 
-fn brief(error: &str) -> String {
-    let mut words: String = error.replace('\n', " ").chars().take(MOST_OF_ERROR).collect();
+fn shorten_error(error: &str) -> String {
+    let mut words: String = error.replace('\n', " ").chars().take(MAX_ERROR_CHARS).collect();
     if words.len() < error.len() {
         words += "...";
     }
     format!("- {words}\n")
 }
 
-/// A table with its columns padded to their widest cell.
+/// Renders a table whose columns are padded to their widest cell.
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());

@@ -1,4 +1,4 @@
-//! Controls vipd by the lab and by vipctl.
+//! Controls vipd through the lab's daemon and vipctl.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -12,38 +12,38 @@ use vip_lab::control::{Program, Request, Target};
 use vip_lab::ns;
 use vip_lab::spec::Zone;
 
-use crate::bed::{self, Bed, until};
+use crate::bed::{self, Testbed, wait_until};
 use crate::daemons::Daemons;
 use crate::plan::Fault;
 
-/// A group that is not steady by then will not become steady.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// An owner takes 10 s at most to end after SIGTERM.
+/// A group that is not steady after this time is stuck.
+const STEADY_TIMEOUT: Duration = Duration::from_secs(30);
+/// An owner exits within 10 s of SIGTERM, so this leaves a margin.
 const STOP_WAIT_MS: u64 = 15_000;
 
-/// Where a member serves its metrics, as the default configuration says.
-const METRICS: &str = "127.0.0.1:9407";
+/// The address of a member's metrics in the lab's configuration.
+const METRICS_ADDRESS: &str = "127.0.0.1:9407";
 
 pub struct Vipd;
 
 impl Daemons for Vipd {
-    fn ready(&mut self, bed: &Bed) -> anyhow::Result<String> {
+    fn ready(&mut self, bed: &Testbed) -> anyhow::Result<String> {
         let owner = wait_until_steady(bed)?;
         ensure!(bed.routed_to()?.as_ref() == Some(&owner), "the routes do not name the owner {owner}");
-        until("the routes to take effect", PATIENCE, || Ok(bed.entry()?.as_ref() == Some(&owner)))?;
+        wait_until("the routes to take effect", STEADY_TIMEOUT, || Ok(bed.effective_member()?.as_ref() == Some(&owner)))?;
         Ok(owner)
     }
 
-    fn inflict(&mut self, bed: &Bed, fault: Fault, owner: &str) -> anyhow::Result<()> {
+    fn inject(&mut self, bed: &Testbed, fault: Fault, owner: &str) -> anyhow::Result<()> {
         match fault {
             Fault::OwnerKilled => {
                 bed.ask(&Request::Kill(Target { member: owner.into(), only: None })).map(drop)
             }
             Fault::HaproxyKilled | Fault::Ec2Down => bed.haproxy(owner, Request::Kill),
-            Fault::DaemonKilled => bed.one(owner, Program::Vipd, Request::Kill),
+            Fault::DaemonKilled => bed.control_program(owner, Program::Vipd, Request::Kill),
             Fault::HaproxyFrozen => bed.haproxy(owner, Request::Freeze),
             Fault::ZoneCut => bed.cut(owner),
-            Fault::OwnerFrozen => bed.one(owner, Program::Vipd, Request::Freeze),
+            Fault::OwnerFrozen => bed.control_program(owner, Program::Vipd, Request::Freeze),
             Fault::HostFrozen => {
                 bed.ask(&Request::Freeze(Target { member: owner.into(), only: None })).map(drop)
             }
@@ -51,17 +51,17 @@ impl Daemons for Vipd {
                 vipctl(bed, &["transfer-leader", "--wait", "10s"]).map(drop)
             }
             Fault::Sigterm => {
-                bed.one(owner, Program::Vipd, |target| Request::Stop { target, wait_ms: STOP_WAIT_MS })
+                bed.control_program(owner, Program::Vipd, |target| Request::Stop { target, wait_ms: STOP_WAIT_MS })
             }
         }
     }
 
-    fn bring_back(&mut self, bed: &Bed, fault: Fault, owner: &str) -> anyhow::Result<()> {
+    fn restore_daemon(&mut self, bed: &Testbed, fault: Fault, owner: &str) -> anyhow::Result<()> {
         match fault {
             Fault::OwnerKilled | Fault::DaemonKilled | Fault::Sigterm => {
-                bed.one(owner, Program::Vipd, Request::Start)
+                bed.control_program(owner, Program::Vipd, Request::Start)
             }
-            Fault::OwnerFrozen | Fault::HostFrozen => bed.one(owner, Program::Vipd, Request::Continue),
+            Fault::OwnerFrozen | Fault::HostFrozen => bed.control_program(owner, Program::Vipd, Request::Continue),
             Fault::HaproxyKilled
             | Fault::Ec2Down
             | Fault::HaproxyFrozen
@@ -71,11 +71,11 @@ impl Daemons for Vipd {
         }
     }
 
-    fn pids(&self, bed: &Bed, member: &str) -> anyhow::Result<Vec<i32>> {
+    fn pids(&self, bed: &Testbed, member: &str) -> anyhow::Result<Vec<i32>> {
         bed::pids(bed, member, "vipd")
     }
 
-    fn phases_ms(&self, bed: &Bed, from: &str, to: &str) -> anyhow::Result<BTreeMap<String, f64>> {
+    fn phases_ms(&self, bed: &Testbed, from: &str, to: &str) -> anyhow::Result<BTreeMap<String, f64>> {
         let status = vipctl(bed, &["status"])?;
         let end = |key: &str| status.pointer(key).and_then(Value::as_str);
         if (end("/last_move/from"), end("/last_move/to")) != (Some(from), Some(to)) {
@@ -86,9 +86,9 @@ impl Daemons for Vipd {
         Ok(known.collect())
     }
 
-    fn lowest_lease_ms(&self, bed: &Bed, owner: &str) -> anyhow::Result<Option<f64>> {
+    fn lowest_lease_ms(&self, bed: &Testbed, owner: &str) -> anyhow::Result<Option<f64>> {
         let ask = || {
-            let mut stream = TcpStream::connect(METRICS)?;
+            let mut stream = TcpStream::connect(METRICS_ADDRESS)?;
             stream.set_read_timeout(Some(Duration::from_secs(1)))?;
             stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
             std::io::read_to_string(stream)
@@ -98,20 +98,20 @@ impl Daemons for Vipd {
             let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             Ok(value.with_context(|| format!("no {name} in the metrics"))?.trim().parse()?)
         };
-        // A member that does not own the VIP says 0, as if its lease had run out.
+        // Check the ownership first, because any other member reports 0, which looks like an expired lease.
         ensure!(value("vipd_is_owner")? == 1.0, "{owner} is not the owner");
         Ok(Some(value("vipd_lease_lowest_seconds")? * 1_000.0))
     }
 
-    fn mended(&self) -> usize {
+    fn restarts(&self) -> usize {
         0
     }
 }
 
-/// Returns the owner.
-pub fn wait_until_steady(bed: &Bed) -> anyhow::Result<String> {
+/// Waits until the group is steady, and returns the owner.
+pub fn wait_until_steady(bed: &Testbed) -> anyhow::Result<String> {
     let mut last = Value::Null;
-    let waited = until("a steady group", PATIENCE, || {
+    let waited = wait_until("a steady group", STEADY_TIMEOUT, || {
         last = vipctl(bed, &["status"]).unwrap_or_else(|e| Value::String(format!("{e:#}")));
         Ok(is_ready(&last))
     });
@@ -119,8 +119,8 @@ pub fn wait_until_steady(bed: &Bed) -> anyhow::Result<String> {
     Ok(last.get("owner").and_then(Value::as_str).context("nobody owns the VIP")?.to_owned())
 }
 
-/// Whether the group is steady, every member is there and healthy, every route is right, and the last move is in the
-/// log.
+/// Returns true if the group is steady, every member is a reachable and healthy voter, every route is in sync, and the
+/// last move has finished.
 fn is_ready(status: &Value) -> bool {
     let all = |path: &str, key: &str| {
         let list = status.pointer(path).and_then(Value::as_array);
@@ -138,25 +138,25 @@ fn is_ready(status: &Value) -> bool {
         && status.pointer("/last_move/total_ms").is_some_and(Value::is_number)
 }
 
-/// Asks any member that answers.
-pub fn vipctl(bed: &Bed, verb: &[&str]) -> anyhow::Result<Value> {
-    ask(bed, &bed.spec.zones, verb)
+/// Runs vipctl against the first member that responds.
+pub fn vipctl(bed: &Testbed, args: &[&str]) -> anyhow::Result<Value> {
+    ask(bed, &bed.spec.zones, args)
 }
 
-pub fn vipctl_on(bed: &Bed, member: &str, verb: &[&str]) -> anyhow::Result<Value> {
-    ask(bed, std::slice::from_ref(bed.spec.zone(member)?), verb)
+pub fn vipctl_on(bed: &Testbed, member: &str, args: &[&str]) -> anyhow::Result<Value> {
+    ask(bed, std::slice::from_ref(bed.spec.zone(member)?), args)
 }
 
-fn ask(bed: &Bed, zones: &[Zone], verb: &[&str]) -> anyhow::Result<Value> {
+fn ask(bed: &Testbed, zones: &[Zone], args: &[&str]) -> anyhow::Result<Value> {
     let mut command = Command::new(bed.spec.vipd.path.with_file_name("vipctl"));
     for zone in zones {
         let socket = bed.spec.member_dir(zone).join("admin.sock");
         command.arg("--endpoint").arg(format!("unix:{}", socket.display()));
     }
-    let output = command.args(["-o", "json"]).args(verb).stdin(Stdio::null()).output()?;
-    let told =
+    let output = command.args(["-o", "json"]).args(args).stdin(Stdio::null()).output()?;
+    let printed =
         || String::from_utf8_lossy(if output.stdout.is_empty() { &output.stderr } else { &output.stdout });
     // Without a quorum `status` still prints what is known, and exits with 3.
-    ensure!(output.status.success() || verb == ["status"], "vipctl {}: {}", verb.join(" "), told());
-    serde_json::from_slice(&output.stdout).with_context(|| told().into_owned())
+    ensure!(output.status.success() || args == ["status"], "vipctl {}: {}", args.join(" "), printed());
+    serde_json::from_slice(&output.stdout).with_context(|| printed().into_owned())
 }

@@ -1,5 +1,5 @@
-//! Measures what the heartbeats' calls alone cost on this machine. A process in one zone calls one in each other zone
-//! as often as a leader does, by tonic's gRPC, and does nothing else.
+//! Measures the bare cost of the heartbeats' gRPC calls on this machine. A process in one zone calls a process in each
+//! other zone through tonic, as often as a leader does, and does nothing else.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,22 +13,22 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use vip_lab::ns;
 
-use crate::bed::Bed;
+use crate::bed::Testbed;
 use crate::daemons::Daemons;
 use crate::plan::Fault;
 
 /// The peer port of vipd.
 const PORT: u16 = 7400;
 /// How often a leader sends heartbeats with `balanced`.
-const EVERY: Duration = Duration::from_millis(30);
-/// How long the processes that answer may take to start.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(30);
+/// How long the server processes may take to start.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One process per zone. The first one calls the others.
 pub struct Yardstick(BTreeMap<String, Child>);
 
 impl Yardstick {
-    pub fn start(bed: &Bed) -> anyhow::Result<Self> {
+    pub fn start(bed: &Testbed) -> anyhow::Result<Self> {
         let mut this = Self(BTreeMap::new());
         let mut asked: Vec<String> = Vec::new();
         for (nth, zone) in bed.spec.zones.iter().enumerate().rev() {
@@ -61,7 +61,7 @@ impl Drop for Yardstick {
 }
 
 impl Daemons for Yardstick {
-    fn ready(&mut self, bed: &Bed) -> anyhow::Result<String> {
+    fn ready(&mut self, bed: &Testbed) -> anyhow::Result<String> {
         for (member, child) in &mut self.0 {
             if let Some(status) = child.try_wait()? {
                 bail!("the process of {member} has ended: {status}");
@@ -70,34 +70,34 @@ impl Daemons for Yardstick {
         Ok(bed.spec.zones.first().context("the lab has no zone")?.member.clone())
     }
 
-    fn pids(&self, _: &Bed, member: &str) -> anyhow::Result<Vec<i32>> {
+    fn pids(&self, _: &Testbed, member: &str) -> anyhow::Result<Vec<i32>> {
         let child = self.0.get(member).with_context(|| format!("no process of {member}"))?;
         Ok(vec![child.id().try_into()?])
     }
 
-    fn inflict(&mut self, _: &Bed, fault: Fault, _: &str) -> anyhow::Result<()> {
+    fn inject(&mut self, _: &Testbed, fault: Fault, _: &str) -> anyhow::Result<()> {
         bail!("it keeps no VIP: {} means nothing", fault.label())
     }
 
-    fn bring_back(&mut self, _: &Bed, fault: Fault, _: &str) -> anyhow::Result<()> {
+    fn restore_daemon(&mut self, _: &Testbed, fault: Fault, _: &str) -> anyhow::Result<()> {
         bail!("it keeps no VIP: {} means nothing", fault.label())
     }
 
-    fn phases_ms(&self, _: &Bed, _: &str, _: &str) -> anyhow::Result<BTreeMap<String, f64>> {
+    fn phases_ms(&self, _: &Testbed, _: &str, _: &str) -> anyhow::Result<BTreeMap<String, f64>> {
         Ok(BTreeMap::new())
     }
 
-    fn mended(&self) -> usize {
+    fn restarts(&self) -> usize {
         0
     }
 }
 
-/// Runs on one thread, as vipd does.
+/// Runs `work` on a single-threaded runtime, as vipd does.
 fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
-/// Answers until it is killed.
+/// Serves gRPC calls until the process is killed.
 pub fn answer(at: &[SocketAddr]) -> anyhow::Result<()> {
     let at = *at.first().context("--at is missing")?;
     block_on(async {
@@ -106,14 +106,14 @@ pub fn answer(at: &[SocketAddr]) -> anyhow::Result<()> {
     })
 }
 
-/// Calls until it is killed, or until one of the others does not answer.
+/// Calls the servers until the process is killed or a call fails.
 pub fn ask(at: &[SocketAddr]) -> anyhow::Result<()> {
     block_on(async {
         let mut clients = try_join_all(at.iter().map(|at| connect(*at))).await?;
-        let mut beat = tokio::time::interval(EVERY);
+        let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
         loop {
             beat.tick().await;
-            // This is the smallest request. A heartbeat has a hundred bytes more.
+            // Send the smallest possible request. A real heartbeat is a hundred bytes longer.
             try_join_all(clients.iter_mut().map(|c| c.check(HealthCheckRequest::default()))).await?;
         }
     })
@@ -125,9 +125,9 @@ async fn connect(at: SocketAddr) -> anyhow::Result<HealthClient<tonic::transport
         loop {
             match endpoint.connect().await {
                 Ok(channel) => return HealthClient::new(channel),
-                Err(_) => tokio::time::sleep(EVERY).await,
+                Err(_) => tokio::time::sleep(HEARTBEAT_INTERVAL).await,
             }
         }
     };
-    tokio::time::timeout(CONNECT_WITHIN, connected).await.with_context(|| format!("nobody answers at {at}"))
+    tokio::time::timeout(CONNECT_TIMEOUT, connected).await.with_context(|| format!("nobody answers at {at}"))
 }

@@ -1,5 +1,5 @@
-//! Measures hosts that leave with notice, and service ports that a firewall closes. Each event has a new lab for each
-//! system. These labs run side by side, because they mostly wait.
+//! Measures what clients see when a host shuts down with notice, or a firewall closes its service port. Each event gets
+//! a new lab for each system. These labs run in parallel, because they are mostly idle.
 
 pub mod tables;
 
@@ -17,25 +17,25 @@ use vip_lab::notice::Notice;
 use vip_lab::ns;
 use vip_lab::spec::{Routing, VIP_PORT};
 
-use crate::bed::{Bed, Client, PATIENCE, Site, until};
+use crate::bed::{Testbed, Client, MOVE_TIMEOUT, Site, wait_until};
 use crate::daemons::Daemons;
 use crate::held::{self, Open};
-use crate::plan::{Fault, Group, HELD, LANES, LONG_LAG_MS, SLOW_EC2_MS};
+use crate::plan::{Fault, Group, HELD, COMPARED_SYSTEMS, LONG_LAG_MS, SLOW_EC2_MS};
 use crate::vipd;
 
 /// How often the client opens a new connection.
-const INTERVAL: Duration = Duration::from_millis(20);
-/// Before the event the members have time to probe each other's ports.
-const REST: Duration = Duration::from_secs(3);
-/// How long after the event the clients end their open connections.
+const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause before the event, which gives the members time to probe each other's ports.
+const PAUSE_BEFORE_EVENT: Duration = Duration::from_secs(3);
+/// How long after the event the clients close their open connections.
 const CONNECTIONS_END: Duration = Duration::from_secs(18);
-/// How long a closed port is watched.
+/// How long the client keeps running after a port was closed.
 const PORT_WATCH: Duration = Duration::from_secs(15);
-/// How long the client goes on after the host has left. It is longer than the routes' lag.
+/// How long the client keeps running after the host has left. This is longer than the routes' lag.
 const LINGER: Duration = Duration::from_secs(8);
 const SPOT_WARNING_S: u32 = 120;
 
-/// What happens to the host that serves the client.
+/// An event on the host that serves the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Event {
@@ -57,8 +57,8 @@ impl Event {
         Self::PortClosedForOneMember,
     ];
 
-    /// How long one run takes, for the estimate.
-    pub fn takes(self) -> Duration {
+    /// Returns the estimated duration of one run.
+    pub fn estimated_time(self) -> Duration {
         Duration::from_secs(if self == Self::Spot { 140 } else { 35 })
     }
 
@@ -74,7 +74,7 @@ impl Event {
     }
 }
 
-/// The system in a lab.
+/// The system under test in one of the parallel labs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Lane {
@@ -95,7 +95,7 @@ impl Lane {
     }
 
     fn group(self) -> Group {
-        let [_, tuned, _] = LANES;
+        let [_, tuned, _] = COMPARED_SYSTEMS;
         match self {
             Self::Single => Group::with_zone_clients(Routing::Single),
             Self::Zonal => Group::with_zone_clients(Routing::Zonal),
@@ -111,7 +111,7 @@ pub struct Outcome {
     lane: Lane,
     requests: usize,
     failed: usize,
-    /// How long new connections failed. `None` if they still did at the end.
+    /// How long new connections failed. `None` if they were still failing at the end of the run.
     outage_ms: Option<f64>,
     held: usize,
     held_lost: usize,
@@ -119,7 +119,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// For the progress line.
+    /// Returns the text for the progress line.
     pub fn summary(&self) -> String {
         let Self { event, lane, requests, failed, held_lost, .. } = self;
         format!(
@@ -146,19 +146,19 @@ pub fn measure(site: &Site, event: Event) -> [anyhow::Result<Outcome>; 3] {
 
 fn measure_in(site: &Site, event: Event, lane: Lane) -> anyhow::Result<Outcome> {
     let group = lane.group();
-    let bed = Bed::up(site, &group)?;
+    let bed = Testbed::up(site, &group)?;
     let mut daemons = crate::start(&bed, &group)?;
     let host = if lane == Lane::Zonal { vipd::wait_until_steady(&bed)? } else { daemons.ready(&bed)? };
     let zone_client = bed.spec.zone_clients.iter().find(|client| client.member == host);
     let client_host = &zone_client.ok_or_else(|| anyhow!("the zone of {host} has no client"))?.name;
     Client::start_on(&bed, client_host, &host)?.end()?;
     bed.slow_down(SLOW_EC2_MS, LONG_LAG_MS)?;
-    sleep(REST);
+    sleep(PAUSE_BEFORE_EVENT);
 
     let is_held = !matches!(event, Event::PortClosed | Event::PortClosedEverywhere);
     let open = is_held.then(|| Open::on(&bed, client_host, HELD)).transpose()?;
-    let client = Client::spawn(&bed, client_host, INTERVAL)?;
-    until("the client's first answers", PATIENCE, || Ok(client.is_answered()))?;
+    let client = Client::spawn(&bed, client_host, CONNECT_INTERVAL)?;
+    wait_until("the client's first answers", MOVE_TIMEOUT, || Ok(client.is_answered()))?;
     let since_ns = boot_ns();
     let seen = scope(|scope| {
         let ending = scope.spawn(|| {
@@ -186,7 +186,7 @@ fn measure_in(site: &Site, event: Event, lane: Lane) -> anyhow::Result<Outcome> 
 }
 
 struct Scene<'a> {
-    bed: &'a Bed,
+    bed: &'a Testbed,
     daemons: &'a mut dyn Daemons,
     host: &'a str,
     lane: Lane,
@@ -227,12 +227,12 @@ impl Scene<'_> {
         self.bed.ask(&Request::Notice { member: self.host.into(), notice, in_s: SPOT_WARNING_S }).map(drop)
     }
 
-    /// The daemon stops first. When it has exited, HAProxy and the network go.
+    /// Shuts the host down: stops the daemon first, then kills HAProxy and cuts the network.
     fn shut_down(&mut self) -> anyhow::Result<()> {
         if self.lane != Lane::Keepalived {
             return self.bed.ask(&Request::ShutDown { member: self.host.into() }).map(drop);
         }
-        self.daemons.inflict(self.bed, Fault::Sigterm, self.host)?;
+        self.daemons.inject(self.bed, Fault::Sigterm, self.host)?;
         self.bed.haproxy(self.host, Request::Kill)?;
         self.bed.cut(self.host)
     }

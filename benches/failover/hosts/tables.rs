@@ -1,4 +1,4 @@
-//! The table of the form `hosts`.
+//! Renders the table for `hosts`.
 
 use super::{CONNECTIONS_END, Event, Lane, Outcome, PORT_WATCH};
 use crate::aws::range;

@@ -1,4 +1,4 @@
-//! Writes keepalived.conf, the check and the notify script of one member.
+//! Writes one member's keepalived.conf, health check and notify script.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -10,13 +10,13 @@ use vip_lab::spec::{EC2_ADDRESS, EC2_PORT, LINK, REGION, Spec, Zone};
 use crate::plan::Tuning;
 
 pub const CONFIG: &str = "keepalived.conf";
-/// The last state that the notify script was called with: master, backup or fault.
+/// This file contains the last state that the notify script received: master, backup or fault.
 pub const STATE: &str = "keepalived.state";
 /// The script that changes the routes. Its process has the same name.
 pub const NOTIFY: &str = "notify.sh";
-/// Contains 1 if this member must not be master any more.
+/// This file contains 1 if the member must give up the master role.
 pub const DRAIN: &str = "drain";
-/// Contains 1 if HAProxy does not run.
+/// This file contains 1 if HAProxy is not running.
 pub const HAPROXY_DOWN: &str = "haproxy.down";
 
 pub fn write(spec: &Spec, zone: &Zone, tuning: Tuning, aws: &Path) -> anyhow::Result<()> {
@@ -24,27 +24,27 @@ pub fn write(spec: &Spec, zone: &Zone, tuning: Tuning, aws: &Path) -> anyhow::Re
     // keepalived counts a missing file as a failure.
     fs::write(dir.join(DRAIN), "0")?;
     fs::write(dir.join(HAPROXY_DOWN), "0")?;
-    program(&dir.join("check.sh"), &check(tuning))?;
-    program(&dir.join(NOTIFY), &notify(spec, zone, aws))?;
+    write_script(&dir.join("check.sh"), &check_script(tuning))?;
+    write_script(&dir.join(NOTIFY), &notify_script(spec, zone, aws))?;
     Ok(fs::write(dir.join(CONFIG), config(spec, zone, tuning))?)
 }
 
-fn program(path: &Path, text: &str) -> anyhow::Result<()> {
+fn write_script(path: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(path, text)?;
     Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o755))?)
 }
 
-/// The check. It notices an HAProxy that runs and does not answer.
-fn check(tuning: Tuning) -> String {
-    let patience = match tuning {
+/// Returns the health check script, which detects an HAProxy that is running but does not respond.
+fn check_script(tuning: Tuning) -> String {
+    let timeout = match tuning {
         Tuning::Default => "1",
         Tuning::Tuned => "0.5",
     };
-    format!("#!/bin/sh\nexec curl -fsS -o /dev/null -m {patience} http://127.0.0.1:8404/healthz\n")
+    format!("#!/bin/sh\nexec curl -fsS -o /dev/null -m {timeout} http://127.0.0.1:8404/healthz\n")
 }
 
-/// The notify script. The CLI gets its credentials from IMDS.
-fn notify(spec: &Spec, zone: &Zone, aws: &Path) -> String {
+/// Returns the notify script. The AWS CLI gets its credentials from IMDS.
+fn notify_script(spec: &Spec, zone: &Zone, aws: &Path) -> String {
     let ec2 = format!("{} --endpoint-url http://{EC2_ADDRESS}:{EC2_PORT} ec2", aws.display());
     let calls = match spec.elastic_ips.first().zip(zone.secondary_ips.first()) {
         Some((elastic_ip, private_ip)) => move_elastic_ip(&ec2, &elastic_ip.allocation, zone, *private_ip),
@@ -61,8 +61,8 @@ exec >>{dir}/notify.log 2>&1
     )
 }
 
-/// Makes as many calls at a time as there are cores, because a call is mostly the CLI's own start. More calls would
-/// delay the first table and not speed up the last.
+/// The script runs one call per core at a time, because a call consists mostly of the CLI's startup. More parallel
+/// calls would delay the first table without speeding up the last.
 fn replace_routes(ec2: &str, spec: &Spec, zone: &Zone) -> String {
     let tables: Vec<_> = spec.tables.iter().map(|table| table.id.as_str()).collect();
     format!(
@@ -75,8 +75,8 @@ fn replace_routes(ec2: &str, spec: &Spec, zone: &Zone) -> String {
     )
 }
 
-/// The usual script for an Elastic IP: it disassociates the address, and then associates it. The first of these calls
-/// needs the id of the association.
+/// Returns the customary script for an Elastic IP: look up the association, disassociate the address, and associate it
+/// again.
 fn move_elastic_ip(ec2: &str, allocation: &str, zone: &Zone, private_ip: Ipv4Addr) -> String {
     format!(
         r#"old=$({ec2} describe-addresses --allocation-ids {allocation} --query 'Addresses[0].AssociationId' --output text)
@@ -87,8 +87,8 @@ fn move_elastic_ip(ec2: &str, allocation: &str, zone: &Zone, private_ip: Ipv4Add
     )
 }
 
-/// The priorities are high, because the others wait for (256 - priority)/256 of an interval after a master's last
-/// advert. They are 20 apart, so that two backups do not both become master.
+/// Returns keepalived.conf. The priorities are high, because a backup waits for (256 - priority)/256 of an interval
+/// after the master's last advert. They are 20 apart, so that two backups do not both become master.
 fn config(spec: &Spec, zone: &Zone, tuning: Tuning) -> String {
     let dir = spec.member_dir(zone);
     let dir = dir.display();

@@ -1,5 +1,5 @@
-//! keepalived with a notify script that calls the AWS CLI, set up as a careful operator would do it.
-//! benches/README.md says how and why.
+//! Runs keepalived with a notify script that calls the AWS CLI, configured as a careful operator would.
+//! benches/README.md explains the setup.
 //!
 //! ```text
 //!   az-a  keepalived <--- VRRP, unicast ---> keepalived  az-b, az-c
@@ -24,18 +24,19 @@ use rustix::process::{Pid, Signal, kill_process};
 use vip_lab::control::Request;
 use vip_lab::ns;
 
-use crate::bed::{self, Bed, until};
+use crate::bed::{self, Testbed, wait_until};
 use crate::daemons::Daemons;
 use crate::plan::{Fault, Tuning};
 use watcher::Watcher;
 
-/// How long keepalived may take to come to order. A start takes three adverts and the check's rise. A state that is
-/// wrong after this time stays wrong.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// The same with a run of the notify script. Fifty tables take half a minute on two cores.
-const FIRST: Duration = Duration::from_secs(180);
-/// How long keepalived may take to end. It sends a last advert and removes the address, so half a second would be long.
-const GONE: Duration = Duration::from_secs(5);
+/// How long keepalived may take to become steady. A start takes three adverts plus the check's `rise`. keepalived never
+/// corrects a state that is still wrong after this time.
+const STEADY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long keepalived may take to become steady after a start, which includes a run of the notify script. Fifty tables
+/// take half a minute on two cores.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long keepalived may take to exit. It only sends a last advert and removes the address, so this is generous.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The AWS CLI that `cluster/setup.sh awscli` installs.
 pub fn aws() -> anyhow::Result<PathBuf> {
@@ -54,32 +55,32 @@ pub fn aws() -> anyhow::Result<PathBuf> {
 pub struct Keepalived {
     children: BTreeMap<String, Child>,
     _watchers: Vec<Watcher>,
-    mended: usize,
+    restarts: usize,
 }
 
 impl Keepalived {
-    pub fn start(bed: &Bed, tuning: Tuning) -> anyhow::Result<Self> {
+    pub fn start(bed: &Testbed, tuning: Tuning) -> anyhow::Result<Self> {
         let aws = aws()?;
         let mut watchers = Vec::new();
         for zone in &bed.spec.zones {
             files::write(&bed.spec, zone, tuning, &aws)?;
             let dir = bed.spec.member_dir(zone);
             watchers.push(Watcher::start(dir.join("haproxy.sock"), dir.join(files::HAPROXY_DOWN)));
-            // The VIP is on every member all the time, so that the member to which the routes point always answers.
-            // An Elastic IP arrives at the member's secondary address instead.
+            // Every member has the VIP permanently, so that the target of the routes always responds. With an Elastic
+            // IP, packets arrive at the member's secondary address instead.
             let secondary = zone.secondary_ips.first().map(|ip| format!("{ip}/32"));
             let vip = bed.spec.vips.first().cloned().or(secondary).context("the lab has no VIP")?;
             ns::ip(Some(&zone.ns), &format!("address add {vip} dev lo\n"))?;
         }
-        let mut this = Self { children: BTreeMap::new(), _watchers: watchers, mended: 0 };
+        let mut this = Self { children: BTreeMap::new(), _watchers: watchers, restarts: 0 };
         for member in bed.members() {
             this.spawn(bed, &member)?;
         }
-        this.wait_in_order(bed, FIRST)?;
+        this.wait_until_steady(bed, START_TIMEOUT)?;
         Ok(this)
     }
 
-    fn spawn(&mut self, bed: &Bed, member: &str) -> anyhow::Result<()> {
+    fn spawn(&mut self, bed: &Testbed, member: &str) -> anyhow::Result<()> {
         let zone = bed.spec.zone(member)?;
         let dir = bed.spec.member_dir(zone);
         for file in [files::STATE, "keepalived.pid", "vrrp.pid"] {
@@ -99,9 +100,9 @@ impl Keepalived {
         Ok(())
     }
 
-    /// Sends a signal to both of its processes, the child first. A parent that is left would start another child. A
-    /// child that is left would send a last advert.
-    fn signal(&self, bed: &Bed, member: &str, signal: Signal) -> anyhow::Result<()> {
+    /// Signals both keepalived processes, the child first. A surviving parent would start another child, and a
+    /// surviving child would send a last advert.
+    fn signal(&self, bed: &Testbed, member: &str, signal: Signal) -> anyhow::Result<()> {
         let pids = self.pids(bed, member)?;
         ensure!(!pids.is_empty(), "no keepalived runs on {member}");
         for pid in pids.into_iter().filter_map(Pid::from_raw) {
@@ -110,17 +111,17 @@ impl Keepalived {
         Ok(())
     }
 
-    fn kill(&mut self, bed: &Bed, member: &str) -> anyhow::Result<()> {
+    fn kill(&mut self, bed: &Testbed, member: &str) -> anyhow::Result<()> {
         self.signal(bed, member, Signal::KILL)?;
         self.reap(member)
     }
 
-    /// Ends keepalived. Its parent process ends the child.
-    fn stop(&mut self, bed: &Bed, member: &str) -> anyhow::Result<()> {
+    /// Stops keepalived with SIGTERM. The parent process terminates its child.
+    fn stop(&mut self, bed: &Testbed, member: &str) -> anyhow::Result<()> {
         let child = self.children.get(member).context("keepalived was never started")?;
         kill_process(Pid::from_child(child), Signal::TERM)?;
         self.reap(member)?;
-        until("keepalived to end", GONE, || Ok(self.pids(bed, member)?.is_empty()))
+        wait_until("keepalived to end", EXIT_TIMEOUT, || Ok(self.pids(bed, member)?.is_empty()))
     }
 
     fn reap(&mut self, member: &str) -> anyhow::Result<()> {
@@ -130,16 +131,17 @@ impl Keepalived {
         Ok(())
     }
 
-    fn drain(&self, bed: &Bed, member: &str, value: &str) -> anyhow::Result<()> {
+    fn drain(&self, bed: &Testbed, member: &str, value: &str) -> anyhow::Result<()> {
         let file = bed.spec.member_dir(bed.spec.zone(member)?).join(files::DRAIN);
         Ok(fs::write(file, value)?)
     }
 
-    /// The only master, if the others are backups, the routes point at it, and no script is running.
-    fn master(&self, bed: &Bed) -> anyhow::Result<Option<String>> {
+    /// Returns the master if there is exactly one, all others are backups, the routes point to it, and no notify script
+    /// is running.
+    fn master(&self, bed: &Testbed) -> anyhow::Result<Option<String>> {
         let mut masters = Vec::new();
         for zone in &bed.spec.zones {
-            // A script that still changes routes would go on after its keepalived was killed.
+            // Wait for the notify script, because it would keep changing routes after its keepalived was killed.
             if !bed::pids(bed, &zone.member, files::NOTIFY)?.is_empty() {
                 return Ok(None);
             }
@@ -154,9 +156,9 @@ impl Keepalived {
         Ok(Some(master.clone()).filter(|m| bed.settled_on().is_ok_and(|r| r.as_ref() == Some(m))))
     }
 
-    fn wait_in_order(&self, bed: &Bed, patience: Duration) -> anyhow::Result<String> {
+    fn wait_until_steady(&self, bed: &Testbed, timeout: Duration) -> anyhow::Result<String> {
         let mut master = None;
-        until("one keepalived to be master, with the routes", patience, || {
+        wait_until("one keepalived to be master, with the routes", timeout, || {
             master = self.master(bed)?;
             Ok(master.is_some())
         })?;
@@ -165,22 +167,23 @@ impl Keepalived {
 }
 
 impl Daemons for Keepalived {
-    /// If the routes and the master disagree, keepalived does not correct that. So all daemons are started again.
-    fn ready(&mut self, bed: &Bed) -> anyhow::Result<String> {
-        if let Ok(master) = self.wait_in_order(bed, PATIENCE) {
+    /// Restarts all daemons if they do not become steady, because keepalived never corrects routes that disagree with
+    /// the master.
+    fn ready(&mut self, bed: &Testbed) -> anyhow::Result<String> {
+        if let Ok(master) = self.wait_until_steady(bed, STEADY_TIMEOUT) {
             return Ok(master);
         }
-        self.mended += 1;
+        self.restarts += 1;
         for member in bed.members() {
             self.stop(bed, &member)?;
         }
         for member in bed.members() {
             self.spawn(bed, &member)?;
         }
-        self.wait_in_order(bed, FIRST)
+        self.wait_until_steady(bed, START_TIMEOUT)
     }
 
-    fn inflict(&mut self, bed: &Bed, fault: Fault, owner: &str) -> anyhow::Result<()> {
+    fn inject(&mut self, bed: &Testbed, fault: Fault, owner: &str) -> anyhow::Result<()> {
         match fault {
             Fault::OwnerKilled => {
                 self.signal(bed, owner, Signal::KILL)?;
@@ -201,9 +204,9 @@ impl Daemons for Keepalived {
         }
     }
 
-    /// A keepalived that was frozen or cut off still believes to be master, often with the higher priority. It is
-    /// killed before it can send anything.
-    fn bring_back(&mut self, bed: &Bed, fault: Fault, owner: &str) -> anyhow::Result<()> {
+    /// Kills and restarts a keepalived that was frozen or cut off, before it can send an advert. It still considers
+    /// itself master, and often has the higher priority.
+    fn restore_daemon(&mut self, bed: &Testbed, fault: Fault, owner: &str) -> anyhow::Result<()> {
         match fault {
             Fault::OwnerKilled | Fault::DaemonKilled | Fault::Sigterm => self.spawn(bed, owner),
             Fault::OwnerFrozen | Fault::HostFrozen | Fault::ZoneCut => {
@@ -215,21 +218,21 @@ impl Daemons for Keepalived {
         }
     }
 
-    fn pids(&self, bed: &Bed, member: &str) -> anyhow::Result<Vec<i32>> {
+    fn pids(&self, bed: &Testbed, member: &str) -> anyhow::Result<Vec<i32>> {
         bed::pids(bed, member, "keepalived")
     }
 
-    fn phases_ms(&self, _bed: &Bed, _from: &str, _to: &str) -> anyhow::Result<BTreeMap<String, f64>> {
+    fn phases_ms(&self, _bed: &Testbed, _from: &str, _to: &str) -> anyhow::Result<BTreeMap<String, f64>> {
         Ok(BTreeMap::new())
     }
 
-    fn mended(&self) -> usize {
-        self.mended
+    fn restarts(&self) -> usize {
+        self.restarts
     }
 }
 
 impl Drop for Keepalived {
-    /// The lab ends the processes with its namespaces. They only have to be reaped here.
+    /// Kills and reaps the parent processes. Taking the lab down terminates the rest.
     fn drop(&mut self) {
         for child in self.children.values_mut() {
             let _ = child.kill();

@@ -1,8 +1,8 @@
 //! Tells keepalived at once that HAProxy's process has exited.
 //!
-//! On a host keepalived's `track_process` does that, by the kernel's process events. These reach only the initial
-//! network namespace, and the lab's members have namespaces of their own. This watcher does the same: its connection to
-//! HAProxy's runtime socket ends with the process, and a track file says so within a millisecond.
+//! On a real host, keepalived's `track_process` does this with the kernel's process events. Those reach only the
+//! initial network namespace, so the lab's members never get them. This watcher replaces them: it holds a connection to
+//! HAProxy's runtime socket, and updates a track file within a millisecond when that connection closes.
 
 use std::fs;
 use std::io::Read as _;
@@ -13,40 +13,40 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How often it checks whether it has to end, and whether HAProxy is back.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How often the watcher checks whether it must stop, and whether HAProxy is back.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The watcher of one member. It ends when it is dropped.
+/// The watcher of one member's HAProxy. Dropping it stops the thread.
 pub struct Watcher {
-    over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Watcher {
     pub fn start(socket: PathBuf, file: PathBuf) -> Self {
-        let over = Arc::new(AtomicBool::new(false));
-        let seen = over.clone();
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let thread_should_stop = should_stop.clone();
         let thread = std::thread::spawn(move || {
-            while !seen.load(Ordering::Relaxed) {
-                watch(&socket, &file, &seen);
+            while !thread_should_stop.load(Ordering::Relaxed) {
+                watch(&socket, &file, &thread_should_stop);
             }
         });
-        Self { over, thread: Some(thread) }
+        Self { should_stop, thread: Some(thread) }
     }
 }
 
-/// Watches for as long as one connection lasts. HAProxy closes an idle one after ten seconds.
-fn watch(socket: &Path, file: &Path, over: &AtomicBool) {
+/// Watches HAProxy for the lifetime of one connection. HAProxy closes an idle connection after ten seconds.
+fn watch(socket: &Path, file: &Path, should_stop: &AtomicBool) {
     let Ok(mut stream) = UnixStream::connect(socket) else {
-        note(file, "1");
-        std::thread::sleep(LOOK_EVERY);
+        write_if_changed(file, "1");
+        std::thread::sleep(POLL_INTERVAL);
         return;
     };
-    note(file, "0");
-    if stream.set_read_timeout(Some(LOOK_EVERY)).is_err() {
+    write_if_changed(file, "0");
+    if stream.set_read_timeout(Some(POLL_INTERVAL)).is_err() {
         return;
     }
-    while !over.load(Ordering::Relaxed) {
+    while !should_stop.load(Ordering::Relaxed) {
         match stream.read(&mut [0; 64]) {
             Ok(0) => return,
             Ok(_) => {}
@@ -56,8 +56,8 @@ fn watch(socket: &Path, file: &Path, over: &AtomicBool) {
     }
 }
 
-/// Writes only a value that has changed, because keepalived reads the file after each write.
-fn note(file: &Path, value: &str) {
+/// Skips an unchanged value, because keepalived reads the file after each write.
+fn write_if_changed(file: &Path, value: &str) {
     if fs::read_to_string(file).is_ok_and(|old| old == value) {
         return;
     }
@@ -68,7 +68,7 @@ fn note(file: &Path, value: &str) {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }

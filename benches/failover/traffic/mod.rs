@@ -1,8 +1,8 @@
-//! Measures what vipd's rules cost at rest, and what forwarding costs: wrk against the lab's HAProxy.
+//! Runs wrk against the lab's HAProxy to measure the cost of vipd's nftables rules at rest, and the cost of forwarding.
 //!
-//! Each [`Path`] has a lab. Two labs take turns in short slices, so that noise affects both alike. wrk and
-//! HAProxy share the last core, where the kernel also carries their packets. So the rate shows the time of the whole
-//! path, and not that of a bottleneck. The daemons run on the first core.
+//! Each [`Path`] has its own lab. Two labs are measured alternately in short slices, so that noise affects both alike.
+//! wrk and HAProxy share the last core, on which the kernel also processes their packets. The request rate therefore
+//! reflects the CPU time of the whole path, and not that of one bottleneck. The daemons run on the first core.
 
 pub mod tables;
 mod wrk;
@@ -20,7 +20,7 @@ use vip_lab::ec2::lag::LONGEST_LAG_MS;
 use vip_lab::ns;
 use vip_lab::spec::PEER_PORT;
 
-use crate::bed::{self, Bed, Client, Site};
+use crate::bed::{self, Testbed, Client, Site};
 use crate::daemons::Daemons as _;
 use crate::plan::{Fault, Group, Layout, Profile};
 use crate::vipd::{self, Vipd};
@@ -29,22 +29,23 @@ use crate::vipd::{self, Vipd};
 const ROUNDS: usize = 32;
 /// The cost of forwarding is far above the noise, so it needs fewer rounds.
 const FORWARDED_ROUNDS: usize = 6;
-/// How long one set of labs takes, for the estimate.
-pub const RUN_TAKES: Duration = Duration::from_secs(120);
-/// A new group has moved the routes, and the kernels follow the directions of that move for a while.
+/// The estimated duration of one set of labs.
+pub const ESTIMATED_RUN_TIME: Duration = Duration::from_secs(120);
+/// The wait before measuring. A new group has just moved the routes, and the hosts keep the forwarding directions of
+/// that move for a while.
 const SETTLING_TIME: Duration = Duration::from_secs(16);
 
 /// How the client's packets reach HAProxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Path {
-    /// With `relay.limit_s = 0`.
+    /// Without vipd's rules (`relay.limit_s = 0`).
     SingleWithoutRules,
     Single,
-    /// With `relay.limit_s = 0`.
+    /// Without vipd's rules (`relay.limit_s = 0`).
     ZonalWithoutRules,
     Zonal,
-    /// Through the former owner, because the route has not taken effect.
+    /// The former owner forwards the packets, because the new route has not taken effect.
     Forwarded,
 }
 
@@ -94,7 +95,7 @@ pub struct Series {
     path: Path,
     /// Requests a second.
     rates: Vec<f64>,
-    /// The same on the path with which this one is compared.
+    /// Requests a second on the baseline path.
     base_rates: Vec<f64>,
 }
 
@@ -118,12 +119,13 @@ fn measure_on(site: &Site, core: usize) -> anyhow::Result<Vec<Series>> {
     std::thread::sleep(SETTLING_TIME);
     let mut all = compare(&zonal, &bare_zonal, ROUNDS)?;
     all.extend(compare(&single, &bare_single, ROUNDS)?);
-    // Forwarding comes last, because the kernel spends time on its notes of connections for a minute afterwards.
+    // Measure forwarding last, because the kernel spends time on its recorded connections for a minute afterwards.
     all.extend(compare(&up(Path::Forwarded)?, &single, FORWARDED_ROUNDS)?);
     Ok(all)
 }
 
-/// The two labs take turns at going first. So each one pays as often for the other's deferred work, and for cold caches.
+/// Measures `lab` against `base`. They alternate in going first, so that both pay equally often for cold caches and for
+/// the other's deferred work.
 fn compare(lab: &Lab, base: &Lab, rounds: usize) -> anyhow::Result<Vec<Series>> {
     let mut all = Vec::new();
     for workload in Workload::ALL {
@@ -141,7 +143,7 @@ fn compare(lab: &Lab, base: &Lab, rounds: usize) -> anyhow::Result<Vec<Series>> 
     Ok(all)
 }
 
-/// Pins a process, or the calling thread.
+/// Pins a process to a core. Without `pid`, pins the calling thread.
 fn pin(pid: Option<Pid>, core: usize) -> anyhow::Result<()> {
     let mut only = CpuSet::new();
     only.set(core);
@@ -154,12 +156,12 @@ struct Lab {
     route: Route,
     /// The core of wrk and HAProxy.
     core: usize,
-    bed: Bed,
+    bed: Testbed,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Route {
-    /// The member that EC2 names.
+    /// The route's target according to EC2.
     server: String,
     /// The member to which the router sends the packets.
     entry: String,
@@ -167,18 +169,18 @@ struct Route {
 
 impl Lab {
     fn up(site: &Site, path: Path, core: usize) -> anyhow::Result<Self> {
-        let bed = Bed::up(&path.site(site), &path.group())?;
+        let bed = Testbed::up(&path.site(site), &path.group())?;
         let owner = vipd::wait_until_steady(&bed)?;
         if path == Path::Forwarded {
             bed.ask(&Request::Lag { ms: LONGEST_LAG_MS, table: None })?;
             // A member that has just started refuses the move.
-            bed::until("a planned move", bed::PATIENCE, || {
-                Ok(Vipd.inflict(&bed, Fault::Transfer, &owner).is_ok())
+            bed::wait_until("a planned move", bed::MOVE_TIMEOUT, || {
+                Ok(Vipd.inject(&bed, Fault::Transfer, &owner).is_ok())
             })?;
         }
         if matches!(path, Path::Zonal | Path::ZonalWithoutRules) {
             let is_home = || Ok(Route::of(&bed)?.server == "az-a");
-            bed::until("the client's table to reach its zone", bed::PATIENCE, is_home)?;
+            bed::wait_until("the client's table to reach its zone", bed::MOVE_TIMEOUT, is_home)?;
         }
         let route = Route::of(&bed)?;
         for pid in bed::pids(&bed, &route.server, "haproxy")? {
@@ -187,7 +189,7 @@ impl Lab {
         Ok(Self { path, route, core, bed })
     }
 
-    /// Fails unless the figures belong to the lab's path.
+    /// Checks that the packets still take the intended path. Otherwise the figures would be wrong.
     fn check_path(&self) -> anyhow::Result<()> {
         let route = Route::of(&self.bed)?;
         ensure!(route == self.route, "the route has changed from {:?} to {route:?}", self.route);
@@ -208,8 +210,8 @@ impl Lab {
 }
 
 impl Route {
-    /// The client uses the first table.
-    fn of(bed: &Bed) -> anyhow::Result<Self> {
+    /// Reads the client's route, which is in the first table.
+    fn of(bed: &Testbed) -> anyhow::Result<Self> {
         let routes = bed.ask(&Request::Routes)?;
         let member =
             |pointer| routes.pointer(pointer).and_then(Value::as_str).context("the client has no route");

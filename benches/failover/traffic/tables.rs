@@ -1,4 +1,4 @@
-//! The tables of the form `traffic`.
+//! Renders the tables for `traffic`.
 
 use super::wrk::CONNECTIONS;
 use super::{Path, Series, Workload};
@@ -40,7 +40,7 @@ fn forwarded(traffic: &[Series]) -> String {
     format!("**What forwarding costs.** The former owner forwards every packet.\n\n{}", table(&head, &rows))
 }
 
-/// The share compares each slice with the base's slice of the same round.
+/// Renders one row. Its share compares each slice with the baseline's slice of the same round.
 fn row(traffic: &[Series], workload: Workload, path: Path) -> Option<Vec<String>> {
     let ranks = |value: fn((f64, f64)) -> f64| Ranks::of(rates(traffic, workload, path).map(value));
     let median = |value| Some(format!("{:.0}", ranks(value)?.median));
@@ -53,7 +53,7 @@ fn row(traffic: &[Series], workload: Workload, path: Path) -> Option<Vec<String>
     Some(vec![label.into(), median(|(_, base)| base)?, median(|(rate, _)| rate)?, share])
 }
 
-/// The rate of `path` and that of its base, for each round of all runs.
+/// Returns the rates of `path` and of its baseline, for each round of all runs.
 fn rates(traffic: &[Series], workload: Workload, path: Path) -> impl Iterator<Item = (f64, f64)> {
     let own = traffic.iter().filter(move |series| (series.workload, series.path) == (workload, path));
     own.flat_map(|series| series.rates.iter().copied().zip(series.base_rates.iter().copied()))

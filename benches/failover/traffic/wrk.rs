@@ -11,11 +11,12 @@ use vip_lab::spec::VIP_PORT;
 use super::Workload;
 
 pub const CONNECTIONS: usize = 32;
-/// wrk counts only whole seconds, so it is interrupted. It notices that at its next tenth of a second, and divides by the
-/// time that it has really run.
+/// wrk accepts only whole seconds as a duration, so the benchmark interrupts it. wrk stops at its next tenth of a
+/// second, and computes the rate from the time that it really ran.
 const INTERRUPT_AFTER: Duration = Duration::from_millis(250);
 
-/// Requests a second, from the calling thread's namespace and core. It is an error if a request fails.
+/// Runs wrk in the calling thread's namespace and on its core, and returns the requests per second. Fails if any
+/// request fails.
 pub fn rate(vip: IpAddr, workload: Workload) -> anyhow::Result<f64> {
     let mut command = Command::new("wrk");
     command.args(["--threads", "1", "--connections", &CONNECTIONS.to_string(), "--duration", "5"]);

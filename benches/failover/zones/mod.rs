@@ -1,4 +1,4 @@
-//! Measures zonal routing: one lab takes the steps of a script, and a client in each zone watches every step.
+//! Measures zonal routing. One lab runs the steps of a script, while a client in each zone records its requests.
 
 mod steps;
 pub mod tables;
@@ -17,7 +17,7 @@ use vip_lab::ec2::faults::{Effect, Rule};
 use vip_lab::lifecycle;
 use vip_lab::spec::{Client, Routing};
 
-use crate::bed::{self, Bed, Site, until};
+use crate::bed::{self, Testbed, Site, wait_until};
 use crate::plan::{Group, LONG_LAG_MS, SLOW_EC2_MS};
 use crate::run::ms;
 use crate::vipd::{self, vipctl};
@@ -25,16 +25,17 @@ use steps::{Ec2, Step};
 pub use steps::{SCRIPTS, Script};
 use watch::{View, Watch};
 
-/// `policy.min_hold_s`. vipd's default of 10 s would only make each return longer.
+/// The value of `policy.min_hold_s`. vipd's default of 10 s would only prolong each step in which tables return.
 pub const MIN_HOLD: Duration = Duration::from_secs(2);
-/// How long a step goes on after its last change. Each held connection carries a request within this time.
+/// How long a step continues after its last change. This is long enough for each held connection to carry a request.
 const LINGER: Duration = Duration::from_secs(1);
-/// A step that has not ended by then is stuck.
+/// A step that takes longer than this is stuck.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a client opens a new connection.
-const INTERVAL: Duration = Duration::from_millis(5);
-/// The same in the zone whose HAProxy is killed, where the gap is a few milliseconds.
-const FINE_INTERVAL: Duration = Duration::from_millis(2);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
+/// The connection interval in the zone whose HAProxy is killed. It is shorter, because that outage lasts only a few
+/// milliseconds.
+const FINE_CONNECT_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The result of one step in one run.
 #[derive(Debug, Serialize)]
@@ -46,14 +47,14 @@ pub struct Outcome {
     member: Option<String>,
     clients: Vec<View>,
     crossed_bytes: u64,
-    /// From the start of the step until EC2 executed its last change of a route. `None` if no route changed.
+    /// The time from the start of the step until EC2's last route change. `None` if no route changed.
     tables_changed_ms: Option<f64>,
-    /// The table of each of these changes.
+    /// The route table of each change during the step.
     changed_tables: Vec<String>,
 }
 
 impl Outcome {
-    /// For the progress line.
+    /// Returns the text for the progress line.
     pub fn summary(&self) -> String {
         let failed: Vec<usize> = self.clients.iter().map(|view| view.failed).collect();
         let lost: usize = self.clients.iter().map(|view| view.held_lost).sum();
@@ -61,21 +62,21 @@ impl Outcome {
     }
 }
 
-/// Takes the script's steps in a new lab, and passes on each outcome. After an error the other steps are left out.
+/// Runs the script's steps in a new lab, and passes each outcome to `record`. Stops at the first error.
 pub fn measure(site: &Site, script: &Script, mut record: impl FnMut(Outcome)) -> anyhow::Result<()> {
     let mut lab = Lab::up(site, *script)?;
     for step in script.steps {
-        record(lab.take(*step).context(step.label())?);
+        record(lab.run_step(*step).context(step.label())?);
     }
     Ok(())
 }
 
 struct Lab {
-    bed: Bed,
+    bed: Testbed,
     script: Script,
     /// The members that have had a fault.
     failed: Vec<String>,
-    /// The member of the last step.
+    /// The member that the last step affected.
     member: Option<String>,
 }
 
@@ -83,31 +84,33 @@ struct Lab {
 struct Route {
     /// The member in the zone.
     home: String,
-    /// The member that EC2 names.
+    /// The route's target according to EC2.
     member: String,
-    /// The member that gets the packets.
+    /// The member that actually receives the packets.
     entry: String,
 }
 
 impl Lab {
     fn up(site: &Site, script: Script) -> anyhow::Result<Self> {
-        let bed = Bed::up(site, &Group::with_zone_clients(script.routing))?;
+        let bed = Testbed::up(site, &Group::with_zone_clients(script.routing))?;
         let lab = Self { bed, script, failed: Vec::new(), member: None };
         lab.wait_for_routes(Step::Rest, None)?;
         vipd::wait_until_steady(&lab.bed)?;
-        // A new group is at rest only when no host forwards any more.
+        // Wait until each client is served by its route's target, because a new group still forwards packets for a
+        // while.
         for (client, route) in lab.bed.spec.zone_clients.iter().zip(lab.routes()?) {
             bed::Client::start_on(&lab.bed, &client.name, &route.member)?.end()?;
         }
         match script.ec2 {
             Ec2::Slow => lab.bed.slow_down(SLOW_EC2_MS, LONG_LAG_MS)?,
-            // Dropped packets would not do: reconnecting a member would reconnect it to EC2 too.
+            // Let EC2 hang instead of dropping its packets, because healing a member's cut would restore its path to
+            // EC2 too.
             Ec2::Down => lab.bed.ask(&Request::Fault(Rule::always(Effect::Hang))).map(drop)?,
         }
         Ok(lab)
     }
 
-    fn take(&mut self, step: Step) -> anyhow::Result<Outcome> {
+    fn run_step(&mut self, step: Step) -> anyhow::Result<Outcome> {
         self.member = self.choose_member(step)?;
         let member = self.member.as_deref();
         let crossed_before = self.crossed_bytes()?;
@@ -168,7 +171,7 @@ impl Lab {
         let mut watches = Vec::new();
         for (client, route) in self.bed.spec.zone_clients.iter().zip(self.routes()?) {
             let enters_at_member = Some(route.entry.as_str()) == member;
-            // With EC2 down, this client is still in the outage of the step before.
+            // Skip this client: with EC2 down, its outage from the previous step has not ended.
             if step.is_reconnection() && enters_at_member {
                 continue;
             }
@@ -176,7 +179,7 @@ impl Lab {
             let plan = watch::Plan {
                 host: client.name.clone(),
                 is_concerned: enters_at_member || Some(route.home.as_str()) == member,
-                interval: if is_hit && step == Step::KillHaproxy { FINE_INTERVAL } else { INTERVAL },
+                interval: if is_hit && step == Step::KillHaproxy { FINE_CONNECT_INTERVAL } else { CONNECT_INTERVAL },
                 holds_connections: !is_hit,
             };
             watches.push(Watch::start(&self.bed, plan)?);
@@ -190,7 +193,8 @@ impl Lab {
         match step {
             Step::Rest => Ok(()),
             Step::DrainLeader | Step::DrainFollower if self.script.ec2 == Ec2::Down => {
-                // The command fails because no route moves. `wait_for_assignment` checks that the drain is in force.
+                // Ignore the result, because the command fails when no route moves. `wait_for_assignment` checks that
+                // the drain is in force.
                 let _ = vipctl(bed, &["drain", member, "--wait", "500ms"]);
                 Ok(())
             }
@@ -222,7 +226,7 @@ impl Lab {
     /// Waits until the routes are as they should be after `step`, and have taken effect.
     fn wait_for_routes(&self, step: Step, member: Option<&str>) -> anyhow::Result<()> {
         let is_single = step == Step::ToSingle || self.script.routing == Routing::Single;
-        let waited = until("the routes", STEP_TIMEOUT, || {
+        let waited = wait_until("the routes", STEP_TIMEOUT, || {
             let routes = self.routes()?;
             let is_right = |route: &Route| {
                 if step.takes_tables_away() {
@@ -238,13 +242,14 @@ impl Lab {
         waited.with_context(|| self.status())
     }
 
-    /// No route changes while EC2 is down. So this waits for some time, and then until vipd has made its own change.
+    /// Waits for `MIN_HOLD`, and then until vipd has changed its assignment. The routes cannot show the change, because
+    /// EC2 is down.
     fn wait_for_assignment(&self, step: Step, member: Option<&str>) -> anyhow::Result<()> {
         if step == Step::Rest {
             return Ok(());
         }
         std::thread::sleep(MIN_HOLD);
-        // The member that answers `status` may be the one that is cut off.
+        // Do not check `status` after a fault, because the member that responds may be the one that is cut off.
         if step.is_fault() {
             return Ok(());
         }
@@ -256,7 +261,7 @@ impl Lab {
             }
             _ => every_route(status, is_served_locally),
         };
-        until("the assignment", STEP_TIMEOUT, || Ok(is_done(&vipctl(&self.bed, &["status"])?)))
+        wait_until("the assignment", STEP_TIMEOUT, || Ok(is_done(&vipctl(&self.bed, &["status"])?)))
             .with_context(|| self.status())
     }
 

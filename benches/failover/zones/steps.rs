@@ -1,4 +1,4 @@
-//! The labs of the form `zones`, and the steps that each of them takes in order.
+//! The scripts for `zones`: the settings of each lab, and its steps in order.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,19 +6,20 @@ use std::time::Duration;
 use serde::Serialize;
 use vip_lab::spec::Routing;
 
-use crate::plan::LAB_UP;
+use crate::plan::LAB_START_TIME;
 
 /// The state of EC2 during all steps of a lab.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ec2 {
-    /// It answers late, and routes take effect late.
+    /// EC2 responds slowly, and routes take effect late.
     Slow,
-    /// It neither executes nor answers a call.
+    /// EC2 neither executes calls nor responds.
     Down,
 }
 
-/// One event, which the clients of all zones watch. A step that ends a fault concerns the member of the step before.
+/// One event during which the clients of all zones are measured. A step that ends a fault applies to the member of the
+/// previous step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
@@ -53,7 +54,7 @@ impl Step {
         }
     }
 
-    /// Whether the step ends the member's service, and with it the connections that the member has.
+    /// Returns true if the step stops the member from serving, so that its open connections are lost.
     pub fn is_fault(self) -> bool {
         matches!(self, Self::KillHaproxy | Self::CutFollower | Self::CutLeader)
     }
@@ -67,7 +68,7 @@ impl Step {
     }
 }
 
-/// A lab's routing at its start, its EC2, and its steps.
+/// A lab's initial routing, the state of its EC2, and its steps.
 #[derive(Clone, Copy, Debug)]
 pub struct Script {
     pub routing: Routing,
@@ -107,7 +108,7 @@ pub const SCRIPTS: [Script; 3] = [
             Step::ReconnectFollower,
             Step::CutLeader,
             Step::ReconnectLeader,
-            // These come last, because vipd cannot read the tables' zones again while EC2 is down.
+            // The routing changes come last, because vipd cannot read the tables' zones again while EC2 is down.
             Step::ToSingle,
             Step::ToZonal,
         ],
@@ -115,10 +116,10 @@ pub const SCRIPTS: [Script; 3] = [
 ];
 
 impl Script {
-    /// How long one run takes, for the estimate.
-    pub fn takes(&self) -> Duration {
+    /// Returns the estimated duration of one run.
+    pub fn estimated_time(&self) -> Duration {
         let step = Duration::from_secs(if self.ec2 == Ec2::Slow { 6 } else { 3 });
-        LAB_UP + self.steps.iter().map(|_| step).sum::<Duration>()
+        LAB_START_TIME + self.steps.iter().map(|_| step).sum::<Duration>()
     }
 }
 

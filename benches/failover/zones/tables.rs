@@ -1,4 +1,4 @@
-//! The tables of the form `zones`.
+//! Renders the tables for `zones`.
 
 use super::steps::{Ec2, Step};
 use super::watch::View;
@@ -80,7 +80,7 @@ fn row(step: Step, runs: &[&Outcome], planned: usize) -> Option<Vec<String>> {
     ])
 }
 
-/// The longest gap of the member's clients, or of all clients if none is the member's.
+/// Formats the longest gap among the affected clients, or among all clients if the step affected none.
 fn gap(runs: &[&Outcome]) -> String {
     let longest = |run: &&Outcome| {
         let has_concerned = run.clients.iter().any(|view| view.is_concerned);

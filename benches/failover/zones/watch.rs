@@ -1,4 +1,4 @@
-//! One zone's client during one step: its new connections, and those that it holds open.
+//! Measures one zone's client during one step, with both new and held connections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,13 +8,13 @@ use serde::Serialize;
 use vip_lab::load::{Failure, Report};
 
 use super::STEP_TIMEOUT;
-use crate::bed::{Bed, Client, until};
+use crate::bed::{Testbed, Client, wait_until};
 use crate::held::{self, Open};
 use crate::plan::HELD;
 
 pub struct Plan {
     pub host: String,
-    /// Whether the step's member is in the client's zone, or gets the client's packets.
+    /// True if the step's member is in the client's zone, or receives the client's packets.
     pub is_concerned: bool,
     /// How often the client opens a new connection.
     pub interval: Duration,
@@ -31,7 +31,7 @@ pub struct View {
     pub failed_by_kind: BTreeMap<Failure, usize>,
     /// The longest time between the starts of two successive answered requests. `None` if the last request failed.
     pub longest_gap_ms: Option<f64>,
-    /// The slowest answer, on a new or a held connection.
+    /// The longest response time, on a new or a held connection.
     pub slowest_ms: f64,
     /// The members that answered, in order.
     pub served_by: Vec<String>,
@@ -46,7 +46,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub fn start(bed: &Bed, plan: Plan) -> anyhow::Result<Self> {
+    pub fn start(bed: &Testbed, plan: Plan) -> anyhow::Result<Self> {
         let open = plan.holds_connections.then(|| Open::on(bed, &plan.host, HELD)).transpose()?;
         let client = Client::spawn(bed, &plan.host, plan.interval)?;
         Ok(Self { plan, client, open })
@@ -54,7 +54,7 @@ impl Watch {
 
     pub fn wait_until_served(&self) -> anyhow::Result<()> {
         let what = format!("the first answers to {}", self.plan.host);
-        until(&what, STEP_TIMEOUT, || Ok(self.client.is_answered()))
+        wait_until(&what, STEP_TIMEOUT, || Ok(self.client.is_answered()))
     }
 
     fn end(self) -> anyhow::Result<View> {
@@ -78,7 +78,7 @@ impl Watch {
     }
 }
 
-/// Ends all clients at once, so that none goes on while another waits for its last answers.
+/// Stops all clients in parallel, so that none keeps running while another waits for its last responses.
 pub fn end_all(watches: Vec<Watch>) -> anyhow::Result<Vec<View>> {
     let threads: Vec<_> = watches.into_iter().map(|watch| std::thread::spawn(|| watch.end())).collect();
     threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a client panicked"))?).collect()

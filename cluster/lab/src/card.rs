@@ -1,10 +1,11 @@
 //! Makes the members' links deliver packets in batches, as network cards do.
 //!
-//! A plain veth hands over each packet by itself. A card is polled, and all packets of one poll pass a netfilter hook
-//! before the first of them reaches its socket. So a rule cannot count on the answer to the packet before.
+//! A plain veth delivers each packet on its own. A network card is polled, and all packets of one poll pass a netfilter
+//! hook before the first of them reaches its socket. So on real hosts a rule cannot assume that the previous packet has
+//! been processed.
 //!
-//! A veth is polled if it has GRO and its peer has no TSO. The features are set by ethtool's netlink interface
-//! (linux/ethtool_netlink.h), so that the lab needs no further program.
+//! A veth is polled if it has GRO and its peer has no TSO. The lab sets these features through ethtool's netlink
+//! interface (linux/ethtool_netlink.h), so that it does not need the ethtool program.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -34,7 +35,7 @@ const ETHTOOL_A_BITSET_BITS_BIT: u16 = 1;
 const ETHTOOL_A_BITSET_BIT_NAME: u16 = 2;
 const ETHTOOL_A_BITSET_BIT_VALUE: u16 = 3;
 const NLA_F_NESTED: u16 = 1 << 15;
-/// The lengths of netlink's header, and of that together with the header of generic netlink.
+/// The length of the netlink header. `BOTH_HEADERS` adds the header of generic netlink.
 const NETLINK_HEADER: usize = 16;
 const BOTH_HEADERS: usize = NETLINK_HEADER + 4;
 
@@ -45,7 +46,8 @@ pub fn deliver_in_batches(router: &str, zone: &Zone) -> anyhow::Result<()> {
         set_feature(&zone.port, "tx-tcp6-segmentation", false)
     })?;
     ns::within(&zone.ns, || set_feature(LINK, "rx-gro", true))?;
-    // The kernel refuses these settings in a user namespace. A batch then has only the packets that came during a poll.
+    // Skip the polling settings in a user namespace, where the kernel refuses them. A batch then has only the packets
+    // that arrived during a poll.
     if ns::is_in_user_namespace() {
         return Ok(());
     }
@@ -53,7 +55,7 @@ pub fn deliver_in_batches(router: &str, zone: &Zone) -> anyhow::Result<()> {
     ns::sysfs(&zone.ns, &format!("class/net/{LINK}/napi_defer_hard_irqs"), EMPTY_POLLS)
 }
 
-/// `ethtool -K DEVICE FEATURE on|off` in the calling thread's namespace.
+/// Does the same as `ethtool -K DEVICE FEATURE on|off`, in the calling thread's namespace.
 pub fn set_feature(device: &str, feature: &str, is_on: bool) -> anyhow::Result<()> {
     let socket = rustix::net::socket(AddressFamily::NETLINK, SocketType::RAW, Some(netlink::GENERIC))?;
     let mut bit = text(ETHTOOL_A_BITSET_BIT_NAME, feature);

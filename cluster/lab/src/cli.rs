@@ -11,7 +11,7 @@ use vip_lab::notice::Notice;
 use vip_lab::security_groups::{Admits, DEFAULT_CAPACITY};
 use vip_lab::spec::Routing;
 
-/// The router's (`spec::PROXY_PORT`).
+/// The URL of the router's HTTP proxy (see `spec::PROXY_PORT`).
 const OWN_PROXY: &str = "http://10.0.0.2:3128";
 
 /// A VPC with three zones on one machine: real HAProxy and vipd in network namespaces, an EC2 endpoint and IMDS.
@@ -39,7 +39,7 @@ pub enum Verb {
     /// End every process and delete the namespaces; logs stay.
     Down,
     /// Start the programs that do not run.
-    Start(Whom),
+    Start(TargetArgs),
     /// Upgrade or go back: give a member another vipd. It runs from the member's next start on.
     Install {
         /// az-a, a, or all.
@@ -48,11 +48,11 @@ pub enum Verb {
         vipd: PathBuf,
     },
     /// Kill programs (SIGKILL).
-    Kill(Whom),
+    Kill(TargetArgs),
     /// Stop programs (SIGTERM); waits, and prints exit code and time.
     Stop {
         #[command(flatten)]
-        whom: Whom,
+        whom: TargetArgs,
         /// Seconds to wait for each process.
         #[arg(long, default_value_t = 15)]
         wait: u64,
@@ -63,14 +63,14 @@ pub enum Verb {
         member: String,
     },
     /// Freeze programs (SIGSTOP).
-    Freeze(Whom),
+    Freeze(TargetArgs),
     /// Freeze vipd and HAProxy again and again, as on a host that swaps: 3 s still, 0.5 s running. `continue` ends it.
     Stall {
         /// az-a, or a.
         member: String,
     },
     /// Let frozen programs continue (SIGCONT).
-    Continue(Whom),
+    Continue(TargetArgs),
     /// Drop a member's packets.
     Cut {
         /// az-a, or a.
@@ -295,7 +295,7 @@ pub struct Load {
 }
 
 #[derive(Args)]
-pub struct Whom {
+pub struct TargetArgs {
     /// az-a, a, or all.
     pub member: String,
     /// Only this program; without it, both.
@@ -350,7 +350,7 @@ pub enum SecurityGroups {
 
 /// The calls to which a fault applies.
 #[derive(Args)]
-pub struct Which {
+pub struct CallFilter {
     /// Only this action, such as ReplaceRoute.
     #[arg(long)]
     pub action: Option<String>,
@@ -374,7 +374,7 @@ pub enum Ec2 {
     Delay {
         ms: u64,
         #[command(flatten)]
-        which: Which,
+        which: CallFilter,
     },
     /// Let packets follow a route change MS after EC2's reads show it. Changes of one route take effect in order.
     Lag {
@@ -390,7 +390,7 @@ pub enum Ec2 {
         #[arg(value_enum)]
         on: Switch,
         #[command(flatten)]
-        which: Which,
+        which: CallFilter,
     },
     /// Limit calls as EC2 does, for each action: 50 changes at once and 5 a second, 100 reads at once and 20 a second.
     Budget {
@@ -401,23 +401,23 @@ pub enum Ec2 {
     Error {
         code: String,
         #[command(flatten)]
-        which: Which,
+        which: CallFilter,
     },
     /// Neither execute nor answer calls.
     Hang {
         #[command(flatten)]
-        which: Which,
+        which: CallFilter,
     },
     /// Execute calls MS later, and never answer.
     Late {
         ms: u64,
         #[command(flatten)]
-        which: Which,
+        which: CallFilter,
     },
     /// Execute calls, and never answer.
     Lost {
         #[command(flatten)]
-        which: Which,
+        which: CallFilter,
     },
     /// Answer UnauthorizedOperation for an action.
     Deny {
@@ -436,7 +436,7 @@ pub enum Ec2 {
         #[arg(value_enum)]
         what: Garbage,
         #[command(flatten)]
-        which: Which,
+        which: CallFilter,
     },
     /// Let reads show the state of MS ago.
     ReadLag { ms: u64 },

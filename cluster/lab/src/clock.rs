@@ -1,4 +1,4 @@
-//! The lab's only reader of time.
+//! The lab's clocks: CLOCK_BOOTTIME and the wall clock.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,7 +18,7 @@ pub fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// `2026-11-22T10:00:00Z`, as IMDS and EC2 print times.
+/// Formats a time as IMDS and EC2 do: `2026-11-22T10:00:00Z`.
 pub fn rfc3339(unix_seconds: u64) -> String {
     let (days, rest) = (unix_seconds / 86_400, unix_seconds % 86_400);
     // Converts days to a date by counting 400-year eras from 0000-03-01
@@ -40,7 +40,7 @@ mod tests {
     use super::rfc3339;
 
     #[test]
-    fn dates() {
+    fn times_are_formatted_as_rfc3339() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00Z");
         assert_eq!(rfc3339(951_782_400), "2000-02-29T00:00:00Z");
         assert_eq!(rfc3339(1_795_341_600), "2026-11-22T10:00:00Z");

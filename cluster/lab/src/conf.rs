@@ -6,7 +6,8 @@ use anyhow::{Context, bail};
 
 use crate::spec::{EC2_ADDRESS, EC2_PORT, PEER_PORT, Routing, Spec, VIP_PORT, Zone};
 
-/// HAProxy answers by itself with its member's name. So the client sees who owns the VIP.
+/// Returns one member's `haproxy.cfg`. HAProxy responds with the member's name, so the client sees which member served
+/// it.
 pub fn haproxy(spec: &Spec, zone: &Zone) -> String {
     let member = &zone.member;
     let socket = spec.member_dir(zone).join("haproxy.sock");
@@ -39,7 +40,7 @@ frontend health
     )
 }
 
-/// `vipd.toml` as sections of raw `key = value`, so that any key can be set from outside.
+/// The contents of `vipd.toml` as sections of raw `key = value` pairs, so that `--set` can override any key.
 struct Toml {
     sections: Vec<(String, Vec<(String, String)>)>,
 }
@@ -157,8 +158,8 @@ pub fn vipd(spec: &Spec, zone: &Zone) -> anyhow::Result<String> {
     Ok(toml.print())
 }
 
-/// Applies `[MEMBER:]section.key=value`. `key=value` sets a key at the top, and `members.az-a.priority=200` one of a
-/// member. An empty value removes the key.
+/// Applies `[MEMBER:]section.key=value`. `key=value` sets a top-level key, and `members.az-a.priority=200` sets a key
+/// of one member's entry. An empty value removes the key.
 fn apply(toml: &mut Toml, spec: &Spec, zone: &Zone, text: &str) -> anyhow::Result<()> {
     let (path, value) =
         text.split_once('=').with_context(|| format!("--set wants section.key=value, not {text:?}"))?;
@@ -175,12 +176,12 @@ fn apply(toml: &mut Toml, spec: &Spec, zone: &Zone, text: &str) -> anyhow::Resul
     if key.is_empty() {
         bail!("--set wants section.key=value, not {text:?}");
     }
-    toml.set(section, key, &raw(value.trim()));
+    toml.set(section, key, &to_toml_value(value.trim()));
     Ok(())
 }
 
-/// A value that is not TOML by itself is taken for a string.
-fn raw(value: &str) -> String {
+/// Quotes the value as a string, unless it already looks like TOML.
+fn to_toml_value(value: &str) -> String {
     let number = value.replace('_', "").parse::<f64>().is_ok();
     let toml = value.is_empty()
         || number

@@ -1,4 +1,4 @@
-//! Requests to the lab's daemon: one JSON line each way over `<dir>/control.sock`.
+//! The protocol of the lab's daemon. Each request and each reply is one line of JSON on `<dir>/control.sock`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::Ipv4Addr;
@@ -14,10 +14,10 @@ use crate::ec2::faults::Rule;
 use crate::notice::Notice;
 use crate::topology::{Part, Way};
 
-/// The longest verb is `stop`, which waits for a process. No such wait takes 10 minutes.
-const PATIENCE: Duration = Duration::from_secs(600);
-/// The longest reply is the whole call log: some 100 000 lines of half a KiB.
-const LONGEST_REPLY: u64 = 128 << 20;
+/// How long to wait for a reply. The slowest command is `stop`, which waits for a process, but never for 10 minutes.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
+/// The size limit of a reply. The largest is the whole call log: about 100 000 calls of half a KiB each.
+const MAX_REPLY_BYTES: u64 = 128 << 20;
 
 /// One of the processes that a zone runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
@@ -29,69 +29,69 @@ pub enum Program {
     Haproxy,
 }
 
-/// The members and programs that a verb is for.
+/// The members and programs to which a command applies.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Target {
-    /// `az-a`, `a` or `all`.
+    /// The member (`az-a` or `a`), or `all`.
     pub member: String,
-    /// Without it, both programs.
+    /// `None` selects both programs.
     pub only: Option<Program>,
 }
 
-/// A verb with its arguments.
+/// A command with its arguments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "kebab-case")]
 pub enum Request {
-    /// Asks whether the daemon answers.
+    /// Checks that the daemon responds.
     Ping,
     /// Lists every process, cut and switch.
     Status,
-    /// Starts the programs that do not run.
+    /// Starts the programs that are not running.
     Start(Target),
-    /// Gives members another vipd, from their next start on.
+    /// Installs another vipd binary, which the members run from their next start.
     Install {
-        /// `az-a`, `a` or `all`.
+        /// The member (`az-a` or `a`), or `all`.
         member: String,
-        /// The program.
+        /// The path of the binary.
         vipd: PathBuf,
     },
     /// Sends SIGKILL, and waits until the process is gone.
     Kill(Target),
-    /// Sends SIGTERM, and waits. After `wait_ms` the verb fails, and the process lives on.
+    /// Sends SIGTERM, and waits for the exit. After `wait_ms` the command fails, and the process keeps running.
     Stop {
         /// The processes to stop.
         target: Target,
         /// How long to wait for each process.
         wait_ms: u64,
     },
-    /// Stops the programs of the member with this name as a shutdown of its host does, and then drops its packets.
+    /// Simulates a shutdown of the member's host: stops its programs, and then drops its packets.
     ShutDown {
         /// The member.
         member: String,
     },
     /// Sends SIGSTOP, and waits until the kernel has stopped the process.
     Freeze(Target),
-    /// Freezes both programs of a member again and again, until [`Continue`](Self::Continue).
+    /// Freezes both programs of a member repeatedly, until [`Continue`](Self::Continue).
     Stall {
-        /// `az-a` or `a`.
+        /// The member: `az-a` or `a`.
         member: String,
     },
     /// Ends a stall, and sends SIGCONT.
     Continue(Target),
     /// Drops packets of a member.
     Cut {
-        /// `az-a` or `a`.
+        /// The member: `az-a` or `a`.
         member: String,
-        /// The other ends, such as EC2 or the client.
+        /// The parts of the lab from which the member is cut off, such as EC2 or the clients.
         parts: Vec<Part>,
         /// Packets to the member, from it, or both.
         ways: Vec<Way>,
-        /// How many of a hundred packets are dropped.
+        /// The percentage of packets to drop.
         percent: u8,
     },
     /// Stops dropping a member's packets.
     Heal {
-        /// `az-a`, `a` or `all`.
+        /// The member (`az-a` or `a`), or `all`.
         member: String,
     },
     /// Limits the size of packets to the client. The router answers larger ones with an ICMP error.
@@ -107,16 +107,16 @@ pub enum Request {
     Crossed,
     /// Lists the calls to EC2.
     Calls {
-        /// Only calls since this CLOCK_BOOTTIME. 0 means all that are kept.
+        /// Selects the calls since this CLOCK_BOOTTIME. 0 selects all calls in memory.
         since_ns: u64,
     },
     /// Adds a fault.
     Fault(Rule),
-    /// Sets how long after a change of a route or an Elastic IP packets follow it.
+    /// Sets the delay until a change of a route or an Elastic IP takes effect.
     Lag {
-        /// 0 ends the lag, also for the changes that wait.
+        /// 0 removes the lag, and applies the pending changes at once.
         ms: u64,
-        /// A table or an allocation. Without it, all tables and no allocation.
+        /// A route table or an allocation. `None` selects all route tables, but no allocation.
         table: Option<String>,
     },
     /// Ends the faults of one kind, or all.
@@ -126,109 +126,109 @@ pub enum Request {
     },
     /// Lists the faults, and how often each was applied.
     Faults,
-    /// Switches EC2's token buckets.
+    /// Turns EC2's rate limits on or off.
     Budget {
         /// Whether calls are limited.
         on: bool,
     },
-    /// Changes a route, as somebody else would.
+    /// Changes a route behind vipd's back.
     SetRoute {
-        /// `rtb-0a`, for example.
+        /// The route table's id, such as `rtb-0a`.
         table: String,
-        /// Without it, the lab's first VIP.
+        /// The route's destination. The default is the lab's first VIP.
         destination: Option<String>,
-        /// The ENI or member. Without it, the route is deleted.
+        /// The target, as an ENI or a member. `None` deletes the route.
         eni: Option<String>,
     },
-    /// Associates an Elastic IP, as somebody else would.
+    /// Associates an Elastic IP behind vipd's back.
     Associate {
-        /// `eipalloc-01`, for example.
+        /// The allocation id, such as `eipalloc-01`.
         allocation: String,
-        /// `az-a`, `a` or `eni-0a`.
+        /// The member: `az-a`, `a` or `eni-0a`.
         member: String,
-        /// Without it, the member's primary address.
+        /// The default is the member's primary address.
         private_ip: Option<Ipv4Addr>,
     },
-    /// Ends the association of an Elastic IP, as somebody else would.
+    /// Disassociates an Elastic IP behind vipd's back.
     Disassociate {
-        /// `eipalloc-01`, for example.
+        /// The allocation id, such as `eipalloc-01`.
         allocation: String,
     },
     /// Attaches or detaches the internet gateway.
     Gateway {
-        /// Whether the tables have a route to it, and it translates.
+        /// If true, the tables have a route to the gateway, and the gateway translates addresses.
         on: bool,
     },
-    /// A route that a gateway propagates.
+    /// Starts or ends the propagation of a route into a table.
     Propagate {
-        /// Route table.
+        /// The route table's id.
         table: String,
-        /// Absent: the lab's first VIP.
+        /// The route's destination. The default is the lab's first VIP.
         destination: Option<String>,
-        /// The gateway or ENI; absent: the propagation ends.
+        /// The gateway or ENI that propagates the route. `None` ends the propagation.
         by: Option<String>,
     },
-    /// Sets a tag of a route table, as somebody else would.
+    /// Sets or removes a tag of a route table.
     Tag {
-        /// `rtb-0a`, for example.
+        /// The route table's id, such as `rtb-0a`.
         table: String,
-        /// `vipd:cluster`, for example.
+        /// The tag's key, such as `vipd:cluster`.
         key: String,
-        /// Without it, the tag is removed.
+        /// `None` removes the tag.
         value: Option<String>,
     },
-    /// Deletes an ENI or brings it back, and switches its source/dest check.
+    /// Deletes or restores an ENI, and turns its source/dest check on or off.
     Eni {
         /// The ENI or its member.
         eni: String,
-        /// Without it, nothing changes.
+        /// `None` keeps the current setting.
         gone: Option<bool>,
-        /// Without it, nothing changes.
+        /// `None` keeps the current setting.
         source_dest_check: Option<bool>,
     },
-    /// Lets the metadata service show a notice.
+    /// Publishes an interruption notice in the member's instance metadata.
     Notice {
         /// The member.
         member: String,
-        /// It replaces the member's notice.
+        /// The notice, which replaces any previous one.
         notice: Notice,
-        /// In how many seconds the host is said to leave.
+        /// The number of seconds until the announced interruption.
         in_s: u32,
     },
-    /// Switches the metadata service.
+    /// Configures the metadata service.
     Imds {
-        /// Without it, nothing changes.
+        /// `None` keeps the current setting.
         on: Option<bool>,
-        /// Without it, nothing changes.
+        /// `None` keeps the current setting.
         credentials: Option<bool>,
-        /// How long the next credentials last. Without it, nothing changes.
+        /// The lifetime of new credentials. `None` keeps the current setting.
         lifetime_s: Option<u64>,
     },
-    /// Ends every process, then the daemon.
+    /// Kills every process, and then terminates the daemon.
     Shutdown,
 }
 
-/// The daemon's answer.
+/// The daemon's reply.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reply {
-    /// The result, which the verb prints.
+    /// The result, which the command prints.
     Ok(Value),
-    /// Why the verb failed.
+    /// The reason why the command failed.
     Error(String),
 }
 
-/// Sends one verb and waits for its answer.
+/// Sends one command to the daemon, and waits for its reply.
 pub fn ask(dir: &Path, request: &Request) -> anyhow::Result<Value> {
     let path = dir.join("control.sock");
     let mut stream = UnixStream::connect(&path)
         .with_context(|| format!("no lab answers at {} (vip-lab up starts one)", path.display()))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');
     stream.write_all(&line)?;
     let mut answer = String::new();
-    let mut reader = BufReader::new(std::io::Read::take(stream, LONGEST_REPLY));
+    let mut reader = BufReader::new(std::io::Read::take(stream, MAX_REPLY_BYTES));
     reader.read_line(&mut answer).context("the lab's daemon closed the connection")?;
     match serde_json::from_str(&answer).context("the lab's daemon died (see lab.log)")? {
         Reply::Ok(value) => Ok(value),

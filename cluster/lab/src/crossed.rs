@@ -1,6 +1,6 @@
 //! Counts the clients' traffic that crosses a zone.
 //!
-//! The counters are in the router, in an nftables table of their own, because `cut` and `heal` replace the lab's table.
+//! The counters have their own nftables table in the router, because `cut` and `heal` replace the lab's main table.
 
 use std::fmt::Write as _;
 
@@ -12,23 +12,25 @@ use crate::ns;
 use crate::spec::{Client, PEER_PORT, Spec};
 use crate::topology::any_port;
 
-/// Where the inner Ethernet type of a VXLAN packet is, in bits from the UDP header: after UDP, VXLAN and two addresses.
+/// The offset of a VXLAN packet's inner Ethernet type, in bits from the UDP header. It follows the UDP header, the
+/// VXLAN header and two MAC addresses.
 pub(crate) const INNER_TYPE: u32 = (8 + 8 + 12) * 8;
-/// Where the inner IP header begins.
+/// The offset of the inner IP header, in bits from the UDP header.
 pub(crate) const INNER_IP: u32 = INNER_TYPE + 16;
-/// The Ethernet types of IPv4 and IPv6, where each names its protocol, and where the destination port follows.
+/// For IPv4 and IPv6: the Ethernet type, the offset of the protocol field, and the offset of the destination port.
 const INNER_PROTOCOLS: [(u16, u32, u32); 2] =
     [(0x0800, INNER_IP + 9 * 8, INNER_IP + 22 * 8), (0x86dd, INNER_IP + 6 * 8, INNER_IP + 42 * 8)];
 const TCP: u8 = 6;
-/// The members' probes of each other are TCP too. No client uses their port.
+/// The members probe each other with TCP packets to this port. These packets are not counted, and no client uses the
+/// port.
 const PROBED_PORT: u16 = 9;
 
 /// The clients' traffic that has crossed a zone since the lab came up. A packet counts at each crossing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crossed {
-    /// The sum of `direct` and `tunnel`.
+    /// The packets of `direct` and `tunnel` together.
     pub packets: u64,
-    /// Likewise.
+    /// The bytes of `direct` and `tunnel` together.
     pub bytes: u64,
     /// Packets to or from a VIP, between a client and the member of another zone.
     pub direct: Count,
@@ -48,7 +50,7 @@ pub fn install(spec: &Spec) -> anyhow::Result<()> {
     if spec.zone_clients.is_empty() {
         return Ok(());
     }
-    // The chain comes after the lab's own, so a packet that a cut drops is not counted.
+    // This chain runs after the lab's main chain, so a packet that a cut drops is not counted.
     ns::nft(&format!(
         "table inet crossed {{\ncounter direct {{}}\ncounter tunneled {{}}\n\
          chain forward {{\ntype filter hook forward priority 10; policy accept;\n{}{}}}\n}}\n",
@@ -72,7 +74,7 @@ pub fn read(spec: &Spec) -> anyhow::Result<Crossed> {
     })
 }
 
-/// Finds a counter in what `nft --json list counters` has printed.
+/// Finds a counter in the output of `nft --json list counters`.
 pub(crate) fn counter(listed: &Value, name: &str) -> anyhow::Result<Count> {
     let mut counters = listed["nftables"].as_array().into_iter().flatten().map(|object| &object["counter"]);
     let found = counters.find(|counter| counter["name"] == name);

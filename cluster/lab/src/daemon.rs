@@ -34,8 +34,8 @@ use crate::tls;
 use crate::topology::{Cuts, Part, Way, narrow, ruleset};
 use crate::wire;
 
-/// The longest request. A verb has less than a KiB.
-const LONGEST_REQUEST: u64 = 64 * 1024;
+/// The size limit of a request. Real requests are under 1 KiB.
+const MAX_REQUEST_BYTES: u64 = 64 * 1024;
 
 /// `TimeoutStopSec` of vipd's unit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(75);
@@ -46,13 +46,13 @@ struct Daemon {
     imds: Arc<Imds>,
     supervisor: Mutex<Supervisor>,
     cuts: Mutex<Cuts>,
-    over: Notify,
+    shutdown: Notify,
 }
 
 /// Serves until `shutdown`. The calling thread stays in the router's namespace.
 pub fn run(spec: Spec) -> anyhow::Result<()> {
     ns::enter(&spec.namespace("router")?)?;
-    // There are two threads, because the endpoint must answer while a verb starts a process.
+    // Use two threads, because the EC2 endpoint must keep responding while a command starts a process.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(serve(spec))
 }
@@ -75,19 +75,19 @@ async fn serve(spec: Spec) -> anyhow::Result<()> {
         imds,
         supervisor: Mutex::default(),
         cuts: Mutex::default(),
-        over: Notify::new(),
+        shutdown: Notify::new(),
     });
     daemon.filter().await?;
     tokio::spawn(follow_checks(daemon.clone()));
     tokio::spawn(follow_changes(daemon.ec2.clone()));
     loop {
         tokio::select! {
-            () = daemon.over.notified() => return Ok(()),
+            () = daemon.shutdown.notified() => return Ok(()),
             accepted = control.accept() => match accepted {
                 Ok((stream, _)) => {
                     let daemon = daemon.clone();
                     tokio::spawn(async move {
-                        if let Err(error) = daemon.converse(stream).await {
+                        if let Err(error) = daemon.serve_connection(stream).await {
                             eprintln!("control: {error:#}");
                         }
                     });
@@ -114,7 +114,7 @@ async fn follow_checks(daemon: Arc<Daemon>) {
     }
 }
 
-/// Passes each change of a route or an Elastic IP to the router when its lag is over.
+/// Applies each change of a route or an Elastic IP to the router once its lag has elapsed.
 async fn follow_changes(ec2: Arc<Ec2>) {
     loop {
         let (queued, next_ns) = {
@@ -133,31 +133,31 @@ async fn follow_changes(ec2: Arc<Ec2>) {
 }
 
 impl Daemon {
-    async fn converse(&self, stream: UnixStream) -> anyhow::Result<()> {
+    async fn serve_connection(&self, stream: UnixStream) -> anyhow::Result<()> {
         let (reader, mut writer) = stream.into_split();
-        let mut lines = BufReader::new(reader.take(LONGEST_REQUEST)).lines();
+        let mut lines = BufReader::new(reader.take(MAX_REQUEST_BYTES)).lines();
         while let Some(line) = lines.next_line().await? {
             let request: Request = match serde_json::from_str(&line) {
                 Ok(request) => request,
                 Err(error) => {
-                    writer.write_all(&print(&Reply::Error(format!("not a verb: {error}")))).await?;
+                    writer.write_all(&encode_reply(&Reply::Error(format!("not a verb: {error}")))).await?;
                     continue;
                 }
             };
             let last = matches!(request, Request::Shutdown);
-            let reply = match self.obey(request).await {
+            let reply = match self.handle_request(request).await {
                 Ok(value) => Reply::Ok(value),
                 Err(error) => Reply::Error(format!("{error:#}")),
             };
-            writer.write_all(&print(&reply)).await?;
+            writer.write_all(&encode_reply(&reply)).await?;
             if last {
-                self.over.notify_one();
+                self.shutdown.notify_one();
             }
         }
         Ok(())
     }
 
-    async fn obey(&self, request: Request) -> anyhow::Result<Value> {
+    async fn handle_request(&self, request: Request) -> anyhow::Result<Value> {
         match request {
             Request::Ping => Ok(json!("pong")),
             Request::Status => self.status().await,
@@ -315,13 +315,13 @@ impl Daemon {
         }
     }
 
-    /// vipd comes before HAProxy, so that a stop hands over while HAProxy still serves.
+    /// Returns the target's programs. vipd comes first, so that on `stop` it hands over while HAProxy still serves.
     fn programs(target: &Target) -> Vec<Program> {
         target.only.map_or_else(|| vec![Program::Vipd, Program::Haproxy], |only| vec![only])
     }
 
-    /// The target's running programs. It is an error if there are none, because a fault that hits nothing is a test's
-    /// mistake.
+    /// Returns the target's running programs. Fails if there are none, because a fault that hits nothing is a bug in
+    /// the test.
     async fn running(&self, target: &Target) -> anyhow::Result<Vec<Running>> {
         let supervisor = self.supervisor.lock().await;
         let mut found = Vec::new();
@@ -365,7 +365,7 @@ impl Daemon {
         Ok(json!({"members": members, "vipd": vipd}))
     }
 
-    /// Kills all at once: the signals are sent before the first wait.
+    /// Kills the target's programs simultaneously: all signals are sent before the first wait.
     async fn kill(&self, target: &Target) -> anyhow::Result<Value> {
         let mut all = match self.running(target).await {
             Ok(all) => all,
@@ -384,12 +384,12 @@ impl Daemon {
         Ok(json!(ends))
     }
 
-    async fn stop(&self, target: &Target, signal: Signal, patience: Duration) -> anyhow::Result<Value> {
+    async fn stop(&self, target: &Target, signal: Signal, timeout: Duration) -> anyhow::Result<Value> {
         let mut ends = Vec::new();
         for running in &mut self.running(target).await? {
             let began_ns = boot_ns();
             running.signal(signal)?;
-            let exit = running.ended(patience).await?;
+            let exit = running.wait_for_exit(timeout).await?;
             let ms = exit.at_boot_ns.saturating_sub(began_ns) / 1_000_000;
             ends.push(json!({"member": running.member, "process": running.program,
                 "exit_code": exit.code, "signal": exit.signal, "ms": ms, "at_boot_ns": began_ns}));
@@ -410,7 +410,7 @@ impl Daemon {
         Ok(ended)
     }
 
-    /// Makes the router drop exactly what it should.
+    /// Rebuilds the router's packet filter from the cuts and the source/dest checks.
     async fn filter(&self) -> anyhow::Result<Value> {
         let mut cuts = self.cuts.lock().await;
         let enis = self.ec2.state.lock().await.checked.clone();
@@ -432,7 +432,7 @@ impl Daemon {
         let eni = eni.map(|eni| self.eni_id(&eni)).transpose()?;
         let action = if eni.is_some() { "set-route" } else { "delete-route" };
         let call =
-            Call { destination: Some(destination.clone()), eni: eni.clone(), ..by_hand(action, &table) };
+            Call { destination: Some(destination.clone()), eni: eni.clone(), ..manual_call(action, &table) };
         let result = {
             let mut state = self.ec2.state.lock().await;
             match &eni {
@@ -453,7 +453,7 @@ impl Daemon {
         let zone = self.spec.zone(member)?;
         let private_ip = private_ip.unwrap_or(zone.ip);
         let (destination, eni) = (Some(private_ip.to_string()), Some(zone.eni.clone()));
-        let call = Call { destination, eni, ..by_hand("associate", allocation) };
+        let call = Call { destination, eni, ..manual_call("associate", allocation) };
         let result = async {
             let mut state = self.ec2.state.lock().await;
             let place = Place::new(state.eni(&zone.eni)?, Some(private_ip))?;
@@ -466,13 +466,13 @@ impl Daemon {
     }
 
     async fn disassociate(&self, allocation: &str) -> anyhow::Result<Value> {
-        let call = by_hand("disassociate", allocation);
+        let call = manual_call("disassociate", allocation);
         let result = self.ec2.state.lock().await.disassociate(allocation, boot_ns()).await;
         let at_boot_ns = self.log(call, result).await?;
         Ok(json!({"allocation": allocation, "at_boot_ns": at_boot_ns}))
     }
 
-    /// Adds a change by hand to the call log. Returns when the change was made, or why it was refused.
+    /// Adds a manual change to the call log. Returns the time of the change, or the refusal.
     async fn log(&self, mut call: Call, result: Result<(), Refusal>) -> Result<u64, Refusal> {
         let now_ns = boot_ns();
         call.executed_boot_ns = result.is_ok().then_some(now_ns);
@@ -483,7 +483,7 @@ impl Daemon {
         result.map(|()| now_ns)
     }
 
-    /// The ENI that `eni-0a`, `az-a` or `a` names. An unknown ENI is passed on, so that EC2 refuses it.
+    /// Resolves `eni-0a`, `az-a` or `a` to an ENI id. An unknown ENI id is returned unchanged, so that EC2 refuses it.
     fn eni_id(&self, name: &str) -> anyhow::Result<String> {
         match self.spec.zone(name) {
             Ok(zone) => Ok(zone.eni.clone()),
@@ -511,8 +511,8 @@ impl Daemon {
     }
 }
 
-/// The log entry of a change by hand that begins now. `resource` is a route table or an allocation.
-fn by_hand(action: &str, resource: &str) -> Call {
+/// Returns the log entry for a manual change that begins now. `resource` is a route table or an allocation.
+fn manual_call(action: &str, resource: &str) -> Call {
     Call {
         received_boot_ns: boot_ns(),
         received_unix_ms: unix_ms(),
@@ -523,7 +523,7 @@ fn by_hand(action: &str, resource: &str) -> Call {
     }
 }
 
-fn print(reply: &Reply) -> Vec<u8> {
+fn encode_reply(reply: &Reply) -> Vec<u8> {
     let mut line =
         serde_json::to_vec(reply).unwrap_or_else(|_| br#"{"error":"the answer cannot be printed"}"#.to_vec());
     line.push(b'\n');

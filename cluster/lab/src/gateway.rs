@@ -45,7 +45,8 @@ impl Gateway {
     }
 }
 
-/// The chains come before and after `forward`, so cuts and the source/dest check see private addresses.
+/// Builds the ruleset. Inbound packets are translated before the `forward` hook and outbound ones after it, so cuts and
+/// the source/dest check see private addresses.
 fn ruleset(translations: &[Translation]) -> String {
     let (mut inbound, mut outbound) = (String::new(), String::new());
     for Translation { public_ip, private_ip } in translations {

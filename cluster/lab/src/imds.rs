@@ -1,4 +1,5 @@
-//! IMDSv2 (instance metadata with session tokens). The source address shows which instance asks.
+//! Emulates IMDSv2, the instance metadata service with session tokens. A request's source address identifies the
+//! instance.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ use crate::notice::Notice;
 use crate::spec::{ACCOUNT, Spec, VPC_CIDR, VPC_CIDR_V6, VPC_ID, Zone};
 
 /// How many tokens are kept. Each member needs a handful, and the oldest are dropped first.
-const MOST_TOKENS: usize = 1024;
+const MAX_TOKENS: usize = 1024;
 /// The role of every instance.
 const ROLE: &str = "vipd";
 const TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";
@@ -28,18 +29,18 @@ pub struct Imds {
     public_ips: watch::Receiver<PublicIps>,
     /// If this is off, every request gets 503. (`vip-lab cut MEMBER --from imds` makes the service unreachable.)
     pub on: AtomicBool,
-    /// If this is off, the role's path answers 404, as without an instance profile.
+    /// If this is off, the role's path returns 404, as on an instance without an instance profile.
     pub credentials: AtomicBool,
     /// How long the next credentials last.
     pub lifetime_s: AtomicU64,
     issued: std::sync::Mutex<Vec<Issued>>,
-    /// Each member's notice, and the time that it names.
+    /// Each member's notice, and the announced time of the interruption.
     notices: std::sync::Mutex<BTreeMap<String, (Notice, u64)>>,
     tokens: Mutex<VecDeque<Token>>,
     next: AtomicU64,
 }
 
-/// Credentials that a member has got.
+/// A record of credentials that were issued to a member.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct Issued {
     member: String,
@@ -54,7 +55,7 @@ struct Token {
 }
 
 impl Imds {
-    /// The service is on, and has credentials.
+    /// Creates a service that is switched on and has credentials.
     pub fn new(spec: Spec, public_ips: watch::Receiver<PublicIps>) -> Arc<Self> {
         Arc::new(Self {
             spec,
@@ -69,12 +70,12 @@ impl Imds {
         })
     }
 
-    /// The service. It needs `SocketAddr` as connect info.
+    /// Returns the service's router. It needs `ConnectInfo<SocketAddr>`.
     pub fn router(self: Arc<Self>) -> Router {
         Router::new().fallback(serve).with_state(self)
     }
 
-    /// The credentials that members have got so far, the oldest first.
+    /// Returns the credentials that were issued so far, the oldest first.
     pub fn issued(&self) -> Vec<Issued> {
         self.issued.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -88,7 +89,7 @@ impl Imds {
     fn notice(&self, zone: &Zone, path: &str) -> Option<String> {
         let notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
         let (notice, at) = notices.get(&zone.member).copied().unwrap_or_default();
-        notice.look(path, at)
+        notice.metadata(path, at)
     }
 
     async fn issue(&self, headers: &HeaderMap, source: SocketAddr) -> (StatusCode, String) {
@@ -102,7 +103,7 @@ impl Imds {
         }
         let text = format!("AQAEALab{:024x}==", self.next.fetch_add(1, Ordering::Relaxed));
         let mut tokens = self.tokens.lock().await;
-        if tokens.len() >= MOST_TOKENS {
+        if tokens.len() >= MAX_TOKENS {
             tokens.pop_front();
         }
         let ends_ns = boot_ns().saturating_add(ttl.saturating_mul(1_000_000_000));
@@ -110,7 +111,7 @@ impl Imds {
         (StatusCode::OK, text)
     }
 
-    async fn knows(&self, headers: &HeaderMap, source: SocketAddr) -> bool {
+    async fn has_valid_token(&self, headers: &HeaderMap, source: SocketAddr) -> bool {
         let Some(token) = headers.get(TOKEN).and_then(|v| v.to_str().ok()) else { return false };
         let now_ns = boot_ns();
         self.tokens
@@ -120,7 +121,7 @@ impl Imds {
             .any(|t| t.text == token && t.source == source.ip() && now_ns < t.ends_ns)
     }
 
-    fn look(&self, zone: &Zone, path: &str) -> Option<String> {
+    fn metadata(&self, zone: &Zone, path: &str) -> Option<String> {
         let interface = format!("network/interfaces/macs/{}/", zone.mac);
         let text = match path {
             "placement/region" => self.spec.region.clone(),
@@ -140,7 +141,7 @@ impl Imds {
             "network/interfaces/macs" | "network/interfaces/macs/" => format!("{}/", zone.mac),
             "iam/info" if self.credentials.load(Ordering::Relaxed) => {
                 let arn = format!("arn:{}:iam::{ACCOUNT}:instance-profile/{ROLE}", self.spec.partition());
-                serde_json::json!({"Code": "Success", "LastUpdated": now(0), "InstanceProfileArn": arn, "InstanceProfileId": "AIPALAB"}).to_string()
+                serde_json::json!({"Code": "Success", "LastUpdated": time_from_now(0), "InstanceProfileArn": arn, "InstanceProfileId": "AIPALAB"}).to_string()
             }
             "iam/security-credentials" | "iam/security-credentials/"
                 if self.credentials.load(Ordering::Relaxed) =>
@@ -152,9 +153,9 @@ impl Imds {
                 let issued = Issued { member: zone.member.clone(), at_boot_ns: boot_ns(), lifetime_s };
                 self.issued.lock().unwrap_or_else(PoisonError::into_inner).push(issued);
                 serde_json::json!({
-                    "Code": "Success", "LastUpdated": now(0), "Type": "AWS-HMAC",
+                    "Code": "Success", "LastUpdated": time_from_now(0), "Type": "AWS-HMAC",
                     "AccessKeyId": format!("ASIALAB{}", zone.letter.to_uppercase()),
-                    "SecretAccessKey": "lab-secret", "Token": "lab-session-token", "Expiration": now(lifetime_s),
+                    "SecretAccessKey": "lab-secret", "Token": "lab-session-token", "Expiration": time_from_now(lifetime_s),
                 })
                 .to_string()
             }
@@ -191,12 +192,12 @@ fn of_interface(zone: &Zone, public_ips: &PublicIps, key: &str) -> Option<String
     Some(text.into())
 }
 
-fn now(ahead_s: u64) -> String {
+fn time_from_now(ahead_s: u64) -> String {
     rfc3339(unix_ms() / 1_000 + ahead_s)
 }
 
-/// What IMDS answers an error with, whatever was asked.
-fn page(status: StatusCode) -> String {
+/// Returns the HTML page that IMDS sends with every error.
+fn error_page(status: StatusCode) -> String {
     let title = format!("{} - {}", status.as_u16(), status.canonical_reason().unwrap_or_default());
     format!(
         r#"<?xml version="1.0" encoding="iso-8859-1"?>
@@ -214,12 +215,12 @@ fn page(status: StatusCode) -> String {
     )
 }
 
-/// Answers a request. The answer with a token repeats its lifetime, because the SDKs refuse one without it.
+/// Handles a request. A response with a token repeats the TTL header, because the SDKs reject a token without it.
 async fn serve(imds: Shared<Arc<Imds>>, source: ConnectInfo<SocketAddr>, request: Request) -> Response {
     let ttl = request.headers().get(TTL).cloned();
     let token = request.method() == Method::PUT;
     let (status, text) = answer(imds, source, request).await;
-    let (kind, text) = if status.is_success() { ("text/plain", text) } else { ("text/html", page(status)) };
+    let (kind, text) = if status.is_success() { ("text/plain", text) } else { ("text/html", error_page(status)) };
     let mut response = (status, [(header::CONTENT_TYPE, kind)], text).into_response();
     if let Some(ttl) = ttl.filter(|_| token && response.status() == StatusCode::OK) {
         response.headers_mut().insert(TTL, ttl);
@@ -243,7 +244,7 @@ async fn answer(
     if request.method() != Method::GET {
         return (StatusCode::METHOD_NOT_ALLOWED, String::new());
     }
-    if !imds.knows(request.headers(), source).await {
+    if !imds.has_valid_token(request.headers(), source).await {
         return (StatusCode::UNAUTHORIZED, String::new());
     }
     if path == "/latest/dynamic/instance-identity/document" {
@@ -253,7 +254,7 @@ async fn answer(
     }
     match path
         .strip_prefix("/latest/meta-data/")
-        .and_then(|path| imds.look(zone, path).or_else(|| imds.notice(zone, path)))
+        .and_then(|path| imds.metadata(zone, path).or_else(|| imds.notice(zone, path)))
     {
         Some(text) => (StatusCode::OK, text),
         None => (StatusCode::NOT_FOUND, String::new()),
@@ -267,23 +268,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instance_in_china_is_told_so() {
+    fn metadata_reflects_a_china_region() {
         let mut spec = Spec::new("vip", Path::new("/run/x"), 3, 3).unwrap();
         spec.move_to("cn-north-1");
         let imds = Imds::new(spec, watch::channel(PublicIps::new()).1);
-        let said = |path: &str| imds.look(&imds.spec.zones[1], path).unwrap();
-        assert_eq!(said("placement/region"), "cn-north-1");
-        assert_eq!(said("placement/availability-zone"), "cn-north-1b");
-        assert_eq!(said("placement/availability-zone-id"), "cnn1-az2");
+        let read = |path: &str| imds.metadata(&imds.spec.zones[1], path).unwrap();
+        assert_eq!(read("placement/region"), "cn-north-1");
+        assert_eq!(read("placement/availability-zone"), "cn-north-1b");
+        assert_eq!(read("placement/availability-zone-id"), "cnn1-az2");
         assert_eq!(
-            (said("services/partition").as_str(), said("services/domain").as_str()),
+            (read("services/partition").as_str(), read("services/domain").as_str()),
             ("aws-cn", "amazonaws.com.cn")
         );
-        assert!(said("iam/info").contains("arn:aws-cn:iam::"));
+        assert!(read("iam/info").contains("arn:aws-cn:iam::"));
         let of_interface =
-            |key: &str| said(&format!("network/interfaces/macs/{}/{key}", imds.spec.zones[1].mac));
+            |key: &str| read(&format!("network/interfaces/macs/{}/{key}", imds.spec.zones[1].mac));
         assert_eq!(of_interface("vpc-ipv6-cidr-blocks"), VPC_CIDR_V6, "as DescribeRouteTables has it");
         assert!(of_interface("").lines().any(|key| key == "vpc-ipv6-cidr-blocks"));
-        assert!(page(StatusCode::NOT_FOUND).contains("<title>404 - Not Found</title>"));
+        assert!(error_page(StatusCode::NOT_FOUND).contains("<title>404 - Not Found</title>"));
     }
 }

@@ -10,18 +10,20 @@ use crate::lifecycle;
 use crate::spec::Spec;
 
 /// The exit code after SIGINT, as in shells.
-const INTERRUPTED: i32 = 130;
+const SIGINT_EXIT_CODE: i32 = 130;
 
-/// Takes the lab down after a signal and ends the process. If the lab is still coming up, it waits for that.
+/// Takes the lab down after a signal, and exits the process. If the lab is still starting, the handler waits until it
+/// is up.
 #[derive(Clone, Default)]
-pub struct Interrupted {
-    came: Arc<AtomicBool>,
-    /// Held while the lab comes up, because half a lab cannot be taken down.
+pub struct SignalHandler {
+    has_signal: Arc<AtomicBool>,
+    /// This lock is held while the lab starts, because a half-built lab cannot be taken down.
     coming_up: Arc<Mutex<()>>,
 }
 
-impl Interrupted {
-    /// Waits for signals. It has its own thread, because the main one may be waiting for a process.
+impl SignalHandler {
+    /// Starts a thread that waits for signals. The main thread cannot do that, because it may be blocked on a child
+    /// process.
     pub fn watch(&self, spec: &Spec) {
         let (name, dir, this) = (spec.name.clone(), spec.dir.clone(), self.clone());
         std::thread::spawn(move || {
@@ -36,26 +38,27 @@ impl Interrupted {
                 Ok::<_, std::io::Error>(())
             });
             if caught.is_ok() {
-                this.came.store(true, Ordering::SeqCst);
+                this.has_signal.store(true, Ordering::SeqCst);
                 eprintln!("\ninterrupted; taking the lab down");
                 let _guard = this.coming_up.lock();
                 for error in lifecycle::down(&name, &dir) {
                     eprintln!("vip-lab: {error:#}");
                 }
-                std::process::exit(INTERRUPTED);
+                std::process::exit(SIGINT_EXIT_CODE);
             }
         });
     }
 
-    /// Brings the lab up. A signal waits for that.
+    /// Starts the lab. The handler defers a signal until this has finished.
     pub fn up(&self, spec: &Spec, program: &Path) -> anyhow::Result<()> {
         let _coming_up = self.coming_up.lock();
         lifecycle::up(spec, program).map(drop)
     }
 
-    /// After a signal the main thread fails, because its lab is taken down. It must not report that.
-    pub fn leave_to_it(&self) {
-        while self.came.load(Ordering::SeqCst) {
+    /// Blocks the main thread for good if a signal has arrived. It would otherwise report the errors that the teardown
+    /// causes.
+    pub fn park_if_interrupted(&self) {
+        while self.has_signal.load(Ordering::SeqCst) {
             std::thread::park();
         }
     }

@@ -15,13 +15,13 @@ use crate::control::{Program, Request, Target, ask};
 use crate::spec::{EC2_ADDRESS, Spec, VIP_PORT};
 use crate::{conf, ns, tls, topology};
 
-/// Marks a directory as a lab's, so that no other one is ever emptied.
-const MARK: &str = ".vip-lab";
-/// How long the daemon and HAProxy may take to start. If they do not answer by then, they never will.
-const READY: Duration = Duration::from_secs(10);
+/// This file marks a lab's directory, so that the lab never empties any other directory.
+const MARKER_FILE: &str = ".vip-lab";
+/// How long the daemon and HAProxy may take to start.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Takes down what is left of a lab of this name, and brings up a new one. `program` is this executable, which also
-/// runs as the daemon.
+/// Takes down any earlier lab of this name, and starts a new one. `program` is the current executable, which also runs
+/// as the daemon.
 pub fn up(spec: &Spec, program: &Path) -> anyhow::Result<Value> {
     if spec.vipd.enabled && !spec.vipd.path.exists() {
         bail!(
@@ -35,7 +35,7 @@ pub fn up(spec: &Spec, program: &Path) -> anyhow::Result<Value> {
     }
     let result = build(spec, program);
     if result.is_err() {
-        // The first error is the one to show. The next `down` shows what cannot be taken down now.
+        // Report the original error, and ignore those of the cleanup. The next `down` reports anything that is left.
         let log = std::fs::read_to_string(spec.dir.join("lab.log")).unwrap_or_default();
         down(&spec.name, &spec.dir);
         return result.context(if log.is_empty() {
@@ -48,19 +48,20 @@ pub fn up(spec: &Spec, program: &Path) -> anyhow::Result<Value> {
 }
 
 fn build(spec: &Spec, program: &Path) -> anyhow::Result<Value> {
-    empty(&spec.dir)?;
+    prepare_dir(&spec.dir)?;
     for zone in &spec.zones {
         let dir = spec.member_dir(zone);
         std::fs::create_dir_all(&dir)?;
-        // Only `vipd-faults` (--vipd) reads this directory. It says what the fault points do.
+        // Only `vipd-faults` (see --vipd) reads this directory, which configures its fault points.
         std::fs::create_dir_all(dir.join("faults"))?;
         std::fs::write(dir.join("haproxy.cfg"), conf::haproxy(spec, zone))?;
         std::fs::write(dir.join("vipd.toml"), conf::vipd(spec, zone)?)?;
     }
-    // A lab without vipd may get one later (start). But if only the lab was built, there is no vipctl.
-    let may_come = spec.vipd.enabled || spec.vipd.path.with_file_name("vipctl").exists();
-    if may_come && !spec.is_insecure() {
-        issue(spec)?;
+    // Issue certificates even without vipd, because `start` may add it later. That needs vipctl, which is missing if
+    // only the lab was built.
+    let may_run_vipd = spec.vipd.enabled || spec.vipd.path.with_file_name("vipctl").exists();
+    if may_run_vipd && !spec.is_insecure() {
+        issue_certificates(spec)?;
     }
     if spec.vipd.ec2_tls {
         tls::make(&spec.dir, &EC2_ADDRESS.to_string())?;
@@ -76,8 +77,8 @@ fn build(spec: &Spec, program: &Path) -> anyhow::Result<Value> {
     ask(&spec.dir, &Request::Status)
 }
 
-/// Issues certificates for the members, an operator and a viewer, by the program that operators use.
-fn issue(spec: &Spec) -> anyhow::Result<()> {
+/// Issues certificates for the members, an operator and a viewer with `vipctl certs`, as an operator would.
+fn issue_certificates(spec: &Spec) -> anyhow::Result<()> {
     let vipctl = spec.vipd.path.with_file_name("vipctl");
     let certs = |arguments: &[&str], out: Option<&Path>| {
         let mut command = Command::new(&vipctl);
@@ -96,12 +97,12 @@ fn issue(spec: &Spec) -> anyhow::Result<()> {
         certs(&["issue", "member", &zone.member], Some(&spec.member_dir(zone)))?;
     }
     certs(&["issue", "operator", "lab"], None)?;
-    // An empty revocation list, so that the configurations can name it from the start.
+    // Create an empty revocation list, so that the configurations can name it from the start.
     certs(&["revoke"], None)?;
     certs(&["issue", "viewer", "lab"], None)
 }
 
-/// Writes the members' configurations again, with other `--set`s. The processes are left alone.
+/// Rewrites the members' configurations from `spec`. It neither reloads nor restarts the processes.
 pub fn reconfigure(spec: &Spec) -> anyhow::Result<()> {
     for zone in &spec.zones {
         std::fs::write(spec.member_dir(zone).join("vipd.toml"), conf::vipd(spec, zone)?)?;
@@ -109,9 +110,9 @@ pub fn reconfigure(spec: &Spec) -> anyhow::Result<()> {
     spec.save()
 }
 
-fn empty(dir: &Path) -> anyhow::Result<()> {
+fn prepare_dir(dir: &Path) -> anyhow::Result<()> {
     if dir.exists() {
-        let ours = dir.join(MARK).exists();
+        let ours = dir.join(MARKER_FILE).exists();
         if !ours && std::fs::read_dir(dir)?.next().is_some() {
             bail!("{} is not empty and no lab's directory; name another by --dir", dir.display());
         }
@@ -121,7 +122,7 @@ fn empty(dir: &Path) -> anyhow::Result<()> {
         }
     }
     std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
-    Ok(std::fs::write(dir.join(MARK), "")?)
+    Ok(std::fs::write(dir.join(MARKER_FILE), "")?)
 }
 
 fn start_daemon(spec: &Spec, program: &Path) -> anyhow::Result<()> {
@@ -129,10 +130,10 @@ fn start_daemon(spec: &Spec, program: &Path) -> anyhow::Result<()> {
     let mut command = Command::new(program);
     command.args(["--name", &spec.name, "--dir"]).arg(&spec.dir).arg("serve");
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    // The daemon has its own process group, because ^C at the terminal is for the verb and not for the lab.
+    // Give the daemon its own process group, so that ^C at the terminal stops only the command and not the lab.
     let mut child = command.process_group(0).spawn().context("cannot start the lab's daemon")?;
     std::fs::write(spec.dir.join("lab.pid"), format!("{}\n", child.id()))?;
-    until("the lab's daemon", || {
+    wait_until("the lab's daemon", || {
         if let Some(status) = child.try_wait()? {
             bail!("the lab's daemon ended: {status}");
         }
@@ -145,7 +146,7 @@ fn wait_for_haproxy(spec: &Spec) -> anyhow::Result<()> {
         let socket = spec.member_dir(zone).join("haproxy.sock");
         let address = std::net::SocketAddr::from((zone.ip, VIP_PORT));
         ns::within(&zone.ns, || {
-            until(&format!("HAProxy of {} (see haproxy.log)", zone.member), || {
+            wait_until(&format!("HAProxy of {} (see haproxy.log)", zone.member), || {
                 Ok(TcpStream::connect(address).is_ok() && UnixStream::connect(&socket).is_ok())
             })
         })?;
@@ -153,37 +154,39 @@ fn wait_for_haproxy(spec: &Spec) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks every few milliseconds, for at most `READY`.
-fn until(what: &str, mut ready: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+/// Polls `ready` every few milliseconds, for at most `START_TIMEOUT`.
+fn wait_until(what: &str, mut ready: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let start = Instant::now();
     while !ready()? {
-        if start.elapsed() > READY {
-            bail!("{what} is not ready after {} s", READY.as_secs());
+        if start.elapsed() > START_TIMEOUT {
+            bail!("{what} is not ready after {} s", START_TIMEOUT.as_secs());
         }
         std::thread::sleep(Duration::from_millis(5));
     }
     Ok(())
 }
 
-/// Ends the lab's processes and deletes its namespaces. Logs stay. It goes on after errors, and returns them all.
+/// Terminates the lab's processes and deletes its namespaces, but keeps the logs. Continues after errors, and returns
+/// them all.
 pub fn down(name: &str, dir: &Path) -> Vec<anyhow::Error> {
     let mut errors = Vec::new();
-    // The daemon knows its children. If it is gone, the namespaces show which processes are left.
+    // Let the daemon kill its children. If it is gone, the remaining processes are found through their namespaces
+    // below.
     let asked = dir.join("control.sock").exists() && ask(dir, &Request::Shutdown).is_ok();
     let namespaces = match namespaces(name) {
         Ok(list) => list,
         Err(error) => return vec![error],
     };
     let start = Instant::now();
-    // A daemon that was asked to end does so by itself. A second is long for that.
+    // Give the daemon a second to exit by itself, which is ample.
     while asked
         && start.elapsed() < Duration::from_secs(1)
-        && namespaces.iter().any(|ns| !others(ns).is_empty())
+        && namespaces.iter().any(|ns| !other_processes(ns).is_empty())
     {
         std::thread::sleep(Duration::from_millis(5));
     }
     for ns in &namespaces {
-        if let Err(error) = clear(ns) {
+        if let Err(error) = kill_processes(ns) {
             errors.push(error);
         }
     }
@@ -192,7 +195,7 @@ pub fn down(name: &str, dir: &Path) -> Vec<anyhow::Error> {
             errors.push(error);
         }
     }
-    if dir.join(MARK).exists() {
+    if dir.join(MARKER_FILE).exists() {
         for file in ["lab.json", "lab.pid", "control.sock"] {
             let _ = std::fs::remove_file(dir.join(file));
         }
@@ -215,22 +218,22 @@ fn namespaces(name: &str) -> anyhow::Result<Vec<String>> {
     Ok(found)
 }
 
-/// Whether a lab can have a host of this name.
+/// Returns true if a lab can have a host of this name.
 fn is_host(name: &str) -> bool {
     let letter = name.strip_prefix("client-").unwrap_or(name);
     matches!(name, "router" | "client" | "internet") || matches!(letter.as_bytes(), [b'a'..=b'h'])
 }
 
-fn others(ns: &str) -> Vec<i32> {
+fn other_processes(ns: &str) -> Vec<i32> {
     let own = i32::try_from(std::process::id()).unwrap_or(0);
     ns::processes(ns).into_iter().filter(|pid| *pid != own).collect()
 }
 
 /// Sends SIGKILL until no process is left, because a dying one may have just started another.
-fn clear(ns: &str) -> anyhow::Result<()> {
+fn kill_processes(ns: &str) -> anyhow::Result<()> {
     let start = Instant::now();
     loop {
-        let left = others(ns);
+        let left = other_processes(ns);
         if left.is_empty() {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! `vip-lab`: the verbs of the lab.
+//! The `vip-lab` program, which runs the lab's commands.
 
 mod cli;
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Parser;
-use cli::{Chaos, Cli, Direction, Ec2, From, Load, SecurityGroups, Switch, Up, Verb, Which, Whom};
+use cli::{Chaos, Cli, Direction, Ec2, From, Load, SecurityGroups, Switch, Up, Verb, CallFilter, TargetArgs};
 use serde_json::{Value, json};
 use vip_lab::control::{Request, Target, ask};
 use vip_lab::ec2::faults::{Effect, Rule};
@@ -99,14 +99,14 @@ fn absolute(dir: PathBuf) -> anyhow::Result<PathBuf> {
 fn print(value: &Value) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
     match writeln!(out, "{value:#}") {
-        // The reader (head, grep -q) has seen enough.
+        // A broken pipe is no error: the reader, such as `head` or `grep -q`, has exited early.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
         other => Ok(other.map(|()| ExitCode::SUCCESS)?),
     }
 }
 
-/// A program in the same directory as this one.
-fn beside(name: &str) -> anyhow::Result<PathBuf> {
+/// Returns the path of a program in the same directory as this one.
+fn sibling_program(name: &str) -> anyhow::Result<PathBuf> {
     let exe = std::env::current_exe()?;
     Ok(exe.with_file_name(name))
 }
@@ -147,7 +147,7 @@ fn spec(name: &str, dir: &Path, up: Up) -> anyhow::Result<Spec> {
     }
     let path = match up.vipd {
         Some(path) => absolute(path)?,
-        None => beside("vipd")?,
+        None => sibling_program("vipd")?,
     };
     spec.vipd = Vipd {
         enabled: !up.no_vipd,
@@ -169,10 +169,11 @@ fn spec(name: &str, dir: &Path, up: Up) -> anyhow::Result<Spec> {
 
 fn chaos(name: &str, dir: &Path, mut options: Chaos) -> anyhow::Result<ExitCode> {
     options.up.zone_clients = true;
-    // The long connections never end, so each shutdown would take the whole wait.
+    // Shorten the shutdown wait. The long connections never end, so each shutdown takes all of it.
     options.up.set.insert(0, "policy.shutdown_wait_s=10".into());
     let mut spec = spec(name, dir, options.up)?;
-    // Otherwise openraft's preallocated queues would become resident over hours, which looks like a leak.
+    // Make all allocations resident at once. Otherwise openraft's preallocated queues would become resident over hours,
+    // which looks like a leak.
     spec.vipd.touches_allocations = true;
     let owner = options.owner.map(|owner| spec.zone(&owner).map(|zone| zone.member.clone())).transpose()?;
     let plan = chaos::Plan {
@@ -245,7 +246,7 @@ fn security_groups_command(spec: &Spec, command: SecurityGroups) -> anyhow::Resu
     }
 }
 
-fn target(whom: Whom) -> Target {
+fn target(whom: TargetArgs) -> Target {
     Target { member: whom.member, only: whom.only }
 }
 
@@ -271,7 +272,7 @@ fn ways(direction: Direction) -> Vec<Way> {
     }
 }
 
-fn fault(effect: Effect, which: Which) -> Request {
+fn fault(effect: Effect, which: CallFilter) -> Request {
     let member = which.member.map(|m| if m.len() == 1 { format!("az-{m}") } else { m });
     Request::Fault(Rule {
         action: which.action,
@@ -295,7 +296,7 @@ fn ec2_request(ec2: Ec2) -> Request {
         Ec2::Late { ms, which } => fault(Effect::Late { ms }, which),
         Ec2::Lost { which } => fault(Effect::Lost, which),
         Ec2::Deny { action, member, table, because } => {
-            let which = Which { action: Some(action), table, member, times: None, dry_run: None };
+            let which = CallFilter { action: Some(action), table, member, times: None, dry_run: None };
             fault(Effect::Deny { because }, which)
         }
         Ec2::Garbage { what, which } => fault(Effect::Garbage { what }, which),

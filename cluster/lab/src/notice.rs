@@ -32,8 +32,9 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// The metadata at `path`, if it is one of the notices. `at` is when the instance leaves, in seconds since 1970.
-    pub fn look(self, path: &str, at: u64) -> Option<String> {
+    /// Returns the metadata at `path`, if that is the path of a notice. `at` is the announced time, in seconds since
+    /// 1970.
+    pub fn metadata(self, path: &str, at: u64) -> Option<String> {
         let event = |state| {
             json!([{"NotBefore": event_time(at), "NotAfter": event_time(at + 7_200), "Code": "system-reboot",
                 "Description": "scheduled reboot", "EventId": "instance-event-0a", "State": state}])
@@ -52,7 +53,7 @@ impl Notice {
     }
 }
 
-/// `2 Jan 2027 09:00:43 GMT`
+/// Formats a time as scheduled events do: `2 Jan 2027 09:00:43 GMT`.
 fn event_time(unix_seconds: u64) -> String {
     let text = rfc3339(unix_seconds);
     let month = text[5..7].parse::<usize>().unwrap_or(1) - 1;
@@ -63,7 +64,7 @@ fn event_time(unix_seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn an_event_has_a_time_format_of_its_own() {
+    fn events_use_their_own_time_format() {
         assert_eq!(super::event_time(1_795_341_600), "22 Nov 2026 10:00:00 GMT");
         assert_eq!(super::event_time(0), "1 Jan 1970 00:00:00 GMT");
     }

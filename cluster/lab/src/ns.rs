@@ -1,7 +1,7 @@
 //! Creates and enters network namespaces, and finds the processes in them.
 //!
-//! A thread enters a namespace, not a process. Its child processes run there too. So `ip netns exec` is not
-//! needed, and a child's pid is its own.
+//! Only the calling thread enters a namespace, not the whole process, and its child processes inherit the namespace. So
+//! the lab does not need `ip netns exec` as a wrapper, and the pid of a child is that of the program itself.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -19,12 +19,12 @@ pub fn path(ns: &str) -> PathBuf {
     Path::new("/run/netns").join(ns)
 }
 
-/// Whether `ip netns add` has created it.
+/// Returns true if `ip netns add` has created the namespace.
 pub fn exists(ns: &str) -> bool {
     path(ns).exists()
 }
 
-/// Moves the calling thread into the namespace, for good.
+/// Moves the calling thread into the namespace permanently.
 pub fn enter(ns: &str) -> anyhow::Result<()> {
     let file =
         File::open(path(ns)).with_context(|| format!("no network namespace {ns} (vip-lab up makes it)"))?;
@@ -42,26 +42,26 @@ pub fn within<T: Send>(ns: &str, work: impl FnOnce() -> anyhow::Result<T> + Send
     }
 }
 
-/// Runs one `ip -batch` in this namespace, or in the current one.
+/// Runs `ip -batch` in the namespace `ns`, or in the current one if `ns` is `None`.
 pub fn ip(ns: Option<&str>, batch: &str) -> anyhow::Result<()> {
     let mut command = Command::new("ip");
     if let Some(ns) = ns {
         command.args(["-n", ns]);
     }
-    feed(command.args(["-batch", "-"]), batch)
+    run_with_input(command.args(["-batch", "-"]), batch)
 }
 
-/// The same for IPv6, because all rules of a batch are of one family.
+/// Runs `ip -6 -batch`. IPv6 needs its own batch, because all rules of a batch belong to one address family.
 pub fn ip_v6(ns: &str, batch: &str) -> anyhow::Result<()> {
-    feed(Command::new("ip").args(["-6", "-n", ns, "-batch", "-"]), batch)
+    run_with_input(Command::new("ip").args(["-6", "-n", ns, "-batch", "-"]), batch)
 }
 
-/// Applies a ruleset by one atomic `nft -f`, in the current thread's namespace.
+/// Applies a ruleset atomically with `nft -f`, in the current thread's namespace.
 pub fn nft(ruleset: &str) -> anyhow::Result<()> {
-    feed(Command::new("nft").args(["-f", "-"]), ruleset)
+    run_with_input(Command::new("nft").args(["-f", "-"]), ruleset)
 }
 
-/// What `nft list WHAT` prints in the current thread's namespace, as JSON.
+/// Returns the JSON output of `nft list WHAT` in the current thread's namespace.
 pub fn nft_list(what: &str) -> anyhow::Result<serde_json::Value> {
     let output = Command::new("nft").args(["--json", "list"]).args(what.split(' ')).output();
     let output = output.context("cannot run nft (cluster/setup.sh installs it)")?;
@@ -71,7 +71,7 @@ pub fn nft_list(what: &str) -> anyhow::Result<serde_json::Value> {
     serde_json::from_slice(&output.stdout).with_context(|| format!("nft list {what} printed no JSON"))
 }
 
-fn feed(command: &mut Command, input: &str) -> anyhow::Result<()> {
+fn run_with_input(command: &mut Command, input: &str) -> anyhow::Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
     let mut child = command
         .stdin(Stdio::piped())
@@ -98,12 +98,13 @@ pub fn sysctl(key: &str, value: &str) -> anyhow::Result<()> {
     std::fs::write(&path, value).with_context(|| format!("cannot set {} to {value}", path.display()))
 }
 
-/// Writes a file below `/sys`. `ip netns exec` mounts the one that shows this namespace's interfaces.
+/// Writes a file below `/sys`. This uses `ip netns exec`, which mounts a sysfs that shows the namespace's interfaces.
 pub fn sysfs(ns: &str, path: &str, value: impl Display) -> anyhow::Result<()> {
-    feed(Command::new("ip").args(["netns", "exec", ns, "tee", &format!("/sys/{path}")]), &value.to_string())
+    run_with_input(Command::new("ip").args(["netns", "exec", ns, "tee", &format!("/sys/{path}")]), &value.to_string())
 }
 
-/// Whether this process is root only in a user namespace. The machine's own namespace maps every user id.
+/// Returns true if this process runs in a user namespace. The test is that only the initial namespace maps every user
+/// id.
 pub fn is_in_user_namespace() -> bool {
     std::fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| !map.contains(&u32::MAX.to_string()))
 }

@@ -1,8 +1,8 @@
 //! Models security groups that track connections.
 //!
-//! AWS does not say what such a group does with a packet of a connection that it does not know, so the model has
-//! variants. Each member's interface has its own table of TCP connections, in the router. A packet of a known connection
-//! passes. Any other packet passes only if the variant admits it and the table has room, and its connection is then known.
+//! AWS does not document how such a group treats a packet of an unknown connection, so the model has variants. The
+//! router keeps a table of TCP connections for each member's interface. A packet of a known connection passes. Any
+//! other packet passes only if the variant admits it and the table has room. Its connection is then added to the table.
 //!
 //! The model covers the service's traffic: TCP with a VIP, or with HAProxy's port.
 
@@ -17,7 +17,7 @@ use crate::crossed::counter;
 use crate::ns;
 use crate::spec::{Spec, VIP_PORT, Zone};
 
-/// More connections than any test opens.
+/// The default capacity is more than any test needs.
 pub const DEFAULT_CAPACITY: u32 = 1_000_000;
 
 /// `add` comes first, because `delete` fails without the table.
@@ -47,7 +47,7 @@ pub struct Tracking {
     pub outbound: Admits,
     /// How many connections of each address family an interface tracks.
     pub capacity: u32,
-    /// An interface forgets a connection that has been idle for so many seconds. Closing a connection frees nothing.
+    /// An interface forgets a connection after this many idle seconds. Closing a connection does not free its entry.
     pub idle_timeout_s: Option<u32>,
 }
 
@@ -69,7 +69,8 @@ pub struct Dropped {
     pub outbound: u64,
 }
 
-/// Gives every member a group that tracks connections. The groups know no connection yet, not even the open ones.
+/// Gives every member a group that tracks connections. The groups start empty, so connections that are already open are
+/// unknown.
 pub fn track(spec: &Spec, tracking: Tracking) -> anyhow::Result<()> {
     ns::within(&spec.namespace("router")?, || ns::nft(&ruleset(spec, tracking)))
 }
@@ -79,7 +80,7 @@ pub fn untrack(spec: &Spec) -> anyhow::Result<()> {
     ns::within(&spec.namespace("router")?, || ns::nft(DELETE_TABLE))
 }
 
-/// What each member's group has dropped, by the member's name.
+/// Returns the number of packets that each member's group has dropped, by member name.
 pub fn dropped(spec: &Spec) -> anyhow::Result<BTreeMap<String, Dropped>> {
     let listed =
         ns::within(&spec.namespace("router")?, || ns::nft_list("counters table inet security_groups"))

@@ -1,7 +1,7 @@
-//! An HTTP server that is as patient as EC2's. It carries out a complete request even if its sender has hung up.
+//! An HTTP server that, like EC2, executes a complete request even if the client has already disconnected.
 //!
-//! If hyper reads a request together with the end of its connection, it drops the request, unless half-closed
-//! connections are allowed. axum's own `serve` has no option for that.
+//! hyper drops a request that it reads together with the end of the connection, unless half-closed connections are
+//! allowed. axum's own `serve` cannot allow them.
 
 use std::time::Duration;
 
@@ -13,25 +13,25 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// The pause after a connection that could not be accepted. There are no descriptors left then, and that passes.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// The pause after a failed accept. The cause is usually a temporary lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The default is plain HTTP, on connections that only the client closes.
 #[derive(Clone, Default)]
 pub struct Options {
     pub tls: Option<TlsAcceptor>,
-    /// How long a connection may be without a request.
+    /// The server closes a connection that has been idle for this long.
     pub idle_timeout: Option<Duration>,
 }
 
-/// Serves until it is dropped. Handlers find the caller's address as `ConnectInfo<SocketAddr>`.
+/// Serves until the future is dropped. Handlers get the client's address as `ConnectInfo<SocketAddr>`.
 pub async fn http(listener: TcpListener, options: Options, router: Router) {
     loop {
         let (stream, source) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 eprintln!("http: {error}");
-                tokio::time::sleep(AGAIN_AFTER).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
@@ -41,7 +41,7 @@ pub async fn http(listener: TcpListener, options: Options, router: Router) {
         tokio::spawn(async move {
             let mut http = http1::Builder::new();
             http.half_close(true).timer(TokioTimer::new()).header_read_timeout(idle_timeout);
-            // A broken connection concerns only the caller.
+            // Ignore the error, because a broken connection affects only its client.
             let _ = match tls {
                 None => http.serve_connection(TokioIo::new(stream), service).await,
                 Some(tls) => match tls.accept(stream).await {
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_idle_connection_is_closed_after_its_answer() {
+    async fn an_idle_connection_is_closed() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nHost: ec2\r\n\r\n").await.unwrap();
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_arrived_whole_is_carried_out_though_its_sender_has_hung_up() {
+    async fn a_complete_request_survives_a_disconnect() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         stream.write_all(b"POST / HTTP/1.1\r\nHost: ec2\r\nContent-Length: 5\r\n\r\nwhole").await.unwrap();

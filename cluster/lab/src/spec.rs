@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
-/// The first kernel routing table that stands for an EC2 route table.
+/// The number of the kernel routing table for the first EC2 route table.
 const FIRST_KERNEL_TABLE: u32 = 1001;
 /// The address of the EC2 endpoint, on the router's loopback.
 pub const EC2_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
@@ -21,24 +21,24 @@ pub const VIP_PORT: u16 = 8080;
 pub const PEER_PORT: u16 = 7400;
 /// The VPC's CIDR, routed locally in every route table.
 pub const VPC_CIDR: &str = "10.0.0.0/16";
-/// The VPC's IPv6 CIDR, likewise.
+/// The VPC's IPv6 CIDR, routed locally in every route table.
 pub const VPC_CIDR_V6: &str = "2001:db8:0:100::/56";
 /// The VPC's id.
 pub const VPC_ID: &str = "vpc-0lab";
 /// The account that owns everything.
 pub const ACCOUNT: &str = "123456789012";
-/// The region of the zones, unless another one is asked for.
+/// The default region.
 pub const REGION: &str = "eu-west-1";
-/// Where the router's HTTP proxy listens. It leads to EC2 and nowhere else.
+/// The port of the router's HTTP proxy, which forwards only to EC2.
 pub const PROXY_PORT: u16 = 3128;
-/// The interface of members and client, in their namespaces.
+/// The name of the network interface in each member's and client's namespace.
 pub const LINK: &str = "eth0";
-/// The MTU of the VPC's links, unless another one is asked for.
+/// The default MTU of the VPC's links.
 pub const MTU: u16 = 1500;
-/// The allocation that is not vipd's.
+/// The allocation id of an Elastic IP that vipd does not manage.
 pub const OTHER_ALLOCATION: &str = "eipalloc-0other";
-/// The most secondary addresses of an ENI: twice the most Elastic IPs.
-const MOST_SECONDARY_IPS: usize = 8;
+/// The maximum number of secondary addresses of an ENI: twice the maximum number of Elastic IPs.
+const MAX_SECONDARY_IPS: usize = 8;
 /// The number of `client`'s subnet. The members' subnets have the numbers 1 to 8.
 const CLIENT_SUBNET: u8 = 9;
 /// The number of `client-a`'s subnet. Those of the other zones' clients follow.
@@ -52,7 +52,7 @@ pub struct Spec {
     pub dir: PathBuf,
     /// vipd's cluster name.
     pub cluster: String,
-    /// `eu-west-1`.
+    /// The region, such as `eu-west-1`.
     pub region: String,
     /// The members. Each has a zone of its own, unless `share_zones` was called.
     pub zones: Vec<Zone>,
@@ -60,19 +60,20 @@ pub struct Spec {
     pub tables: Vec<Table>,
     /// The overlay addresses as CIDRs.
     pub vips: Vec<String>,
-    /// The ENI to which each table's VIP routes point at the start. Without it, there are no such routes.
+    /// The initial target of each table's VIP routes. With `None`, the tables start without such routes.
     pub initial_route: Option<String>,
     /// How vipd is run.
     pub vipd: Vipd,
     /// The HAProxy program.
     pub haproxy: PathBuf,
-    /// One client in each zone, or none. `client` exists in any case.
+    /// Either one client for each zone, or empty. The host `client` always exists, and is not listed here.
     #[serde(default)]
     pub zone_clients: Vec<Client>,
-    /// vipd's `vip.routing`. Without it, the key is left out.
+    /// The value of vipd's `vip.routing`. `None` omits the key.
     #[serde(default)]
     pub routing: Option<Routing>,
-    /// vipd's Elastic IPs. A lab that has some also has the host `internet`, and one more Elastic IP.
+    /// The Elastic IPs that vipd manages. If there are any, the lab also has the host `internet` and
+    /// [`OTHER_ALLOCATION`].
     #[serde(default)]
     pub elastic_ips: Vec<ElasticIp>,
     /// The MTU of the VPC's links.
@@ -82,9 +83,9 @@ pub struct Spec {
 /// An Elastic IP. It is not associated at the start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ElasticIp {
-    /// `eipalloc-01`.
+    /// The allocation id, such as `eipalloc-01`.
     pub allocation: String,
-    /// `203.0.113.10`.
+    /// The public address, such as `203.0.113.10`.
     pub public_ip: Ipv4Addr,
 }
 
@@ -101,25 +102,25 @@ pub enum Routing {
 /// A client in the VPC, with a subnet of its own.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Client {
-    /// `client` or `client-a`.
+    /// The host's name, such as `client` or `client-a`.
     pub name: String,
     /// The member in the client's zone: `az-a`.
     pub member: String,
-    /// `vip-client-a`.
+    /// The network namespace, such as `vip-client-a`.
     pub ns: String,
     /// The router's end of the veth: `to-client-a`.
     pub port: String,
-    /// `subnet-0a-clients`.
+    /// The subnet's id, such as `subnet-0a-clients`.
     pub subnet: String,
-    /// `10.0.11.0/24`.
+    /// The subnet's CIDR, such as `10.0.11.0/24`.
     pub cidr: String,
-    /// `10.0.11.10`.
+    /// The client's address, such as `10.0.11.10`.
     pub ip: Ipv4Addr,
-    /// `10.0.11.1`.
+    /// The router's address in the subnet, such as `10.0.11.1`.
     pub gateway: Ipv4Addr,
-    /// `2001:db8:0:10b::10`.
+    /// The client's IPv6 address, such as `2001:db8:0:10b::10`.
     pub ip_v6: Ipv6Addr,
-    /// `2001:db8:0:10b::1`.
+    /// The router's IPv6 address in the subnet, such as `2001:db8:0:10b::1`.
     pub gateway_v6: Ipv6Addr,
     /// The MAC address of the client's `eth0`.
     pub mac: String,
@@ -128,31 +129,31 @@ pub struct Client {
 /// A zone with its subnet, member, instance and ENI.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Zone {
-    /// `az-a`.
+    /// The member's name, such as `az-a`.
     pub member: String,
-    /// `a`.
+    /// The member's short name, such as `a`.
     pub letter: String,
-    /// `eu-west-1a`.
+    /// The availability zone, such as `eu-west-1a`.
     pub zone: String,
-    /// `vip-a`.
+    /// The network namespace, such as `vip-a`.
     pub ns: String,
     /// The router's end of the veth: `to-a`.
     pub port: String,
-    /// `eni-0a`.
+    /// The ENI's id, such as `eni-0a`.
     pub eni: String,
-    /// `i-0a`.
+    /// The instance id, such as `i-0a`.
     pub instance: String,
-    /// `subnet-0a`.
+    /// The subnet's id, such as `subnet-0a`.
     pub subnet: String,
-    /// `10.0.1.0/24`.
+    /// The subnet's CIDR, such as `10.0.1.0/24`.
     pub cidr: String,
-    /// `10.0.1.10`.
+    /// The member's primary address, such as `10.0.1.10`.
     pub ip: Ipv4Addr,
-    /// `10.0.1.1`.
+    /// The router's address in the subnet, such as `10.0.1.1`.
     pub gateway: Ipv4Addr,
-    /// `2001:db8:0:101::10`.
+    /// The member's IPv6 address, such as `2001:db8:0:101::10`.
     pub ip_v6: Ipv6Addr,
-    /// `2001:db8:0:101::1`.
+    /// The router's IPv6 address in the subnet, such as `2001:db8:0:101::1`.
     pub gateway_v6: Ipv6Addr,
     /// The MAC address of the member's `eth0`.
     pub mac: String,
@@ -164,13 +165,13 @@ pub struct Zone {
 /// An EC2 route table and the kernel table that follows it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Table {
-    /// `rtb-0a`.
+    /// The route table's id, such as `rtb-0a`.
     pub id: String,
     /// Number of the kernel's table in the router.
     pub kernel: u32,
     /// Router ports whose traffic uses this table.
     pub ports: Vec<String>,
-    /// Subnets associated with it.
+    /// The subnets that are associated with this table.
     pub subnets: Vec<String>,
 }
 
@@ -179,7 +180,7 @@ pub struct Table {
 pub struct Vipd {
     /// False with `--no-vipd`.
     pub enabled: bool,
-    /// The program.
+    /// The path of the vipd binary.
     pub path: PathBuf,
     /// `[raft] profile`.
     pub profile: Option<String>,
@@ -187,20 +188,20 @@ pub struct Vipd {
     pub heartbeat_ms: Option<u64>,
     /// `[raft] election_ms`.
     pub election_ms: Option<(u64, u64)>,
-    /// Whether the lab's EC2 speaks HTTPS.
+    /// Whether the lab's EC2 uses HTTPS.
     #[serde(default)]
     pub ec2_tls: bool,
-    /// After how long the lab's EC2 closes an idle connection. By default it never does.
+    /// The lab's EC2 closes a connection that has been idle for this long. By default it never does.
     pub ec2_idle_timeout: Option<Duration>,
-    /// `[aws] endpoint_url` in place of the lab's own.
+    /// An `[aws] endpoint_url` that overrides the lab's endpoint.
     pub endpoint_url: Option<String>,
-    /// `[aws] eni` by member, in place of IMDS.
+    /// The `[aws] eni` of each listed member, which overrides the ENI from IMDS.
     pub enis: Vec<(String, String)>,
-    /// `[aws] route_tables` in place of the lab's.
+    /// The `[aws] route_tables` to use instead of the lab's tables, unless this is empty.
     pub route_tables: Vec<String>,
-    /// `[MEMBER:]section.key=value`.
+    /// Further settings, each as `[MEMBER:]section.key=value`.
     pub sets: Vec<String>,
-    /// HTTP_PROXY and HTTPS_PROXY in its environment.
+    /// The value of HTTP_PROXY and HTTPS_PROXY in vipd's environment.
     pub proxy: Option<String>,
     /// Whether glibc's `malloc` writes to each allocation at once, so that unused capacity is resident too.
     #[serde(default)]
@@ -262,7 +263,8 @@ impl Spec {
         })
     }
 
-    /// Keeps only the first `count` zones. The further members go round them, so with three zones az-d is in az-a's.
+    /// Keeps only the first `count` zones, and distributes the other members over them round-robin. With three zones,
+    /// az-d shares az-a's zone.
     pub fn share_zones(&mut self, count: usize) -> anyhow::Result<()> {
         if !(1..=self.zones.len()).contains(&count) {
             bail!("--zones must be 1 to {}, the number of members, not {count}", self.zones.len());
@@ -311,10 +313,10 @@ impl Spec {
         Ok(())
     }
 
-    /// Gives one member's ENI another number of secondary addresses (0 to 8). Call it after `set_elastic_ips`.
+    /// Overrides the number of secondary addresses (0 to 8) of one member's ENI. Call it after `set_elastic_ips`.
     pub fn set_secondary_ips(&mut self, member: &str, count: usize) -> anyhow::Result<()> {
-        if count > MOST_SECONDARY_IPS {
-            bail!("--secondary-ips must be 0 to {MOST_SECONDARY_IPS}, not {count}");
+        if count > MAX_SECONDARY_IPS {
+            bail!("--secondary-ips must be 0 to {MAX_SECONDARY_IPS}, not {count}");
         }
         let member = self.zone(member)?.member.clone();
         self.zones
@@ -324,7 +326,8 @@ impl Spec {
         Ok(())
     }
 
-    /// Removes the VIPs and their routes. vipd then gets no route tables, and every source/dest check starts on.
+    /// Removes the VIPs and their routes. vipd then gets no route tables, and every ENI starts with its source/dest
+    /// check on.
     pub fn remove_overlay(&mut self) {
         self.vips.clear();
         self.initial_route = None;
@@ -335,7 +338,7 @@ impl Spec {
         !self.elastic_ips.is_empty()
     }
 
-    /// Every Elastic IP of the account: vipd's, and one that is not vipd's.
+    /// Returns every Elastic IP of the account: those that vipd manages, and one that it does not.
     pub fn allocations(&self) -> Vec<ElasticIp> {
         let other =
             ElasticIp { allocation: OTHER_ALLOCATION.into(), public_ip: Ipv4Addr::new(203, 0, 113, 99) };
@@ -359,7 +362,7 @@ impl Spec {
     /// Writes `<dir>/lab.json`.
     pub fn save(&self) -> anyhow::Result<()> {
         let (path, new) = (self.dir.join("lab.json"), self.dir.join("lab.json.new"));
-        // Another command may read it at this moment.
+        // Replace the file atomically, because another command may be reading it.
         std::fs::write(&new, serde_json::to_vec_pretty(self)?)
             .and_then(|()| std::fs::rename(&new, &path))
             .with_context(|| format!("cannot write {}", path.display()))
@@ -413,7 +416,7 @@ impl Spec {
         self.vips.iter().any(|v| v.contains(':'))
     }
 
-    /// The socket on which the daemon accepts verbs.
+    /// The socket on which the daemon accepts commands.
     pub fn control_socket(&self) -> PathBuf {
         self.dir.join("control.sock")
     }
@@ -456,7 +459,7 @@ impl Spec {
         self.dir.join("pki")
     }
 
-    /// Whether the members use no TLS: `--set tls.insecure=true`.
+    /// Returns true if the members run without TLS (`--set tls.insecure=true`).
     pub fn is_insecure(&self) -> bool {
         self.vipd.sets.iter().any(|set| set.replace(' ', "") == "tls.insecure=true")
     }
@@ -532,7 +535,7 @@ impl Table {
     }
 }
 
-/// `/run/vip-lab/NAME`, or a directory in `$XDG_RUNTIME_DIR` if `/run` cannot be written.
+/// Returns `/run/vip-lab/NAME`, or a directory in `$XDG_RUNTIME_DIR` if `/run` is not writable.
 pub fn default_dir(name: &str) -> PathBuf {
     let run = Path::new("/run");
     if rustix::fs::access(run, rustix::fs::Access::WRITE_OK).is_ok() {
@@ -547,7 +550,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subnets_go_round_the_tables() {
+    fn subnets_get_tables_round_robin() {
         let spec = Spec::new("vip", Path::new("/run/x"), 3, 2).unwrap();
         assert_eq!(spec.tables[0].ports, ["to-client", "to-a", "to-c"]);
         assert_eq!(spec.tables[1].ports, ["to-b"]);

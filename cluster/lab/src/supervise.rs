@@ -19,20 +19,21 @@ use crate::ns;
 use crate::spec::{Spec, Zone};
 use crate::tls;
 
-/// How long a killed process may take to disappear. After that it hangs in a system call.
-const GONE_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a process may take to exit after SIGKILL, or to stop after SIGSTOP. A slower process is stuck in a system
+/// call.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A program that stalls stands still for the first time, runs for the second, and so on.
-const STALL: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(500));
+/// One cycle of a stall: how long the program is frozen, and how long it then runs.
+const STALL_CYCLE: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(500));
 
 /// How a process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Exit {
-    /// Null if a signal ended it.
+    /// The exit code. Null if a signal terminated the process.
     pub code: Option<i32>,
-    /// The signal.
+    /// The signal that terminated the process.
     pub signal: Option<i32>,
-    /// The CLOCK_BOOTTIME at which it ended.
+    /// The time of the exit, in CLOCK_BOOTTIME.
     pub at_boot_ns: u64,
 }
 
@@ -42,11 +43,11 @@ struct Process {
     exit: watch::Receiver<Option<Exit>>,
 }
 
-/// The last process of each program that was started.
+/// Tracks the latest process of each member's programs.
 #[derive(Default)]
 pub struct Supervisor {
     processes: BTreeMap<(String, Program), Process>,
-    /// The vipd of members that have another one than the lab's.
+    /// The vipd binary of each member that does not run the lab's default one.
     installed: BTreeMap<String, PathBuf>,
     /// The tasks that make programs stall.
     stalls: BTreeMap<(String, Program), JoinHandle<anyhow::Result<()>>>,
@@ -64,7 +65,7 @@ pub struct View {
     exit: Option<Exit>,
 }
 
-/// A running process. It can be signalled and waited for without holding the supervisor.
+/// A handle to a running process. It can signal and await the process without locking the supervisor.
 pub struct Running {
     pub member: String,
     pub program: Program,
@@ -74,7 +75,7 @@ pub struct Running {
 }
 
 impl Supervisor {
-    /// Starts a program unless it runs. Returns its pid.
+    /// Starts a program unless it is already running. Returns its pid.
     pub fn start(&mut self, spec: &Spec, zone: &Zone, program: Program) -> anyhow::Result<i32> {
         if let Some(running) = self.running(&zone.member, program) {
             return Ok(running.pid.as_raw_nonzero().get());
@@ -93,26 +94,26 @@ impl Supervisor {
         tokio::spawn(async move {
             let status = child.wait().await;
             let _ = std::fs::remove_file(file);
-            sender.send_replace(Some(end(status)));
+            sender.send_replace(Some(to_exit(status)));
         });
         let process = Process { pid, started_boot_ns: boot_ns(), exit };
         self.processes.insert((zone.member.clone(), program), process);
         Ok(raw)
     }
 
-    /// From its next start on, the member runs this vipd.
+    /// Sets the vipd binary that the member runs from its next start.
     pub fn install(&mut self, member: &str, vipd: PathBuf) {
         self.installed.insert(member.to_owned(), vipd);
     }
 
-    /// Freezes the process now, and again and again until it exits or [`end_stall`](Self::end_stall) is called.
+    /// Freezes the process now, and then repeatedly until it exits or [`end_stall`](Self::end_stall) is called.
     pub async fn stall(&mut self, mut running: Running) -> anyhow::Result<()> {
         self.end_stall(&running).await;
         running.freeze().await?;
         let key = (running.member.clone(), running.program);
         let repeat = async move {
-            for (pause, signal) in [(STALL.0, Signal::CONT), (STALL.1, Signal::STOP)].into_iter().cycle() {
-                if running.ended(pause).await.is_ok() {
+            for (pause, signal) in [(STALL_CYCLE.0, Signal::CONT), (STALL_CYCLE.1, Signal::STOP)].into_iter().cycle() {
+                if running.wait_for_exit(pause).await.is_ok() {
                     break;
                 }
                 running.signal(signal)?;
@@ -123,7 +124,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// The process may be left frozen.
+    /// Stops freezing the process repeatedly. The process may still be frozen afterwards.
     pub async fn end_stall(&mut self, running: &Running) {
         if let Some(task) = self.stalls.remove(&(running.member.clone(), running.program)) {
             task.abort();
@@ -131,7 +132,7 @@ impl Supervisor {
         }
     }
 
-    /// The process, if it has not ended.
+    /// Returns the process, unless it has exited.
     pub fn running(&self, member: &str, program: Program) -> Option<Running> {
         let process = self.processes.get(&(member.to_owned(), program))?;
         if process.exit.borrow().is_some() {
@@ -167,13 +168,13 @@ impl Running {
     }
 
     /// Waits until the process has exited.
-    pub async fn ended(&mut self, patience: Duration) -> anyhow::Result<Exit> {
-        let waited = tokio::time::timeout(patience, self.exit.wait_for(Option::is_some)).await;
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> anyhow::Result<Exit> {
+        let waited = tokio::time::timeout(timeout, self.exit.wait_for(Option::is_some)).await;
         match waited.map(|result| result.map(|exit| *exit)) {
             Ok(Ok(Some(exit))) => Ok(exit),
             Ok(_) => bail!("nobody waits for {:?} of {} any more", self.program, self.member),
             Err(_) => {
-                bail!("{:?} of {} still runs after {} ms", self.program, self.member, patience.as_millis())
+                bail!("{:?} of {} still runs after {} ms", self.program, self.member, timeout.as_millis())
             }
         }
     }
@@ -181,7 +182,7 @@ impl Running {
     /// Sends SIGKILL, and waits until the process is gone.
     pub async fn kill(&mut self) -> anyhow::Result<Exit> {
         self.signal(Signal::KILL)?;
-        self.ended(GONE_PATIENCE).await
+        self.wait_for_exit(SIGNAL_TIMEOUT).await
     }
 
     /// Sends SIGSTOP, and waits until the process has stopped.
@@ -189,7 +190,7 @@ impl Running {
         self.signal(Signal::STOP)?;
         let start = Instant::now();
         while !is_stopped(self.pid.as_raw_nonzero().get()) {
-            if start.elapsed() > GONE_PATIENCE {
+            if start.elapsed() > SIGNAL_TIMEOUT {
                 bail!("{:?} of {} does not stop", self.program, self.member);
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -206,7 +207,7 @@ fn pid_file(spec: &Spec, zone: &Zone, program: Program) -> PathBuf {
     spec.member_dir(zone).join(name)
 }
 
-fn end(status: std::io::Result<ExitStatus>) -> Exit {
+fn to_exit(status: std::io::Result<ExitStatus>) -> Exit {
     let at_boot_ns = boot_ns();
     match status {
         Ok(status) => Exit { code: status.code(), signal: status.signal(), at_boot_ns },
@@ -214,7 +215,7 @@ fn end(status: std::io::Result<ExitStatus>) -> Exit {
     }
 }
 
-/// The state letter comes after the last `)` of `/proc/PID/stat` (proc_pid_stat(5)).
+/// Returns true if the process is stopped. Its state follows the last `)` of `/proc/PID/stat` (proc_pid_stat(5)).
 fn is_stopped(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))
@@ -254,8 +255,8 @@ fn spawn(spec: &Spec, zone: &Zone, program: Program, path: &Path) -> anyhow::Res
     })
 }
 
-/// Keeps the host's AWS settings and proxies from a member, so that it has what its instance would have. A test may put
-/// an `aws.config` into the member's directory.
+/// Hides the host's AWS settings and proxies from a member, so that it sees only what a real instance would. A test may
+/// put an `aws.config` into the member's directory.
 fn isolate(command: &mut Command, dir: &Path) {
     for (key, _) in std::env::vars_os() {
         let name = key.to_string_lossy().to_ascii_lowercase();

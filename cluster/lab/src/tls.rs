@@ -9,7 +9,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// The path of the certificate. Members find it by `SSL_CERT_FILE`.
+/// The path of the certificate. Members find it through `SSL_CERT_FILE`.
 pub fn certificate(lab: &Path) -> PathBuf {
     lab.join("ec2.pem")
 }

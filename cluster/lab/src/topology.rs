@@ -32,10 +32,10 @@ pub fn create(spec: &Spec) -> anyhow::Result<()> {
     ns::ip(None, &batch)?;
     let router = spec.namespace("router")?;
     ns::within(&router, || {
-        quiet_sysctls()?;
+        disable_rp_filter_and_dad()?;
         ns::sysctl("ipv4/ip_forward", "1")?;
-        // By default the kernel sends one ICMP error a second to each target. Most connections to a missing route would
-        // time out instead.
+        // Disable the ICMP rate limit of one error a second per target. Otherwise most connections without a route
+        // would time out instead of failing at once.
         ns::sysctl("ipv4/icmp_ratelimit", "0")?;
         ns::sysctl("ipv6/conf/all/forwarding", "1")?;
         ns::sysctl("ipv6/icmp/ratelimit", "0")
@@ -43,14 +43,14 @@ pub fn create(spec: &Spec) -> anyhow::Result<()> {
     ns::ip(Some(&router), &router_batch(spec))?;
     ns::ip_v6(&router, &router_rules_v6(spec))?;
     for client in spec.clients() {
-        ns::within(&client.ns, client_sysctls)?;
+        ns::within(&client.ns, set_client_sysctls)?;
         ns::ip(
             Some(&client.ns),
             &host_batch([client.ip, client.gateway], [client.ip_v6, client.gateway_v6]),
         )?;
     }
     for zone in &spec.zones {
-        ns::within(&zone.ns, quiet_sysctls)?;
+        ns::within(&zone.ns, disable_rp_filter_and_dad)?;
         ns::ip(Some(&zone.ns), &host_batch([zone.ip, zone.gateway], [zone.ip_v6, zone.gateway_v6]))?;
         card::deliver_in_batches(&router, zone)?;
     }
@@ -60,7 +60,8 @@ pub fn create(spec: &Spec) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Connects the host `internet`, and routes the ENIs' secondary addresses. A member may have those on any interface.
+/// Connects the host `internet`, and routes each ENI's secondary addresses to its member, which may configure them on
+/// any interface.
 fn connect_internet(spec: &Spec, router: &str) -> anyhow::Result<()> {
     let internet = spec.namespace("internet")?;
     let (port, ip, router_ip) = (gateway::PORT, gateway::INTERNET_IP, gateway::ROUTER_IP);
@@ -74,25 +75,26 @@ fn connect_internet(spec: &Spec, router: &str) -> anyhow::Result<()> {
         }
     }
     ns::ip(Some(router), &batch)?;
-    ns::within(&internet, client_sysctls)?;
+    ns::within(&internet, set_client_sysctls)?;
     let batch = format!(
         "link set lo up\naddress add {ip}/24 dev {LINK}\nlink set {LINK} up\nroute add default via {router_ip}\n"
     );
     ns::ip(Some(&internet), &batch)
 }
 
-fn client_sysctls() -> anyhow::Result<()> {
-    quiet_sysctls()?;
+fn set_client_sysctls() -> anyhow::Result<()> {
+    disable_rp_filter_and_dad()?;
     // A client opens a connection every few milliseconds for minutes, and must not run out of ports.
     ns::sysctl("ipv4/ip_local_port_range", "1024 65535")?;
     ns::sysctl("ipv4/ip_local_reserved_ports", &format!("{}-{}", held::FIRST_PORT, held::LAST_PORT))
 }
 
-fn quiet_sysctls() -> anyhow::Result<()> {
+fn disable_rp_filter_and_dad() -> anyhow::Result<()> {
     for key in ["ipv4/conf/all/rp_filter", "ipv4/conf/default/rp_filter"] {
         ns::sysctl(key, "0")?;
     }
-    // Duplicate address detection would take a second or two for each address. The greatest of these values counts.
+    // Disable duplicate address detection, which takes a second or two for each address. The kernel uses the highest of
+    // these values, so all must be 0.
     for interface in ["all", "default", LINK] {
         ns::sysctl(&format!("ipv6/conf/{interface}/accept_dad"), "0")?;
     }
@@ -127,7 +129,7 @@ fn router_rules_v6(spec: &Spec) -> String {
     local.concat() + &associations(spec)
 }
 
-/// Says which table each packet uses. The commands are the same for IPv4 and IPv6.
+/// Returns the `ip` commands that select each packet's route table. They are the same for IPv4 and IPv6.
 fn associations(spec: &Spec) -> String {
     let mut b = String::new();
     for table in &spec.tables {
@@ -146,7 +148,7 @@ fn associations(spec: &Spec) -> String {
 
 /// Limits the size of packets to the client, or removes the limit if `mtu` is 0. Call it in the router's namespace.
 ///
-/// The limit is on a route. A smaller MTU on the link would silently drop the client's own large packets.
+/// The limit is set on a route, because a smaller MTU on the link would silently drop the client's own large packets.
 pub fn narrow(mtu: u16) -> anyhow::Result<()> {
     let limit = if mtu == 0 { String::new() } else { format!(" mtu lock {mtu}") };
     let client = ["10.0.9.10".to_owned(), subnet_v6(9, 0x10).to_string()];
@@ -174,7 +176,7 @@ pub enum Part {
     Client,
 }
 
-/// Which packets are dropped, seen from the member.
+/// The direction of the dropped packets, seen from the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Way {
@@ -187,13 +189,13 @@ pub enum Way {
 /// The packets that the router drops now.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Cuts {
-    /// For each member: what it is cut off from, in which direction, and how many of a hundred packets are dropped.
+    /// Each member's cuts: the part of the lab, the direction, and the percentage of packets to drop.
     pub cut: BTreeMap<String, BTreeSet<(Part, Way, u8)>>,
     /// Members whose ENI drops packets that are not from or to its own addresses (EC2's source/dest check).
     pub checked: BTreeSet<String>,
 }
 
-/// The router's whole ruleset. Applying it replaces the one before at once.
+/// Returns the router's whole ruleset. Applying it replaces the previous one atomically.
 pub fn ruleset(spec: &Spec, cuts: &Cuts) -> String {
     let (mut forward, mut input, mut output) = (String::new(), String::new(), String::new());
     let internet = spec.has_internet().then_some(gateway::PORT);
@@ -215,7 +217,7 @@ pub fn ruleset(spec: &Spec, cuts: &Cuts) -> String {
             .collect();
         let others = others.join(", ");
         for (part, way, percent) in cuts.cut.get(&zone.member).into_iter().flatten() {
-            // Each packet is dropped by chance, as netem would do it. nft needs no kernel module for that.
+            // Drop packets at random, like netem. Unlike netem, nft needs no further kernel module for that.
             let drop = if *percent >= 100 {
                 "drop".into()
             } else {
@@ -257,7 +259,7 @@ pub fn ruleset(spec: &Spec, cuts: &Cuts) -> String {
     )
 }
 
-/// What `iifname` or `oifname` is compared with, to match one of these ports. There must be at least one.
+/// Returns an operand for `iifname` or `oifname` that matches any of these ports. `ports` must not be empty.
 pub(crate) fn any_port<'a>(ports: impl IntoIterator<Item = &'a str>) -> String {
     let quoted: Vec<_> = ports.into_iter().map(|port| format!("\"{port}\"")).collect();
     any_of(&quoted)
@@ -278,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_zone_drops_both_ways() {
+    fn cuts_become_drop_rules() {
         let spec = Spec::new("vip", Path::new("/run/x"), 3, 3).unwrap();
         let mut cuts = Cuts::default();
         cuts.cut.insert(

@@ -9,20 +9,20 @@ use serde_json::Value;
 
 use crate::spec::Spec;
 
-/// Runs vipctl against any member that answers.
+/// Runs vipctl against the first member that responds.
 pub struct Vipctl {
-    /// It is in the same directory as vipd.
+    /// The vipctl binary, which is in the same directory as vipd.
     pub program: PathBuf,
     endpoints: Vec<String>,
 }
 
-/// vipctl does not understand its arguments.
+/// vipctl has rejected its arguments.
 #[derive(Debug, thiserror::Error)]
 #[error("vipctl is called wrongly: {0}")]
 pub struct Misuse(String);
 
 impl Vipctl {
-    /// Every member's socket is an endpoint.
+    /// Uses the sockets of all members as endpoints.
     pub fn new(spec: &Spec) -> Self {
         let socket = |zone| format!("unix:{}", spec.member_dir(zone).join("admin.sock").display());
         Self {
@@ -31,7 +31,8 @@ impl Vipctl {
         }
     }
 
-    /// Runs a verb and returns what it prints. vipctl has its own deadlines (`--timeout`, `--wait`).
+    /// Runs a command and returns its JSON output. This needs no timeout, because vipctl has its own (`--timeout`,
+    /// `--wait`).
     pub fn json(&self, verb: &[&str]) -> anyhow::Result<Value> {
         let mut command = Command::new(&self.program);
         for endpoint in &self.endpoints {
@@ -66,7 +67,7 @@ pub fn text<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or("-")
 }
 
-/// The time at which a swap of the call log was executed, and its term. `None` for other calls.
+/// Returns the execution time and the term of a route change in the call log. Returns `None` for any other call.
 pub fn swap(call: &Value) -> Option<(u64, u64)> {
     let swaps = matches!(text(call, "action"), "ReplaceRoute" | "CreateRoute");
     let real = call.get("dry_run").and_then(Value::as_bool) == Some(false);
@@ -74,7 +75,7 @@ pub fn swap(call: &Value) -> Option<(u64, u64)> {
     if swaps && real { Some((number("executed_boot_ns")?, number("term")?)) } else { None }
 }
 
-/// The part of `status` that they need.
+/// The fields of `vipctl status` that `demo` and `chaos` need.
 #[derive(Clone, Debug)]
 pub struct Status {
     pub term: u64,
@@ -96,7 +97,7 @@ pub struct Move {
 }
 
 impl Status {
-    /// Reads a status. Absent values are empty.
+    /// Parses a status. Missing fields get empty values.
     pub fn read(value: &Value) -> Self {
         let array = |path: &str| value.pointer(path).and_then(Value::as_array).cloned().unwrap_or_default();
         let routes = array("/vips")
@@ -114,17 +115,17 @@ impl Status {
         }
     }
 
-    /// Whether the last move led to the present owner, and has ended.
-    pub fn moved_here(&self) -> bool {
+    /// Returns true if the last move has finished, and led to the current owner.
+    pub fn has_finished_move(&self) -> bool {
         self.last_move.as_ref().is_some_and(|m| m.done && Some(&m.to) == self.owner.as_ref())
     }
 
-    /// Whether every route points at the owner, as EC2 shows it.
+    /// Returns true if vipd reports every route as in sync.
     pub fn routes_agree(&self) -> bool {
         !self.in_sync.is_empty() && self.in_sync.iter().all(|in_sync| *in_sync)
     }
 
-    /// Whether nothing is left to do.
+    /// Returns true if the group is steady, and every route is in sync.
     pub fn settled(&self) -> bool {
         self.state == "steady" && self.routes_agree()
     }
@@ -139,7 +140,7 @@ impl fmt::Display for Status {
 }
 
 impl Move {
-    /// `None` if it names no new owner.
+    /// Parses a move. Returns `None` if the move names no new owner.
     pub fn read(value: &Value) -> Option<Self> {
         let phases = value.get("phases_ms");
         let phase = |name: &'static str| Some((name, phases?.get(name)?.as_f64()?));
@@ -163,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_a_status() {
+    fn a_status_is_parsed() {
         let status = Status::read(
             &json!({"cluster":"edge","term":7,"leader":"az-b","owner":"az-b","state":"steady",
             "vips":[{"address":"192.168.77.10/32","owner":"az-b","routes":[
@@ -171,17 +172,17 @@ mod tests {
             "last_move":{"kind":"failover","from":"az-a","to":"az-b","term":7,"reason":"leader lost","at":"2026-11-22T10:00:00Z",
                 "total_ms":212,"phases_ms":{"detect":170,"elect":4,"claim":3,"address":null,"route":30,"verify":4}}}),
         );
-        assert!(status.settled() && status.moved_here());
+        assert!(status.settled() && status.has_finished_move());
         let made = status.last_move.unwrap();
         let names: Vec<_> = made.phases.iter().map(|(name, _)| *name).collect();
         assert_eq!(names, ["detect", "elect", "claim", "route", "verify"]);
         let nothing = Status::read(&json!({"state":"no-quorum","owner":null,"last_move":null}));
-        assert!(!nothing.settled() && !nothing.moved_here());
+        assert!(!nothing.settled() && !nothing.has_finished_move());
         assert_eq!(nothing.to_string(), "no-quorum, owner nobody, term 0");
     }
 
     #[test]
-    fn only_executed_swaps_count() {
+    fn only_executed_route_changes_count() {
         let call = |action: &str, dry: bool, at: Value| json!({"action":action,"dry_run":dry,"executed_boot_ns":at,"term":4});
         assert_eq!(swap(&call("ReplaceRoute", false, json!(9))), Some((9, 4)));
         assert_eq!(swap(&call("ReplaceRoute", true, json!(9))), None);

@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::control::{Request, ask};
 use crate::spec::Spec;
 
-/// How often the page is drawn. This is fast enough for the eye.
-const EVERY: Duration = Duration::from_millis(200);
+/// How often the screen is redrawn.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Draws the page until the process is interrupted or the lab is gone.
 pub fn run(spec: &Spec) -> anyhow::Result<()> {
@@ -19,11 +19,11 @@ pub fn run(spec: &Spec) -> anyhow::Result<()> {
         let status = ask(&spec.dir, &Request::Status)?;
         let routes = ask(&spec.dir, &Request::Routes)?;
         let mut out = std::io::stdout().lock();
-        // Moves the cursor home, then clears what is below.
+        // The escape codes move the cursor home, and clear the screen below it.
         write!(out, "{}{}", if screen { "\x1b[H\x1b[J" } else { "" }, page(spec, &status, &routes))?;
         out.flush()?;
         drop(out);
-        std::thread::sleep(EVERY);
+        std::thread::sleep(REDRAW_INTERVAL);
     }
 }
 

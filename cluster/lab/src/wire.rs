@@ -1,11 +1,13 @@
 //! Lets a packet take any number of hops through the members' tunnel.
 //!
-//! Newer kernels count in each packet's buffer how often a traffic filter has redirected it (`tc_depth`), and drop it at
-//! the fourth time. vipd redirects a packet once on each host. A real wire carries only the bytes, but the lab's hosts
-//! share a kernel and pass the buffer on, and the kernel's own copies keep the count too.
+//! Newer kernels count in each packet's buffer how often a traffic filter has redirected it (`tc_depth`), and drop the
+//! packet at the fourth redirect. vipd redirects a packet once on each host. A real wire carries only the bytes, and so
+//! resets the count. The lab's hosts share a kernel and pass the buffer on, and even the kernel's own copies keep the
+//! count.
 //!
-//! So the router hands a packet that it has just seen in the tunnel to the daemon, which sends the same bytes again. The
-//! first hop stays in the kernel, so that measurements of forwarding do not include the daemon.
+//! So when the router sees a packet in the tunnel for the second time, it passes the packet to the daemon, which sends
+//! the same bytes in a new buffer. The first hop stays in the kernel, so that measurements of forwarding do not include
+//! the daemon.
 
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::os::fd::OwnedFd;
@@ -27,7 +29,7 @@ const MAC: &str = "02:00:0a:00:00:03";
 const TABLE: u32 = 1000;
 /// The Ethernet types of IPv4 and IPv6, and the lengths of their headers in bits.
 const INNER_HEADERS: [(u16, u32); 2] = [(0x0800, 20 * 8), (0x86dd, 40 * 8)];
-/// How many bytes may wait while the daemon is not running.
+/// The size of the receive buffer, which holds packets while the daemon waits for the CPU.
 const BACKLOG: usize = 8 << 20;
 
 /// Starts copying, for as long as the process runs. Call it in the router's namespace.
@@ -44,7 +46,7 @@ pub fn install(spec: &Spec) -> anyhow::Result<()> {
     card::set_feature(DEVICE, "tx-checksum-ip-generic", false)?;
     let raw = |protocol| rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(protocol));
     let (receiver, sender) = (raw(ipproto::UDP)?, raw(ipproto::RAW)?);
-    // A user namespace may not exceed the machine's limit.
+    // Fall back to the capped option, because a user namespace may not exceed the machine's limit.
     sockopt::set_socket_recv_buffer_size_force(&receiver, BACKLOG)
         .or_else(|_| sockopt::set_socket_recv_buffer_size(&receiver, BACKLOG))?;
     // Without a socket on the port, the router would also answer each packet with an ICMP error.
@@ -58,8 +60,9 @@ pub fn install(spec: &Spec) -> anyhow::Result<()> {
     ns::nft(&ruleset(spec))
 }
 
-/// A packet is recognized by the first 16 bytes after its inner IP header, which no hop changes. The chain is the last
-/// one, so cuts and counters see every hop once. Fragments are new buffers anyway.
+/// Builds the ruleset. It recognizes a packet by the first 16 bytes after its inner IP header, which no hop changes.
+/// The chain runs last, so cuts and counters see every hop once. It skips fragments, because they get new buffers
+/// anyway.
 fn ruleset(spec: &Spec) -> String {
     let members = any_port(spec.zones.iter().map(|zone| zone.port.as_str()));
     let rules = INNER_HEADERS.map(|(ether_type, header)| {
@@ -78,7 +81,7 @@ fn ruleset(spec: &Spec) -> String {
     )
 }
 
-/// Sends each packet for a member again. Returns only if it cannot receive.
+/// Resends each packet that is addressed to a member. Returns only if receiving fails.
 fn copy(receiver: &OwnedFd, sender: &OwnedFd, members: &[Ipv4Addr]) -> Errno {
     let mut packet = vec![0; 1 << 16];
     loop {

@@ -1,4 +1,5 @@
-//! The lab's EC2 speaks as the published model of EC2's API says. The model comes with moto: ./cluster/setup.sh python3-venv moto
+//! Checks the lab's EC2 against the published model of EC2's API. The model comes with moto, which
+//! `./cluster/setup.sh python3-venv moto` installs.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -14,7 +15,7 @@ use vip_lab::ec2::state::netlink::Fib;
 use vip_lab::serve;
 use vip_lab::spec::Spec;
 
-/// One of each call that vipd or an operator makes; the last tables come in a second page.
+/// One example of each call that vipd or an operator makes. `MaxResults=5` forces a second page.
 const REQUESTS: &[&str] = &[
     "Action=DescribeRouteTables&MaxResults=5",
     "Action=DescribeRouteTables&Filter.1.Name=vpc-id&Filter.1.Value.1=vpc-0lab",
@@ -43,7 +44,7 @@ fn python() -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_and_answers_agree_with_the_published_model() {
+async fn the_api_matches_the_published_model() {
     let mut spec = Spec::new("vip", Path::new("/run/x"), 3, 12).unwrap();
     spec.add_zone_clients();
     spec.set_elastic_ips(2).unwrap();

@@ -1,4 +1,4 @@
-//! The clients of one episode: in every zone and on the internet, with short and with long connections.
+//! The clients of one episode. They run in every zone and on the internet, and use both short and long connections.
 
 use std::net::{IpAddr, SocketAddr};
 use std::thread::JoinHandle;
@@ -16,14 +16,14 @@ use crate::spec::{Spec, VIP_PORT};
 const NEW_CONNECTION_INTERVAL: Duration = Duration::from_millis(40);
 const HELD_CONNECTIONS: usize = 10;
 const HELD_REQUEST_INTERVAL: Duration = Duration::from_millis(500);
-/// No episode is longer, because each of its waits has a limit.
+/// The clients' maximum lifetime. No episode takes longer, because each of its waits has a limit.
 const LIFETIME: Duration = Duration::from_secs(600);
-/// A request has its result after this time, also if it fails.
+/// Every request has succeeded or failed within this time.
 const RESULT_DELAY_NS: u64 = 1_500_000_000;
-/// A client is served if all its requests of this time were answered.
+/// A client counts as served if all its requests in a window of this length succeeded.
 const SERVED_SPAN_NS: u64 = 1_500_000_000;
 
-/// One host that uses one address.
+/// The traffic from one host to one address.
 pub struct Client {
     name: String,
     address: Address,
@@ -34,12 +34,12 @@ pub struct Client {
     held: held::Clients,
 }
 
-/// What a client got in an episode.
+/// A client's results in one episode.
 pub struct Outcome {
     pub name: String,
     pub address: Address,
     pub short: Report,
-    /// The long connections that were reset or hung.
+    /// The number of long connections that were reset or hung.
     pub lost: usize,
 }
 
@@ -76,7 +76,7 @@ impl Client {
         Ok(Self { name, address, plan, samples, stop, thread, held })
     }
 
-    /// Fails unless the newest requests began after `since_ns`, and were all answered.
+    /// Checks that the latest finished requests began after `since_ns`, and all succeeded.
     pub fn is_served(&self, since_ns: u64) -> anyhow::Result<()> {
         let until_ns = boot_ns() - RESULT_DELAY_NS;
         let span = until_ns - SERVED_SPAN_NS..until_ns;

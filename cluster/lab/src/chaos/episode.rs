@@ -1,20 +1,22 @@
-//! What a seed does to the group, and what vipd promises clients meanwhile. Nothing here does IO.
+//! Draws an episode's faults from a seed, and decides what vipd promises clients during them. This module does no IO.
 
 use std::fmt;
 use std::time::Duration;
 
 use fastrand::Rng;
 
-/// The most faults that overlap.
+/// The maximum number of faults in one episode.
 const FAULTS_MAX: usize = 3;
-/// The longest failover that the README allows when troubles coincide.
+/// The longest acceptable failover when several faults overlap.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(50);
-/// The same for a single trouble: a closed port, late routes, and the time for which clients are watched.
-const PLAIN_RECOVERY_LIMIT: Duration = Duration::from_secs(20);
-/// An Elastic IP stays if its vipd is away for up to 30 seconds. The rest of an episode takes up to ten of them.
+/// The longest acceptable failover after a single fault. It covers a closed port, late routes, and the window in which
+/// clients must be served.
+const SINGLE_FAULT_RECOVERY_LIMIT: Duration = Duration::from_secs(20);
+/// The longest hold after which an Elastic IP is sure to stay. vipd tolerates a silent vipd on the Elastic IP's host
+/// for 30 s, and the rest of an episode takes up to 10 s.
 const ATTENDED_HOLD_MAX: Duration = Duration::from_secs(20);
 
-/// One kind of trouble.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     VipdKilled,
@@ -47,7 +49,7 @@ pub enum Address {
     Elastic,
 }
 
-/// What a fault takes hold of. Two faults of one episode never take the same part of one member.
+/// The part of a member that a fault affects. Two faults of one episode never affect the same part of the same member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Vipd,
@@ -81,7 +83,8 @@ impl Kind {
         Self::LateRoutes,
     ];
 
-    /// Whether the clients of `address` must not notice it. It leaves every HAProxy and every path of the clients alone.
+    /// Returns true if the clients of `address` must not notice this fault, because it affects neither an HAProxy nor
+    /// the clients' paths.
     pub fn is_harmless(self, address: Address) -> bool {
         match self {
             Self::SpotNotice | Self::Drain | Self::Transfer => address == Address::Overlay,
@@ -90,7 +93,7 @@ impl Kind {
         }
     }
 
-    /// Empty for a fault of EC2, which concerns every member.
+    /// Returns the affected parts of the member. A fault of EC2 has none, because it is not tied to one member.
     fn parts(self) -> &'static [Part] {
         match self {
             Self::VipdKilled | Self::VipdFrozen | Self::VipdStopped => &[Part::Vipd],
@@ -108,7 +111,7 @@ impl Kind {
         }
     }
 
-    fn takes_a_vote(self) -> bool {
+    fn costs_a_vote(self) -> bool {
         self.parts().contains(&Part::Vipd) || matches!(self, Self::ZoneCutOff | Self::CutFromMembers)
     }
 
@@ -116,7 +119,7 @@ impl Kind {
         matches!(self, Self::Ec2Throttles | Self::Ec2Fails | Self::Ec2Hangs)
     }
 
-    fn spoils_a_target(self) -> bool {
+    fn disqualifies_member(self) -> bool {
         !self.parts().is_empty() && !matches!(self, Self::SpotNotice | Self::Transfer)
     }
 }
@@ -125,11 +128,12 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub kind: Kind,
-    /// The member, counted from the owner at the start of the episode. So a replay does not depend on an election.
+    /// The member's position, counted from the episode's first owner (0). So a replay does not depend on who wins an
+    /// election.
     pub seat: usize,
-    /// When it begins, from the start of the episode.
+    /// The time from the start of the episode until the fault begins.
     pub at: Duration,
-    /// How long it lasts. `None` means until the clients have been judged.
+    /// The fault's duration. `None` marks a lasting fault, which stays until the clients have been checked.
     pub lasts: Option<Duration>,
 }
 
@@ -139,7 +143,7 @@ impl Fault {
         // Half of the faults hit the owner.
         let seat = if rng.bool() || kind == Kind::Transfer { 0 } else { rng.usize(1..members) };
         let at = Duration::from_millis(rng.u64(..3_000));
-        // An undrain needs a majority, so it waits until the other faults have ended.
+        // A drain never ends early, because the undrain needs a majority, which the other faults may have broken.
         let ends_early = rng.bool() && kind != Kind::Drain;
         Self { kind, seat, at, lasts: ends_early.then(|| Duration::from_millis(rng.u64(100..4_000))) }
     }
@@ -165,18 +169,19 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Faults that overlap. The group is steady before them, and has to be steady again afterwards.
+/// A set of overlapping faults. The group is steady before them, and must become steady again afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Episode {
-    /// In the order in which they begin.
+    /// The faults, sorted by their start.
     pub faults: Vec<Fault>,
-    /// The least time for which the lasting faults stay after the last change.
+    /// How long the lasting faults stay at least, after the last fault has begun or ended.
     pub hold: Duration,
     members: usize,
 }
 
 impl Episode {
-    /// An episode depends only on the arguments, so each one can be replayed alone. `members` must be at least 2.
+    /// Draws an episode. It depends only on the arguments, so it can be replayed on its own. `members` must be at least
+    /// 2.
     pub fn draw(seed: u64, number: u64, members: usize) -> Self {
         let mut rng = Rng::with_seed(Rng::with_seed(seed).u64(..) ^ number).fork();
         let mut kinds = Kind::ALL.to_vec();
@@ -196,14 +201,14 @@ impl Episode {
 
     pub fn is_harmless(&self, address: Address) -> bool {
         let is_unattended =
-            self.hold > ATTENDED_HOLD_MAX && self.lasting().any(|fault| fault.kind.takes_a_vote());
+            self.hold > ATTENDED_HOLD_MAX && self.lasting().any(|fault| fault.kind.costs_a_vote());
         self.faults.iter().all(|fault| fault.kind.is_harmless(address))
             && !(address == Address::Elastic && is_unattended)
     }
 
-    /// Whether no fault hits the owner or costs it the majority.
+    /// Returns true if no fault hits the owner, and the owner keeps its majority.
     pub fn spares_the_owner(&self) -> bool {
-        let lost_votes = self.faults.iter().filter(|fault| fault.kind.takes_a_vote()).count();
+        let lost_votes = self.faults.iter().filter(|fault| fault.kind.costs_a_vote()).count();
         lost_votes * 2 < self.members
             && self.faults.iter().all(|fault| fault.seat != 0 || fault.kind.parts().is_empty())
     }
@@ -212,33 +217,34 @@ impl Episode {
         self.faults.iter().filter(|fault| fault.lasts.is_none())
     }
 
-    /// Whether clients have to be served while the lasting faults are in force: there is a majority, EC2 works, and one
-    /// member has no fault.
+    /// Returns true if clients must be served despite the lasting faults. That requires a majority, a working EC2, and
+    /// a member that can take the clients.
     pub fn allows_service(&self) -> bool {
         let is_free_of = |seat, is_bad: fn(Kind) -> bool| {
             !self.lasting().any(|fault| fault.seat == seat && is_bad(fault.kind))
         };
-        let voters = (0..self.members).filter(|seat| is_free_of(*seat, Kind::takes_a_vote)).count();
-        let has_target = (0..self.members).any(|seat| is_free_of(seat, Kind::spoils_a_target));
-        let works_ec2 = !self.lasting().any(|fault| fault.kind.stops_ec2());
-        voters * 2 > self.members && has_target && works_ec2 && !self.hides_a_closed_port()
+        let voters = (0..self.members).filter(|seat| is_free_of(*seat, Kind::costs_a_vote)).count();
+        let has_target = (0..self.members).any(|seat| is_free_of(seat, Kind::disqualifies_member));
+        let ec2_works = !self.lasting().any(|fault| fault.kind.stops_ec2());
+        voters * 2 > self.members && has_target && ec2_works && !self.hides_a_closed_port()
     }
 
-    /// How long clients may wait once they can be served.
+    /// Returns how long vipd may take to restore service once that is possible.
     pub fn recovery_limit(&self) -> Duration {
-        let troubles =
-            self.faults.iter().filter(|fault| fault.kind.spoils_a_target() || fault.kind.stops_ec2());
-        if troubles.count() > 1 { RECOVERY_LIMIT } else { PLAIN_RECOVERY_LIMIT }
+        let disruptions =
+            self.faults.iter().filter(|fault| fault.kind.disqualifies_member() || fault.kind.stops_ec2());
+        if disruptions.count() > 1 { RECOVERY_LIMIT } else { SINGLE_FAULT_RECOVERY_LIMIT }
     }
 
     pub fn keeps_a_port_closed(&self) -> bool {
         self.lasting().any(|fault| fault.kind == Kind::PortClosed)
     }
 
-    /// A closed port is noticed only by two observers that reach it on another member (docs/HEALTH.md).
+    /// Returns true if another fault may keep vipd from detecting a closed port. Detection needs two observers that
+    /// reach the port on another member (docs/HEALTH.md).
     fn hides_a_closed_port(&self) -> bool {
         self.keeps_a_port_closed()
-            && self.faults.iter().filter(|fault| fault.kind.spoils_a_target()).count() > 1
+            && self.faults.iter().filter(|fault| fault.kind.disqualifies_member()).count() > 1
     }
 }
 
@@ -253,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_draws_every_kind_and_the_same_each_time() {
+    fn draws_are_repeatable_and_cover_every_kind() {
         let draw = |seed| (0..200).map(|number| Episode::draw(seed, number, 3)).collect::<Vec<_>>();
         assert!(draw(1) == draw(1) && draw(1) != draw(2));
         let faults: Vec<Fault> = draw(1).into_iter().flat_map(|episode| episode.faults).collect();
@@ -261,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn service_needs_a_majority_ec2_and_a_target() {
+    fn service_needs_majority_ec2_and_target() {
         use Kind::*;
         for (lasting, expected) in [
             (&[(HostCrashes, 0), (Ec2Slow, 0), (SpotNotice, 1)][..], true),

@@ -1,10 +1,10 @@
-//! Finds calls of a stale member in EC2's log.
+//! Checks EC2's call log for changes that a deposed owner has requested.
 
 use anyhow::{bail, ensure};
 
 use crate::ec2::calls::Call;
 
-/// The newest claim under which a member has asked for a change.
+/// Tracks the newest claim under which a member has requested a change.
 #[derive(Debug, Default)]
 pub struct Fence {
     newest: Option<Claim>,
@@ -19,8 +19,8 @@ struct Claim {
 }
 
 impl Fence {
-    /// Takes the calls in the order of their arrival. A claim belongs to one member, and no change follows one of a
-    /// newer claim.
+    /// Fails if the call requests a change under an older claim, or if two members use the same claim. Calls must be
+    /// passed in their order of arrival.
     pub fn check(&mut self, call: &Call) -> anyhow::Result<()> {
         if call.dry_run
             || !matches!(call.action.as_str(), "ReplaceRoute" | "CreateRoute" | "AssociateAddress")
@@ -53,7 +53,7 @@ mod tests {
     use crate::ec2::calls::Stamp;
 
     #[test]
-    fn an_older_claim_or_a_second_member_is_stale() {
+    fn stale_and_shared_claims_are_refused() {
         let call = |member: &str, term, epoch| Call {
             action: "ReplaceRoute".into(),
             member: Some(member.into()),

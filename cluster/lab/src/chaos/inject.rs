@@ -13,10 +13,10 @@ use crate::spec::{Spec, VIP_PORT};
 use crate::topology::{Part, Way};
 use crate::vipctl::{Misuse, Vipctl};
 
-/// vipd exits within 10 s of SIGTERM, and some more while its address lingers.
+/// vipd exits within 10 s of SIGTERM, plus the time for which it keeps its address.
 const STOP_WAIT_MS: u64 = 20_000;
 /// How long the majority may take to form after the other faults have ended.
-const UNDRAIN_PATIENCE: Duration = Duration::from_secs(30);
+const UNDRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const EVERYTHING: [Part; 4] = [Part::Members, Part::Ec2, Part::Imds, Part::Client];
 
 /// One change of the lab.
@@ -24,7 +24,7 @@ enum Step {
     Lab(Request),
     /// A ruleset for the member's own firewall.
     Firewall(String),
-    /// An operator's order, which the group may refuse while it has other faults.
+    /// A vipctl command. The group may refuse it during other faults.
     Order(Vec<String>),
     Undrain,
 }
@@ -38,14 +38,14 @@ pub struct Injection<'a> {
 
 impl Injection<'_> {
     pub fn begin(&self) -> anyhow::Result<()> {
-        self.steps().0.iter().try_for_each(|step| self.take(step))
+        self.steps().0.iter().try_for_each(|step| self.run_step(step))
     }
 
     pub fn end(&self) -> anyhow::Result<()> {
-        self.steps().1.iter().try_for_each(|step| self.take(step))
+        self.steps().1.iter().try_for_each(|step| self.run_step(step))
     }
 
-    /// The steps that begin the fault, and those that end it.
+    /// Returns the steps that begin the fault, and the steps that end it.
     fn steps(&self) -> (Vec<Step>, Vec<Step>) {
         let member = || self.member.to_owned();
         let only = |program| Target { member: member(), only: Some(program) };
@@ -112,7 +112,7 @@ impl Injection<'_> {
         }
     }
 
-    fn take(&self, step: &Step) -> anyhow::Result<()> {
+    fn run_step(&self, step: &Step) -> anyhow::Result<()> {
         let vipctl = Vipctl::new(self.spec);
         match step {
             Step::Lab(request @ (Request::Stop { .. } | Request::ShutDown { .. })) => {
@@ -130,7 +130,7 @@ impl Injection<'_> {
                 Ok(())
             }
             Step::Undrain => {
-                super::retry(UNDRAIN_PATIENCE, || vipctl.json(&["undrain", self.member]).map(drop))
+                super::retry(UNDRAIN_TIMEOUT, || vipctl.json(&["undrain", self.member]).map(drop))
             }
         }
     }

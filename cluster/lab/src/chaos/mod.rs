@@ -1,4 +1,4 @@
-//! `chaos` applies overlapping random faults to real processes, and judges by what clients get and by EC2's log.
+//! `chaos` injects overlapping random faults into real processes, and checks the clients' results and EC2's call log.
 //!
 //! A run is a series of episodes. In each one:
 //!
@@ -23,7 +23,7 @@ use serde_json::Value;
 use crate::clock::boot_ns;
 use crate::control::{Request, ask};
 use crate::ec2::calls::Call;
-use crate::interrupt::Interrupted;
+use crate::interrupt::SignalHandler;
 use crate::lifecycle;
 use crate::spec::{Spec, Zone};
 use crate::vipctl::{Status, Vipctl};
@@ -33,15 +33,15 @@ use fence::Fence;
 use inject::Injection;
 use usage::Usage;
 
-/// For about this long after a closed port, the same member backs off before it gives up its clients again
+/// After a member's port was closed, the member backs off for about this long before it gives up its clients again
 /// (docs/HEALTH.md).
 const PORT_BACKOFF_PERIOD: Duration = Duration::from_secs(300);
-/// How long the group may take to be steady again. A member that has failed twice waits for its tables.
+/// How long the group may take to become steady again. This covers the backoff after a member's second failure.
 const STEADY_LIMIT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Runs of at least this length begin with a warm-up, and are judged by their use of memory too.
+/// Runs of at least this length begin with a warm-up, and also check vipd's memory use.
 const LONG_RUN: Duration = Duration::from_secs(3_600);
-/// Enough to fill vipd's history of 256 moves, and to take two snapshots of the full history.
+/// This many moves fill vipd's history of 256 moves, and cause two snapshots of the full history.
 const WARM_UP_MOVES: u32 = 520;
 /// vipd accepts one transfer a second.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ pub struct Plan {
     pub first: u64,
     /// The member that is made the owner before the first episode.
     pub owner: Option<String>,
-    /// No episode begins after this time, but the first one always does.
+    /// No new episode begins after this time. The first episode always runs.
     pub lasting: Duration,
     /// Replaces each episode's own [`Episode::hold`].
     pub hold: Option<Duration>,
@@ -61,10 +61,10 @@ pub struct Plan {
 /// Returns `Ok(false)` if vipd has broken a promise. The lab is taken down in any case.
 pub fn run(spec: &Spec, program: &Path, plan: &Plan) -> anyhow::Result<bool> {
     ensure!(spec.zones.len() >= 3, "chaos needs three members or more, because fewer tolerate no fault");
-    let interrupted = Interrupted::default();
-    interrupted.watch(spec);
-    let is_good = interrupted.up(spec, program).and_then(|()| Run::new(spec).play(plan));
-    interrupted.leave_to_it();
+    let signals = SignalHandler::default();
+    signals.watch(spec);
+    let is_good = signals.up(spec, program).and_then(|()| Run::new(spec).play(plan));
+    signals.park_if_interrupted();
     for error in lifecycle::down(&spec.name, &spec.dir) {
         eprintln!("vip-lab: {error:#}");
     }
@@ -74,24 +74,25 @@ pub fn run(spec: &Spec, program: &Path, plan: &Plan) -> anyhow::Result<bool> {
 struct Run<'a> {
     spec: &'a Spec,
     vipctl: Vipctl,
-    /// The last member. Its vipd is frozen instead of terminated, so that leaks accumulate.
-    veteran: &'a Zone,
+    /// The last member, whose vipd runs throughout. Faults freeze it instead of terminating it, so that leaks
+    /// accumulate.
+    long_lived: &'a Zone,
     usage: Usage,
     fence: Fence,
     /// EC2's calls before this time have been checked.
     checked_ns: u64,
     port_closed_at: BTreeMap<String, Instant>,
-    /// In how many episodes clients had to be served during the faults.
+    /// The number of episodes in which clients had to be served during the faults.
     judged: u64,
 }
 
 impl<'a> Run<'a> {
     fn new(spec: &'a Spec) -> Self {
-        let (vipctl, veteran) = (Vipctl::new(spec), &spec.zones[spec.zones.len() - 1]);
+        let (vipctl, long_lived) = (Vipctl::new(spec), &spec.zones[spec.zones.len() - 1]);
         Self {
             spec,
             vipctl,
-            veteran,
+            long_lived,
             usage: Usage::default(),
             fence: Fence::default(),
             checked_ns: 0,
@@ -139,7 +140,7 @@ impl<'a> Run<'a> {
             self.judged,
             self.fence.changes
         );
-        Ok(self.judge_usage())
+        Ok(self.check_usage())
     }
 
     /// Moves the VIP until vipd's history and log have their full size, because their growth would look like a leak.
@@ -157,10 +158,10 @@ impl<'a> Run<'a> {
     }
 
     /// Prints the trend of each resource. Returns false if one grows.
-    fn judge_usage(&self) -> bool {
+    fn check_usage(&self) -> bool {
         let mut is_good = true;
         for trend in self.usage.trends() {
-            let ([first, second], member) = (trend.halves, &self.veteran.member);
+            let ([first, second], member) = (trend.halves, &self.long_lived.member);
             let verdict =
                 trend.is_flat.map_or("too short to judge", |flat| if flat { "flat" } else { "GROWS" });
             println!(
@@ -184,7 +185,7 @@ impl<'a> Run<'a> {
             episode.keeps_a_port_closed() && earlier.any(|at| at.elapsed() < PORT_BACKOFF_PERIOD);
         let is_service_due = spares_all_clients || (episode.allows_service() && !may_back_off);
         self.judged += u64::from(is_service_due);
-        let served = self.disturb(episode, owner, &clients, is_service_due);
+        let served = self.run_faults(episode, owner, &clients, is_service_due);
         // A stale call is reported first, because it may be the cause of an outage.
         self.check_calls().and(served)?;
         self.port_closed_at.extend(closed.into_iter().map(|member| (member, Instant::now())));
@@ -192,16 +193,17 @@ impl<'a> Run<'a> {
             .context("the group is not steady after the faults")?;
         let outcomes = scope(|scope| {
             let threads: Vec<_> = clients.into_iter().map(|client| scope.spawn(|| client.end())).collect();
-            threads.into_iter().map(joined).collect::<anyhow::Result<Vec<_>>>()
+            threads.into_iter().map(join_thread).collect::<anyhow::Result<Vec<_>>>()
         })?;
         self.check_calls()?;
-        judge(&outcomes, |address| spares_all_clients || episode.is_harmless(address))?;
-        self.usage.read(&self.spec.member_dir(self.veteran))?;
+        check_outcomes(&outcomes, |address| spares_all_clients || episode.is_harmless(address))?;
+        self.usage.read(&self.spec.member_dir(self.long_lived))?;
         Ok(next)
     }
 
-    /// Begins and ends the faults, and waits for service wherever it is due.
-    fn disturb(
+    /// Begins and ends the faults. Checks that clients are served afterwards, and also during the faults if
+    /// `is_service_due`.
+    fn run_faults(
         &self,
         episode: &Episode,
         owner: &str,
@@ -231,7 +233,7 @@ impl<'a> Run<'a> {
                     injection.end()
                 })
             };
-            episode.faults.iter().map(start).collect::<Vec<_>>().into_iter().try_for_each(joined)
+            episode.faults.iter().map(start).collect::<Vec<_>>().into_iter().try_for_each(join_thread)
         })?;
         let since_ns = boot_ns();
         sleep(episode.hold);
@@ -249,7 +251,7 @@ impl<'a> Run<'a> {
         let first = zones.iter().position(|zone| zone.member == owner).unwrap_or(0);
         let member = &zones[(first + fault.seat) % zones.len()].member;
         let kind = match fault.kind {
-            kind if *member != self.veteran.member => kind,
+            kind if *member != self.long_lived.member => kind,
             Kind::VipdKilled | Kind::VipdStopped => Kind::VipdFrozen,
             Kind::HostCrashes | Kind::HostShutsDown => Kind::ZoneCutOff,
             kind => kind,
@@ -257,7 +259,7 @@ impl<'a> Run<'a> {
         Injection { spec: self.spec, kind, member }
     }
 
-    /// Fails unless every member is in service, and packets go where EC2 says.
+    /// Returns the owner. Fails unless every member is in service, and every change in EC2 has taken effect.
     fn steady_owner(&self) -> anyhow::Result<String> {
         self.vipctl.json(&["in-service", "--all"])?;
         let status = Status::read(&self.vipctl.json(&["status"])?);
@@ -269,14 +271,14 @@ impl<'a> Run<'a> {
         status.owner.context("nobody owns the VIP")
     }
 
-    /// Whether the routing is single, and every route and Elastic IP leads to the same member.
+    /// Returns true if the routing is single, and every route and Elastic IP points to the owner.
     fn owner_has_all_clients(&self) -> anyhow::Result<bool> {
         let status = self.vipctl.json(&["status"])?;
         let routes = self.routes()?;
         Ok(status["routing"] == "single" && routes.iter().all(|route| route["member"] == status["owner"]))
     }
 
-    /// The routes and the Elastic IPs, as the lab's EC2 has them.
+    /// Returns the routes and the Elastic IPs from the lab's EC2.
     fn routes(&self) -> anyhow::Result<Vec<Value>> {
         let list =
             |request| anyhow::Ok(ask(&self.spec.dir, &request)?.as_array().cloned().unwrap_or_default());
@@ -293,8 +295,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Prints what the clients got, and fails if harmless faults have cost them anything.
-fn judge(outcomes: &[Outcome], are_harmless: impl Fn(Address) -> bool) -> anyhow::Result<()> {
+/// Prints the clients' results. Fails if a request failed or a connection was lost although the faults were harmless.
+fn check_outcomes(outcomes: &[Outcome], are_harmless: impl Fn(Address) -> bool) -> anyhow::Result<()> {
     let hurt: Vec<_> = outcomes.iter().filter(|one| one.short.failed + one.lost > 0).collect();
     if hurt.is_empty() {
         println!(
@@ -327,6 +329,6 @@ fn retry<T>(limit: Duration, attempt: impl Fn() -> anyhow::Result<T>) -> anyhow:
     }
 }
 
-fn joined<T>(thread: std::thread::ScopedJoinHandle<'_, anyhow::Result<T>>) -> anyhow::Result<T> {
+fn join_thread<T>(thread: std::thread::ScopedJoinHandle<'_, anyhow::Result<T>>) -> anyhow::Result<T> {
     thread.join().map_err(|_| anyhow!("a thread panicked"))?
 }

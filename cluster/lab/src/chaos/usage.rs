@@ -1,4 +1,4 @@
-//! The memory, descriptors and disk space of one vipd in the course of a run.
+//! Tracks the memory, file descriptors and disk space of one vipd during a run, to detect leaks.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-/// The medians of fewer readings depend too much on which faults were drawn.
+/// The minimum number of readings for a verdict. With fewer, the medians depend too much on which faults were drawn.
 const READINGS_MIN: usize = 60;
 const MEMORY: &str = "memory in KiB";
 /// Each resource, and by how much its median may rise from the first half of the run to the second.
@@ -14,7 +14,7 @@ const RESOURCES: [(&str, u64); 3] = [(MEMORY, 1_500), ("descriptors", 4), ("disk
 
 #[derive(Default)]
 pub struct Usage {
-    /// One after each episode, in the order of [`RESOURCES`].
+    /// One reading per episode. Its values are in the order of [`RESOURCES`].
     readings: Vec<[u64; 3]>,
     /// Whether vipd's history was full before the first reading. Otherwise memory is not judged.
     pub is_warmed_up: bool,
@@ -29,12 +29,12 @@ pub struct Trend {
 }
 
 impl Usage {
-    /// Reads the vipd of the member with this directory.
+    /// Takes a reading of the vipd that belongs to `member_dir`.
     pub fn read(&mut self, member_dir: &Path) -> anyhow::Result<()> {
         let pid = fs::read_to_string(member_dir.join("vipd.pid")).context("vipd has exited")?;
         let process = Path::new("/proc").join(pid.trim());
         let status = fs::read_to_string(process.join("status"))?;
-        // The program's own pages do not count. They are loaded when a fault first needs them, and cannot leak.
+        // Count only anonymous memory. The binary's pages are loaded when a fault first needs them, and cannot leak.
         let resident = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
         let memory = resident.context("vipd has exited")?.trim().parse()?;
         let descriptors = fs::read_dir(process.join("fd"))?.count() as u64;
@@ -58,7 +58,7 @@ fn median(mut values: Vec<u64>) -> u64 {
     values.get(values.len() / 2).copied().unwrap_or(0)
 }
 
-/// Files may disappear meanwhile.
+/// Returns the disk usage of `path`. Ignores errors, because files may disappear during the scan.
 fn disk_kib(path: &Path) -> u64 {
     let below: u64 =
         fs::read_dir(path).into_iter().flatten().flatten().map(|entry| disk_kib(&entry.path())).sum();
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leak_shows_only_in_a_long_run() {
+    fn only_long_runs_report_leaks() {
         let verdicts = |count, is_warmed_up| {
             let readings = (0..count).map(|n| [30_000 + n * 40, 40 + n / 8, 500 + n % 10 * 100]).collect();
             Usage { readings, is_warmed_up }.trends().map(|trend| trend.is_flat).collect::<Vec<_>>()

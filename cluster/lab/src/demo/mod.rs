@@ -1,4 +1,4 @@
-//! `demo` brings up a lab with traffic, makes three faults, and shows after each one what the client saw.
+//! `demo` starts a lab with traffic, injects three faults, and shows after each one what the client saw.
 
 mod paint;
 mod stage;
@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 
 use crate::clock::boot_ns;
 use crate::control::{Request, Target};
-use crate::interrupt::Interrupted;
+use crate::interrupt::SignalHandler;
 use crate::lifecycle;
 use crate::load::Report;
 use crate::spec::{Routing, Spec};
@@ -20,23 +20,23 @@ use crate::vipctl::{self, Move, Status};
 use paint::Paint;
 use stage::{Expect, Stage, Traffic};
 
-/// How long traffic runs before and after each fault. A connect that hangs is known after half a second.
-const QUIET: Duration = Duration::from_millis(1500);
+/// How long traffic runs before and after each fault. This covers the half second after which a connect times out.
+const OBSERVATION_TIME: Duration = Duration::from_millis(1500);
 /// The longest outage that the timings can cause, even on a slow machine.
 const LONGEST_OUTAGE_MS: f64 = 3_000.0;
 
 /// Runs the whole demo. Returns `Ok(false)` if a step did not do what it should. The lab is taken down in any case.
 pub fn run(spec: &Spec, program: &Path) -> anyhow::Result<bool> {
-    let interrupted = Interrupted::default();
-    interrupted.watch(spec);
+    let signals = SignalHandler::default();
+    signals.watch(spec);
     let paint = Paint::for_stdout();
     let result = match spec.routing {
-        Some(Routing::Zonal) => zonal::run(spec, program, paint, &interrupted),
+        Some(Routing::Zonal) => zonal::run(spec, program, paint, &signals),
         Some(Routing::Single) | None => {
-            Demo::start(spec, program, paint, &interrupted).and_then(|demo| demo.play())
+            Demo::start(spec, program, paint, &signals).and_then(|demo| demo.play())
         }
     };
-    interrupted.leave_to_it();
+    signals.park_if_interrupted();
     let errors = lifecycle::down(&spec.name, &spec.dir);
     for error in &errors {
         eprintln!("vip-lab: {error:#}");
@@ -69,10 +69,10 @@ impl<'a> Demo<'a> {
         spec: &'a Spec,
         program: &Path,
         paint: Paint,
-        interrupted: &Interrupted,
+        signals: &SignalHandler,
     ) -> anyhow::Result<Self> {
         let headline = "Three zones, one VIP: a new connection every 5 ms, and then things break.";
-        let stage = Stage::up(spec, program, paint, interrupted, headline)?;
+        let stage = Stage::up(spec, program, paint, signals, headline)?;
         let first = stage.wait("a first owner", |status| status.owner.is_some() && status.settled())?;
         for zone in &spec.zones {
             stage.line("zone", &format!("{}  {}  {}  {}", zone.zone, zone.member, zone.ip, zone.eni));
@@ -85,23 +85,23 @@ impl<'a> Demo<'a> {
 
     fn play(mut self) -> anyhow::Result<bool> {
         let since = boot_ns();
-        std::thread::sleep(QUIET);
+        std::thread::sleep(OBSERVATION_TIME);
         let owner = self.owner()?;
         self.stage.title(1, "the client asks the VIP");
-        self.calm(since, "steady", &owner)?;
+        self.check_undisturbed(since, "steady", &owner)?;
 
         self.stage.title(2, &format!("kill -9 of {owner}'s vipd and HAProxy"));
         let since = boot_ns();
-        self.stage.ask(&Request::Kill(self.whom(&owner)))?;
+        self.stage.ask(&Request::Kill(self.target(&owner)))?;
         let new = self.failover(since, "owner killed", &owner)?;
-        self.come_back(&owner, &new, "starts again", &Request::Start(self.whom(&owner)))?;
+        self.restore_member(&owner, &new, "starts again", &Request::Start(self.target(&owner)))?;
 
         let owner = new;
         self.stage.title(3, &format!("{owner}'s zone is cut off from the members, EC2 and the client"));
         let since = boot_ns();
         self.stage.cut_off(&owner)?;
         let new = self.failover(since, "zone cut off", &owner)?;
-        self.come_back(&owner, &new, "is connected again", &Request::Heal { member: owner.clone() })?;
+        self.restore_member(&owner, &new, "is connected again", &Request::Heal { member: owner.clone() })?;
 
         let owner = new;
         self.stage.title(4, &format!("vipctl transfer-leader, while {owner} owns the VIP"));
@@ -117,35 +117,35 @@ impl<'a> Demo<'a> {
         let status = self.stage.wait("the new owner", |status| {
             status.owner.as_deref() == Some(to.as_str()) && status.settled()
         })?;
-        std::thread::sleep(QUIET);
-        self.account(since, "leader transferred", owner, &status, Some(&made), Expect::NoFailedConnection)
+        std::thread::sleep(OBSERVATION_TIME);
+        self.check_move(since, "leader transferred", owner, &status, Some(&made), Expect::NoFailedConnection)
     }
 
-    /// Waits for another owner, and reports what the move cost.
+    /// Waits for a new owner, reports the outage, and returns that owner.
     fn failover(&mut self, since: u64, what: &str, old: &str) -> anyhow::Result<String> {
         let status = self.stage.wait("a new owner", |status| {
             status.owner.as_deref().is_some_and(|owner| owner != old)
-                && status.moved_here()
+                && status.has_finished_move()
                 && status.routes_agree()
         })?;
-        std::thread::sleep(QUIET);
+        std::thread::sleep(OBSERVATION_TIME);
         let last = status.last_move.clone();
-        self.account(since, what, old, &status, last.as_ref(), Expect::ShortOutage)?;
+        self.check_move(since, what, old, &status, last.as_ref(), Expect::ShortOutage)?;
         status.owner.context("the new owner is gone again")
     }
 
-    /// Brings a member back. That must change nothing.
-    fn come_back(&mut self, member: &str, owner: &str, how: &str, request: &Request) -> anyhow::Result<()> {
+    /// Restores a member, and checks that its return affects neither the client nor the owner.
+    fn restore_member(&mut self, member: &str, owner: &str, how: &str, request: &Request) -> anyhow::Result<()> {
         let since = boot_ns();
         self.stage.ask(request)?;
         self.stage.wait(&format!("{member} to be back"), |status| status.state == "steady")?;
-        std::thread::sleep(QUIET);
+        std::thread::sleep(OBSERVATION_TIME);
         self.stage.line("back", &format!("{member} {how}"));
-        self.calm(since, &format!("{member} {how}"), owner)
+        self.check_undisturbed(since, &format!("{member} {how}"), owner)
     }
 
     /// Checks that nothing happened: no request failed, and the owner is the same.
-    fn calm(&mut self, since: u64, what: &str, owner: &str) -> anyhow::Result<()> {
+    fn check_undisturbed(&mut self, since: u64, what: &str, owner: &str) -> anyhow::Result<()> {
         let report = self.traffic.report(since);
         let mut wrong = Vec::new();
         if report.failed > 0 {
@@ -167,7 +167,7 @@ impl<'a> Demo<'a> {
         Ok(())
     }
 
-    fn account(
+    fn check_move(
         &mut self,
         since: u64,
         what: &str,
@@ -185,9 +185,9 @@ impl<'a> Demo<'a> {
         if report.owners.last().map(|o| o.member.as_str()) != Some(owner.as_str()) {
             wrong.push(format!("the client is not served by {owner}"));
         }
-        let astray = self.astray(&owner)?;
-        if !astray.is_empty() {
-            wrong.push(format!("not on {owner}: {}", astray.join(", ")));
+        let misrouted = self.tables_not_on(&owner)?;
+        if !misrouted.is_empty() {
+            wrong.push(format!("not on {owner}: {}", misrouted.join(", ")));
         }
         match expect {
             Expect::ShortOutage if report.outage_ms > LONGEST_OUTAGE_MS => {
@@ -203,7 +203,7 @@ impl<'a> Demo<'a> {
         }
         self.stage.line("client", &self.stage.client(&report, expect));
         self.stage.line("owner", &self.ownership(status));
-        match self.fenced(since)? {
+        match self.check_terms(since)? {
             Ok(text) => self.stage.line("EC2", &text),
             Err(text) => wrong.push(text),
         }
@@ -222,8 +222,9 @@ impl<'a> Demo<'a> {
         Ok(())
     }
 
-    /// Checks the swaps since then. In the order in which EC2 executed them, their terms must never fall.
-    fn fenced(&self, since: u64) -> anyhow::Result<Result<String, String>> {
+    /// Checks that the terms of the route changes since `since` never decrease, in the order in which EC2 executed
+    /// them.
+    fn check_terms(&self, since: u64) -> anyhow::Result<Result<String, String>> {
         let calls = self.stage.ask(&Request::Calls { since_ns: since })?;
         let mut swaps: Vec<_> = calls.as_array().into_iter().flatten().filter_map(vipctl::swap).collect();
         swaps.sort_by_key(|(executed, _)| *executed);
@@ -236,8 +237,8 @@ impl<'a> Demo<'a> {
         Ok(Ok(format!("{} routes swapped, under term {under}", terms.len())))
     }
 
-    /// The tables whose VIP routes point elsewhere.
-    fn astray(&self, owner: &str) -> anyhow::Result<Vec<String>> {
+    /// Returns the tables whose VIP routes do not point to `owner`.
+    fn tables_not_on(&self, owner: &str) -> anyhow::Result<Vec<String>> {
         let routes = self.stage.ask(&Request::Routes)?;
         let list = routes.as_array().cloned().unwrap_or_default();
         if list.len() < self.stage.spec.tables.len() {
@@ -288,7 +289,7 @@ impl<'a> Demo<'a> {
         Status::read(&self.stage.vipctl.json(&["status"])?).owner.context("nobody owns the VIP")
     }
 
-    fn whom(&self, member: &str) -> Target {
+    fn target(&self, member: &str) -> Target {
         Target { member: member.into(), only: None }
     }
 }

@@ -1,4 +1,4 @@
-//! Colours for a terminal, and phases as a waterfall.
+//! Colours terminal output, and draws the phases of a move as a waterfall chart.
 
 use std::io::IsTerminal;
 
@@ -12,7 +12,7 @@ pub struct Paint {
 }
 
 impl Paint {
-    /// Colours on a terminal, unless NO_COLOR is set and not empty (https://no-color.org).
+    /// Enables colours if stdout is a terminal and NO_COLOR is unset or empty (https://no-color.org).
     pub fn for_stdout() -> Self {
         let forbidden = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self { colour: std::io::stdout().is_terminal() && !forbidden }
@@ -38,7 +38,7 @@ impl Paint {
         self.wrap("31", text)
     }
 
-    /// One line per phase. Each bar begins where the one before ends.
+    /// Draws one line per phase. Each bar begins where the previous one ends.
     pub fn waterfall(self, phases: &[(&'static str, f64)]) -> Vec<String> {
         let total: f64 = phases.iter().map(|(_, ms)| ms.max(0.0)).sum();
         let mut begun = 0.0;

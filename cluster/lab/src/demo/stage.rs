@@ -1,4 +1,4 @@
-//! What every demo needs: a running lab, clients, and a way to tell what happens.
+//! The parts that both demos share: a running lab, its clients, and the output.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,18 +9,18 @@ use tokio::sync::watch;
 
 use super::paint::Paint;
 use crate::control::{Request, ask};
-use crate::interrupt::Interrupted;
+use crate::interrupt::SignalHandler;
 use crate::load::{self, Plan, Report, Samples};
 use crate::spec::Spec;
 use crate::topology::{Part, Way};
 use crate::vipctl::{Status, Vipctl};
 
 /// How often the client opens a new connection.
-const EVERY: Duration = Duration::from_millis(5);
-/// How long the traffic may last. The demo takes less.
-const WHOLE: Duration = Duration::from_secs(110);
-/// How long a step may wait. A failover takes a fraction of a second, and a member that returns takes some seconds.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
+/// The traffic's maximum duration. The demo finishes earlier.
+const TRAFFIC_LIFETIME: Duration = Duration::from_secs(110);
+/// How long a step may wait. A failover takes a fraction of a second, and a member's return takes a few seconds.
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A running lab.
 pub struct Stage<'a> {
@@ -30,19 +30,19 @@ pub struct Stage<'a> {
     begun: Instant,
 }
 
-/// The requests of one client. They end when this is dropped.
+/// The traffic of one client. Dropping it stops the client.
 pub struct Traffic {
     plan: Plan,
     samples: Samples,
     _stop: watch::Sender<bool>,
 }
 
-/// Which failures are acceptable in a step.
+/// The failures that a step tolerates.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Expect {
-    /// An outage, if it is short.
+    /// A short outage is acceptable.
     ShortOutage,
-    /// No failed new connection. An open one may break if an immediate second try succeeds.
+    /// No new connection may fail. An open connection may break if the immediate retry succeeds.
     NoFailedConnection,
 }
 
@@ -52,7 +52,7 @@ impl<'a> Stage<'a> {
         spec: &'a Spec,
         program: &Path,
         paint: Paint,
-        interrupted: &Interrupted,
+        signals: &SignalHandler,
         headline: &str,
     ) -> anyhow::Result<Self> {
         let begun = Instant::now();
@@ -62,7 +62,7 @@ impl<'a> Stage<'a> {
         }
         println!("{}", paint.bold(headline));
         println!();
-        interrupted.up(spec, program)?;
+        signals.up(spec, program)?;
         Ok(Self { spec, paint, vipctl, begun })
     }
 
@@ -83,7 +83,7 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    /// Asks for the group's status until it is as wanted.
+    /// Polls the group's status until it satisfies `wanted`.
     pub fn wait(&self, what: &str, wanted: impl Fn(&Status) -> bool) -> anyhow::Result<Status> {
         let begun = Instant::now();
         let mut last: anyhow::Result<Status>;
@@ -91,16 +91,16 @@ impl<'a> Stage<'a> {
             last = self.vipctl.json(&["status"]).map(|value| Status::read(&value));
             match last {
                 Ok(status) if wanted(&status) => return Ok(status),
-                Ok(_) | Err(_) if begun.elapsed() < PATIENCE => std::thread::sleep(Duration::from_millis(50)),
-                Ok(status) => bail!("waited {} s for {what}; the group says: {status}", PATIENCE.as_secs()),
+                Ok(_) | Err(_) if begun.elapsed() < STEP_TIMEOUT => std::thread::sleep(Duration::from_millis(50)),
+                Ok(status) => bail!("waited {} s for {what}; the group says: {status}", STEP_TIMEOUT.as_secs()),
                 Err(error) => {
-                    return Err(error.context(format!("waited {} s for {what}", PATIENCE.as_secs())));
+                    return Err(error.context(format!("waited {} s for {what}", STEP_TIMEOUT.as_secs())));
                 }
             }
         }
     }
 
-    /// What a client saw, in one line.
+    /// Summarizes a client's report in one line.
     pub fn client(&self, report: &Report, expect: Expect) -> String {
         if report.failed == 0 {
             return format!(
@@ -161,7 +161,7 @@ impl Traffic {
     /// Starts requests to the first VIP from the host `from`.
     pub fn start(spec: &Spec, from: &str) -> anyhow::Result<Self> {
         let (stop, stopped) = watch::channel(false);
-        let traffic = Self { plan: Plan::new(spec, EVERY, WHOLE)?, samples: Samples::default(), _stop: stop };
+        let traffic = Self { plan: Plan::new(spec, CONNECT_INTERVAL, TRAFFIC_LIFETIME)?, samples: Samples::default(), _stop: stop };
         let (ns, plan, samples) = (spec.namespace(from)?, traffic.plan.clone(), traffic.samples.clone());
         std::thread::spawn(move || {
             if let Err(error) = load::run(&ns, &plan, &samples, None, stopped) {
@@ -171,7 +171,7 @@ impl Traffic {
         Ok(traffic)
     }
 
-    /// The requests that began at `since` or later.
+    /// Reports on the requests that began at `since` or later.
     pub fn report(&self, since: u64) -> Report {
         let all: Vec<_> = self.samples.all().into_iter().filter(|s| s.start_ns >= since).collect();
         Report::new(&self.plan, &all)

@@ -1,6 +1,7 @@
-//! `demo --routing zonal`: each zone's client is served in its own zone, and a fault concerns only that zone's client.
+//! `demo --routing zonal` shows that each client is served in its own zone, and that a fault affects only one zone's
+//! client.
 //!
-//! The demo judges by the router and by the clients, not by what vipd reports.
+//! The demo checks the router and the clients, and does not rely on vipd's own status.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -8,12 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use super::paint::Paint;
-use super::stage::{Expect, PATIENCE, Stage, Traffic};
-use super::{LONGEST_OUTAGE_MS, QUIET};
+use super::stage::{Expect, STEP_TIMEOUT, Stage, Traffic};
+use super::{LONGEST_OUTAGE_MS, OBSERVATION_TIME};
 use crate::clock::boot_ns;
 use crate::control::{Program, Request, Target};
 use crate::crossed::Crossed;
-use crate::interrupt::Interrupted;
+use crate::interrupt::SignalHandler;
 use crate::load::Report;
 use crate::spec::{Client, Spec};
 use crate::vipctl::{self, Status};
@@ -22,14 +23,14 @@ use crate::vipctl::{self, Status};
 const MIN_HOLD: &str = "policy.min_hold_s=2";
 
 /// Brings the lab up and plays the demo. Returns whether every step did what it should.
-pub fn run(spec: &Spec, program: &Path, paint: Paint, interrupted: &Interrupted) -> anyhow::Result<bool> {
+pub fn run(spec: &Spec, program: &Path, paint: Paint, signals: &SignalHandler) -> anyhow::Result<bool> {
     if spec.zones.len() < 3 || spec.tables.len() < spec.zones.len() || spec.vips.is_empty() {
         bail!("this demo needs a VIP, at least 3 zones, and a route table for each zone (--zones, --tables)");
     }
     let mut spec = spec.clone();
     spec.vipd.sets.insert(0, MIN_HOLD.into());
     let headline = "Every zone serves itself: each zone's client connects every 5 ms, and then things break.";
-    let stage = Stage::up(&spec, program, paint, interrupted, headline)?;
+    let stage = Stage::up(&spec, program, paint, signals, headline)?;
     stage.wait("a steady group", |status| status.state == "steady")?;
     wait_for_routes(&stage, None)?;
     let mut traffic = Vec::new();
@@ -46,7 +47,7 @@ pub fn run(spec: &Spec, program: &Path, paint: Paint, interrupted: &Interrupted)
 
 struct Demo<'a> {
     stage: Stage<'a>,
-    /// In the order of the zones' clients.
+    /// The traffic of each zone's client, in the order of `Spec::zone_clients`.
     traffic: Vec<Traffic>,
     rows: Vec<Row>,
 }
@@ -60,20 +61,20 @@ struct Row {
     good: bool,
 }
 
-/// What a step does to a member.
+/// The effect of a step on a member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change<'a> {
     Nothing,
-    /// Its zone's client moves to another member, after a short outage at most.
+    /// The member fails. Its zone's client moves to another member, after a short outage at most.
     Fails(&'a str),
-    /// Its zone's client moves to another member, and no request fails.
+    /// The member is drained. Its zone's client moves to another member, and no request fails.
     Leaves(&'a str),
-    /// Its zone's client comes back, and no request fails.
+    /// The member serves its zone's client again, and no request fails.
     Returns(&'a str),
 }
 
 impl<'a> Change<'a> {
-    /// The member that serves nobody after the step.
+    /// Returns the member that has no clients after the step.
     fn absent(self) -> Option<&'a str> {
         match self {
             Self::Fails(member) | Self::Leaves(member) => Some(member),
@@ -122,7 +123,7 @@ impl Demo<'_> {
         let (since, crossed_before) = (boot_ns(), self.crossed_bytes()?);
         act(stage)?;
         wait_for_routes(stage, change.absent())?;
-        std::thread::sleep(QUIET);
+        std::thread::sleep(OBSERVATION_TIME);
         let crossed_bytes = self.crossed_bytes()? - crossed_before;
         if let Change::Returns(_) = change {
             stage.line("back", what);
@@ -138,7 +139,7 @@ impl Demo<'_> {
                 0 => "none".into(),
                 failed => format!("{:.0} ms ({failed})", report.outage_ms),
             });
-            wrong.extend(complaint(client, &report, change).map(|text| format!("{}: {text}", client.name)));
+            wrong.extend(find_violation(client, &report, change).map(|text| format!("{}: {text}", client.name)));
         }
         stage.line("crossed", &format!("{crossed_bytes} bytes of the clients crossed a zone"));
         if change == Change::Nothing && crossed_bytes > 0 {
@@ -175,8 +176,8 @@ impl Demo<'_> {
     }
 }
 
-/// What is wrong with a client's requests during a step.
-fn complaint(client: &Client, report: &Report, change: Change) -> Option<String> {
+/// Describes how a client's requests violated the step's expectation, if they did.
+fn find_violation(client: &Client, report: &Report, change: Change) -> Option<String> {
     let own = client.member.as_str();
     let Some(last) = report.owners.last() else { return Some("no request was answered".into()) };
     if report.failed > 0 && change != Change::Fails(own) {
@@ -206,15 +207,16 @@ fn servers(report: &Report) -> String {
     }
 }
 
-/// Waits until the router sends each zone's packets to that zone's member, and those of `absent`'s zone to another.
+/// Waits until the router sends each zone's packets to that zone's member. The packets of `absent`'s zone must go to
+/// any other member.
 fn wait_for_routes(stage: &Stage, absent: Option<&str>) -> anyhow::Result<()> {
     let begun = Instant::now();
-    while let Some(astray) = astray(stage, absent)? {
-        if begun.elapsed() > PATIENCE {
+    while let Some(wrong_route) = find_wrong_route(stage, absent)? {
+        if begun.elapsed() > STEP_TIMEOUT {
             let status = stage.vipctl.json(&["status"]);
             let status =
                 status.map_or_else(|error| format!("{error:#}"), |value| Status::read(&value).to_string());
-            bail!("after {} s {astray}; the group says: {status}", PATIENCE.as_secs());
+            bail!("after {} s {wrong_route}; the group says: {status}", STEP_TIMEOUT.as_secs());
         }
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -222,7 +224,7 @@ fn wait_for_routes(stage: &Stage, absent: Option<&str>) -> anyhow::Result<()> {
 }
 
 /// Describes the first client whose route does not lead where it should.
-fn astray(stage: &Stage, absent: Option<&str>) -> anyhow::Result<Option<String>> {
+fn find_wrong_route(stage: &Stage, absent: Option<&str>) -> anyhow::Result<Option<String>> {
     let (spec, routes) = (stage.spec, stage.ask(&Request::Routes)?);
     for client in &spec.zone_clients {
         let table = spec.tables.iter().find(|table| table.subnets.contains(&client.subnet));

@@ -47,7 +47,7 @@ pub(super) fn describe(state: &State, params: &Params, read_at_ns: u64) -> Resul
 }
 
 pub(super) async fn associate(state: &mut State, params: &Params, now_ns: u64) -> Result<Xml, Refusal> {
-    let allocation = params.need("AllocationId")?;
+    let allocation = params.require("AllocationId")?;
     let place = Place::new(interface(state, params)?, private_ip(params)?)?;
     let may_reassociate = params.get("AllowReassociation").is_none() || params.flag("AllowReassociation");
     state.addresses.check(allocation, &place, may_reassociate)?;
@@ -61,7 +61,7 @@ pub(super) async fn associate(state: &mut State, params: &Params, now_ns: u64) -
 }
 
 pub(super) async fn disassociate(state: &mut State, params: &Params, now_ns: u64) -> Result<Xml, Refusal> {
-    let id = params.need("AssociationId")?;
+    let id = params.require("AssociationId")?;
     let has_it =
         |ip: &&Allocation| ip.association(u64::MAX).is_some_and(|association| association.id() == id);
     let allocation = state.addresses.all().iter().find(has_it).map(|ip| ip.id.clone());
@@ -87,7 +87,7 @@ pub(super) fn association(addresses: &Addresses, xml: &mut Xml, private_ip: Ipv4
     }
 }
 
-/// The zone of the ENI that the request names, by its own id or by its instance's.
+/// Returns the zone of the ENI that the request names, either directly or through its instance id.
 fn interface<'a>(state: &'a State, params: &Params) -> Result<&'a Zone, Refusal> {
     match (params.get("NetworkInterfaceId"), params.get("InstanceId")) {
         (Some(eni), None) => state.eni(eni),

@@ -11,15 +11,16 @@ use super::lag::{Lag, Lagged};
 use crate::gateway::Translation;
 use crate::spec::{Spec, Zone};
 
-/// How long after a change packets follow it, unless `ec2 lag` names the allocation. AWS takes seconds.
+/// The delay until an association takes effect, unless `ec2 lag` sets another one for the allocation. AWS takes
+/// seconds.
 pub const DEFAULT_ASSOCIATION_LAG_MS: u64 = 2_000;
-/// How many changes of one Elastic IP are remembered, for reads that lag.
-const HISTORY: usize = 1024;
+/// The number of changes that are kept for each Elastic IP, to serve stale reads.
+const HISTORY_LENGTH: usize = 1024;
 
 /// The public address of each private address that has one.
 pub type PublicIps = BTreeMap<Ipv4Addr, Ipv4Addr>;
 
-/// What EC2 knows about public addresses, and which associations are in effect.
+/// The public addresses as EC2 reports them, and the associations that are in effect.
 pub struct Addresses {
     allocations: Vec<Allocation>,
     /// The automatic public addresses, by primary address. The gateway does not translate them.
@@ -32,13 +33,13 @@ pub struct Addresses {
 
 /// One Elastic IP.
 pub struct Allocation {
-    /// `eipalloc-01`.
+    /// The allocation id, such as `eipalloc-01`.
     pub id: String,
     pub public_ip: Ipv4Addr,
     /// The changes with their times, the oldest first.
     history: VecDeque<(u64, Option<Association>)>,
-    /// The last change whose lag is over.
-    arrived: Option<Association>,
+    /// The association that is in effect: the last one whose lag has elapsed.
+    in_effect: Option<Association>,
 }
 
 /// A private address of an ENI, to which an Elastic IP can lead.
@@ -54,24 +55,25 @@ pub struct Place {
 /// The result of one AssociateAddress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Association {
-    /// Counts the associations of all Elastic IPs.
+    /// A sequence number across the associations of all Elastic IPs.
     serial: u64,
     pub place: Place,
 }
 
-/// One Elastic IP as `addresses` prints it: what EC2 says, and where packets go.
+/// One Elastic IP as `addresses` prints it: its target according to EC2, and the member that actually gets its packets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressView {
-    /// `eipalloc-01`.
+    /// The allocation id, such as `eipalloc-01`.
     pub allocation: String,
     pub public_ip: Ipv4Addr,
-    /// The member that EC2 names. Null if the address is not associated.
+    /// The associated member according to EC2. Null if the address is not associated.
     pub member: Option<String>,
-    /// The private address that EC2 names.
+    /// The associated private address according to EC2.
     pub private_ip: Option<Ipv4Addr>,
     /// The member to which the gateway sends packets. Null if it sends them nowhere.
     pub effective_member: Option<String>,
-    /// Whether a change has yet to take effect. After a quick move away and back, the two members above do not show that.
+    /// True if a change has not taken effect yet. Comparing `member` with `effective_member` would miss a quick move
+    /// away and back.
     pub pending: bool,
 }
 
@@ -92,7 +94,7 @@ impl Addresses {
                 id: ip.allocation,
                 public_ip: ip.public_ip,
                 history,
-                arrived: None,
+                in_effect: None,
             });
         }
         let has_gateway = spec.has_internet();
@@ -110,7 +112,7 @@ impl Addresses {
         self.allocations.iter().find(|a| a.id == id).ok_or_else(|| Refusal::NoAllocation(id.into()))
     }
 
-    /// The Elastic IP that has this association, or has had it.
+    /// Returns the Elastic IP that has or once had this association id.
     pub fn allocation_of(&self, association_id: &str) -> Option<&Allocation> {
         let is_it =
             |(_, past): &(u64, Option<Association>)| past.as_ref().is_some_and(|a| a.id() == association_id);
@@ -127,7 +129,7 @@ impl Addresses {
         self.automatic.get(&private_ip).copied()
     }
 
-    /// All public addresses, as they change.
+    /// Subscribes to changes of the public addresses.
     pub fn subscribe(&self) -> watch::Receiver<PublicIps> {
         self.published.subscribe()
     }
@@ -141,7 +143,7 @@ impl Addresses {
         self.has_gateway = on;
     }
 
-    /// Refuses what `associate` would refuse, and changes nothing.
+    /// Runs the checks of `associate` without changing anything.
     pub fn check(&self, id: &str, place: &Place, may_reassociate: bool) -> Result<(), Refusal> {
         let present = self.allocation(id)?.association(u64::MAX);
         if !self.has_gateway {
@@ -155,7 +157,8 @@ impl Addresses {
         }
     }
 
-    /// Associates an Elastic IP, and takes any other one off that place. Returns the id of the new association.
+    /// Associates an Elastic IP, and disassociates any other one from that private address. Returns the new association
+    /// id.
     pub fn associate(&mut self, id: &str, place: Place, now_ns: u64) -> Result<String, Refusal> {
         self.check(id, &place, true)?;
         let displaced = self.on(place.private_ip, u64::MAX).map(|(other, _)| other.id.clone());
@@ -176,7 +179,7 @@ impl Addresses {
         self.change(id, None, now_ns)
     }
 
-    /// Takes all Elastic IPs off an ENI that was deleted. Their packets stop at once.
+    /// Disassociates all Elastic IPs from a deleted ENI. Their packets stop at once.
     pub fn vacate(&mut self, eni: &str, now_ns: u64) -> Result<(), Refusal> {
         let on_eni = self.associated(u64::MAX).filter(|(_, association)| association.place.eni == eni);
         let ids: Vec<_> = on_eni.map(|(allocation, _)| allocation.id.clone()).collect();
@@ -184,12 +187,12 @@ impl Addresses {
             self.change(&id, None, now_ns)?;
         }
         for allocation in &mut self.allocations {
-            allocation.arrived.take_if(|association| association.place.eni == eni);
+            allocation.in_effect.take_if(|association| association.place.eni == eni);
         }
         Ok(())
     }
 
-    /// Sets how long after a change of this Elastic IP packets follow it. 0 also makes the changes that wait due.
+    /// Sets the delay until a change of this Elastic IP takes effect. 0 also makes its pending changes due at once.
     pub fn set_lag(&mut self, id: &str, ms: u64) -> Result<(), Refusal> {
         self.allocation(id)?;
         self.lag.set(id, ms);
@@ -206,11 +209,11 @@ impl Addresses {
         self.lag.next_ns()
     }
 
-    /// Lets the changes whose lag is over take effect. Returns what the gateway has to translate from now on.
+    /// Applies the changes whose lag has elapsed. Returns the translations that the gateway needs from now on.
     pub fn advance(&mut self, now_ns: u64) -> Vec<Translation> {
         while let Some(update) = self.lag.pop_due(now_ns) {
             if let Some(allocation) = self.allocations.iter_mut().find(|a| a.id == update.allocation) {
-                allocation.arrived = update.association;
+                allocation.in_effect = update.association;
             }
         }
         let translation = |allocation: &Allocation| {
@@ -237,10 +240,11 @@ impl Addresses {
         self.allocations.iter().map(view).collect()
     }
 
-    /// Where an Elastic IP's packets go. If two with different lags lead to one place, the newer association wins.
+    /// Returns the private address that gets an Elastic IP's packets. If different lags leave two Elastic IPs on one
+    /// address, the newer association wins.
     fn effective<'a>(&self, allocation: &'a Allocation) -> Option<&'a Place> {
-        let own = allocation.arrived.as_ref()?;
-        let mut all = self.allocations.iter().filter_map(|other| other.arrived.as_ref());
+        let own = allocation.in_effect.as_ref()?;
+        let mut all = self.allocations.iter().filter_map(|other| other.in_effect.as_ref());
         let is_displaced = all.any(|other| other.place == own.place && other.serial > own.serial);
         (self.has_gateway && !is_displaced).then_some(&own.place)
     }
@@ -256,7 +260,7 @@ impl Addresses {
         let update = Update { allocation: id.into(), association: association.clone() };
         self.lag.push(update, now_ns).map_err(|full| Refusal::Internal(full.into()))?;
         if let Some(allocation) = self.allocations.iter_mut().find(|a| a.id == id) {
-            if allocation.history.len() >= HISTORY {
+            if allocation.history.len() >= HISTORY_LENGTH {
                 allocation.history.pop_front();
             }
             allocation.history.push_back((now_ns, association));
@@ -282,7 +286,7 @@ impl Addresses {
     }
 }
 
-/// 198.51.100.`offset + n` for the primary address in subnet `n`.
+/// Returns the automatic public address for the primary address in subnet `n`: 198.51.100.(`offset` + `n`).
 fn automatic_ip(primary: Ipv4Addr, offset: u8) -> Ipv4Addr {
     let [_, _, n, _] = primary.octets();
     Ipv4Addr::new(198, 51, 100, offset + n)
@@ -291,14 +295,14 @@ fn automatic_ip(primary: Ipv4Addr, offset: u8) -> Ipv4Addr {
 impl Allocation {
     /// The association at `at_ns`. `u64::MAX` means now.
     pub fn association(&self, at_ns: u64) -> Option<&Association> {
-        // For a time before the oldest remembered change, that change is the best answer.
+        // If `at_ns` is older than the history, use the oldest change that is kept.
         let change = self.history.iter().rfind(|(changed_ns, _)| *changed_ns <= at_ns);
         change.or(self.history.front())?.1.as_ref()
     }
 }
 
 impl Place {
-    /// One of the ENI's addresses. Without `private_ip` it is the primary one, as in EC2.
+    /// Selects one of the ENI's addresses. The default is the primary address, as in EC2.
     pub fn new(zone: &Zone, private_ip: Option<Ipv4Addr>) -> Result<Self, Refusal> {
         let private_ip = private_ip.unwrap_or(zone.ip);
         if !zone.private_ips().any(|ip| ip == private_ip) {
@@ -318,7 +322,7 @@ impl Place {
 }
 
 impl Association {
-    /// `eipassoc-00000001`.
+    /// Returns the association id, such as `eipassoc-00000001`.
     pub fn id(&self) -> String {
         format!("eipassoc-{:08x}", self.serial)
     }

@@ -1,4 +1,4 @@
-//! The actions of EC2's API: parameters in, XML out.
+//! Implements the actions of EC2's API. Each takes query parameters and returns XML.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::{Refusal, address_api, subnets};
 use crate::gateway;
 use crate::spec::{ACCOUNT, VPC_CIDR, VPC_CIDR_V6, VPC_ID, Zone};
 
-/// The actions and their parameters. `tests/model.rs` holds them against the published model of EC2's API.
+/// The supported actions and their parameters. `tests/model.rs` checks them against the published model of EC2's API.
 pub const ACTIONS: [(&str, &[&str]); 11] = [
     ("DescribeRouteTables", &["DryRun", "Filter", "MaxResults", "NextToken", "RouteTableId"]),
     ("DescribeNetworkInterfaces", &["DryRun", "Filter", "MaxResults", "NetworkInterfaceId", "NextToken"]),
@@ -66,7 +66,7 @@ pub async fn execute(
     }
 }
 
-/// One page of what was found, and the token for the next one. A page has 5 to `most` results.
+/// Returns one page of the results, and the token for the next page. `MaxResults` must be between 5 and `most`.
 pub(super) fn page<T>(
     found: Vec<T>,
     params: &Params,
@@ -88,22 +88,22 @@ pub(super) fn page<T>(
     };
     let from = match params.get("NextToken") {
         None => 0,
-        Some(token) => token.strip_prefix(TOKEN).and_then(|n| n.parse().ok()).ok_or_else(|| {
+        Some(token) => token.strip_prefix(TOKEN_PREFIX).and_then(|n| n.parse().ok()).ok_or_else(|| {
             Refusal::BadValue(format!("Value ( {token} ) for parameter nextToken is invalid."))
         })?,
     };
     let more = found.len() > from + size;
-    let token = more.then(|| format!("{TOKEN}{}", from + size));
+    let token = more.then(|| format!("{TOKEN_PREFIX}{}", from + size));
     Ok((found.into_iter().skip(from).take(size).collect(), token))
 }
 
-/// Callers must not read anything out of a token.
-const TOKEN: &str = "eyJ2IjoiMiIsImMiOiJsYWIifQ-";
+/// The prefix of a pagination token. It looks opaque, because callers must not interpret tokens.
+const TOKEN_PREFIX: &str = "eyJ2IjoiMiIsImMiOiJsYWIifQ-";
 
 async fn delete(state: &mut State, params: &Params, now_ns: u64) -> Result<Xml, Refusal> {
-    let table = params.need("RouteTableId")?;
+    let table = params.require("RouteTableId")?;
     let destination = destination(params)?;
-    state.check_there(table, destination)?;
+    state.check_route_exists(table, destination)?;
     if params.flag("DryRun") {
         return Err(Refusal::DryRun);
     }
@@ -114,7 +114,7 @@ async fn delete(state: &mut State, params: &Params, now_ns: u64) -> Result<Xml, 
 fn destination(params: &Params) -> Result<&str, Refusal> {
     match params.get("DestinationIpv6CidrBlock") {
         Some(v6) => Ok(v6),
-        None => params.need("DestinationCidrBlock"),
+        None => params.require("DestinationCidrBlock"),
     }
 }
 
@@ -125,9 +125,9 @@ pub(super) fn done() -> Xml {
 }
 
 async fn change(state: &mut State, params: &Params, mode: Mode, now_ns: u64) -> Result<Xml, Refusal> {
-    let table = params.need("RouteTableId")?;
+    let table = params.require("RouteTableId")?;
     let destination = destination(params)?;
-    let eni = params.need("NetworkInterfaceId")?;
+    let eni = params.require("NetworkInterfaceId")?;
     if params.flag("DryRun") {
         // EC2 checks ids and permissions before it says that the request would have succeeded.
         state.check(table, destination, eni, mode)?;
@@ -138,8 +138,8 @@ async fn change(state: &mut State, params: &Params, mode: Mode, now_ns: u64) -> 
 }
 
 fn modify(state: &mut State, params: &Params) -> Result<Xml, Refusal> {
-    let eni = params.need("NetworkInterfaceId")?;
-    let value = params.need("SourceDestCheck.Value")?;
+    let eni = params.require("NetworkInterfaceId")?;
+    let value = params.require("SourceDestCheck.Value")?;
     state.eni(eni)?;
     if params.flag("DryRun") {
         return Err(Refusal::DryRun);
@@ -224,7 +224,7 @@ fn route_tables(state: &State, params: &Params, read_at_ns: u64) -> Result<Xml, 
     Ok(xml)
 }
 
-/// By a virtual private gateway, or by a VPC Route Server for a network interface.
+/// Writes a route that a virtual private gateway propagates, or that a VPC Route Server advertises for an ENI.
 fn propagated(xml: &mut Xml, destination: &str, by: &str) {
     let v6 = destination.contains(':');
     xml.text(if v6 { "destinationIpv6CidrBlock" } else { "destinationCidrBlock" }, destination);

@@ -1,4 +1,4 @@
-//! Every call that reached the endpoint, in memory and as JSON lines in `calls.jsonl`.
+//! The log of all calls to the EC2 endpoint. It is kept in memory, and as JSON lines in `calls.jsonl`.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -8,41 +8,40 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 /// How many calls are kept in memory: an hour at thirty calls a second. Older ones are still in the file.
-const KEPT: usize = 100_000;
+const MAX_CALLS_IN_MEMORY: usize = 100_000;
 
 /// One call. Times are CLOCK_BOOTTIME nanoseconds unless they say otherwise.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Call {
-    /// Counts from 1 in the order of arrival.
+    /// The call's number, counted from 1 in the order of arrival.
     pub id: u64,
-    /// The request id in the answer.
+    /// The request id in the response.
     pub request_id: String,
     /// When the request's head was read.
     pub received_boot_ns: u64,
-    /// The same on the wall clock.
+    /// When the request's head was read, on the wall clock.
     pub received_unix_ms: u64,
-    /// When EC2 made the change, or read its state. Null if that has not happened. Packets follow after the lag.
+    /// When EC2 executed the call, or null if it has not. A change takes effect only after the lag.
     pub executed_boot_ns: Option<u64>,
-    /// When the answer was passed to the socket. Null if that has not happened.
+    /// When the response was passed to the socket, or null if it was not.
     pub answered_boot_ns: Option<u64>,
-    /// The caller's address, or `hand`.
+    /// The caller's address, or `hand` for a manual change through vip-lab.
     pub source: String,
     /// The caller's port. Calls with the same port share a connection.
     pub port: u16,
-    /// By way of the lab's HTTP proxy.
+    /// True if the call came through the lab's HTTP proxy.
     #[serde(default)]
     pub proxied: bool,
     /// The member with the caller's address.
     pub member: Option<String>,
-    /// `ReplaceRoute`, for example. Empty if the body never arrived.
+    /// The action, such as `ReplaceRoute`. Empty if the body never arrived.
     pub action: String,
     /// RouteTableId, or the allocation id of an Elastic IP.
     pub table: Option<String>,
     /// DestinationCidrBlock, DestinationIpv6CidrBlock or PrivateIpAddress.
     pub destination: Option<String>,
-    /// NetworkInterfaceId.
+    /// The parameter NetworkInterfaceId.
     pub eni: Option<String>,
-    /// DryRun.
     pub dry_run: bool,
     /// The whole User-Agent.
     pub user_agent: String,
@@ -51,17 +50,17 @@ pub struct Call {
     pub stamp: Stamp,
     /// The faults that were applied.
     pub faults: Vec<String>,
-    /// `ok`, EC2's error code, `pending`, `hung`, or `incomplete` if the body broke off.
+    /// One of `ok`, `pending`, `hung`, `incomplete` (the body was truncated), or EC2's error code.
     pub outcome: String,
 }
 
-/// The end of a User-Agent: ` vipd/VERSION (cluster=edge; member=az-a; term=7; epoch=93)`.
+/// The suffix that vipd adds to its User-Agent: ` vipd/VERSION (cluster=edge; member=az-a; term=7; epoch=93)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// vipd's version.
     pub version: Option<String>,
     pub cluster: Option<String>,
-    /// The member as it names itself.
+    /// The member's name according to the caller.
     pub claims_member: Option<String>,
     pub term: Option<u64>,
     /// The claim's epoch.
@@ -69,7 +68,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Parses a User-Agent. Everything is absent unless it ends as in vipd's requests.
+    /// Parses a User-Agent. All fields are `None` unless it ends with vipd's suffix.
     pub fn parse(user_agent: &str) -> Self {
         Self::tail(user_agent).unwrap_or_default()
     }
@@ -101,17 +100,17 @@ pub struct Calls {
 }
 
 impl Calls {
-    /// Keeps the calls in memory only, or also in a file.
+    /// Creates an empty log. With a `path`, finished calls are also appended to that file.
     pub fn new(path: Option<&Path>) -> anyhow::Result<Self> {
         let open = |path| File::options().create(true).append(true).open(path);
         Ok(Self { kept: VecDeque::new(), next: 1, file: path.map(open).transpose()? })
     }
 
-    /// Notes a call's arrival and gives it its id.
+    /// Records a call's arrival, and returns its new id.
     pub fn begin(&mut self, mut call: Call) -> u64 {
         call.id = self.next;
         self.next += 1;
-        if self.kept.len() >= KEPT {
+        if self.kept.len() >= MAX_CALLS_IN_MEMORY {
             self.kept.pop_front();
         }
         let id = call.id;
@@ -119,14 +118,14 @@ impl Calls {
         id
     }
 
-    /// Changes a call that is still kept.
+    /// Updates a call, unless it has been evicted from memory.
     pub fn update(&mut self, id: u64, change: impl FnOnce(&mut Call)) {
         if let Some(call) = self.find(id) {
             change(call);
         }
     }
 
-    /// Writes the call's line to the file, because its outcome is final.
+    /// Appends the call to the file. Call this once its outcome is final.
     pub fn settle(&mut self, id: u64) {
         let Some(call) = self.find(id) else { return };
         let Ok(mut line) = serde_json::to_vec(call) else { return };
@@ -155,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_stamp() {
+    fn the_user_agent_stamp_is_parsed() {
         let stamp = Stamp::parse(
             "aws-sdk-rust/1.3 os/linux vipd/0.1.0 (cluster=edge; member=az-a; term=7; epoch=93)",
         );
@@ -174,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_order() {
+    fn calls_are_numbered_by_arrival() {
         let mut calls = Calls::new(None).unwrap();
         let a = calls.begin(Call { received_boot_ns: 5, ..Call::default() });
         let b = calls.begin(Call { received_boot_ns: 9, ..Call::default() });

@@ -1,5 +1,5 @@
-//! The faults of the lab's EC2. They are rules that are set at run time. Each one counts how often it was applied, so
-//! that a test can see that its fault really happened.
+//! Injects faults into the lab's EC2 through rules that are set at run time. Each rule counts its hits, so that a test
+//! can check that its fault really happened.
 
 use std::collections::BTreeMap;
 
@@ -7,48 +7,48 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::Call;
 
-/// How many rules there may be. Nobody needs more at once, and the list must not grow over a long run.
-const MOST_RULES: usize = 64;
+/// The maximum number of rules. No test needs more at once, and the list must not grow without limit in a long run.
+const MAX_RULES: usize = 64;
 
 /// The effect of a fault on a call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Effect {
-    /// It takes effect after half of the delay, and is answered after all of it, like a round trip.
+    /// The call is executed after half of the delay, and the response follows after the other half, as in a round trip.
     Delay {
         /// The whole delay, in milliseconds.
         ms: u64,
     },
-    /// It is answered with RequestLimitExceeded.
+    /// The call fails with RequestLimitExceeded.
     Throttle,
-    /// It is answered with this error code.
+    /// The call fails with this error code.
     Error {
         /// EC2's error code.
         code: String,
     },
-    /// It neither takes effect nor is answered.
+    /// The call is not executed, and gets no response.
     Hang,
-    /// It takes effect later, and is never answered.
+    /// The call is executed late, and gets no response.
     Late {
-        /// How much later, in milliseconds.
+        /// The delay, in milliseconds.
         ms: u64,
     },
-    /// It takes effect at once, and is never answered.
+    /// The call is executed at once, but gets no response.
     Lost,
-    /// It is answered with UnauthorizedOperation.
+    /// The call fails with UnauthorizedOperation.
     Deny {
-        /// Which policy is to blame.
+        /// The kind of policy that denies the call.
         #[serde(default)]
         because: Because,
     },
-    /// It takes effect, and is answered with nonsense.
+    /// The call is executed, but its response is invalid.
     Garbage {
-        /// The kind of nonsense.
+        /// The kind of invalid response.
         what: Garbage,
     },
-    /// If it is a Describe call, it shows an earlier state.
+    /// A Describe call returns stale state.
     ReadLag {
-        /// How much earlier, in milliseconds.
+        /// The age of that state, in milliseconds.
         ms: u64,
     },
 }
@@ -75,7 +75,7 @@ pub enum Because {
 }
 
 impl Because {
-    /// The end of EC2's sentence.
+    /// Returns the end of EC2's error message, which names the policy.
     pub fn words(self, action: &str) -> String {
         let allows = |policy: &str| format!("because no {policy} allows the ec2:{action} action");
         match self {
@@ -90,7 +90,7 @@ impl Because {
     }
 }
 
-/// Answers that make no sense.
+/// The kinds of invalid response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Garbage {
@@ -121,29 +121,29 @@ impl Effect {
         }
     }
 
-    /// Whether the effect applies to DryRuns if the rule does not say. A DryRun cannot be late or lost, but it asks for
-    /// permission and costs a call.
+    /// Returns true if the effect applies to DryRuns by default. A DryRun changes nothing, so it cannot be late or
+    /// lost, but it needs permission and counts against the rate limit.
     fn hits_dry_runs(&self) -> bool {
         matches!(self, Self::Delay { .. } | Self::Throttle | Self::Deny { .. })
     }
 }
 
-/// An effect, and the calls to which it applies. A condition that is absent fits every call.
+/// An effect, and the calls to which it applies. A condition that is `None` matches every call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Rule {
     #[serde(flatten)]
     pub effect: Effect,
-    /// Only this action.
+    /// Matches only this action.
     pub action: Option<String>,
-    /// Only this route table or Elastic IP.
+    /// Matches only this route table or Elastic IP.
     pub table: Option<String>,
-    /// Only this member's calls.
+    /// Matches only this member's calls.
     pub member: Option<String>,
-    /// Only this many times.
+    /// The rule expires after this many hits.
     pub times: Option<u64>,
-    /// Whether it applies to DryRuns. If absent, that depends on the effect.
+    /// Whether the rule applies to DryRuns. The default depends on the effect.
     pub dry_run: Option<bool>,
-    /// How often it was applied.
+    /// How often the rule was applied.
     #[serde(default)]
     pub hits: u64,
 }
@@ -154,7 +154,7 @@ impl Rule {
         Self { effect, action: None, table: None, member: None, times: None, dry_run: None, hits: 0 }
     }
 
-    fn fits(&self, call: &Call) -> bool {
+    fn matches(&self, call: &Call) -> bool {
         let is = |wanted: &Option<String>, have: Option<&str>| match wanted {
             Some(wanted) => have == Some(wanted),
             None => true,
@@ -174,14 +174,14 @@ impl Rule {
     }
 }
 
-/// The result of the rules for one call: the sum of all delays, and the first other effect.
+/// The combined effect of all rules that match one call.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// The sum of all delays.
     pub delay_ms: u64,
     /// The longest read lag.
     pub read_lag_ms: u64,
-    /// The first other effect that fits.
+    /// The first matching effect that is neither a delay nor a read lag.
     pub effect: Option<Effect>,
     /// The names of all rules that were applied, for the log.
     pub names: Vec<String>,
@@ -211,15 +211,15 @@ pub struct View<'a> {
 impl Faults {
     /// Adds a rule. Rules are tried in the order in which they were added.
     pub fn add(&mut self, rule: Rule) -> Result<(), &'static str> {
-        if self.rules.len() >= MOST_RULES {
+        if self.rules.len() >= MAX_RULES {
             return Err("64 faults are in force; clear some (vip-lab ec2 clear)");
         }
         self.rules.push(rule);
         Ok(())
     }
 
-    /// Removes the rules with this effect's name (`throttle`, `delay`). Without a name, removes all rules and the
-    /// budget.
+    /// Removes the rules whose effect has this name, such as `throttle` or `delay`. `None` removes all rules and the
+    /// rate limits.
     pub fn clear(&mut self, kind: Option<&str>) {
         match kind {
             Some(kind) => self.rules.retain(|rule| rule.effect.name().split(' ').next() != Some(kind)),
@@ -227,7 +227,8 @@ impl Faults {
         }
     }
 
-    /// Limits calls as EC2 does, for each action: 50 changes at once and 5 a second, 100 reads at once and 20 a second.
+    /// Turns EC2's rate limits on or off. Most actions allow a burst of 50 changes and then 5 a second, or a burst of
+    /// 100 reads and then 20 a second.
     pub fn set_budget(&mut self, on: bool) {
         self.budget = on.then(BTreeMap::new);
     }
@@ -241,7 +242,7 @@ impl Faults {
     pub fn judge(&mut self, call: &Call, now_ns: u64) -> Verdict {
         let mut verdict = Verdict::default();
         for rule in &mut self.rules {
-            if !rule.fits(call) {
+            if !rule.matches(call) {
                 continue;
             }
             match &rule.effect {
@@ -253,14 +254,14 @@ impl Faults {
             rule.hits += 1;
             verdict.names.push(rule.effect.name());
         }
-        if !self.afford(&call.action, now_ns) && verdict.effect.is_none() {
+        if !self.take_token(&call.action, now_ns) && verdict.effect.is_none() {
             verdict.effect = Some(Effect::Throttle);
             verdict.names.push("budget".into());
         }
         verdict
     }
 
-    fn afford(&mut self, action: &str, now_ns: u64) -> bool {
+    fn take_token(&mut self, action: &str, now_ns: u64) -> bool {
         let Some(buckets) = &mut self.budget else { return true };
         let (burst, per_second) = match action {
             "ModifyNetworkInterfaceAttribute" => (100.0, 5.0),
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_for_the_next_two_calls() {
+    fn a_rule_expires_after_its_hits() {
         let mut faults = Faults::default();
         let effect = Effect::Error { code: "InternalError".into() };
         let rule =
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_add_up_and_a_rule_can_be_for_one_table() {
+    fn matching_delays_add_up() {
         let mut faults = Faults::default();
         faults.add(Rule::always(Effect::Delay { ms: 30 })).unwrap();
         faults.add(Rule { table: Some("rtb-0b".into()), ..Rule::always(Effect::Delay { ms: 12 }) }).unwrap();
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_write_leaves_reads_alone() {
+    fn a_late_fault_spares_reads() {
         let mut faults = Faults::default();
         faults.add(Rule::always(Effect::Late { ms: 5 })).unwrap();
         faults.add(Rule::always(Effect::ReadLag { ms: 700 })).unwrap();
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_is_fifty_and_then_five_a_second() {
+    fn the_budget_limits_each_action() {
         let mut faults = Faults::default();
         faults.set_budget(true);
         let mut passed = |at_ns| {

@@ -1,4 +1,4 @@
-//! The EC2 endpoint. It receives calls, logs them, applies the faults and answers.
+//! The EC2 endpoint. It logs each call, applies the faults, and responds.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,12 +22,13 @@ use super::{Refusal, api};
 use crate::clock::{boot_ns, unix_ms};
 use crate::spec::{ACCOUNT, EC2_ADDRESS, EC2_PORT};
 
-/// The longest body. vipd's largest request is under 1 KiB, and 50 tables' ids are under 2.
-const MOST_BODY: usize = 64 * 1024;
-/// How long a body may take. A slower one will not arrive.
-const BODY_PATIENCE: Duration = Duration::from_secs(30);
-/// How long a call without an answer is kept open. No caller waits longer than this.
-const NEVER: Duration = Duration::from_secs(900);
+/// The size limit of a request body. vipd's largest request is under 1 KiB, and the ids of 50 tables take less than
+/// 2 KiB.
+const MAX_BODY_BYTES: usize = 64 * 1024;
+/// How long to wait for a request body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a call that gets no response stays open. Every caller times out earlier.
+const HANG_DURATION: Duration = Duration::from_secs(900);
 
 /// The state of EC2, its faults and its log. The locks are taken one at a time, never one inside the other.
 pub struct Ec2 {
@@ -51,12 +52,12 @@ impl Ec2 {
         })
     }
 
-    /// The service. It needs `SocketAddr` as connect info.
+    /// Returns the endpoint's router. It needs `ConnectInfo<SocketAddr>`.
     pub fn router(self: Arc<Self>) -> Router {
         Router::new().fallback(receive).with_state(self)
     }
 
-    /// An HTTP proxy that leads here and nowhere else; needs `SocketAddr` as connect info.
+    /// Returns an HTTP proxy that forwards only to this endpoint. It needs `ConnectInfo<SocketAddr>`.
     pub fn proxy(self: Arc<Self>) -> Router {
         Router::new().fallback(forward).with_state(self)
     }
@@ -70,7 +71,7 @@ impl Ec2 {
     }
 }
 
-/// What a client sends to a proxy names the target whole: `POST http://10.0.0.2:5000/`.
+/// Handles a request to the proxy, which has an absolute URI: `POST http://10.0.0.2:5000/`.
 async fn forward(ec2: Shared<Arc<Ec2>>, source: ConnectInfo<SocketAddr>, mut request: Request) -> Response {
     let target = SocketAddr::from((EC2_ADDRESS, EC2_PORT)).to_string();
     if request.uri().authority().is_none_or(|to| *to != *target) {
@@ -84,11 +85,11 @@ async fn forward(ec2: Shared<Arc<Ec2>>, source: ConnectInfo<SocketAddr>, mut req
     receive(ec2, source, request).await
 }
 
-/// Marks a request that came by the proxy.
+/// Marks a request that came through the proxy.
 #[derive(Clone, Copy)]
 struct Proxied;
 
-/// EC2 finishes what it has begun, even if the caller goes away. So each call has a task of its own.
+/// Handles each call in its own task, because EC2 completes a call even if the caller disconnects.
 async fn receive(
     Shared(ec2): Shared<Arc<Ec2>>,
     ConnectInfo(source): ConnectInfo<SocketAddr>,
@@ -98,7 +99,7 @@ async fn receive(
     match tokio::spawn(handle(ec2, source, request, received_ns)).await {
         Ok(Some(response)) => response,
         Ok(None) | Err(_) => {
-            sleep(NEVER).await;
+            sleep(HANG_DURATION).await;
             respond(StatusCode::GATEWAY_TIMEOUT, String::new())
         }
     }
@@ -120,7 +121,7 @@ async fn handle(ec2: Arc<Ec2>, source: SocketAddr, request: Request, received_ns
         outcome: "pending".into(),
         ..Call::default()
     };
-    let read = tokio::time::timeout(BODY_PATIENCE, axum::body::to_bytes(body, MOST_BODY)).await;
+    let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, MAX_BODY_BYTES)).await;
     let Ok(Ok(bytes)) = read else {
         call.outcome = "incomplete".into();
         let mut calls = ec2.calls.lock().await;
@@ -160,7 +161,7 @@ fn describe(call: &mut Call, params: &Params) {
     call.dry_run = params.flag("DryRun");
 }
 
-/// Does what the verdict says. `None`: the call is never answered.
+/// Executes or refuses the call according to the verdict. Returns `None` if the call gets no response.
 async fn answer(ec2: &Arc<Ec2>, call: &Call, params: &Params, verdict: Verdict) -> Option<Response> {
     let half = Duration::from_millis(verdict.delay_ms) / 2;
     sleep(half).await;
@@ -172,18 +173,18 @@ async fn answer(ec2: &Arc<Ec2>, call: &Call, params: &Params, verdict: Verdict) 
         Some(Effect::Deny { because }) => refuse(denied(ec2, call, because).await),
         Some(Effect::Late { ms }) => {
             sleep(Duration::from_millis(ms)).await;
-            note(ec2, call.id, &run(ec2, call, params, verdict.read_lag_ms).await).await;
+            record_outcome(ec2, call.id, &run(ec2, call, params, verdict.read_lag_ms).await).await;
             return None;
         }
         Some(Effect::Lost) => {
-            note(ec2, call.id, &run(ec2, call, params, verdict.read_lag_ms).await).await;
+            record_outcome(ec2, call.id, &run(ec2, call, params, verdict.read_lag_ms).await).await;
             return None;
         }
         Some(Effect::Garbage { what }) => {
             let result = run(ec2, call, params, verdict.read_lag_ms).await;
             sleep(half).await;
             ec2.calls.lock().await.update(call.id, |c| c.answered_boot_ns = Some(boot_ns()));
-            note(ec2, call.id, &result).await;
+            record_outcome(ec2, call.id, &result).await;
             return Some(garbage(what));
         }
         None | Some(Effect::Delay { .. } | Effect::ReadLag { .. }) => {
@@ -200,7 +201,7 @@ async fn answer(ec2: &Arc<Ec2>, call: &Call, params: &Params, verdict: Verdict) 
         sleep(half).await;
     }
     ec2.calls.lock().await.update(call.id, |c| c.answered_boot_ns = Some(boot_ns()));
-    note(ec2, call.id, &result).await;
+    record_outcome(ec2, call.id, &result).await;
     let request_id = ec2.request_id(call.id);
     let mut response = match result {
         Ok(body) => respond(StatusCode::OK, xml::answer(&call.action, &request_id, &body)),
@@ -209,7 +210,7 @@ async fn answer(ec2: &Arc<Ec2>, call: &Call, params: &Params, verdict: Verdict) 
             respond(status, xml::error(refusal.code(), &refusal.to_string(), &request_id))
         }
     };
-    // The SDKs read the id here, and not in the body.
+    // The SDKs read the request id from this header, not from the body.
     if let Ok(value) = HeaderValue::from_str(&request_id) {
         response.headers_mut().insert("x-amzn-requestid", value);
     }
@@ -228,7 +229,7 @@ async fn run(ec2: &Arc<Ec2>, call: &Call, params: &Params, read_lag_ms: u64) -> 
     let checked = state.checked.clone();
     drop(state);
     if result.is_ok() {
-        // Unless the table lags, the kernel has the route by now, and packets follow it.
+        // Take the time after the call, so that without a lag the route is already in effect at that time.
         let executed_ns = boot_ns();
         ec2.calls.lock().await.update(call.id, |c| c.executed_boot_ns = Some(executed_ns));
         ec2.checked.send_if_modified(|old| std::mem::replace(old, checked.clone()) != checked);
@@ -236,7 +237,7 @@ async fn run(ec2: &Arc<Ec2>, call: &Call, params: &Params, read_lag_ms: u64) -> 
     result
 }
 
-async fn note(ec2: &Arc<Ec2>, id: u64, result: &Result<Xml, Refusal>) {
+async fn record_outcome(ec2: &Arc<Ec2>, id: u64, result: &Result<Xml, Refusal>) {
     let outcome = match result {
         Ok(_) => "ok".into(),
         Err(refusal) => refusal.code().to_owned(),
@@ -252,7 +253,7 @@ async fn denied(ec2: &Arc<Ec2>, call: &Call, because: Because) -> Refusal {
     let (partition, region) = (state.spec.partition(), &state.spec.region);
     let arn = |kind: &str, id: &str| format!("arn:{partition}:ec2:{region}:{ACCOUNT}:{kind}/{id}");
     let resource = match (&call.table, &call.eni) {
-        // IAM knows no resources for this action.
+        // IAM has no resource-level permissions for this action.
         _ if call.action == "DescribeAddresses" => "*".into(),
         (Some(allocation), _) if allocation.starts_with("eipalloc-") => arn("elastic-ip", allocation),
         (Some(table), _) => arn("route-table", table),
@@ -265,7 +266,7 @@ async fn denied(ec2: &Arc<Ec2>, call: &Call, because: Because) -> Refusal {
 }
 
 fn garbage(what: Garbage) -> Response {
-    /// 256 pieces of 1 MiB, made as they are sent.
+    /// The huge response has this many chunks of 1 MiB, which are streamed.
     const PIECES: usize = 256;
     match what {
         Garbage::Html => {

@@ -1,26 +1,26 @@
-//! Changes that EC2 has accepted, and that packets do not follow yet.
+//! Queues the changes that EC2 has accepted, but that have not taken effect yet.
 
 use std::collections::{BTreeMap, VecDeque};
 
 /// The longest lag: an hour, which outlasts every test.
 pub const LONGEST_LAG_MS: u64 = 3_600_000;
-/// How many changes may wait. Fifty tables that move every second for a minute need 3 000.
-const MOST_WAITING: usize = 10_000;
+/// The maximum number of pending changes. Fifty tables that move every second for a minute need 3 000.
+const MAX_PENDING: usize = 10_000;
 
-/// A change that can wait for a lag.
+/// A change that takes effect after a lag.
 pub trait Lagged {
     /// The id of the route table or other resource whose lag applies.
     fn resource(&self) -> &str;
-    /// Whether both change the same thing, and so have to take effect in order.
+    /// Returns true if both changes affect the same route or Elastic IP, so that they must take effect in order.
     fn has_same_subject(&self, other: &Self) -> bool;
 }
 
 /// A change of one route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Update {
-    /// `rtb-0a`.
+    /// The route table's id, such as `rtb-0a`.
     pub table: String,
-    /// `192.168.77.10/32`.
+    /// The route's destination, such as `192.168.77.10/32`.
     pub destination: String,
     /// The new target. `None` deletes the route.
     pub eni: Option<String>,
@@ -36,7 +36,7 @@ impl Lagged for Update {
     }
 }
 
-/// Each resource's lag, and the changes that wait for it.
+/// The lag of each resource, and the pending changes.
 #[derive(Debug)]
 pub struct Lag<T = Update> {
     ms: BTreeMap<String, u64>,
@@ -51,7 +51,7 @@ impl<T> Default for Lag<T> {
 }
 
 impl<T: Lagged> Lag<T> {
-    /// Sets the lag of a resource's next changes. 0 also makes the changes that wait due at once.
+    /// Sets the lag of a resource's future changes. 0 also makes its pending changes due at once.
     pub fn set(&mut self, resource: &str, ms: u64) {
         if ms > 0 {
             self.ms.insert(resource.into(), ms.min(LONGEST_LAG_MS));
@@ -70,7 +70,7 @@ impl<T: Lagged> Lag<T> {
 
     /// Queues a change. It never overtakes an earlier change of the same subject, even if the lag has become shorter.
     pub fn push(&mut self, update: T, now_ns: u64) -> Result<(), &'static str> {
-        if self.waiting.len() >= MOST_WAITING {
+        if self.waiting.len() >= MAX_PENDING {
             return Err("too many changes wait for the lag; end it (vip-lab ec2 lag 0)");
         }
         let lag_ns = self.ms.get(update.resource()).map_or(0, |ms| ms * 1_000_000);
@@ -80,7 +80,7 @@ impl<T: Lagged> Lag<T> {
         Ok(())
     }
 
-    /// Whether a change of this resource has yet to take effect.
+    /// Returns true if a change of this resource has not taken effect yet.
     pub fn is_pending(&self, resource: &str) -> bool {
         self.waiting.iter().any(|(_, update)| update.resource() == resource)
     }
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_waits_only_for_changes_of_its_own_route() {
+    fn changes_are_ordered_per_route() {
         let mut lag = Lag::default();
         lag.set("rtb-0a", 30_000);
         lag.push(update("rtb-0a", "eni-0b"), 0).unwrap();

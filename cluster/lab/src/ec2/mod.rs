@@ -1,10 +1,10 @@
-//! EC2, as far as vipd calls it, with faults on demand and a log of every call.
+//! Emulates the part of EC2 that vipd calls, with injectable faults and a log of every call.
 //!
 //! ```text
 //!   request -> http (receive, log) -> faults (what goes wrong?) -> api (parse, check) -> state -> lag -> kernel
 //! ```
 //!
-//! Shapes and error codes are EC2's (API reference, version 2016-11-15).
+//! Responses and error codes follow EC2's API reference, version 2016-11-15.
 
 mod address_api;
 pub mod addresses;
@@ -31,16 +31,16 @@ pub enum Refusal {
     /// The table is unknown.
     #[error("The routeTable ID '{0}' does not exist")]
     NoTable(String),
-    /// ReplaceRoute of a route that does not exist. The reference lists InvalidRoute.NotFound, but EC2 really answers
+    /// The route for ReplaceRoute does not exist. The reference lists InvalidRoute.NotFound, but the real EC2 returns
     /// InvalidParameterValue (measured by moto's authors, getmoto/moto pull request 6425).
     #[error("There is no route defined for '{0}' in the route table. Use CreateRoute instead.")]
     NoRoute(String),
-    /// DeleteRoute of a route that is not there.
+    /// The route for DeleteRoute does not exist.
     #[error("no route with destination-cidr-block {destination} in route table {table}")]
     NothingToDelete {
-        /// `rtb-0a`.
+        /// The route table's id, such as `rtb-0a`.
         table: String,
-        /// `192.168.77.10/32`.
+        /// The route's destination, such as `192.168.77.10/32`.
         destination: String,
     },
     /// The ENI is unknown, or was deleted.
@@ -58,10 +58,10 @@ pub enum Refusal {
     /// The association is unknown, or has ended.
     #[error("The association ID '{0}' does not exist")]
     NoAssociation(String),
-    /// The Elastic IP is associated elsewhere, and the call does not allow taking it away.
+    /// The Elastic IP is associated elsewhere, and the call does not allow reassociation.
     #[error("resource {allocation} is already associated with associate-id {association}")]
     AlreadyAssociated {
-        /// `eipalloc-01`.
+        /// The allocation id, such as `eipalloc-01`.
         allocation: String,
         /// The id of its association.
         association: String,
@@ -69,7 +69,7 @@ pub enum Refusal {
     /// The VPC has no internet gateway.
     #[error("Network {} is not attached to any internet gateway", crate::spec::VPC_ID)]
     NoGateway,
-    /// CreateRoute of a route that exists.
+    /// The route for CreateRoute already exists.
     #[error("The route identified by {0} already exists.")]
     RouteExists(String),
     /// A parameter is missing.
@@ -84,34 +84,34 @@ pub enum Refusal {
     /// A parameter has a wrong value.
     #[error("{0}")]
     BadValue(String),
-    /// Two parameters do not fit each other.
+    /// Two parameters conflict.
     #[error("{0}")]
     BadCombination(&'static str),
-    /// The lab does not have the action.
+    /// The lab does not implement the action.
     #[error("The action {0} is not valid for this web service.")]
     BadAction(String),
     /// A DryRun that would have succeeded.
     #[error("Request would have succeeded, but DryRun flag is set.")]
     DryRun,
-    /// Too many calls.
+    /// The caller has exceeded the rate limit.
     #[error("Request limit exceeded.")]
     Throttled,
-    /// Some policy does not let the caller.
+    /// A policy denies the call.
     #[error(
         "You are not authorized to perform this operation. User: {user} is not authorized to perform: ec2:{action} on resource: {resource} {}. Encoded authorization failure message: x1y2z3",
         reason(.because, .action)
     )]
     Denied {
-        /// `ReplaceRoute`.
+        /// The action, such as `ReplaceRoute`.
         action: String,
         /// The ARN of the table, Elastic IP or ENI, or `*`.
         resource: String,
         /// The caller's ARN.
         user: String,
-        /// Which policy.
+        /// The kind of policy that denies the call.
         because: Because,
     },
-    /// A fault asked for this code.
+    /// An injected fault returns this error code.
     #[error("The lab was told to answer {0}.")]
     Injected(String),
     /// The kernel refused the change.

@@ -14,7 +14,8 @@ impl Params {
         Self(form_urlencoded::parse(form.as_bytes()).into_owned().collect())
     }
 
-    /// The action's own parameters: `Filter` of `Filter.1.Name`. Some may come more than once.
+    /// Returns the names of the action's own parameters without suffixes, such as `Filter` for `Filter.1.Name`. A name
+    /// may occur more than once.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         let common = ["Action", "Version"];
         let names = self.0.keys().filter_map(|key| key.split('.').next());
@@ -27,16 +28,16 @@ impl Params {
     }
 
     /// A value that the request must have.
-    pub fn need(&self, key: &'static str) -> Result<&str, Refusal> {
+    pub fn require(&self, key: &'static str) -> Result<&str, Refusal> {
         self.get(key).ok_or(Refusal::Missing(key))
     }
 
-    /// `KEY.1`, `KEY.2`, ... in order.
+    /// Returns the values of `KEY.1`, `KEY.2` and so on, in order.
     pub fn list(&self, key: &str) -> Vec<&str> {
         (1..).map_while(|n| self.get(&format!("{key}.{n}"))).collect()
     }
 
-    /// `Filter.N.Name` with its `Filter.N.Value.M`.
+    /// Returns each `Filter.N.Name` with the values of its `Filter.N.Value.M`.
     pub fn filters(&self) -> Vec<(&str, Vec<&str>)> {
         (1..)
             .map_while(|n| {
@@ -46,7 +47,7 @@ impl Params {
             .collect()
     }
 
-    /// Whether the value is `true`, in any case.
+    /// Returns true if the value is `true`, ignoring case.
     pub fn flag(&self, key: &str) -> bool {
         self.get(key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decodes_what_the_sdk_sends() {
+    fn sdk_parameters_are_decoded() {
         let p = Params::parse(
             "Action=DescribeRouteTables&RouteTableId.1=rtb-0a&RouteTableId.2=rtb-0b&DestinationCidrBlock=192.168.77.10%2F32\
              &Filter.1.Name=tag%3Avipd%3Acluster&Filter.1.Value.1=edge&Filter.1.Value.2=other+one&DryRun=True&Broken=%zz%4",
@@ -68,6 +69,6 @@ mod tests {
         assert_eq!(p.filters(), [("tag:vipd:cluster", vec!["edge", "other one"])]);
         assert!(p.flag("DryRun"));
         assert_eq!(p.get("Broken"), Some("%zz%4"));
-        assert_eq!(p.need("NetworkInterfaceId"), Err(Refusal::Missing("NetworkInterfaceId")));
+        assert_eq!(p.require("NetworkInterfaceId"), Err(Refusal::Missing("NetworkInterfaceId")));
     }
 }

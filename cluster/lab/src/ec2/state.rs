@@ -1,5 +1,5 @@
-//! Route tables and ENIs with their history. The router's kernel tables follow them, after each table's lag.
-//! The internet gateway follows the Elastic IPs in the same way.
+//! Holds the route tables and ENIs with their history. Each change reaches the router's kernel tables after the table's
+//! lag. Changes of Elastic IPs reach the internet gateway in the same way.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -16,10 +16,10 @@ use crate::clock::boot_ns;
 use crate::gateway::Gateway;
 use crate::spec::{Spec, Zone};
 
-/// How many changes of one route are remembered, for reads that lag.
-const HISTORY: usize = 1024;
+/// The number of changes that are kept for each route, to serve stale reads.
+const HISTORY_LENGTH: usize = 1024;
 
-/// The state of EC2. All changes go through one lock, so the kernel's order is the log's order.
+/// The state of EC2. All changes go through one lock, so the kernel gets them in the order of the call log.
 pub struct State {
     /// The lab's names, subnets and members.
     pub spec: Spec,
@@ -29,10 +29,10 @@ pub struct State {
     pub checked: Vec<String>,
     /// The Elastic IPs. Change them through `State`, so that the gateway follows.
     pub addresses: Addresses,
-    /// Absent without an internet or without a router.
+    /// `None` if the lab has no internet, or a test has no router.
     gateway: Option<Gateway>,
     routes: BTreeMap<(String, String), VecDeque<Change>>,
-    /// What gateways propagate, by table and destination.
+    /// The gateway or ENI that propagates each route, by table and destination.
     propagated: BTreeMap<(String, String), String>,
     /// Tags by table and key, besides those that every table has.
     tags: BTreeMap<(String, String), String>,
@@ -53,24 +53,24 @@ struct Change {
 /// Whether the route has to exist before a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// CreateRoute: it must not exist.
+    /// For CreateRoute, the route must not exist.
     Create,
-    /// ReplaceRoute: it must exist.
+    /// For ReplaceRoute, the route must exist.
     Replace,
-    /// A change by hand: it may exist or not.
+    /// For a manual change, the route may or may not exist.
     Put,
 }
 
-/// One route as `routes` prints it: what EC2 says, and where packets go.
+/// One route as `routes` prints it: its target according to EC2, and the member that actually gets its packets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RouteView {
-    /// Route table.
+    /// The route table's id.
     pub table: String,
-    /// `192.168.77.10/32`.
+    /// The route's destination, such as `192.168.77.10/32`.
     pub destination: String,
-    /// The ENI that EC2 names. Null if the route is deleted.
+    /// The target ENI according to EC2. Null if the route is deleted.
     pub target: Option<String>,
-    /// That ENI's member.
+    /// The member that has the target ENI.
     pub member: Option<String>,
     /// `active`, `blackhole`, or `deleted` while packets still follow a deleted route.
     pub state: &'static str,
@@ -83,11 +83,11 @@ pub struct RouteView {
 /// One route as EC2 shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Entry {
-    /// Route table.
+    /// The route table's id.
     pub table: String,
-    /// `192.168.77.10/32`.
+    /// The route's destination, such as `192.168.77.10/32`.
     pub destination: String,
-    /// ENI.
+    /// The target ENI.
     pub target: String,
     /// The ENI's member.
     pub member: Option<String>,
@@ -96,7 +96,7 @@ pub struct Entry {
 }
 
 impl State {
-    /// The state that the spec describes. The kernel's routes are set accordingly.
+    /// Creates the state that the spec describes, and installs its initial routes in the kernel.
     pub async fn new(spec: Spec, fib: Fib, now_ns: u64) -> Result<Self, Refusal> {
         // An overlay address needs the source/dest check off. Without one, the check is on, as on a new instance.
         let checked =
@@ -132,7 +132,7 @@ impl State {
         known.filter(|_| !self.gone.iter().any(|g| g == id)).ok_or_else(|| Refusal::NoEni(id.into()))
     }
 
-    /// Refuses what `set` would refuse, and changes nothing.
+    /// Runs the checks of `set` without changing anything.
     pub fn check(&self, table: &str, destination: &str, eni: &str, mode: Mode) -> Result<(), Refusal> {
         if !self.spec.tables.iter().any(|t| t.id == table) {
             return Err(Refusal::NoTable(table.into()));
@@ -147,7 +147,7 @@ impl State {
         }
     }
 
-    /// Points a route at an ENI. Without a lag, packets follow it when this returns.
+    /// Points a route at an ENI. Without a lag, the route is in effect when this returns.
     pub async fn set(
         &mut self,
         table: &str,
@@ -160,8 +160,8 @@ impl State {
         self.change(table, destination, Some(eni.into()), now_ns).await
     }
 
-    /// Refuses a delete if there is no such route.
-    pub fn check_there(&self, table: &str, destination: &str) -> Result<(), Refusal> {
+    /// Checks that the route exists, so that it can be deleted.
+    pub fn check_route_exists(&self, table: &str, destination: &str) -> Result<(), Refusal> {
         if !self.spec.tables.iter().any(|t| t.id == table) {
             return Err(Refusal::NoTable(table.into()));
         }
@@ -171,9 +171,9 @@ impl State {
         Ok(())
     }
 
-    /// Takes a route away.
+    /// Deletes a route.
     pub async fn delete(&mut self, table: &str, destination: &str, now_ns: u64) -> Result<(), Refusal> {
-        self.check_there(table, destination)?;
+        self.check_route_exists(table, destination)?;
         self.change(table, destination, None, now_ns).await
     }
 
@@ -188,7 +188,7 @@ impl State {
         self.lag.push(update, now_ns).map_err(|full| Refusal::Internal(full.into()))?;
         self.queued.notify_one();
         self.apply_due(now_ns).await?;
-        self.note(table, destination, eni, now_ns);
+        self.record_change(table, destination, eni, now_ns);
         Ok(())
     }
 
@@ -223,8 +223,8 @@ impl State {
         self.apply_due(now_ns).await
     }
 
-    /// Sets how long after a change packets follow it: for one table or Elastic IP, or for all tables. 0 also applies
-    /// the changes that wait.
+    /// Sets the delay until a change takes effect, for one table or Elastic IP, or for all tables if `table` is `None`.
+    /// 0 also applies the pending changes.
     pub async fn set_lag(&mut self, table: Option<&str>, ms: u64, now_ns: u64) -> Result<(), Refusal> {
         match table {
             Some(table) if self.spec.tables.iter().any(|t| t.id == table) => self.lag.set(table, ms),
@@ -242,15 +242,15 @@ impl State {
         self.lag.by_resource().iter().chain(self.addresses.lags_ms()).collect()
     }
 
-    /// When the next change that waits is due.
+    /// Returns when the next pending change is due.
     pub fn next_due_ns(&self) -> Option<u64> {
         self.lag.next_ns().into_iter().chain(self.addresses.next_due_ns()).min()
     }
 
-    /// Passes the changes whose lag is over to the router.
+    /// Applies the changes whose lag has elapsed to the router.
     pub async fn apply_due(&mut self, now_ns: u64) -> Result<(), Refusal> {
         while let Some(Update { table, destination, eni }) = self.lag.pop_due(now_ns) {
-            self.follow(&table, &destination, eni.as_deref()).await?;
+            self.update_kernel_route(&table, &destination, eni.as_deref()).await?;
             self.effective.insert((table, destination), Change { at_ns: boot_ns(), eni });
         }
         let translations = self.addresses.advance(now_ns);
@@ -260,7 +260,8 @@ impl State {
         Ok(())
     }
 
-    /// Has `by` propagate a route into a table, or nothing any more. No packet follows it: the lab has no such gateway.
+    /// Propagates a route from `by` into a table, or ends the propagation if `by` is `None`. Packets never follow such
+    /// a route, because the lab has no such gateway.
     pub fn propagate(&mut self, table: &str, destination: &str, by: Option<String>) -> Result<(), Refusal> {
         if !self.spec.tables.iter().any(|t| t.id == table) {
             return Err(Refusal::NoTable(table.into()));
@@ -274,13 +275,13 @@ impl State {
         Ok(())
     }
 
-    /// Destination and gateway of each route that is propagated into a table.
+    /// Returns the destination and the gateway of each route that is propagated into a table.
     pub fn propagated(&self, table: &str) -> impl Iterator<Item = (&str, &str)> {
         let of_table = self.propagated.iter().filter(move |((of, _), _)| of == table);
         of_table.map(|((_, destination), by)| (destination.as_str(), by.as_str()))
     }
 
-    /// Deletes an ENI or brings it back. While it is deleted, its routes are black holes. It loses its Elastic IPs.
+    /// Deletes or restores an ENI. A deleted ENI loses its Elastic IPs, and its routes are black holes.
     pub async fn set_gone(&mut self, eni: &str, gone: bool) -> Result<(), Refusal> {
         if !self.spec.zones.iter().any(|z| z.eni == eni) {
             return Err(Refusal::NoEni(eni.into()));
@@ -295,13 +296,13 @@ impl State {
         }
         for ((table, destination), change) in &self.effective {
             if change.eni.as_deref() == Some(eni) {
-                self.follow(table, destination, Some(eni)).await?;
+                self.update_kernel_route(table, destination, Some(eni)).await?;
             }
         }
         Ok(())
     }
 
-    /// Switches an ENI's source/dest check. The caller has to renew the router's packet filter.
+    /// Turns an ENI's source/dest check on or off. The caller must update the router's packet filter.
     pub fn set_checked(&mut self, eni: &str, on: bool) -> Result<(), Refusal> {
         self.eni(eni)?;
         self.checked.retain(|c| c != eni);
@@ -311,7 +312,7 @@ impl State {
         Ok(())
     }
 
-    /// Tags a table, or removes a tag that was set here.
+    /// Sets a tag of a table. `None` removes a tag that this function has set.
     pub fn tag(&mut self, table: &str, key: &str, value: Option<String>) -> Result<(), Refusal> {
         if !self.spec.tables.iter().any(|t| t.id == table) {
             return Err(Refusal::NoTable(table.into()));
@@ -377,27 +378,27 @@ impl State {
         views.filter(|view| view.target.is_some() || view.effective_member.is_some()).collect()
     }
 
-    /// Table and destination of every route that has ever existed, in the order of the tables.
+    /// Returns the table and destination of every route that has ever existed, in the order of the tables.
     fn places(&self) -> impl Iterator<Item = &(String, String)> {
         self.spec.tables.iter().flat_map(|t| self.routes.keys().filter(move |(table, _)| *table == t.id))
     }
 
     fn target(&self, table: &str, destination: &str, at_ns: u64) -> Option<&str> {
         let changes = self.routes.get(&(table.to_owned(), destination.to_owned()))?;
-        // For a time before the oldest remembered change, that change is the best answer.
+        // If `at_ns` is older than the history, use the oldest change that is kept.
         let at = changes.iter().rev().find(|c| c.at_ns <= at_ns).or_else(|| changes.front())?;
         at.eni.as_deref()
     }
 
-    fn note(&mut self, table: &str, destination: &str, eni: Option<String>, at_ns: u64) {
+    fn record_change(&mut self, table: &str, destination: &str, eni: Option<String>, at_ns: u64) {
         let changes = self.routes.entry((table.into(), destination.into())).or_default();
-        if changes.len() >= HISTORY {
+        if changes.len() >= HISTORY_LENGTH {
             changes.pop_front();
         }
         changes.push_back(Change { at_ns, eni });
     }
 
-    async fn follow(&self, table: &str, destination: &str, eni: Option<&str>) -> Result<(), Refusal> {
+    async fn update_kernel_route(&self, table: &str, destination: &str, eni: Option<&str>) -> Result<(), Refusal> {
         let Some(table) = self.spec.tables.iter().find(|t| t.id == table) else { return Ok(()) };
         let cidr = parse_cidr(destination)?;
         let zone = eni.and_then(|eni| self.eni(eni).ok());
@@ -423,17 +424,17 @@ fn parse_cidr(text: &str) -> Result<(IpAddr, u8), Refusal> {
 }
 
 pub mod netlink {
-    //! The router's kernel tables, only by rtnetlink, because a swap must not wait for a process to start.
+    //! Changes the router's kernel tables through rtnetlink, because a route change must not wait for `ip` to start.
 
     use std::net::IpAddr;
 
     use rtnetlink::{Handle, RouteMessageBuilder};
 
-    /// The kernel, or nothing if a test has no router.
+    /// The router's kernel routing tables, or a stub for tests without a router.
     pub enum Fib {
         /// There is no router, so routes have no effect.
         Absent,
-        /// The router's namespace, in which the handle was opened.
+        /// A handle that was opened in the router's namespace.
         Router(Handle),
     }
 
@@ -445,8 +446,8 @@ pub mod netlink {
             Ok(Self::Router(handle))
         }
 
-        /// Sets the route by way of `gateway`, in place of any other. `None` removes the route. Either is one message
-        /// to the kernel.
+        /// Adds or replaces the route through `gateway`, or removes the route if `gateway` is `None`. Each takes one
+        /// message to the kernel.
         pub async fn put(
             &self,
             table: u32,

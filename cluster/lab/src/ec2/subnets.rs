@@ -1,4 +1,4 @@
-//! DescribeSubnets.
+//! Implements DescribeSubnets.
 
 use super::Refusal;
 use super::api::{bad_filter, page};
@@ -43,7 +43,7 @@ pub(super) fn describe(spec: &Spec, params: &Params) -> Result<Xml, Refusal> {
     Ok(xml)
 }
 
-/// Zone by zone: the member's subnet, then those of the clients.
+/// Lists the subnets zone by zone, each member's subnet before those of its clients.
 fn all(spec: &Spec) -> Vec<Subnet<'_>> {
     let mut subnets = Vec::new();
     for zone in &spec.zones {

@@ -1,4 +1,4 @@
-//! The endpoint over a loopback socket, without a router behind it.
+//! Tests the EC2 endpoint over a loopback socket, without a router.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -49,7 +49,7 @@ async fn post(address: SocketAddr, form: &str) -> Option<(u16, String)> {
     Some((status, answer.split_once("\r\n\r\n").unwrap().1.into()))
 }
 
-fn swap(table: &str, eni: &str) -> String {
+fn replace_route(table: &str, eni: &str) -> String {
     format!("Action=ReplaceRoute&Version=2016-11-15&RouteTableId={table}&{VIP}&NetworkInterfaceId={eni}")
 }
 
@@ -62,16 +62,16 @@ async fn last(ec2: &Ec2) -> Call {
 }
 
 #[tokio::test]
-async fn refuses_with_ec2s_own_codes() {
+async fn refusals_use_ec2s_error_codes() {
     let (_, at) = endpoint().await;
     let cases = [
-        (swap("rtb-zz", "eni-0b"), 400, "InvalidRouteTableID.NotFound"),
-        (swap("rtb-0a", "eni-zz"), 400, "InvalidNetworkInterfaceID.NotFound"),
-        (swap("rtb-0a", "eni-0b").replace("77.10", "77.11"), 400, "InvalidParameterValue"),
-        (swap("rtb-0a", "eni-0b").replace("%2F32", "%2F99"), 400, "InvalidParameterValue"),
-        (swap("rtb-0a", "eni-0b").replace("Replace", "Create"), 400, "RouteAlreadyExists"),
-        (swap("rtb-0a", "eni-0b") + "&DryRun=true", 412, "DryRunOperation"),
-        (swap("rtb-zz", "eni-0b") + "&DryRun=true", 400, "InvalidRouteTableID.NotFound"),
+        (replace_route("rtb-zz", "eni-0b"), 400, "InvalidRouteTableID.NotFound"),
+        (replace_route("rtb-0a", "eni-zz"), 400, "InvalidNetworkInterfaceID.NotFound"),
+        (replace_route("rtb-0a", "eni-0b").replace("77.10", "77.11"), 400, "InvalidParameterValue"),
+        (replace_route("rtb-0a", "eni-0b").replace("%2F32", "%2F99"), 400, "InvalidParameterValue"),
+        (replace_route("rtb-0a", "eni-0b").replace("Replace", "Create"), 400, "RouteAlreadyExists"),
+        (replace_route("rtb-0a", "eni-0b") + "&DryRun=true", 412, "DryRunOperation"),
+        (replace_route("rtb-zz", "eni-0b") + "&DryRun=true", 400, "InvalidRouteTableID.NotFound"),
         (format!("Action=ReplaceRoute&{VIP}&NetworkInterfaceId=eni-0b"), 400, "MissingParameter"),
         (
             format!("Action=DeleteRoute&RouteTableId=rtb-0a&{}", VIP.replace("77.10", "77.11")),
@@ -79,7 +79,7 @@ async fn refuses_with_ec2s_own_codes() {
             "InvalidRoute.NotFound",
         ),
         ("Action=DeleteVpc&VpcId=vpc-0lab".into(), 400, "InvalidAction"),
-        (swap("rtb-0a", "eni-0b") + "&Force=true", 400, "UnknownParameter"),
+        (replace_route("rtb-0a", "eni-0b") + "&Force=true", 400, "UnknownParameter"),
         ("Action=DescribeRouteTables&MaxResults=4".into(), 400, "InvalidParameterValue"),
         ("Action=DescribeRouteTables&NextToken=x".into(), 400, "InvalidParameterValue"),
         (
@@ -102,9 +102,9 @@ async fn refuses_with_ec2s_own_codes() {
 }
 
 #[tokio::test]
-async fn a_swap_is_read_back() {
+async fn reads_show_earlier_changes() {
     let (ec2, at) = endpoint().await;
-    let (status, body) = post(at, &swap("rtb-0a", "eni-0b")).await.unwrap();
+    let (status, body) = post(at, &replace_route("rtb-0a", "eni-0b")).await.unwrap();
     assert!(
         status == 200
             && body.contains("<ReplaceRouteResponse xmlns=\"http://ec2.amazonaws.com/doc/2016-11-15/\">"),
@@ -158,16 +158,17 @@ async fn tables_come_in_pages() {
     assert_eq!(sizes, [5, 5, 2]);
 }
 
+/// CreateRoute succeeds instead, and the table then shows both routes.
 #[tokio::test]
-async fn a_propagated_route_cannot_be_replaced_and_a_created_one_stands_beside_it() {
+async fn a_propagated_route_cannot_be_replaced() {
     let (ec2, at) = endpoint().await;
     let vip = "192.168.77.10/32";
     let delete = format!("Action=DeleteRoute&RouteTableId=rtb-0a&{VIP}");
     assert_eq!(post(at, &delete).await.unwrap().0, 200);
     ec2.state.lock().await.propagate("rtb-0a", vip, Some("vgw-0a1b".into())).unwrap();
-    let (status, body) = post(at, &swap("rtb-0a", "eni-0b")).await.unwrap();
+    let (status, body) = post(at, &replace_route("rtb-0a", "eni-0b")).await.unwrap();
     assert!(status == 400 && body.contains("Use CreateRoute instead"), "{body}");
-    assert_eq!(post(at, &swap("rtb-0a", "eni-0b").replace("Replace", "Create")).await.unwrap().0, 200);
+    assert_eq!(post(at, &replace_route("rtb-0a", "eni-0b").replace("Replace", "Create")).await.unwrap().0, 200);
     let (_, body) = post(at, "Action=DescribeRouteTables&RouteTableId.1=rtb-0a").await.unwrap();
     assert_eq!(body.matches(&format!("<destinationCidrBlock>{vip}")).count(), 2);
     assert!(
@@ -182,7 +183,7 @@ async fn a_propagated_route_cannot_be_replaced_and_a_created_one_stands_beside_i
 #[tokio::test]
 async fn reads_can_lag() {
     let (ec2, at) = endpoint().await;
-    post(at, &swap("rtb-0a", "eni-0b")).await.unwrap();
+    post(at, &replace_route("rtb-0a", "eni-0b")).await.unwrap();
     ec2.faults.lock().await.add(Rule::always(Effect::ReadLag { ms: 60_000 })).unwrap();
     let (_, body) = post(at, "Action=DescribeRouteTables&RouteTableId.1=rtb-0a").await.unwrap();
     assert!(body.contains("eni-0a") && !body.contains("eni-0b"), "{body}");
@@ -190,19 +191,19 @@ async fn reads_can_lag() {
 }
 
 #[tokio::test]
-async fn no_answer_is_not_no_effect() {
+async fn an_unanswered_call_may_take_effect() {
     let (ec2, at) = endpoint().await;
     let once = |effect| Rule { times: Some(1), ..Rule::always(effect) };
     ec2.faults.lock().await.add(once(Effect::Lost)).unwrap();
-    assert_eq!(post(at, &swap("rtb-0a", "eni-0b")).await, None);
+    assert_eq!(post(at, &replace_route("rtb-0a", "eni-0b")).await, None);
     assert_eq!(target(&ec2).await, "eni-0b");
     assert_eq!((last(&ec2).await.outcome.as_str(), last(&ec2).await.answered_boot_ns), ("ok", None));
     ec2.faults.lock().await.add(once(Effect::Hang)).unwrap();
-    assert_eq!(post(at, &swap("rtb-0a", "eni-0c")).await, None);
+    assert_eq!(post(at, &replace_route("rtb-0a", "eni-0c")).await, None);
     assert_eq!((target(&ec2).await.as_str(), last(&ec2).await.outcome.as_str()), ("eni-0b", "hung"));
     // The caller gives up after 300 ms, but the call is still executed.
     ec2.faults.lock().await.add(once(Effect::Late { ms: 400 })).unwrap();
-    assert_eq!(post(at, &swap("rtb-0a", "eni-0c")).await, None);
+    assert_eq!(post(at, &replace_route("rtb-0a", "eni-0c")).await, None);
     assert_eq!(target(&ec2).await, "eni-0b");
     let late = async {
         while target(&ec2).await != "eni-0c" {
@@ -218,26 +219,26 @@ async fn no_answer_is_not_no_effect() {
 async fn answers_can_be_refusals_or_garbage() {
     let (ec2, at) = endpoint().await;
     ec2.faults.lock().await.add(Rule::always(Effect::Throttle)).unwrap();
-    assert_eq!(post(at, &swap("rtb-0a", "eni-0b")).await.unwrap().0, 503);
+    assert_eq!(post(at, &replace_route("rtb-0a", "eni-0b")).await.unwrap().0, 503);
     ec2.faults.lock().await.clear(Some("throttle"));
     let deny =
         Rule { table: Some("rtb-0b".into()), ..Rule::always(Effect::Deny { because: Because::Endpoint }) };
     ec2.faults.lock().await.add(deny).unwrap();
-    let (status, body) = post(at, &swap("rtb-0b", "eni-0b")).await.unwrap();
+    let (status, body) = post(at, &replace_route("rtb-0b", "eni-0b")).await.unwrap();
     assert!(
         status == 403 && body.contains("because no VPC endpoint policy allows the ec2:ReplaceRoute"),
         "{body}"
     );
-    assert_eq!(post(at, &swap("rtb-0a", "eni-0b")).await.unwrap().0, 200);
+    assert_eq!(post(at, &replace_route("rtb-0a", "eni-0b")).await.unwrap().0, 200);
     ec2.faults.lock().await.clear(None);
     ec2.faults.lock().await.add(Rule::always(Effect::Garbage { what: Garbage::Html })).unwrap();
-    let (status, body) = post(at, &swap("rtb-0a", "eni-0c")).await.unwrap();
+    let (status, body) = post(at, &replace_route("rtb-0a", "eni-0c")).await.unwrap();
     assert!(status == 200 && body.starts_with("<html>"), "{body}");
     assert_eq!(target(&ec2).await, "eni-0c");
 }
 
 #[tokio::test]
-async fn a_body_that_breaks_off_is_logged() {
+async fn a_truncated_body_is_logged() {
     let (ec2, at) = endpoint().await;
     let mut stream = TcpStream::connect(at).await.unwrap();
     stream

@@ -1,4 +1,4 @@
-//! Just enough XML to answer as EC2 does.
+//! A minimal XML writer for EC2's responses.
 
 use std::fmt::Write as _;
 
@@ -7,13 +7,13 @@ use std::fmt::Write as _;
 pub struct Xml(String);
 
 impl Xml {
-    /// `<name>text</name>`, escaped.
+    /// Writes `<name>text</name>`, and escapes the text.
     pub fn text(&mut self, name: &str, text: &str) -> &mut Self {
         let _ = write!(self.0, "<{name}>{}</{name}>", escape(text));
         self
     }
 
-    /// `<name>...</name>` around what `inside` writes.
+    /// Writes `<name>...</name>` around the output of `inside`.
     pub fn nest(&mut self, name: &str, inside: impl FnOnce(&mut Self)) -> &mut Self {
         let _ = write!(self.0, "<{name}>");
         inside(self);
@@ -21,7 +21,7 @@ impl Xml {
         self
     }
 
-    /// `<name><item>...</item>...</name>`.
+    /// Writes `<name><item>...</item>...</name>`, with one item for each element of `list`.
     pub fn items<T>(
         &mut self,
         name: &str,
@@ -40,7 +40,7 @@ fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// `<ACTIONResponse>` with the request's id and a body.
+/// Wraps the request id and a body in `<ACTIONResponse>`.
 pub fn answer(action: &str, request_id: &str, body: &Xml) -> String {
     format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<{action}Response xmlns=\"http://ec2.amazonaws.com/doc/2016-11-15/\">\
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_and_nests() {
+    fn xml_is_escaped_and_nested() {
         let mut xml = Xml::default();
         xml.items("tagSet", [("a", "<&>")], |xml, (key, value)| {
             xml.text("key", key).text("value", value);

@@ -1,7 +1,7 @@
-//! Clients that keep their connections open, as browsers and connection pools do, and what becomes of them.
+//! Clients that keep their connections open, as browsers and connection pools do, and record which ones are lost.
 //!
-//! Every fourth client waits in silence after its first request, as a database's subscriber does. Only a reset tells it
-//! that its connection is gone.
+//! Every fourth client is silent: it only listens after its first request, like a database's subscriber. Only a reset
+//! tells such a client that its connection is gone.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,13 +19,14 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long a client may have waited for an answer at the end. After this time it counts as hung. Its kernel repeats
-/// the request after 0.2, 0.6, 1.4 and 3 s.
-const HUNG: Duration = Duration::from_millis(3_500);
-/// How many connections are opened at once, and later carry their last request. HAProxy's queue of new connections is
+/// A connection counts as hung if its last request gets no response within this time. This covers the kernel's
+/// retransmissions after 0.2, 0.6, 1.4 and 3 s.
+const HANG_TIMEOUT: Duration = Duration::from_millis(3_500);
+/// At most this many connections are opened at once, or send their last request at once. HAProxy's accept queue is
 /// longer.
-const AT_ONCE: usize = 256;
-/// The held connections' own ports. The clients' hosts reserve them, so no short request has used one before.
+const MAX_CONCURRENT: usize = 256;
+/// The range of source ports for held connections. The clients' hosts reserve it, so short requests never use these
+/// ports.
 pub(crate) const FIRST_PORT: usize = 10_000;
 pub(crate) const LAST_PORT: u16 = 32_000;
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n";
@@ -35,7 +36,7 @@ const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n";
 pub struct Plan {
     pub target: SocketAddr,
     pub count: usize,
-    /// How long each connection rests between two requests.
+    /// How long each connection is idle between two requests.
     pub every: Duration,
 }
 
@@ -49,15 +50,16 @@ pub struct Clients {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Seen {
     pub opened: usize,
-    /// How connections ended, and how many of them.
+    /// The number of broken connections, by kind of error.
     pub broken: BTreeMap<String, usize>,
-    /// Connections whose last request got no answer.
+    /// The number of connections whose last request got no response.
     pub hung: usize,
-    /// Silent clients that learned of their connection's end only by the last request. They count as broken too.
+    /// The number of silent clients that noticed the loss of their connection only at the last request. They are also
+    /// counted in `broken` or `hung`.
     #[serde(default)]
     pub untold: usize,
     pub slowest: Duration,
-    /// The members that gave the newest answers, and to how many clients.
+    /// For each member, the number of clients whose last response came from that member.
     pub served_by: BTreeMap<String, usize>,
 }
 
@@ -81,7 +83,7 @@ impl Clients {
         Ok(clients)
     }
 
-    /// Sends one more request on each connection, so that a lost one is noticed, and closes them.
+    /// Sends a last request on each connection to detect the lost ones, and then closes all connections.
     pub fn end(self) -> anyhow::Result<Seen> {
         self.stop.send_replace(true);
         match self.thread.join() {
@@ -96,16 +98,16 @@ async fn hold(
     stop: watch::Receiver<bool>,
     ready: std::sync::mpsc::Sender<()>,
 ) -> anyhow::Result<Seen> {
-    let slots = Arc::new(Semaphore::new(AT_ONCE));
+    let slots = Arc::new(Semaphore::new(MAX_CONCURRENT));
     let (answered, mut answers) = mpsc::unbounded_channel();
     let mut connections = JoinSet::new();
     for n in 1..=plan.count {
-        // Spreads the requests over the interval, so that some are on their way at any time.
+        // Spread the requests over the interval, so that some are in flight at any time.
         let first_rest = plan.every.mul_f64(n as f64 / plan.count as f64);
         let (slots, answered, stop) = (slots.clone(), answered.clone(), stop.clone());
         connections.spawn(async move {
             let mut client = Client { is_silent: n.is_multiple_of(4), ..Client::default() };
-            let ended = client.live(plan, first_rest, &slots, answered, stop).await;
+            let ended = client.run(plan, first_rest, &slots, answered, stop).await;
             (client, ended)
         });
     }
@@ -142,8 +144,8 @@ struct Client {
 }
 
 impl Client {
-    /// The life of one connection. An error says how it ended early.
-    async fn live(
+    /// Opens one connection and uses it until `stop`. An error says why the connection ended early.
+    async fn run(
         &mut self,
         plan: Plan,
         mut rest: Duration,
@@ -152,14 +154,14 @@ impl Client {
         mut stop: watch::Receiver<bool>,
     ) -> io::Result<()> {
         let slot = slots.acquire().await;
-        let mut stream = timeout(HUNG, connect(plan.target)).await??;
-        timeout(HUNG, self.ask(&mut stream)).await??;
+        let mut stream = timeout(HANG_TIMEOUT, connect(plan.target)).await??;
+        timeout(HANG_TIMEOUT, self.ask(&mut stream)).await??;
         let _ = answered.send(());
         drop((answered, slot));
         loop {
             tokio::select! {
                 _ = stop.changed() => break,
-                ended = end_of(&stream) => return Err(ended),
+                ended = wait_for_close(&stream) => return Err(ended),
                 () = tokio::time::sleep(rest), if !self.is_silent => rest = plan.every,
             }
             let asked = Instant::now();
@@ -167,12 +169,12 @@ impl Client {
             tokio::pin!(answer);
             tokio::select! {
                 answer = &mut answer => answer?,
-                _ = stop.changed() => return timeout(HUNG.saturating_sub(asked.elapsed()), answer).await?,
+                _ = stop.changed() => return timeout(HANG_TIMEOUT.saturating_sub(asked.elapsed()), answer).await?,
             }
         }
         self.has_lasted = true;
         let _slot = slots.acquire().await;
-        timeout(HUNG, self.ask(&mut stream)).await?
+        timeout(HANG_TIMEOUT, self.ask(&mut stream)).await?
     }
 
     async fn ask(&mut self, stream: &mut TcpStream) -> io::Result<()> {
@@ -191,8 +193,9 @@ impl Client {
     }
 }
 
-/// Connects from a port that no earlier connection has had. A former owner may still know an old connection with the
-/// same ports. If the route returns to that host, it keeps the new connection's packets, and the client waits.
+/// Connects from a port that no earlier connection has used. A former owner may still remember an old connection with
+/// the same ports. If the route returned to that host, the host would keep the new connection's packets, and the client
+/// would hang.
 async fn connect(target: SocketAddr) -> io::Result<TcpStream> {
     static NEXT: AtomicUsize = AtomicUsize::new(FIRST_PORT);
     let any: IpAddr =
@@ -201,7 +204,7 @@ async fn connect(target: SocketAddr) -> io::Result<TcpStream> {
         let port = u16::try_from(NEXT.fetch_add(1, Ordering::Relaxed)).ok().filter(|port| *port <= LAST_PORT);
         let Some(port) = port else { return TcpStream::connect(target).await };
         let socket = if target.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        // Other processes connect to other ports of the VIP.
+        // Share the source port with other processes, which connect to other ports of the VIP.
         socket.set_reuseaddr(true)?;
         match socket.bind((any, port).into()) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
@@ -213,8 +216,8 @@ async fn connect(target: SocketAddr) -> io::Result<TcpStream> {
     }
 }
 
-/// Waits until a resting connection ends.
-async fn end_of(stream: &TcpStream) -> io::Error {
+/// Waits until an idle connection is closed or reset.
+async fn wait_for_close(stream: &TcpStream) -> io::Error {
     loop {
         if let Err(error) = stream.readable().await {
             return error;

@@ -1,4 +1,4 @@
-//! The client. It opens a new connection to the VIP every few milliseconds, and notes what happens to each.
+//! The load generator. It opens a new connection to the VIP every few milliseconds, and records each outcome.
 
 pub mod held;
 mod report;
@@ -27,19 +27,19 @@ use crate::clock::boot_ns;
 use crate::ns;
 use crate::spec::{Spec, VIP_PORT};
 
-/// How long a connect may take. A lost SYN is sent again after a second, and this client does not wait for that.
-const CONNECT: Duration = Duration::from_millis(500);
-/// How long an answer may take. HAProxy answers by itself, within a millisecond.
-const ANSWER: Duration = Duration::from_secs(1);
-/// How many requests may be in flight. With a new one every 5 ms, 300 hang at once if all connects time out and are
-/// tried again.
-const MOST_IN_FLIGHT: usize = 512;
+/// How long a connect may take. The kernel retransmits a lost SYN after a second, so a lost SYN counts as a failure.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a response may take. HAProxy responds without a backend, within a millisecond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of requests in flight. With a new one every 5 ms, 300 hang at once if all of them time out and
+/// are retried.
+const MAX_IN_FLIGHT: usize = 512;
 /// How long to wait for the last requests. Their own timeouts are shorter.
-const LAST_ANSWERS: Duration = Duration::from_secs(4);
-/// The longest answer that is read. HAProxy's has some hundred bytes.
-const LONGEST_ANSWER: u64 = 4096;
+const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_secs(4);
+/// The size limit of a response. HAProxy's response has a few hundred bytes at most.
+const MAX_RESPONSE_BYTES: u64 = 4096;
 
-/// The address to ask, and how often.
+/// The target address, the interval between connections, and the duration of the load.
 #[derive(Clone, Debug)]
 pub struct Plan {
     target: SocketAddr,
@@ -48,12 +48,13 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Requests to the lab's first VIP.
+    /// Plans requests to the lab's first VIP.
     pub fn new(spec: &Spec, every: Duration, lasting: Duration) -> anyhow::Result<Self> {
         Self::for_host(spec, "client", every, lasting)
     }
 
-    /// Requests to the usual address of a host: the first Elastic IP for `internet`, and the first VIP for all others.
+    /// Plans requests to the default address for `host`: the first Elastic IP for `internet`, and the first VIP for all
+    /// others.
     pub fn for_host(spec: &Spec, host: &str, every: Duration, lasting: Duration) -> anyhow::Result<Self> {
         let ip = match spec.elastic_ips.first() {
             Some(first) if host == "internet" => first.public_ip.into(),
@@ -65,7 +66,7 @@ impl Plan {
         Ok(Self::to(ip, every, lasting))
     }
 
-    /// Requests to HAProxy's port at any address.
+    /// Plans requests to HAProxy's port at `ip`.
     pub fn to(ip: IpAddr, every: Duration, lasting: Duration) -> Self {
         Self { target: SocketAddr::new(ip, VIP_PORT), every, lasting }
     }
@@ -75,24 +76,24 @@ impl Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Failure {
-    /// Nobody listens.
+    /// The connection was refused.
     Refused,
     /// The network reports that there is no route.
     Unreachable,
-    /// No SYN-ACK within 500 ms.
+    /// No SYN-ACK arrived within 500 ms.
     ConnectTimeout,
     /// The connection was open, and was reset or closed before the answer.
     Reset,
     /// The connection was open, but there was no answer within a second.
     AnswerTimeout,
-    /// The answer was something else than a member's name.
+    /// The response did not contain a member's name.
     BadAnswer,
     /// The request was not sent: too many were in flight, or the client had no socket.
     NotSent,
 }
 
 impl Failure {
-    /// Whether the connection was open when the fault came. Such a request is tried again at once.
+    /// Returns true if the connection was established before the request failed. Such a request is retried at once.
     fn was_open(self) -> bool {
         matches!(self, Self::Reset | Self::AnswerTimeout | Self::BadAnswer)
     }
@@ -103,24 +104,25 @@ impl Failure {
 pub struct Sample {
     /// CLOCK_BOOTTIME before the connect.
     pub start_ns: u64,
-    /// When its outcome was known.
+    /// When the first attempt succeeded or failed.
     pub end_ns: u64,
-    /// The member that answered.
+    /// The member that responded, or the kind of failure.
     pub result: Result<String, Failure>,
-    /// The result of the immediate second try, if an open connection broke.
+    /// The result of the immediate retry, if an established connection broke.
     pub retry: Option<Result<String, Failure>>,
-    /// When the outcome of the second try was known. Without one, `end_ns`.
+    /// When the retry succeeded or failed. Equals `end_ns` if there was no retry.
     pub over_ns: u64,
 }
 
-/// About ten times what a request takes on a busy machine.
-const AT_ONCE: Duration = Duration::from_millis(50);
+/// A reset or a retry counts as immediate below this time, which is about ten times a request's duration on a busy
+/// machine.
+const IMMEDIATE_LIMIT: Duration = Duration::from_millis(50);
 
 impl Sample {
-    /// Whether an open connection was reset at once when the VIP moved, and an immediate second try was answered as
-    /// fast. A client that tries again notices nothing. A connection that hung until the move reset it does not count.
+    /// Returns true if an established connection was reset immediately, and the retry succeeded immediately. A client
+    /// that retries does not notice such a failure. A connection that hung before its reset does not count.
     pub fn broke_and_recovered(&self) -> bool {
-        let at_once = |from: u64, to: u64| Duration::from_nanos(to.saturating_sub(from)) < AT_ONCE;
+        let at_once = |from: u64, to: u64| Duration::from_nanos(to.saturating_sub(from)) < IMMEDIATE_LIMIT;
         self.result == Err(Failure::Reset)
             && self.retry.as_ref().is_some_and(Result::is_ok)
             && at_once(self.start_ns, self.end_ns)
@@ -154,8 +156,8 @@ impl Samples {
     }
 }
 
-/// Runs the client on the calling thread, which stays in the namespace. Ends after the plan's time, or when `stop`
-/// becomes true or its sender is dropped. The file `on` is created with the first answer.
+/// Runs the client on the calling thread, which stays in the namespace. Stops after the plan's duration, or when `stop`
+/// becomes true or its sender is dropped. Creates the file `on` after the first response.
 pub fn run(
     ns: &str,
     plan: &Plan,
@@ -189,9 +191,9 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
 }
 
 async fn drive(plan: &Plan, samples: &Samples, on: Option<&Path>, mut stop: watch::Receiver<bool>) {
-    let slots = Arc::new(Semaphore::new(MOST_IN_FLIGHT));
+    let slots = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
     let mut ticks = interval(plan.every);
-    // A client that was held up does not make up for it by a burst.
+    // Skip missed ticks, so that a stalled client does not catch up in a burst.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut announce = on;
     let deadline = tokio::time::sleep(plan.lasting);
@@ -228,16 +230,16 @@ async fn drive(plan: &Plan, samples: &Samples, on: Option<&Path>, mut stop: watc
             drop(slot);
         });
     }
-    let all = u32::try_from(MOST_IN_FLIGHT).unwrap_or(u32::MAX);
-    let _ = timeout(LAST_ANSWERS, slots.acquire_many(all)).map(drop).await;
+    let all = u32::try_from(MAX_IN_FLIGHT).unwrap_or(u32::MAX);
+    let _ = timeout(LAST_REQUESTS_TIMEOUT, slots.acquire_many(all)).map(drop).await;
 }
 
-/// Makes one connection and one GET. Every fourth client closes first, as HTTP libraries do, which leaves no socket on the
-/// server. The others use HTTP/1.0 and let HAProxy close, so that they keep no port in TIME-WAIT.
+/// Opens one connection and sends one GET. Every fourth client closes first, as HTTP libraries do, which leaves no
+/// socket on the server. The others use HTTP/1.0 and let HAProxy close, so that they keep no port in TIME-WAIT.
 async fn request(target: SocketAddr) -> Result<String, Failure> {
-    let mut stream = match timeout(CONNECT, TcpStream::connect(target)).await {
+    let mut stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await {
         Err(_) => return Err(Failure::ConnectTimeout),
-        Ok(Err(error)) => return Err(refused(&error)),
+        Ok(Err(error)) => return Err(classify_connect_error(&error)),
         Ok(Ok(stream)) => stream,
     };
     let talk = async {
@@ -245,13 +247,13 @@ async fn request(target: SocketAddr) -> Result<String, Failure> {
         let closes_first = CLIENTS.fetch_add(1, Ordering::Relaxed).is_multiple_of(4);
         let version = if closes_first { "1.1" } else { "1.0" };
         stream.write_all(format!("GET / HTTP/{version}\r\nHost: {target}\r\n\r\n").as_bytes()).await?;
-        let (mut answer, mut stream) = (Vec::new(), (&mut stream).take(LONGEST_ANSWER));
+        let (mut answer, mut stream) = (Vec::new(), (&mut stream).take(MAX_RESPONSE_BYTES));
         // The lab's HAProxy ends its answer with a line that has the member's name.
         let is_complete = |answer: &[u8]| answer.ends_with(b"\n") && member(answer).is_some();
         while !(closes_first && is_complete(&answer)) && stream.read_buf(&mut answer).await? > 0 {}
         Ok::<_, std::io::Error>(answer)
     };
-    match timeout(ANSWER, talk).await {
+    match timeout(RESPONSE_TIMEOUT, talk).await {
         Err(_) => Err(Failure::AnswerTimeout),
         Ok(Err(_)) => Err(Failure::Reset),
         Ok(Ok(answer)) if answer.is_empty() => Err(Failure::Reset),
@@ -259,7 +261,7 @@ async fn request(target: SocketAddr) -> Result<String, Failure> {
     }
 }
 
-fn refused(error: &std::io::Error) -> Failure {
+fn classify_connect_error(error: &std::io::Error) -> Failure {
     match error.kind() {
         ErrorKind::ConnectionRefused => Failure::Refused,
         ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted => Failure::Reset,
@@ -269,7 +271,7 @@ fn refused(error: &std::io::Error) -> Failure {
     }
 }
 
-/// The member's name, from the body of a 200.
+/// Extracts the member's name from the body of a 200 response.
 fn member(answer: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(answer).ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
@@ -283,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reset_counts_apart_if_it_came_at_once_and_the_second_try_was_answered() {
+    fn only_immediate_resets_count_as_recovered() {
         let reset = |ms: u64, retry| {
             let end_ns = 1_000_000_000 + ms * 1_000_000;
             Sample { start_ns: 1_000_000_000, end_ns, result: Err(Failure::Reset), retry, over_ns: end_ns }
@@ -299,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tells_how_it_failed() {
+    async fn failures_are_classified() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = listener.local_addr().unwrap();
         let answers: [&[u8]; 3] = [b"HTTP/1.1 200 OK\r\n\r\naz-b\n", b"", b"HTTP/1.1 503 No\r\n\r\naz-b\n"];

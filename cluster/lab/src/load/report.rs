@@ -7,17 +7,17 @@ use serde::Serialize;
 
 use super::{Failure, Plan, Sample};
 
-/// How many failures are listed one by one. Further ones are only counted.
-const MOST_LISTED: usize = 1000;
+/// The report lists this many failures individually, and only counts the rest.
+const MAX_LISTED_FAILURES: usize = 1000;
 
-/// The client's view. Times are CLOCK_BOOTTIME, and a request's time is that of its start.
+/// A summary of the client's requests. Times are CLOCK_BOOTTIME, and a request is dated by its start.
 #[derive(Debug, Serialize)]
 pub struct Report {
     vip: String,
     every_ms: u64,
     /// The first request's start.
     pub started_boot_ns: u64,
-    /// From the first request's start to the last one's.
+    /// The time from the start of the first request to the start of the last.
     pub seconds: f64,
     pub requests: usize,
     /// Requests that a member answered.
@@ -26,7 +26,7 @@ pub struct Report {
     pub failed_by_kind: BTreeMap<Failure, usize>,
     /// Failures of connections that were already open: they were reset, or there was no answer.
     pub open_connections_broken: usize,
-    /// How many of these were answered on an immediate second try.
+    /// How many of `open_connections_broken` succeeded on the immediate retry.
     pub retried_ok: usize,
     /// The longest outage: from the start of the first failed request to the start of the first answered one after it.
     pub outage_ms: f64,
@@ -34,7 +34,7 @@ pub struct Report {
     pub longest_gap_ms: f64,
     /// All outages in order.
     pub outages: Vec<Outage>,
-    /// The answered request that took longest.
+    /// The response time of the slowest successful request.
     pub slowest_ok_ms: f64,
     /// The members that answered, in order.
     pub owners: Vec<Owner>,
@@ -42,24 +42,24 @@ pub struct Report {
     pub failures: Vec<Failed>,
 }
 
-/// Failed requests in a row.
+/// A series of consecutive failed requests.
 #[derive(Clone, Debug, Serialize, PartialEq)]
 pub struct Outage {
     /// The start of the first failed request.
     pub from_boot_ns: u64,
     /// The start of the next answered request. Null if there was none.
     pub to_boot_ns: Option<u64>,
-    /// The time between the two, or until the last request.
+    /// The outage's duration. An outage without an end counts until the start of the last request.
     pub ms: f64,
     /// How many requests failed.
     pub failed: usize,
-    /// The member that answered last before it.
+    /// The last member that responded before the outage.
     pub before: Option<String>,
-    /// The member that answered first after it.
+    /// The first member that responded after the outage.
     pub after: Option<String>,
 }
 
-/// Answers from one member in a row.
+/// A series of consecutive responses from one member.
 #[derive(Clone, Debug, Serialize, PartialEq, Eq)]
 pub struct Owner {
     pub member: String,
@@ -77,7 +77,7 @@ pub struct Failed {
     /// When the failure was known.
     pub end_boot_ns: u64,
     pub kind: Failure,
-    /// Whether an immediate second try was answered. Null if none was made.
+    /// Whether the immediate retry succeeded. Null if there was no retry.
     pub retry_ok: Option<bool>,
 }
 
@@ -116,7 +116,7 @@ impl Report {
         for sample in samples {
             match &sample.result {
                 Ok(member) => {
-                    report.answered(sample, member);
+                    report.record_success(sample, member);
                     report.longest_gap_ms =
                         report.longest_gap_ms.max(last_ok.map_or(0.0, |at| ms(sample.start_ns - at)));
                     last_ok = Some(sample.start_ns);
@@ -128,7 +128,7 @@ impl Report {
                     }
                 }
                 Err(kind) => {
-                    report.broken(sample, *kind);
+                    report.record_failure(sample, *kind);
                     let before = || report.owners.last().map(|o| o.member.clone());
                     let outage = open.get_or_insert_with(|| Outage {
                         from_boot_ns: sample.start_ns,
@@ -150,7 +150,7 @@ impl Report {
         report
     }
 
-    fn answered(&mut self, sample: &Sample, member: &str) {
+    fn record_success(&mut self, sample: &Sample, member: &str) {
         self.ok += 1;
         self.slowest_ok_ms = self.slowest_ok_ms.max(ms(sample.end_ns.saturating_sub(sample.start_ns)));
         match self.owners.last_mut() {
@@ -167,13 +167,13 @@ impl Report {
         }
     }
 
-    fn broken(&mut self, sample: &Sample, kind: Failure) {
+    fn record_failure(&mut self, sample: &Sample, kind: Failure) {
         self.failed += 1;
         *self.failed_by_kind.entry(kind).or_default() += 1;
         let retry_ok = sample.retry.as_ref().map(Result::is_ok);
         self.open_connections_broken += usize::from(retry_ok.is_some());
         self.retried_ok += usize::from(retry_ok == Some(true));
-        if self.failures.len() < MOST_LISTED {
+        if self.failures.len() < MAX_LISTED_FAILURES {
             self.failures.push(Failed {
                 start_boot_ns: sample.start_ns,
                 end_boot_ns: sample.end_ns,
@@ -183,7 +183,7 @@ impl Report {
         }
     }
 
-    /// The failures by kind: `2 connect timed out, 1 reset`.
+    /// Formats the failures by kind: `2 connect timed out, 1 reset`.
     pub fn kinds(&self) -> String {
         let name = |kind: &Failure| match kind {
             Failure::Refused => "refused",
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outage_runs_from_the_first_failure_to_the_next_answer() {
+    fn an_outage_ends_at_the_next_response() {
         let refused = Err(Failure::Refused);
         let r = report(&[
             sample(100, Ok("az-a")),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_without_an_end() {
+    fn an_unfinished_outage_is_measured() {
         let r = report(&[
             sample(0, Ok("az-a")),
             sample(5, Err(Failure::ConnectTimeout)),

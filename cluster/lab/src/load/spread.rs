@@ -1,4 +1,4 @@
-//! Describes many runs by three numbers.
+//! Summarizes the results of many runs in three numbers.
 
 use serde::Serialize;
 
@@ -7,9 +7,8 @@ use serde::Serialize;
 pub struct Spread {
     /// The value in the middle. For an even number of values, the mean of the two in the middle.
     pub median: f64,
-    /// The smallest value that 95 of a hundred do not exceed (nearest rank).
+    /// The 95th percentile, by the nearest-rank method.
     pub p95: f64,
-    /// The largest.
     pub max: f64,
 }
 
@@ -30,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranks() {
+    fn the_spread_has_median_p95_and_max() {
         let of = |n: u32| Spread::of((1..=n).rev().map(f64::from)).map(|s| (s.median, s.p95, s.max));
         assert_eq!(of(0), None);
         assert_eq!(of(1), Some((1.0, 1.0, 1.0)));

@@ -1,4 +1,4 @@
-//! Elastic IPs: the calls, the metadata, and where the internet's packets go.
+//! Tests Elastic IPs: the EC2 calls, the instance metadata, and the path of the internet's packets.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{Lab, texts, wait};
+use super::{Lab, xml_texts, wait_until};
 
-const FIRST: &str = "203.0.113.10";
-const SECOND: &str = "203.0.113.11";
+const FIRST_IP: &str = "203.0.113.10";
+const SECOND_IP: &str = "203.0.113.11";
 
-/// A lab with two Elastic IPs, in which each member has its secondary addresses.
+/// Starts a lab with two Elastic IPs, and configures each member's secondary addresses.
 fn elastic_lab(name: &str, more: &[&str]) -> Lab {
     let lab = Lab::bare(name, &[&["--elastic-ips", "2"], more].concat());
     for (member, n) in [("a", 1), ("b", 2), ("c", 3)] {
@@ -27,7 +27,7 @@ impl Lab {
         self.ok(&["ec2", "lag", ms, "--table", allocation]);
     }
 
-    /// AssociateAddress from az-c.
+    /// Calls AssociateAddress from az-c.
     fn associate(&self, allocation: &str, eni: &str, private_ip: &str, more: &str) -> String {
         let target = format!("NetworkInterfaceId={eni}&PrivateIpAddress={private_ip}");
         self.ec2("c", &format!("Action=AssociateAddress&AllocationId={allocation}&{target}&{more}"))
@@ -46,15 +46,15 @@ impl Lab {
         ]);
     }
 
-    /// What EC2 says about the `n`th Elastic IP, and where its packets go.
+    /// Returns two members for the `n`th Elastic IP: its target according to EC2, and the one that gets its packets.
     fn address(&self, n: usize) -> Value {
         let address = &self.json(&["addresses"])[n];
         json!([address["member"], address["effective_member"]])
     }
 
-    /// The member that answers the internet at `ip`, or an empty string.
-    fn public(&self, ip: &str) -> String {
-        self.reached("internet", ip).unwrap_or_default()
+    /// Returns the member that serves a request from the internet to `ip`, or an empty string.
+    fn internet_served_by(&self, ip: &str) -> String {
+        self.served_by("internet", ip).unwrap_or_default()
     }
 
     fn interface_metadata(&self, member: &str, key: &str) -> Option<String> {
@@ -64,28 +64,28 @@ impl Lab {
 }
 
 #[test]
-fn packets_follow_an_association_after_its_lag() {
+fn associations_take_effect_after_their_lag() {
     let lab = elastic_lab("lea", &[]);
-    assert_eq!(lab.public(FIRST), "");
-    // Neither command concerns Elastic IPs.
+    assert_eq!(lab.internet_served_by(FIRST_IP), "");
+    // Neither command changes the default lag of Elastic IPs.
     lab.ok(&["ec2", "lag", "0"]);
     lab.ok(&["ec2", "clear"]);
     let begun = Instant::now();
     assert!(lab.associate("eipalloc-01", "eni-0a", "10.0.1.11", "").contains("<associationId>"));
-    wait("az-a answers", || lab.public(FIRST) == "az-a");
+    wait_until("az-a answers", || lab.internet_served_by(FIRST_IP) == "az-a");
     assert!(begun.elapsed() >= Duration::from_secs(2));
     lab.set_lag("eipalloc-01", "600000");
     lab.associate_by_hand("eipalloc-01", "b", "10.0.2.12");
-    assert_eq!(lab.public(FIRST), "az-a");
+    assert_eq!(lab.internet_served_by(FIRST_IP), "az-a");
     assert_eq!(
         lab.json(&["addresses"])[0],
-        json!({"allocation": "eipalloc-01", "public_ip": FIRST, "member": "az-b", "private_ip": "10.0.2.12",
+        json!({"allocation": "eipalloc-01", "public_ip": FIRST_IP, "member": "az-b", "private_ip": "10.0.2.12",
             "effective_member": "az-a", "pending": true})
     );
     lab.set_lag("eipalloc-01", "0");
-    assert_eq!((lab.public(FIRST), lab.address(0)), ("az-b".into(), json!(["az-b", "az-b"])));
+    assert_eq!((lab.internet_served_by(FIRST_IP), lab.address(0)), ("az-b".into(), json!(["az-b", "az-b"])));
     lab.ok(&["ec2", "disassociate", "--allocation", "eipalloc-01"]);
-    assert_eq!((lab.public(FIRST), lab.address(0)), (String::new(), json!([null, null])));
+    assert_eq!((lab.internet_served_by(FIRST_IP), lab.address(0)), (String::new(), json!([null, null])));
     let calls = lab.json(&["calls"]);
     let logged = |n: usize| json!(["source", "table", "destination", "eni"].map(|key| &calls[n][key]));
     assert_eq!(logged(0), json!(["10.0.3.10", "eipalloc-01", "10.0.1.11", "eni-0a"]));
@@ -94,7 +94,7 @@ fn packets_follow_an_association_after_its_lag() {
 }
 
 #[test]
-fn a_move_away_and_back_is_pending_until_packets_follow() {
+fn a_move_and_its_reversal_are_pending() {
     let lab = elastic_lab("lep", &[]);
     lab.set_lag("eipalloc-01", "0");
     lab.associate_by_hand("eipalloc-01", "a", "10.0.1.11");
@@ -111,13 +111,13 @@ fn a_move_away_and_back_is_pending_until_packets_follow() {
 #[test]
 fn a_move_breaks_open_connections() {
     let lab = elastic_lab("leb", &["--no-overlay"]);
-    let patience = Duration::from_secs(10);
+    let timeout = Duration::from_secs(10);
     lab.set_lag("eipalloc-01", "0");
     lab.associate_by_hand("eipalloc-01", "a", "10.0.1.11");
     let listener = lab.within("a", || TcpListener::bind("10.0.1.11:9000"));
-    let public = SocketAddr::new(FIRST.parse().unwrap(), 9000);
-    let mut client = lab.within("internet", || TcpStream::connect_timeout(&public, patience));
-    client.set_read_timeout(Some(patience)).unwrap();
+    let public = SocketAddr::new(FIRST_IP.parse().unwrap(), 9000);
+    let mut client = lab.within("internet", || TcpStream::connect_timeout(&public, timeout));
+    client.set_read_timeout(Some(timeout)).unwrap();
     let (mut server, peer) = listener.accept().unwrap();
     assert_eq!(peer.ip().to_string(), "192.0.2.10");
     // Repeating the association breaks nothing.
@@ -137,9 +137,9 @@ fn the_gateway_passes_only_elastic_ips() {
     lab.add_address("a", "192.168.77.10/32");
     lab.set_lag("eipalloc-01", "0");
     lab.associate_by_hand("eipalloc-01", "a", "10.0.1.11");
-    assert_eq!((lab.public(FIRST), lab.owner()), ("az-a".into(), "az-a".into()));
-    for closed in ["10.0.1.10", "10.0.1.11", "192.168.77.10", "198.51.100.1", SECOND] {
-        assert_eq!(lab.public(closed), "", "{closed}");
+    assert_eq!((lab.internet_served_by(FIRST_IP), lab.owner()), ("az-a".into(), "az-a".into()));
+    for closed in ["10.0.1.10", "10.0.1.11", "192.168.77.10", "198.51.100.1", SECOND_IP] {
+        assert_eq!(lab.internet_served_by(closed), "", "{closed}");
     }
     assert_eq!(lab.ec2("internet", "Action=DescribeVpcs"), "");
     let internet = lab.within("internet", || UdpSocket::bind("192.0.2.10:9000"));
@@ -147,12 +147,12 @@ fn the_gateway_passes_only_elastic_ips() {
     for source in ["10.0.1.10", "10.0.1.12", "10.0.1.11"] {
         lab.within("a", || UdpSocket::bind((source, 0))?.send_to(b"x", "192.0.2.10:9000"));
     }
-    assert_eq!(internet.recv_from(&mut [0; 1]).unwrap().1.ip().to_string(), FIRST);
+    assert_eq!(internet.recv_from(&mut [0; 1]).unwrap().1.ip().to_string(), FIRST_IP);
 
     lab.ok(&["cut", "a", "--from", "client"]);
-    assert_eq!(lab.public(FIRST), "");
+    assert_eq!(lab.internet_served_by(FIRST_IP), "");
     lab.ok(&["heal", "a"]);
-    assert_eq!(lab.public(FIRST), "az-a");
+    assert_eq!(lab.internet_served_by(FIRST_IP), "az-a");
 
     let default_routes = || {
         lab.ec2("a", "Action=DescribeRouteTables")
@@ -162,18 +162,18 @@ fn the_gateway_passes_only_elastic_ips() {
     assert_eq!(default_routes(), 3);
     lab.ok(&["ec2", "gateway", "off"]);
     assert_eq!(
-        (default_routes(), lab.public(FIRST), lab.address(0)),
+        (default_routes(), lab.internet_served_by(FIRST_IP), lab.address(0)),
         (0, String::new(), json!(["az-a", null]))
     );
     assert_eq!(
-        texts(&lab.associate("eipalloc-01", "eni-0b", "10.0.2.11", ""), "Code"),
+        xml_texts(&lab.associate("eipalloc-01", "eni-0b", "10.0.2.11", ""), "Code"),
         ["Gateway.NotAttached"]
     );
     lab.ok(&["ec2", "gateway", "on"]);
-    assert_eq!(lab.public(FIRST), "az-a");
+    assert_eq!(lab.internet_served_by(FIRST_IP), "az-a");
 
     lab.ok(&["ec2", "eni", "a", "--gone", "on"]);
-    assert_eq!((lab.public(FIRST), lab.address(0)), (String::new(), json!([null, null])));
+    assert_eq!((lab.internet_served_by(FIRST_IP), lab.address(0)), (String::new(), json!([null, null])));
 }
 
 #[test]
@@ -183,22 +183,22 @@ fn an_association_displaces_another_elastic_ip() {
     lab.set_lag("eipalloc-02", "0");
     lab.associate_by_hand("eipalloc-01", "a", "10.0.1.11");
     lab.associate_by_hand("eipalloc-02", "a", "10.0.1.12");
-    assert_eq!((lab.public(FIRST), lab.public(SECOND)), ("az-a".into(), "az-a".into()));
+    assert_eq!((lab.internet_served_by(FIRST_IP), lab.internet_served_by(SECOND_IP)), ("az-a".into(), "az-a".into()));
     // The newer association gets the packets, even if the displaced one has the longer lag.
     lab.set_lag("eipalloc-01", "600000");
     lab.associate_by_hand("eipalloc-02", "a", "10.0.1.11");
-    assert_eq!((lab.public(FIRST), lab.public(SECOND)), (String::new(), "az-a".into()));
+    assert_eq!((lab.internet_served_by(FIRST_IP), lab.internet_served_by(SECOND_IP)), (String::new(), "az-a".into()));
     assert_eq!((lab.address(0), lab.address(1)), (json!([null, null]), json!(["az-a", "az-a"])));
 }
 
 #[test]
-fn address_calls_refuse_and_read_as_ec2_does() {
+fn address_calls_behave_like_ec2() {
     let lab = Lab::bare("lee", &["--elastic-ips", "2"]);
     let describe = |more: &str| lab.ec2("a", &format!("Action=DescribeAddresses&{more}"));
-    assert_eq!(texts(&describe(""), "allocationId"), ["eipalloc-01", "eipalloc-02", "eipalloc-0other"]);
+    assert_eq!(xml_texts(&describe(""), "allocationId"), ["eipalloc-01", "eipalloc-02", "eipalloc-0other"]);
     let first = lab.associate("eipalloc-01", "eni-0a", "10.0.1.11", "AllowReassociation=false");
     let second = lab.associate("eipalloc-01", "eni-0a", "10.0.1.11", "AllowReassociation=false");
-    let (first, second) = (texts(&first, "associationId")[0], texts(&second, "associationId")[0]);
+    let (first, second) = (xml_texts(&first, "associationId")[0], xml_texts(&second, "associationId")[0]);
     let disassociate = |id: &str| lab.ec2("a", &format!("Action=DisassociateAddress&AssociationId={id}"));
     let by_instance =
         |more: &str| lab.ec2("a", &format!("Action=AssociateAddress&AllocationId=eipalloc-01&{more}"));
@@ -221,7 +221,7 @@ fn address_calls_refuse_and_read_as_ec2_does() {
         (disassociate(&format!("{second}&DryRun=true")), "DryRunOperation"),
         (describe("AllocationId.1=eipalloc-09"), "InvalidAllocationID.NotFound"),
     ] {
-        assert_eq!(texts(&answer, "Code"), [code]);
+        assert_eq!(xml_texts(&answer, "Code"), [code]);
     }
     for only in [
         "AllocationId.1=eipalloc-01",
@@ -231,8 +231,8 @@ fn address_calls_refuse_and_read_as_ec2_does() {
     ] {
         let answer = describe(only);
         assert_eq!(
-            (texts(&answer, "publicIp"), texts(&answer, "associationId")),
-            (vec![FIRST], vec![second])
+            (xml_texts(&answer, "publicIp"), xml_texts(&answer, "associationId")),
+            (vec![FIRST_IP], vec![second])
         );
     }
     lab.ok(&["ec2", "read-lag", "600000"]);
@@ -246,11 +246,11 @@ fn address_calls_refuse_and_read_as_ec2_does() {
     assert!(lab.associate("eipalloc-02", "eni-0b", "10.0.2.11", "").contains("<associationId>"));
     lab.ok(&["ec2", "clear"]);
     assert!(disassociate(second).contains("<return>true</return>"));
-    assert_eq!(texts(&describe(""), "privateIpAddress"), ["10.0.2.11"]);
+    assert_eq!(xml_texts(&describe(""), "privateIpAddress"), ["10.0.2.11"]);
 }
 
 #[test]
-fn an_elastic_ip_on_the_primary_address_releases_the_automatic_one() {
+fn an_elastic_ip_replaces_the_automatic_address() {
     let lab = Lab::bare("lef", &["--elastic-ips", "2"]);
     let interface = || lab.ec2("a", "Action=DescribeNetworkInterfaces&NetworkInterfaceId.1=eni-0b");
     let public = || lab.interface_metadata("b", "public-ipv4s").unwrap_or_default();
@@ -258,48 +258,48 @@ fn an_elastic_ip_on_the_primary_address_releases_the_automatic_one() {
     lab.associate_by_hand("eipalloc-01", "b", "10.0.2.12");
     assert_eq!(public(), "198.51.100.2\n203.0.113.10");
     let answer = interface();
-    assert_eq!(texts(&answer, "primary"), ["true", "false", "false"]);
-    // The interface repeats the association of its primary address.
-    assert_eq!(texts(&answer, "publicIp"), ["198.51.100.2", "198.51.100.2", FIRST]);
-    assert_eq!(texts(&answer, "allocationId"), ["eipalloc-01"]);
+    assert_eq!(xml_texts(&answer, "primary"), ["true", "false", "false"]);
+    // The primary address's public IP appears twice: once for the interface, and once for the address.
+    assert_eq!(xml_texts(&answer, "publicIp"), ["198.51.100.2", "198.51.100.2", FIRST_IP]);
+    assert_eq!(xml_texts(&answer, "allocationId"), ["eipalloc-01"]);
     lab.ec2("a", "Action=AssociateAddress&AllocationId=eipalloc-01&InstanceId=i-0b");
-    assert_eq!((public(), texts(&interface(), "publicIp")), (FIRST.into(), vec![FIRST, FIRST]));
+    assert_eq!((public(), xml_texts(&interface(), "publicIp")), (FIRST_IP.into(), vec![FIRST_IP, FIRST_IP]));
     lab.ok(&["ec2", "disassociate", "--allocation", "eipalloc-01"]);
     assert_eq!(public(), "198.51.100.102");
     // An instance that keeps an Elastic IP gets no new automatic address.
     lab.ok(&["ec2", "associate", "--allocation", "eipalloc-01", "--member", "b"]);
     lab.associate_by_hand("eipalloc-01", "b", "10.0.2.11");
-    assert_eq!((public(), lab.metadata("b", "public-ipv4")), (FIRST.into(), None));
+    assert_eq!((public(), lab.metadata("b", "public-ipv4")), (FIRST_IP.into(), None));
 }
 
 #[test]
-fn a_lab_without_an_overlay_has_only_elastic_ips() {
+fn no_overlay_leaves_only_elastic_ips() {
     let lab = Lab::bare("leg", &["--elastic-ips", "1", "--no-overlay", "--secondary-ips", "b=0"]);
     let toml = lab.vipd_toml("az-a");
     assert!(toml.contains("elastic_ips = [\"eipalloc-01\"]\n"), "{toml}");
     assert!(!toml.contains("addresses") && !toml.contains("route_tables"), "{toml}");
     assert_eq!(lab.json(&["routes"]), json!([]));
-    assert_eq!(texts(&lab.ec2("a", "Action=DescribeNetworkInterfaces"), "sourceDestCheck"), ["true"; 3]);
+    assert_eq!(xml_texts(&lab.ec2("a", "Action=DescribeNetworkInterfaces"), "sourceDestCheck"), ["true"; 3]);
     assert_eq!(lab.interface_metadata("b", "local-ipv4s").unwrap(), "10.0.2.10");
     lab.set_lag("eipalloc-01", "0");
     lab.associate_by_hand("eipalloc-01", "a", "10.0.1.11");
-    assert_eq!(lab.public(FIRST), "", "the host does not have its secondary address yet");
+    assert_eq!(lab.internet_served_by(FIRST_IP), "", "the host does not have its secondary address yet");
     lab.add_address("a", "10.0.1.11/32");
-    assert_eq!(lab.public(FIRST), "az-a");
+    assert_eq!(lab.internet_served_by(FIRST_IP), "az-a");
     // The source/dest check drops an address that is not the ENI's.
     lab.add_address("a", "10.0.1.12/32");
-    assert_eq!(lab.reached("client", "10.0.1.12"), None);
+    assert_eq!(lab.served_by("client", "10.0.1.12"), None);
     lab.ok(&["ec2", "eni", "a", "--source-dest-check", "off"]);
-    assert_eq!(lab.reached("client", "10.0.1.12").as_deref(), Some("az-a"));
+    assert_eq!(lab.served_by("client", "10.0.1.12").as_deref(), Some("az-a"));
 }
 
 #[test]
-fn load_asks_the_first_elastic_ip_or_a_given_address() {
+fn load_defaults_to_the_first_elastic_ip() {
     let lab = elastic_lab("leh", &["--no-overlay"]);
     lab.associate_by_hand("eipalloc-01", "b", "10.0.2.11");
     lab.associate_by_hand("eipalloc-02", "c", "10.0.3.11");
-    wait("both associations", || lab.public(SECOND) == "az-c");
-    for (to, member) in [(&[][..], "az-b"), (&["--to", SECOND], "az-c")] {
+    wait_until("both associations", || lab.internet_served_by(SECOND_IP) == "az-c");
+    for (to, member) in [(&[][..], "az-b"), (&["--to", SECOND_IP], "az-c")] {
         let report = lab.json(
             &[&["load", "--from", "internet", "--seconds", "1", "--every-ms", "50", "--json"], to].concat(),
         );

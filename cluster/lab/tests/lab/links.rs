@@ -1,14 +1,14 @@
-//! The links between the hosts behave like real ones.
+//! Tests that the links between the hosts behave like real ones.
 
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use super::{Lab, texts, wait};
+use super::{Lab, xml_texts, wait_until};
 
 const VIP: &str = "192.168.77.10";
 
 impl Lab {
-    /// Runs commands in a member's namespace, one for each line.
+    /// Runs a shell script in a member's namespace.
     fn script(&self, member: &str, script: &str) {
         self.ok(&["ns", member, "--", "sh", "-ec", script]);
     }
@@ -19,7 +19,8 @@ impl Lab {
     }
 }
 
-/// A packet is in a batch if it passes the first hook while the packet before it has not reached the second one.
+/// The rules count a packet as batched if it passes the first hook before the previous packet has reached the second
+/// hook.
 #[test]
 fn members_receive_packets_in_batches() {
     let lab = Lab::bare("lla", &[]);
@@ -36,7 +37,7 @@ fn members_receive_packets_in_batches() {
         }'",
     );
     let client = lab.within("client", || UdpSocket::bind("0.0.0.0:0"));
-    wait("most packets of a burst arrive in batches", || {
+    wait_until("most packets of a burst arrive in batches", || {
         let before = lab.counter("a", "batches", "batched");
         for _ in 0..100 {
             client.send_to(&[0], "10.0.1.10:9000").unwrap();
@@ -45,9 +46,9 @@ fn members_receive_packets_in_batches() {
     });
 }
 
-/// Two members pass each packet back and forth, and redirect it on arrival as vipd does. Its seventh hop ends at az-b.
+/// Two members pass each packet back and forth, and redirect it on arrival as vipd does. The seventh hop ends at az-b.
 #[test]
-fn a_packet_survives_seven_hops_through_the_tunnel() {
+fn a_packet_survives_seven_tunnel_hops() {
     let lab = Lab::up("llb", &[]);
     for (member, own, other) in [("a", 1, 2), ("b", 2, 1)] {
         lab.script(
@@ -63,7 +64,7 @@ fn a_packet_survives_seven_hops_through_the_tunnel() {
             ),
         );
     }
-    wait("az-b answers", || lab.reached("client", VIP).as_deref() == Some("az-b"));
+    wait_until("az-b answers", || lab.served_by("client", VIP).as_deref() == Some("az-b"));
 }
 
 #[test]
@@ -92,6 +93,6 @@ fn further_members_share_the_zones() {
     assert_eq!(zones, ["us-east-1a", "us-east-1b", "us-east-1c", "us-east-1a", "us-east-1b"]);
     assert_eq!(placement("e", "availability-zone-id"), "use1-az2");
     let subnet = lab.ec2("a", "Action=DescribeSubnets&SubnetId.1=subnet-0d");
-    assert_eq!(texts(&subnet, "availabilityZone"), ["us-east-1a"]);
+    assert_eq!(xml_texts(&subnet, "availabilityZone"), ["us-east-1a"]);
     assert!(!lab.run(&["up", "--no-vipd", "--members", "2"]).status.success());
 }

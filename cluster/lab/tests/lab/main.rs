@@ -1,4 +1,4 @@
-//! A whole lab without vipd: the routes, the faults and the metadata service do what they say.
+//! Tests the routes, the faults and the metadata service in a whole lab without vipd.
 
 mod elastic_ips;
 mod links;
@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use vip_lab::ns;
 
-/// A lab that is taken down whatever happens.
+/// A running lab. Dropping it takes the lab down, even after a panic.
 struct Lab {
     name: String,
     dir: PathBuf,
 }
 
 impl Lab {
-    /// A lab in which every member has the VIP.
+    /// Starts a lab in which every member has the VIP.
     fn up(name: &str, more: &[&str]) -> Self {
         let lab = Self::bare(name, more);
         for member in ["a", "b", "c"] {
@@ -47,8 +47,9 @@ impl Lab {
         ns::within(&format!("{}-{who}", self.name), || Ok(work()?)).unwrap()
     }
 
-    /// The member whose HAProxy answers `who` at `ip`. `None` if no connection is made within half a second.
-    fn reached(&self, who: &str, ip: &str) -> Option<String> {
+    /// Returns the member that serves a request from the host `who` to `ip`. Returns `None` if connecting fails or
+    /// takes over half a second.
+    fn served_by(&self, who: &str, ip: &str) -> Option<String> {
         let address = SocketAddr::new(ip.parse().unwrap(), 8080);
         let mut stream =
             self.within(who, || Ok(TcpStream::connect_timeout(&address, Duration::from_millis(500)).ok()))?;
@@ -90,7 +91,7 @@ impl Lab {
         serde_json::from_str(&self.ok(args)).unwrap()
     }
 
-    /// One second of requests: who answered, and how often nobody did.
+    /// Sends requests for one second. Returns the members that responded, and the number of failed requests.
     fn load(&self) -> (Vec<String>, u64) {
         let report = self.json(&["load", "--seconds", "1", "--every-ms", "20", "--json"]);
         let owners = report["owners"].as_array().unwrap();
@@ -100,7 +101,7 @@ impl Lab {
         )
     }
 
-    /// A request over bash's /dev/tcp, since the lab needs no curl.
+    /// Sends a raw HTTP request through bash's /dev/tcp, so that the tests do not need curl.
     fn http(&self, who: &str, ip: &str, port: u16, request: &str) -> String {
         let script = format!("exec 3<>/dev/tcp/{ip}/{port}; printf '{request}' >&3; timeout 2 cat <&3");
         let output = self.run(&["ns", who, "--", "timeout", "3", "bash", "-c", &script]);
@@ -108,28 +109,28 @@ impl Lab {
     }
 
     fn owner(&self) -> String {
-        self.answers("client")
+        self.vip_served_by("client")
     }
 
     /// The member that answers a request from `who` to the VIP.
-    fn answers(&self, who: &str) -> String {
+    fn vip_served_by(&self, who: &str) -> String {
         let answer = self.http(who, "192.168.77.10", 8080, r"GET / HTTP/1.0\r\n\r\n");
         answer.rsplit("\r\n\r\n").next().unwrap_or_default().trim().into()
     }
 
-    /// What EC2 says about the client's route, and where its packets go.
+    /// Returns two members for the client's route: its target according to EC2, and the one that gets its packets.
     fn route(&self) -> Value {
         let route = &self.json(&["routes"])[0];
         json!([route["member"], route["effective_member"]])
     }
 
-    /// A connection from the client to `address` on az-a: the client's end and az-a's end.
+    /// Connects the client to `address` on az-a. Returns the client's end and az-a's end.
     fn connect(&self, address: SocketAddr) -> (TcpStream, TcpStream) {
-        let patience = Duration::from_secs(10);
+        let timeout = Duration::from_secs(10);
         let listener = ns::within(&format!("{}-a", self.name), || Ok(TcpListener::bind(address)?)).unwrap();
-        let connect = || Ok(TcpStream::connect_timeout(&address, patience)?);
+        let connect = || Ok(TcpStream::connect_timeout(&address, timeout)?);
         let client = ns::within(&format!("{}-client", self.name), connect).unwrap();
-        client.set_read_timeout(Some(patience)).unwrap();
+        client.set_read_timeout(Some(timeout)).unwrap();
         (client, listener.accept().unwrap().0)
     }
 
@@ -139,7 +140,7 @@ impl Lab {
         counters["kernel"][counter].as_u64().unwrap()
     }
 
-    /// An EC2 call from a member.
+    /// Calls EC2 from the host `who`, and returns the raw response.
     fn ec2(&self, who: &str, form: &str) -> String {
         let head =
             r"User-Agent: test vipd/0.1.0 (cluster=edge; member=az-b; term=7; epoch=93)\r\nConnection: close";
@@ -167,7 +168,7 @@ impl Drop for Lab {
     }
 }
 
-const SWAP: &str = "Action=ReplaceRoute&RouteTableId=rtb-0a&DestinationCidrBlock=192.168.77.10%2F32&NetworkInterfaceId=eni-0";
+const REPLACE_ROUTE: &str = "Action=ReplaceRoute&RouteTableId=rtb-0a&DestinationCidrBlock=192.168.77.10%2F32&NetworkInterfaceId=eni-0";
 
 #[test]
 fn traffic_follows_the_route_table() {
@@ -175,7 +176,7 @@ fn traffic_follows_the_route_table() {
     assert_eq!(lab.owner(), "az-a");
     lab.ok(&["ec2", "set-route", "--table", "rtb-0a", "--eni", "b"]);
     assert_eq!(lab.owner(), "az-b");
-    let answer = lab.ec2("c", &format!("{SWAP}c"));
+    let answer = lab.ec2("c", &format!("{REPLACE_ROUTE}c"));
     assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("<return>true</return>"), "{answer}");
     assert_eq!(lab.owner(), "az-c");
     let calls = lab.json(&["calls"]);
@@ -186,27 +187,27 @@ fn traffic_follows_the_route_table() {
         (&"az-c".into(), &"az-b".into(), &7.into())
     );
     assert!(swap["executed_boot_ns"].as_u64() >= swap["received_boot_ns"].as_u64());
-    // The other tables, and with them the zones' own traffic, stay where they were.
+    // The other tables, which carry the traffic of the other zones, are unchanged.
     let others = lab.json(&["routes"]);
     assert_eq!((&others[1]["target"], &others[2]["target"]), (&"eni-0a".into(), &"eni-0a".into()));
     lab.ok(&["ec2", "delete-route", "--table", "rtb-0a"]);
     assert_eq!(lab.load().0, [""; 0]);
-    assert!(lab.ec2("c", &format!("{SWAP}c")).contains("There is no route defined"));
+    assert!(lab.ec2("c", &format!("{REPLACE_ROUTE}c")).contains("There is no route defined"));
 }
 
 #[test]
-fn packets_follow_a_route_after_its_tables_lag() {
+fn routes_take_effect_after_their_lag() {
     let lab = Lab::up("lte", &[]);
-    // az-b uses rtb-0b. It has to send its requests to the router.
+    // az-b acts as the client of rtb-0b. Remove its VIP, so that its requests go to the router.
     lab.ok(&["ns", "b", "--", "ip", "address", "del", "192.168.77.10/32", "dev", "lo"]);
     lab.ok(&["ec2", "lag", "600000"]);
     let faults = lab.json(&["ec2", "lag", "700", "--table", "rtb-0b"]);
     assert_eq!(faults["lag_ms"], json!({"rtb-0a": 600_000, "rtb-0b": 700, "rtb-0c": 600_000}));
-    assert!(lab.ec2("c", &format!("{SWAP}c")).contains("<return>true</return>"));
+    assert!(lab.ec2("c", &format!("{REPLACE_ROUTE}c")).contains("<return>true</return>"));
     assert!(lab.ec2("c", "Action=DescribeRouteTables&RouteTableId.1=rtb-0a").contains("eni-0c"));
     let begun = Instant::now();
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", "c"]);
-    wait("rtb-0b leads to az-c", || lab.answers("b") == "az-c");
+    wait_until("rtb-0b leads to az-c", || lab.vip_served_by("b") == "az-c");
     assert!(begun.elapsed() >= Duration::from_millis(700));
     assert_eq!((lab.owner(), lab.route()), ("az-a".into(), json!(["az-c", "az-a"])));
     lab.ok(&["ec2", "clear"]);
@@ -217,7 +218,7 @@ fn packets_follow_a_route_after_its_tables_lag() {
 }
 
 #[test]
-fn changes_of_a_route_take_effect_in_order() {
+fn route_changes_take_effect_in_order() {
     let lab = Lab::up("ltf", &[]);
     lab.ok(&["ec2", "lag", "600000"]);
     lab.ok(&["ec2", "set-route", "--table", "rtb-0a", "--eni", "b"]);
@@ -226,7 +227,7 @@ fn changes_of_a_route_take_effect_in_order() {
     assert_eq!(lab.load(), (vec!["az-a".into()], 0));
     lab.ok(&["ec2", "lag", "0"]);
     assert_eq!(lab.owner(), "az-c");
-    // A deleted route carries packets for as long.
+    // Deleting a route lags too, so the route still carries packets.
     lab.ok(&["ec2", "lag", "600000"]);
     lab.ok(&["ec2", "delete-route", "--table", "rtb-0a"]);
     assert_eq!((lab.owner(), lab.route()), ("az-c".into(), json!([null, "az-c"])));
@@ -241,7 +242,8 @@ fn icmp_too_big_follows_the_clients_table() {
     for member in ["a", "b"] {
         lab.ok(&["ns", member, "--", "ip", "address", "add", "2001:db8:77::10/128", "dev", "lo"]);
     }
-    // One segment. If a smaller one got through, az-b would reset the connection when the client acknowledges it.
+    // The body fits into one segment. If a second, smaller segment got through, the client's ACK would reach az-b,
+    // which would reset the connection.
     let mut body = [0; 1_400];
     for (address, cidr, counter) in [
         ("192.168.77.10:9000", "192.168.77.10/32", "IcmpInDestUnreachs"),
@@ -258,7 +260,7 @@ fn icmp_too_big_follows_the_clients_table() {
         lab.ok(&["narrow", "1300"]);
         route_to("b");
         server.write_all(&body).unwrap();
-        wait("an ICMP error on az-b", || lab.kernel_counter("b", counter) > 0);
+        wait_until("an ICMP error on az-b", || lab.kernel_counter("b", counter) > 0);
         assert_eq!(lab.kernel_counter("a", counter), 0);
         route_to("a");
         client.read_exact(&mut body).unwrap();
@@ -268,16 +270,16 @@ fn icmp_too_big_follows_the_clients_table() {
 }
 
 #[test]
-fn faults_happen_and_end() {
+fn host_faults_affect_the_client() {
     let lab = Lab::up("ltb", &[]);
     assert_eq!(lab.load(), (vec!["az-a".into()], 0));
-    // Loss of a zone, both ways, and its return.
+    // A cut drops the zone's packets in both directions until it is healed.
     lab.ok(&["cut", "a"]);
     let (owners, failed) = lab.load();
     assert!(owners.is_empty() && failed > 0);
     lab.ok(&["heal", "a"]);
     assert_eq!(lab.load(), (vec!["az-a".into()], 0));
-    // HAProxy alone.
+    // With HAProxy killed, the host refuses connections.
     lab.ok(&["kill", "a", "--only", "haproxy"]);
     let refused = lab.json(&["load", "--seconds", "1", "--json"]);
     assert!(refused["ok"] == 0 && refused["failed_by_kind"]["refused"].as_u64().unwrap() > 10, "{refused}");
@@ -286,8 +288,8 @@ fn faults_happen_and_end() {
         "a kill that hits nothing must fail"
     );
     lab.ok(&["start", "a", "--only", "haproxy"]);
-    wait("az-a answers", || lab.owner() == "az-a");
-    // A frozen one accepts and does not answer.
+    wait_until("az-a answers", || lab.owner() == "az-a");
+    // A frozen HAProxy accepts connections, but does not respond.
     lab.ok(&["freeze", "a", "--only", "haproxy"]);
     let frozen = lab.json(&["load", "--seconds", "1", "--every-ms", "100", "--json"]);
     assert!(frozen["failed_by_kind"]["answer-timeout"].as_u64().unwrap() > 2, "{frozen}");
@@ -295,7 +297,7 @@ fn faults_happen_and_end() {
     assert_eq!(lab.owner(), "az-a");
     let stopped = lab.json(&["stop", "a", "--only", "haproxy"]);
     assert!(stopped[0]["ms"].as_u64().unwrap() < 10_000, "{stopped}");
-    // An ENI that drops foreign addresses.
+    // An ENI with the source/dest check on drops the VIP's packets.
     lab.ok(&["ec2", "set-route", "--table", "rtb-0a", "--eni", "b"]);
     assert_eq!(lab.owner(), "az-b");
     lab.ok(&["ec2", "eni", "b", "--source-dest-check", "on"]);
@@ -308,29 +310,29 @@ fn faults_happen_and_end() {
         "b",
         "Action=ModifyNetworkInterfaceAttribute&NetworkInterfaceId=eni-0b&SourceDestCheck.Value=false",
     );
-    wait("az-b answers", || lab.owner() == "az-b");
+    wait_until("az-b answers", || lab.owner() == "az-b");
     lab.ok(&["ec2", "eni", "b", "--gone", "on"]);
     assert_eq!(lab.owner(), "");
     assert_eq!(lab.json(&["routes"])[0]["state"], "blackhole");
 }
 
 #[test]
-fn ec2_goes_wrong_on_demand() {
+fn ec2_fails_on_demand() {
     let lab = Lab::up("ltc", &["--initial-route", "b"]);
     lab.ok(&["ec2", "error", "InternalError", "--action", "ReplaceRoute", "--times", "1"]);
-    assert!(lab.ec2("b", &format!("{SWAP}c")).starts_with("HTTP/1.1 500"));
+    assert!(lab.ec2("b", &format!("{REPLACE_ROUTE}c")).starts_with("HTTP/1.1 500"));
     assert_eq!(lab.json(&["ec2", "faults"])["rules"][0]["hits"], 1);
     lab.ok(&["ec2", "late", "300", "--action", "ReplaceRoute", "--times", "1"]);
-    // The call is answered by nothing, the caller gives up, and it happens all the same.
+    // The caller gets no response and gives up, but EC2 still executes the call.
     let begun = Instant::now();
-    assert_eq!(lab.ec2("b", &format!("{SWAP}c")), "");
-    wait("the late call", || lab.owner() == "az-c");
+    assert_eq!(lab.ec2("b", &format!("{REPLACE_ROUTE}c")), "");
+    wait_until("the late call", || lab.owner() == "az-c");
     assert!(begun.elapsed() >= Duration::from_millis(300));
     let late = &lab.json(&["calls"])[1];
     assert_eq!((&late["outcome"], &late["answered_boot_ns"]), (&"ok".into(), &Value::Null));
     lab.ok(&["ec2", "clear"]);
     lab.ok(&["ec2", "deny", "ReplaceRoute"]);
-    let denied = lab.ec2("b", &format!("{SWAP}a&DryRun=true"));
+    let denied = lab.ec2("b", &format!("{REPLACE_ROUTE}a&DryRun=true"));
     assert!(denied.starts_with("HTTP/1.1 403") && denied.contains("route-table/rtb-0a"), "{denied}");
     lab.ok(&["ec2", "clear"]);
     lab.ok(&["ec2", "unreachable", "b"]);
@@ -341,7 +343,7 @@ fn ec2_goes_wrong_on_demand() {
 }
 
 #[test]
-fn imds_wants_a_token() {
+fn imds_requires_a_token() {
     let lab = Lab::up("ltd", &[]);
     let get = |token: &str, path: &str| {
         let path = format!("/latest/{path}");
@@ -367,13 +369,13 @@ fn imds_wants_a_token() {
     assert!(get(token, "meta-data/mac").contains("503"));
 }
 
-/// The texts of all elements `name` in an answer of EC2.
-fn texts<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
+/// Returns the text of every element `name` in an EC2 response.
+fn xml_texts<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
     answer.split(&format!("<{name}>")).skip(1).filter_map(|rest| rest.split('<').next()).collect()
 }
 
-/// A bounded wait for a condition.
-fn wait(what: &str, mut done: impl FnMut() -> bool) {
+/// Polls `done` until it returns true, and panics after 10 s.
+fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !done() {
         assert!(begun.elapsed() < Duration::from_secs(10), "{what}: not within 10 s");

@@ -1,10 +1,10 @@
-//! The model of security groups that track connections.
+//! Tests the model of security groups that track connections.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::{Lab, wait};
+use super::{Lab, wait_until};
 
 const VIP: &str = "192.168.77.10";
 const VIP_V6: &str = "2001:db8:77::10";
@@ -20,7 +20,7 @@ fn send(from: &mut TcpStream, to: &mut TcpStream) {
 }
 
 #[test]
-fn midstream_packets_pass_only_a_group_that_admits_any() {
+fn only_admit_any_passes_midstream_packets() {
     let cidrs = [format!("{VIP}/32"), format!("{VIP_V6}/128")];
     let lab = Lab::up("lga", &["--vip", &cidrs[0], "--vip", &cidrs[1]]);
     for member in ["a", "b"] {
@@ -40,8 +40,8 @@ fn midstream_packets_pass_only_a_group_that_admits_any() {
                 assert_eq!(client.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset, "{vip}");
                 continue;
             }
-            wait("az-b's group drops the packet", || dropped(&lab, "az-b", "inbound") > 0);
-            assert_eq!(lab.reached("client", vip).as_deref(), Some("az-b"));
+            wait_until("az-b's group drops the packet", || dropped(&lab, "az-b", "inbound") > 0);
+            assert_eq!(lab.served_by("client", vip).as_deref(), Some("az-b"));
             // The connection was not reset, and az-a's group still knows it.
             route_to("a");
             server.read_exact(&mut [0]).unwrap();
@@ -50,7 +50,7 @@ fn midstream_packets_pass_only_a_group_that_admits_any() {
 }
 
 #[test]
-fn a_response_without_its_syn_passes_unless_only_openings_do() {
+fn admit_opening_drops_responses_to_forwarded_syns() {
     let lab = Lab::up("lgb", &[]);
     let address = SocketAddr::new(VIP.parse().unwrap(), 8080);
     // The SYN enters at az-b, which forwards it to az-a through a tunnel.
@@ -63,28 +63,28 @@ fn a_response_without_its_syn_passes_unless_only_openings_do() {
     lab.ok(&["ns", "a", "--", "sh", "-ec", &format!("ip link add tunnel up address {mac} {tunnel}")]);
     lab.ok(&["ns", "b", "--", "sh", "-ec", &forward]);
     lab.ok(&["security-groups", "track"]);
-    assert_eq!(lab.reached("client", VIP).as_deref(), Some("az-a"));
+    assert_eq!(lab.served_by("client", VIP).as_deref(), Some("az-a"));
 
     lab.ok(&["security-groups", "track", "--inbound", "any", "--outbound", "opening"]);
     let connect = || Ok(TcpStream::connect_timeout(&address, Duration::from_millis(500)).err());
     assert_eq!(lab.within("client", connect).map(|error| error.kind()), Some(ErrorKind::TimedOut));
     assert!(dropped(&lab, "az-a", "outbound") > 0);
-    assert_eq!(lab.reached("client", "10.0.1.10").as_deref(), Some("az-a"));
+    assert_eq!(lab.served_by("client", "10.0.1.10").as_deref(), Some("az-a"));
 
     lab.ok(&["security-groups", "untrack"]);
-    assert_eq!(lab.reached("client", VIP).as_deref(), Some("az-a"));
+    assert_eq!(lab.served_by("client", VIP).as_deref(), Some("az-a"));
     assert!(!lab.run(&["security-groups", "dropped"]).status.success());
 }
 
 #[test]
-fn a_full_group_drops_new_connections_until_an_idle_one_expires() {
+fn a_full_group_drops_new_connections() {
     let lab = Lab::up("lgc", &[]);
     lab.ok(&["security-groups", "track", "--capacity", "1", "--idle-timeout", "3"]);
     let (mut client, mut server) = lab.connect(SocketAddr::new(VIP.parse().unwrap(), 9000));
-    assert_eq!(lab.reached("client", VIP), None);
+    assert_eq!(lab.served_by("client", VIP), None);
     send(&mut client, &mut server);
-    wait("the idle connection expires", || lab.reached("client", VIP).is_some());
+    wait_until("the idle connection expires", || lab.served_by("client", VIP).is_some());
     let before = dropped(&lab, "az-a", "outbound");
     server.write_all(b"x").unwrap();
-    wait("the expired connection's packet is dropped", || dropped(&lab, "az-a", "outbound") > before);
+    wait_until("the expired connection's packet is dropped", || dropped(&lab, "az-a", "outbound") > before);
 }

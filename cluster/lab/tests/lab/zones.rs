@@ -1,16 +1,16 @@
-//! The zones' clients, their subnets, and the counters of traffic between zones.
+//! Tests the zones' clients, their subnets, and the counters of traffic between zones.
 
 use std::net::UdpSocket;
 use std::time::Duration;
 
 use vip_lab::crossed::{Count, Crossed};
 
-use super::{Lab, texts};
+use super::{Lab, xml_texts};
 
 const VIP: &str = "192.168.77.10";
 const VIP_V6: &str = "2001:db8:77::10";
 
-/// A lab with a VIP of each family, in which each table leads to the member of its zone.
+/// Starts a lab with an IPv4 and an IPv6 VIP, in which each table points to the member of its zone.
 fn zonal_lab(name: &str) -> Lab {
     let cidrs = [format!("{VIP}/32"), format!("{VIP_V6}/128")];
     let lab = Lab::bare(name, &["--routing", "zonal", "--vip", &cidrs[0], "--vip", &cidrs[1]]);
@@ -35,17 +35,17 @@ fn each_zones_client_follows_its_own_table() {
         [("client", "az-a"), ("client-a", "az-a"), ("client-b", "az-b"), ("client-c", "az-c")]
     {
         for vip in [VIP, VIP_V6] {
-            assert_eq!(lab.reached(client, vip).as_deref(), Some(member), "{client} to {vip}");
+            assert_eq!(lab.served_by(client, vip).as_deref(), Some(member), "{client} to {vip}");
         }
     }
     route(&lab, "rtb-0b", "192.168.77.10/32", "c");
     let report = lab.json(&["load", "--from", "client-b", "--seconds", "1", "--every-ms", "50", "--json"]);
     assert!(report["owners"][0]["member"] == "az-c" && report["failed"] == 0, "{report}");
     lab.ok(&["cut", "c", "--from", "client"]);
-    assert_eq!((lab.reached("client-b", VIP), lab.reached("client-c", VIP)), (None, None));
-    assert_eq!(lab.reached("client-a", VIP).as_deref(), Some("az-a"));
+    assert_eq!((lab.served_by("client-b", VIP), lab.served_by("client-c", VIP)), (None, None));
+    assert_eq!(lab.served_by("client-a", VIP).as_deref(), Some("az-a"));
     lab.ok(&["heal", "c"]);
-    assert_eq!(lab.reached("client-c", VIP).as_deref(), Some("az-c"));
+    assert_eq!(lab.served_by("client-c", VIP).as_deref(), Some("az-c"));
 }
 
 #[test]
@@ -55,24 +55,24 @@ fn subnets_name_their_zones() {
     let describe = |more: &str| lab.ec2("a", &format!("Action=DescribeSubnets&{more}"));
     let first = describe("MaxResults=5&Filter.1.Name=vpc-id&Filter.1.Value.1=vpc-0lab");
     assert_eq!(
-        texts(&first, "subnetId"),
+        xml_texts(&first, "subnetId"),
         ["subnet-0a", "subnet-0client", "subnet-0a-clients", "subnet-0b", "subnet-0b-clients"]
     );
     assert_eq!(
-        texts(&first, "availabilityZoneId"),
+        xml_texts(&first, "availabilityZoneId"),
         ["euw1-az1", "euw1-az1", "euw1-az1", "euw1-az2", "euw1-az2"]
     );
-    let second = describe(&format!("MaxResults=5&NextToken={}", texts(&first, "nextToken")[0]));
-    assert_eq!(texts(&second, "subnetId"), ["subnet-0c", "subnet-0c-clients"]);
+    let second = describe(&format!("MaxResults=5&NextToken={}", xml_texts(&first, "nextToken")[0]));
+    assert_eq!(xml_texts(&second, "subnetId"), ["subnet-0c", "subnet-0c-clients"]);
     assert!(!second.contains("nextToken"), "{second}");
     for one in ["SubnetId.1=subnet-0b-clients", "Filter.1.Name=subnet-id&Filter.1.Value.1=subnet-0b-clients"]
     {
-        assert_eq!(texts(&describe(one), "availabilityZone"), ["eu-west-1b"]);
+        assert_eq!(xml_texts(&describe(one), "availabilityZone"), ["eu-west-1b"]);
     }
     assert!(describe("Filter.1.Name=vpc-id&Filter.1.Value.1=vpc-0else").contains("<subnetSet></subnetSet>"));
-    assert_eq!(texts(&describe("SubnetId.1=subnet-0z"), "Code"), ["InvalidSubnetID.NotFound"]);
+    assert_eq!(xml_texts(&describe("SubnetId.1=subnet-0z"), "Code"), ["InvalidSubnetID.NotFound"]);
     let table = lab.ec2("a", "Action=DescribeRouteTables&RouteTableId.1=rtb-0b");
-    assert_eq!(texts(&table, "subnetId"), ["subnet-0b", "subnet-0b-clients"]);
+    assert_eq!(xml_texts(&table, "subnetId"), ["subnet-0b", "subnet-0b-clients"]);
     assert_eq!(lab.metadata("b", "placement/availability-zone-id").as_deref(), Some("euw1-az2"));
 }
 
@@ -103,7 +103,7 @@ fn crossed_counts_only_vip_traffic_between_zones() {
         exchange(&lab, client, member, VIP);
         exchange(&lab, client, member, VIP_V6);
     }
-    assert_eq!(lab.reached("client-a", "10.0.2.10").as_deref(), Some("az-b"));
+    assert_eq!(lab.served_by("client-a", "10.0.2.10").as_deref(), Some("az-b"));
     assert_eq!(crossed(&lab).packets, 0);
     route(&lab, "rtb-0a", "192.168.77.10/32", "b");
     route(&lab, "rtb-0c", "2001:db8:77::10/128", "a");
@@ -112,9 +112,9 @@ fn crossed_counts_only_vip_traffic_between_zones() {
     exchange(&lab, "client-c", "a", VIP_V6);
     let expected = Count { packets: 6, bytes: 3 * 110 + 4 * (20 + 8) + 2 * (40 + 8) };
     assert_eq!(crossed(&lab).direct, expected);
-    // A cut neither resets the counters, nor do the packets count that it drops.
+    // A cut does not reset the counters, and the packets that it drops are not counted.
     lab.ok(&["cut", "b"]);
-    assert_eq!(lab.reached("client-a", VIP), None);
+    assert_eq!(lab.served_by("client-a", VIP), None);
     lab.ok(&["heal", "b"]);
     let after = crossed(&lab);
     assert_eq!((after.direct, after.bytes), (expected, expected.bytes));
@@ -149,11 +149,12 @@ fn crossed_counts_only_tcp_in_the_tunnel() {
         let before = crossed(&lab);
         let sender = bind(&lab, "a", if vip == VIP { "0.0.0.0" } else { "::" }, 0);
         sender.send_to(&[6; 333], (vip, 1)).unwrap();
-        // The device also sends IPv6's own messages.
+        // Wait for the packet of the expected size, because the device also sends IPv6 control messages.
         while receiver.recv(&mut [0; 1500]).unwrap() != 8 + 14 + headers + 8 + 333 {}
         assert_eq!(crossed(&lab), before, "UDP to {vip}");
-        // Nobody unpacks the SYN, and the attempt ends before the SYN is repeated.
-        assert_eq!(lab.reached("a", vip), None);
+        // Exactly one SYN crosses the tunnel: az-b has no tunnel device, and the connect times out before the SYN is
+        // retransmitted.
+        assert_eq!(lab.served_by("a", vip), None);
         let after = crossed(&lab);
         assert_eq!(
             (after.tunnel.packets, after.direct.packets),

@@ -86,7 +86,7 @@ step "plan the upgrade" plan -target module.vipd -out plan
 terraform show -json plan | jq -e '[.resource_changes[] | select(.type == "aws_instance").change.actions[]] == ["no-op", "no-op"]' >/dev/null
 step "destroy the module of 0.4" destroy -auto-approve -parallelism=40
 
-step "a first plan" plan -target module.vipd
+step "a first plan" plan
 tr -s ' \n' ' ' <"$work/step.log" | grep -qF "untracked = true ends that"
 
 # The provider mostly waits, so all groups are made at once.

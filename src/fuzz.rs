@@ -31,7 +31,7 @@ pub const TARGETS: &[Target] = &[
     ("ec2", ec2),
 ];
 
-/// A message of another member. The first byte selects the kind, and the rest is its protobuf.
+/// Fuzzes a message from another member. The first byte selects the kind, and the rest is its protobuf.
 pub fn peer(data: &[u8]) {
     match raft::fuzz::peer(data) {
         Some(raft::fuzz::Said::Report(member)) => drop(vipd_api::report::read_health(&member)),
@@ -40,28 +40,28 @@ pub fn peer(data: &[u8]) {
     }
 }
 
-/// A request of an operator, in the same form as for [`peer`].
+/// Fuzzes an operator's request. The input has the same form as for [`peer`].
 pub fn operator(data: &[u8]) {
     rpc::admin_handler::fuzz::operator(data);
 }
 
-/// An append whose entries are applied to a ledger.
+/// Fuzzes an append, and applies its entries to a ledger.
 pub fn log(data: &[u8]) {
-    shown(&raft::fuzz::log(data));
+    format_moves(&raft::fuzz::log(data));
 }
 
-/// A snapshot, as a leader sends it and as the store keeps it.
+/// Fuzzes a snapshot, both as a leader sends it and as the store keeps it.
 pub fn snapshot(data: &[u8]) {
-    shown(&raft::fuzz::snapshot(data));
+    format_moves(&raft::fuzz::snapshot(data));
 }
 
-/// The data that the store reads: records, the head and the mark. The input is tried both with its own checksum and
-/// with a correct one.
+/// Fuzzes the data that the store reads: records, the head and the mark. The input is tried both with its own checksum
+/// and with a correct one.
 pub fn stored(data: &[u8]) {
     raft::store::fuzz::stored(data);
 }
 
-/// `vipd.toml`.
+/// Fuzzes the parser of `vipd.toml`.
 pub fn config(data: &[u8]) {
     match Config::parse(data, "vipd.toml", None) {
         Ok(config) => {
@@ -76,8 +76,8 @@ pub fn config(data: &[u8]) {
     }
 }
 
-/// A bundle of `vipctl init`. The input is tried both unchanged and with a correct checksum. An accepted bundle must
-/// yield a configuration that has only the bundle's values.
+/// Fuzzes a bundle from `vipctl init`. The input is tried both unchanged and with a correct checksum. An accepted
+/// bundle must yield a configuration that has only the bundle's values.
 pub fn bundle(data: &[u8]) {
     let sealed = bundle::seal(&String::from_utf8_lossy(data));
     for read in [data, sealed.as_bytes()].into_iter().filter_map(|bytes| Bundle::read(bytes).ok()) {
@@ -95,17 +95,17 @@ pub fn bundle(data: &[u8]) {
     }
 }
 
-/// An answer of HAProxy's runtime socket.
+/// Fuzzes a response from HAProxy's runtime socket.
 pub fn haproxy(data: &[u8]) {
     health::fuzz::haproxy(data);
 }
 
-/// An answer of the kernel.
+/// Fuzzes a netlink response from the kernel.
 pub fn netlink(data: &[u8]) {
     net::fuzz::netlink(data);
 }
 
-/// The identity in a certificate, or its URI alone.
+/// Fuzzes the parser of identities. The input is tried both as a certificate and as a bare URI.
 pub fn certificate(data: &[u8]) {
     let text = std::str::from_utf8(data).unwrap_or_default();
     for identity in [Identity::of_certificate(data), text.parse()].into_iter().flatten() {
@@ -113,13 +113,13 @@ pub fn certificate(data: &[u8]) {
     }
 }
 
-/// An answer of EC2.
+/// Fuzzes a response from EC2.
 pub fn ec2(data: &[u8]) {
     vpc::fuzz::ec2(data);
 }
 
 /// Checks that every past move can be shown.
-fn shown(ledger: &Ledger) {
+fn format_moves(ledger: &Ledger) {
     for each in &ledger.moves {
         drop(rpc::status::a_move(each));
     }

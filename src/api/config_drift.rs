@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_62_members_whose_policy_differs_are_named_key_by_key() {
+    fn fault_62_policy_differences_are_listed_by_key() {
         let with = |name: &str, failback, min_hold_s| proto::Member {
             failback,
             min_hold_s,
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn health_settings_are_compared_without_the_hosts_addresses() {
+    fn health_comparison_ignores_host_addresses() {
         let with = |name: &str, health: &str| {
             let file = format!(
                 "cluster = 'edge'\nmember = 'a'\npeer.listen = '10.0.1.10:7400'\ntls.insecure = true\n\
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_66_of_a_thousand_differences_a_few_are_named_and_the_rest_counted() {
+    fn fault_66_the_list_of_differences_is_bounded() {
         let many: Vec<String> = (0..1000).map(|i| format!("t{i:03}")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
         let long = "x".repeat(16_000);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_62_members_whose_vips_tables_or_timings_differ_are_named() {
+    fn fault_62_differing_vips_tables_and_timings_are_named() {
         let alike =
             [member("az-a", &["v"], &["t", "u"], "fast"), member("az-b", &["v"], &["u", "t"], "fast")];
         assert_eq!(differences(&alike), []);
@@ -271,7 +271,7 @@ mod tests {
             member("az-a", &["v", "w"], &["t"], "fast"),
             member("az-b", &["v"], &["t", "u"], "fast"),
             member("az-c", &["v"], &["t", "u"], "slow"),
-            // It has not reported yet.
+            // az-d has not reported yet.
             member("az-d", &[], &[], ""),
         ];
         let words: Vec<_> = differences(&differ).iter().map(ToString::to_string).collect();

@@ -162,12 +162,13 @@ mod tests {
 
     use super::*;
 
-    fn told<T: Message + 'static>(message: &T) -> Result<(), Status> {
+    fn check_encoded<T: Message + 'static>(message: &T) -> Result<(), Status> {
         check::<T>(&message.encode_to_vec())
     }
 
+    /// An empty field takes only two bytes on the wire, but much more memory once it is decoded.
     #[test]
-    fn fault_66_two_bytes_a_field_are_refused_before_they_are_unpacked() {
+    fn fault_66_field_floods_are_refused_before_decoding() {
         for bytes in [[0x22, 0], [0x08, 0], [0x2a, 0]].map(|field| field.repeat(2 << 20)) {
             assert!(check::<proto::AppendRequest>(&bytes).is_err(), "{:x?}", &bytes[..2]);
             assert!(check::<proto::SnapshotRequest>(&bytes).is_err(), "{:x?}", &bytes[..2]);
@@ -178,8 +179,8 @@ mod tests {
             proto::Membership { configs: vec![proto::Voters::default(); 1 << 20], ..Default::default() };
         let payload = Some(proto::entry::Payload::Membership(configs.clone()));
         let entries = vec![proto::Entry { log_id: None, payload }];
-        assert!(told(&proto::AppendRequest { entries, ..Default::default() }).is_err());
-        assert!(told(&proto::SnapshotRequest { membership: Some(configs), ..Default::default() }).is_err());
+        assert!(check_encoded(&proto::AppendRequest { entries, ..Default::default() }).is_err());
+        assert!(check_encoded(&proto::SnapshotRequest { membership: Some(configs), ..Default::default() }).is_err());
         let status = proto::Status { members: vec![proto::Member::default(); 1 << 20], ..Default::default() };
         let member = proto::Member { rights: vec![proto::Right::default(); 1 << 20], ..Default::default() };
         let vip = proto::VipRoutes { routes: vec![proto::Route::default(); 1 << 20], ..Default::default() };
@@ -202,22 +203,22 @@ mod tests {
             Answer::Members(proto::Members { members: vec![member], ..Default::default() }),
         ];
         for (n, answer) in answers.into_iter().enumerate() {
-            assert!(told(&proto::ForwardResponse { answer: Some(answer) }).is_err(), "answer {n}");
+            assert!(check_encoded(&proto::ForwardResponse { answer: Some(answer) }).is_err(), "answer {n}");
         }
     }
 
     /// Every message type, by its full name.
-    struct Kinds(BTreeMap<String, DescriptorProto>);
+    struct MessageTypes(BTreeMap<String, DescriptorProto>);
 
-    impl Kinds {
+    impl MessageTypes {
         fn add(&mut self, within: &str, kind: DescriptorProto) {
             let name = format!("{within}.{}", kind.name());
             kind.nested_type.iter().for_each(|inner| self.add(&name, inner.clone()));
             self.0.insert(name, kind);
         }
 
-        /// Whether a message has a list, or contains a message that has one. A list of fixed-width numbers does not
-        /// count, because it takes as much space on the wire as in memory.
+        /// Returns true if the message has a list, or contains a message that has one. A list of fixed-width numbers
+        /// does not count, because it takes as much space on the wire as in memory.
         fn has_list(&self, name: &str) -> bool {
             let is_one = |f: &FieldDescriptorProto| {
                 f.label() == Label::Repeated && ![Type::Fixed32, Type::Fixed64].contains(&f.r#type())
@@ -229,7 +230,8 @@ mod tests {
             field.r#type() == Type::Message && self.has_list(field.type_name())
         }
 
-        fn is_held(&self, name: &str, shape: &Shape) {
+        /// Asserts that `shape` names exactly those fields of the message `name` that contain a list at any depth.
+        fn assert_shape_matches(&self, name: &str, shape: &Shape) {
             let fields = &self.0[name].field;
             for field in fields {
                 let inner = shape.0.iter().find(|(tag, _)| i32::try_from(*tag) == Ok(field.number()));
@@ -237,15 +239,15 @@ mod tests {
                 assert_eq!(
                     inner.is_some(),
                     has_list,
-                    "{name}.{} is to be looked into: {has_list}",
+                    "{name}.{} must be in the shape: {has_list}",
                     field.name()
                 );
-                // A list of numbers is packed into one field.
+                // A list of varints is packed into one field, so counting fields would not limit its length.
                 let long = [Type::Fixed32, Type::Fixed64, Type::String, Type::Message, Type::Bytes]
                     .contains(&field.r#type());
                 let counts = field.label() != Label::Repeated || long;
                 assert!(counts, "{name}.{} may be a byte on the wire and eight in memory", field.name());
-                inner.into_iter().for_each(|(_, inner)| self.is_held(field.type_name(), inner));
+                inner.into_iter().for_each(|(_, inner)| self.assert_shape_matches(field.type_name(), inner));
             }
             let known = |tag: &u32| fields.iter().any(|f| i32::try_from(*tag) == Ok(f.number()));
             assert!(shape.0.iter().all(|(tag, _)| known(tag)), "{name} has no such field");
@@ -253,8 +255,8 @@ mod tests {
     }
 
     #[test]
-    fn fault_66_every_list_of_a_long_message_is_looked_into() {
-        let mut kinds = Kinds(BTreeMap::new());
+    fn fault_66_shapes_cover_every_nested_list() {
+        let mut kinds = MessageTypes(BTreeMap::new());
         for file in FileDescriptorSet::decode(proto::DESCRIPTORS).unwrap().file {
             let package = format!(".{}", file.package());
             file.message_type.into_iter().for_each(|kind| kinds.add(&package, kind));
@@ -262,12 +264,12 @@ mod tests {
         let long = [("AppendRequest", &APPEND), ("SnapshotRequest", &SNAPSHOT), ("ForwardResponse", &ANSWER)];
         for (name, shape) in long {
             assert!(kinds.has_list(&format!(".vipd.v1.{name}")), "{name}");
-            kinds.is_held(&format!(".vipd.v1.{name}"), shape);
+            kinds.assert_shape_matches(&format!(".vipd.v1.{name}"), shape);
         }
     }
 
     #[test]
-    fn what_an_honest_one_says_at_most_passes() {
+    fn the_largest_valid_messages_pass() {
         let log_id = Some(proto::LogId { term: 1 << 40, index: 1 << 40 });
         let payload = Some(proto::entry::Payload::Command(vec![0x22; 200]));
         let entry = proto::Entry { log_id, payload };
@@ -279,13 +281,13 @@ mod tests {
         let payload = Some(proto::entry::Payload::Membership(membership.clone()));
         entries.truncate(MAX_ENTRIES - 100);
         entries.extend(vec![proto::Entry { log_id, payload }; 100]);
-        told(&proto::AppendRequest { entries, leader_commit: log_id, ..Default::default() }).unwrap();
+        check_encoded(&proto::AppendRequest { entries, leader_commit: log_id, ..Default::default() }).unwrap();
         let data = b"\"\"".repeat(1 << 20);
-        told(&proto::SnapshotRequest { membership: Some(membership), data, ..Default::default() }).unwrap();
+        check_encoded(&proto::SnapshotRequest { membership: Some(membership), data, ..Default::default() }).unwrap();
         let members = vec!["x".repeat(1000); 66];
         let long = proto::FormRequest { members: members.clone(), ..Default::default() };
-        assert_eq!(told(&long).unwrap_err().code(), tonic::Code::OutOfRange);
-        told(&proto::FormRequest { members: members[..64].to_vec(), ..Default::default() }).unwrap();
-        assert!(check::<proto::AppendRequest>(&[0x22, 5, 0]).is_ok(), "prost says why it cannot be read");
+        assert_eq!(check_encoded(&long).unwrap_err().code(), tonic::Code::OutOfRange);
+        check_encoded(&proto::FormRequest { members: members[..64].to_vec(), ..Default::default() }).unwrap();
+        assert!(check::<proto::AppendRequest>(&[0x22, 5, 0]).is_ok(), "malformed input is left for prost to report");
     }
 }

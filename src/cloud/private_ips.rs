@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_choice_is_the_configured_one_or_stays_as_it_is() {
+    fn configured_then_used_addresses_are_preferred() {
         assert_eq!(choose(&[30, 9, 20], &[], &[]), Ok(vec![9, 20]));
         assert_eq!(choose(&[30, 9, 20], &[], &[20, 30]), Ok(vec![20, 30]));
         assert_eq!(choose(&[30, 9], &[], &[20, 30]), Ok(vec![9, 30]));
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_primary_address_is_refused_with_the_command_that_assigns_another() {
+    fn refusals_name_the_assign_command() {
         for (result, words) in [
             (choose(&[11, 12], &[10, 11], &[]), "the primary address of eni-0a"),
             (choose(&[11, 12], &[11, 13], &[]), "--private-ip-addresses 10.0.1.13"),

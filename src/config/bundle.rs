@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_every_flipped_bit_is_refused() {
+    fn truncation_and_bit_flips_are_refused() {
         let text = seal(BODY).trim_end().as_bytes().to_vec();
         for at in 0..text.len() {
             assert!(Bundle::read(&text[..at]).is_err(), "cut at {at}");
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_cannot_add_text_to_the_configuration() {
+    fn a_value_cannot_inject_configuration() {
         let more = r#"\"\n[health.checks.x]\n#"#;
         for value in ["edge", "az-b", "10.0.2.10", "192.168.77.10/32", "rtb-0a", "eipalloc-01"] {
             let why = refusal(&seal(&BODY.replace(value, &format!("{value}{more}"))));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_cannot_change_who_the_member_is() {
+    fn settings_cannot_change_the_members_identity() {
         let settings =
             r#""settings": {"member": "az-b", "members": [], "log": {"filter": "info"}}, "is_zonal""#;
         let bundle =
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_vipd_would_refuse_is_refused() {
+    fn an_invalid_group_is_refused() {
         for (old, new) in
             [("\"member\": \"az-a", "\"member\": \"az-x"), ("10.0.2.10", "10.0.1.10"), ("\"rtb-0a\"", "")]
         {

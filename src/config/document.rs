@@ -275,8 +275,8 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_is_lost_unless_the_replacement_has_it() {
-        // Each case: the installed file, the edited file, the replacement, and the lost edit.
+    fn edits_missing_from_the_replacement_are_lost() {
+        // Each case lists the installed file, the edited file, the replacement, and the lost edit.
         let cases = [
             ("t = ['a']", "t = ['a', 'b']", "t = ['a', 'c']", "t: added \"b\""),
             ("t = ['a']", "t = ['a', 'b']", "t = ['c', 'b']", ""),

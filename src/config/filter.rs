@@ -67,8 +67,9 @@ fn with_known_level(part: &str) -> String {
 mod tests {
     use super::*;
 
+    /// A mistyped filter must be refused, because it could silence the log.
     #[test]
-    fn a_filter_is_understood_or_refused_and_never_silent_by_mistake() {
+    fn a_filter_is_normalized_or_refused() {
         for (text, filter) in [
             ("warn", Some("warn")),
             ("warning", Some("warn")),

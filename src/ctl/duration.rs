@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_each_unit() {
+    fn each_unit_is_parsed() {
         assert_eq!(parse("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse("5s"), Ok(Duration::from_secs(5)));
         assert_eq!(parse("2m"), Ok(Duration::from_secs(120)));
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_the_rest_and_says_why() {
+    fn invalid_durations_are_refused() {
         assert_eq!(parse("5"), Err(Wrong::NoUnit(5)));
         assert_eq!(parse("0s"), Err(Wrong::Zero));
         assert_eq!(parse("61m"), Err(Wrong::TooLong));

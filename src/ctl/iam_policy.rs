@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_file_that_needs_another_policy_is_named() {
+    fn only_files_needing_another_policy_are_named() {
         let dir = tempfile::tempdir().unwrap();
         let text = "cluster = 'edge'\nmember = 'a'\ntls.insecure = true\npeer.listen = '10.0.1.10:7400'
             members = [{ name = 'a', peer = '10.0.1.10:7400' }]\nvip.addresses = ['192.168.77.10/32']

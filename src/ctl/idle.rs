@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_that_did_not_end_by_themselves_are_told() {
+    fn reset_connections_are_reported() {
         let saw = |connections, ends_in_s| RelayState { connections, ends_in_s, ..RelayState::default() };
         let member =
             |reachable, health: &str| Member { reachable, health: health.into(), ..Member::default() };

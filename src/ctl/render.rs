@@ -374,7 +374,7 @@ mod tests {
     use vipd_api::proto::Phases;
 
     #[test]
-    fn a_tone_does_not_move_a_column() {
+    fn colour_does_not_shift_columns() {
         let columns = [Column::left("A"), Column::right("N")];
         let rows = |word: String| vec![vec![word, "7".into()], vec!["longest".into(), "12".into()]];
         let plain = paint(&table(&columns, rows("x".into())), ColorChoice::Never);
@@ -398,14 +398,14 @@ mod tests {
     }
 
     #[test]
-    fn colours_only_where_they_are_wanted() {
+    fn colours_follow_the_colour_choice() {
         let text = tone(Tone::Good, "steady");
         assert_eq!(paint(&text, ColorChoice::Never), "steady");
         assert_eq!(paint(&text, ColorChoice::Always), "\x1b[32msteady\x1b[0m");
     }
 
     #[test]
-    fn a_page_that_is_too_long_for_the_window_says_so() {
+    fn a_truncated_page_counts_the_hidden_lines() {
         assert_eq!(within("a\nb\nc\n", 4), "a\nb\nc\n");
         let cut = paint(&within("a\nb\nc\nd\n", 4), ColorChoice::Never);
         assert_eq!(cut, "a\nb\n2 more lines: a taller window shows them\n");
@@ -413,12 +413,12 @@ mod tests {
     }
 
     #[test]
-    fn the_wire_cannot_steer_the_terminal() {
+    fn control_characters_are_removed() {
         assert_eq!(clean("a\x1b[2Jb\nc\u{2063}d\u{9b}"), "a [2Jb cd ");
     }
 
     #[test]
-    fn a_bar_begins_where_the_one_before_it_ends() {
+    fn waterfall_bars_are_contiguous() {
         let phases = Phases { detect: Some(150.0), route: Some(50.0), ..Phases::default() };
         let m = Move { phases_ms: Some(phases), ..Move::default() };
         let drawn = paint(&waterfall(&m), ColorChoice::Never);

@@ -426,13 +426,13 @@ mod tests {
 
     use super::*;
 
-    /// The lines between the headline and the tables, without colours.
+    /// Returns the lines between the headline and the tables, without colours.
     fn lines(status: &Status) -> Vec<String> {
         page(status).lines().skip(1).map(clean).take_while(|line| !line.is_empty()).collect()
     }
 
     #[test]
-    fn a_cause_and_a_remedy_are_shown_once() {
+    fn causes_and_remedies_are_shown_once() {
         let unhealthy = |kind, summary: &str, members: &[&str]| {
             Problem::new(kind, summary).because("refused").with_remedy("start it").of_members(members)
         };
@@ -460,8 +460,9 @@ mod tests {
         assert_eq!(lines(&status), expected);
     }
 
+    /// Older members send their problems and warnings only as text.
     #[test]
-    fn the_lines_of_an_older_member_are_kept() {
+    fn problems_in_plain_text_are_kept() {
         let mut status =
             Status { problems: vec!["old".into()], warnings: vec!["mild".into()], ..Status::default() };
         status.add_problem(Problem::new(Kind::OwnViewOnly, "new"));

@@ -194,8 +194,9 @@ mod tests {
 
     use super::*;
 
-    /// Names every field. So somebody who adds one decides whether it changes by itself.
-    fn seen(tick: u64, health: &str) -> Status {
+    /// Builds a status whose volatile values depend on `tick`. Every field is listed, so that adding a field forces a
+    /// decision on whether it is volatile.
+    fn status_at(tick: u64, health: &str) -> Status {
         Status {
             routing: "single".to_owned(),
             cluster: "edge".to_owned(),
@@ -317,14 +318,14 @@ mod tests {
     }
 
     #[test]
-    fn what_ticks_by_itself_is_no_change() {
-        assert_eq!(lasting(&seen(1, "healthy")), lasting(&seen(2, "healthy")));
-        assert_ne!(lasting(&seen(1, "healthy")), lasting(&seen(2, "unhealthy")));
-        assert_eq!(line(&lasting(&seen(1, "healthy"))), line(&lasting(&seen(2, "healthy"))));
+    fn volatile_values_are_not_changes() {
+        assert_eq!(lasting(&status_at(1, "healthy")), lasting(&status_at(2, "healthy")));
+        assert_ne!(lasting(&status_at(1, "healthy")), lasting(&status_at(2, "unhealthy")));
+        assert_eq!(line(&lasting(&status_at(1, "healthy"))), line(&lasting(&status_at(2, "healthy"))));
     }
 
     #[test]
-    fn a_problem_changes_with_its_kind_its_members_and_its_reason() {
+    fn kind_members_and_reason_identify_a_problem() {
         let key = |kind, summary: &str, member: &str, reason: &str| {
             let mut status = Status::default();
             status.add_problem(Problem::new(kind, summary).of_members([member]).because(reason));

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_without_ipv6_carries_ipv4_vips_only() {
+    fn disabled_ipv6_blocks_only_ipv6_vips() {
         let v4: Vip = "192.168.77.10/32".parse().unwrap();
         let v6: Vip = "fd00:77::10/128".parse().unwrap();
         let switch = |text: &str| Some(text.to_owned());

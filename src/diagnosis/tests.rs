@@ -1,4 +1,4 @@
-//! Tests of the checks: on files, and on the status of a group.
+//! Tests the doctor's checks of a host's files and of a group's status.
 
 mod bind_lines;
 mod group;

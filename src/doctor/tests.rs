@@ -1,4 +1,4 @@
-//! The checks on EC2's answers.
+//! Tests the checks of EC2's responses, of permissions and of certificates.
 
 use crate::ec2::{Seen, judge, may_fix, permissions};
 use vipd_api::proto;
@@ -54,27 +54,27 @@ fn seen(tables: Vec<TableFacts>) -> Seen {
     }
 }
 
-fn two() -> Vec<TableFacts> {
+fn two_tables() -> Vec<TableFacts> {
     vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-1")]
 }
 
-const TWO: &str = "route_tables = [\"rtb-0a\", \"rtb-0b\"]";
+const TWO_TABLES: &str = "route_tables = [\"rtb-0a\", \"rtb-0b\"]";
 
-fn bad(found: &[Finding]) -> Vec<&Finding> {
+fn problems(found: &[Finding]) -> Vec<&Finding> {
     found.iter().filter(|f| f.level != Level::Ok).collect()
 }
 
-/// The only finding that is not ok.
-fn one(found: &[Finding]) -> &Finding {
-    let bad = bad(found);
+/// Asserts that exactly one finding is not ok, and returns it.
+fn only_problem(found: &[Finding]) -> &Finding {
+    let bad = problems(found);
     assert_eq!(bad.len(), 1, "{found:#?}");
     bad[0]
 }
 
 #[test]
-fn nothing_is_wrong_where_nothing_is() {
-    let found = judge(&config(TWO), &seen(vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-1")]));
-    assert!(bad(&found).is_empty(), "{found:#?}");
+fn a_correct_setup_has_no_problems() {
+    let found = judge(&config(TWO_TABLES), &seen(vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-1")]));
+    assert!(problems(&found).is_empty(), "{found:#?}");
     for check in ["route-tables", "vpc", "vip-address", "source-dest-check", "clock"] {
         assert!(found.iter().any(|f| f.check == check), "{check}: {found:#?}");
     }
@@ -82,27 +82,27 @@ fn nothing_is_wrong_where_nothing_is() {
 
 #[test]
 fn fault_47_a_wrong_table_region_or_vpc_is_named() {
-    let found = judge(&config(TWO), &seen(vec![table("rtb-0a", "vpc-1")]));
-    let absent = one(&found);
+    let found = judge(&config(TWO_TABLES), &seen(vec![table("rtb-0a", "vpc-1")]));
+    let absent = only_problem(&found);
     assert_eq!(absent.level, Level::Fail);
     assert!(
         absent.finding.starts_with("rtb-0b is not to be found in eu-west-1, in this account"),
         "{absent:?}"
     );
     assert!(absent.mend.contains("aws.region"), "{absent:?}");
-    let found = judge(&config(TWO), &seen(vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-2")]));
-    assert_eq!(one(&found).finding, "rtb-0b is of vpc-2, but eni-0a is of vpc-1");
+    let found = judge(&config(TWO_TABLES), &seen(vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-2")]));
+    assert_eq!(only_problem(&found).finding, "rtb-0b is of vpc-2, but eni-0a is of vpc-1");
     let mut elsewhere = seen(vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-1")]);
     let code = "InvalidNetworkInterfaceID.NotFound".to_owned();
     let error = CloudError::NotFound { action: "DescribeNetworkInterfaces", code, message: "no".into() };
     elsewhere.interface = Some(Err(error));
-    let found = judge(&config(TWO), &elsewhere);
-    assert!(one(&found).finding.starts_with("EC2 knows no eni-0a in eu-west-1"), "{found:?}");
-    assert!(one(&found).mend.contains("aws.region"), "{found:?}");
+    let found = judge(&config(TWO_TABLES), &elsewhere);
+    assert!(only_problem(&found).finding.starts_with("EC2 knows no eni-0a in eu-west-1"), "{found:?}");
+    assert!(only_problem(&found).mend.contains("aws.region"), "{found:?}");
 }
 
 #[test]
-fn elastic_ips_count_towards_the_limit_of_routes() {
+fn elastic_ips_count_towards_the_route_limit() {
     let mut config = config("route_table_tag = \"vipd:cluster=edge\"");
     let seen = seen((0..175).map(|n| table(&format!("rtb-{n:08x}"), "vpc-1")).collect());
     let is_refused =
@@ -113,22 +113,22 @@ fn elastic_ips_count_towards_the_limit_of_routes() {
 }
 
 #[test]
-fn fault_47_a_tag_that_no_table_has_is_named() {
+fn fault_47_an_unmatched_tag_is_named() {
     let tag = "route_table_tag = \"vipd:cluster=edge\"";
     let found = judge(&config(tag), &seen(vec![]));
-    assert_eq!(one(&found).level, Level::Fail);
-    assert!(one(&found).mend.contains("--tags Key=vipd:cluster,Value=edge"), "{found:?}");
+    assert_eq!(only_problem(&found).level, Level::Fail);
+    assert!(only_problem(&found).mend.contains("--tags Key=vipd:cluster,Value=edge"), "{found:?}");
     let found = judge(
-        &config(&format!("{TWO}\n{tag}")),
+        &config(&format!("{TWO_TABLES}\n{tag}")),
         &seen(vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-1")]),
     );
-    assert_eq!(one(&found).level, Level::Warn, "the listed ones are there");
+    assert_eq!(only_problem(&found).level, Level::Warn, "the listed tables exist");
     let found = judge(&config(tag), &seen(vec![table("rtb-0c", "vpc-1")]));
-    assert!(bad(&found).is_empty() && found[0].finding.contains("1 of them by tag"), "{found:?}");
+    assert!(problems(&found).is_empty() && found[0].finding.contains("1 of them by tag"), "{found:?}");
 }
 
 #[test]
-fn fault_48_a_source_dest_check_that_is_on_is_named() {
+fn fault_48_an_enabled_source_dest_check_fails() {
     let tables = || vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-1")];
     let on = EniFacts {
         source_dest_check: true,
@@ -137,86 +137,87 @@ fn fault_48_a_source_dest_check_that_is_on_is_named() {
         vpc: "vpc-1".into(),
         instance: String::new(),
     };
-    let found = judge(&config(TWO), &Seen { interface: Some(Ok(on)), ..seen(tables()) });
-    assert_eq!(one(&found).level, Level::Fail);
-    assert!(one(&found).mend.contains("--network-interface-id eni-0a --no-source-dest-check"), "{found:?}");
-    let found = judge(&config(TWO), &Seen { interface: None, ..seen(tables()) });
-    assert_eq!(one(&found).level, Level::Warn, "what was not read is not well: {found:?}");
-    let found = judge(&config(TWO), &Seen { interface: None, eni: None, ..seen(tables()) });
-    assert!(one(&found).mend.contains("aws.eni"), "{found:?}");
+    let found = judge(&config(TWO_TABLES), &Seen { interface: Some(Ok(on)), ..seen(tables()) });
+    assert_eq!(only_problem(&found).level, Level::Fail);
+    assert!(only_problem(&found).mend.contains("--network-interface-id eni-0a --no-source-dest-check"), "{found:?}");
+    let found = judge(&config(TWO_TABLES), &Seen { interface: None, ..seen(tables()) });
+    assert_eq!(only_problem(&found).level, Level::Warn, "an unread interface is not ok: {found:?}");
+    let found = judge(&config(TWO_TABLES), &Seen { interface: None, eni: None, ..seen(tables()) });
+    assert!(only_problem(&found).mend.contains("aws.eni"), "{found:?}");
 }
 
-/// The member takes the VIP all the same, so that nobody else finds out.
+/// With `source_dest_check = "ignore"` the member takes the VIP even if the check is on, so only the doctor can notice
+/// the problem.
 #[test]
-fn fault_48_a_check_that_the_file_ignores_is_looked_at() {
-    let ignores = config(&format!("{TWO}\nsource_dest_check = \"ignore\""));
+fn fault_48_an_ignored_check_is_still_inspected() {
+    let ignores = config(&format!("{TWO_TABLES}\nsource_dest_check = \"ignore\""));
     let on = EniFacts { source_dest_check: true, ..seen(vec![]).interface.unwrap().unwrap() };
-    let found = judge(&ignores, &Seen { interface: Some(Ok(on)), ..seen(two()) });
-    assert!(one(&found).level == Level::Fail && one(&found).why.contains("would answer nobody"), "{found:?}");
-    // The policy for such a file does not allow the question.
+    let found = judge(&ignores, &Seen { interface: Some(Ok(on)), ..seen(two_tables()) });
+    assert!(only_problem(&found).level == Level::Fail && only_problem(&found).why.contains("would answer nobody"), "{found:?}");
+    // The IAM policy for this configuration does not allow reading the interface.
     let (action, resource) = ("DescribeNetworkInterfaces", "*".to_owned());
     let denied = CloudError::Unauthorized { action, resource, message: "no".into() };
-    let found = judge(&ignores, &Seen { interface: Some(Err(denied)), ..seen(two()) });
-    assert_eq!(one(&found).level, Level::Warn, "{found:?}");
+    let found = judge(&ignores, &Seen { interface: Some(Err(denied)), ..seen(two_tables()) });
+    assert_eq!(only_problem(&found).level, Level::Warn, "{found:?}");
     assert!(
-        one(&found).mend.ends_with("describe-network-interfaces --network-interface-ids eni-0a"),
+        only_problem(&found).mend.ends_with("describe-network-interfaces --network-interface-ids eni-0a"),
         "{found:?}"
     );
 }
 
 #[test]
-fn the_interface_by_which_answers_leave_is_checked_too() {
+fn the_outgoing_interface_is_checked_too() {
     let by = |eni: &str, source_dest_check| {
         let eni = InstanceEni { eni: eni.parse().expect("an ENI"), mac: "02:0a".into(), source_dest_check };
-        let seen = Seen { answers_by: Some(("ens5".into(), eni)), ..seen(two()) };
-        let mut config = config(TWO);
+        let seen = Seen { answers_by: Some(("ens5".into(), eni)), ..seen(two_tables()) };
+        let mut config = config(TWO_TABLES);
         config.vip.interface = "ens6".into();
         judge(&config, &seen)
     };
-    assert!(bad(&by("eni-0a", true)).is_empty(), "its own check is judged by the newest answer");
-    assert!(bad(&by("eni-0b", false)).is_empty());
+    assert!(problems(&by("eni-0a", true)).is_empty(), "the member's own ENI is judged by EC2's newest response");
+    assert!(problems(&by("eni-0b", false)).is_empty());
     let found = by("eni-0b", true);
-    assert_eq!(one(&found).level, Level::Fail);
+    assert_eq!(only_problem(&found).level, Level::Fail);
     assert!(
-        one(&found).finding.contains("eni-0b is on, and this host responds through it (ens5)"),
+        only_problem(&found).finding.contains("eni-0b is on, and this host responds through it (ens5)"),
         "{found:?}"
     );
 }
 
 #[test]
-fn forwarded_packets_on_another_interface_than_the_routes_are_a_warning() {
+fn forwarding_on_another_interface_warns() {
     let eni = InstanceEni { eni: "eni-0b".parse().unwrap(), mac: "02:0a".into(), source_dest_check: false };
-    let seen = Seen { answers_by: Some(("ens5".into(), eni)), ..seen(two()) };
-    let found = judge(&config(TWO), &seen);
-    assert!(one(&found).finding.starts_with("forwarded packets arrive on ens5"), "{found:?}");
-    assert!(bad(&judge(&config(&format!("{TWO}\n[relay]\nlimit_s = 0")), &seen)).is_empty());
+    let seen = Seen { answers_by: Some(("ens5".into(), eni)), ..seen(two_tables()) };
+    let found = judge(&config(TWO_TABLES), &seen);
+    assert!(only_problem(&found).finding.starts_with("forwarded packets arrive on ens5"), "{found:?}");
+    assert!(problems(&judge(&config(&format!("{TWO_TABLES}\n[relay]\nlimit_s = 0")), &seen)).is_empty());
 }
 
 #[test]
-fn a_table_that_is_not_managed_and_a_proxy_that_leads_nowhere_are_named() {
+fn unmanaged_tables_and_broken_proxies_are_named() {
     let (table, vip): (_, vipd_model::Vip) = ("rtb-0c".parse().unwrap(), "192.168.77.10/32".parse().unwrap());
     let unmanaged =
         Ok(vec![UnmanagedRoute { destination: vip.to_string(), table, vip, target: "eni-0b".into() }]);
-    let found = judge(&config(TWO), &Seen { unmanaged, ..seen(two()) });
+    let found = judge(&config(TWO_TABLES), &Seen { unmanaged, ..seen(two_tables()) });
     assert!(
-        one(&found).finding.starts_with("rtb-0c has a route for 192.168.77.10/32 to eni-0b"),
+        only_problem(&found).finding.starts_with("rtb-0c has a route for 192.168.77.10/32 to eni-0b"),
         "{found:?}"
     );
-    assert!(one(&found).mend.contains("add rtb-0c to aws.route_tables"), "{found:?}");
+    assert!(only_problem(&found).mend.contains("add rtb-0c to aws.route_tables"), "{found:?}");
 
     let by = |past: Option<&str>| {
         let (host, proxy) = ("ec2.eu-west-1.amazonaws.com".into(), "http://proxy:3128".into());
         let reached = vec![Reached { host, proxy, past: past.map(Into::into) }];
-        judge(&config(TWO), &Seen { reached, ..seen(two()) })
+        judge(&config(TWO_TABLES), &Seen { reached, ..seen(two_tables()) })
     };
     let found = by(None);
     assert!(
-        bad(&found).is_empty()
+        problems(&found).is_empty()
             && found.iter().any(|f| f.finding.contains("through the proxy http://proxy:3128"))
     );
     let found = by(Some("refused"));
     assert!(
-        one(&found).level == Level::Warn && one(&found).mend.contains("aws.use_proxy = false"),
+        only_problem(&found).level == Level::Warn && only_problem(&found).mend.contains("aws.use_proxy = false"),
         "{found:?}"
     );
 }
@@ -225,31 +226,31 @@ fn a_table_that_is_not_managed_and_a_proxy_that_leads_nowhere_are_named() {
 fn fault_59_a_vip_inside_the_vpc_is_named() {
     let mut tables = vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-1")];
     tables[1].local.push("fd00:77::/56".parse().expect("a CIDR"));
-    let found = judge(&config(TWO), &seen(tables));
-    assert_eq!(one(&found).finding, "fd00:77::10/128 lies inside the VPC's CIDR fd00:77::/56");
+    let found = judge(&config(TWO_TABLES), &seen(tables));
+    assert_eq!(only_problem(&found).finding, "fd00:77::10/128 lies inside the VPC's CIDR fd00:77::/56");
 }
 
 #[test]
-fn fault_22_a_clock_that_is_off_is_named_before_ec2_refuses() {
+fn fault_22_clock_skew_is_reported_early() {
     let tables = || vec![table("rtb-0a", "vpc-1"), table("rtb-0b", "vpc-1")];
     for (ahead, level) in
         [(0, Level::Ok), (-5, Level::Ok), (20, Level::Warn), (-360, Level::Warn), (360, Level::Warn)]
     {
-        let found = judge(&config(TWO), &Seen { clock_ahead: Some(ahead), ..seen(tables()) });
+        let found = judge(&config(TWO_TABLES), &Seen { clock_ahead: Some(ahead), ..seen(tables()) });
         let clock = found.iter().find(|f| f.check == "clock").expect("it is judged");
         assert_eq!(clock.level, level, "{clock:?}");
     }
-    // EC2 refuses requests that are signed by this clock.
+    // The skew is a failure once the tables cannot be read, because EC2 refuses requests signed with such a clock.
     let tables_unread = Err(CloudError::Throttled { action: "DescribeRouteTables" });
     let found =
-        judge(&config(TWO), &Seen { clock_ahead: Some(360), tables: tables_unread, ..seen(tables()) });
+        judge(&config(TWO_TABLES), &Seen { clock_ahead: Some(360), tables: tables_unread, ..seen(tables()) });
     assert!(found.iter().any(|f| f.check == "clock" && f.level == Level::Fail), "{found:?}");
-    let found = judge(&config(TWO), &Seen { time_service: None, ..seen(tables()) });
-    assert_eq!(one(&found).level, Level::Warn, "nothing corrects it");
+    let found = judge(&config(TWO_TABLES), &Seen { time_service: None, ..seen(tables()) });
+    assert_eq!(only_problem(&found).level, Level::Warn, "no time service corrects the clock");
 }
 
 #[test]
-fn fault_63_a_certificate_that_is_over_or_soon_will_be_is_named() {
+fn fault_63_expired_and_expiring_certificates_are_named() {
     let day = 24 * 60 * 60 * 1000;
     let now = WallMs(1_000 * day);
     let from = WallMs(900 * day);
@@ -267,13 +268,13 @@ fn fault_63_a_certificate_that_is_over_or_soon_will_be_is_named() {
     );
     assert_eq!(validity("/etc/vipd/az-a.pem", now, valid(now, WallMs(2_000 * day))).level, Level::Ok);
     // Without TLS no file is read.
-    let insecure = tls(&Root::new("/nowhere"), &config(TWO), now);
+    let insecure = tls(&Root::new("/nowhere"), &config(TWO_TABLES), now);
     let insecure: Vec<_> = insecure.iter().map(|f| (f.level, f.finding.as_str())).collect();
     assert_eq!(insecure, [(Level::Warn, "tls.insecure is on")]);
 }
 
 #[test]
-fn a_revocation_list_that_is_overdue_is_named() {
+fn an_overdue_revocation_list_is_named() {
     let now = WallMs(1_000_000);
     let of = |next| list("/etc/vipd/crl.pem", now, next);
     let overdue = of(Some(Some(now)));
@@ -287,7 +288,7 @@ fn a_revocation_list_that_is_overdue_is_named() {
 }
 
 #[test]
-fn a_role_that_may_not_switch_the_check_off_is_named_where_the_file_asks_for_it() {
+fn a_denied_source_dest_fix_is_named() {
     let denied = CloudError::Unauthorized {
         action: "ModifyNetworkInterfaceAttribute",
         resource: "arn:eni".into(),
@@ -306,7 +307,7 @@ fn a_role_that_may_not_switch_the_check_off_is_named_where_the_file_asks_for_it(
         may_fix(&seen, &result)
     };
     let found = of(false, Err(denied.clone())).expect("a finding");
-    assert_eq!(found.level, Level::Warn, "it is off: nothing hangs on it now");
+    assert_eq!(found.level, Level::Warn, "the check is off, so the permission is not needed yet");
     assert!(
         found.finding.starts_with("ec2:ModifyNetworkInterfaceAttribute is denied on eni-0a"),
         "{found:?}"
@@ -317,7 +318,7 @@ fn a_role_that_may_not_switch_the_check_off_is_named_where_the_file_asks_for_it(
     assert_eq!(of(true, Err(denied)).expect("a finding").level, Level::Fail);
     assert_eq!(of(false, Ok(())).expect("a finding").level, Level::Ok);
     let throttled = CloudError::Throttled { action: "ModifyNetworkInterfaceAttribute" };
-    assert!(of(false, Err(throttled)).is_none(), "it says nothing about permission");
+    assert!(of(false, Err(throttled)).is_none(), "throttling says nothing about the permission");
 }
 
 fn right(table: &str, denial: Option<&CloudError>) -> proto::Right {
@@ -325,7 +326,7 @@ fn right(table: &str, denial: Option<&CloudError>) -> proto::Right {
 }
 
 #[test]
-fn fault_38_a_denied_table_is_named_with_the_line_to_add() {
+fn fault_38_a_denial_suggests_the_policy_line() {
     let denied =
         CloudError::Unauthorized { action: "ReplaceRoute", resource: "arn:b".into(), message: "no".into() };
     let tables: Vec<RouteTableId> =
@@ -368,29 +369,29 @@ fn tables_with_one_denial_share_a_finding() {
     assert!(!found[0].finding.contains("Effect") && found[0].mend.contains("Effect"), "{found:?}");
 }
 
-/// No configuration file says how many tables have the tag.
+/// Validating the configuration cannot catch this, because only EC2 knows how many tables have the tag.
 #[test]
-fn more_tables_by_tag_than_a_claim_holds_are_named() {
+fn too_many_tagged_tables_fail() {
     let tables = |n: usize| (0..n).map(|i| table(&format!("rtb-{i:08x}"), "vpc-1")).collect::<Vec<_>>();
     let tag = config("route_table_tag = \"vipd:cluster=edge\"");
-    assert!(bad(&judge(&tag, &seen(tables(175)))).is_empty());
+    assert!(problems(&judge(&tag, &seen(tables(175)))).is_empty());
     let found = judge(&tag, &seen(tables(176)));
-    let one = one(&found);
+    let one = only_problem(&found);
     assert!(one.level == Level::Fail && one.finding.contains("are 352 routes"), "{one:?}");
 }
 
 #[test]
-fn a_vip_that_a_gateway_advertises_has_no_route_of_its_own() {
+fn an_advertised_vip_needs_its_own_route() {
     let vip = "192.168.77.10/32".parse().expect("a VIP");
     let table = TableFacts { advertised: vec![(vip, "vgw-0a".into())], ..table("rtb-0a", "vpc-1") };
-    let found = judge(&config(TWO), &seen(vec![table]));
+    let found = judge(&config(TWO_TABLES), &seen(vec![table]));
     let line = found.iter().find(|f| f.finding.contains("vgw-0a")).expect("a finding");
     assert_eq!(line.level, Level::Fail);
     assert!(line.mend.starts_with("aws ec2 create-route --route-table-id rtb-0a"), "{line:?}");
 }
 
 #[test]
-fn an_interface_that_is_attached_to_nothing_is_named() {
+fn a_detached_interface_is_named() {
     let facts = EniFacts {
         source_dest_check: false,
         zone: String::new(),
@@ -398,7 +399,7 @@ fn an_interface_that_is_attached_to_nothing_is_named() {
         attached: false,
         instance: String::new(),
     };
-    let found = judge(&config(TWO), &Seen { interface: Some(Ok(facts)), ..seen(vec![]) });
+    let found = judge(&config(TWO_TABLES), &Seen { interface: Some(Ok(facts)), ..seen(vec![]) });
     assert!(
         found.iter().any(|f| f.level == Level::Fail && f.finding.contains("attached to no instance")),
         "{found:?}"
@@ -406,12 +407,12 @@ fn an_interface_that_is_attached_to_nothing_is_named() {
 }
 
 #[test]
-fn a_tagged_table_of_another_vpc_is_a_warning() {
+fn a_tagged_table_in_another_vpc_warns() {
     let foreign = [("rtb-0s".parse().expect("an id"), "vpc-0stage".to_owned())].into();
-    let found = judge(&config(TWO), &Seen { foreign, ..seen(two()) });
-    assert_eq!(one(&found).level, Level::Warn);
+    let found = judge(&config(TWO_TABLES), &Seen { foreign, ..seen(two_tables()) });
+    assert_eq!(only_problem(&found).level, Level::Warn);
     assert!(
-        one(&found).finding.contains("rtb-0s has the tag, but belongs to another VPC, vpc-0stage"),
+        only_problem(&found).finding.contains("rtb-0s has the tag, but belongs to another VPC, vpc-0stage"),
         "{found:?}"
     );
 }
@@ -419,7 +420,7 @@ fn a_tagged_table_of_another_vpc_is_a_warning() {
 #[test]
 fn findings_that_status_cannot_see_become_blockers() {
     let blocked = |aws: &str, change: fn(&mut Seen)| {
-        let (config, mut seen) = (config(&format!("{TWO}\n{aws}")), seen(two()));
+        let (config, mut seen) = (config(&format!("{TWO_TABLES}\n{aws}")), seen(two_tables()));
         change(&mut seen);
         let found = judge(&config, &seen);
         let blockers =
@@ -430,7 +431,7 @@ fn findings_that_status_cannot_see_become_blockers() {
         seen.interface.iter_mut().flatten().for_each(|facts| facts.source_dest_check = true)
     };
     assert_eq!(blocked("source_dest_check = \"ignore\"", check_is_on), [(2, false)]);
-    assert_eq!(blocked("", check_is_on), [], "the daemon reads that itself");
+    assert_eq!(blocked("", check_is_on), [], "the daemon reads the source/dest check itself");
     assert_eq!(blocked("", |_| {}), []);
     let answers_elsewhere = |seen: &mut Seen| {
         let eni =

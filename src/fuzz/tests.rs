@@ -1,6 +1,7 @@
-//! The corpora: what stands in them passes its target, and they hold a seed of every real message.
+//! Checks that every input in the corpora passes its target, and that the corpora contain a seed for every real
+//! message.
 //!
-//! `VIPD_WRITE_SEEDS=1 cargo test --workspace --lib fuzz` writes the seeds anew after a message has changed.
+//! After a message has changed, `VIPD_WRITE_SEEDS=1 cargo test --workspace --lib fuzz` regenerates the seeds.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,24 +13,24 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Target, the file's name, its bytes.
+/// A seed's target, file name and bytes.
 type Seed = (&'static str, String, Vec<u8>);
 
-/// More than the seeds, and what a run that found something new may add.
+/// The maximum number of files in one corpus. It leaves room for the seeds and for inputs that fuzzing finds.
 const FILES_MAX: usize = 400;
 
-/// The corpora, unpacked: one folder for each target.
+/// The unpacked corpora, with one directory for each target.
 static CORPORA: LazyLock<TempDir> = LazyLock::new(|| {
-    let unpacked = TempDir::new().expect("a folder");
+    let unpacked = TempDir::new().expect("a directory");
     for (target, _) in TARGETS {
-        let folder = unpacked.path().join(target);
-        fs::create_dir(&folder).expect("a folder");
-        tar(&["-xzf", &packed(target).to_string_lossy(), "-C", &folder.to_string_lossy()]);
+        let directory = unpacked.path().join(target);
+        fs::create_dir(&directory).expect("a directory");
+        tar(&["-xzf", &archive_path(target).to_string_lossy(), "-C", &directory.to_string_lossy()]);
     }
     unpacked
 });
 
-fn packed(target: &str) -> PathBuf {
+fn archive_path(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(format!("{target}.tar.gz"))
 }
 
@@ -42,8 +43,9 @@ fn corpus() -> &'static Path {
     CORPORA.path()
 }
 
-/// Whether these are the same bytes but for the order of a map's entries, which no two runs write alike.
-fn same(kept: &[u8], bytes: &[u8]) -> bool {
+/// Compares two encodings and ignores the order of their bytes, because the order of a map's entries differs between
+/// runs.
+fn has_same_bytes(kept: &[u8], bytes: &[u8]) -> bool {
     let sorted = |bytes: &[u8]| {
         let mut bytes = bytes.to_vec();
         bytes.sort_unstable();
@@ -57,7 +59,7 @@ fn files(target: &str) -> Vec<PathBuf> {
     entries.map(|entry| entry.expect("an entry").path()).collect()
 }
 
-/// The files that ship, and the contract's example with each of its lines taken out.
+/// Returns the shipped example, `contract.toml`, and variants of `contract.toml` that each lack one setting.
 fn config_seeds() -> Vec<Seed> {
     let example = include_str!("../../cluster/deploy/examples/az-a.toml");
     let mut seeds = vec![("config", "example".to_owned(), example.as_bytes().to_vec())];
@@ -87,14 +89,14 @@ fn seeds() -> Vec<Seed> {
         ("ipv6", body.replace("192.168.77.10/32", "fd00::1/128")),
     ];
     seeds.extend(bundles.map(|(name, text)| named(("bundle", name, text.into_bytes()))));
-    // Beside it: certificates, which no two runs make alike.
+    // The corpus also contains certificates. They are not seeds, because each run would generate different ones.
     seeds.push(("certificate", "uri".to_owned(), b"spiffe://edge/member/az-a".to_vec()));
     seeds
 }
 
-/// To libFuzzer no seconds are no limit.
+/// libFuzzer treats a duration of 0 seconds as unlimited.
 #[test]
-fn a_run_has_an_end() {
+fn the_script_refuses_invalid_durations() {
     for seconds in ["0", "00", "-1", "1h"] {
         let mut script = std::process::Command::new("./cluster/scripts/fuzz.sh");
         let output = script.arg(seconds).current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("it runs");
@@ -105,7 +107,7 @@ fn a_run_has_an_end() {
 }
 
 #[test]
-fn every_target_has_a_program_and_seeds_of_real_messages() {
+fn every_target_has_a_program_and_seeds() {
     let seeds = seeds();
     if std::env::var_os("VIPD_WRITE_SEEDS").is_some() {
         for (target, name, bytes) in &seeds {
@@ -121,16 +123,16 @@ fn every_target_has_a_program_and_seeds_of_real_messages() {
     let programs = manifest.lines().filter_map(|l| l.strip_prefix("name = \"")?.strip_suffix('"')).skip(1);
     let programs: BTreeSet<&str> = programs.collect();
     let targets: BTreeSet<&str> = TARGETS.iter().map(|(name, _)| *name).collect();
-    assert_eq!(programs, targets, "tests/fuzz/Cargo.toml and TARGETS name the same");
+    assert_eq!(programs, targets, "tests/fuzz/Cargo.toml and TARGETS list the same targets");
     for (target, _) in TARGETS {
         assert!(seeds.iter().any(|(of, ..)| of == target), "{target} has no seed");
-        assert!(files(target).len() <= FILES_MAX, "{target}'s corpus is to be kept small");
+        assert!(files(target).len() <= FILES_MAX, "{target}'s corpus has too many files");
     }
     for (target, name, bytes) in seeds {
         let kept = fs::read(corpus().join(target).join(format!("seed-{name}")));
         assert!(
-            kept.is_ok_and(|kept| same(&kept, &bytes)),
-            "{target}/seed-{name} is not what the message is now: see the head of this file"
+            kept.is_ok_and(|kept| has_same_bytes(&kept, &bytes)),
+            "{target}/seed-{name} is outdated: see the top of this file"
         );
     }
 }

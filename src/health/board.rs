@@ -197,11 +197,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_older_process_that_stays_is_reported() {
+    fn only_a_lingering_old_process_is_reported() {
         let (mut processes, start) = (Processes::default(), Instant::now());
         for (second, checked, newest, both) in [
             (0, 1, 1, None),
-            // In each reload, either the probe or the reading reaches the new process first.
+            // During a reload, either the probe or the reading reaches the new process first. That brief mismatch is
+            // not reported.
             (10, 2, 1, None),
             (20, 3, 2, None),
             (21, 3, 4, None),

@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_answer_or_that_of_a_stopping_process_is_no_reading() {
+    fn truncated_or_stopping_responses_are_ignored() {
         let answer = format!("Stopping: 0\n\n# {}\nweb,FRONTEND,OPEN\n\n", Columns::NAMES.join(","));
         let parse = |answer: &str| parse(answer, &BTreeSet::new());
         assert!(parse(&answer).is_some());

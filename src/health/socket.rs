@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_understood_at_every_cut() {
+    fn a_response_parses_at_every_length() {
         let serves = "\n> \n> Name: HAProxy\nPid: 7\nStopping: 0\nnode: a\n\n> ";
         let whole = serves.find("\n\n> ").unwrap() + 2;
         for cut in 0..=serves.len() {

@@ -79,7 +79,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let check = TcpCheck::new(&format!("localhost:{}", address.port()), Duration::from_secs(5), false);
         assert!(matches!(check.probe().await, Probe::Passed));
-        // A connection of the check would be ahead of this one in the queue.
+        // If the check had left a connection in the accept queue, it would come before this one.
         let client = std::net::TcpStream::connect(address).unwrap();
         assert_eq!(listener.accept().unwrap().1, client.local_addr().unwrap());
         drop(listener);

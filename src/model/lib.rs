@@ -441,7 +441,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overlay_address_is_one_unicast_address() {
+    fn a_vip_is_one_unicast_address() {
         for good in ["192.168.77.10/32", "fd00:77::10/128", "2001:db8::1/128"] {
             assert_eq!(good.parse::<Vip>().map(|v| v.to_string()), Ok(good.to_owned()));
         }

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_versions_before_the_previous_release_are_too_old() {
+    fn versions_before_the_previous_are_too_old() {
         let too_old = |version| Release::too_old(version).map(|release| release.to_string());
         assert_eq!(["0.1.0", "0.4.12"].map(too_old), [Some("0.1".into()), Some("0.4".into())]);
         for version in ["0.5.0", "0.10.0", "1.0.0-rc.1", "", "0", "0.x"] {
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn the_previous_release_is_the_neighbour_of_this_one() {
+    fn previous_is_one_minor_version_behind() {
         let next = Release { minor: Release::PREVIOUS.minor + 1, ..Release::PREVIOUS };
         assert_eq!(Release::of(env!("CARGO_PKG_VERSION")), Some(next));
     }

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_refusal_names_its_cause_and_the_next_step() {
+    fn each_refusal_names_cause_and_remedy() {
         let v4: Vip = "192.168.77.10/32".parse().unwrap();
         let v6: Vip = "fd00:77::10/128".parse().unwrap();
         for (errno, asked, words) in [

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_right_stays_what_is_missing_comes_and_the_rest_goes() {
+    fn compare_finds_missing_and_surplus_rules() {
         let found = vec![
             (rule("eth0", 1), 'a'),
             (rule("eth0", 1), 'b'),
@@ -375,21 +375,21 @@ mod tests {
     }
 
     #[test]
-    fn the_place_is_behind_the_local_tables_rule_wherever_that_is() {
+    fn the_priority_follows_the_local_rule() {
         let main = || lookup(254, vec![RuleAttribute::Priority(32766)]);
         let local = |p: u32| {
             lookup(255, vec![RuleAttribute::Priority(p), RuleAttribute::SuppressPrefixLen(u32::MAX)])
         };
         assert_eq!(behind_local(&[lookup(255, vec![]), main()]), Some(1));
-        assert_eq!(behind_local(&[lookup(255, vec![]), local(100), main()]), Some(101), "it is being moved");
-        // A rule for only some packets says nothing about the others.
+        assert_eq!(behind_local(&[lookup(255, vec![]), local(100), main()]), Some(101), "the local rule is being moved");
+        // A local rule that matches only some packets is ignored.
         let some = lookup(255, vec![RuleAttribute::Priority(9), RuleAttribute::FwMark(1)]);
         assert_eq!(behind_local(&[some.clone(), local(100)]), Some(101));
         assert_eq!(behind_local(&[some, main()]), None);
     }
 
     #[test]
-    fn outside_is_what_is_real_or_has_a_gateway_behind_it() {
+    fn outside_interfaces_are_physical_or_have_gateways() {
         let link = |index, name: &str, is_virtual| Link { index, name: name.to_owned(), is_virtual };
         let links = vec![
             link(1, "lo", false),
@@ -398,7 +398,7 @@ mod tests {
             link(4, "vip0", true),
             link(5, "bond0", true),
         ];
-        // ens5 may carry the VIP itself: without a rule its packets would go round while the VIP is absent.
+        // ens5 needs a rule even if the VIP is configured on it. Otherwise packets would loop while the VIP is absent.
         let found: Vec<_> = outside(links, &BTreeSet::from([5])).collect();
         assert_eq!(found, ["ens5", "bond0"]);
     }

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_cannot_send_probes_to_a_special_address() {
+    fn special_addresses_are_never_probed() {
         let special = [
             "::1",
             "::",
@@ -152,7 +152,7 @@ mod tests {
             "only the kernel has accepted"
         );
         let accept = async {
-            // The first connection is that of the unanswered probe.
+            // Accept twice, because the earlier, unanswered probe is still first in the queue.
             for _ in 0..2 {
                 drop(listener.accept().await.unwrap());
             }

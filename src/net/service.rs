@@ -116,7 +116,7 @@ mod tests {
         service.own_ports(&wanted, OWN.parse().unwrap(), &network)
     }
 
-    /// Returns the ports that are offered at the own address.
+    /// Returns the ports that the member offers for probing at its own address.
     fn offered(named: &[u16], binds: &[&str], sockets: &[&str]) -> Vec<u16> {
         let addresses = own_ports(named, binds, sockets).addresses;
         assert!(addresses.iter().all(|address| address.ip().to_string() == OWN), "{addresses:?}");
@@ -124,21 +124,21 @@ mod tests {
     }
 
     #[test]
-    fn only_the_named_ports_are_offered_and_they_need_no_configuration() {
+    fn named_ports_override_the_bind_lines() {
         let sockets = ["*:22", "*:80", "*:443"];
         assert_eq!(offered(&[443], &["*:80", "*:443"], &sockets), [443]);
         assert_eq!(offered(&[80, 443], &[], &sockets), [80, 443]);
     }
 
     #[test]
-    fn a_named_port_without_a_socket_is_unbound_and_not_offered() {
+    fn a_port_without_a_socket_is_unbound() {
         let sockets = ["*:80", "127.0.0.1:443", "VIP:5432"];
         assert_eq!(offered(&[80, 443, 5432], &[], &sockets), [80]);
         assert_eq!(Vec::from_iter(own_ports(&[80, 443, 5432], &[], &sockets).unbound.iter()), [443]);
     }
 
     #[test]
-    fn a_port_that_haproxy_binds_only_on_the_vip_is_not_offered() {
+    fn vip_only_ports_are_not_offered() {
         for named in [&[][..], &[5432]] {
             assert!(offered(named, &["VIP:5432"], &["VIP:5432"]).is_empty());
             let with_database = ["VIP:5432", "OWN:5432"];
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_derived_port_listens_for_the_clients() {
+    fn derived_ports_must_listen_for_clients() {
         assert_eq!(offered(&[], &["*:80", "*:81", "OWN:82"], &["*:22", "*:80", "OWN:82"]), [80]);
     }
 }

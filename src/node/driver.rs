@@ -621,9 +621,9 @@ async fn lease_ends(gate: &Gate, permit: Permit) {
 mod tests {
     use super::*;
 
-    /// A reload passes the new file to `tunable`, together with the host as it was at the start.
+    /// A reload calls `tunable` with the new configuration, but with the `LocalHost` from startup.
     #[test]
-    fn a_reloaded_zone_replaces_the_one_from_the_start() {
+    fn a_reloaded_zone_replaces_the_initial_one() {
         let text = "cluster = 'edge'\nmember = 'az-a'\npeer.listen = '10.0.1.10:7400'\ntls.insecure = true\n\
                     vip.addresses = ['192.168.77.10/32']\naws.route_tables = ['rtb-0a']\n\
                     members = [{ name = 'az-a', peer = '10.0.1.10:7400', zone = 'eu-west-1b' }]";

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gauge_shows_its_samples_in_order_and_is_absent_without_any() {
+    fn gauges_are_sorted_and_omitted_when_empty() {
         let metrics = Metrics::new().expect("metrics");
         let show = |members: &[&str]| {
             let samples = members.iter().map(|member| (vec![(*member).to_owned()], 2.0)).collect();

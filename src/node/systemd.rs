@@ -159,31 +159,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_asks_for_it_leaves_no_core() {
+    fn core_dumps_can_be_disabled() {
         dump_no_core().unwrap();
         let behavior = rustix::process::dumpable_behavior().unwrap();
         assert_eq!(behavior, DumpableBehavior::NotDumpable);
         assert_eq!(getrlimit(Resource::Core), Rlimit { current: Some(0), maximum: Some(0) });
-        // The second call finds the limit set, as under vipd's unit.
+        // The call must also succeed if the limit is already set, as it is under vipd's unit.
         dump_no_core().unwrap();
     }
 
     #[test]
-    fn a_ping_needs_a_turn_of_the_driver() {
+    fn a_ping_needs_progress_of_the_driver() {
         let (pulse, mut watch) = (Pulse::default(), Watch::default());
         assert!(watch.may_ping(pulse.turns()), "no driver yet");
         assert!(watch.may_ping(pulse.turns()), "no driver yet");
         pulse.turn();
         assert!(watch.may_ping(pulse.turns()));
-        assert!(!watch.may_ping(pulse.turns()), "it stands still");
-        assert!(!watch.may_ping(pulse.turns()), "it stands still");
+        assert!(!watch.may_ping(pulse.turns()), "the driver is stalled");
+        assert!(!watch.may_ping(pulse.turns()), "the driver is stalled");
         pulse.turn();
         pulse.turn();
         assert!(watch.may_ping(pulse.turns()));
     }
 
     #[tokio::test]
-    async fn a_message_reaches_a_path_and_an_abstract_name() {
+    async fn notifications_reach_path_and_abstract_sockets() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let at_path = UnixDatagram::bind(&path).unwrap();
@@ -199,16 +199,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_does_not_read_stalls_nothing() {
+    async fn a_full_socket_does_not_block() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let _reader = UnixDatagram::bind(&path).unwrap();
         let systemd = Systemd { socket: Some(path.into()), watchdog: Some(Duration::from_millis(30)) };
-        // More messages than fit into the socket's queue (net.unix.max_dgram_qlen, often 10, at times 512).
+        // Send more messages than fit into the socket's queue. Its length, net.unix.max_dgram_qlen, is usually 10 or
+        // 512.
         let all = async {
             for _ in 0..600 {
                 systemd.ready().await;
-                if systemd.clone().full().await {
+                if systemd.clone().is_queue_full().await {
                     return;
                 }
             }
@@ -218,7 +219,7 @@ mod tests {
     }
 
     impl Systemd {
-        async fn full(self) -> bool {
+        async fn is_queue_full(self) -> bool {
             let socket = self.socket.unwrap();
             tokio::time::timeout(Duration::from_millis(10), send(&socket, "x")).await.is_err()
         }

@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_does_not_hide_the_leaders_refusal() {
+    fn the_leaders_refusal_takes_precedence() {
         let refusal = |reason: &str, by_leader| proto::JoinResponse {
             reason: reason.to_owned(),
             by_leader,
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_with_another_address_is_told_both_and_the_command() {
+    fn a_moved_host_gets_the_replace_command() {
         let said = |peer: &str, from: &str| {
             not_there("az-c".into(), peer.into(), Some(from.parse().unwrap())).to_string()
         };

@@ -498,13 +498,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_term_waits_after_what_failed_in_it_and_a_new_leader_is_held_at_once() {
+    fn retries_wait_only_within_a_term() {
         let [now, again, renew] = [100, 300, 45_000].map(Time::from_millis);
         let of = |term| (Term(term), again);
-        assert_eq!(due(Term(7), None, of(7)), again, "it failed, or broke");
-        assert!(due(Term(8), None, of(7)) <= now, "the leader of term 7 has ended");
+        assert_eq!(due(Term(7), None, of(7)), again, "the lifeline failed or broke");
+        assert!(due(Term(8), None, of(7)) <= now, "the leader of term 7 has exited");
         assert_eq!(due(Term(7), Some((Term(7), renew)), of(7)), renew);
-        assert_eq!(due(Term(7), Some((Term(7), now)), of(7)), again, "its renewal failed");
-        assert!(due(Term(8), Some((Term(7), renew)), of(7)) <= now, "what is held is the old one's");
+        assert_eq!(due(Term(7), Some((Term(7), now)), of(7)), again, "the renewal failed");
+        assert!(due(Term(8), Some((Term(7), renew)), of(7)) <= now, "the open lifeline leads to the old leader");
     }
 }

@@ -271,31 +271,31 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_roster_counts_and_replaces_an_older_one_of_the_same_member() {
+    fn only_the_newest_roster_counts() {
         let name: Name = "az-c".parse().unwrap();
         let heard = rosters(&[(1, 7, &["az-a", "az-c"])]);
         assert!(heard.has(&name, 6, &ids(&[1, 2])));
-        assert!(!heard.has(&name, 7, &ids(&[1, 2])), "what is known here is as new");
-        assert!(!heard.has(&"az-d".parse().unwrap(), 6, &ids(&[1])), "it is not in it");
+        assert!(!heard.has(&name, 7, &ids(&[1, 2])), "the local membership is just as new");
+        assert!(!heard.has(&"az-d".parse().unwrap(), 6, &ids(&[1])), "az-d is not in the roster");
         let replaced = rosters(&[(1, 7, &["az-c"]), (1, 8, &["az-a"])]);
         assert!(!replaced.has(&name, 6, &ids(&[1])));
         let two = rosters(&[(1, 7, &["az-c"]), (2, 8, &["az-a"])]);
-        assert!(!two.has(&name, 6, &ids(&[1, 2])), "the newest word of all counts");
+        assert!(!two.has(&name, 6, &ids(&[1, 2])), "the newest roster of any member counts");
         assert!(two.has(&name, 6, &ids(&[1])));
     }
 
     #[test]
-    fn a_member_outside_the_group_vouches_for_nobody() {
+    fn rosters_from_removed_members_are_ignored() {
         let name: Name = "az-c".parse().unwrap();
         let mut heard = rosters(&[(1, MAX_NUMBER, &["az-c"])]);
         assert!(heard.has(&name, 6, &ids(&[1])));
-        assert!(!heard.has(&name, 6, &ids(&[2, 3])), "it has been removed since");
+        assert!(!heard.has(&name, 6, &ids(&[2, 3])), "member 1 has been removed");
         heard.keep_only(&ids(&[2, 3]));
-        assert!(!heard.has(&name, 6, &ids(&[1])), "and came back: what it said before is gone");
+        assert!(!heard.has(&name, 6, &ids(&[1])), "member 1 has rejoined, but its old roster is gone");
     }
 
     #[test]
-    fn a_roster_that_no_group_can_have_is_not_kept() {
+    fn an_impossible_roster_is_dropped() {
         let name: Name = "az-c".parse().unwrap();
         assert!(!rosters(&[(1, MAX_NUMBER + 1, &["az-c"])]).has(&name, 6, &ids(&[1])));
         let many: Vec<&str> = vec!["az-c"; MEMBERS_MAX + 1];

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_66_a_report_has_a_bound_and_this_members_own_is_within_it() {
+    fn fault_66_sent_and_received_reports_are_bounded() {
         let member = |change: &dyn Fn(&mut proto::Member)| {
             let mut member = proto::Member { name: "az-b".into(), ..proto::Member::default() };
             change(&mut member);
@@ -407,7 +407,7 @@ mod tests {
             let mine = reports.exchange(proto::Member::default()).unwrap();
             assert_eq!((check(&mine), mine.name.as_str()), (Ok(()), "az-b"));
         }
-        // As many tables as a VPC has.
+        // A report with as many route tables as a VPC can have is not truncated.
         let table = |i: u32| format!("rtb-0123456789abc{i:04x}");
         let rights =
             (0..200).map(|i| proto::Right { route_table: table(i), allowed: true, ..Default::default() });
@@ -418,12 +418,13 @@ mod tests {
         });
         let reports = Reports::default();
         reports.set(honest.clone());
-        assert_eq!(reports.exchange(honest.clone()).unwrap(), honest, "not a byte less");
+        assert_eq!(reports.exchange(honest.clone()).unwrap(), honest, "the report is not truncated");
     }
 
-    /// Each error ends in the line to add to the role's policy. `status` shows the first one.
+    /// Each error ends with the line to add to the role's policy, so an error must be kept whole or left out. `status`
+    /// shows the first error.
     #[test]
-    fn fault_38_many_denied_tables_leave_the_policy_line_whole() {
+    fn fault_38_truncation_keeps_policy_lines_whole() {
         let denied = |i: u32| {
             let table = format!("rtb-0123456789abc{i:04x}");
             let line =
@@ -440,15 +441,15 @@ mod tests {
         assert!(!mine.rights[0].error.is_empty());
     }
 
-    /// If a process stands still for half a second, one round trip is that long. The next ones are as before.
+    /// A process that stalls for half a second delays only one round trip, which must not look like a slow network.
     #[test]
-    fn fault_29_one_round_trip_that_was_held_up_makes_no_slow_network() {
+    fn fault_29_one_slow_round_trip_is_ignored() {
         let reports = Reports::default();
         let name: Name = "az-b".parse().unwrap();
         let took = |ms: u64| {
             let theirs = proto::Member { name: name.to_string(), ..proto::Member::default() };
             reports.keep(theirs.clone(), Some(Duration::from_millis(ms))).unwrap();
-            // A report that this member did not ask for measures nothing.
+            // An unsolicited report has no round-trip time, and must not change the measurement.
             reports.keep(theirs, None).unwrap();
             let (_, member) = reports.heard().borrow().get(&name).cloned().unwrap();
             (member.round_trip_ms.unwrap(), member.round_trip_least_ms)

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_outlasts_a_restart_of_its_member_but_not_a_downgrade() {
+    fn secrets_survive_restarts_but_not_downgrades() {
         let (here, there) = (Secrets::default(), Secrets::default());
         let known = || here.watch().borrow().values().copied().collect::<Vec<_>>();
         let (old, new) = (Secret::new([1; 16]), Secret::new([2; 16]));

@@ -1,4 +1,4 @@
-//! One member that has not started yet, and how it sets openraft.
+//! Tests a member whose Raft has not started yet, and its settings for openraft.
 
 use openraft::EntryPayload;
 use openraft::storage::IOFlushed;
@@ -8,7 +8,7 @@ use super::store::Store;
 use super::*;
 use vipd_transport::tls::Transport;
 
-/// A member with a directory of its own, in a group of two.
+/// Returns az-a, a member of a group of two, and its temporary directory.
 pub(super) fn starting(
     dial: Arc<dyn Dial>,
     events: mpsc::Sender<Event>,
@@ -29,9 +29,9 @@ pub(super) fn starting(
     (Starting::new(&config, store, dial, gate, events).unwrap(), dir)
 }
 
-/// What FENCING.md rests on, against openraft's defaults of another version.
+/// FENCING.md relies on these settings. The test catches a new version of openraft that changes their defaults.
 #[tokio::test]
-async fn openraft_is_set_as_the_fence_needs_it() {
+async fn openraft_has_the_fences_settings() {
     let (events, _) = mpsc::channel(1);
     let (starting, _dir) = starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
     let set = settings(&starting.shared, &starting.timing, SNAPSHOT_EVERY).unwrap();
@@ -39,16 +39,16 @@ async fn openraft_is_set_as_the_fence_needs_it() {
     assert!(!set.enable_elect, "hole 2: the quarantine turns it on");
     assert_eq!(
         set.election_timeout_max, starting.shared.lease_ms,
-        "hole 3: what is granted is what openraft keeps"
+        "hole 3: openraft honours the granted lease"
     );
     assert_eq!(set.enable_pre_vote, Some(true), "hole 6");
     assert_eq!(set.removed_leader_step_down, StepDownPolicy::Never, "hole 7");
 }
 
-/// A member waits for IMDS before its Raft runs, and its peer port answers already. Another member must
-/// not take it for one that is about to found a group.
+/// The peer port already responds while a member waits for IMDS, before its Raft starts. Other members must not
+/// conclude that this member is about to found a group.
 #[tokio::test]
-async fn a_member_says_that_its_group_is_founded_before_its_raft_runs() {
+async fn hello_reports_founded_before_raft_starts() {
     let (events, _) = mpsc::channel(1);
     let (starting, _dir) = starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
     assert!(!starting.shared.hello().founded);

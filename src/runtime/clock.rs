@@ -38,15 +38,15 @@ pub fn wall() -> WallMs {
 
 #[cfg(all(test, not(vipd_sim)))]
 mod tests {
-    /// The child's clock namespace shifts CLOCK_BOOTTIME alone, as a suspension does.
+    /// The child's time namespace shifts only CLOCK_BOOTTIME, as a suspension does.
     #[test]
-    fn fault_24_the_clock_goes_on_while_the_machine_is_suspended() {
+    fn fault_24_the_clock_counts_suspended_time() {
         const SUSPENDED_S: u64 = 1_000_000;
         let before = super::now();
         let output = std::process::Command::new("unshare")
             .args(["-rT", "--boottime", &SUSPENDED_S.to_string()])
             .arg(std::env::current_exe().unwrap())
-            .args(["clock::tests::tell", "--exact", "--ignored", "--nocapture"])
+            .args(["clock::tests::print_clock_child", "--exact", "--ignored", "--nocapture"])
             .output()
             .unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -57,8 +57,8 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "run by fault_24_the_clock_goes_on_while_the_machine_is_suspended"]
-    fn tell() {
+    #[ignore = "run by fault_24_the_clock_counts_suspended_time"]
+    fn print_clock_child() {
         println!("\nNOW {}", super::now().as_nanos());
     }
 }

@@ -210,7 +210,7 @@ mod tests {
         vec![IpAddr::from([192, 0, 2, last])]
     }
 
-    fn unknown(_: &str) -> Answer {
+    fn fail_lookup(_: &str) -> Answer {
         Err(io::Error::other("Name or service not known"))
     }
 
@@ -218,7 +218,7 @@ mod tests {
         failures().iter().find(|failure| failure.name == name).map(ToString::to_string)
     }
 
-    async fn until(holds: impl AsyncFn() -> bool) {
+    async fn wait_until(holds: impl AsyncFn() -> bool) {
         let wait = async {
             while !holds().await {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -228,31 +228,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failing_name_is_reported_and_keeps_its_addresses_until_it_has_new_ones() {
+    async fn a_failing_name_keeps_its_addresses() {
         let name = "moves.test";
         assert_eq!(lookup_by(name, |_| Ok(address(1))).await, Ok(address(1)));
-        assert_eq!(lookup_by(name, unknown).await, Ok(address(1)));
+        assert_eq!(lookup_by(name, fail_lookup).await, Ok(address(1)));
         let expected = "the name moves.test does not resolve in DNS (Name or service not known)";
-        until(async || failure_of(name).as_deref() == Some(expected)).await;
-        until(async || lookup_by(name, |_| Ok(address(2))).await == Ok(address(2))).await;
+        wait_until(async || failure_of(name).as_deref() == Some(expected)).await;
+        wait_until(async || lookup_by(name, |_| Ok(address(2))).await == Ok(address(2))).await;
         assert_eq!(failure_of(name), None);
     }
 
     #[tokio::test]
-    async fn a_name_that_never_resolved_is_an_error() {
-        assert_eq!(lookup_by("typo.test", unknown).await.unwrap_err().name, "typo.test");
+    async fn an_unknown_name_is_an_error() {
+        assert_eq!(lookup_by("typo.test", fail_lookup).await.unwrap_err().name, "typo.test");
     }
 
     #[tokio::test]
-    async fn a_silent_server_gets_one_lookup_whose_late_answer_counts() {
+    async fn a_slow_lookup_is_not_repeated() {
         let name = "silent.test";
         let (answer, answered) = mpsc::channel();
         assert_eq!(lookup_by(name, move |_| answered.recv().unwrap()).now_or_never(), None);
-        until(async || failure_of(name).is_some()).await;
+        wait_until(async || failure_of(name).is_some()).await;
         let second = lookup_by(name, |_| Ok(address(9))).await;
         assert_eq!(second.unwrap_err().cause, "no DNS server has answered in time");
         answer.send(Ok(address(1))).unwrap();
-        until(async || failure_of(name).is_none()).await;
-        assert_eq!(lookup_by(name, unknown).await, Ok(address(1)));
+        wait_until(async || failure_of(name).is_none()).await;
+        assert_eq!(lookup_by(name, fail_lookup).await, Ok(address(1)));
     }
 }

@@ -53,25 +53,25 @@ impl LastingFault {
 mod tests {
     use super::*;
 
-    /// The seconds at which a line is written, if the operation runs once a second for three minutes.
-    fn logged(cause_at: impl Fn(u64) -> Option<&'static str>) -> Vec<u64> {
+    /// Runs an operation once a second for three minutes, and returns the seconds at which a line is logged.
+    fn logged_seconds(cause_at: impl Fn(u64) -> Option<&'static str>) -> Vec<u64> {
         let mut fault = LastingFault::default();
         (0..180).filter(|second| fault.note(Time::from_millis(second * 1000), cause_at(*second))).collect()
     }
 
     #[test]
-    fn a_fault_is_logged_when_it_begins_changes_and_ends() {
+    fn each_change_of_a_fault_is_logged() {
         let cause_at = |second| match second {
             5..70 => Some("denied"),
             70..150 => Some("timeout"),
             _ => None,
         };
-        assert_eq!(logged(cause_at), [5, 65, 70, 130, 150]);
+        assert_eq!(logged_seconds(cause_at), [5, 65, 70, 130, 150]);
     }
 
     #[test]
-    fn a_flapping_fault_is_limited_and_its_last_state_is_logged() {
+    fn a_flapping_fault_is_rate_limited() {
         let cause_at = |second| (second % 2 == 0 || second > 30).then_some("throttled");
-        assert_eq!(logged(cause_at), [0, 1, 2, 3, 60, 120]);
+        assert_eq!(logged_seconds(cause_at), [0, 1, 2, 3, 60, 120]);
     }
 }

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_left_out_is_counted_and_said_with_the_next_line() {
+    fn the_next_line_counts_suppressed_lines() {
         let window = Mutex::default();
         let begun = Time::default() + 2 * WINDOW;
         let all =
@@ -79,6 +79,6 @@ mod tests {
         assert_eq!(all(begun + WINDOW / 2, 7), vec![None; 7]);
         assert_eq!(all(begun + WINDOW, 2), [Some(7), Some(0)]);
         assert_eq!(all(begun + WINDOW, REFUSALS_MAX).last(), Some(&None));
-        assert_eq!(all(begun + 3 * WINDOW, 1), [Some(2)], "those of the window before");
+        assert_eq!(all(begun + 3 * WINDOW, 1), [Some(2)], "the lines suppressed in the previous window");
     }
 }

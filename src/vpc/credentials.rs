@@ -108,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers once it is told to, and counts how often it is asked.
+    /// The state of a credentials source that responds only when `go` is notified, and counts its requests.
     #[derive(Debug, Default)]
     struct Slow {
         asked: AtomicU32,
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_fetch_goes_on_when_the_attempt_that_began_it_is_over() {
+    async fn a_fetch_outlives_its_cancelled_request() {
         let slow = Arc::new(Slow::default());
         let fetched = Fetched::shared(SharedCredentialsProvider::new(Source(Arc::clone(&slow))));
         for _ in 0..3 {
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(slow.asked.load(Ordering::Relaxed), 1);
         slow.go.notify_one();
         fetched.provide_credentials().await.unwrap();
-        assert_eq!(slow.asked.load(Ordering::Relaxed), 2, "what was taken is not kept");
+        assert_eq!(slow.asked.load(Ordering::Relaxed), 2, "a collected result is not cached");
     }
 
     #[test]

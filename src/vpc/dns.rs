@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_connection_begins_with_another_address() {
+    async fn connections_rotate_through_the_addresses() {
         let resolver = Resolver::default();
         let [a, b] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
         resolver.lock().insert("ec2.invalid".to_owned(), vec![a, b]);
@@ -84,7 +84,7 @@ mod tests {
         assert_eq!([first, second], [b, a]);
     }
 
-    /// No DNS server knows the name, so only the resolver can lead the call here.
+    /// No DNS server knows the name, so the call can reach the test's server only through the resolver's cache.
     #[tokio::test]
     async fn calls_to_ec2_use_the_known_addresses() {
         let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");

@@ -69,20 +69,20 @@ mod tests {
         poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
     }
 
-    /// An open gate and a body of two frames behind it.
+    /// Returns an open gate, and a body of two frames that the gate fences.
     fn body() -> (Arc<Gate>, FencedBody) {
         let deadline = clock::now() + Duration::from_secs(3600);
         let permit = Permit::for_tests(Term(7), Epoch(93), deadline);
         let gate = Arc::new(Gate::new(Duration::from_millis(5)));
         gate.set(Some(permit));
         let fence = Arc::new(AttemptFence::new(permit, Arc::clone(&gate)));
-        let inner = SdkBody::from_body_1_x(Two(vec!["second", "first"]));
+        let inner = SdkBody::from_body_1_x(Frames(vec!["second", "first"]));
         (gate, FencedBody { inner, fence })
     }
 
-    struct Two(Vec<&'static str>);
+    struct Frames(Vec<&'static str>);
 
-    impl Body for Two {
+    impl Body for Frames {
         type Data = Bytes;
         type Error = std::convert::Infallible;
 
@@ -95,14 +95,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_open_fence_lets_all_pass() {
+    async fn an_open_fence_passes_every_frame() {
         let (_gate, mut body) = body();
         for expected in ["first", "second"] {
             let frame = poll(&mut body).await.expect("a frame").expect("no error");
             assert_eq!(frame.into_data().expect("data"), expected.as_bytes());
         }
         assert!(poll(&mut body).await.is_none());
-        assert!(!body.fence.shut(), "something left");
+        assert!(!body.fence.shut(), "frames were sent");
     }
 
     #[tokio::test]
@@ -112,7 +112,7 @@ mod tests {
         gate.set(None);
         let error = poll(&mut body).await.expect("a frame").expect_err("fenced");
         assert_eq!(error.downcast_ref::<Fenced>(), Some(&Fenced::Closed));
-        assert!(!body.fence.shut(), "the first frame left");
+        assert!(!body.fence.shut(), "the first frame was sent");
     }
 
     #[tokio::test]
@@ -121,6 +121,6 @@ mod tests {
         assert!(body.fence.shut());
         let error = poll(&mut body).await.expect("a frame").expect_err("over");
         assert!(error.is::<Over>());
-        assert!(body.fence.shut(), "still nothing left");
+        assert!(body.fence.shut(), "still no frame was sent");
     }
 }

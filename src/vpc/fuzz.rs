@@ -1,11 +1,12 @@
-//! The entry for the fuzz target (`crate::fuzz`). Any status and any body from EC2 go through the client's limit, the
-//! SDK's deserialiser and this adapter's error handling. No connection is made: `src/vpc/tests/vpc` has those.
+//! The entry point of the `ec2` fuzz target (`crate::fuzz`). An arbitrary status and body pass through the client's
+//! size limit, the SDK's deserialiser and this adapter's error handling. No connection is made; the tests in
+//! `src/vpc/tests/vpc` cover connections.
 
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
-    reason = "a target is to panic where an answer passes for what it is not"
+    reason = "a fuzz target must panic if a response is misinterpreted"
 )]
 
 use std::mem;
@@ -34,39 +35,39 @@ use vipd_engine::decide::{Gate, Permit};
 use vipd_model::{Epoch, RouteKey, Term, Vip};
 use vipd_runtime::clock;
 
-/// The longest text from an answer that may be shown.
+/// The maximum length of an error text that is built from a response.
 const TEXT_MAX: usize = 2000;
 
 const STAMP: Stamp = Stamp { term: Term(7), epoch: Epoch(93) };
 
-/// Gives every request the same answer.
+/// An HTTP client that returns the same response to every request.
 #[derive(Clone, Debug)]
-struct Said {
+struct FixedResponse {
     status: u16,
     body: Vec<u8>,
 }
 
-impl HttpConnector for Said {
+impl HttpConnector for FixedResponse {
     fn call(&self, mut request: HttpRequest) -> HttpConnectorFuture {
-        // hyper accepts only these (RFC 9110, section 15).
+        // hyper accepts only three-digit status codes (RFC 9110, section 15).
         let status = StatusCode::try_from(self.status).expect("100 to 999");
         let answer = HttpResponse::new(status, SdkBody::from(self.body.clone()));
         let sent = mem::replace(request.body_mut(), SdkBody::taken());
         HttpConnectorFuture::new(async move {
-            // An answer counts only if the request was sent.
+            // Consume the request's body, because a response counts only if the request was sent.
             sent.collect().await.map_err(|e| ConnectorError::other(e, None))?;
             Ok(answer)
         })
     }
 }
 
-impl HttpClient for Said {
+impl HttpClient for FixedResponse {
     fn http_connector(&self, _: &HttpConnectorSettings, _: &RuntimeComponents) -> SharedHttpConnector {
         SharedHttpConnector::new(self.clone())
     }
 }
 
-impl Said {
+impl FixedResponse {
     fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
@@ -114,42 +115,42 @@ fn swap(verb: Verb) -> Swap {
 pub fn ec2(data: &[u8]) {
     let Some((&[question, high, low], body)) = data.split_first_chunk::<3>() else { return };
     let status = u16::from_be_bytes([high, low]) % 900 + 100;
-    let said = Said { status, body: body.to_vec() };
+    let response = FixedResponse { status, body: body.to_vec() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let (ec2, eni) = (said.ec2(), "eni-0a".parse().unwrap());
+        let (ec2, eni) = (response.ec2(), "eni-0a".parse().unwrap());
         match question % 7 {
-            0 => swapped(&said, &ec2, Verb::Replace).await,
-            1 => swapped(&said, &ec2, Verb::Create).await,
-            2 => looked(&ec2).await,
-            3 => short(ec2.eni_facts(&eni, STAMP).await.err().as_ref()),
-            4 => short(ec2.fix_source_dest_check(&eni, STAMP).await.err().as_ref()),
-            5 => short(ec2.survey(STAMP).await.err().as_ref()),
-            _ => rehearsed(&said, &ec2).await,
+            0 => check_swap(&response, &ec2, Verb::Replace).await,
+            1 => check_swap(&response, &ec2, Verb::Create).await,
+            2 => check_read(&ec2).await,
+            3 => assert_short(ec2.eni_facts(&eni, STAMP).await.err().as_ref()),
+            4 => assert_short(ec2.fix_source_dest_check(&eni, STAMP).await.err().as_ref()),
+            5 => assert_short(ec2.survey(STAMP).await.err().as_ref()),
+            _ => check_dry_run(&response, &ec2).await,
         }
     });
 }
 
-/// Success needs a complete answer from EC2, and a refusal needs a refusal from EC2. Anything else may have taken
-/// effect.
-async fn swapped(said: &Said, ec2: &Ec2, verb: Verb) {
+/// Checks the outcome of a swap. `Done` needs a complete success response, and `Refused` needs a 4xx status or
+/// throttling. After any other response, the swap may have taken effect.
+async fn check_swap(response: &FixedResponse, ec2: &Ec2, verb: Verb) {
     let permit = Permit::for_tests(Term(7), Epoch(93), clock::now() + Duration::from_secs(3600));
     let gate = Arc::new(Gate::new(Duration::from_millis(5)));
     gate.set(Some(permit));
     let root = if verb == Verb::Replace { "ReplaceRouteResponse" } else { "CreateRouteResponse" };
     match ec2.swap(swap(verb), permit, gate).await {
         Outcome::Done { request_id } => {
-            let text = said.text();
-            assert!((200..300).contains(&said.status), "{} for a yes: {text}", said.status);
+            let text = response.text();
+            assert!((200..300).contains(&response.status), "{} for a success: {text}", response.status);
             assert!(text.contains(&format!("<{root}")) && text.ends_with(&format!("</{root}>")), "{text}");
             assert!(request_id.as_ref().is_none_or(|id| id.len() <= 64), "{request_id:?}");
         }
         Outcome::Refused(error) => {
             let throttled = matches!(error, CloudError::Throttled { .. });
-            assert!((400..500).contains(&said.status) || throttled, "{} for a no: {error}", said.status);
-            short(Some(&error));
+            assert!((400..500).contains(&response.status) || throttled, "{} for a refusal: {error}", response.status);
+            assert_short(Some(&error));
         }
-        Outcome::Unknown(error) => short(Some(&error)),
+        Outcome::Unknown(error) => assert_short(Some(&error)),
         // The lease lasts an hour.
         Outcome::Fenced(fenced @ (Fenced::Closed | Fenced::Superseded | Fenced::LeaseOver)) => {
             panic!("{fenced}: the gate is open")
@@ -157,7 +158,7 @@ async fn swapped(said: &Said, ec2: &Ec2, verb: Verb) {
     }
 }
 
-async fn looked(ec2: &Ec2) {
+async fn check_read(ec2: &Ec2) {
     match ec2.read_routes(&[], STAMP).await {
         Ok(observed) => {
             assert_eq!(
@@ -166,19 +167,19 @@ async fn looked(ec2: &Ec2) {
                 "each table, each VIP: {observed:?}"
             );
         }
-        Err(error) => short(Some(&error)),
+        Err(error) => assert_short(Some(&error)),
     }
 }
 
-async fn rehearsed(said: &Said, ec2: &Ec2) {
+async fn check_dry_run(response: &FixedResponse, ec2: &Ec2) {
     match ec2.dry_run(swap(Verb::Replace), STAMP).await {
-        Ok(()) => assert!(said.text().contains("DryRunOperation"), "{}", said.text()),
-        Err(error) => short(Some(&error)),
+        Ok(()) => assert!(response.text().contains("DryRunOperation"), "{}", response.text()),
+        Err(error) => assert_short(Some(&error)),
     }
 }
 
-/// These texts go into logs and reports.
-fn short(error: Option<&CloudError>) {
+/// Asserts that the error's text is short, because it goes into logs and reports.
+fn assert_short(error: Option<&CloudError>) {
     let text = error.map(ToString::to_string).unwrap_or_default();
     assert!(text.len() < TEXT_MAX, "{text}");
 }
@@ -201,36 +202,36 @@ const INTERFACES: &str = "<DescribeNetworkInterfacesResponse xmlns=\"http://ec2.
     <availabilityZone>eu-west-1a</availabilityZone><sourceDestCheck>true</sourceDestCheck><vpcId>vpc-1</vpcId>\
     </item></networkInterfaceSet></DescribeNetworkInterfacesResponse>";
 
-fn yes(action: &str) -> String {
+fn success_body(action: &str) -> String {
     let space = "xmlns=\"http://ec2.amazonaws.com/doc/2016-11-15/\"";
     format!("<{action}Response {space}><requestId>r</requestId><return>true</return></{action}Response>")
 }
 
-fn no(code: &str, message: &str) -> String {
+fn error_body(code: &str, message: &str) -> String {
     format!(
         "<Response><Errors><Error><Code>{code}</Code><Message>{message}</Message></Error></Errors>\
          <RequestID>req-2</RequestID></Response>"
     )
 }
 
-/// Target, name, bytes.
+/// Returns the target, the name and the bytes of each seed.
 pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let denied = "You are not authorized to perform: ec2:ReplaceRoute on resource: \
                   arn:aws:ec2:eu-west-1:123456789012:route-table/rtb-0a because no policy allows it. Encoded \
                   authorization failure message: abc";
     let absent = "There is no route defined for '192.168.77.10/32' in the route table.";
     let answers: [(&str, u8, u16, String); 12] = [
-        ("replaced", 0, 200, yes("ReplaceRoute")),
-        ("created", 1, 200, yes("CreateRoute")),
+        ("replaced", 0, 200, success_body("ReplaceRoute")),
+        ("created", 1, 200, success_body("CreateRoute")),
         ("tables", 2, 200, TABLES.to_owned()),
         ("pages-without-end", 2, 200, PAGED.to_owned()),
         ("interface", 3, 200, INTERFACES.to_owned()),
-        ("modified", 4, 200, yes("ModifyNetworkInterfaceAttribute")),
+        ("modified", 4, 200, success_body("ModifyNetworkInterfaceAttribute")),
         ("survey", 5, 200, TABLES.to_owned()),
-        ("would-replace", 6, 412, no("DryRunOperation", "Request would have succeeded")),
-        ("denied", 0, 403, no("UnauthorizedOperation", denied)),
-        ("throttled", 0, 503, no("RequestLimitExceeded", "Request limit exceeded.")),
-        ("no-route", 0, 400, no("InvalidParameterValue", absent)),
+        ("would-replace", 6, 412, error_body("DryRunOperation", "Request would have succeeded")),
+        ("denied", 0, 403, error_body("UnauthorizedOperation", denied)),
+        ("throttled", 0, 503, error_body("RequestLimitExceeded", "Request limit exceeded.")),
+        ("no-route", 0, 400, error_body("InvalidParameterValue", absent)),
         ("html", 0, 200, "<!DOCTYPE html><html><body>Please sign in</body></html>".to_owned()),
     ];
     let bytes = |question: u8, status: u16, body: String| {

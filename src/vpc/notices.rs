@@ -177,8 +177,9 @@ mod tests {
         }
     }
 
+    /// A malformed response must neither start a notice nor end one.
     #[test]
-    fn a_malformed_response_is_neither_a_notice_nor_its_end() {
+    fn a_malformed_response_is_an_error() {
         let undated = events(&[("active", "soon")]);
         for text in ["", "<html>", "{}", "null", "[{}]", r#"{"time": "soon"}"#, &undated] {
             for kind in NoticeKind::ALL {

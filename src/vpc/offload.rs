@@ -86,8 +86,9 @@ mod tests {
 
     use super::*;
 
+    /// Tasks that the future spawns still run on the caller's thread.
     #[tokio::test]
-    async fn the_future_runs_on_another_thread_and_its_tasks_on_this_one() {
+    async fn only_the_future_changes_threads() {
         let threads = async {
             let of_task = tokio::spawn(async { thread::current().id() }).await.unwrap();
             (thread::current().id(), of_task)

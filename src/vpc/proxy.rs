@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn no_proxy_is_respected_and_no_password_is_shown() {
+    fn no_proxy_applies_and_passwords_stay_hidden() {
         let asked = |except: &str, url: &str| proxy(except).proxy_of(&url.parse().unwrap());
         let ec2 = format!("https://{EC2}/");
         assert_eq!(asked("", &ec2), Some((EC2.to_owned(), PROXY.to_owned())));
@@ -318,9 +318,10 @@ mod tests {
         assert!(!format!("{:?}", proxy("")).contains("secret"));
     }
 
-    /// vipd drops its calls when a lease ends. The SDK drops those that take too long.
+    /// vipd cancels calls when its lease expires, which says nothing about the path. The SDK cancels calls that time
+    /// out, which counts as a failure of the path.
     #[test]
-    fn only_a_call_that_was_dropped_late_counts_against_its_way() {
+    fn only_timeouts_count_against_a_path() {
         let proxy = Arc::new(proxy(""));
         let drop_after = |ms: u64| {
             let at = Instant::now().checked_sub(Duration::from_millis(ms)).unwrap();
@@ -334,15 +335,17 @@ mod tests {
         assert_eq!(proxy.reached()[0].past.as_deref(), Some("no answer in time"));
     }
 
+    /// A path that never worked is abandoned after one failure, and a path that has worked after three failures in a
+    /// row.
     #[test]
-    fn a_proxy_that_never_worked_is_left_at_once_and_a_way_that_did_after_three_failures() {
+    fn repeated_failures_switch_the_path() {
         let proxy = proxy("");
         let past = || proxy.reached()[0].past.clone();
         let fail = |begun: &Progress, why: &str| proxy.ended(EC2, begun, Err(why.to_owned()));
         let begun = begin(&proxy);
         assert_eq!(past(), None);
         (0..8).for_each(|_| fail(&begun, "refused"));
-        assert_eq!(past().as_deref(), Some("refused"), "what began on the earlier way does not turn it back");
+        assert_eq!(past().as_deref(), Some("refused"), "late failures on the old path do not switch back");
         let begun = begin(&proxy);
         for _ in 0..2 {
             proxy.ended(EC2, &begun, Ok(()));

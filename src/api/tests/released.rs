@@ -1,6 +1,6 @@
-//! Everything that a release has had in its protobuf files still exists, with the same name, number and type.
+//! Checks that every item in the protobuf files of a release still exists, with the same name, number and type.
 //!
-//! This stores the descriptors of a release, in its checkout:
+//! To store the descriptors of a release, run this command in its checkout:
 //!
 //! ```console
 //! $ protoc -I proto -o src/api/tests/released/VERSION.binpb vipd/v1/admin.proto vipd/v1/peer.proto
@@ -21,7 +21,7 @@ const RELEASES: [(&str, &[u8]); 5] = [
     ("0.5", include_bytes!("released/0.5.binpb")),
 ];
 
-/// One line for each method, message, field and enum value.
+/// Returns one line for each method, message, field and enum value.
 fn items(descriptors: &[u8]) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     for file in FileDescriptorSet::decode(descriptors).unwrap().file {
@@ -67,7 +67,7 @@ fn add_types(
 }
 
 #[test]
-fn nothing_released_is_gone() {
+fn released_items_still_exist() {
     let today = items(vipd_api::proto::DESCRIPTORS);
     for (version, descriptors) in RELEASES {
         let released = items(descriptors);

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_65_an_event_is_one_line_whatever_is_in_it() {
+    fn fault_65_an_event_is_always_one_line() {
         let sink = Sink::default();
         let to = sink.clone();
         let plain = lines(move || to.clone()).with_ansi(false).without_time();
@@ -163,7 +163,7 @@ mod tests {
         assert!(told[1].ends_with("the next one") && told[2].is_empty(), "{said}");
     }
 
-    /// The targets of the lines that this filter lets through, if three crates log at the level debug.
+    /// Logs one debug line from each of three crates, and returns the targets of the lines that pass `filter`.
     fn logged_targets(filter: &str) -> Vec<String> {
         let sink = Sink::default();
         let to = sink.clone();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_and_json_use_the_targets_that_users_know() {
+    fn filters_and_json_use_public_targets() {
         let (store, driver, watcher) = ("vipd::raft::store", "vipd::driver::log", "vipd::net::watcher");
         for (filter, expected) in [
             ("info", &[][..]),

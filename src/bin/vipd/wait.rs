@@ -155,33 +155,33 @@ mod tests {
     use super::*;
 
     #[derive(Clone, PartialEq, Debug)]
-    enum Wrong {
+    enum LoadError {
         Missing,
         Text,
     }
 
-    impl std::fmt::Display for Wrong {
+    impl std::fmt::Display for LoadError {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             write!(f, "{self:?}")
         }
     }
 
-    impl MissingFile for Wrong {
+    impl MissingFile for LoadError {
         fn is_missing_file(&self) -> bool {
             *self == Self::Missing
         }
     }
 
     #[test]
-    fn a_file_that_appears_while_it_is_written_is_read_again() {
-        let read = |found: &[Result<(), Wrong>]| {
+    fn a_partly_written_file_gets_one_retry() {
+        let read = |found: &[Result<(), LoadError>]| {
             let mut found = found.iter().cloned();
             appear(|| found.next().expect("one more"), Duration::from_secs(60), Duration::ZERO, &mut false)
         };
-        assert_eq!(read(&[Err(Wrong::Missing), Err(Wrong::Missing), Err(Wrong::Text), Ok(())]), Ok(()));
-        assert_eq!(read(&[Err(Wrong::Missing), Err(Wrong::Text), Err(Wrong::Text)]), Err(Wrong::Text));
-        assert_eq!(read(&[Err(Wrong::Text)]), Err(Wrong::Text), "it was there from the beginning");
-        let mut found = [Err(Wrong::Text), Ok(())].into_iter();
+        assert_eq!(read(&[Err(LoadError::Missing), Err(LoadError::Missing), Err(LoadError::Text), Ok(())]), Ok(()));
+        assert_eq!(read(&[Err(LoadError::Missing), Err(LoadError::Text), Err(LoadError::Text)]), Err(LoadError::Text));
+        assert_eq!(read(&[Err(LoadError::Text)]), Err(LoadError::Text), "a file that was never missing gets no retry");
+        let mut found = [Err(LoadError::Text), Ok(())].into_iter();
         let after_a_wait =
             appear(|| found.next().expect("one more"), Duration::ZERO, Duration::ZERO, &mut true);
         assert_eq!(after_a_wait, Ok(()));

@@ -91,7 +91,8 @@ mod tests {
         );
         assert_eq!(names(Seen { held_broken: 9, held_unanswered: 9, ..unanswered() }, usual), [""; 0]);
         assert_eq!(names(Seen { new_failed: 1, ..Seen::default() }, usual), ["service"]);
-        // A new connection that hangs after its handshake was open when the route changed.
+        // A new connection can hang after its handshake if the route changes at that moment. It has the same cause as
+        // the hung open connections.
         let hung = || Seen { new_failed: 1, held_broken: 9, held_hung: 9, ..Seen::default() };
         assert_eq!(names(hung(), usual), ["connection-tracking"]);
         assert_eq!(names(hung(), Circumstances { lacks_forwarding: true, ..usual }), ["not-forwarded"]);

@@ -239,10 +239,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_lasts_until_a_connection_is_answered_at_once() {
+    fn a_gap_ends_with_a_prompt_response() {
         let clock = Clock { began: Instant::now(), wall: WallMs(0) };
         let at = |ms| clock.began + Duration::from_millis(ms);
-        // The time that each connection took, or `None` for a failure. One starts every 20 ms.
+        // Each value is the time that a connection took in ms, or `None` if it failed. A connection starts every 20 ms.
         let times = [Some(1), None, None, Some(1_020), Some(3), Some(900), None];
         let attempt = |(took, turn): (Option<u64>, u64)| Attempt {
             began: at(20 * turn),

@@ -124,101 +124,103 @@ mod tests {
     use super::State::{Backup, Fault, Master};
     use super::*;
 
-    fn at(state: State, epoch: u64) -> Observation {
+    fn current(state: State, epoch: u64) -> Observation {
         Observation { state, epoch, is_current: true, has_vip: state == Master }
     }
 
-    /// The member does not vote, hears no quorum, or lacks entries.
+    /// Returns the observation of a member that does not vote, has no quorum, or lacks log entries.
     fn behind(state: State, epoch: u64) -> Observation {
-        Observation { is_current: false, ..at(state, epoch) }
+        Observation { is_current: false, ..current(state, epoch) }
     }
 
-    /// Makes moves with these epochs, to the member or to another one.
+    /// Builds moves from pairs of an epoch and whether the VIP moved to the observed member.
     fn moves(all: &[(u64, bool)]) -> Vec<Passed> {
         all.iter().map(|(epoch, to_it)| Passed { epoch: *epoch, to_it: *to_it }).collect()
     }
 
-    fn after(told: Observation) -> States {
+    fn started_with(told: Observation) -> States {
         let mut states = States::default();
         assert_eq!(
             states.changes(told, &moves(&[(1, true), (2, false)])),
             [told.state],
-            "the start has no past"
+            "the first report ignores past moves"
         );
         states
     }
 
     #[test]
-    fn the_start_tells_what_is_and_then_only_changes() {
-        let mut states = after(at(Backup, 5));
-        assert!(states.changes(at(Backup, 5), &[]).is_empty());
-        assert!(!states.lacks_moves(at(Master, 5)) && states.lacks_moves(at(Master, 6)));
-        assert!(!states.are_newer(at(Master, 5)) && states.are_newer(at(Backup, 4)));
-        assert_eq!(states.changes(at(Master, 6), &moves(&[(6, true), (5, false)])), [Master]);
-        assert_eq!(states.changes(at(Fault, 7), &moves(&[(7, false), (6, true)])), [Fault], "one change");
-        assert_eq!(states.changes(at(Backup, 7), &[]), [Backup]);
+    fn only_changes_follow_the_first_state() {
+        let mut states = started_with(current(Backup, 5));
+        assert!(states.changes(current(Backup, 5), &[]).is_empty());
+        assert!(!states.lacks_moves(current(Master, 5)) && states.lacks_moves(current(Master, 6)));
+        assert!(!states.are_newer(current(Master, 5)) && states.are_newer(current(Backup, 4)));
+        assert_eq!(states.changes(current(Master, 6), &moves(&[(6, true), (5, false)])), [Master]);
+        assert_eq!(states.changes(current(Fault, 7), &moves(&[(7, false), (6, true)])), [Fault], "one change");
+        assert_eq!(states.changes(current(Backup, 7), &[]), [Backup]);
     }
 
     #[test]
-    fn no_change_between_two_looks_is_missed() {
+    fn changes_between_polls_are_reported() {
         let to_and_fro = moves(&[(9, true), (8, false), (7, true), (6, false), (5, true)]);
         assert_eq!(
-            after(at(Master, 5)).changes(at(Master, 9), &to_and_fro),
+            started_with(current(Master, 5)).changes(current(Master, 9), &to_and_fro),
             [Backup, Master, Backup, Master]
         );
-        assert_eq!(after(at(Fault, 6)).changes(at(Fault, 8), &to_and_fro), [Master, Fault]);
+        assert_eq!(started_with(current(Fault, 6)).changes(current(Fault, 8), &to_and_fro), [Master, Fault]);
         // The VIP moves among the other members.
         let elsewhere = moves(&[(6, false), (7, false)]);
-        assert!(after(at(Backup, 5)).changes(at(Backup, 7), &elsewhere).is_empty());
-        assert!(after(at(Fault, 5)).changes(at(Fault, 7), &elsewhere).is_empty());
+        assert!(started_with(current(Backup, 5)).changes(current(Backup, 7), &elsewhere).is_empty());
+        assert!(started_with(current(Fault, 5)).changes(current(Fault, 7), &elsewhere).is_empty());
         // A move that is newer than the state is reported with the next state.
-        let mut states = after(at(Backup, 5));
-        assert!(states.changes(at(Backup, 5), &moves(&[(6, true)])).is_empty());
-        assert_eq!(states.changes(at(Master, 6), &moves(&[(6, true)])), [Master]);
+        let mut states = started_with(current(Backup, 5));
+        assert!(states.changes(current(Backup, 5), &moves(&[(6, true)])).is_empty());
+        assert_eq!(states.changes(current(Master, 6), &moves(&[(6, true)])), [Master]);
     }
 
+    /// The moves that happened during the silence are reported when the member responds again.
     #[test]
-    fn a_member_that_falls_silent_is_told_once_and_its_moves_afterwards() {
-        let mut states = after(at(Master, 5));
+    fn silence_is_reported_once() {
+        let mut states = started_with(current(Master, 5));
         assert_eq!((states.silent(), states.silent()), (Some(Fault), None));
         let meanwhile = moves(&[(6, false), (7, true), (8, false)]);
-        assert_eq!(states.changes(at(Backup, 8), &meanwhile), [Master, Backup]);
+        assert_eq!(states.changes(current(Backup, 8), &meanwhile), [Master, Backup]);
         // The member has never answered.
         assert_eq!(States::default().silent(), Some(Fault));
-        // The member belongs to another group now, whose epochs are lower.
-        assert_eq!(after(at(Backup, 500)).changes(at(Master, 1), &moves(&[(1, true)])), [Master]);
+        // The member has joined another group, whose epochs are lower.
+        assert_eq!(started_with(current(Backup, 500)).changes(current(Master, 1), &moves(&[(1, true)])), [Master]);
     }
 
     #[test]
-    fn a_host_is_not_told_of_moves_that_are_older_than_itself() {
+    fn a_new_host_ignores_earlier_moves() {
         let past = moves(&[(5, true), (7, false)]);
-        // A new host under an old name, or one that has just booted: it knows nothing, and then everything.
-        assert_eq!(after(at(Backup, 0)).changes(at(Backup, 9), &past), []);
-        // It gets the log in parts.
-        let mut states = after(behind(Backup, 0));
+        // The host has just booted, or is new and reuses an old name. It starts with an empty log, and then receives
+        // the whole log at once.
+        assert_eq!(started_with(current(Backup, 0)).changes(current(Backup, 9), &past), []);
+        // The host receives the log in parts.
+        let mut states = started_with(behind(Backup, 0));
         assert_eq!(states.changes(behind(Backup, 4), &[]), []);
-        assert!(!states.lacks_moves(at(Backup, 9)));
-        assert_eq!(states.changes(at(Backup, 9), &past), []);
-        // From here on every move is new.
+        assert!(!states.lacks_moves(current(Backup, 9)));
+        assert_eq!(states.changes(current(Backup, 9), &past), []);
+        // The host has caught up, so every later move is reported.
         assert_eq!(states.changes(behind(Backup, 12), &moves(&[(11, true), (12, false)])), [Master, Backup]);
-        // vipd was away for long, and comes back without its log.
+        // vipd is down for a long time, and restarts without its log.
         assert_eq!(states.silent(), Some(Fault));
         assert_eq!(states.changes(behind(Backup, 0), &[]), [Backup]);
-        assert_eq!(states.changes(at(Master, 13), &moves(&[(11, true), (12, false), (13, true)])), [Master]);
+        assert_eq!(states.changes(current(Master, 13), &moves(&[(11, true), (12, false), (13, true)])), [Master]);
     }
     #[test]
-    fn a_member_that_hears_no_quorum_does_not_become_the_owner() {
-        // After a reboot its log names it, and the address is gone.
+    fn master_is_doubted_without_a_quorum() {
+        // After a reboot, the member's log still names it as the owner, but the host lacks the VIP.
         let mut states = States::default();
         assert_eq!(states.changes(Observation { has_vip: false, ..behind(Master, 5) }, &[]), [Backup]);
-        assert_eq!(states.changes(at(Backup, 6), &moves(&[(5, true), (6, false)])), []);
-        // It is cut off, and keeps the VIP.
+        assert_eq!(states.changes(current(Backup, 6), &moves(&[(5, true), (6, false)])), []);
+        // The member is partitioned from the others, and keeps the VIP.
         let mut states = States::default();
         assert_eq!(states.changes(behind(Master, 5), &[]), [Master]);
         assert_eq!(states.changes(behind(Master, 5), &[]), []);
-        // vipd was away for long. Meanwhile another member has taken over.
+        // vipd is down for a long time, and another member takes over meanwhile.
         assert_eq!(states.silent(), Some(Fault));
         assert_eq!(states.changes(behind(Master, 5), &[]), []);
-        assert_eq!(states.changes(at(Backup, 6), &moves(&[(6, false)])), [Backup]);
+        assert_eq!(states.changes(current(Backup, 6), &moves(&[(6, false)])), [Backup]);
     }
 }

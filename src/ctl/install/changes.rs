@@ -138,10 +138,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unreadable_file_stops_the_installation_before_any_write() {
+    fn an_unreadable_file_prevents_all_writes() {
         let dir = tempfile::tempdir().unwrap();
         let (new, unreadable) = (dir.path().join("new"), dir.path().join("unreadable"));
-        // Not even root can read a link to itself.
+        // A symlink to itself is unreadable even for root.
         std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
         let changes = [Change::public(&new, "a"), Change::public(&unreadable, "b")];
         let error = apply(&changes, || Err(Error::new(Kind::Failed, "vipd did not start", ""))).unwrap_err();

@@ -313,12 +313,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_members_mac_address_never_changes_and_is_no_other_devices() {
+    fn mac_addresses_are_stable_and_distinct() {
         let mac = |name: &str| Mac::of(&name.parse().unwrap());
         assert_eq!(mac("a").to_string(), "ae:63:dc:4c:86:01");
         assert_ne!(mac("az-a"), mac("az-b"));
         for name in ["az-a", "az-b", "x"] {
-            // The lowest bits of the first byte: unicast, and not a vendor's.
+            // The two lowest bits of the first byte mark the address as unicast and locally administered.
             assert_eq!(mac(name).0[0] & 3, 2);
         }
     }

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_refusal_names_its_cause_and_what_follows() {
+    fn each_refusal_names_cause_and_consequence() {
         let device = |errno: i32| {
             let mut refusal = ErrorMessage::default();
             refusal.code = NonZeroI32::new(-errno);

@@ -73,7 +73,7 @@ impl Purposes {
 mod tests {
     use super::*;
 
-    /// Judges the section that has the line `bind`. A semicolon ends a line.
+    /// Returns true if the section with the line `bind` only shows status. A semicolon in `text` ends a line.
     fn is_status_page(text: &str) -> bool {
         let (mut purposes, mut section) = (Purposes::default(), None);
         for line in text.split(';') {
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_for_statistics_or_health_is_no_service() {
+    fn stats_and_health_pages_are_not_services() {
         for text in [
             "listen stats; bind; stats enable; listen web; server one",
             "frontend health; monitor-uri /up; bind",
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_may_have_such_a_page_too() {
+    fn a_service_may_include_a_status_page() {
         for text in [
             "listen web; bind; stats enable; server one",
             "frontend web; bind; monitor-uri /up; default_backend app; backend app; server one",

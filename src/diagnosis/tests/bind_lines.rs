@@ -1,16 +1,16 @@
-//! Ordinary forms of HAProxy's `bind` lines, each with the sockets that HAProxy makes of it.
+//! Tests common forms of HAProxy's `bind` lines, each with the sockets that HAProxy opens for it.
 
-use super::host::{Host, bind, haproxy, vip};
+use super::host::{Host, check_bind, haproxy_host, vip};
 use crate::finding::Level;
 use crate::service_ports;
 
-/// A host that serves port 80, and has `more` in its configuration.
-fn serving(more: &str, sockets: &[&str]) -> Host {
-    haproxy(&format!("frontend web\n  bind *:80\n{more}\n"), &[&["0.0.0.0:80"], sockets].concat())
+/// Returns a host that serves port 80 and has the additional configuration `more`.
+fn web_host(more: &str, sockets: &[&str]) -> Host {
+    haproxy_host(&format!("frontend web\n  bind *:80\n{more}\n"), &[&["0.0.0.0:80"], sockets].concat())
 }
 
 #[test]
-fn lines_that_harm_no_client_are_ok() {
+fn harmless_lines_are_ok() {
     let cases: &[(&str, &[&str])] = &[
         ("listen stats\n bind localhost:9000", &["127.0.0.1:9000"]),
         ("listen stats\n bind localhost:9000", &["[::1]:9000"]),
@@ -35,13 +35,13 @@ fn lines_that_harm_no_client_are_ok() {
         (" bind *:81 namespace blue", &[]),
     ];
     for (more, sockets) in cases {
-        let found = bind(&serving(more, sockets));
+        let found = check_bind(&web_host(more, sockets));
         assert_eq!(found.level, Level::Ok, "{more}: {found:?}");
     }
 }
 
 #[test]
-fn lines_that_leave_clients_unanswered_are_named() {
+fn harmful_lines_are_named() {
     let the_vip = "which is the VIP, net.ipv4.ip_nonlocal_bind is 0";
     let cases: &[(&str, &[&str], Level, &str)] = &[
         (" bind \"${UNKNOWN}:81\"", &["192.168.77.10:81"], Level::Fail, the_vip),
@@ -56,42 +56,42 @@ fn lines_that_leave_clients_unanswered_are_named() {
         ("defaults\n disabled\ndefaults\nlisten l\n bind *:81", &[], Level::Warn, "nobody listens there"),
     ];
     for (more, sockets, level, words) in cases {
-        let found = bind(&serving(more, sockets));
+        let found = check_bind(&web_host(more, sockets));
         assert!(found.level == *level && found.finding.contains(words), "{more}: {found:?}");
     }
     for (cfg, sockets) in
         [("bind *:80 interface lo", &["0.0.0.0:80 lo"][..]), ("listen l\n disabled\n bind *:80", &[])]
     {
-        assert_eq!(bind(&haproxy(cfg, sockets)).level, Level::Fail, "{cfg}");
+        assert_eq!(check_bind(&haproxy_host(cfg, sockets)).level, Level::Fail, "{cfg}");
     }
 }
 
 #[test]
-fn a_socket_on_one_of_two_outside_interfaces_is_a_warning() {
-    let mut host = haproxy("bind *:80 interface ens5\n", &["0.0.0.0:80 ens5"]);
+fn binding_one_of_two_interfaces_warns() {
+    let mut host = haproxy_host("bind *:80 interface ens5\n", &["0.0.0.0:80 ens5"]);
     host.1.outside.push("ens6".to_owned());
-    let found = bind(&host);
+    let found = check_bind(&host);
     assert!(found.level == Level::Warn && found.why.contains("ens6"), "{found:?}");
 }
 
 #[test]
-fn variables_come_from_the_unit_or_from_the_newest_process() {
+fn variables_come_from_unit_or_newest_process() {
     let host =
-        haproxy("bind \"${ADDRESS}:80\"\n", &[]).with("etc/default/haproxy", "ADDRESS=192.168.77.10\n");
-    assert!(bind(&host).finding.contains("binds 192.168.77.10:80, net.ipv4.ip_nonlocal_bind is 0"));
+        haproxy_host("bind \"${ADDRESS}:80\"\n", &[]).with("etc/default/haproxy", "ADDRESS=192.168.77.10\n");
+    assert!(check_bind(&host).finding.contains("binds 192.168.77.10:80, net.ipv4.ip_nonlocal_bind is 0"));
     let process = |host: Host, pid: u32, start: u32| {
         host.with(&format!("proc/{pid}/cmdline"), "haproxy\0-f\0/etc/haproxy/haproxy.cfg\0")
             .with(&format!("proc/{pid}/environ"), &format!("ADDRESS=10.0.0.{pid}\0"))
             .with(&format!("proc/{pid}/stat"), &format!("{pid} (haproxy) S {}{start} 0", "0 ".repeat(18)))
     };
-    let found = bind(&process(process(process(host, 1, 50), 2, 70), 3, 60));
+    let found = check_bind(&process(process(process(host, 1, 50), 2, 70), 3, 60));
     assert!(found.finding.contains("binds 10.0.0.2:80"), "{found:?}");
 }
 
 #[test]
-fn the_list_for_other_members_has_only_ports_that_serve_the_vip() {
+fn only_ports_serving_the_vip_are_listed() {
     let more = " bind 192.168.77.10:81-82 transparent\n bind 10.0.1.10:83\n bind localhost:84";
-    let mut host = serving(
+    let mut host = web_host(
         more,
         &["192.168.77.10:81", "192.168.77.10:82", "10.0.1.10:83", "127.0.0.1:84", "0.0.0.0:9100"],
     );

@@ -1,4 +1,4 @@
-//! The checks on the status of a group.
+//! Tests the checks of a group's status.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ fn member(letter: char) -> proto::Member {
     }
 }
 
-/// A member to which the leader would not hand over.
+/// Returns a member to which the leader would not hand over.
 fn unfit(letter: char, why: &str) -> proto::Member {
     proto::Member { unfit: Some(format!("az-{letter} {why}")), ..member(letter) }
 }
@@ -52,11 +52,12 @@ fn status(members: Vec<proto::Member>) -> proto::Status {
     }
 }
 
-fn three() -> Vec<proto::Member> {
+fn three_members() -> Vec<proto::Member> {
     vec![member('a'), member('b'), member('c')]
 }
 
-fn bad(status: &proto::Status) -> Vec<(Level, &'static str, String)> {
+/// Returns the findings that are not ok.
+fn problems(status: &proto::Status) -> Vec<(Level, &'static str, String)> {
     let all: BTreeSet<String> = status.members.iter().map(|m| m.name.clone()).collect();
     let found = judge(status, &all);
     found
@@ -67,42 +68,43 @@ fn bad(status: &proto::Status) -> Vec<(Level, &'static str, String)> {
 }
 
 #[test]
-fn three_of_three_in_three_zones_are_well() {
-    assert_eq!(bad(&status(three())), []);
+fn three_members_in_three_zones_pass() {
+    assert_eq!(problems(&status(three_members())), []);
 }
 
+/// The doctor must not also advise continuing the upgrade.
 #[test]
-fn a_member_that_is_too_old_fails_without_the_advice_to_go_on() {
-    let mut status = status(three());
+fn an_outdated_member_is_the_only_finding() {
+    let mut status = status(three_members());
     for (member, version) in status.members.iter_mut().zip(["0.5.0", "0.5.0", "0.3.0"]) {
         member.version = version.into();
     }
     vipd_api::advice::add_too_old(&mut status);
-    let found = bad(&status);
+    let found = problems(&status);
     let [(Level::Fail, "configuration", finding)] = &found[..] else { panic!("{found:?}") };
     assert!(finding.starts_with("az-c runs vipd 0.3"), "{finding}");
 }
 
 #[test]
-fn fault_57_two_members_survive_nothing_and_are_told_so() {
-    let found = bad(&status(vec![member('a'), member('b')]));
+fn fault_57_two_members_fail_the_quorum_check() {
+    let found = problems(&status(vec![member('a'), member('b')]));
     let two = (Level::Fail, "quorum", "two members only: a majority of two is two".to_owned());
     assert_eq!(found, [two]);
 }
 
-/// To delete the address by hand would reset these connections.
+/// Deleting the address by hand would reset the connections that the former owner still serves.
 #[test]
-fn a_former_owner_that_still_serves_connections_may_have_the_address() {
+fn a_former_owner_may_keep_the_address() {
     let former = |connections| {
         let relay = proto::RelayState { connections, ..proto::RelayState::default() };
         proto::Member { vip_local: true, relay: Some(relay), ..member('b') }
     };
-    let level = |connections| address(&status(three()), &former(connections)).map(|found| found.level);
+    let level = |connections| address(&status(three_members()), &former(connections)).map(|found| found.level);
     assert_eq!([level(3), level(0)], [Some(Level::Ok), Some(Level::Warn)]);
 }
 
 #[test]
-fn a_host_that_no_group_has_taken_in_is_told_so_and_nothing_else() {
+fn an_unjoined_host_gets_one_finding() {
     let told = judge(&status(Vec::new()), &BTreeSet::new());
     let fixes: Vec<&str> = told.iter().map(|finding| finding.mend.as_str()).collect();
     let next = "on a host that is a member: vipctl member list. If it shows this host's name and address, this host joins by \
@@ -112,14 +114,15 @@ fn a_host_that_no_group_has_taken_in_is_told_so_and_nothing_else() {
     assert_eq!(fixes, [next]);
 }
 
+/// With one member silent, the next failover would fail in a group of three, but not in a group of five.
 #[test]
-fn one_silent_member_of_three_makes_the_next_failover_fail_and_of_five_does_not() {
+fn only_five_members_tolerate_another_failure() {
     let silent = proto::Member { reachable: false, ..unfit('c', "does not answer") };
-    let found = bad(&status(vec![member('a'), member('b'), silent.clone()]));
+    let found = problems(&status(vec![member('a'), member('b'), silent.clone()]));
     assert!(found.iter().any(|(l, c, _)| (*l, *c) == (Level::Fail, "quorum")), "{found:?}");
-    let mut members = [three(), vec![member('d'), member('e')]].concat();
+    let mut members = [three_members(), vec![member('d'), member('e')]].concat();
     members[2] = silent;
-    let found = bad(&status(members));
+    let found = problems(&status(members));
     assert!(found.iter().all(|(l, _, _)| *l == Level::Warn), "{found:?}");
     assert!(
         found.iter().any(|(_, c, words)| *c == "targets" && words.contains("az-c does not answer")),
@@ -128,23 +131,23 @@ fn one_silent_member_of_three_makes_the_next_failover_fail_and_of_five_does_not(
 }
 
 #[test]
-fn a_group_in_which_nobody_else_may_own_is_told_why() {
+fn each_unfit_member_is_explained() {
     let why = "is not allowed to become the owner: the source/dest check of eni-0c is on";
-    let found = bad(&status(vec![member('a'), unfit('b', "is drained"), unfit('c', why)]));
+    let found = problems(&status(vec![member('a'), unfit('b', "is drained"), unfit('c', why)]));
     let words = "nobody is fit to take over: az-b is drained; az-c is not allowed to become the owner: the source/dest check of eni-0c is on";
     assert_eq!(found, [(Level::Fail, "targets", words.to_owned())]);
 }
 
-/// EC2 denies one table to both of the others. They take over all the same.
+/// EC2 denies both standbys one route table. They could still take over.
 #[test]
-fn members_that_are_denied_one_table_are_fit_with_a_warning() {
-    let mut members = three();
+fn a_denied_table_is_only_a_warning() {
+    let mut members = three_members();
     let error = "not allowed to call ec2:ReplaceRoute".to_owned();
     for m in &mut members[1..] {
         let right = proto::Right { route_table: "rtb-0a".into(), error: error.clone(), ..Default::default() };
         m.rights = vec![right];
     }
-    let found = bad(&status(members));
+    let found = problems(&status(members));
     assert_eq!((found.len(), found[0].0, found[0].1), (1, Level::Warn, "targets"), "{found:?}");
     assert!(
         found[0].2.starts_with("fit to take over: az-b, az-c; but az-b may not change rtb-0a"),
@@ -153,10 +156,10 @@ fn members_that_are_denied_one_table_are_fit_with_a_warning() {
 }
 
 #[test]
-fn who_could_take_over_is_not_known_without_a_leader_that_says_it() {
-    let mut members = three();
+fn fitness_is_unknown_without_a_leader() {
+    let mut members = three_members();
     members.iter_mut().for_each(|m| m.unfit = None);
-    let found = bad(&status(members));
+    let found = problems(&status(members));
     assert!(
         found.len() == 1 && found[0].0 == Level::Warn && found[0].2.contains("is not known"),
         "{found:?}"
@@ -165,17 +168,17 @@ fn who_could_take_over_is_not_known_without_a_leader_that_says_it() {
 
 #[test]
 fn a_zone_with_a_majority_is_named() {
-    let mut members = three();
+    let mut members = three_members();
     members[1].zone = "eu-west-1a".into();
-    let found = bad(&status(members));
+    let found = problems(&status(members));
     assert_eq!(found, [(Level::Warn, "zones", "2 of 3 members are in eu-west-1a".to_owned())]);
 }
 
 #[test]
-fn a_zone_with_half_of_the_voters_is_named() {
-    let mut members = three();
+fn a_zone_with_half_the_voters_warns() {
+    let mut members = three_members();
     members.push(proto::Member { zone: "eu-west-1a".into(), ..member('d') });
-    let found = bad(&status(members));
+    let found = problems(&status(members));
     assert!(
         found.contains(&(Level::Warn, "zones", "2 of 4 members are in eu-west-1a".to_owned())),
         "{found:?}"
@@ -183,11 +186,11 @@ fn a_zone_with_half_of_the_voters_is_named() {
 }
 
 #[test]
-fn fault_62_differing_vips_and_tables_make_a_failover_fail_and_timings_do_not() {
-    let mut members = three();
+fn fault_62_differing_tables_fail_and_timings_warn() {
+    let mut members = three_members();
     members[1].configured_tables.push("rtb-0b".into());
     members[2].timings = "steady".into();
-    let found = bad(&status(members));
+    let found = problems(&status(members));
     let levels: Vec<_> = found.iter().map(|(level, check, _)| (*level, *check)).collect();
     let c = "configuration";
     assert_eq!(levels, [(Level::Fail, c), (Level::Warn, c), (Level::Warn, c)], "{found:?}");
@@ -195,15 +198,15 @@ fn fault_62_differing_vips_and_tables_make_a_failover_fail_and_timings_do_not() 
 }
 
 #[test]
-fn fault_62_a_policy_that_differs_and_a_move_that_waits_for_it_are_warnings() {
-    let mut members = three();
+fn fault_62_differing_policies_and_delayed_moves_warn() {
+    let mut members = three_members();
     for m in &mut members {
         m.min_hold_s = Some(10);
     }
     members[1].min_hold_s = Some(0);
     let waiting =
         proto::Waiting { to: "az-b".into(), left_ms: 6001, reason: "failback: it is better".into() };
-    let found = bad(&proto::Status { waiting: Some(waiting), seen_by: "az-a".into(), ..status(members) });
+    let found = problems(&proto::Status { waiting: Some(waiting), seen_by: "az-a".into(), ..status(members) });
     let waits =
         "the VIP waits 7 s on az-a (policy.min_hold_s) before it goes back to az-b: failback: it is better"
             .to_owned();
@@ -213,18 +216,18 @@ fn fault_62_a_policy_that_differs_and_a_move_that_waits_for_it_are_warnings() {
 }
 
 #[test]
-fn fault_53_a_learner_that_nothing_makes_a_voter_is_a_warning() {
-    let mut members = three();
+fn fault_53_a_stuck_learner_is_a_warning() {
+    let mut members = three_members();
     let (voter, learner_for_s) = (false, Some(12));
     members.push(proto::Member { voter, learner_for_s, ..member('d') });
-    let found = bad(&status(members));
+    let found = problems(&status(members));
     let words = "az-d is a learner for 12 s, and no change is under way".to_owned();
     assert!(found.contains(&(Level::Warn, "members", words)), "{found:?}");
 }
 
 #[test]
-fn fault_40_a_missing_route_comes_with_the_command_that_makes_it() {
-    let mut status = status(three());
+fn fault_40_a_missing_route_suggests_create_route() {
+    let mut status = status(three_members());
     status.vips[0].routes[0] = proto::Route {
         state: "missing".into(),
         in_sync: false,
@@ -243,8 +246,8 @@ fn fault_40_a_missing_route_comes_with_the_command_that_makes_it() {
 }
 
 #[test]
-fn who_did_not_examine_itself_is_named() {
-    let found = judge(&status(three()), &["az-a".to_owned(), "az-b".to_owned()].into());
+fn members_without_findings_are_named() {
+    let found = judge(&status(three_members()), &["az-a".to_owned(), "az-b".to_owned()].into());
     let silent: Vec<_> = found.iter().filter(|f| f.check == "reach").map(|f| f.finding.as_str()).collect();
     assert_eq!(silent, ["az-c does not answer the doctor"]);
 }

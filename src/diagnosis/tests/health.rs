@@ -1,4 +1,4 @@
-//! What doctor says about the health checks.
+//! Tests the doctor's findings about the health checks.
 
 use super::host::Host;
 use crate::finding::Level;
@@ -19,8 +19,8 @@ fn member(health: &str) -> proto::Member {
     }
 }
 
-/// The checks pass, and this many proxies are down.
-fn down(count: u32, is_total: bool) -> Checkup {
+/// Returns a checkup in which the checks pass and `count` proxies are down.
+fn with_proxies_down(count: u32, is_total: bool) -> Checkup {
     let down = ProxiesDown {
         count,
         is_total,
@@ -38,10 +38,10 @@ fn every_kind_of_check_counts() {
     for (health, words) in
         [(SOCKET, "admin.sock"), (TCP, "127.0.0.1:80"), ("[health.checks.sql]", "check sql")]
     {
-        let found = judge(&config(health), &member("healthy"), &down(0, false));
+        let found = judge(&config(health), &member("healthy"), &with_proxies_down(0, false));
         assert!(found.level == Level::Ok && found.finding.contains(words), "{found:?}");
     }
-    assert_eq!(judge(&config(""), &member("healthy"), &down(0, false)).level, Level::Warn);
+    assert_eq!(judge(&config(""), &member("healthy"), &with_proxies_down(0, false)).level, Level::Warn);
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_live_process_alone_is_not_ok() {
 }
 
 #[test]
-fn a_failed_check_is_told_apart_from_a_refused_address() {
+fn failed_checks_and_refused_addresses_differ() {
     let found = |checks: Health| judge(&config("[health.checks.sql]"), &member("unhealthy"), &checks.into());
     let failed = found(Health::Unhealthy("exit code 1".to_owned()));
     assert_eq!((failed.check, found(Health::Healthy).check), ("haproxy", "address"));
@@ -59,11 +59,11 @@ fn a_failed_check_is_told_apart_from_a_refused_address() {
 }
 
 #[test]
-fn proxies_that_are_down_or_full_are_not_ok() {
+fn down_or_full_proxies_are_reported() {
     let worse_than_others = proto::Member { serves_some_vips: true, ..member("unhealthy") };
     for me in [member("healthy"), worse_than_others] {
         for (is_total, level) in [(true, Level::Fail), (false, Level::Warn)] {
-            let found = judge(&config(SOCKET), &me, &down(1, is_total));
+            let found = judge(&config(SOCKET), &me, &with_proxies_down(1, is_total));
             assert_eq!(
                 (found.check, found.level, &*found.finding),
                 ("haproxy", level, "backend app has no server")
@@ -72,12 +72,12 @@ fn proxies_that_are_down_or_full_are_not_ok() {
             assert_eq!(found.why.contains("moves no client"), !is_total, "{found:?}");
         }
     }
-    let full = Checkup { busy: Some("maxconn".to_owned()), ..down(0, false) };
+    let full = Checkup { busy: Some("maxconn".to_owned()), ..with_proxies_down(0, false) };
     assert_eq!(judge(&config(SOCKET), &member("healthy"), &full).level, Level::Warn);
 }
 
 #[test]
-fn a_missing_socket_fails_unless_another_check_remains() {
+fn a_missing_socket_fails_without_other_checks() {
     let level =
         |host: &Host, health: &str| missing_socket(&host.root(), &config(health)).map(|found| found.level);
     let host = Host::new();

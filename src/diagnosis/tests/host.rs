@@ -1,4 +1,4 @@
-//! The checks on the host, with a folder in place of the root.
+//! Tests the checks of the host. A temporary directory stands in for the root file system.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,23 +11,23 @@ use crate::{agents, haproxy, host, own_ports};
 use vipd_model::Vip;
 use vipd_net::survey::{Listener, Network};
 
-/// A host's files, and its network.
+/// A fake host, which consists of a root directory and a network.
 pub(super) struct Host(tempfile::TempDir, pub Network);
 
 impl Host {
     pub fn new() -> Self {
         let network = Network { outside: vec!["ens5".to_owned()], ..Network::default() };
-        Self(tempfile::tempdir().expect("a folder"), network)
+        Self(tempfile::tempdir().expect("a directory"), network)
     }
 
     pub fn with(self, path: &str, text: &str) -> Self {
         let path = self.0.path().join(path);
-        std::fs::create_dir_all(path.parent().expect("a parent")).expect("folders");
+        std::fs::create_dir_all(path.parent().expect("a parent")).expect("directories");
         std::fs::write(path, text).expect("a file");
         self
     }
 
-    /// Adds listening sockets: `ADDRESS`, `ADDRESS v6only` or `ADDRESS INTERFACE`.
+    /// Adds listening sockets, each written as `ADDRESS`, `ADDRESS v6only` or `ADDRESS INTERFACE`.
     fn listening(mut self, sockets: &[&str]) -> Self {
         for socket in sockets {
             let (address, option) = socket.split_once(' ').unwrap_or((socket, ""));
@@ -47,41 +47,41 @@ pub(super) fn vip() -> Vip {
     "192.168.77.10/32".parse().expect("a VIP")
 }
 
-pub(super) fn bind(host: &Host) -> Finding {
+pub(super) fn check_bind(host: &Host) -> Finding {
     haproxy::bind(&host.root(), &host.1, &[vip()]).remove(0)
 }
 
-fn bind_v6(host: &Host) -> Finding {
+fn check_bind_v6(host: &Host) -> Finding {
     haproxy::bind(&host.root(), &host.1, &["fd00:77::10/128".parse().expect("a VIP")]).remove(0)
 }
 
-/// A host with this configuration of HAProxy, and with these listening sockets.
-pub(super) fn haproxy(cfg: &str, listening: &[&str]) -> Host {
+/// Returns a host with the HAProxy configuration `cfg` and the given listening sockets.
+pub(super) fn haproxy_host(cfg: &str, listening: &[&str]) -> Host {
     Host::new().with("etc/haproxy/haproxy.cfg", cfg).listening(listening)
 }
 
 #[test]
-fn fault_84_haproxy_that_cannot_bind_the_vip_is_told_both_ways() {
+fn fault_84_an_unbindable_vip_gets_both_remedies() {
     let cfg = "frontend vip\n    bind 192.168.77.10:443 ssl crt /etc/x.pem  # the VIP\n";
-    let host = haproxy(cfg, &["192.168.77.10:443"]).with("proc/sys/net/ipv4/ip_nonlocal_bind", "0\n");
-    let found = bind(&host);
+    let host = haproxy_host(cfg, &["192.168.77.10:443"]).with("proc/sys/net/ipv4/ip_nonlocal_bind", "0\n");
+    let found = check_bind(&host);
     assert_eq!(found.level, Level::Fail, "{found:?}");
     assert!(found.finding.contains("/etc/haproxy/haproxy.cfg:2 binds 192.168.77.10:443"), "{found:?}");
     assert!(found.mend.contains("sysctl -w net.ipv4.ip_nonlocal_bind=1"), "{found:?}");
     assert!(found.mend.contains("192.168.77.10:443 transparent"), "{found:?}");
     let host = host.with("proc/sys/net/ipv4/ip_nonlocal_bind", "1\n");
-    assert_eq!(bind(&host).level, Level::Ok);
+    assert_eq!(check_bind(&host).level, Level::Ok);
     let transparent = cfg.replace("ssl", "transparent ssl");
-    assert_eq!(bind(&haproxy(&transparent, &["192.168.77.10:443"])).level, Level::Ok);
+    assert_eq!(check_bind(&haproxy_host(&transparent, &["192.168.77.10:443"])).level, Level::Ok);
     let wildcard = cfg.replace("192.168.77.10:443", ":::80,*:443");
-    assert_eq!(bind(&haproxy(&wildcard, &["0.0.0.0:80", "0.0.0.0:443"])).level, Level::Ok);
-    let v6 = bind_v6(&haproxy("bind *:443\n", &["0.0.0.0:443"]));
+    assert_eq!(check_bind(&haproxy_host(&wildcard, &["0.0.0.0:80", "0.0.0.0:443"])).level, Level::Ok);
+    let v6 = check_bind_v6(&haproxy_host("bind *:443\n", &["0.0.0.0:443"]));
     assert_eq!(v6.level, Level::Fail, "the star is IPv4's wildcard only: {v6:?}");
 }
 
 #[test]
-fn fault_84_without_its_configuration_the_sockets_tell() {
-    let of = |sockets: &[&str]| bind(&Host::new().listening(sockets));
+fn fault_84_sockets_replace_a_missing_configuration() {
+    let of = |sockets: &[&str]| check_bind(&Host::new().listening(sockets));
     let none = of(&["127.0.0.1:8404", "10.0.1.10:7400", "0.0.0.0:22"]);
     assert_eq!(none.level, Level::Fail, "{none:?}");
     assert!(none.why.contains("ip_nonlocal_bind") && none.why.contains("transparent"), "{none:?}");
@@ -89,120 +89,119 @@ fn fault_84_without_its_configuration_the_sockets_tell() {
     assert_eq!(
         (any.level, any.finding.contains("port 80, 443, by")),
         (Level::Warn, true),
-        "they may be another program's: {any:?}"
+        "the sockets may belong to another program: {any:?}"
     );
     let vip = of(&["192.168.77.10:443"]);
-    assert_eq!(vip.level, Level::Warn, "it may be transparent: {vip:?}");
+    assert_eq!(vip.level, Level::Warn, "the socket may be transparent: {vip:?}");
 }
 
 #[test]
-fn fault_84_an_ipv6_wildcard_that_says_v6only_serves_no_ipv4_vip() {
-    let of = |cfg: &str, listening: &[&str]| haproxy(cfg, listening).listening(&["[::]:80 v6only"]);
-    let alone = bind(&of("frontend x\n  bind :::80 v6only\n", &["0.0.0.0:22"]));
+fn fault_84_v6only_serves_no_ipv4_vip() {
+    let of = |cfg: &str, listening: &[&str]| haproxy_host(cfg, listening).listening(&["[::]:80 v6only"]);
+    let alone = check_bind(&of("frontend x\n  bind :::80 v6only\n", &["0.0.0.0:22"]));
     assert_eq!(alone.level, Level::Fail, "{alone:?}");
     assert!(alone.finding.contains("haproxy.cfg:2 binds :::80 v6only"), "{alone:?}");
     assert!(alone.mend.contains("bind *:PORT"), "{alone:?}");
-    let v6 = bind_v6(&of("bind :::80 v6only\n", &[]));
+    let v6 = check_bind_v6(&of("bind :::80 v6only\n", &[]));
     assert_eq!(v6.level, Level::Ok, "{v6:?}");
-    assert_eq!(bind(&haproxy("bind :::80\n", &["[::]:80"])).level, Level::Ok);
+    assert_eq!(check_bind(&haproxy_host("bind :::80\n", &["[::]:80"])).level, Level::Ok);
     for both in ["bind :::80 v6only\nbind *:80\n", "bind :::80,*:80 v6only\n"] {
-        assert_eq!(bind(&of(both, &["0.0.0.0:80"])).level, Level::Ok, "{both}");
+        assert_eq!(check_bind(&of(both, &["0.0.0.0:80"])).level, Level::Ok, "{both}");
     }
-    // An address that is a variable cannot be read, but its socket can be seen.
+    // The check cannot expand the variable in the address, so it relies on the socket.
     let by_name = "bind :::80 v6only\nbind \"$VIP:80\"\n";
-    assert_eq!(bind(&of(by_name, &["0.0.0.0:80"])).level, Level::Ok);
+    assert_eq!(check_bind(&of(by_name, &["0.0.0.0:80"])).level, Level::Ok);
 }
 
 #[test]
-fn the_configuration_is_that_of_the_process() {
-    let host = haproxy("bind 192.168.77.10:443\n", &["0.0.0.0:443"])
+fn the_running_process_names_the_configuration() {
+    let host = haproxy_host("bind 192.168.77.10:443\n", &["0.0.0.0:443"])
         .with("srv/ha.cfg", "bind *:443\n")
         .with("proc/77/cmdline", "/usr/sbin/haproxy\0-Ws\0-f\0/srv/ha.cfg\0-p\0/run/haproxy.pid\0")
         .with("proc/78/cmdline", "/usr/bin/vi\0/etc/haproxy/haproxy.cfg\0");
-    let found = bind(&host);
+    let found = check_bind(&host);
     assert_eq!((found.level, found.finding.contains("/srv/ha.cfg:1")), (Level::Ok, true), "{found:?}");
 }
 
-/// The statistics listen on every address, the service only on the host's own.
+/// The stats page listens on every address, but the service listens only on the host's own address.
 #[test]
-fn fault_84_a_service_on_the_hosts_own_address_is_named() {
+fn fault_84_binding_only_the_host_address_is_reported() {
     let cfg = "frontend s\n  bind 10.0.2.10:8080\nfrontend stats\n  bind *:8404\n  bind 127.0.0.1:9000\n";
-    let found = bind(&haproxy(cfg, &["10.0.2.10:8080", "0.0.0.0:8404", "127.0.0.1:9000"]));
+    let found = check_bind(&haproxy_host(cfg, &["10.0.2.10:8080", "0.0.0.0:8404", "127.0.0.1:9000"]));
     assert_eq!(found.level, Level::Warn, "{found:?}");
     assert!(
         found.finding.contains("on port 8404 only: /etc/haproxy/haproxy.cfg:2 binds 10.0.2.10:8080"),
         "{found:?}"
     );
     assert!(!found.finding.contains("9000"), "{found:?}");
-    let host = haproxy(cfg, &["10.0.2.10:8080", "0.0.0.0:8404", "127.0.0.1:9000"]);
+    let host = haproxy_host(cfg, &["10.0.2.10:8080", "0.0.0.0:8404", "127.0.0.1:9000"]);
     let named = haproxy::bind_for_ports(&host.root(), &host.1, &[vip()], &[8080].into()).remove(0);
     assert!(found.blocks.is_none() && named.level == Level::Fail && named.blocks.is_some(), "{named:?}");
-    let unloaded = bind(&haproxy("frontend s\n  bind 192.168.77.10:8080\n", &["10.0.2.10:8080"]));
+    let unloaded = check_bind(&haproxy_host("frontend s\n  bind 192.168.77.10:8080\n", &["10.0.2.10:8080"]));
     assert!(unloaded.finding.contains("ip_nonlocal_bind") && unloaded.blocks.is_some(), "{unloaded:?}");
-    for behind_nat in [Host::new(), haproxy("frontend s\n  bind *:8080\n", &[])] {
-        assert_eq!(bind(&behind_nat).blocks, None);
+    for behind_nat in [Host::new(), haproxy_host("frontend s\n  bind *:8080\n", &[])] {
+        assert_eq!(check_bind(&behind_nat).blocks, None);
     }
-    // Without the statistics HAProxy answers nothing on the VIP, even if another program listens.
-    let found = bind(&haproxy("frontend s\n  bind 10.0.2.10:8080\n", &["10.0.2.10:8080", "0.0.0.0:9100"]));
+    // Without the stats page, HAProxy serves nothing on the VIP. Another program's socket does not change that.
+    let found = check_bind(&haproxy_host("frontend s\n  bind 10.0.2.10:8080\n", &["10.0.2.10:8080", "0.0.0.0:9100"]));
     assert!(found.level == Level::Fail && found.blocks.is_some(), "{found:?}");
     assert!(found.finding.contains("/etc/haproxy/haproxy.cfg:2 binds 10.0.2.10:8080"), "{found:?}");
-    // A line that has not been loaded yet proves nothing, because the other program might be HAProxy.
-    let found = bind(&haproxy("frontend s\n  bind 10.0.2.10:8080\n", &["0.0.0.0:9100"]));
+    // A line that HAProxy has not loaded yet proves nothing, because the socket on port 9100 might be HAProxy's.
+    let found = check_bind(&haproxy_host("frontend s\n  bind 10.0.2.10:8080\n", &["0.0.0.0:9100"]));
     assert!(found.level == Level::Warn && found.blocks.is_none(), "{found:?}");
     assert!(found.finding.contains("no `bind` line serves it (/etc/haproxy/haproxy.cfg:2"), "{found:?}");
 }
 
-/// The statistics listen on every address. Only the sockets show where the service listens.
+/// The stats page listens on every address. Only the sockets show where the service listens.
 #[test]
-fn fault_84_a_line_that_no_socket_answers_for_is_named() {
+fn fault_84_a_line_without_a_socket_is_named() {
     let stats = "frontend stats\n  bind *:8404\nfrontend s\n  bind ";
     let sockets = ["0.0.0.0:8404", "10.0.2.10:80"];
     for service in ["\"${LAN_IP}:80\"", "ip-10-0-2-10.ec2.internal:80", "*:80", "*:\"${PORT}\"", "*:80-81"] {
-        let found = bind(&haproxy(&format!("{stats}{service}\n"), &sockets));
+        let found = check_bind(&haproxy_host(&format!("{stats}{service}\n"), &sockets));
         assert_eq!(found.level, Level::Warn, "{service}: {found:?}");
         let line = format!("/etc/haproxy/haproxy.cfg:4 binds {}", service.replace('"', ""));
         assert!(found.finding.contains(&line), "{service}: {found:?}");
         assert!(found.mend.contains("systemctl reload-or-restart haproxy"), "{service}: {found:?}");
     }
     // The line was changed, and HAProxy was not reloaded.
-    let stale = bind(&haproxy("frontend s\n  bind *:80\n", &["10.0.2.10:80", "0.0.0.0:22"]));
+    let stale = check_bind(&haproxy_host("frontend s\n  bind *:80\n", &["10.0.2.10:80", "0.0.0.0:22"]));
     assert_eq!(stale.level, Level::Fail, "{stale:?}");
     assert!(stale.finding.contains("haproxy.cfg:2 binds *:80, and nobody listens there"), "{stale:?}");
     for service in ["\"${LAN_IP}:80\"", "*:80", "*:80 # and\n  bind quic4@:443 ssl"] {
-        let found = bind(&haproxy(&format!("{stats}{service}\n"), &["0.0.0.0:8404", "0.0.0.0:80"]));
+        let found = check_bind(&haproxy_host(&format!("{stats}{service}\n"), &["0.0.0.0:8404", "0.0.0.0:80"]));
         assert_eq!(found.level, Level::Ok, "{service}: {found:?}");
     }
-    // Other HAProxys connect to a line below `peers`, not clients.
+    // A `bind` line in a `peers` section is for other HAProxy instances, not for clients.
     let peers = format!("{stats}*:80\npeers p\n  bind 10.0.2.10:10000\n");
-    assert_eq!(bind(&haproxy(&peers, &["0.0.0.0:8404", "0.0.0.0:80"])).level, Level::Ok);
+    assert_eq!(check_bind(&haproxy_host(&peers, &["0.0.0.0:8404", "0.0.0.0:80"])).level, Level::Ok);
 }
 
-/// With two VIPs, each may have its own line.
 #[test]
-fn a_line_for_another_vip_says_nothing_about_this_one() {
+fn each_vip_may_have_its_own_line() {
     let cfg = "frontend s\n  bind 192.168.77.10:80 transparent\n  bind 192.168.77.11:443 transparent\n";
-    let host = haproxy(cfg, &["192.168.77.10:80", "192.168.77.11:443"]);
+    let host = haproxy_host(cfg, &["192.168.77.10:80", "192.168.77.11:443"]);
     let found = haproxy::bind(&host.root(), &host.1, &[vip(), "192.168.77.11/32".parse().unwrap()]);
     assert!(found.iter().all(|f| f.level == Level::Ok) && found.len() == 2, "{found:?}");
 }
 
 #[test]
-fn a_drop_in_of_the_unit_names_the_configuration() {
+fn a_drop_in_overrides_the_configuration_path() {
     let unit = "[Service]\nEnvironment=CONFIG=/etc/haproxy/haproxy.cfg\nExecStart=/usr/sbin/haproxy -Ws -f $CONFIG\n";
     let host = |drop_in: &str| {
-        haproxy("bind *:443\n", &["10.0.2.10:80", "0.0.0.0:443"])
+        haproxy_host("bind *:443\n", &["10.0.2.10:80", "0.0.0.0:443"])
             .with("usr/lib/systemd/system/haproxy.service", unit)
             .with("etc/systemd/system/haproxy.service.d/override.conf", drop_in)
             .with("srv/env", "CONFIG=/srv/ha.cfg\n")
             .with("srv/ha.cfg", "bind 10.0.2.10:80\n")
     };
-    assert_eq!(bind(&host("[Unit]\n")).level, Level::Ok);
+    assert_eq!(check_bind(&host("[Unit]\n")).level, Level::Ok);
     for drop_in in [
         "[Service]\nExecStart=\nExecStart=/usr/sbin/haproxy -Ws \\\n  -f /srv/ha.cfg\n",
         "[Service]\nEnvironment=CONFIG=/srv/ha.cfg\n",
         "[Service]\nEnvironmentFile=-/srv/env\n",
     ] {
-        let found = bind(&host(drop_in));
+        let found = check_bind(&host(drop_in));
         assert!(
             found.level == Level::Fail && found.finding.contains("/srv/ha.cfg:1"),
             "{drop_in}: {found:?}"
@@ -211,7 +210,7 @@ fn a_drop_in_of_the_unit_names_the_configuration() {
 }
 
 #[test]
-fn without_its_process_the_configuration_is_that_of_the_unit() {
+fn the_unit_names_a_stopped_haproxys_configuration() {
     let unit = "[Service]\nEnvironment=\"CONFIG=/etc/haproxy/haproxy.cfg\" \"CFGDIR=/etc/haproxy/conf.d\"\n\
                 ExecStart=/usr/sbin/haproxy -Ws -f $CONFIG -f ${CFGDIR} -p /run/haproxy.pid\n";
     let host = Host::new()
@@ -221,7 +220,7 @@ fn without_its_process_the_configuration_is_that_of_the_unit() {
         .with("etc/haproxy/conf.d/a.cfg", "bind *:443\n")
         .with("etc/default/haproxy", "# CONFIG=/nowhere\nCONFIG=\"/srv/ha.cfg\"\n")
         .listening(&["0.0.0.0:443"]);
-    let found = bind(&host);
+    let found = check_bind(&host);
     assert_eq!(
         (found.level, found.finding.contains("/etc/haproxy/conf.d/a.cfg:1")),
         (Level::Ok, true),
@@ -229,8 +228,9 @@ fn without_its_process_the_configuration_is_that_of_the_unit() {
     );
 }
 
+/// The advice is to move the VIP to `lo` or to add a drop-in, never to disable the network agent.
 #[test]
-fn fault_78_a_network_agent_matters_on_an_eni_and_is_never_to_be_switched_off() {
+fn fault_78_agents_managing_the_vip_interface_warn() {
     let nothing = agents::agents(&Host::new().root(), "lo");
     assert_eq!((nothing.len(), nothing[0].level), (1, Level::Ok));
     for (file, name) in [
@@ -277,9 +277,9 @@ fn fault_78_a_network_agent_matters_on_an_eni_and_is_never_to_be_switched_off() 
     }
 }
 
-/// The advice names this file. netplan writes the other one, below /run, at each boot.
+/// The advice names a drop-in below /etc, because netplan rewrites the file below /run at each boot.
 #[test]
-fn fault_78_the_drop_in_that_the_advice_names_ends_the_warning() {
+fn fault_78_the_advised_drop_in_clears_the_warning() {
     let found = |drop_in: &str| {
         let host = Host::new()
             .with("sys/fs/cgroup/system.slice/systemd-networkd.service/cgroup.procs", "")
@@ -298,7 +298,7 @@ const ROUTES: &str =
     "Iface\tDestination\tGateway\nens5\t00000000\t0100000A\nens6\t00000000\t0101000A\nens5\t0000000A\t0\n";
 
 #[test]
-fn strict_reverse_paths_matter_with_two_ways_out() {
+fn strict_rp_filter_warns_with_two_interfaces() {
     let strict = |dev: &str, value: &str| {
         Host::new()
             .with("proc/net/route", ROUTES)
@@ -313,7 +313,7 @@ fn strict_reverse_paths_matter_with_two_ways_out() {
         )[0]
         .level,
         Level::Ok,
-        "the larger counts"
+        "the larger value applies"
     );
     let found = host::rp_filter(&strict("ens6", "1\n").root(), &[vip()]);
     assert_eq!((found.len(), found[0].level), (1, Level::Warn));
@@ -330,11 +330,11 @@ fn strict_reverse_paths_matter_with_two_ways_out() {
     let one = Host::new()
         .with("proc/net/route", "Iface\nens5\t00000000\n")
         .with("proc/sys/net/ipv4/conf/all/rp_filter", "1");
-    assert_eq!(host::rp_filter(&one.root(), &[vip()])[0].level, Level::Ok, "one way out");
+    assert_eq!(host::rp_filter(&one.root(), &[vip()])[0].level, Level::Ok, "the host has only one interface");
 }
 
 #[test]
-fn without_a_default_route_of_ipv4_only_its_vips_are_warned_of() {
+fn a_missing_ipv4_gateway_spares_ipv6_vips() {
     let root = Host::new().with("proc/net/route", "Iface\tDestination\tGateway\n").root();
     let v6: Vip = "fd00:77::10/128".parse().unwrap();
     let level = |vips: &[Vip]| host::rp_filter(&root, vips).iter().map(|f| f.level).collect::<Vec<_>>();
@@ -344,21 +344,22 @@ fn without_a_default_route_of_ipv4_only_its_vips_are_warned_of() {
 }
 
 #[test]
-fn a_router_is_told_what_keeps_packets_from_going_round() {
+fn a_forwarding_host_needs_loop_rules() {
     let path = "proc/sys/net/ipv4/ip_forward";
     let rules = [(vip(), "ens5".to_owned())];
     let found = |value: &str, rules| host::ip_forward(&Host::new().with(path, value).root(), vip(), rules);
     assert_eq!(found("0\n", &[]), Finding::ok("ip-forward", "this host forwards no ipv4 packets"));
     let there = found("1\n", &rules);
     assert!(there.level == Level::Ok && there.finding.contains("a rule on ens5"), "{there:?}");
-    assert_eq!(found("1\n", &[]).level, Level::Warn, "the rules are counted");
+    assert_eq!(found("1\n", &[]).level, Level::Warn, "no rule prevents a loop");
 }
 
 #[test]
-fn what_it_runs_with_is_shown() {
+fn scheduling_and_locked_memory_are_shown() {
     let stat = |nice: i32, priority: u32, policy: u32| {
         let rest = "0 ".repeat(20);
-        // proc_pid_stat(5): after the name the fields 3 to 18, nice (19), 20 to 39, 40, 41.
+        // In proc_pid_stat(5), the name is followed by fields 3 to 18, nice (19), fields 20 to 39, the real-time
+        // priority (40) and the policy (41).
         let text = format!("7 (vipd (x) y) S {}{nice} {rest}{priority} {policy} 0 0\n", "0 ".repeat(15));
         host::scheduling(&Host::new().with("proc/self/stat", &text).root())
     };
@@ -375,7 +376,7 @@ fn what_it_runs_with_is_shown() {
     assert_eq!(memory("  120000"), Finding::ok("memory", "locked; 30 MiB are resident"));
     assert_eq!(memory("    8192"), Finding::ok("memory", "8 of 30 MiB are locked"));
     assert_eq!(memory("       0").level, Level::Warn);
-    // The same works on this machine.
+    // The check also parses this machine's real /proc.
     assert_eq!(host::scheduling(&Root::new("/")).check, "scheduling");
     assert!(
         Path::new("/proc/self/stat").exists()
@@ -384,7 +385,7 @@ fn what_it_runs_with_is_shown() {
 }
 
 #[test]
-fn what_cannot_be_read_is_not_said_to_be_well() {
+fn unreadable_sources_are_warnings() {
     let root = Host::new().root();
     let found = [
         host::interface(&root, "lo"),
@@ -400,7 +401,7 @@ fn what_cannot_be_read_is_not_said_to_be_well() {
 }
 
 #[test]
-fn an_interface_that_is_not_there_is_named() {
+fn a_missing_interface_is_named() {
     let dev = "Inter-|   Receive\n face |bytes\n    lo: 1 2\n  ens5: 3 4\n";
     let root = Host::new().with("proc/net/dev", dev);
     assert_eq!(host::interface(&root.root(), "lo").level, Level::Ok);
@@ -414,15 +415,16 @@ fn an_interface_that_is_not_there_is_named() {
 }
 
 #[test]
-fn the_time_service_is_seen_by_its_control_group() {
+fn the_time_service_is_found_by_cgroup() {
     let chrony = Host::new().with("sys/fs/cgroup/system.slice/chrony.service/cgroup.procs", "");
     assert_eq!(host::time_service(&chrony.root()), Some("chrony"));
     assert_eq!(host::time_service(&Host::new().root()), None);
 }
 
-/// Reading a pipe takes as long as its writer needs.
+/// The runtime's thread also sends the heartbeats, so a slow read must not block it. The configuration is a pipe here,
+/// which makes the read wait for the writer.
 #[tokio::test]
-async fn a_file_that_is_long_in_reading_keeps_the_thread_of_heartbeats_free() {
+async fn slow_reads_do_not_block_the_runtime() {
     let config = Arc::new(super::config("route_tables = [\"rtb-0a\"]"));
     let host = Host::new().with("etc/haproxy/other", "").listening(&["0.0.0.0:443"]);
     let pipe = host.0.path().join("etc/haproxy/haproxy.cfg");
@@ -439,7 +441,7 @@ async fn a_file_that_is_long_in_reading_keeps_the_thread_of_heartbeats_free() {
     };
     let found =
         tokio::spawn(crate::of_the_host(host.root(), Ok(host.1.clone()), config, false, vec![], vec![]));
-    // When this task runs again, the other one has had its turn.
+    // Let the spawned check run before this task continues.
     tokio::task::yield_now().await;
     assert!(!written.load(Ordering::SeqCst), "nothing else ran until the file was read");
     let found = found.await.expect("findings");

@@ -1,11 +1,11 @@
-//! The check of HAProxy's keepalives.
+//! Tests the check of HAProxy's TCP keepalives.
 
-use super::host::haproxy;
+use super::host::haproxy_host;
 use crate::finding::{Finding, Level};
 
 /// A semicolon in `cfg` ends a line.
 fn check(cfg: &str) -> Option<Finding> {
-    let host = haproxy(&cfg.replace(';', "\n"), &[]);
+    let host = haproxy_host(&cfg.replace(';', "\n"), &[]);
     let all = crate::host_prerequisites(
         &host.root(),
         &Ok(host.1.clone()),
@@ -16,7 +16,7 @@ fn check(cfg: &str) -> Option<Finding> {
 }
 
 #[test]
-fn a_frontend_without_them_is_named() {
+fn a_frontend_without_keepalives_is_named() {
     for cfg in [
         "frontend web; bind :80,:81",
         "frontend web; bind :80; option clitcpka",
@@ -33,7 +33,7 @@ fn a_frontend_without_them_is_named() {
 }
 
 #[test]
-fn they_may_be_set_inherited_or_declined() {
+fn keepalives_may_be_set_inherited_or_declined() {
     for cfg in [
         include_str!("../../../cluster/deploy/haproxy/haproxy.cfg"),
         "defaults; option tcpka; clitcpka-idle 30s; listen db; bind :5432",
@@ -45,6 +45,6 @@ fn they_may_be_set_inherited_or_declined() {
 }
 
 #[test]
-fn status_pages_need_none() {
+fn status_pages_need_no_keepalives() {
     assert_eq!(check("listen stats; bind :9000; stats enable; frontend local; bind 127.0.0.1:81"), None);
 }

@@ -1,4 +1,4 @@
-//! What follows from the probes, and from the lists of ports.
+//! Tests the findings that the doctor derives from the members' probes and port lists.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use vipd_api::proto;
 
 const VIP: &str = "192.168.77.10";
 
-fn listed(vip: &str, ports: impl IntoIterator<Item = u32>) -> proto::ServicePorts {
+fn port_list(vip: &str, ports: impl IntoIterator<Item = u32>) -> proto::ServicePorts {
     let one = |port| proto::ServicePort {
         vip: vip.into(),
         first: port,
@@ -28,12 +28,12 @@ fn member(name: &str) -> proto::Member {
     }
 }
 
-/// The examinations of three members that list port 80. `a` is the owner.
+/// The findings and the status of three members that each list port 80. `a` is the owner.
 struct Group(BTreeMap<String, proto::Findings>, proto::Status);
 
 impl Group {
     fn new() -> Self {
-        let examined = proto::Findings { service_ports: Some(listed(VIP, [80])), ..Default::default() };
+        let examined = proto::Findings { service_ports: Some(port_list(VIP, [80])), ..Default::default() };
         let names = ["a", "b", "c"];
         let status = proto::Status {
             owner: Some("a".into()),
@@ -43,20 +43,21 @@ impl Group {
         Self(names.map(|name| (name.to_owned(), examined.clone())).into(), status)
     }
 
-    fn reached(mut self, by: &str, member: &str) -> Self {
+    /// Records that the member `by` has connected to port 80 of `member`.
+    fn with_probe(mut self, by: &str, member: &str) -> Self {
         let contact = proto::Contact { member: member.into(), open_ports: vec![80], ..Default::default() };
         self.1.members.iter_mut().find(|m| m.name == by).unwrap().contacts.push(contact);
         self
     }
 
-    fn lists(mut self, name: &str, ports: Option<proto::ServicePorts>) -> Self {
+    fn with_ports(mut self, name: &str, ports: Option<proto::ServicePorts>) -> Self {
         self.0.get_mut(name).unwrap().service_ports = ports;
         self
     }
 
-    /// Checks that there is one finding about the member.
+    /// Asserts that the member has exactly one finding, and that it has `level` and contains `words`.
     #[track_caller]
-    fn says(&self, name: &str, level: Level, words: &str) {
+    fn assert_finding(&self, name: &str, level: Level, words: &str) {
         let all = judge(self.1.members.iter().find(|m| m.name == name).unwrap(), &self.1, &self.0);
         let fits = |f: &Finding| f.level == level && format!("{} {}", f.finding, f.why).contains(words);
         assert!(all.len() == 1 && all.iter().all(fits), "{all:?}");
@@ -65,40 +66,40 @@ impl Group {
 
 #[test]
 fn one_observer_proves_a_port() {
-    Group::new().reached("c", "b").says("b", Level::Ok, "c connected to 10.0.2.10:80");
+    Group::new().with_probe("c", "b").assert_finding("b", Level::Ok, "c connected to 10.0.2.10:80");
 }
 
 #[test]
-fn a_closed_port_is_compared_with_the_other_members() {
-    Group::new().says("b", Level::Warn, "no member accepts such a connection");
-    Group::new().reached("b", "a").says("b", Level::Warn, "another member accepts");
+fn closed_ports_are_compared_across_members() {
+    Group::new().assert_finding("b", Level::Warn, "no member accepts such a connection");
+    Group::new().with_probe("b", "a").assert_finding("b", Level::Warn, "another member accepts");
 }
 
 #[test]
-fn a_member_that_is_not_probed_is_neither_ok_nor_failed() {
+fn an_unprobed_member_is_a_warning() {
     let mut group = Group::new();
     group.1.members[1].service_ports.clear();
-    group.says("b", Level::Warn, "offers no port to the probes");
-    let mut ports = listed(VIP, [80]);
+    group.assert_finding("b", Level::Warn, "offers no port to the probes");
+    let mut ports = port_list(VIP, [80]);
     ports.ports[0].vip_only = true;
-    group.lists("b", Some(ports)).says("b", Level::Warn, "binds only the VIP");
+    group.with_ports("b", Some(ports)).assert_finding("b", Level::Warn, "binds only the VIP");
 }
 
 #[test]
-fn ports_that_only_the_owner_serves_are_named() {
-    let group = Group::new().reached("a", "b");
-    let group = group.lists("a", Some(listed(VIP, [80, 443])));
-    group.says("b", Level::Warn, "does not listen for 192.168.77.10 port 443");
-    group.lists("a", Some(listed(VIP, [443]))).says("b", Level::Fail, "port 443");
+fn ports_missing_on_a_standby_are_named() {
+    let group = Group::new().with_probe("a", "b");
+    let group = group.with_ports("a", Some(port_list(VIP, [80, 443])));
+    group.assert_finding("b", Level::Warn, "does not listen for 192.168.77.10 port 443");
+    group.with_ports("a", Some(port_list(VIP, [443]))).assert_finding("b", Level::Fail, "port 443");
 }
 
 #[test]
-fn the_list_is_shown_with_its_source_and_with_the_ports_that_cannot_be_probed() {
+fn findings_name_the_source_and_unprobed_ports() {
     let with = |to_probe: &[u32], derived| {
-        let ports = proto::ServicePorts { to_probe: to_probe.into(), derived, ..listed(VIP, [80]) };
-        Group::new().reached("a", "b").lists("b", Some(ports))
+        let ports = proto::ServicePorts { to_probe: to_probe.into(), derived, ..port_list(VIP, [80]) };
+        Group::new().with_probe("a", "b").with_ports("b", Some(ports))
     };
-    with(&[80], true).says("b", Level::Ok, "service ports: 80, derived from haproxy.cfg");
-    with(&[80], false).says("b", Level::Ok, "service ports: 80, from health.service_ports");
-    with(&[80, 5432, 5433], true).says("b", Level::Warn, "port 5432, 5433 cannot be probed");
+    with(&[80], true).assert_finding("b", Level::Ok, "service ports: 80, derived from haproxy.cfg");
+    with(&[80], false).assert_finding("b", Level::Ok, "service ports: 80, from health.service_ports");
+    with(&[80, 5432, 5433], true).assert_finding("b", Level::Warn, "port 5432, 5433 cannot be probed");
 }

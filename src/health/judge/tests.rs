@@ -23,8 +23,8 @@ fn letter(health: &Health) -> char {
     }
 }
 
-/// The verdict after each probe.
-fn judged(rise: u32, fall: u32, probes: &str) -> String {
+/// Returns the verdict after each probe, one letter for each.
+fn verdicts_for(rise: u32, fall: u32, probes: &str) -> String {
     let mut judge = Judge::new(rise, fall);
     let each = |letter_of_probe| {
         judge.note(probe(letter_of_probe));
@@ -34,59 +34,60 @@ fn judged(rise: u32, fall: u32, probes: &str) -> String {
 }
 
 #[test]
-fn verdicts_by_transcript() {
+fn probes_yield_the_expected_verdicts() {
     for (rise, fall, probes, verdicts) in [
-        // The first pass is a verdict. A first failure is not.
+        // The first pass yields a verdict at once, but the first failure does not.
         (2, 2, "p", "H"),
         (2, 2, "f", "?"),
         (2, 2, "ff", "?U"),
         (2, 2, "fp", "?H"),
-        // It takes `fall` failures in a row. A pass in between resets the count.
+        // The verdict turns unhealthy after `fall` failures in a row. A pass in between resets the count.
         (2, 3, "pffpffpfff", "HHHHHHHHHU"),
-        // It takes `rise` passes in a row. A failure in between resets the count.
+        // The verdict turns healthy after `rise` passes in a row. A failure in between resets the count.
         (3, 1, "pfppfpppp", "HUUUUUUHH"),
-        // Absent says nothing before any sign of life, however often it comes. After one, it is proof of death.
+        // `Absent` proves that the process has died only if it was seen alive earlier. Otherwise the verdict stays
+        // unknown.
         (2, 2, "aaaaaa", "??????"),
         (2, 9, "pa", "HU"),
         (2, 9, "paaapp", "HUUUUH"),
         (2, 2, "ffa", "?U?"),
         (1, 2, "fafa", "????"),
-        // A full HAProxy explains timeouts, but not a negative result.
+        // `Busy` counts as a pass, unless the check is unhealthy because of a `Rejected` probe.
         (2, 2, "bffbb", "HHUUH"),
         (2, 2, "pnnbbbpp", "HHUUUUUH"),
-        // Mute is unknown and proves nothing. The verdict before it returns after it.
+        // `Mute` makes the verdict unknown until the next probe, and leaves the state unchanged.
         (2, 2, "mmm", "???"),
         (2, 2, "pmp", "H?H"),
         (2, 2, "pfmff", "HH?HU"),
         (2, 2, "pampp", "HU?UH"),
         (2, 2, "pmmma", "H???U"),
-        // Refused is a failure like others before any sign of life. After one, it is proof of death.
+        // `Refused` proves that the process has died if it was seen alive earlier. Otherwise it is an ordinary failure.
         (2, 3, "rrr", "??U"),
         (2, 3, "frf", "??U"),
         (2, 9, "pr", "HU"),
-        // Silent is no verdict, but it is a sign of life: if nobody listens later, the process has died.
+        // `Silent` makes the verdict unknown, but shows that the process is alive. So a later `Absent` proves its
+        // death.
         (2, 2, "sss", "???"),
         (2, 2, "psf", "H?H"),
         (2, 9, "sa", "?U"),
-        // 0 counts as 1.
+        // A `rise` or `fall` of 0 counts as 1.
         (0, 0, "fp", "UH"),
     ] {
-        assert_eq!(judged(rise, fall, probes), verdicts, "rise {rise}, fall {fall}, {probes}");
+        assert_eq!(verdicts_for(rise, fall, probes), verdicts, "rise {rise}, fall {fall}, {probes}");
     }
 }
 
-/// Checks every sequence of up to six probes against the same rules in another form. They look back over what was seen
-/// and shown instead of counting along.
+/// Checks every sequence of up to six probes against a second implementation of the rules, `expected_verdict`.
 #[test]
-fn every_short_sequence_keeps_the_rules() {
+fn every_short_sequence_follows_the_rules() {
     for (rise, fall) in [(1, 1), (1, 2), (2, 1), (2, 2), (2, 3), (3, 2)] {
         let mut sequences = vec![String::new()];
         for _ in 0..6 {
             sequences =
                 sequences.iter().flat_map(|s| "pfamrs".chars().map(move |c| format!("{s}{c}"))).collect();
             for probes in &sequences {
-                let verdicts = judged(rise, fall, probes);
-                let expected = looked_back(rise as usize, fall as usize, probes, &verdicts);
+                let verdicts = verdicts_for(rise, fall, probes);
+                let expected = expected_verdict(rise as usize, fall as usize, probes, &verdicts);
                 assert!(
                     verdicts.ends_with(expected),
                     "rise {rise}, fall {fall}, {probes} -> {verdicts}, not {expected}"
@@ -96,9 +97,9 @@ fn every_short_sequence_keeps_the_rules() {
     }
 }
 
-/// The last verdict, as the rules want it.
-fn looked_back(rise: usize, fall: usize, probes: &str, verdicts: &str) -> char {
-    // Replace each refusal by what it counts as.
+/// Computes the last verdict from the history of probes and verdicts, without the counters that `Judge` uses.
+fn expected_verdict(rise: usize, fall: usize, probes: &str, verdicts: &str) -> char {
+    // Replace each refusal with `Absent` if the process was seen alive earlier, and with `Failed` otherwise.
     let lived = |until: usize| probes[..until].contains(['p', 's']);
     let counts_as = |(at, probe)| match probe {
         'r' if lived(at) => 'a',
@@ -122,7 +123,7 @@ fn looked_back(rise: usize, fall: usize, probes: &str, verdicts: &str) -> char {
 }
 
 #[test]
-fn falling_is_between_the_first_failure_and_the_verdict() {
+fn falling_lasts_from_first_failure_to_verdict() {
     let mut judge = Judge::new(2, 3);
     let falling: Vec<bool> = "pfffpp"
         .chars()
@@ -135,7 +136,7 @@ fn falling_is_between_the_first_failure_and_the_verdict() {
 }
 
 #[test]
-fn together_the_worst_word_counts_and_unknown_is_no_word() {
+fn the_worst_known_verdict_wins() {
     let sick = |why: &str| Health::Unhealthy(why.to_owned());
     let unknown = |why: &str| Health::Unknown(why.to_owned());
     let strong = |health: &Health| Verdict { health: health.clone(), is_weak: false };
@@ -159,7 +160,7 @@ fn together_the_worst_word_counts_and_unknown_is_no_word() {
         }
     }
     assert_eq!(combine(&[]), Health::NotChecked);
-    // The silence of a side channel counts unless another check passes.
+    // A weak failure, such as an unresponsive runtime socket, counts only if no other check passes.
     let silence = Verdict { health: sick("x"), is_weak: true };
     for (other, both) in [
         (Health::Healthy, Health::Healthy),
@@ -172,7 +173,7 @@ fn together_the_worst_word_counts_and_unknown_is_no_word() {
 }
 
 #[test]
-fn a_socket_that_never_existed_is_absent_unless_another_check_passes() {
+fn a_passing_check_overrides_an_absent_socket() {
     let mut judge = Judge::new(1, 1);
     judge.note(Probe::Absent("no such file".into()));
     let absent = Verdict { health: judge.verdict(), is_weak: false };

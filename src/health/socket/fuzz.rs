@@ -1,15 +1,16 @@
-//! The entry for the fuzz target (`crate::fuzz`).
+//! The entry point of the `haproxy` fuzz target (`crate::fuzz`).
 
 use super::{Answer, understand};
 use crate::Target;
 
-/// At how many cuts the answer is read, as if it arrived in parts.
-const CUTS: usize = 64;
+/// The maximum number of prefixes that are parsed, to imitate a response that arrives in parts.
+const PREFIXES_MAX: usize = 64;
 
-/// Once it is known what an answer is, later bytes do not change that.
+/// Parses `data` as a response and as a URL. Once a prefix of the response is classified, further bytes must not change
+/// the result.
 pub fn haproxy(data: &[u8]) {
     let mut known = Answer::Partial;
-    for cut in (0..data.len().min(CUTS)).chain([data.len()]) {
+    for cut in (0..data.len().min(PREFIXES_MAX)).chain([data.len()]) {
         let heard = understand(data.get(..cut).unwrap_or(data));
         if known != Answer::Partial {
             assert_eq!(heard, known, "after {cut} bytes");
@@ -22,7 +23,7 @@ pub fn haproxy(data: &[u8]) {
     }
 }
 
-/// Target, name, bytes.
+/// Returns the target, the name and the bytes of each seed.
 pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let serves = "\n> \n> Name: HAProxy\nPid: 7\nStopping: 0\nnode: a\n\n> ";
     vec![

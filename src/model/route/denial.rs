@@ -164,7 +164,7 @@ mod tests {
 
     const TABLE: &str = "arn:aws:ec2:eu-west-1:123456789012:route-table/rtb-0a";
 
-    fn denied(user: &str, reason: &str) -> String {
+    fn remedy_for(user: &str, reason: &str) -> String {
         let message = format!("User: {user} is not authorized to perform: ec2:ReplaceRoute {reason}");
         let error = CloudError::Unauthorized { action: "ReplaceRoute", resource: TABLE.into(), message };
         error.explain().remedy
@@ -188,7 +188,7 @@ mod tests {
             ),
             ("because no session policy allows the ec2:ReplaceRoute action", "session policy with which"),
         ] {
-            let advice = denied(role, reason);
+            let advice = remedy_for(role, reason);
             assert!(advice.contains(expected), "{reason}: {advice}");
             assert_eq!(advice.contains("\"Effect\""), expected == line, "{reason}: {advice}");
         }
@@ -196,7 +196,7 @@ mod tests {
 
     /// When EC2 gives no reason, its whole message is "You are not authorized to perform this operation."
     #[test]
-    fn without_a_reason_no_line_is_made_up() {
+    fn an_unexplained_denial_suggests_iam_policy() {
         let of = |action| {
             let message = "You are not authorized to perform this operation.".to_owned();
             CloudError::Unauthorized { action, resource: "*".into(), message }.to_string()
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_is_for_whoever_called() {
+    fn the_advice_names_the_caller() {
         let reason = "because no identity-based policy allows the ec2:ReplaceRoute action";
         for (user, expected) in [
             (
@@ -221,13 +221,13 @@ mod tests {
             ("arn:aws:iam::123456789012:root", "the instance's role"),
             ("nobody", "the instance's role"),
         ] {
-            let advice = denied(user, reason);
+            let advice = remedy_for(user, reason);
             assert!(advice.starts_with(&format!("add to the policy of {expected}: {{")), "{user}: {advice}");
         }
     }
 
     #[test]
-    fn the_budget_is_that_of_the_throttled_action() {
+    fn throttling_names_the_actions_rate_limit() {
         for (action, expected) in [
             ("ReplaceRoute", "50 at once and then 5 a second"),
             ("DescribeRouteTables", "100 at once and then 20 a second"),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_credentials_are_called_that() {
+    fn credential_errors_name_their_cause() {
         let text = |message: &str| CloudError::Credentials { message: message.into() }.to_string();
         let expired = text("ReplaceRoute: RequestExpired: Request has expired.");
         assert!(expired.starts_with("the AWS credentials have expired: ReplaceRoute"), "{expired}");

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn ec2s_words_never_become_advice() {
+    fn ec2_messages_never_become_advice() {
         let error =
             CloudError::Other { action: "ReplaceRoute", code: "Odd".into(), message: "one; two".into() };
         let Explanation { reason, remedy, .. } = error.explain();

@@ -1,4 +1,4 @@
-//! The entry for the fuzz target (`crate::fuzz`).
+//! The entry point of the `netlink` fuzz target (`crate::fuzz`).
 
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
@@ -7,7 +7,7 @@ use super::{lifetimes, local};
 use crate::error::{Asked, is_absent};
 use vipd_model::Vip;
 
-/// Interprets one message from the kernel as the listing, an addition and a removal do.
+/// Interprets one kernel message in the same way as the code that lists, adds and removes addresses.
 pub fn netlink(data: &[u8]) {
     let Ok(message) = NetlinkMessage::<RouteNetlinkMessage>::deserialize(data) else { return };
     match message.payload {
@@ -31,7 +31,7 @@ pub fn netlink(data: &[u8]) {
     }
 }
 
-/// Target, name, bytes. The corpus also has answers of a real kernel.
+/// Returns the target, the name and the bytes of each seed. The corpus also contains responses from a real kernel.
 pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     use rtnetlink::packet_core::{NLM_F_MULTIPART, NetlinkHeader};
     use rtnetlink::packet_route::AddressFamily;

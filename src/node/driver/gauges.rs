@@ -335,7 +335,7 @@ mod tests {
 
     /// If these gauges started at 0, an alert would conclude that the member does not serve.
     #[test]
-    fn whether_a_member_serves_is_absent_until_it_is_known() {
+    fn serving_gauges_are_absent_until_known() {
         let names: Vec<&str> = at_start().map(|gauge| gauge.name).collect();
         assert!(names.contains(&"vipd_has_leader"), "a member that finds no group raises an alert");
         for name in ["vipd_haproxy_healthy", "vipd_haproxy_known", "vipd_may_own", "vipd_clients_served"] {

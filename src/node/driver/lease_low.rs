@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_is_what_was_left_before_it_was_renewed() {
+    fn the_minimum_is_sampled_before_renewal() {
         let mut lease_low = LeaseLow::default();
         lease_low.note(ms(20_000), None);
         assert_eq!(lease_low.lowest(), None);
@@ -53,11 +53,11 @@ mod tests {
         }
         assert_eq!(lease_low.lowest(), Some(Duration::from_millis(30)));
         lease_low.note(ms(20_400), Some(ms(20_360)));
-        assert_eq!(lease_low.lowest(), Some(Duration::ZERO), "it was over");
+        assert_eq!(lease_low.lowest(), Some(Duration::ZERO), "the lease has expired");
     }
 
     #[test]
-    fn it_is_kept_for_a_window_at_least_and_for_two_at_most() {
+    fn a_minimum_lasts_one_to_two_windows() {
         let mut lease_low = LeaseLow::default();
         lease_low.note(ms(20_000), Some(ms(20_001)));
         let mut last = 0;

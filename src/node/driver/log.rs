@@ -316,8 +316,9 @@ fn in_words(change: &Change) -> String {
 mod tests {
     use super::*;
 
+    /// A fault is logged when it is seen three times in a row, and its end is logged too.
     #[test]
-    fn what_lasts_for_three_looks_is_told_once_and_so_is_its_end() {
+    fn a_lasting_fault_is_logged_once() {
         let mut lasting = Lasting::default();
         let looks = [true, true, false, true, true, true, true, false, false];
         let told = looks.map(|is_wrong| lasting.look(is_wrong));

@@ -71,9 +71,8 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    /// What a member with the address `own` takes for the addresses of `b.example`, as name servers return one list
-    /// after the other.
-    async fn taken(own: &str, answers: &[&[&str]]) -> Vec<Option<String>> {
+    /// Returns the address that a member at `own` chooses for `b.example` after each of the DNS `answers`.
+    async fn chosen_addresses(own: &str, answers: &[&[&str]]) -> Vec<Option<String>> {
         let members = [("b".parse().unwrap(), "b.example:7400".to_owned())].into();
         let mut known = Addresses::default();
         let mut taken = Vec::new();
@@ -85,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_with_another_address_is_followed() {
+    async fn a_changed_dns_record_is_followed() {
         let answers: [&[&str]; 5] = [
             &[],
             &["10.0.0.3:7400"],
@@ -100,19 +99,19 @@ mod tests {
             Some("10.0.0.3:7400"),
             Some("10.0.0.8:7400"),
         ];
-        assert_eq!(taken("10.0.0.1:7400", &answers).await, expected.map(|text| text.map(str::to_owned)));
+        assert_eq!(chosen_addresses("10.0.0.1:7400", &answers).await, expected.map(|text| text.map(str::to_owned)));
     }
 
     #[tokio::test]
-    async fn the_address_has_the_ip_version_of_this_member() {
+    async fn the_members_own_ip_version_is_preferred() {
         let both: &[&str] = &["[fd00::3]:7400", "10.0.0.3:7400"];
-        assert_eq!(taken("10.0.0.1:7400", &[both]).await, [Some("10.0.0.3:7400".to_owned())]);
-        assert_eq!(taken("[fd00::1]:7400", &[both]).await, [Some("[fd00::3]:7400".to_owned())]);
-        assert_eq!(taken("10.0.0.1:7400", &[&both[..1]]).await, [Some("[fd00::3]:7400".to_owned())]);
+        assert_eq!(chosen_addresses("10.0.0.1:7400", &[both]).await, [Some("10.0.0.3:7400".to_owned())]);
+        assert_eq!(chosen_addresses("[fd00::1]:7400", &[both]).await, [Some("[fd00::3]:7400".to_owned())]);
+        assert_eq!(chosen_addresses("10.0.0.1:7400", &[&both[..1]]).await, [Some("[fd00::3]:7400".to_owned())]);
     }
 
     #[tokio::test]
-    async fn a_member_that_has_left_or_moved_is_forgotten() {
+    async fn a_moved_member_loses_its_old_address() {
         let members = |host: &str| BTreeMap::from([("b".parse().unwrap(), host.to_owned())]);
         let own = "10.0.0.1:7400".parse().unwrap();
         let mut known = Addresses::default();

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn secrets_outlast_a_restart_and_a_damaged_line_is_skipped() {
+    async fn secrets_survive_restarts_and_damaged_lines() {
         let (directory, me) = (tempfile::tempdir().unwrap(), "a".parse().unwrap());
         let (directory, path) = (directory.path(), directory.path().join(FILE));
         std::fs::write(&path, "a 12\n\0\0\n").unwrap();

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn in_service_says_why_not() {
+    async fn in_service_explains_a_refusal() {
         let (readiness, seen) = watch::channel(Readiness::default());
         let routes = routes_with(seen);
         let ask = || async {

@@ -29,37 +29,37 @@ impl Observer {
         self.clones.accepts((MEMBER, &self.node), request, source.parse().ok(), self.now)
     }
 
-    fn names_a_clone(&self) -> bool {
+    fn reports_a_clone(&self) -> bool {
         self.clones.strays(self.now).iter().any(|stray| stray.kind == StrayKind::Clone)
     }
 }
 
 #[test]
-fn reports_from_another_host_are_ignored_even_after_the_member_died() {
+fn reports_from_another_host_are_ignored() {
     for peer in [PEER, "az-a.example:7400"] {
         let mut observer = Observer::of(peer);
         assert!(observer.accepts(&observer.report(17), HOME));
         assert!(!observer.accepts(&observer.report(42), ELSEWHERE));
         observer.now = observer.now + Duration::from_secs(3600);
         assert!(!observer.accepts(&observer.report(42), ELSEWHERE));
-        assert!(!observer.names_a_clone(), "the member may have moved");
+        assert!(!observer.reports_a_clone(), "the member may have moved");
     }
 }
 
 #[test]
-fn a_clone_behind_the_same_address_is_ignored_and_named_until_it_stops() {
+fn a_clone_sharing_the_address_is_reported() {
     let mut observer = Observer::of(PEER);
     assert!(!observer.accepts(&proto::ReportRequest { is_clone: true, ..observer.report(42) }, HOME));
     assert!(observer.accepts(&observer.report(17), HOME));
-    assert!(observer.names_a_clone());
+    assert!(observer.reports_a_clone());
     observer.now = observer.now + STRAY_MEMORY;
-    assert!(!observer.names_a_clone());
+    assert!(!observer.reports_a_clone());
 }
 
 #[test]
-fn a_second_host_is_a_rival_only_while_its_reports_alternate_with_the_members() {
+fn alternating_reports_reveal_a_rival() {
     let mut observer = Observer::of(PEER);
-    // The original is an older copy, so it answers no call.
+    // The original host runs on an older copy of the data directory, so it answers no call.
     observer.clones = Clones::new(Time::default());
     let mut kinds_after = |process, source| {
         observer.now = observer.now + STRAY_MEMORY / 3;
@@ -69,7 +69,7 @@ fn a_second_host_is_a_rival_only_while_its_reports_alternate_with_the_members() 
     assert_eq!(kinds_after(17, HOME), []);
     assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Unconfirmed]);
     assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Unconfirmed], "the member may have moved");
-    assert_eq!(kinds_after(18, HOME), [StrayKind::Unconfirmed], "it may have moved back");
+    assert_eq!(kinds_after(18, HOME), [StrayKind::Unconfirmed], "the member may have moved back");
     for _ in 0..3 {
         assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Rival]);
     }
@@ -77,7 +77,7 @@ fn a_second_host_is_a_rival_only_while_its_reports_alternate_with_the_members() 
 }
 
 #[test]
-fn a_restarted_member_is_accepted_at_once_from_any_of_its_addresses() {
+fn a_restarted_member_is_accepted_at_once() {
     let observer = Observer::of(PEER);
     assert!(observer.accepts(&observer.report(17), "10.0.1.77"));
     assert!(observer.accepts(&observer.report(18), "10.0.1.77"));
@@ -86,18 +86,18 @@ fn a_restarted_member_is_accepted_at_once_from_any_of_its_addresses() {
 }
 
 #[test]
-fn a_moved_member_is_accepted_once_its_old_address_is_silent() {
+fn a_new_address_is_accepted_after_silence() {
     let mut observer = Observer::of(PEER);
     let member = proto::Member { peer: format!("{ELSEWHERE}:7400"), ..Default::default() };
     let moved = proto::ReportRequest { member: Some(member), ..observer.report(18) };
     assert!(!observer.accepts(&moved, ELSEWHERE));
     observer.now = observer.now + REPORT_TIMEOUT;
     assert!(observer.accepts(&moved, ELSEWHERE));
-    assert!(!observer.names_a_clone());
+    assert!(!observer.reports_a_clone());
 }
 
 #[test]
-fn a_predecessor_does_not_make_a_process_a_clone() {
+fn a_restarted_process_is_not_a_clone() {
     let observer = Observer::of(PEER);
     let restarted = Clones::new(observer.now + Duration::from_millis(1));
     for seconds in [1, 10, 100_000] {

@@ -30,7 +30,7 @@ pub(crate) fn entry(term: u64, index: u64, payload: EntryPayload<Command, Member
     Entry { log_id: id(term, index), payload }
 }
 
-pub(crate) fn note(text: &str) -> Command {
+pub(crate) fn handover_command(text: &str) -> Command {
     let name = |text: &str| text.parse().expect("a name");
     Command::Handover {
         from: name("az-a"),
@@ -42,7 +42,7 @@ pub(crate) fn note(text: &str) -> Command {
     }
 }
 
-/// A command of every kind, in a log from its beginning, as a group would agree on them.
+/// Returns a valid log that starts at index 0 and contains the common kinds of commands.
 pub(crate) fn commands() -> Vec<Entry> {
     use vipd_engine::ledger::Phases;
     use vipd_model::{Epoch, RouteKey};
@@ -67,7 +67,7 @@ pub(crate) fn commands() -> Vec<Entry> {
         claim("az-b", 4),
         Command::Intent { epoch: Epoch(4), serial: 1, routes: routes.clone() },
         Command::Outcome { epoch: Epoch(4), serial: 1, settled: vec![route("rtb-0a")] },
-        note("asked by an operator"),
+        handover_command("asked by an operator"),
         Command::Recall { term: Term(3), at: WallMs(1) },
         claim("az-a", 5),
         Command::Moved {
@@ -83,12 +83,12 @@ pub(crate) fn commands() -> Vec<Entry> {
 }
 
 pub(crate) fn entries() -> Vec<Entry> {
-    let note = |text: &str| EntryPayload::Normal(note(text));
+    let handover_command = |text: &str| EntryPayload::Normal(handover_command(text));
     vec![
         entry(3, 8, EntryPayload::Blank),
-        entry(3, 9, note("a \"quoted\" one, für alle")),
+        entry(3, 9, handover_command("a \"quoted\" one, für alle")),
         entry(4, 10, EntryPayload::Membership(membership())),
-        entry(7, 11, note("")),
+        entry(7, 11, handover_command("")),
     ]
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn append() -> AppendEntriesRequest<TypeConfig> {
 
 pub(crate) fn push() -> SnapshotPush {
     let mut ledger = Ledger::default();
-    ledger.apply(9, 3, &note("kept"));
+    ledger.apply(9, 3, &handover_command("kept"));
     SnapshotPush {
         vote: Some(Vote::new_committed(7, 1)),
         meta: SnapshotMeta {

@@ -1,4 +1,4 @@
-//! There and back; and whatever else comes over a wire.
+//! Tests that values survive encoding and decoding, and that invalid messages are refused.
 
 use std::fmt::Debug;
 
@@ -8,7 +8,7 @@ use super::samples::*;
 use super::*;
 use vipd_model::{Term, WallMs};
 
-/// A claim on as many routes as a file may ask for is one entry, however long their names are.
+/// A claim on the maximum number of routes must fit into one entry, even with the longest names.
 #[test]
 fn the_longest_claim_fits_into_an_entry() {
     let vip: vipd_model::Vip = "fd00:1111:2222:3333:4444:5555:6666:7777/128".parse().unwrap();
@@ -23,19 +23,19 @@ fn the_longest_claim_fits_into_an_entry() {
     let max = vipd_model::route::ROUTES_MAX;
     let length = serde_json::to_vec(&claim(max)).unwrap().len();
     assert!(length <= MAX_COMMAND_BYTES, "{length}");
-    // The bound is no tighter than it has to be.
+    // `ROUTES_MAX` is not needlessly low: 30 more routes would not fit.
     assert!(serde_json::to_vec(&claim(max + 30)).unwrap().len() > MAX_COMMAND_BYTES, "{length}");
 }
 
-/// A group that was founded before a node said more than its name and address.
+/// The oldest data directories store only a name and an address for each node.
 #[test]
-fn a_node_of_old_data_is_as_usual() {
+fn an_old_node_gets_default_values() {
     let old = proto::RaftNode {
         name: "az-a".to_owned(),
         peer: "az-a:7400".to_owned(),
         ..proto::RaftNode::default()
     };
-    // Fields 1 and 2, as they were written then.
+    // These bytes contain only fields 1 and 2.
     let bytes = b"\x0a\x04az-a\x12\x09az-a:7400";
     assert_eq!(old.encode_to_vec(), bytes);
     let node = Node::from_proto(proto::RaftNode::decode(&bytes[..]).unwrap()).unwrap();
@@ -45,7 +45,7 @@ fn a_node_of_old_data_is_as_usual() {
     assert_eq!(serde_json::from_str::<Node>(json).unwrap(), node);
 }
 
-/// Through the message and its bytes.
+/// Asserts that `value` is unchanged after it is encoded to protobuf bytes and decoded again.
 fn round_trip<T>(value: T)
 where
     T: Wire + Debug,
@@ -64,7 +64,7 @@ fn a_transfer_travels_as_a_flag() {
 }
 
 #[test]
-fn a_response_refers_only_to_entries_that_the_append_named() {
+fn responses_refer_only_to_sent_entries() {
     let request = append();
     let (previous, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
     let heartbeat = AppendEntriesRequest { entries: vec![], ..append() };
@@ -82,7 +82,7 @@ fn a_response_refers_only_to_entries_that_the_append_named() {
 }
 
 #[test]
-fn every_value_survives_its_message() {
+fn every_value_survives_a_round_trip() {
     round_trip(id(5, 6));
     round_trip(id(0, 0));
     round_trip(Vote::new(0, 0));
@@ -118,18 +118,18 @@ fn every_value_survives_its_message() {
     round_trip(TransferAnswer::Refused("the log is behind".to_owned()));
 }
 
-fn refused<T: Wire + Debug>(message: T::Message) -> String {
+fn decode_error<T: Wire + Debug>(message: T::Message) -> String {
     T::from_proto(message).expect_err("refused").to_string()
 }
 
 #[test]
-fn what_no_honest_member_says_is_refused() {
+fn invalid_messages_are_refused() {
     type Append = AppendEntriesRequest<TypeConfig>;
     let base = append().to_proto().unwrap();
     let with = |change: &dyn Fn(&mut proto::AppendRequest)| {
         let mut message = base.clone();
         change(&mut message);
-        refused::<Append>(message)
+        decode_error::<Append>(message)
     };
     let index = |m: &mut proto::AppendRequest, at: usize, index| {
         m.entries[at].log_id.as_mut().unwrap().index = index;
@@ -154,28 +154,28 @@ fn what_no_honest_member_says_is_refused() {
     let vote = vote_request().to_proto().unwrap();
     let committed = proto::RaftVote { committed: true, ..vote.vote.unwrap() };
     let forged = proto::VoteRequest { vote: Some(committed), ..vote.clone() };
-    assert!(refused::<VoteRequest<TypeConfig>>(forged).contains("wrong kind"));
+    assert!(decode_error::<VoteRequest<TypeConfig>>(forged).contains("wrong kind"));
     let greatest = proto::RaftVote { term: u64::MAX, voted_for: 1, committed: false };
     let forged = proto::VoteRequest { vote: Some(greatest), ..vote };
-    assert!(refused::<VoteRequest<TypeConfig>>(forged).contains("term 18446744073709551615"));
+    assert!(decode_error::<VoteRequest<TypeConfig>>(forged).contains("term 18446744073709551615"));
 
     let whole = push().to_proto().unwrap();
     let garbled = proto::SnapshotRequest { data: b"{".to_vec(), ..whole.clone() };
-    assert!(refused::<SnapshotPush>(garbled).contains("not a ledger"));
+    assert!(decode_error::<SnapshotPush>(garbled).contains("not a ledger"));
     let huge = proto::SnapshotRequest { data: vec![b' '; MAX_SNAPSHOT_BYTES + 1], ..whole.clone() };
-    assert!(refused::<SnapshotPush>(huge).contains("more than 2097152"));
+    assert!(decode_error::<SnapshotPush>(huge).contains("more than 2097152"));
     let nowhere = proto::SnapshotRequest { membership_log_id: None, ..whole.clone() };
-    assert!(refused::<SnapshotPush>(nowhere).contains("do not go together"));
+    assert!(decode_error::<SnapshotPush>(nowhere).contains("do not go together"));
     let nobodys = proto::SnapshotRequest { vote: None, ..whole };
     assert!(SnapshotPush::from_leader(nobodys.clone()).is_err());
     assert!(SnapshotPush::from_proto(nobodys).is_ok());
     let follower = proto::RaftVote { term: 7, voted_for: 1, committed: false };
     let forged = proto::TransferRequest { from_leader: Some(follower), ..Default::default() };
-    assert!(refused::<TransferLeaderRequest<TypeConfig>>(forged).contains("wrong kind"));
+    assert!(decode_error::<TransferLeaderRequest<TypeConfig>>(forged).contains("wrong kind"));
 }
 
-/// As long as an honest group can make it.
-fn full() -> Ledger {
+/// Returns the largest ledger that correct members can produce.
+fn largest_ledger() -> Ledger {
     use vipd_engine::ledger::{Kind, Move, Phases};
     use vipd_model::{Epoch, RouteKey};
     let name = |i: usize| -> vipd_model::Name { format!("{i:063}").parse().unwrap() };
@@ -196,7 +196,8 @@ fn full() -> Ledger {
     };
     let vip = "192.168.77.10/32".parse().unwrap();
     let route = |i: usize| RouteKey::Overlay { table: format!("rtb-{i:017x}").parse().unwrap(), vip };
-    // One intent has so many; routes that were changed by hand, or found by a tag, have intents of their own.
+    // One intent holds up to `ROUTES_MAX` routes. Routes that were changed by hand or found by a tag get separate
+    // intents, so allow twice as many.
     let routes = 0..2 * vipd_model::route::ROUTES_MAX;
     Ledger {
         unsettled: routes.map(|i| (route(i), u64::MAX)).collect(),
@@ -206,12 +207,12 @@ fn full() -> Ledger {
         paused: Some(WallMs(u64::MAX)),
         members: (0..MAX_NODES).map(name).collect(),
         removed: (0..REMOVED_KEPT).map(name).collect(),
-        assignment: full_assignment(),
+        assignment: largest_assignment(),
         ..Ledger::default()
     }
 }
 
-fn full_assignment() -> vipd_engine::ledger::Assignment {
+fn largest_assignment() -> vipd_engine::ledger::Assignment {
     use vipd_model::{Epoch, Name, Resource, RouteTableId};
     let name = |i: usize| -> Name { format!("{:063}", i % 7).parse().unwrap() };
     let table = |i: usize| -> RouteTableId { format!("rtb-{i:017x}").parse().unwrap() };
@@ -239,8 +240,8 @@ fn full_assignment() -> vipd_engine::ledger::Assignment {
 }
 
 #[test]
-fn an_assignment_of_every_table_fits_into_one_entry() {
-    let full = full_assignment();
+fn the_largest_assignment_fits_into_an_entry() {
+    let full = largest_assignment();
     let command = Command::Assign {
         elastic_ips: Default::default(),
         epoch: vipd_model::Epoch(MAX_NUMBER),
@@ -253,15 +254,15 @@ fn an_assignment_of_every_table_fits_into_one_entry() {
 }
 
 #[test]
-fn fault_66_a_ledger_is_counted_through_and_no_longer_than_entries_make_it() {
+fn fault_66_an_oversized_ledger_is_refused() {
     let sent = |data: Vec<u8>| {
         let taken = SnapshotPush::from_leader(proto::SnapshotRequest { data, ..push().to_proto().unwrap() });
         taken.map(drop).map_err(|error| error.to_string())
     };
     let of = |ledger: &Ledger| sent(serde_json::to_vec(ledger).unwrap());
-    of(&full()).unwrap();
+    of(&largest_ledger()).unwrap();
     let with = |change: &dyn Fn(&mut Ledger)| {
-        let mut ledger = full();
+        let mut ledger = largest_ledger();
         change(&mut ledger);
         of(&ledger).unwrap_err()
     };
@@ -277,7 +278,7 @@ fn fault_66_a_ledger_is_counted_through_and_no_longer_than_entries_make_it() {
     );
     let ids = with(&|l| l.moves[0].request_ids.push(String::new()));
     assert_eq!(ids, "request ids are 65, more than 64");
-    // What is no ledger either, where it were looked at: it is counted first.
+    // Values are counted before parsing, so JSON that is not a valid ledger hits the limit too.
     for (open, value, close) in
         [("{\"removed\":[\"a\"", ",\"a\"", "]}"), ("[0", ",[]", "]"), ("", "{\"a\":", "")]
     {
@@ -288,7 +289,8 @@ fn fault_66_a_ledger_is_counted_through_and_no_longer_than_entries_make_it() {
             "{refused}"
         );
     }
-    // The store reads as many values as entries have made.
+    // The limit applies only to a leader's snapshot. The store must read back any ledger that log entries have
+    // produced.
     let many: BTreeSet<vipd_model::Name> = (0..70_000).map(|i| format!("{i}").parse().unwrap()).collect();
     let drained = serde_json::to_vec(&Ledger { drained: many, ..Ledger::default() }).unwrap();
     assert!(sent(drained.clone()).is_err());
@@ -297,7 +299,7 @@ fn fault_66_a_ledger_is_counted_through_and_no_longer_than_entries_make_it() {
 }
 
 #[test]
-fn fault_66_the_commands_of_an_append_are_counted_before_they_are_read() {
+fn fault_66_commands_are_counted_before_parsing() {
     let command = format!("[{}]", vec!["\"\""; 4_096].join(","));
     let append = |commands: usize| {
         let entry = |index| proto::Entry {
@@ -311,38 +313,38 @@ fn fault_66_the_commands_of_an_append_are_counted_before_they_are_read() {
         AppendEntriesRequest::from_proto(request).unwrap_err().to_string()
     };
     assert_eq!(append(65), "the commands' values are 266305, more than 262144");
-    assert!(!append(63).starts_with("the commands' values"), "read, and no command");
+    assert!(!append(63).starts_with("the commands' values"), "within the limit, the error comes from parsing");
 }
 
 #[test]
-fn a_membership_has_voters_that_have_nodes_and_is_not_too_large() {
+fn invalid_memberships_are_refused() {
     let of = |configs: Vec<Vec<u64>>, nodes: u64| proto::Membership {
         configs: configs.into_iter().map(|ids| proto::Voters { ids }).collect(),
         nodes: (1..=nodes).map(|id| (id, proto::RaftNode::default())).collect(),
     };
     assert!(Membership::from_proto(of(vec![vec![1, 2]], 3)).is_ok());
-    assert!(refused::<Membership>(of(vec![vec![1, 4]], 3)).contains("0000000000000004 has no node"));
-    assert!(refused::<Membership>(of(vec![vec![1], vec![]], 3)).contains("without voters"));
-    assert!(refused::<Membership>(of(vec![vec![1]; 8], 3)).contains("8, more than 7"));
-    assert!(refused::<Membership>(of(vec![vec![1]], 65)).contains("65, more than 64"));
-    assert!(refused::<Membership>(of(vec![vec![1; 65]], 3)).contains("65, more than 64"));
+    assert!(decode_error::<Membership>(of(vec![vec![1, 4]], 3)).contains("0000000000000004 has no node"));
+    assert!(decode_error::<Membership>(of(vec![vec![1], vec![]], 3)).contains("without voters"));
+    assert!(decode_error::<Membership>(of(vec![vec![1]; 8], 3)).contains("8, more than 7"));
+    assert!(decode_error::<Membership>(of(vec![vec![1]], 65)).contains("65, more than 64"));
+    assert!(decode_error::<Membership>(of(vec![vec![1; 65]], 3)).contains("65, more than 64"));
     let mut long = of(vec![vec![1]], 1);
     long.nodes.get_mut(&1).unwrap().peer = "x".repeat(261);
-    assert!(refused::<Membership>(long).contains("261 bytes"));
-    // With no configuration at all every set would be a quorum.
+    assert!(decode_error::<Membership>(long).contains("261 bytes"));
+    // A membership without any configuration is refused, because every set of members would be a quorum.
     let payload = Some(proto::entry::Payload::Membership(of(vec![], 0)));
     let log_id = Some(proto::LogId::default());
-    assert!(refused::<Entry>(proto::Entry { log_id, payload }).contains("without voters"));
+    assert!(decode_error::<Entry>(proto::Entry { log_id, payload }).contains("without voters"));
 }
 
 #[test]
-fn a_command_too_long_for_the_log_is_refused_before_it_is_proposed() {
-    let fits = note(&"x".repeat(MAX_COMMAND_BYTES - 120));
+fn an_oversized_command_is_refused() {
+    let fits = handover_command(&"x".repeat(MAX_COMMAND_BYTES - 120));
     assert!(command_bytes(&fits).is_ok());
-    let long = note(&"x".repeat(MAX_COMMAND_BYTES));
+    let long = handover_command(&"x".repeat(MAX_COMMAND_BYTES));
     assert!(matches!(command_bytes(&long), Err(CodecError::TooLong { .. })));
     assert!(entry(1, 1, EntryPayload::Normal(long)).to_proto().is_err());
-    // The longest that an owner proposes when a move is over: 64 request ids of 64 bytes.
+    // The longest `Moved` command must fit. It has 64 request ids of 64 bytes each.
     let ids = vec!["r".repeat(64); vipd_engine::ledger::REQUEST_IDS_KEPT];
     let phases = vipd_engine::ledger::Phases { detect: Some(u64::MAX), ..Default::default() };
     let epoch = vipd_model::Epoch(MAX_NUMBER);
@@ -350,7 +352,7 @@ fn a_command_too_long_for_the_log_is_refused_before_it_is_proposed() {
     assert!(command_bytes(&moved).is_ok());
 }
 
-/// xorshift64: the same numbers in each run.
+/// An xorshift64 generator, which yields the same numbers in each run.
 struct Random(u64);
 
 impl Random {
@@ -366,8 +368,9 @@ impl Random {
     }
 }
 
-/// Random bytes, and `good` with some bytes changed, cut or doubled. How many passed both decoders.
-fn abused<T>(random: &mut Random, good: &T) -> usize
+/// Decodes random bytes, and copies of `good` with bytes changed, cut off or repeated. Returns how many inputs both
+/// prost and the codec accepted.
+fn count_accepted_mutations<T>(random: &mut Random, good: &T) -> usize
 where
     T: Wire,
     T::Message: Message + Default,
@@ -392,7 +395,7 @@ where
             }
         }
         if let Ok(message) = T::Message::decode(bytes.as_slice()) {
-            // What passes can be told on: what a member took, it must be able to send.
+            // A member must be able to encode every value that it has accepted.
             if let Ok(value) = T::from_proto(message) {
                 assert!(value.to_proto().is_ok());
                 accepted += 1;
@@ -407,20 +410,20 @@ fn fault_68_random_bytes_never_panic() {
     let mut random = Random(0x9e37_79b9_7f4a_7c15);
     let r = &mut random;
     let accepted = [
-        abused(r, &id(5, 6)),
-        abused(r, &Vote::new_committed(9, 4)),
-        abused(r, &membership()),
-        abused(r, &entries()[1]),
-        abused(r, &entries()[2]),
-        abused(r, &append()),
-        abused(r, &AppendAnswer::PartialSuccess(Some(id(1, 2)))),
-        abused(r, &vote_request()),
-        abused(r, &VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true)),
-        abused(r, &push()),
-        abused(r, &SnapshotResponse::<TypeConfig>::new(Vote::new_committed(7, 1))),
-        abused(r, &transfer()),
-        abused(r, &TransferAnswer::Refused("busy".to_owned())),
+        count_accepted_mutations(r, &id(5, 6)),
+        count_accepted_mutations(r, &Vote::new_committed(9, 4)),
+        count_accepted_mutations(r, &membership()),
+        count_accepted_mutations(r, &entries()[1]),
+        count_accepted_mutations(r, &entries()[2]),
+        count_accepted_mutations(r, &append()),
+        count_accepted_mutations(r, &AppendAnswer::PartialSuccess(Some(id(1, 2)))),
+        count_accepted_mutations(r, &vote_request()),
+        count_accepted_mutations(r, &VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true)),
+        count_accepted_mutations(r, &push()),
+        count_accepted_mutations(r, &SnapshotResponse::<TypeConfig>::new(Vote::new_committed(7, 1))),
+        count_accepted_mutations(r, &transfer()),
+        count_accepted_mutations(r, &TransferAnswer::Refused("busy".to_owned())),
     ];
-    // Both ways were taken by each.
+    // Each kind of message had both accepted and refused inputs.
     assert!(accepted.iter().all(|n| (100..20_000).contains(n)), "{accepted:?}");
 }

@@ -1,4 +1,4 @@
-//! Real messages, made from the codec's own examples.
+//! Seeds for the fuzzer: valid messages, built from the codec's samples.
 
 use super::*;
 use crate::codec::samples::{append, commands, id, push, transfer, vote_request};
@@ -43,35 +43,35 @@ fn member() -> proto::Member {
     }
 }
 
-/// Puts the byte in front that selects the message.
-fn chosen(which: u8, message: &impl Message) -> Vec<u8> {
+/// Encodes `message`, prefixed with the byte that selects its kind.
+fn with_selector(which: u8, message: &impl Message) -> Vec<u8> {
     [&[which], message.encode_to_vec().as_slice()].concat()
 }
 
-fn sent<T: Wire>(which: u8, value: &T) -> Vec<u8>
+fn encode_seed<T: Wire>(which: u8, value: &T) -> Vec<u8>
 where
     T::Message: Message,
 {
-    chosen(which, &value.to_proto().expect("an example can be sent"))
+    with_selector(which, &value.to_proto().expect("an example can be sent"))
 }
 
-fn raft() -> Vec<(&'static str, Vec<u8>)> {
+fn raft_seeds() -> Vec<(&'static str, Vec<u8>)> {
     vec![
-        ("append", sent(0, &append())),
-        ("heartbeat", sent(0, &AppendEntriesRequest { entries: vec![], ..append() })),
-        ("append-done", sent(1, &AppendAnswer::Success)),
-        ("append-partial", sent(1, &AppendAnswer::PartialSuccess(Some(id(1, 2))))),
-        ("append-higher-vote", sent(1, &AppendAnswer::HigherVote(Vote::new(9, 2)))),
-        ("vote", sent(2, &vote_request())),
-        ("voted", sent(3, &VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true))),
-        ("snapshot", sent(4, &push())),
-        ("snapshot-done", sent(5, &SnapshotResponse::<TypeConfig>::new(Vote::new_committed(7, 1)))),
-        ("transfer", sent(6, &transfer())),
-        ("transfer-refused", sent(7, &TransferAnswer::Refused("the log is behind".to_owned()))),
+        ("append", encode_seed(0, &append())),
+        ("heartbeat", encode_seed(0, &AppendEntriesRequest { entries: vec![], ..append() })),
+        ("append-done", encode_seed(1, &AppendAnswer::Success)),
+        ("append-partial", encode_seed(1, &AppendAnswer::PartialSuccess(Some(id(1, 2))))),
+        ("append-higher-vote", encode_seed(1, &AppendAnswer::HigherVote(Vote::new(9, 2)))),
+        ("vote", encode_seed(2, &vote_request())),
+        ("voted", encode_seed(3, &VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true))),
+        ("snapshot", encode_seed(4, &push())),
+        ("snapshot-done", encode_seed(5, &SnapshotResponse::<TypeConfig>::new(Vote::new_committed(7, 1)))),
+        ("transfer", encode_seed(6, &transfer())),
+        ("transfer-refused", encode_seed(7, &TransferAnswer::Refused("the log is behind".to_owned()))),
     ]
 }
 
-fn group() -> Vec<(&'static str, Vec<u8>)> {
+fn group_seeds() -> Vec<(&'static str, Vec<u8>)> {
     use proto::forward_request::Verb;
     let (cluster, group) = ("edge".to_owned(), GroupId(7).to_bytes());
     let hello = proto::HelloRequest { cluster: cluster.clone(), member: "az-a".into(), incarnation: 1 };
@@ -116,24 +116,24 @@ fn group() -> Vec<(&'static str, Vec<u8>)> {
         proto::Failure { kind: "refused".into(), cause: "it is paused".into(), next: "vipctl resume".into() };
     let failed = proto::ForwardResponse { answer: Some(proto::forward_response::Answer::Failure(failure)) };
     vec![
-        ("hello", chosen(8, &hello)),
-        ("hello-answer", chosen(9, &answer)),
-        ("form", chosen(10, &form)),
-        ("join", chosen(11, &join)),
-        ("join-refused", chosen(12, &refused)),
-        ("report", chosen(13, &report)),
-        ("report-answer", chosen(16, &told)),
-        ("forward-failed", chosen(17, &failed)),
-        ("forward-status", chosen(14, &forward(Verb::Status(proto::StatusRequest { local: true })))),
-        ("forward-transfer", chosen(14, &forward(Verb::Transfer(transfer)))),
-        ("forward-order", chosen(14, &named)),
-        ("lifeline", chosen(15, &proto::LifelineGreeting { envelope: Some(envelope()), term: 7 })),
+        ("hello", with_selector(8, &hello)),
+        ("hello-answer", with_selector(9, &answer)),
+        ("form", with_selector(10, &form)),
+        ("join", with_selector(11, &join)),
+        ("join-refused", with_selector(12, &refused)),
+        ("report", with_selector(13, &report)),
+        ("report-answer", with_selector(16, &told)),
+        ("forward-failed", with_selector(17, &failed)),
+        ("forward-status", with_selector(14, &forward(Verb::Status(proto::StatusRequest { local: true })))),
+        ("forward-transfer", with_selector(14, &forward(Verb::Transfer(transfer)))),
+        ("forward-order", with_selector(14, &named)),
+        ("lifeline", with_selector(15, &proto::LifelineGreeting { envelope: Some(envelope()), term: 7 })),
     ]
 }
 
-/// The target, the name and the bytes of each seed.
+/// Returns the target, the name and the bytes of each seed.
 pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
-    let mut seeds: Vec<_> = raft().into_iter().chain(group()).map(|(name, b)| ("peer", name, b)).collect();
+    let mut seeds: Vec<_> = raft_seeds().into_iter().chain(group_seeds()).map(|(name, b)| ("peer", name, b)).collect();
     seeds.push(("log", "entries", append().to_proto().expect("an example").encode_to_vec()));
     let every = AppendEntriesRequest { prev_log_id: None, entries: commands(), ..append() };
     seeds.push(("log", "every-command", every.to_proto().expect("an example").encode_to_vec()));
@@ -146,8 +146,8 @@ pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         }
     }
     let full = SnapshotPush { data: serde_json::to_vec(&ledger).expect("a ledger"), ..push() };
-    seeds.push(("snapshot", "sent", sent(0, &full)));
-    seeds.push(("snapshot", "kept", sent(1, &SnapshotPush { vote: None, ..full })));
+    seeds.push(("snapshot", "sent", encode_seed(0, &full)));
+    seeds.push(("snapshot", "kept", encode_seed(1, &SnapshotPush { vote: None, ..full })));
     let founding = br#"{"group":7,"members":{"1":"az-a","3":"az-b"}}"#;
     assert!(serde_json::from_slice::<Founding>(founding).is_ok());
     let founding = [&[2], founding.as_slice()].concat();

@@ -81,7 +81,7 @@ mod tests {
 
     use super::*;
 
-    /// What was sent, write by write.
+    /// A writer that records each write separately.
     #[derive(Default)]
     struct Packets(Vec<Vec<u8>>);
 
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_queued_while_a_flush_waits_goes_with_it() {
+    async fn a_pending_flush_includes_later_writes() {
         let mut corked = Corked::new(Packets::default());
         corked.write_all(b"head").await.unwrap();
         let mut body = Some(b"body");
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_more_is_kept_than_that() {
+    async fn the_buffer_is_bounded() {
         let mut corked = Corked::new(Packets::default());
         for _ in 0..100 {
             corked.write_all(&[7; 16 * 1024]).await.unwrap();

@@ -1,4 +1,4 @@
-//! Against sockets that say nothing, and against servers that let no connection grow old, or hold on to one.
+//! Tests the links against servers that never respond, that limit a connection's age, or that never close a connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,8 +9,9 @@ use tokio::net::TcpListener;
 use super::*;
 use vipd_api::proto::HelloRequest;
 
-/// Accepts and never answers, as the other end of a half-open connection does.
-async fn silent() -> (SocketAddr, Arc<AtomicUsize>) {
+/// Starts a server that accepts connections and never responds, which looks like a half-open connection to the client.
+/// Returns its address and a counter of accepted connections.
+async fn silent_server() -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let accepted = Arc::new(AtomicUsize::new(0));
@@ -38,8 +39,8 @@ async fn hello_within(
 }
 
 #[tokio::test]
-async fn fault_31_a_half_open_connection_is_noticed_and_replaced() {
-    let (address, accepted) = silent().await;
+async fn fault_31_a_half_open_connection_is_replaced() {
+    let (address, accepted) = silent_server().await;
     let (address, links) = (
         address.to_string(),
         Links::new(Arc::new(GrpcDialer::new(Transport::Insecure)), HelloRequest::default(), Renewal::USUAL),
@@ -54,22 +55,21 @@ async fn fault_31_a_half_open_connection_is_noticed_and_replaced() {
     assert!(replaced >= SILENCE_LIMIT, "a slow answer is no dead connection: {replaced:?}");
 }
 
-/// A network on which it takes long to connect: longer than any call has.
+/// A dialer that takes longer to connect than a call may last. It counts its connections.
 #[derive(Clone)]
-struct Far(Arc<AtomicUsize>);
+struct SlowDialer(Arc<AtomicUsize>);
 
-const FAR: Duration = Duration::from_secs(1);
+const CONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// What a call has.
-const CALL: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
-impl Dial for Far {
+impl Dial for SlowDialer {
     fn dial(&self, _: &str, address: &str) -> Result<Carrier, CallError> {
         let (address, count) = (address.to_owned(), Arc::clone(&self.0));
         let connect = tower::service_fn(move |_| {
             let (address, count) = (address.clone(), Arc::clone(&count));
             async move {
-                tokio::time::sleep(FAR).await;
+                tokio::time::sleep(CONNECT_DELAY).await;
                 count.fetch_add(1, Ordering::SeqCst);
                 let stream = tokio::net::TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;
@@ -82,7 +82,7 @@ impl Dial for Far {
     }
 
     fn lifeline(&self, _: &str, _: &str, _: Vec<u8>) -> BoxFuture<'static, Result<Held, CallError>> {
-        unreachable!("none is asked for")
+        unreachable!("the test opens no lifeline")
     }
 }
 
@@ -109,7 +109,7 @@ async fn serve(
 }
 
 #[tokio::test]
-async fn an_old_connection_is_replaced_and_no_call_waits_for_the_new_one() {
+async fn renewing_a_connection_delays_no_call() {
     let (events, _) = tokio::sync::mpsc::channel(1);
     let (starting, _dir) = crate::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
     let server = tonic::transport::Server::builder().max_connection_age(Duration::from_secs(3));
@@ -117,23 +117,24 @@ async fn an_old_connection_is_replaced_and_no_call_waits_for_the_new_one() {
 
     let connected = Arc::new(AtomicUsize::new(0));
     let renewal = Renewal { calls: Duration::from_millis(500), ..Renewal::USUAL };
-    let links = Links::new(Arc::new(Far(Arc::clone(&connected))), greeting(), renewal);
+    let links = Links::new(Arc::new(SlowDialer(Arc::clone(&connected))), greeting(), renewal);
     let until = clock::now() + Duration::from_secs(20);
-    while !matches!(hello_within(&links, &address, CALL).await, Ok(_) | Err(CallError::Status(_))) {
+    while !matches!(hello_within(&links, &address, CALL_TIMEOUT).await, Ok(_) | Err(CallError::Status(_))) {
         assert!(clock::now() < until, "the first connection");
     }
     let mut calls = 0;
     while connected.load(Ordering::SeqCst) < 5 {
         assert!(clock::now() < until, "{} connections", connected.load(Ordering::SeqCst));
-        let answer = hello_within(&links, &address, CALL).await;
+        let answer = hello_within(&links, &address, CALL_TIMEOUT).await;
         assert!(matches!(answer, Ok(_) | Err(CallError::Status(_))), "call {calls}: {answer:?}");
         calls += 1;
     }
 }
 
-/// A member behind one who holds on to the first connection, whatever its age, and lets no other in: where, the sender
-/// that goes when the first has ended, and what is to be kept until then.
-async fn holds_on_to_the_first() -> (String, tokio::sync::oneshot::Receiver<()>, impl Sized) {
+/// Starts a member behind a proxy that keeps its first connection open indefinitely and drops all later ones. Returns
+/// the proxy's address, a receiver that resolves when the first connection closes, and a guard that keeps the member
+/// alive.
+async fn single_connection_proxy() -> (String, tokio::sync::oneshot::Receiver<()>, impl Sized) {
     let (events, _) = tokio::sync::mpsc::channel(1);
     let member = crate::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
     let server = serve(&member.0, tonic::transport::Server::builder()).await;
@@ -154,35 +155,35 @@ async fn holds_on_to_the_first() -> (String, tokio::sync::oneshot::Receiver<()>,
     (address.to_string(), end, member)
 }
 
-const BOUND: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// None of these is reached within a test.
+/// A duration that no test reaches.
 const NEVER: Duration = Duration::from_secs(3600);
 
 #[tokio::test]
-async fn an_old_connection_is_let_go_although_no_new_one_can_be_opened() {
-    let (address, end, _member) = holds_on_to_the_first().await;
+async fn an_old_connection_closes_without_a_replacement() {
+    let (address, end, _member) = single_connection_proxy().await;
     let renewal =
         Renewal { calls: Duration::from_millis(200), ends: Duration::from_millis(600), ..Renewal::USUAL };
     let dial = Arc::new(GrpcDialer::closing(Transport::Insecure, NEVER));
     let links = Links::new(dial, greeting(), renewal);
-    let call = || links.call("az-b", &address, BOUND, |mut c| async move { c.hello(greeting()).await });
+    let call = || links.call("az-b", &address, TEST_TIMEOUT, |mut c| async move { c.hello(greeting()).await });
     let began = clock::now();
     call().await.expect("the first connection");
     while call().await.is_ok() {
-        assert!(clock::now().since(began) < BOUND, "it is used as before");
+        assert!(clock::now().since(began) < TEST_TIMEOUT, "the old connection is still in use");
     }
     let held = clock::now().since(began);
-    assert!(held >= renewal.ends, "until then it is used, although it could not be renewed: {held:?}");
-    let _ = tokio::time::timeout(BOUND, end).await.expect("and this end closes it");
+    assert!(held >= renewal.ends, "the connection was dropped before its maximum age: {held:?}");
+    let _ = tokio::time::timeout(TEST_TIMEOUT, end).await.expect("the client closes the connection");
 }
 
 #[tokio::test]
-async fn a_connection_on_which_nothing_is_asked_any_more_is_closed_at_its_age() {
-    let (address, end, _member) = holds_on_to_the_first().await;
+async fn an_idle_connection_closes_at_maximum_age() {
+    let (address, end, _member) = single_connection_proxy().await;
     let dial = GrpcDialer::closing(Transport::Insecure, Duration::from_millis(500));
     let mut client = Client::new(dial.dial("az-b", &address).unwrap());
     client.hello(greeting()).await.expect("the first connection");
-    let _ = tokio::time::timeout(BOUND, end).await.expect("this end closes it");
-    assert!(client.hello(greeting()).await.is_err(), "no other was to be had");
+    let _ = tokio::time::timeout(TEST_TIMEOUT, end).await.expect("the client closes the connection");
+    assert!(client.hello(greeting()).await.is_err(), "the proxy allows no second connection");
 }

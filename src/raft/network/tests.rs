@@ -1,4 +1,4 @@
-//! Against a member whose answers the test holds back.
+//! Tests a leader's requests to a fake member, whose responses the test delays or drops.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ use super::*;
 use vipd_engine::ledger::Command;
 use vipd_model::Time;
 
-/// Where the answer to a request goes; dropped, the request was lost.
-type Held = oneshot::Sender<http::Response<tonic::body::Body>>;
+/// Sends the response to one request. Dropping it simulates a lost request.
+type Responder = oneshot::Sender<http::Response<tonic::body::Body>>;
 
-/// A network in which nothing arrives before the test says so.
-struct HeldBack(mpsc::UnboundedSender<Held>);
+/// A network that hands each request to the test, which decides when to respond.
+struct ManualNetwork(mpsc::UnboundedSender<Responder>);
 
-impl Dial for HeldBack {
+impl Dial for ManualNetwork {
     fn dial(&self, _: &str, _: &str) -> Result<Carrier, CallError> {
         let requests = self.0.clone();
         Ok(BoxCloneSyncService::new(tower::service_fn(move |_| {
@@ -47,7 +47,7 @@ impl Dial for HeldBack {
     }
 }
 
-/// As gRPC frames an answer: a flag, a length, the message.
+/// Wraps `answer` in a gRPC frame: a compression flag, the length and the message.
 fn framed(answer: impl prost::Message) -> http::Response<tonic::body::Body> {
     let mut frame = BytesMut::new();
     frame.put_u8(0);
@@ -60,7 +60,7 @@ fn framed(answer: impl prost::Message) -> http::Response<tonic::body::Body> {
 
 struct Leader {
     shared: Arc<Shared>,
-    requests: mpsc::UnboundedReceiver<Held>,
+    requests: mpsc::UnboundedReceiver<Responder>,
     events: mpsc::Receiver<Event>,
     _dir: tempfile::TempDir,
 }
@@ -68,16 +68,16 @@ struct Leader {
 const VOTER: Incarnation = Incarnation(7);
 const GRANTED_MS: u64 = 300;
 
-/// Long enough for a test on a busy host to respond in time.
+/// This limit is long enough for a test on a busy host to respond in time.
 const ROUND_TRIP_LIMIT: Duration = Duration::from_secs(2);
 
-/// A timeout of openraft that expires before any response.
+/// An openraft timeout that expires before any response arrives.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(1);
 
 fn leader() -> Leader {
     let (requests_tx, requests) = mpsc::unbounded_channel();
     let (events_tx, events) = mpsc::channel(16);
-    let (mut starting, dir) = starting(Arc::new(HeldBack(requests_tx)), events_tx);
+    let (mut starting, dir) = starting(Arc::new(ManualNetwork(requests_tx)), events_tx);
     Arc::get_mut(&mut starting.shared).unwrap().round_trip_limit = ROUND_TRIP_LIMIT;
     Leader { shared: starting.shared, requests, events, _dir: dir }
 }
@@ -88,13 +88,14 @@ impl Leader {
         Network { shared: Arc::clone(&self.shared), to: VOTER, node }
     }
 
-    /// Sends an append, as one of openraft's tasks does; each has a network of its own.
-    fn sends(&self, entries: Vec<Entry>) -> tokio::task::JoinHandle<bool> {
-        self.sends_within(Duration::from_secs(10), entries)
+    /// Sends an append from a new task with its own `Network`, as openraft does. The task returns true if it got a
+    /// valid response.
+    fn send_append(&self, entries: Vec<Entry>) -> tokio::task::JoinHandle<bool> {
+        self.send_append_within(Duration::from_secs(10), entries)
     }
 
-    /// The same, with the `timeout` that openraft suggests.
-    fn sends_within(&self, timeout: Duration, entries: Vec<Entry>) -> tokio::task::JoinHandle<bool> {
+    /// Works like `send_append`, but passes `timeout` as openraft's suggested timeout.
+    fn send_append_within(&self, timeout: Duration, entries: Vec<Entry>) -> tokio::task::JoinHandle<bool> {
         let mut network = self.network();
         let rpc = AppendEntriesRequest {
             vote: Vote::new_committed(3, 1),
@@ -106,12 +107,12 @@ impl Leader {
     }
 
     /// Waits for the next request, which may be a repeat.
-    async fn next_request(&mut self) -> Held {
+    async fn next_request(&mut self) -> Responder {
         let request = tokio::time::timeout(ROUND_TRIP_LIMIT * 5, self.requests.recv()).await;
         request.expect("a request").unwrap()
     }
 
-    /// The moment from which the only promise counts.
+    /// Asserts that there is exactly one acknowledgement, and returns the time from which its promise counts.
     fn promise_start(&mut self) -> Time {
         let Ok(Event::Acknowledged { sent, .. }) = self.events.try_recv() else {
             panic!("no acknowledgement");
@@ -126,22 +127,23 @@ fn accepted() -> proto::AppendResponse {
     proto::AppendResponse { result, granted_ms: GRANTED_MS, ..Default::default() }
 }
 
-/// Both appends end at the same entry, but the response says nothing about the newer one.
+/// An old append is acknowledged while a newer, empty one is lost. Both end at the same entry, but the promise must
+/// count from the old one.
 #[tokio::test]
-async fn hole_4_an_old_append_is_acknowledged_while_a_newer_empty_one_is_lost() {
+async fn hole_4_a_lost_append_promises_nothing() {
     let mut leader = leader();
     let entry = Entry {
         log_id: LogId::new_term_index(3, 1),
         payload: openraft::EntryPayload::Normal(Command::Resume),
     };
-    let old = leader.sends(vec![entry]);
+    let old = leader.send_append(vec![entry]);
     let old_answer = leader.requests.recv().await.unwrap();
     let between = clock::now();
     while clock::now() <= between {}
-    let newer = leader.sends(Vec::new());
+    let newer = leader.send_append(Vec::new());
     drop(leader.requests.recv().await.unwrap());
-    assert!(!newer.await.unwrap(), "it is lost");
-    assert!(leader.events.try_recv().is_err(), "what is lost promises nothing");
+    assert!(!newer.await.unwrap(), "the newer append is lost");
+    assert!(leader.events.try_recv().is_err(), "a lost append promises nothing");
 
     old_answer.send(framed(accepted())).unwrap();
     assert!(old.await.unwrap());
@@ -149,14 +151,14 @@ async fn hole_4_an_old_append_is_acknowledged_while_a_newer_empty_one_is_lost() 
         panic!("no acknowledgement");
     };
     assert_eq!((from, term, granted), (VOTER, Term(3), Duration::from_millis(GRANTED_MS)));
-    assert!(sent <= between, "it counts from {sent:?}, after {between:?}");
+    assert!(sent <= between, "the promise counts from {sent:?}, after {between:?}");
     assert!(leader.events.try_recv().is_err(), "one answer, one promise");
 }
 
 #[tokio::test]
 async fn hole_4_a_slow_response_counts_from_its_own_request() {
     let mut leader = leader();
-    let heartbeat = leader.sends_within(SHORT_TIMEOUT, Vec::new());
+    let heartbeat = leader.send_append_within(SHORT_TIMEOUT, Vec::new());
     let first = leader.next_request().await;
     let between = clock::now();
     let _repeat = leader.next_request().await;
@@ -168,7 +170,7 @@ async fn hole_4_a_slow_response_counts_from_its_own_request() {
 #[tokio::test]
 async fn a_repeat_replaces_a_lost_append() {
     let mut leader = leader();
-    let heartbeat = leader.sends_within(SHORT_TIMEOUT, Vec::new());
+    let heartbeat = leader.send_append_within(SHORT_TIMEOUT, Vec::new());
     let _lost = leader.next_request().await;
     let between = clock::now();
     leader.next_request().await.send(framed(accepted())).unwrap();
@@ -179,13 +181,13 @@ async fn a_repeat_replaces_a_lost_append() {
 #[tokio::test]
 async fn a_silent_member_gets_few_repeats() {
     let mut leader = leader();
-    assert!(!leader.sends_within(SHORT_TIMEOUT, Vec::new()).await.unwrap());
+    assert!(!leader.send_append_within(SHORT_TIMEOUT, Vec::new()).await.unwrap());
     assert!(leader.requests.len() <= 1 + APPEND_REPEATS_MAX as usize, "{}", leader.requests.len());
     assert!(leader.events.try_recv().is_err());
 }
 
 #[tokio::test]
-async fn a_leader_whose_transfer_is_late_does_not_campaign() {
+async fn a_late_transfer_starts_no_campaign() {
     use vipd_engine::decide::{RaftView, Role};
     let mut leader = leader();
     leader
@@ -223,7 +225,6 @@ async fn a_pre_vote_outlasts_the_shortest_election_timeout() {
     assert!(response.unwrap().vote_granted);
 }
 
-/// Nobody is bound by an append that it refused.
 #[tokio::test]
 async fn hole_4_a_refused_append_promises_nothing() {
     let mut leader = leader();
@@ -233,21 +234,22 @@ async fn hole_4_a_refused_append_promises_nothing() {
         proto::append_response::Result::HigherVote(higher),
     ];
     for refusal in refusals {
-        let append = leader.sends(Vec::new());
+        let append = leader.send_append(Vec::new());
         let answer =
             proto::AppendResponse { result: Some(refusal), granted_ms: GRANTED_MS, ..Default::default() };
         leader.requests.recv().await.unwrap().send(framed(answer)).unwrap();
-        assert!(append.await.unwrap(), "an answer all the same");
+        assert!(append.await.unwrap(), "a refusal is still a response");
         assert!(leader.events.try_recv().is_err());
     }
 }
 
-/// An answer of one member's raises the term of the leader, and that of the next one further.
+/// A response can raise the leader's term. Without a limit, forged responses could raise it until no election is
+/// possible.
 #[tokio::test]
-async fn fault_65_no_answer_brings_a_leader_to_a_term_beyond_reach() {
+async fn fault_65_responses_with_distant_terms_are_refused() {
     let mut leader = leader();
     for (term, believed) in [(3 + TERMS_AHEAD_MAX, true), (4 + TERMS_AHEAD_MAX, false), (1 << 48, false)] {
-        let append = leader.sends(Vec::new());
+        let append = leader.send_append(Vec::new());
         let higher = proto::RaftVote { term, voted_for: 8, committed: false };
         let result = Some(proto::append_response::Result::HigherVote(higher));
         let answer = proto::AppendResponse { result, ..Default::default() };

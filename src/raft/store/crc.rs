@@ -25,8 +25,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_check_value_of_crc32() {
-        // The catalogue's check value: https://reveng.sourceforge.io/crc-catalogue/17plus.htm
+    fn crc32_matches_the_check_value() {
+        // The check value comes from https://reveng.sourceforge.io/crc-catalogue/17plus.htm
         assert_eq!(crc32(0, b"123456789"), 0xcbf4_3926);
         assert_eq!(crc32(crc32(0, b"1234"), b"56789"), 0xcbf4_3926);
     }

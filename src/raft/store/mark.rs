@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_later_slot_counts_and_a_torn_one_does_not() {
+    fn the_latest_intact_slot_counts() {
         let dir = tempfile::tempdir().unwrap();
         let (mut mark, found) = Mark::open(dir.path()).unwrap();
         assert_eq!(found, Found::Nothing);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_20_a_newer_format_is_seen_whatever_follows_it() {
+    fn fault_20_a_newer_format_is_always_recognized() {
         let dir = tempfile::tempdir().unwrap();
         let mut slot = MAGIC.to_vec();
         slot.extend_from_slice(&9_u32.to_le_bytes());

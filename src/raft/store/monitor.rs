@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_slow_only_after_three_slow_syncs_in_a_row() {
+    fn three_slow_syncs_make_a_disk_slow() {
         assert_eq!(after_syncs(&[900]), None);
         assert_eq!(after_syncs(&[900, 900, 1, 900, 900]), None);
         assert_eq!(after_syncs(&[1, 900, 120, 900]), Some(DiskProblem::Slow(Duration::from_millis(120))));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_wait_of_a_save_counts_for_its_timeout() {
+    fn only_pending_saves_time_out() {
         let mut monitor = Monitor::default();
         (0..100).for_each(|_| monitor.on_still_pending(false));
         assert_eq!(monitor.disk.problem(), Some(DiskProblem::Stalled(Duration::from_secs(100))));

@@ -1,4 +1,4 @@
-//! Named by FAULTS.md where a fault is meant.
+//! Tests the store. The prefix `fault_NN_` refers to a fault in FAULTS.md.
 
 mod damage;
 mod disk;
@@ -21,23 +21,24 @@ use crate::types::{Entry, LogId, Membership, Node, SnapshotMeta, TypeConfig, Vot
 use vipd_engine::ledger::Command;
 use vipd_model::{GroupId, Incarnation, Term, WallMs};
 
-/// For everything that ought to take milliseconds.
-const BOUND: Duration = Duration::from_secs(10);
+/// The timeout for operations that should take milliseconds.
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn name(text: &str) -> Name {
     text.parse().unwrap()
 }
 
-/// For tests in which nothing may fail to be saved.
-fn calm() -> OnFatal {
+/// Returns a handler for tests in which every save must succeed.
+fn panic_on_fatal() -> OnFatal {
     Arc::new(|cause| panic!("fatal: {cause}"))
 }
 
 fn open(dir: &Path) -> Result<Store, StoreError> {
-    let until = Instant::now() + BOUND;
+    let until = Instant::now() + TEST_TIMEOUT;
     loop {
-        match Store::open(dir, &name("edge"), &name("az-a"), calm()) {
-            // A child that another test starts shares this process's files until it is another program: the lock, too.
+        match Store::open(dir, &name("edge"), &name("az-a"), panic_on_fatal()) {
+            // Retry, because a child process of another test holds this process's files, including the lock, between
+            // fork and exec.
             Err(StoreError::Held { .. }) if Instant::now() < until => std::thread::yield_now(),
             opened => return opened,
         }
@@ -52,6 +53,7 @@ fn id(term: u64, index: u64) -> LogId {
     LogId::new_term_index(term, index)
 }
 
+/// Returns a log entry that carries `text`. It is a handover whose timestamp is the entry's index.
 fn note(term: u64, index: u64, text: &str) -> Entry {
     let name = |text: &str| text.parse().expect("a name");
     let payload = EntryPayload::Normal(Command::Handover {
@@ -65,8 +67,8 @@ fn note(term: u64, index: u64, text: &str) -> Entry {
     Entry { log_id: id(term, index), payload }
 }
 
-/// The index of the newest note that the ledger shows.
-fn newest(applied: &Applied) -> Option<u64> {
+/// Returns the index of the newest `note` that the ledger has applied.
+fn newest_note(applied: &Applied) -> Option<u64> {
     applied.ledger.handover.as_ref().map(|h| h.at.0)
 }
 
@@ -77,15 +79,15 @@ fn membership(term: u64, index: u64) -> Entry {
     Entry { log_id: id(term, index), payload: EntryPayload::Membership(membership) }
 }
 
-/// Hands the entries over; the answer comes when they are saved, or not.
-async fn hand_over(store: &mut Store, entries: Vec<Entry>) -> oneshot::Receiver<Result<(), std::io::Error>> {
+/// Starts an append without waiting for the disk. The receiver gets the result of the save.
+async fn start_append(store: &mut Store, entries: Vec<Entry>) -> oneshot::Receiver<Result<(), std::io::Error>> {
     let (tx, rx) = TypeConfig::oneshot();
     store.append(entries, IOFlushed::signal(tx)).await.unwrap();
     rx
 }
 
 async fn append(store: &mut Store, entries: Vec<Entry>) {
-    hand_over(store, entries).await.await.unwrap().unwrap();
+    start_append(store, entries).await.await.unwrap().unwrap();
 }
 
 async fn log(store: &mut Store) -> Vec<Entry> {
@@ -118,7 +120,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn what_was_saved_is_there_after_reopening() {
+async fn saved_data_survives_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
     let mut store = open(&path).unwrap();
@@ -169,8 +171,9 @@ async fn what_was_saved_is_there_after_reopening() {
     assert!(matches!(store.set_group(GroupId(8)).await, Err(StoreError::OtherGroup { .. })));
 }
 
+/// Applying a removal takes a snapshot, so the removal is known immediately after a restart.
 #[tokio::test]
-async fn who_was_removed_is_known_after_reopening_however_little_was_saved_since() {
+async fn removed_members_are_remembered_after_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path()).unwrap();
     let nodes = std::collections::BTreeMap::from([(1, Node { name: "az-a".into(), ..Node::default() })]);
@@ -198,8 +201,8 @@ async fn each_batch_is_published_once_and_whole() {
     apply(&mut machine, (0..5).map(|i| note(2, i, "n")).collect()).await;
     assert!(applied.has_changed().unwrap());
     let now = applied.borrow_and_update().clone();
-    assert_eq!((now.index, now.term, newest(&now)), (4, 2, Some(4)));
-    assert_eq!(newest(&before), None);
+    assert_eq!((now.index, now.term, newest_note(&now)), (4, 2, Some(4)));
+    assert_eq!(newest_note(&before), None);
 }
 
 #[tokio::test]
@@ -227,9 +230,9 @@ async fn a_long_range_is_read_in_parts() {
     assert_eq!(reader.try_get_log_entries(5..40).await.unwrap().len(), 35);
 }
 
-/// `cells.rs`: a blob file would not be synced.
+/// sled would not sync a blob file; see `cells.rs`.
 #[tokio::test]
-async fn sled_never_makes_a_blob_file_and_stays_small() {
+async fn sled_stays_small_without_blob_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path()).unwrap();
     let mut machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();
@@ -250,14 +253,14 @@ async fn sled_never_makes_a_blob_file_and_stays_small() {
         assert_eq!(blobs, 0, "round {round}");
     }
     let bytes = std::fs::metadata(dir::db_file(dir.path())).unwrap().len();
-    // The snapshot, at the end, is about 1 MB of JSON; each was written anew.
+    // The database stays small, although each round has rewritten the snapshot.
     assert!(bytes < 32 << 20, "{bytes}");
     drop((store, machine));
     assert_eq!(log(&mut open(dir.path()).unwrap()).await.len(), 19);
 }
 
 #[tokio::test]
-async fn abandoned_data_is_set_aside_and_a_new_incarnation_begins() {
+async fn abandoning_data_starts_a_new_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..2 {
         let store = open(dir.path()).unwrap();
@@ -273,13 +276,14 @@ async fn abandoned_data_is_set_aside_and_a_new_incarnation_begins() {
         assert!(dir.path().join("set-aside/db").is_dir() && dir.path().join("set-aside/mark").is_file());
         let new = store.incarnation();
         drop(store);
-        assert_eq!(open(dir.path()).unwrap().incarnation(), new, "it is abandoned once");
+        assert_eq!(open(dir.path()).unwrap().incarnation(), new, "the data is abandoned only once");
     }
 }
 
-/// What others remember of a directory must be there after a loss of power: the number counts saved changes alone.
+/// Other members remember this number to detect an older copy of the directory. It counts only saved changes, so that a
+/// power loss cannot lower it.
 #[tokio::test]
-async fn the_number_of_saved_changes_survives_a_restart_and_falls_with_an_older_copy() {
+async fn saved_changes_reveal_an_older_copy() {
     let dir = tempfile::tempdir().unwrap();
     let (now, backup) = (dir.path().join("now"), dir.path().join("backup"));
     let store = open(&now).unwrap();

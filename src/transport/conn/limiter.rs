@@ -146,46 +146,46 @@ mod tests {
     }
 
     #[test]
-    fn one_address_takes_its_own_places_and_no_more() {
+    fn each_address_has_its_own_limit() {
         let limiter = limiter();
         let held: Vec<_> = (0..10).filter_map(|_| limiter.admit(address(9))).collect();
         assert_eq!(held.len(), LIMITS.per_other_address);
-        assert!(limiter.admit(address(8)).is_some(), "another's place is its own");
-        // The same address in another notation.
+        assert!(limiter.admit(address(8)).is_some(), "another address has its own slots");
+        // An IPv4-mapped address counts as the same address.
         assert!(limiter.admit("::ffff:10.0.0.9".parse().unwrap()).is_none());
         drop(held);
-        assert!(limiter.admit(address(9)).is_some(), "and is free again");
+        assert!(limiter.admit(address(9)).is_some(), "the slots are free again");
     }
 
     #[test]
-    fn who_may_only_look_leaves_room_for_who_may_change_something() {
+    fn viewers_leave_room_for_operators() {
         let limits = ConnectionLimits { others_total: 8, per_other_address: 4, ..LIMITS };
         let limiter = ConnectionLimiter::new(limits);
         let looks = |last| limiter.admit(address(last)).filter(ConnectionSlot::leaves_room);
         let of_one: Vec<_> = (0..10).filter_map(|_| looks(9)).collect();
-        assert_eq!(of_one.len(), 2, "of one address");
+        assert_eq!(of_one.len(), 2, "viewers from one address");
         let of_all: Vec<_> = (10..100).filter_map(looks).collect();
-        assert_eq!(of_one.len() + of_all.len(), 4, "of all");
+        assert_eq!(of_one.len() + of_all.len(), 4, "viewers from all addresses");
         let changes: Vec<_> = (0..10).filter_map(|_| limiter.admit(address(9))).collect();
-        assert_eq!(changes.len(), 2, "what was kept");
+        assert_eq!(changes.len(), 2, "the slots reserved for operators");
     }
 
     #[test]
-    fn strangers_take_no_members_place() {
+    fn strangers_cannot_use_member_slots() {
         let limiter = limiter();
         let strangers: Vec<_> = (3..250).filter_map(|last| limiter.admit(address(last))).collect();
         assert_eq!(strangers.len(), LIMITS.others_total);
         let members: Vec<_> = (0..10).filter_map(|_| limiter.admit(address(1))).collect();
         assert_eq!(members.len(), LIMITS.per_member_address);
         let others: Vec<_> = (0..10).filter_map(|_| limiter.admit(address(2))).collect();
-        assert_eq!(others.len(), LIMITS.per_member_address, "nor one member another's");
+        assert_eq!(others.len(), LIMITS.per_member_address, "each member has its own slots");
         assert_eq!(limiter.taken(), LIMITS.others_total + 2 * LIMITS.per_member_address);
     }
 
     #[test]
-    fn an_address_that_becomes_a_members_leaves_the_count_right() {
+    fn counts_survive_membership_changes() {
         let limiter = limiter();
-        let before = limiter.admit(address(7)).expect("a place");
+        let before = limiter.admit(address(7)).expect("a slot");
         limiter.set_member_addresses([address(7)]);
         drop(before);
         limiter.set_member_addresses([]);

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_ends_for_whoever_waits_to_write_and_for_whoever_waits_to_read() {
+    async fn pending_reads_and_writes_time_out() {
         let (mine, _theirs) = tokio::io::duplex(8);
         let mut aged = MaxAge::new(mine, Duration::from_millis(50));
         let written = tokio::time::timeout(Duration::from_secs(10), aged.write_all(&[0; 9])).await.unwrap();

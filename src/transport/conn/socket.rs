@@ -208,11 +208,11 @@ mod tests {
 
     use super::*;
 
-    /// The limit for anything that happens at once on an idle machine.
-    const BOUND: Duration = Duration::from_secs(10);
+    /// The timeout for operations that are immediate on an idle machine.
+    const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
     #[tokio::test]
-    async fn a_socket_that_another_vipd_uses_is_not_taken_over() {
+    async fn a_live_socket_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("admin.sock");
         let authenticator = SocketAuthenticator::new(None).unwrap();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn fault_66_a_user_database_that_hangs_holds_a_few_threads_and_no_more() {
+    async fn fault_66_hung_user_lookups_are_bounded() {
         let lookups = Arc::new(Semaphore::new(LOOKUPS_MAX));
         let soon = Duration::from_millis(20);
         let (begun, all) = mpsc::channel();
@@ -236,18 +236,18 @@ mod tests {
             let begun = begun.clone();
             hung.push(answer);
             let hangs = move || begun.send(()).is_ok() && never.recv().is_err();
-            assert!(!is_confirmed(&lookups, soon, hangs).await, "no answer is no");
+            assert!(!is_confirmed(&lookups, soon, hangs).await, "a timeout counts as a refusal");
         }
-        // The first ones get their places at once. They begin when the machine has time for their threads.
+        // The first `LOOKUPS_MAX` lookups get a permit at once, but their threads may start late on a busy machine.
         for begun in 0..LOOKUPS_MAX {
-            assert!(all.recv_timeout(BOUND).is_ok(), "only {begun} have begun");
+            assert!(all.recv_timeout(TEST_TIMEOUT).is_ok(), "only {begun} have begun");
         }
         // The user database answers again.
         hung.clear();
-        assert!(is_confirmed(&lookups, BOUND, || true).await);
-        assert!(!is_confirmed(&lookups, BOUND, || false).await);
-        // Each lookup above holds a clone of `begun`. The channel closes when the last one ends, and the count with it.
+        assert!(is_confirmed(&lookups, TEST_TIMEOUT, || true).await);
+        assert!(!is_confirmed(&lookups, TEST_TIMEOUT, || false).await);
+        // Each lookup holds a clone of `begun`, so the channel closes and the count finishes when the last lookup ends.
         drop(begun);
-        assert_eq!(std::iter::from_fn(|| all.recv_timeout(BOUND).ok()).count(), 0, "one more has begun");
+        assert_eq!(std::iter::from_fn(|| all.recv_timeout(TEST_TIMEOUT).ok()).count(), 0, "one more has begun");
     }
 }

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn fault_66_details_as_long_as_headers_are_left_out() {
+    async fn fault_66_oversized_details_are_dropped() {
         let most = HEADERS_MAX_BYTES as usize;
         for (bytes, stays) in [(most, true), (most + 1, false), (9 * 1024, false)] {
             let trailers = Frame::<bytes::Bytes>::trailers(with_details(bytes));
@@ -105,7 +105,7 @@ mod tests {
             let trailers = short.body_mut().frame().await.unwrap().unwrap().into_trailers().unwrap();
             for headers in [short.headers(), &trailers] {
                 assert_eq!(headers.contains_key(DETAILS), stays, "{bytes} bytes");
-                assert_eq!(headers["grpc-status"], "3", "what it means stays");
+                assert_eq!(headers["grpc-status"], "3", "the status code is kept");
             }
         }
     }

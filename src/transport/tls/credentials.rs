@@ -298,8 +298,8 @@ impl Transport {
 mod tests {
     use super::*;
 
-    /// A port that drops new connections: its queue is full, and nobody accepts.
-    async fn silent() -> (tokio::net::TcpListener, Vec<TcpStream>) {
+    /// Returns a listener that drops new connections, and the connections that fill its accept queue.
+    async fn silent_listener() -> (tokio::net::TcpListener, Vec<TcpStream>) {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(1).unwrap();
@@ -312,8 +312,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_address_does_not_hide_the_next_one_of_the_same_name() {
-        let (silent, _waiting) = silent().await;
+    async fn a_silent_address_is_skipped() {
+        let (silent, _waiting) = silent_listener().await;
         let open = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = [silent.local_addr().unwrap(), open.local_addr().unwrap()];
         let within =
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_an_answer_the_error_is_an_attempts_own() {
+    async fn a_failed_connect_returns_the_attempts_error() {
         let free = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let refused = first_to_connect([free].into_iter()).await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);

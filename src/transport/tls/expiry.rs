@@ -182,24 +182,24 @@ mod tests {
         Time::from_millis(u64::try_from(hour * HOUR * 1000).expect("not before the start"))
     }
 
-    /// A certificate that is valid for `whole` seconds, of which `left` remain, and the present time.
-    fn valid(whole: i64, left: i64) -> (Lifetime, WallMs) {
+    /// Returns a lifetime of `whole` seconds, and the time at which `left` seconds of it remain.
+    fn lifetime_and_now(whole: i64, left: i64) -> (Lifetime, WallMs) {
         let begin = 1_000_000_000;
         let wall = |s: i64| WallMs(u64::try_from(s).expect("after 1970") * MS);
         (Lifetime { from: wall(begin), until: wall(begin + whole) }, wall(begin + whole - left))
     }
 
-    fn of(left: i64, list_overdue: bool) -> Vec<Worry> {
-        let (lifetime, now) = valid(90 * DAY, left);
+    fn worries_with(left: i64, list_overdue: bool) -> Vec<Worry> {
+        let (lifetime, now) = lifetime_and_now(90 * DAY, left);
         worries(lifetime, now, list_overdue)
     }
 
-    /// Goes hour by hour from `left` days before the end to two days after it. Returns the hours at which each warning
-    /// was logged.
-    fn told(left: i64) -> BTreeMap<Worry, Vec<i64>> {
+    /// Steps hour by hour from `left` days before the expiry to two days after it. Returns the hours at which each
+    /// warning was logged.
+    fn warning_hours(left: i64) -> BTreeMap<Worry, Vec<i64>> {
         let (mut told, mut all) = (Told::default(), BTreeMap::<Worry, Vec<i64>>::new());
         for hour in 0..(left + 2) * 24 {
-            for worry in told.due(of(left * DAY - hour * HOUR, false), at(hour)) {
+            for worry in told.due(worries_with(left * DAY - hour * HOUR, false), at(hour)) {
                 all.entry(worry).or_default().push(hour);
             }
         }
@@ -207,8 +207,8 @@ mod tests {
     }
 
     #[test]
-    fn fault_63_each_time_is_told_when_it_begins_and_daily_from_then_on() {
-        let all = told(40);
+    fn fault_63_each_warning_repeats_daily() {
+        let all = warning_hours(40);
         let begin = |days: i64| (40 - days) * 24 + 1;
         let daily = |from: i64, times: i64| (0..times).map(|day| from + day * 24).collect::<Vec<_>>();
         let expected = [
@@ -221,13 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn a_short_certificate_is_warned_of_by_the_share_that_is_left() {
+    fn thresholds_scale_for_short_certificates() {
         let warned = |whole: i64, left: i64| {
-            let (lifetime, now) = valid(whole, left);
+            let (lifetime, now) = lifetime_and_now(whole, left);
             lifetime.warning(now)
         };
         for (whole, left, days) in [
-            // A certificate of one day: new, at the usual time of renewal, after a missed renewal, and about to expire.
+            // A one-day certificate is checked when new, at the usual renewal time, after a missed renewal, and around
+            // its expiry.
             (DAY, DAY, None),
             (DAY, 8 * HOUR, None),
             (DAY, 8 * HOUR - 1, Some(30)),
@@ -236,7 +237,7 @@ mod tests {
             (DAY, -1, Some(1)),
             (30 * DAY, 11 * DAY, None),
             (30 * DAY, 9 * DAY, Some(30)),
-            // For a certificate that lives long, only the days count.
+            // For a long-lived certificate, only the remaining days count.
             (90 * DAY, 30 * DAY, None),
             (90 * DAY, 30 * DAY - 1, Some(30)),
             (3650 * DAY, 31 * DAY, None),
@@ -248,9 +249,9 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_named_in_the_unit_that_fits() {
+    fn the_remaining_time_uses_a_fitting_unit() {
         let said = |left: i64| {
-            let (lifetime, now) = valid(90 * DAY, left);
+            let (lifetime, now) = lifetime_and_now(90 * DAY, left);
             lifetime.ending(now)
         };
         assert_eq!(said(25 * DAY - 1), "ends in 24 days");
@@ -260,23 +261,23 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_steps_over_the_line_and_back_tells_each_once_a_day() {
+    fn a_jumping_clock_adds_no_warnings() {
         let (mut told, mut count) = (Told::default(), 0);
         for hour in 0..48 {
             let left = if hour % 2 == 0 { 7 * DAY + 1 } else { 7 * DAY - 1 };
-            count += told.due(of(left, false), at(hour)).len();
+            count += told.due(worries_with(left, false), at(hour)).len();
         }
-        assert_eq!(count, 4, "two lines, two days");
+        assert_eq!(count, 4, "two warnings on each of two days");
     }
 
     #[test]
-    fn a_list_is_told_of_beside_the_certificate() {
+    fn an_overdue_list_warns_separately() {
         let mut told = Told::default();
-        assert_eq!(told.due(of(40 * DAY, true), at(1)), [Worry::ListOverdue]);
-        let both = of(6 * DAY, true);
+        assert_eq!(told.due(worries_with(40 * DAY, true), at(1)), [Worry::ListOverdue]);
+        let both = worries_with(6 * DAY, true);
         assert_eq!(both, [Worry::Ends { days: 7 }, Worry::ListOverdue]);
-        assert_eq!(told.due(both, at(2)), [Worry::Ends { days: 7 }], "the list was told of an hour ago");
-        assert_eq!(of(90 * DAY + 5, false), [Worry::NotYet]);
-        assert_eq!(of(40 * DAY, false), []);
+        assert_eq!(told.due(both, at(2)), [Worry::Ends { days: 7 }], "the list's warning was logged an hour ago");
+        assert_eq!(worries_with(90 * DAY + 5, false), [Worry::NotYet]);
+        assert_eq!(worries_with(40 * DAY, false), []);
     }
 }

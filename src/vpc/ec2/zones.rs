@@ -75,8 +75,9 @@ mod tests {
         RouteTable::builder().route_table_id(id).set_associations(Some(named.chain([main]).collect())).build()
     }
 
+    /// The main table also gets the zones of the subnets that are not associated with any table.
     #[test]
-    fn a_table_has_the_zones_of_its_subnets_and_the_main_table_those_of_the_rest() {
+    fn tables_get_the_zones_of_their_subnets() {
         let subnets = [("s1", "a"), ("s2", "b"), ("s3", "b"), ("s4", "c")].map(|(id, zone)| {
             let subnet = Subnet::builder().subnet_id(id).availability_zone(format!("name-{zone}"));
             subnet.availability_zone_id(format!("id-{zone}")).build()

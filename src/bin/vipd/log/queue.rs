@@ -138,14 +138,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_blocked_log_drops_and_counts_lines_and_keeps_the_last_message() {
+    fn a_blocked_log_drops_and_counts_lines() {
         const LINES: u64 = 4096;
         let (reader, sink) = io::pipe().unwrap();
         let (resumed, on_resumed) = mpsc::channel();
         let mut queue = Queue::start(sink, move |dropped| resumed.send(dropped).unwrap()).unwrap();
         let metrics = Metrics::new().unwrap();
         queue.count_in(metrics.clone());
-        // Nobody reads the pipe yet, and both calls return.
+        // Neither `write_all` nor `write_last` blocks, although the pipe is not being read yet.
         for _ in 0..LINES {
             queue.write_all(format!("{:1023}\n", "line").as_bytes()).unwrap();
         }

@@ -1,4 +1,4 @@
-//! The entry for fuzz targets (`crate::fuzz`): operators' requests, up to the query to the driver.
+//! The entry points for fuzzing operators' requests (`crate::fuzz`). They stop before the query to the driver.
 
 use prost::Message as _;
 
@@ -6,7 +6,7 @@ use super::{Failure, LONGEST_WAIT, member, member_change, ordered, wait, while_p
 use vipd_api::proto;
 use vipd_raft as raft;
 
-/// One request: the first byte chooses the method.
+/// Decodes and converts one request. The first byte selects the method.
 pub fn operator(data: &[u8]) {
     let Some((which, bytes)) = data.split_first() else { return };
     match which % 6 {
@@ -15,7 +15,7 @@ pub fn operator(data: &[u8]) {
         2 => drop(proto::OrderRequest::decode(bytes).map(|r| verb(&raft::Verb::Order(r)))),
         5 => drop(proto::MembersRequest::decode(bytes).map(|r| verb(&raft::Verb::Members(r)))),
         3 => drop(proto::HistoryRequest::decode(bytes).map(|r| usize::try_from(r.limit))),
-        // Another member's failure, on its way to the operator.
+        // Convert a failure that another member has returned for the operator.
         _ => drop(proto::Failure::decode(bytes).map(|f| tonic::Status::from(Failure(f)))),
     }
 }
@@ -33,7 +33,7 @@ pub fn verb(verb: &raft::Verb) {
     }
 }
 
-/// Target, name, bytes.
+/// Returns the target, the name and the bytes of each seed.
 pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let with = |which: u8, bytes: Vec<u8>| [&[which], bytes.as_slice()].concat();
     let transfer =

@@ -1,4 +1,4 @@
-//! Limits for the size of an answer, whatever other members report.
+//! Tests the status and the history, including their size limits, which must hold whatever other members report.
 
 mod causes;
 mod clients;
@@ -43,14 +43,14 @@ route_tables = ["rtb-0a"]
 insecure = true
 "#;
 
-/// Whether another member accepts the report.
-fn is_taken(report: &proto::Member) -> bool {
+/// Returns true if another member would accept the report.
+fn is_accepted(report: &proto::Member) -> bool {
     let (envelope, member) = (Some(proto::Envelope::default()), Some(report.clone()));
     let message = proto::ReportRequest { envelope, member, ..Default::default() }.encode_to_vec();
     matches!(peer(&[&[13], &message[..]].concat()), Some(Said::Report(_)))
 }
 
-/// az-a leads, and may not own.
+/// The state from which az-a builds its status. At first az-a is the leader, but not the owner.
 struct Scene {
     local_host: LocalHost,
     config: Config,
@@ -110,12 +110,12 @@ impl Scene {
             unmanaged,
             blockers: watch::channel(Vec::new()).1,
         };
-        scene.found();
+        scene.form_group();
         scene
     }
 
-    /// The members of the file form the group.
-    fn found(&mut self) {
+    /// Forms a group of the configured members, with az-a as the leader.
+    fn form_group(&mut self) {
         let ids = || (1..).map(Incarnation).zip(&self.config.members);
         let view = RaftView {
             role: Role::Leader,
@@ -129,8 +129,8 @@ impl Scene {
         self.step(Event::Raft(view));
     }
 
-    /// This member gets the VIP.
-    fn own(&mut self) {
+    /// Applies a claim that makes az-a the owner.
+    fn become_owner(&mut self) {
         let claim = Claim {
             member: self.config.member.clone(),
             term: Term(1),
@@ -145,12 +145,12 @@ impl Scene {
         self.step(Event::Applied { ledger, index: 1 });
     }
 
-    /// EC2 answers the next read of the routes.
-    fn read(&mut self, result: Result<ObservedRoutes, CloudError>) {
-        self.read_after(Duration::from_secs(60), result);
+    /// Advances the time until the engine reads the routes, and delivers `result` as EC2's response.
+    fn complete_read(&mut self, result: Result<ObservedRoutes, CloudError>) {
+        self.complete_read_after(Duration::from_secs(60), result);
     }
 
-    fn read_after(&mut self, wait: Duration, result: Result<ObservedRoutes, CloudError>) {
+    fn complete_read_after(&mut self, wait: Duration, result: Result<ObservedRoutes, CloudError>) {
         self.now = self.now + wait;
         self.step(Event::Tick);
         let asked = self.engine.read_asked().expect("a read");
@@ -162,7 +162,7 @@ impl Scene {
     }
 
     /// Delivers another member's report.
-    fn say(&mut self, name: &str, says: proto::Member) {
+    fn receive_report(&mut self, name: &str, says: proto::Member) {
         let peer = report::read_report(&says, self.now, true);
         let name: Name = name.parse().unwrap();
         self.step(Event::Peer(name.clone(), peer));
@@ -193,11 +193,11 @@ impl Scene {
     }
 }
 
-/// The limit for a group of three in which one member lies.
+/// The maximum size of the status of three members, one of which sends a forged report.
 const STATUS_MAX_BYTES: usize = 32 * 1024;
 
 #[test]
-fn fault_66_whatever_one_member_says_a_status_has_a_bound() {
+fn fault_66_no_report_can_inflate_the_status() {
     let text = |bytes: usize| "x".repeat(bytes);
     let list = |n: usize| (0..n).map(|i| format!("{i:011}")).collect::<Vec<_>>();
     let base = || proto::Member {
@@ -211,8 +211,8 @@ fn fault_66_whatever_one_member_says_a_status_has_a_bound() {
     let with = |change: &dyn Fn(&mut proto::Member)| {
         let mut member = base();
         change(&mut member);
-        assert!(is_taken(&member), "{} bytes", member.encoded_len());
-        assert!(member.encoded_len() > REPORT_MAX_BYTES * 3 / 4, "as long as may be");
+        assert!(is_accepted(&member), "{} bytes", member.encoded_len());
+        assert!(member.encoded_len() > REPORT_MAX_BYTES * 3 / 4, "the report is close to the size limit");
         member
     };
     let all = [
@@ -250,8 +250,8 @@ fn fault_66_whatever_one_member_says_a_status_has_a_bound() {
     ];
     for (what, lies) in all {
         let mut scene = Scene::new();
-        scene.say("az-c", proto::Member { configured_vips: vec!["w".into()], min_hold_s: Some(0), ..base() });
-        scene.say("az-b", lies);
+        scene.receive_report("az-c", proto::Member { configured_vips: vec!["w".into()], min_hold_s: Some(0), ..base() });
+        scene.receive_report("az-b", lies);
         let status = scene.view().status();
         let (bytes, problems) = (status.encoded_len(), status.problems.len());
         println!("{what}: a status of {bytes} bytes, {problems} problems");
@@ -260,23 +260,23 @@ fn fault_66_whatever_one_member_says_a_status_has_a_bound() {
     }
 }
 
-/// The limits for each route: in sync, out of sync, and out of sync with the longest denial that is kept.
+/// The maximum bytes that one route adds to a status: in sync, out of sync, and out of sync with the longest denial.
 const ROUTE_MAX_BYTES: [usize; 3] = [96, 192, 1792];
 
 #[test]
-fn fault_66_each_route_adds_to_a_status_and_no_more_than_its_bound() {
+fn fault_66_each_route_adds_a_bounded_size() {
     let own: EniId = "eni-0123456789abcdef0".parse().unwrap();
     let other: EniId = "eni-0123456789abcdef1".parse().unwrap();
     let tables = |n: usize| (0..n).map(|i| format!("rtb-{i:017x}").parse::<RouteTableId>().unwrap());
     // EC2's text is cut at 400 characters, and an ARN in it is repeated (`vpc/errors.rs`).
     let resource = format!("arn:aws:ec2:ap-southeast-1:123456789012:route-table/rtb-{:017x}", 0);
     let denied = CloudError::Unauthorized { action: "ReplaceRoute", resource, message: "m".repeat(400) };
-    assert!(denied.to_string().len() <= DENIAL_MAX, "the line to add to the policy is its end");
+    assert!(denied.to_string().len() <= DENIAL_MAX, "truncation would cut off the policy line at the end");
     let status = |n: usize, eni: &EniId, then: Option<&CloudError>| {
         let mut scene = Scene::with_eni(Some(own.clone()));
         scene.config.aws.route_tables = tables(n).collect();
         scene.step(Event::Configured(crate::driver::tunable(&scene.config, &scene.local_host)));
-        scene.own();
+        scene.become_owner();
         let vip = scene.config.vip.addresses[0];
         scene.step(Event::Addresses([vip].into()));
         let routes = tables(n)
@@ -284,7 +284,7 @@ fn fault_66_each_route_adds_to_a_status_and_no_more_than_its_bound() {
             .collect();
         let observed = ObservedRoutes { routes, tables: tables(n).collect(), ..ObservedRoutes::default() };
         for result in [Ok(observed)].into_iter().chain(then.map(|error| Err(error.clone()))) {
-            scene.read(result);
+            scene.complete_read(result);
         }
         scene.view().status()
     };
@@ -306,7 +306,7 @@ fn fault_66_each_route_adds_to_a_status_and_no_more_than_its_bound() {
 }
 
 #[test]
-fn fault_66_a_history_has_a_bound_and_leaves_out_the_oldest_request_ids_first() {
+fn fault_66_history_drops_old_request_ids_first() {
     let a_move = |i: u64, ids: usize, reason: usize| Move {
         stored_cause: None,
         kind: Kind::Switchover,
@@ -348,20 +348,20 @@ fn fault_66_a_history_has_a_bound_and_leaves_out_the_oldest_request_ids_first() 
     assert!(with > 20 && full[..with].iter().all(|m| !m.request_ids.is_empty()), "{with} with request ids");
     assert!(full[with..].iter().all(|m| m.request_ids.is_empty()));
     let left_out = |m: &proto::Move| m.request_ids_left_out as usize;
-    assert!(full.iter().all(|m| m.request_ids.len() + left_out(m) == REQUEST_IDS_KEPT), "and it says so");
-    // The reason is as long as a forged one may be.
+    assert!(full.iter().all(|m| m.request_ids.len() + left_out(m) == REQUEST_IDS_KEPT), "omitted ids are counted");
+    // Forged moves may have very long reasons. Then whole moves are left out.
     let forged = shown(REQUEST_IDS_KEPT, 8_000);
     assert!(forged.len() < 20);
 }
 
 #[test]
-fn the_first_problem_says_what_to_type() {
+fn the_first_problem_names_the_next_step() {
     let mut scene = Scene::new();
     let first = |scene: &Scene| scene.view().status().problems[0].clone();
     let next =
         "; start vipd on az-b and az-c; if vipd runs there, check TCP 7400 between the members; RUNBOOK.md";
     assert!(first(&scene).contains(next), "{}", first(&scene));
-    // It may be this member that is cut off.
+    // The status must not advise replacing the others, because az-a itself may be the partitioned member.
     let all = scene.view().status().problems;
     assert!(!all.iter().any(|problem| problem.contains("member replace")), "{all:#?}");
     assert!(first(&scene).starts_with("no majority: the routes stay as they are"));
@@ -369,7 +369,7 @@ fn the_first_problem_says_what_to_type() {
     assert!(first(&scene).contains("the owner removes the VIP"), "{}", first(&scene));
     for name in ["az-b", "az-c"] {
         let member = proto::Member { health: "healthy".into(), ..proto::Member::default() };
-        scene.say(name, member);
+        scene.receive_report(name, member);
     }
     assert!(
         first(&scene).ends_with(
@@ -383,9 +383,9 @@ fn the_first_problem_says_what_to_type() {
     assert!(view.status().problems[0].starts_with(refused));
 }
 
-/// A host that is not a member yet hears none of the others, and says nothing about them.
+/// A host that has not joined yet receives no reports, so it must not report the others as faulty.
 #[test]
-fn a_host_that_is_not_taken_in_says_so_and_blames_nobody() {
+fn an_unjoined_host_blames_no_member() {
     let mut scene = Scene::new();
     let reason = "the cluster has no member az-a: vipctl member add az-a --peer HOST:PORT adds it".to_owned();
     let told = View { not_taken_in: reason.clone(), ..scene.view() }.status().problems;
@@ -397,15 +397,15 @@ fn a_host_that_is_not_taken_in_says_so_and_blames_nobody() {
     assert!(!silent.iter().any(|p| p.contains("systemctl")), "{silent:#?}");
 }
 
-/// az-a owns, and the route leads to az-b. Both are well, and az-c is not.
+/// az-a is the owner, but the route points to az-b. Only az-c is unhealthy.
 #[test]
-fn a_wrong_route_comes_before_a_standbys_trouble() {
+fn a_wrong_route_outranks_an_unhealthy_standby() {
     let mut scene = Scene::new();
     scene.local_host.eni = Some("eni-0a".parse().unwrap());
-    scene.own();
-    scene.say("az-b", proto::Member { health: "healthy".into(), ..proto::Member::default() });
+    scene.become_owner();
+    scene.receive_report("az-b", proto::Member { health: "healthy".into(), ..proto::Member::default() });
     let unhealthy = proto::Member { health: "unhealthy".into(), ..proto::Member::default() };
-    scene.say("az-c", unhealthy);
+    scene.receive_report("az-c", unhealthy);
     let first = |scene: &Scene| {
         let mut all = scene.view().status().problem_details.into_iter();
         all.find(|problem| problem.kind() > vipd_api::problem::Kind::NoQuorum).unwrap().line()
@@ -413,12 +413,12 @@ fn a_wrong_route_comes_before_a_standbys_trouble() {
     assert!(!first(&scene).contains("rtb-0a"), "not read yet: {}", first(&scene));
     let route = RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: scene.config.vip.addresses[0] };
     let routes = [(route, Observed::Active(Some("eni-0b".parse().unwrap())))].into();
-    scene.read(Ok(ObservedRoutes { routes, tables: vec!["rtb-0a".parse().unwrap()], ..Default::default() }));
+    scene.complete_read(Ok(ObservedRoutes { routes, tables: vec!["rtb-0a".parse().unwrap()], ..Default::default() }));
     assert!(first(&scene).contains("in rtb-0a points to eni-0b"), "{}", first(&scene));
 }
 
 #[test]
-fn fault_86_a_closed_peer_port_comes_with_a_command_that_works_for_ipv6_too() {
+fn fault_86_the_port_advice_supports_ipv6() {
     for (peer, command) in [
         ("[fd00::1]:7400", "(nc -zv fd00::1 7400 from another member shows whether it is)"),
         ("10.0.2.10:7400", "(nc -zv 10.0.2.10 7400 from another member shows whether it is)"),
@@ -428,12 +428,12 @@ fn fault_86_a_closed_peer_port_comes_with_a_command_that_works_for_ipv6_too() {
     }
 }
 
-/// The doctor repeats it. It is the check by which the leader chooses.
+/// The reasons come from the check by which the leader chooses a successor. The doctor shows them too.
 #[test]
-fn the_leader_says_who_is_unfit_to_take_over() {
+fn the_leader_reports_unfit_members() {
     let mut scene = Scene::new();
     for name in ["az-b", "az-c"] {
-        scene.say(name, proto::Member { health: "healthy".into(), ..proto::Member::default() });
+        scene.receive_report(name, proto::Member { health: "healthy".into(), ..proto::Member::default() });
     }
     let name: Name = "az-c".parse().unwrap();
     let peer = Peer { quarantined: true, ..scene.engine.peers()[&name].clone() };
@@ -443,9 +443,9 @@ fn the_leader_says_who_is_unfit_to_take_over() {
     assert_eq!(unfit, [None, Some(String::new()), Some(started.to_owned())]);
 }
 
-/// Certificates that live for a day are renewed every day.
+/// The warning depends on the remaining share of the lifetime. Otherwise a one-day certificate would always cause one.
 #[test]
-fn a_certificate_is_a_problem_by_the_share_of_its_lifetime_that_is_left() {
+fn expiry_warnings_scale_with_the_lifetime() {
     const HOUR: i64 = 3600;
     let now = i64::try_from(clock::wall().0 / 1000).unwrap();
     let at = |s: i64| WallMs(u64::try_from(s * 1000).unwrap()).rfc3339();
@@ -474,12 +474,12 @@ fn a_certificate_is_a_problem_by_the_share_of_its_lifetime_that_is_left() {
 }
 
 #[test]
-fn a_name_that_does_not_resolve_is_given_as_the_cause() {
+fn an_unresolved_name_is_the_cause() {
     let mut scene = Scene::new();
     scene.config.members[1].peer = "az-b.example:7400".to_owned();
-    scene.found();
+    scene.form_group();
     let of_c = "the name proxy.example does not resolve".to_owned();
-    scene.say("az-c", proto::Member { unresolved: vec![of_c], ..Default::default() });
+    scene.receive_report("az-c", proto::Member { unresolved: vec![of_c], ..Default::default() });
     let unresolved =
         vec![Unresolved { name: "az-b.example".into(), cause: "unknown".into(), has_addresses: false }];
     let proto::Status { problems, warnings, .. } = View { unresolved, ..scene.view() }.status();
@@ -492,7 +492,7 @@ fn a_name_that_does_not_resolve_is_given_as_the_cause() {
 }
 
 #[test]
-fn a_member_at_another_address_is_not_called_a_clone() {
+fn a_moved_member_is_not_a_clone() {
     let scene = Scene::new();
     let strays = vec![Stray {
         member: "az-b".into(),
@@ -505,7 +505,7 @@ fn a_member_at_another_address_is_not_called_a_clone() {
 }
 
 #[test]
-fn a_second_host_is_named_although_the_member_reports() {
+fn a_rival_host_is_named() {
     let scene = Scene::new();
     let strays = vec![Stray {
         member: "az-c".into(),

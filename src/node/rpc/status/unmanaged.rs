@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_misleads_clients_now_comes_first_with_what_to_do() {
+    fn a_misrouting_table_comes_first() {
         let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
         let routes = [route("rtb-0b", "eni-0b"), route("rtb-0c", "eni-0a")];
         let members = ["eni-0a", "eni-0b"];
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wider_route_counts_if_it_leads_to_a_member() {
+    fn only_wider_routes_to_members_count() {
         let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
         let said = |target: &str| {
             let wide = UnmanagedRoute { destination: "192.168.0.0/16".into(), ..route("rtb-0c", target) };
@@ -143,9 +143,9 @@ mod tests {
         assert_eq!(said("eni-0f"), Vec::<String>::new(), "a NAT instance");
     }
 
-    /// Managing its table would lead the clients around the firewall.
+    /// If vipd managed this table, the clients would bypass the firewall.
     #[test]
-    fn a_route_to_the_interface_of_a_firewall_may_be_right() {
+    fn a_firewall_route_may_be_correct() {
         let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
         let said = |target: &str| {
             problems(&[route("rtb-0c", target)], Some("eni-0b"), &["eni-0a", "eni-0b"], &config).remove(0)

@@ -1,4 +1,4 @@
-//! Disks that are slow, full, read-only or broken; and directories that are not ours.
+//! Tests the store with disks that are slow, full, read-only or broken, and with directories that belong to others.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,21 +6,21 @@ use std::sync::mpsc;
 
 use super::*;
 
-/// A disk that syncs as it is told to, in the order in which it is told.
-struct Scripted {
+/// A fake disk. Each sync waits for the next result that the test sends, and returns it.
+struct ScriptedDisk {
     syncs: Arc<AtomicUsize>,
     script: Mutex<mpsc::Receiver<io::Result<()>>>,
 }
 
-impl DiskSync for Scripted {
+impl DiskSync for ScriptedDisk {
     fn sync(&self) -> io::Result<()> {
         self.syncs.fetch_add(1, Ordering::SeqCst);
-        self.script.lock().unwrap().recv_timeout(BOUND).unwrap()
+        self.script.lock().unwrap().recv_timeout(TEST_TIMEOUT).unwrap()
     }
 }
 
-/// Linux keeps nothing of /dev/null: fdatasync(2) on it is EINVAL, while sync_file_range(2), sled's own, is ESPIPE
-/// and a sync that calls nothing succeeds.
+/// The error on /dev/null shows which system call was made. fdatasync(2) fails with EINVAL, sled's sync_file_range(2)
+/// would fail with ESPIPE, and a sync that does nothing would succeed.
 #[test]
 fn hole_8_a_file_is_synced_by_fdatasync() {
     let nothing = std::fs::File::options().write(true).open("/dev/null").unwrap();
@@ -40,31 +40,31 @@ fn scene() -> Scene {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
     let (script, receiver) = mpsc::channel();
-    script.send(Ok(())).unwrap(); // the first open's own
+    script.send(Ok(())).unwrap(); // Opening the store syncs once.
     let causes = Arc::new(Mutex::new(Vec::new()));
     let heard = causes.clone();
     let on_fatal: OnFatal = Arc::new(move |cause| heard.lock().unwrap().push(cause.to_owned()));
     let syncs = Arc::new(AtomicUsize::new(0));
-    let fake = Scripted { syncs: syncs.clone(), script: Mutex::new(receiver) };
+    let fake = ScriptedDisk { syncs: syncs.clone(), script: Mutex::new(receiver) };
     let disk = |_| Box::new(fake) as Box<dyn DiskSync>;
     let store = Store::open_with(&path, &name("edge"), &name("az-a"), on_fatal, disk).unwrap();
     Scene { _dir: dir, store, syncs, script, causes }
 }
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let wait = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(BOUND, wait).await.unwrap_or_else(|_| panic!("{what}"));
+    tokio::time::timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what}"));
 }
 
 #[test]
-fn fault_08_the_second_daemon_is_told_who_holds_the_directory() {
+fn fault_08_a_locked_directory_names_its_holder() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
-    let error = Store::open(dir.path(), &name("edge"), &name("az-b"), calm()).err().unwrap();
+    let error = Store::open(dir.path(), &name("edge"), &name("az-b"), panic_on_fatal()).err().unwrap();
     assert!(matches!(error, StoreError::Held { .. }));
     let holder = format!("in use by pid {} of az-a;", std::process::id());
     assert!(error.to_string().contains(&holder), "{error}");
@@ -72,16 +72,16 @@ fn fault_08_the_second_daemon_is_told_who_holds_the_directory() {
     open(dir.path()).unwrap();
 }
 
-/// A script that restarts vipd by `kill` does not wait for its end.
+/// A script that restarts vipd with `kill` does not wait for the old process to exit.
 #[test]
-fn a_daemon_waits_for_the_end_of_the_one_before_it() {
+fn a_daemon_waits_for_its_predecessor() {
     let dir = tempfile::tempdir().unwrap();
     let before = open(dir.path()).unwrap();
     let ends = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(100));
         drop(before);
     });
-    Store::open(dir.path(), &name("edge"), &name("az-a"), calm()).unwrap();
+    Store::open(dir.path(), &name("edge"), &name("az-a"), panic_on_fatal()).unwrap();
     ends.join().unwrap();
 }
 
@@ -90,13 +90,13 @@ async fn fault_12_nothing_is_acknowledged_after_a_failed_fsync() {
     let mut scene = scene();
     scene.script.send(Ok(())).unwrap();
     append(&mut scene.store, vec![note(1, 0, "saved")]).await;
-    let failed = hand_over(&mut scene.store, vec![note(1, 1, "lost")]).await;
+    let failed = start_append(&mut scene.store, vec![note(1, 1, "lost")]).await;
     let syncs = scene.syncs.clone();
-    until("the sync has begun", || syncs.load(Ordering::SeqCst) == 3).await;
-    let behind = hand_over(&mut scene.store, vec![note(1, 2, "behind it in the queue")]).await;
+    wait_until("the sync has begun", || syncs.load(Ordering::SeqCst) == 3).await;
+    let behind = start_append(&mut scene.store, vec![note(1, 2, "behind it in the queue")]).await;
     let eio = io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error());
     scene.script.send(Err(eio)).unwrap();
-    // The disk would sync again, as a kernel does after it has dropped the pages.
+    // Later syncs would succeed, as they do after the kernel has dropped the dirty pages.
     for _ in 0..9 {
         scene.script.send(Ok(())).unwrap();
     }
@@ -118,10 +118,9 @@ async fn fault_12_nothing_is_acknowledged_after_a_failed_fsync() {
     assert_eq!(scene.syncs.load(Ordering::SeqCst), 3, "no further attempt");
 }
 
-/// What an election costs the disk: one save for the vote that is given, and one for the entries that follow it, with
-/// which the committed vote is saved too.
+/// An election costs two syncs: one for the vote, and one for the next entries, which also saves the committed vote.
 #[tokio::test]
-async fn a_vote_is_one_sync_and_a_committed_one_goes_with_the_next_entry() {
+async fn an_election_costs_two_syncs() {
     let mut scene = scene();
     for _ in 0..3 {
         scene.script.send(Ok(())).unwrap();
@@ -138,35 +137,36 @@ async fn a_vote_is_one_sync_and_a_committed_one_goes_with_the_next_entry() {
     assert_eq!(vote(&mut open(&path).unwrap()).await, Some(Vote::new_committed(2, 7)));
 }
 
-/// openraft takes it for saved with all that was handed over before it: what a new leader sends again is acknowledged
-/// then.
+/// When `save_vote` returns, openraft assumes that all earlier entries are durable. It would then acknowledge them if a
+/// new leader sent them again.
 #[tokio::test]
-async fn hole_8_a_committed_vote_waits_for_the_entries_before_it() {
+async fn hole_8_a_committed_vote_awaits_earlier_entries() {
     let mut scene = scene();
-    let mut appended = hand_over(&mut scene.store, vec![note(1, 0, "not saved yet")]).await;
+    let mut appended = start_append(&mut scene.store, vec![note(1, 0, "not saved yet")]).await;
     let syncs = scene.syncs.clone();
-    until("the sync has begun", || syncs.load(Ordering::SeqCst) == 2).await;
+    wait_until("the sync has begun", || syncs.load(Ordering::SeqCst) == 2).await;
     let committed = Vote::new_committed(2, 7);
     let mut vote = Box::pin(scene.store.save_vote(&committed));
     let early = tokio::time::timeout(Duration::from_millis(100), &mut vote).await;
-    assert!(early.is_err(), "before the entry is saved");
+    assert!(early.is_err(), "save_vote returned before the entry was saved");
     for _ in 0..2 {
         scene.script.send(Ok(())).unwrap();
     }
-    tokio::time::timeout(BOUND, vote).await.unwrap().unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, vote).await.unwrap().unwrap();
     appended.try_recv().unwrap().unwrap();
 }
 
-/// What a killed process wrote may be in the kernel's cache alone, and is taken as saved from here on.
+/// The writes of a killed process may exist only in the page cache. The store treats them as saved, so it must sync
+/// them first.
 #[test]
-fn hole_8_what_an_open_finds_is_synced_first() {
+fn hole_8_opening_syncs_existing_data() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
     let open = |outcomes: Vec<io::Result<()>>| {
         let (script, receiver) = mpsc::channel();
         outcomes.into_iter().for_each(|outcome| script.send(outcome).unwrap());
         let syncs = Arc::new(AtomicUsize::new(0));
-        let fake = Scripted { syncs: syncs.clone(), script: Mutex::new(receiver) };
+        let fake = ScriptedDisk { syncs: syncs.clone(), script: Mutex::new(receiver) };
         let disk = |_| Box::new(fake) as Box<dyn DiskSync>;
         let opened = Store::open_with(&path, &name("edge"), &name("az-a"), Arc::new(|_| {}), disk);
         (opened.map(drop), syncs.load(Ordering::SeqCst))
@@ -180,52 +180,52 @@ fn hole_8_what_an_open_finds_is_synced_first() {
 }
 
 #[tokio::test]
-async fn fault_17_a_slow_fsync_does_not_stop_the_runtime() {
+async fn fault_17_a_slow_fsync_blocks_no_task() {
     let mut scene = scene();
-    let mut appended = hand_over(&mut scene.store, vec![note(1, 0, "slow")]).await;
+    let mut appended = start_append(&mut scene.store, vec![note(1, 0, "slow")]).await;
     let syncs = scene.syncs.clone();
-    until("the sync has begun", || syncs.load(Ordering::SeqCst) == 2).await;
-    // Two seconds on the one thread of this runtime, which also appends and reads.
+    wait_until("the sync has begun", || syncs.load(Ordering::SeqCst) == 2).await;
+    // The sync hangs for two seconds, while the runtime's only thread keeps appending and reading.
     for round in 0..100 {
         tokio::time::sleep(Duration::from_millis(20)).await;
         assert!(appended.try_recv().is_err(), "not yet saved");
-        let waiting = hand_over(&mut scene.store, vec![note(1, round + 1, "next")]).await;
+        let waiting = start_append(&mut scene.store, vec![note(1, round + 1, "next")]).await;
         assert_eq!(log(&mut scene.store).await.len() as u64, round + 2);
         drop(waiting);
     }
-    assert_eq!(scene.syncs.load(Ordering::SeqCst), 2, "the same sync still");
+    assert_eq!(scene.syncs.load(Ordering::SeqCst), 2, "the same sync is still pending");
     scene.script.send(Ok(())).unwrap();
     scene.script.send(Ok(())).unwrap();
-    tokio::time::timeout(BOUND, &mut appended).await.unwrap().unwrap().unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, &mut appended).await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn all_who_wait_share_one_fsync_and_are_answered_in_order() {
+async fn waiting_appends_share_one_fsync() {
     let mut scene = scene();
-    let first = hand_over(&mut scene.store, vec![note(1, 0, "first")]).await;
+    let first = start_append(&mut scene.store, vec![note(1, 0, "first")]).await;
     let syncs = scene.syncs.clone();
-    until("the sync has begun", || syncs.load(Ordering::SeqCst) == 2).await;
+    wait_until("the sync has begun", || syncs.load(Ordering::SeqCst) == 2).await;
     let mut waiting = Vec::new();
     for index in 1..=200 {
-        waiting.push(hand_over(&mut scene.store, vec![note(1, index, "n")]).await);
+        waiting.push(start_append(&mut scene.store, vec![note(1, index, "n")]).await);
     }
     scene.script.send(Ok(())).unwrap();
     first.await.unwrap().unwrap();
     assert!(waiting.iter_mut().all(|rx| rx.try_recv().is_err()));
     scene.script.send(Ok(())).unwrap();
     for rx in waiting {
-        tokio::time::timeout(BOUND, rx).await.unwrap().unwrap().unwrap();
+        tokio::time::timeout(TEST_TIMEOUT, rx).await.unwrap().unwrap().unwrap();
     }
     assert_eq!(scene.syncs.load(Ordering::SeqCst), 3);
 }
 
 #[test]
-fn fault_18_another_clusters_or_members_directory_is_refused() {
+fn fault_18_a_foreign_directory_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()).unwrap());
     for (cluster, member, what) in [("core", "az-a", "cluster \"edge\""), ("edge", "az-b", "member \"az-a\"")]
     {
-        let error = Store::open(dir.path(), &name(cluster), &name(member), calm()).err().unwrap();
+        let error = Store::open(dir.path(), &name(cluster), &name(member), panic_on_fatal()).err().unwrap();
         assert!(matches!(error, StoreError::Stranger { .. }));
         assert!(error.to_string().contains(what), "{error}");
     }
@@ -233,7 +233,7 @@ fn fault_18_another_clusters_or_members_directory_is_refused() {
 }
 
 #[test]
-fn fault_16_a_directory_that_cannot_be_made_is_named() {
+fn fault_16_an_uncreatable_directory_is_named() {
     let path = Path::new("/proc/vipd");
     let error = refusal(path);
     assert!(matches!(error, StoreError::Unwritable { .. }));
@@ -241,7 +241,7 @@ fn fault_16_a_directory_that_cannot_be_made_is_named() {
 }
 
 #[test]
-fn a_new_directory_is_for_its_user_only() {
+fn a_new_directory_is_private() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a/b");
@@ -250,7 +250,7 @@ fn a_new_directory_is_for_its_user_only() {
     drop(store);
 }
 
-/// Runs one ignored test of this module in namespaces of its own, after `mounts`.
+/// Runs the ignored test `test` of this module in new user and mount namespaces, after the shell commands `mounts`.
 fn in_namespace(test: &str, dir: &Path, mounts: &str) {
     let output = std::process::Command::new("unshare")
         .args(["-rm", "sh", "-ec", &format!("{mounts}\nexec \"$EXE\" \"$TEST\" --exact --ignored")])
@@ -263,7 +263,7 @@ fn in_namespace(test: &str, dir: &Path, mounts: &str) {
     assert!(output.status.success() && text.contains("1 passed"), "{text}\n{output:?}");
 }
 
-fn dir_of_child() -> PathBuf {
+fn child_dir() -> PathBuf {
     std::env::var("DIR").unwrap().into()
 }
 
@@ -278,7 +278,7 @@ fn fault_16_a_read_only_directory_is_named() {
 #[test]
 #[ignore = "run by fault_16_a_read_only_directory_is_named"]
 fn read_only_child() {
-    let dir = dir_of_child();
+    let dir = child_dir();
     let error = refusal(&dir);
     assert!(matches!(error, StoreError::Unwritable { .. }));
     let text = error.to_string();
@@ -286,7 +286,7 @@ fn read_only_child() {
 }
 
 #[test]
-fn fault_11_a_full_disk_loses_nothing_that_was_acknowledged() {
+fn fault_11_a_full_disk_keeps_acknowledged_entries() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("small")).unwrap();
     let mounts = "mount -t tmpfs -o size=1m none \"$DIR/small\"";
@@ -294,9 +294,9 @@ fn fault_11_a_full_disk_loses_nothing_that_was_acknowledged() {
 }
 
 #[tokio::test]
-#[ignore = "run by fault_11_a_full_disk_loses_nothing_that_was_acknowledged"]
+#[ignore = "run by fault_11_a_full_disk_keeps_acknowledged_entries"]
 async fn full_disk_child() {
-    let (small, aside) = (dir_of_child().join("small/data"), dir_of_child().join("aside"));
+    let (small, aside) = (child_dir().join("small/data"), child_dir().join("aside"));
     let causes = Arc::new(Mutex::new(Vec::new()));
     let heard = causes.clone();
     let on_fatal: OnFatal = Arc::new(move |cause| heard.lock().unwrap().push(cause.to_owned()));
@@ -321,24 +321,24 @@ async fn full_disk_child() {
 }
 
 #[test]
-fn a_disk_that_is_kept_full_takes_saves_and_restarts() {
+fn a_full_disk_allows_saves_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     in_namespace("kept_full_child", dir.path(), "mount -t tmpfs -o size=8m none \"$DIR\"");
 }
 
-/// Writes to a log until the disk is full.
+/// Appends to a filler file until the disk is full.
 fn fill_disk() {
-    let path = dir_of_child().join("filler");
+    let path = child_dir().join("filler");
     let mut filler = std::fs::File::options().create(true).append(true).open(path).unwrap();
     let error = io::copy(&mut io::repeat(0), &mut filler).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
 }
 
-/// A move writes about five entries, so these are 200 moves.
+/// A move writes about five entries, so the 1000 entries stand for 200 moves.
 #[tokio::test]
-#[ignore = "run by a_disk_that_is_kept_full_takes_saves_and_restarts"]
+#[ignore = "run by a_full_disk_allows_saves_and_restarts"]
 async fn kept_full_child() {
-    let path = dir_of_child().join("data");
+    let path = child_dir().join("data");
     let mut store = open(&path).unwrap();
     assert!(store.probe().await.unwrap().free_bytes > Some(0));
     for index in 0..1000 {
@@ -353,12 +353,12 @@ async fn kept_full_child() {
     fill_disk();
     assert_eq!(store.probe().await.unwrap().free_bytes, Some(0));
 
-    // Without a reserve the open fails, and succeeds again when there is room.
+    // Without the reserve file, opening the store fails until the disk has space again.
     drop(store);
     std::fs::remove_file(path.join("reserve")).unwrap();
     fill_disk();
     assert!(refusal(&path).is_disk_full());
-    std::fs::remove_file(dir_of_child().join("filler")).unwrap();
+    std::fs::remove_file(child_dir().join("filler")).unwrap();
     assert_eq!(log(&mut open(&path).unwrap()).await.len(), 1000);
 }
 

@@ -1,7 +1,7 @@
-//! Data directories that released versions have written. Each one is az-a's in a lab of that vipd, and has enough orders
-//! for a snapshot and a purged log.
+//! Opens data directories that released versions have written. Each one comes from az-a in a lab of that version, after
+//! enough orders to cause a snapshot and a purge of the log.
 //!
-//! `format-N.tar.gz` is of the version that introduced the format, with today's vipctl beside it:
+//! `format-N.tar.gz` was written by the vipd that introduced format N, driven by the current vipctl:
 //!
 //! ```console
 //! $ vip-lab up --vipd OLD/vipd
@@ -12,7 +12,8 @@
 //! $ rm /run/vip-lab/vip/az-a/data/lock; tar -czf format-N.tar.gz -C /run/vip-lab/vip/az-a/data .
 //! ```
 //!
-//! `zonal-VERSION.tar.gz` is of a group with zonal routing and Elastic IPs, with that version's vipctl. az-a was the owner:
+//! `zonal-VERSION.tar.gz` comes from a group with zonal routing and Elastic IPs, driven by that version's vipctl. az-a
+//! was the owner:
 //!
 //! ```console
 //! $ vip-lab up --vipd OLD/vipd --routing zonal --elastic-ips 3     # wait until each zone serves itself
@@ -28,10 +29,10 @@ use super::super::head::FORMAT;
 use super::*;
 use vipd_engine::ledger::Assignment;
 
-/// Of commit 61e0bb9.
+/// Commit 61e0bb9 wrote this directory.
 const FORMAT_1: &[u8] = include_bytes!("format-1.tar.gz");
 
-const WRITTEN: [&[u8]; 1] = [FORMAT_1];
+const FORMAT_ARCHIVES: [&[u8]; 1] = [FORMAT_1];
 
 /// The commits f5e3e67 and d339dee wrote these directories.
 const ZONAL: [(&str, &[u8]); 2] =
@@ -44,9 +45,9 @@ fn unpack(archive: &[u8], to: &Path) {
 }
 
 #[tokio::test]
-async fn a_directory_of_each_format_is_opened_and_goes_on() {
-    assert_eq!(WRITTEN.len(), FORMAT as usize, "a new format comes with a directory that was written in it");
-    for archive in WRITTEN {
+async fn every_format_opens_and_accepts_appends() {
+    assert_eq!(FORMAT_ARCHIVES.len(), FORMAT as usize, "each format needs an archived directory");
+    for archive in FORMAT_ARCHIVES {
         let dir = tempfile::tempdir().unwrap();
         unpack(archive, dir.path());
         let mut store = open(dir.path()).unwrap();
@@ -55,7 +56,7 @@ async fn a_directory_of_each_format_is_opened_and_goes_on() {
         let state = store.get_log_state().await.unwrap();
         let (purged, last) = (state.last_purged_log_id.unwrap(), state.last_log_id.unwrap());
         assert!(purged.index > 0 && last.index > 1600, "{purged} to {last}");
-        // What the snapshot has, and the log behind it.
+        // Load the snapshot, and apply the log entries that follow it.
         let mut machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();
         let from = machine.applied().borrow().index;
         assert!(from >= purged.index, "{from}");
@@ -83,7 +84,7 @@ fn servers(assignment: &Assignment) -> String {
 }
 
 #[tokio::test]
-async fn a_zonal_group_with_elastic_ips_of_each_release_is_opened() {
+async fn zonal_directories_of_each_release_open() {
     for (version, archive) in ZONAL {
         let dir = tempfile::tempdir().unwrap();
         unpack(archive, dir.path());
@@ -100,7 +101,7 @@ async fn a_zonal_group_with_elastic_ips_of_each_release_is_opened() {
         let zones: Vec<_> = assignment.zones.values().map(|zone| zone.as_str()).collect();
         assert_eq!(zones, ["eu-west-1a", "eu-west-1b", "eu-west-1c"], "{version}");
 
-        // The drain and its reassignment are in the log behind the snapshot.
+        // The drain and its reassignment are in the log entries that follow the snapshot.
         let behind = log(&mut store).await.into_iter().filter(|entry| entry.log_id.index > snapshot.index);
         apply(&mut machine, behind.collect()).await;
         let ledger = machine.applied().borrow().ledger.clone();

@@ -1,4 +1,4 @@
-//! A writer that is killed with SIGKILL, again and again.
+//! Kills a writing process repeatedly with SIGKILL, and checks the store after each kill.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command as Process, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Command as Process, Stdio};
 use super::*;
 
 #[test]
-fn a_killed_writer_has_lost_nothing_that_it_acknowledged() {
+fn a_killed_writer_loses_nothing_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -26,16 +26,16 @@ fn a_killed_writer_has_lost_nothing_that_it_acknowledged() {
             acknowledged.push(lines.next().expect("the writer goes on"));
         }
         child.kill().unwrap();
-        // What it had printed before it died counts as well.
+        // Also collect the acknowledgements that the writer printed just before it died.
         acknowledged.extend(lines);
         child.wait().unwrap();
         total += acknowledged.len();
-        runtime.block_on(check(&path, &acknowledged));
+        runtime.block_on(assert_all_saved(&path, &acknowledged));
     }
     assert!(total > 500, "{total}");
 }
 
-async fn check(path: &Path, acknowledged: &[String]) {
+async fn assert_all_saved(path: &Path, acknowledged: &[String]) {
     let mut store = open(path).unwrap();
     let state = store.get_log_state().await.unwrap();
     let vote = vote(&mut store).await.unwrap();
@@ -60,11 +60,11 @@ async fn check(path: &Path, acknowledged: &[String]) {
     }
     let machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();
     let applied = machine.applied().borrow().clone();
-    assert!(newest(&applied).unwrap_or(0) >= applied.index.saturating_sub(1));
+    assert!(newest_note(&applied).unwrap_or(0) >= applied.index.saturating_sub(1));
 }
 
 #[tokio::test]
-#[ignore = "run by a_killed_writer_has_lost_nothing_that_it_acknowledged"]
+#[ignore = "run by a_killed_writer_loses_nothing_acknowledged"]
 async fn writer() {
     let mut store = open(Path::new(&std::env::var("DIR").unwrap())).unwrap();
     let mut machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();
@@ -92,7 +92,7 @@ async fn writer() {
                 store.purge(log[log.len() / 2].log_id).await.unwrap();
             }
             7 => {
-                // Entries that were never committed, and go again.
+                // Append entries that are never committed, and truncate them again.
                 let lost = (next..next + 5).map(|i| note(term, i, "lost")).collect();
                 append(&mut store, lost).await;
                 store.truncate_after(Some(id(term, next - 1))).await.unwrap();

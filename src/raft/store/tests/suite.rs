@@ -1,4 +1,4 @@
-//! openraft's own tests of a store.
+//! Runs openraft's storage test suite against the store.
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};

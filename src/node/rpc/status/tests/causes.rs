@@ -1,4 +1,4 @@
-//! One cause is one problem.
+//! Tests that the status reports each cause as a single problem.
 
 use super::clients::{active, standby};
 use super::*;
@@ -20,7 +20,8 @@ impl Scene {
     }
 }
 
-/// EC2 names the table and the calling instance in each denial.
+/// Returns the report of a member that is denied both tables. As in EC2, each denial names the table and the calling
+/// instance.
 fn denied(member: &str, policy: &str) -> proto::Member {
     let right = |table: &str| {
         let message = format!(
@@ -34,10 +35,10 @@ fn denied(member: &str, policy: &str) -> proto::Member {
 }
 
 #[test]
-fn members_share_a_denial_only_if_its_remedy_is_the_same() {
+fn denials_merge_only_with_the_same_remedy() {
     let mut scene = Scene::steady();
     for name in ["az-b", "az-c"] {
-        scene.say(name, denied(name, "identity-based policy"));
+        scene.receive_report(name, denied(name, "identity-based policy"));
     }
     let problem = scene.only_problem();
     assert_eq!(
@@ -51,38 +52,38 @@ fn members_share_a_denial_only_if_its_remedy_is_the_same() {
     assert!(problem.reason.contains("UnauthorizedOperation"), "{problem:?}");
     assert!(problem.line().ends_with(r#""Resource": "arn:rtb-0a"}; likewise for rtb-0b"#), "{problem:?}");
 
-    scene.say("az-c", denied("az-c", "service control policy"));
+    scene.receive_report("az-c", denied("az-c", "service control policy"));
     let all = scene.view().status().problem_details;
     assert!(all.len() == 2 && !all[1].repeats_cause && all[1].remedy.contains("organization"), "{all:#?}");
 }
 
 #[test]
-fn members_with_different_credential_problems_keep_their_remedies() {
+fn different_credential_problems_keep_their_remedies() {
     let mut scene = Scene::steady();
     for (name, message) in [("az-b", "sts:AssumeRole is denied"), ("az-c", "no provider")] {
         let error = CloudError::Credentials { message: message.into() }.explain();
         let (cloud_error, cloud_error_parts) = (error.to_string(), vipd_api::errors::parts(Some(&error)));
-        scene.say(name, proto::Member { cloud_error, cloud_error_parts, ..standby(name) });
+        scene.receive_report(name, proto::Member { cloud_error, cloud_error_parts, ..standby(name) });
     }
     let all = scene.view().status().problem_details;
     assert!(all.len() == 2 && !all[1].repeats_cause && all[0].remedy != all[1].remedy, "{all:#?}");
 }
 
 #[test]
-fn a_denial_from_an_older_member_is_shown_whole() {
+fn an_older_members_denial_is_shown_whole() {
     let mut scene = Scene::steady();
     let mut report = denied("az-b", &"very ".repeat(130));
     report.rights.iter_mut().for_each(|right| right.error_parts = None);
-    scene.say("az-b", report.clone());
+    scene.receive_report("az-b", report.clone());
     assert!(scene.only_problem().line().contains(&report.rights[0].error));
 }
 
 #[test]
-fn members_that_are_too_old_share_a_problem_that_names_the_way_out() {
+fn outdated_members_share_one_problem() {
     let mut scene = Scene::steady();
     let mut of_older_leader = scene.view().status();
     for (name, version) in [("az-b", "0.5.0"), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
-        scene.say(name, proto::Member { version: version.into(), ..standby(name) });
+        scene.receive_report(name, proto::Member { version: version.into(), ..standby(name) });
         assert_eq!(scene.view().status().problems.is_empty(), version == "0.5.0");
     }
     let (problem, status) = (scene.only_problem(), scene.view().status());
@@ -100,7 +101,7 @@ fn members_that_are_too_old_share_a_problem_that_names_the_way_out() {
 #[test]
 fn routes_with_one_fault_share_a_problem() {
     let mut scene = Scene::of_three();
-    scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { vip_local: true, ..standby("az-b") });
     scene.read_routes(&[active("eni-0b"), active("eni-0b")]);
     scene.renew_lease();
     assert_eq!(
@@ -126,25 +127,25 @@ fn a_silent_member_is_not_healthy() {
 }
 
 #[test]
-fn a_member_with_more_proxies_down_is_told_the_key() {
+fn more_proxies_down_names_the_setting() {
     let mut scene = Scene::steady();
     let worse = proto::Member { serves_some_vips: true, proxies_down: Some(1), ..standby("az-b") };
-    scene.say("az-b", proto::Member { health: "unhealthy".into(), ..worse });
+    scene.receive_report("az-b", proto::Member { health: "unhealthy".into(), ..worse });
     assert!(scene.only_problem().remarks[0].contains("health.haproxy_serving = false"));
 }
 
 #[test]
 fn status_says_why_the_vip_stays() {
     let mut scene = Scene::steady();
-    scene.say("az-b", proto::Member { health: "unhealthy".into(), ..standby("az-b") });
-    scene.say("az-c", proto::Member { stopping: true, ..standby("az-c") });
+    scene.receive_report("az-b", proto::Member { health: "unhealthy".into(), ..standby("az-b") });
+    scene.receive_report("az-c", proto::Member { stopping: true, ..standby("az-c") });
     scene.step(Event::Health(Health::Unhealthy("down".into()).into()));
     let warnings = scene.view().status().warnings;
     assert_eq!(warnings, ["the VIP stays on az-a: az-b is unhealthy; az-c is stopping"]);
 }
 
 #[test]
-fn a_blocker_on_the_serving_member_is_an_outage() {
+fn a_blocked_server_is_a_suspected_outage() {
     let mut scene = Scene::steady();
     let blocker = |vips: &[&str]| proto::Blocker {
         reason: "nobody listens".into(),
@@ -164,7 +165,7 @@ fn a_blocker_on_the_serving_member_is_an_outage() {
     assert!(status.problem_details[0].remedy.starts_with("vipctl drain az-a"), "{status:#?}");
 
     for (name, step) in [("az-b", "vipctl transfer-leader --to az-c"), ("az-c", "bind *:PORT")] {
-        scene.say(name, proto::Member { blockers: vec![blocker(&["192.168.77.10/32"])], ..standby(name) });
+        scene.receive_report(name, proto::Member { blockers: vec![blocker(&["192.168.77.10/32"])], ..standby(name) });
         assert_eq!(scene.view().status().problem_details[0].remedy, step);
     }
 }
@@ -189,11 +190,11 @@ fn the_manual_lists_every_key() {
 }
 
 #[test]
-fn a_backend_that_is_down_is_a_warning() {
+fn a_down_backend_is_a_warning() {
     let mut scene = Scene::steady();
     let backends = proto::Backends { proxies_down: 1, missing: vec!["shpo".into()], ..Default::default() };
     let proxies_down_reason = "backend api has no server".into();
-    scene.say("az-b", proto::Member { backends: Some(backends), proxies_down_reason, ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { backends: Some(backends), proxies_down_reason, ..standby("az-b") });
     let status = scene.view().status();
     assert_eq!((status.state.as_str(), status.members[1].proxies_down), ("steady", Some(1)));
     for words in ["az-b cannot serve every request: backend api has no server", "haproxy.cfg has no shpo"] {
@@ -202,9 +203,9 @@ fn a_backend_that_is_down_is_a_warning() {
 }
 
 #[test]
-fn a_named_port_without_a_listener_is_a_warning() {
+fn an_unbound_port_is_a_warning() {
     let mut scene = Scene::steady();
-    scene.say("az-b", proto::Member { unbound_ports: vec![443], ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { unbound_ports: vec![443], ..standby("az-b") });
     let status = scene.view().status();
     assert_eq!(status.state, "steady");
     assert!(

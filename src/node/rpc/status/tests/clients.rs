@@ -1,4 +1,4 @@
-//! Whether clients are served, and which cause the `!` lines name.
+//! Tests whether the status considers clients served, and which cause its problems (the `!` lines) name.
 
 use std::sync::Arc;
 
@@ -16,25 +16,25 @@ pub(super) fn active(eni: &str) -> Observed {
 }
 
 impl Scene {
-    /// az-a has the claim and the address, and the others are healthy. No route has been read.
+    /// Returns a scene in which az-a has the claim and the address, and the others are healthy. No route has been read.
     pub(super) fn of_three() -> Self {
         let mut scene = Self::with_eni(Some("eni-0a".parse().unwrap()));
-        scene.own();
+        scene.become_owner();
         scene.step(Event::Addresses(scene.config.vip.addresses.iter().copied().collect()));
         for name in ["az-b", "az-c"] {
-            scene.say(name, standby(name));
+            scene.receive_report(name, standby(name));
         }
         scene
     }
 
-    /// Reads one table for each target. The lease ends meanwhile.
+    /// Delivers a read with one route table for each target. The read advances the time, so the lease expires.
     pub(super) fn read_routes(&mut self, targets: &[Observed]) {
         let vip = self.config.vip.addresses[0];
         let tables = ["rtb-0a", "rtb-0b"].into_iter().take(targets.len());
         let tables: Vec<RouteTableId> = tables.map(|id| id.parse().unwrap()).collect();
         let keys = tables.iter().map(|table| RouteKey::Overlay { table: table.clone(), vip });
         let routes = keys.zip(targets.iter().cloned()).collect();
-        self.read(Ok(ObservedRoutes { routes, tables, ..ObservedRoutes::default() }));
+        self.complete_read(Ok(ObservedRoutes { routes, tables, ..ObservedRoutes::default() }));
     }
 
     pub(super) fn renew_lease(&mut self) {
@@ -66,9 +66,9 @@ impl Scene {
         View { leader_heard: Some(self.now), ..self.view() }
     }
 
-    /// Checks the judgement, and returns the first `!` line.
+    /// Asserts that the status has the given value for `clients`, and returns its first problem.
     #[track_caller]
-    pub(super) fn first_line(&self, clients: &str) -> String {
+    pub(super) fn first_problem(&self, clients: &str) -> String {
         let status = self.view().status();
         assert_eq!(status.clients, clients, "{:#?}", status.problems);
         status.problems.first().cloned().unwrap_or_default()
@@ -76,105 +76,106 @@ impl Scene {
 }
 
 #[test]
-fn an_order_that_holds_the_vip_on_a_dead_haproxy_is_named_first() {
+fn an_order_blocking_failover_is_named_first() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
     scene.renew_lease();
-    assert_eq!(scene.first_line("served"), "");
+    assert_eq!(scene.first_problem("served"), "");
     scene.change_ledger(|ledger| ledger.paused = Some(WallMs(1)));
     scene.step(Event::Health(Health::Unhealthy("http check: refused".into()).into()));
     assert_eq!(
-        scene.first_line("not-served"),
+        scene.first_problem("not-served"),
         "nobody serves the VIP: 192.168.77.10/32 in rtb-0a points to az-a, which is unhealthy: http check: refused; \
          az-b could serve, but the cluster is paused: vipctl resume"
     );
     let name: Name = "az-b".parse().unwrap();
     scene.step(Event::Peer(name.clone(), Peer { quarantined: true, ..scene.engine.peers()[&name].clone() }));
-    assert!(scene.first_line("not-served").contains("az-c could serve"), "the engine would refuse az-b");
+    assert!(scene.first_problem("not-served").contains("az-c could serve"), "the engine would refuse az-b");
     scene.change_ledger(|ledger| ledger.drained = ["az-b", "az-c"].map(|n| n.parse().unwrap()).into());
-    assert!(scene.first_line("not-served").ends_with("vipctl undrain az-b"));
+    assert!(scene.first_problem("not-served").ends_with("vipctl undrain az-b"));
     for name in ["az-b", "az-c"] {
-        scene.say(name, proto::Member { health: "unhealthy".into(), ..standby(name) });
+        scene.receive_report(name, proto::Member { health: "unhealthy".into(), ..standby(name) });
     }
     assert!(
         scene
-            .first_line("not-served")
+            .first_problem("not-served")
             .ends_with("restart haproxy there; no other member can serve, so a move would not help")
     );
     scene.step(Event::Health(Health::Unknown("runtime socket: full".into()).into()));
-    assert!(!scene.first_line("unknown").contains("nobody serves"));
+    assert!(!scene.first_problem("unknown").contains("nobody serves"));
     scene.step(Event::Health(Health::Absent("runtime socket: refused".into()).into()));
-    assert!(scene.first_line("unknown").contains("az-a, where HAProxy may not be running"));
+    assert!(scene.first_problem("unknown").contains("az-a, where HAProxy may not be running"));
 }
 
 #[test]
-fn a_missing_address_comes_before_the_missing_quorum() {
+fn a_missing_address_outranks_a_lost_quorum() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
-    assert!(scene.first_line("served").starts_with("no majority"));
+    assert!(scene.first_problem("served").starts_with("no majority"));
     scene.step(Event::Addresses([].into()));
-    let line = scene.first_line("not-served");
+    let line = scene.first_problem("not-served");
     assert!(line.starts_with("nobody serves the VIP: "), "{line}");
     assert!(line.contains("ip address add 192.168.77.10/32 dev lo"));
     assert!(scene.view().status().problems[1].starts_with("no majority"));
     scene.config.policy.on_quorum_loss = OnQuorumLoss::Release;
-    assert!(!scene.first_line("not-served").contains("ip address add"));
+    assert!(!scene.first_problem("not-served").contains("ip address add"));
 }
 
 #[test]
-fn a_missing_route_leaves_only_its_own_clients_unserved() {
+fn a_missing_route_is_a_partial_outage() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a"), Observed::Missing]);
     scene.renew_lease();
-    let line = scene.first_line("partly-served");
+    let line = scene.first_problem("partly-served");
     assert!(line.starts_with("nobody serves the VIP on 1 of 2 routes: 192.168.77.10/32 in rtb-0b"), "{line}");
 }
 
 #[test]
-fn a_route_to_another_member_is_judged_by_that_member() {
+fn a_route_is_judged_by_its_target() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0b")]);
     scene.renew_lease();
-    assert!(scene.first_line("not-served").contains("az-b, which lacks the address"));
-    scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
-    assert!(scene.first_line("served").contains("points to eni-0b"));
+    assert!(scene.first_problem("not-served").contains("az-b, which lacks the address"));
+    scene.receive_report("az-b", proto::Member { vip_local: true, ..standby("az-b") });
+    assert!(scene.first_problem("served").contains("points to eni-0b"));
     scene.silence("az-b");
-    assert!(scene.first_line("unknown").starts_with("clients are probably not served: "));
+    assert!(scene.first_problem("unknown").starts_with("clients are probably not served: "));
     scene.read_routes(&[active("eni-0f")]);
     scene.renew_lease();
-    assert!(scene.first_line("unknown").contains("points to eni-0f, which is no member"));
+    assert!(scene.first_problem("unknown").contains("points to eni-0f, which is no member"));
 }
 
 #[test]
-fn the_remedy_names_the_interface_of_the_routed_member() {
+fn the_remedy_names_the_targets_interface() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0b")]);
     for (reported, expected) in [("ens5", "dev ens5"), ("", "dev lo"), ("$(id)", "dev lo")] {
-        scene.say("az-b", proto::Member { vip_interface: reported.into(), ..standby("az-b") });
-        let line = scene.first_line("not-served");
+        scene.receive_report("az-b", proto::Member { vip_interface: reported.into(), ..standby("az-b") });
+        let line = scene.first_problem("not-served");
         assert!(line.contains(expected), "{line}");
     }
 }
 
 #[test]
-fn a_read_from_before_a_move_is_no_outage() {
+fn an_outdated_read_is_no_outage() {
     let mut scene = Scene::of_three();
     scene.follow_az_b();
     scene.read_routes(&[active("eni-0a")]);
     scene.step(Event::Addresses([].into()));
-    scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { vip_local: true, ..standby("az-b") });
     let member: Name = "az-b".parse().unwrap();
     let claim = Claim { member, epoch: Epoch(2), ..scene.engine.ledger().claim.clone().unwrap() };
     scene.change_ledger(|ledger| ledger.claim = Some(Claim { done: false, ..claim.clone() }));
     assert_eq!(scene.follower_view().status().clients, "unknown");
     scene.change_ledger(|ledger| ledger.claim = Some(claim));
     assert_eq!(scene.follower_view().status().clients, "served");
-    scene.read(Err(THROTTLED));
+    scene.complete_read(Err(THROTTLED));
     assert_eq!(scene.follower_view().status().vips[0].routes[0].state, "unknown");
 }
 
+/// The members still report, so the status must not advise founding a new cluster or opening a port.
 #[test]
-fn a_majority_that_reports_is_not_told_to_found_a_group_or_to_open_a_port() {
+fn a_slow_majority_is_diagnosed_as_slow() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
     scene.silence("az-c");
@@ -185,38 +186,38 @@ fn a_majority_that_reports_is_not_told_to_found_a_group_or_to_open_a_port() {
     let (disk_sync_ms, disk_pending_ms) = (Some(1.0), Some(5000));
     let hung = proto::Member { round_trip_ms, disk_sync_ms, disk_pending_ms, ..standby("az-b") };
     for (report, cause) in [(far, "takes 120 ms"), (hung, "az-b answers late, because its disk hangs")] {
-        scene.say("az-b", report);
-        assert!(scene.first_line("served").contains(cause), "{}", all_lines(&scene));
+        scene.receive_report("az-b", report);
+        assert!(scene.first_problem("served").contains(cause), "{}", all_lines(&scene));
         assert!(!all_lines(&scene).contains("new cluster") && !all_lines(&scene).contains("open its"));
     }
 }
 
 #[test]
-fn a_sick_disk_degrades_the_group_while_its_member_reports() {
+fn a_slow_disk_degrades_the_group() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
     scene.renew_lease();
     assert_eq!(scene.view().status().state, "steady", "members of version 0.2 report no disk");
-    scene.say("az-c", proto::Member { disk_sync_ms: Some(250.0), ..standby("az-c") });
+    scene.receive_report("az-c", proto::Member { disk_sync_ms: Some(250.0), ..standby("az-c") });
     assert_eq!(scene.view().status().state, "degraded");
-    assert!(scene.first_line("served").starts_with("az-c endangers the next failover: its disk is slow"));
+    assert!(scene.first_problem("served").starts_with("az-c endangers the next failover: its disk is slow"));
     scene.silence("az-c");
     assert!(!scene.view().status().problems.join("\n").contains("disk"));
 }
 
 #[test]
-fn a_follower_has_no_quorum_if_its_leader_reports_none() {
+fn a_follower_adopts_the_leaders_lost_quorum() {
     let mut scene = Scene::of_three();
     assert!(!scene.view().me().leads_without_quorum, "a new leader gets time");
     scene.read_routes(&[active("eni-0a")]);
     assert!(scene.view().me().leads_without_quorum);
     scene.follow_az_b();
     assert!(scene.follower_view().has_quorum());
-    scene.say("az-b", proto::Member { leads_without_quorum: true, ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { leads_without_quorum: true, ..standby("az-b") });
     assert!(!scene.follower_view().has_quorum());
 }
 
-/// az-a follows az-b. Its last read shows a route to itself, and its HAProxy has died since.
+/// Returns a scene in which az-a follows az-b. az-a's last read shows a route to az-a, whose HAProxy has died since.
 fn failed_follower() -> Scene {
     let mut scene = Scene::of_three();
     scene.follow_az_b();
@@ -227,40 +228,40 @@ fn failed_follower() -> Scene {
 }
 
 #[test]
-fn a_member_that_lacks_log_entries_claims_no_outage() {
+fn a_lagging_member_claims_no_outage() {
     let mut scene = failed_follower();
-    scene.say("az-b", proto::Member { applied: scene.engine.applied() + 1, ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { applied: scene.engine.applied() + 1, ..standby("az-b") });
     assert_eq!(scene.follower_view().status().clients, "unknown");
     scene.change_ledger(|_| {});
     assert_eq!(scene.follower_view().status().clients, "not-served");
 }
 
 #[test]
-fn a_member_without_a_majority_and_ec2_only_suspects_an_outage() {
+fn an_isolated_member_only_suspects_an_outage() {
     let mut scene = failed_follower();
-    scene.read(Err(THROTTLED));
+    scene.complete_read(Err(THROTTLED));
     assert_eq!(scene.view().status().clients, "not-served", "the others' reports would show a move");
     ["az-b", "az-c"].into_iter().for_each(|name| scene.silence(name));
-    let line = scene.first_line("unknown");
+    let line = scene.first_problem("unknown");
     assert!(line.starts_with("clients get no answer, unless az-a has missed a move: "), "{line}");
     scene.read_routes(&[active("eni-0a")]);
     assert_eq!(scene.view().status().clients, "not-served", "EC2 would show a move");
 }
 
 #[test]
-fn a_leader_with_a_quorum_lacks_no_log_entries() {
+fn a_leader_with_a_quorum_never_lags() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
     scene.renew_lease();
-    scene.say("az-b", proto::Member { applied: u64::MAX, ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { applied: u64::MAX, ..standby("az-b") });
     assert_eq!(scene.view().status().clients, "served");
 }
 
-/// az-a follows az-b, which has just moved the route to itself.
+/// Returns a scene in which az-a follows az-b, and az-b has just taken over the route.
 fn after_move_to_az_b() -> Scene {
     let mut scene = Scene::of_three();
     scene.follow_az_b();
-    scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { vip_local: true, ..standby("az-b") });
     scene.read_routes(&[active("eni-0c")]);
     scene.now = scene.now + Duration::from_secs(10);
     let claim = scene.engine.ledger().claim.clone().unwrap();
@@ -272,14 +273,14 @@ fn after_move_to_az_b() -> Scene {
 }
 
 #[test]
-fn a_followers_read_soon_after_a_move_is_no_outage() {
+fn a_follower_doubts_reads_after_a_move() {
     for is_confirmed in [true, false] {
         let mut scene = after_move_to_az_b();
         scene.change_ledger(|ledger| ledger.claim.as_mut().unwrap().done = is_confirmed);
         let outdated = scene.engine.observed().unwrap().clone();
-        scene.read_after(Duration::from_secs(10), Ok(outdated.clone()));
+        scene.complete_read_after(Duration::from_secs(10), Ok(outdated.clone()));
         assert_eq!(scene.follower_view().status().clients, "unknown");
-        scene.read(Ok(outdated));
+        scene.complete_read(Ok(outdated));
         assert_eq!(scene.follower_view().status().clients, "not-served");
     }
 }
@@ -294,40 +295,40 @@ fn az_b_sees_route_at(target: &str) -> proto::Member {
 }
 
 #[test]
-fn a_follower_doubts_a_route_that_the_owner_reports_wrong() {
+fn a_follower_heeds_the_owners_route_report() {
     let mut scene = after_move_to_az_b();
     for (target, clients) in [("eni-0c", "unknown"), ("", "unknown"), ("eni-0b", "served")] {
-        scene.say("az-b", az_b_sees_route_at(target));
+        scene.receive_report("az-b", az_b_sees_route_at(target));
         assert_eq!(scene.follower_view().status().clients, clients, "{target}");
     }
 }
 
 #[test]
-fn an_owner_that_cannot_read_doubts_a_route_that_a_follower_reports_wrong() {
+fn a_throttled_owner_heeds_route_reports() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
-    scene.say("az-b", az_b_sees_route_at("eni-0c"));
+    scene.receive_report("az-b", az_b_sees_route_at("eni-0c"));
     assert_eq!(scene.view().status().clients, "served");
-    scene.read(Err(THROTTLED));
+    scene.complete_read(Err(THROTTLED));
     assert_eq!(scene.view().status().clients, "unknown");
 }
 
 #[test]
-fn a_deleted_table_degrades_the_group_but_is_no_outage() {
+fn a_deleted_table_only_degrades_the_group() {
     let mut scene = Scene::of_three();
     scene
-        .read(Ok(ObservedRoutes { absent: ["rtb-0a".parse().unwrap()].into(), ..ObservedRoutes::default() }));
+        .complete_read(Ok(ObservedRoutes { absent: ["rtb-0a".parse().unwrap()].into(), ..ObservedRoutes::default() }));
     scene.renew_lease();
-    let line = scene.first_line("unknown");
+    let line = scene.first_problem("unknown");
     assert!(line.contains("the route table does not exist"), "{line}");
     assert_eq!(scene.view().status().state, "degraded");
 }
 
 #[test]
-fn a_witness_doubts_a_route_that_a_follower_reports_wrong() {
+fn a_witness_heeds_a_followers_route_report() {
     let mut scene = after_move_to_az_b();
     let wrong_routes = az_b_sees_route_at("eni-0c").wrong_routes;
-    scene.say("az-c", proto::Member { wrong_routes, ..standby("az-c") });
+    scene.receive_report("az-c", proto::Member { wrong_routes, ..standby("az-c") });
     assert_eq!(scene.follower_view().status().clients, "served");
     let mut view = scene.engine.raft().clone();
     view.nodes.get_mut(&Incarnation(1)).unwrap().witness = true;
@@ -346,7 +347,7 @@ fn only_the_owner_reports_a_deleted_route() {
 }
 
 #[test]
-fn a_read_from_before_the_last_move_shows_its_age() {
+fn an_outdated_read_shows_its_age() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
     let mut status = scene.view().status();

@@ -1,4 +1,4 @@
-//! An outage that vipd can only suspect, and the first advice for it.
+//! Tests outages that vipd can only suspect, and the first advice that the status gives for them.
 
 use super::clients::{active, standby};
 use super::*;
@@ -6,16 +6,16 @@ use super::*;
 const UNREACHABLE: CloudError = CloudError::Timeout { action: "DescribeRouteTables", ms: 1000 };
 
 impl Scene {
-    /// az-a follows az-b, which has moved the route to itself.
+    /// Returns a scene in which az-a follows az-b, and az-b has taken over the route.
     fn following_az_b() -> Self {
         let mut scene = Self::of_three();
         scene.follow_az_b();
-        scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
-        scene.moves_to("az-b", true);
+        scene.receive_report("az-b", proto::Member { vip_local: true, ..standby("az-b") });
+        scene.record_move_to("az-b", true);
         scene
     }
 
-    fn moves_to(&mut self, name: &str, in_sync: bool) {
+    fn record_move_to(&mut self, name: &str, in_sync: bool) {
         self.change_ledger(|ledger| {
             let claim = ledger.claim.as_mut().unwrap();
             let from = Some(std::mem::replace(&mut claim.member, name.parse().unwrap()));
@@ -39,12 +39,12 @@ impl Scene {
 
     /// Returns whether an outage is suspected, and the first problem.
     fn suspicion(&self) -> (bool, String) {
-        (self.view().status().outage_suspected, self.first_line("unknown"))
+        (self.view().status().outage_suspected, self.first_problem("unknown"))
     }
 }
 
 #[test]
-fn a_survivor_without_a_majority_advises_a_rescue_first() {
+fn a_lone_survivor_advises_a_rescue() {
     let mut scene = Scene::following_az_b();
     scene.read_routes(&[active("eni-0b")]);
     ["az-b", "az-c"].into_iter().for_each(|name| scene.silence(name));
@@ -59,7 +59,7 @@ fn a_survivor_without_a_majority_advises_a_rescue_first() {
 }
 
 #[test]
-fn a_silent_member_whose_haproxy_answers_is_no_suspected_outage() {
+fn a_responding_haproxy_clears_the_suspicion() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0b")]);
     scene.renew_lease();
@@ -71,18 +71,18 @@ fn a_silent_member_whose_haproxy_answers_is_no_suspected_outage() {
             haproxy_answers: Some(haproxy_answers),
             ..proto::Contact::default()
         };
-        scene.say("az-c", proto::Member { contacts: vec![contact], ..standby("az-c") });
+        scene.receive_report("az-c", proto::Member { contacts: vec![contact], ..standby("az-c") });
         assert_eq!(scene.suspicion().0, is_suspected, "{}", scene.suspicion().1);
     }
 }
 
 #[test]
-fn an_unread_route_is_presumed_at_its_last_confirmed_server() {
+fn unread_routes_keep_their_last_confirmed_server() {
     let mut scene = Scene::following_az_b();
     scene.silence("az-b");
-    scene.moves_to("az-c", false);
-    scene.moves_to("az-a", false);
-    scene.read(Err(UNREACHABLE));
+    scene.record_move_to("az-c", false);
+    scene.record_move_to("az-a", false);
+    scene.complete_read(Err(UNREACHABLE));
     assert!(!scene.follower_view().status().outage_suspected, "a follower does not see the swaps");
     let leading =
         RaftView { role: Role::Leader, leader: Some(Incarnation(1)), ..scene.engine.raft().clone() };
@@ -93,11 +93,11 @@ fn an_unread_route_is_presumed_at_its_last_confirmed_server() {
 }
 
 #[test]
-fn the_advice_for_a_group_of_init_edits_no_host() {
+fn advice_for_init_groups_edits_no_host() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[Observed::Missing]);
     scene.renew_lease();
-    scene.say("az-b", proto::Member { configured_vips: vec!["192.168.77.99/32".into()], ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { configured_vips: vec!["192.168.77.99/32".into()], ..standby("az-b") });
     scene.silence("az-c");
     let by_hand = ["every vipd.toml", "vipctl member replace az-c"];
     let by_init = ["group.toml", "vipctl init az-c=ADDRESS", "run aws.sh"];

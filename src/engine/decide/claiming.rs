@@ -12,7 +12,7 @@ use vipd_model::{Name, Time};
 
 #[derive(Debug)]
 pub(super) struct Claiming {
-    marks: MoveTimes,
+    move_times: MoveTimes,
     since: Time,
     /// The length of the log when this member was elected. Every entry committed before the election is at or below
     /// this index.
@@ -28,7 +28,7 @@ pub(super) struct Claiming {
 impl Claiming {
     pub(super) fn begin(now: Now, view: &RaftView) -> Self {
         Self {
-            marks: MoveTimes::begin(view.heard, view.campaigned, now.time),
+            move_times: MoveTimes::begin(view.heard, view.campaigned, now.time),
             since: now.time,
             log_end: view.last_index,
             claim: Proposal::new(now.time),
@@ -57,7 +57,7 @@ impl Engine {
             let claim = claim.clone();
             out.push(Effect::Report(Notice::Owning { term: claim.term, epoch: claim.epoch }));
             self.moving = (!claim.done).then_some(claim.epoch);
-            let owning = Owning::begin(now, &claim, claiming.marks, self);
+            let owning = Owning::begin(now, &claim, claiming.move_times, self);
             self.routes.read_again(now.time);
             return self.own(now, Box::new(owning), out);
         }

@@ -44,7 +44,7 @@ impl Engine {
             Event::Ineligible(why) => {
                 // This event comes from a fresh check of the network interface, so it overrides what we inferred from
                 // earlier swaps and reads.
-                self.reach.interface_read();
+                self.ec2_access.interface_read();
                 self.eni_problem = why;
             }
             Event::InterfaceGone(gone) => self.without_interface = gone,
@@ -153,7 +153,7 @@ impl Engine {
             out.push(Effect::Report(Notice::TooOld(name.clone(), release)));
         }
         if let Some(at) = peer.reached {
-            self.reach.on_other_reached(at);
+            self.ec2_access.on_other_reached(at);
         }
         let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
         if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
@@ -182,7 +182,7 @@ impl Engine {
         match result {
             Ok(observed) => self.on_observed(now, asked, observed, out),
             Err(error) => {
-                self.reach.failed(asked, &error);
+                self.ec2_access.failed(asked, &error);
                 self.routes.on_read_failed(&error);
             }
         }
@@ -190,9 +190,9 @@ impl Engine {
     }
 
     fn on_observed(&mut self, now: Now, asked: Time, observed: ObservedRoutes, out: &mut Vec<Effect>) {
-        self.reach.answered(now.time);
+        self.ec2_access.answered(now.time);
         if let Some(eni) = &self.settings.eni {
-            self.reach.on_observed(now.time, eni, &observed);
+            self.ec2_access.on_observed(now.time, eni, &observed);
         }
         self.routes.on_observed(asked, observed.clone());
         let fixes = self.fixes(&observed);

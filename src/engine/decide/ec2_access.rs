@@ -102,11 +102,11 @@ impl Ec2Access {
 impl Engine {
     /// Why this member cannot reach EC2; `None` if it can, as far as is known.
     pub fn cut_off(&self) -> Option<&Explanation> {
-        self.reach.cut_off().map(|lost| &lost.why)
+        self.ec2_access.cut_off().map(|lost| &lost.why)
     }
 
     /// Returns when this member last read from EC2 successfully.
     pub fn reached(&self) -> Option<Time> {
-        self.reach.seen
+        self.ec2_access.seen
     }
 }

@@ -92,7 +92,7 @@ impl Engine {
 
     /// Returns true if `name` is fit to keep an Elastic IP that is assigned to another member.
     pub(super) fn may_keep_elastic_ip(&self, name: &Name) -> bool {
-        let stays = |member: &MemberState<'_>| !member.outlook().is_leaving();
+        let stays = |member: &MemberState<'_>| !member.notice_urgency().is_leaving();
         let is_steady = |record: &StandingRecord| {
             record.standing == Standing::SERVING
                 && !record.has_stalled(self.now, self.settings.tunable.min_hold)

@@ -23,8 +23,8 @@ impl Engine {
             health: self.health(),
             may_share_failure: self.may_share_failure(),
             address_problem: self.address_problem(),
-            ec2_lost_alone_at: self.reach.lost_alone_at(),
-            do_reads_fail: self.cut_off().is_some() || self.reach.is_uncertain(),
+            ec2_lost_alone_at: self.ec2_access.lost_alone_at(),
+            do_reads_fail: self.cut_off().is_some() || self.ec2_access.is_uncertain(),
             permissions: &self.permissions,
         };
         Facts {
@@ -99,7 +99,7 @@ impl Engine {
                 .collect(),
             disk: self.disk.problem(),
             is_stopping: self.is_stopping(),
-            closure: self.closed_port().map(|(_, closure)| closure),
+            closure: self.closed_port().map(|(_, verdict)| verdict),
             is_host_stopping: self.is_host_stopping(),
             notice: self.host_notice(),
             failure_spread: self.checkup.spread,

@@ -149,7 +149,7 @@ pub struct Engine {
     peers: BTreeMap<Name, Peer>,
     addresses: Addresses,
     routes: Routes,
-    reach: Ec2Access,
+    ec2_access: Ec2Access,
     permissions: Permissions,
     relay: Relay,
     lease: Lease,
@@ -209,7 +209,7 @@ impl Engine {
             peers: BTreeMap::new(),
             addresses: Addresses::default(),
             routes: Routes::new(now.time),
-            reach: Ec2Access::default(),
+            ec2_access: Ec2Access::default(),
             permissions: Permissions::new(now.time),
             relay: Relay::new(now.time),
             lease: Lease::default(),
@@ -389,7 +389,7 @@ impl Engine {
         // A problem with the Elastic IPs makes the member ineligible only if the group has no overlay VIPs. Otherwise
         // the problem just lowers the member's rank (see `shortfall`).
         let serves_nothing = || self.private_ip_problem().filter(|_| self.settings.vips.is_empty());
-        here.or_else(|| self.reach.no_interface().map(str::to_owned))
+        here.or_else(|| self.ec2_access.no_interface().map(str::to_owned))
             .or_else(serves_nothing)
             .map(Ineligible::Host)
     }

@@ -29,7 +29,7 @@ pub(super) struct Owning {
     epoch: Epoch,
     term: Term,
     since: Time,
-    marks: MoveTimes,
+    move_times: MoveTimes,
     swaps: Swaps,
     assigner: Assigner,
     stranded: StrandedTimers,
@@ -53,13 +53,13 @@ pub(super) struct Owning {
 }
 
 impl Owning {
-    pub(super) fn begin(now: Now, claim: &Claim, mut marks: MoveTimes, engine: &Engine) -> Self {
-        marks.claimed = now.time;
+    pub(super) fn begin(now: Now, claim: &Claim, mut move_times: MoveTimes, engine: &Engine) -> Self {
+        move_times.claimed = now.time;
         Self {
             epoch: claim.epoch,
             term: claim.term,
             since: now.time,
-            marks,
+            move_times,
             swaps: engine.first_swaps(now.time, claim.kind),
             assigner: Assigner::begin(now.time, claim, &engine.ledger, engine.settings.tunable.failback),
             stranded: StrandedTimers::default(),
@@ -125,7 +125,7 @@ impl Owning {
     }
 
     pub(super) fn had_address(&self) -> bool {
-        self.marks.address.is_some()
+        self.move_times.address.is_some()
     }
 
     pub(super) fn proposal_failed(&mut self, now: Now, command: &Command) {
@@ -190,8 +190,8 @@ impl Engine {
     }
 
     pub(super) fn own(&mut self, now: Now, mut o: Box<Owning>, out: &mut Vec<Effect>) -> Stage {
-        if o.marks.address.is_none() && self.has_addresses(now) {
-            o.marks.address = Some(now.time);
+        if o.move_times.address.is_none() && self.has_addresses(now) {
+            o.move_times.address = Some(now.time);
         }
         o.swaps.follow_ledger(&self.ledger.unsettled);
         self.follow_assignment(now.time, &mut o, out);
@@ -289,7 +289,7 @@ impl Engine {
     fn swap(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         let is_refused = self.address_problem().is_some() && (!self.serves_some() || self.has_other_vips());
         let patience = if is_refused { REFUSED_ADDRESS_WAIT } else { ADDRESS_WAIT };
-        let ready = o.marks.address.is_some() || now.time.since(o.since) >= patience;
+        let ready = o.move_times.address.is_some() || now.time.since(o.since) >= patience;
         let Some(permit) = self.permit_for(o.epoch, now.time).filter(|_| ready) else {
             return;
         };
@@ -330,7 +330,7 @@ impl Engine {
         // owner keeps its address until the ledger shows that all routes are in sync.
         let is_right_late = claim.done && all_right && self.ledger.is_out_of_sync();
         if (has_ended || is_right_late) && o.moved.is_due(now.time) {
-            let (phases, total_us) = o.marks.phases(claim.kind);
+            let (phases, total_us) = o.move_times.phases(claim.kind);
             let moved = Command::Moved {
                 epoch: o.epoch,
                 phases,
@@ -419,7 +419,7 @@ impl Engine {
                     CloudError::NotFound { code, .. }
                         if is_for_me && code.starts_with("InvalidNetworkInterfaceID") =>
                     {
-                        self.reach.interface_gone(now.time, &eni, code);
+                        self.ec2_access.interface_gone(now.time, &eni, code);
                     }
                     // Do not record a denial if we tried to associate an Elastic IP with another member. IAM policies
                     // also restrict the target interface, so the cause may be that member's interface and not our own
@@ -440,8 +440,8 @@ impl Engine {
             }
         }
         if o.swaps.under_way().next().is_none() {
-            if o.marks.routed.is_none() {
-                o.marks.routed = Some(now.time);
+            if o.move_times.routed.is_none() {
+                o.move_times.routed = Some(now.time);
             }
             // Read the routes back now. A read that started before the swap finished may not show its result.
             self.routes.read_again(now.time);
@@ -499,8 +499,8 @@ impl Engine {
         o.swaps.keep_open(&open);
         o.has_to_correct = o.swaps.is_busy() || !open.is_empty();
         o.in_sync = all_right && !o.has_to_correct;
-        if o.in_sync && o.marks.verified.is_none() {
-            o.marks.verified = Some(now.time);
+        if o.in_sync && o.move_times.verified.is_none() {
+            o.move_times.verified = Some(now.time);
         }
         // Do not repair routes without a lease. Another member may own the VIP by now, and the routes should then lead
         // to it.

@@ -371,7 +371,7 @@ impl Engine {
             let may_lag = now.time < self.routes.own_swaps_show_from() + FAST_READ_INTERVAL;
             let waits =
                 self.waiting_to_remove(now.time).is_some_and(|waited| waited < FAST_READ_PERIOD || may_lag);
-            return if waits || self.reach.is_uncertain() {
+            return if waits || self.ec2_access.is_uncertain() {
                 FAST_READ_INTERVAL
             } else if self.cut_off().is_some() {
                 CUT_OFF_READ_INTERVAL

@@ -27,7 +27,7 @@ fn rank<'a>(member: &MemberState<'a>) -> Rank<'a> {
         cannot_get_clients: member.access == Access::NoTable || member.service() == Service::Nothing,
         service: member.service(),
         access: member.access,
-        notice: member.outlook(),
+        notice: member.notice_urgency(),
         has_sick_disk: member.disk().is_some(),
         priority: Reverse(member.agreed.priority),
         name: member.name(),

@@ -214,7 +214,7 @@ impl<'a> MemberState<'a> {
         self.last_report()?.notice
     }
 
-    pub fn outlook(&self) -> NoticeUrgency {
+    pub fn notice_urgency(&self) -> NoticeUrgency {
         self.notice().map(HostNotice::outlook).unwrap_or_default()
     }
 

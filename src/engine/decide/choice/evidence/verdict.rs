@@ -45,7 +45,7 @@ impl Members<'_> {
         let Some(report) = member.current_report().filter(|_| !self.has_vanished(member)) else {
             return Verdict::Silent;
         };
-        if report.closure.is_some_and(|closure| closure < PortVerdict::Unconfirmed) {
+        if report.closure.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed) {
             return Verdict::PortClosed;
         }
         let is_refused = vip.is_some_and(|vip| report.refused.contains(&vip));

@@ -101,7 +101,7 @@ impl Facts<'_> {
         let server = PossibleServer::of(name, record);
         let is_paused = self.is_paused() && record.stays_in_pause();
         PossibleServer {
-            notice: self.members.get(name).map(MemberState::outlook).unwrap_or_default(),
+            notice: self.members.get(name).map(MemberState::notice_urgency).unwrap_or_default(),
             keep: is_paused.then_some(Keep::Paused).or(server.keep),
             hold: if record.has_failed { wait.unwrap_or(self.return_wait(name)) } else { Duration::ZERO },
             return_wait: wait.filter(|_| !self.is_paused()),

@@ -37,7 +37,7 @@ impl Facts<'_> {
     pub(super) fn local_source(&self) -> Source {
         Source {
             departure: self.local.ineligible.as_ref().map(|_| Departure::Planned),
-            notice: self.members.local.outlook(),
+            notice: self.members.local.notice_urgency(),
             ..Source::serving(self.service())
         }
     }
@@ -60,7 +60,7 @@ impl Facts<'_> {
             obstacle,
             service: member.service(),
             drawback: self.drawback_of(member),
-            notice: member.outlook(),
+            notice: member.notice_urgency(),
             hold: self.hold_left(member.name()),
             home: None,
         }

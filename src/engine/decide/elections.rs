@@ -85,7 +85,7 @@ mod tests {
     const FAST: Duration = Duration::ZERO;
 
     #[test]
-    fn a_voter_waits_for_the_slow_target_of_a_transfer() {
+    fn a_voter_waits_for_a_slow_transfer() {
         let now = Time::from_millis(10_000);
         let mut elections = Elections::new(Duration::from_millis(100));
         elections.on_transfer(now, Duration::from_millis(500));
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_candidate_lets_a_slow_voter_save_its_vote() {
+    fn a_candidate_waits_for_a_slow_voter() {
         let (now, sync) = (Time::from_millis(10_000), Duration::from_millis(600));
         let mut elections = Elections::new(Duration::from_millis(100));
         assert!(elections.may_ask(now, sync), "the first election does not wait");
@@ -111,7 +111,7 @@ mod tests {
         let (now, half) = (Time::from_millis(10_000), 500);
         let mut elections = Elections::new(Duration::from_millis(100));
         for (term, pause_ms) in (1..).map(Term).zip([25, 50, 100, 200, 400, 500, 500]) {
-            // A candidate asks each voter, and the term counts once.
+            // A candidate asks each voter in the same term, so repeated calls must count once.
             elections.on_vote_saved(term, now, half);
             elections.on_vote_saved(term, now, half);
             assert!(!elections.may_ask(now + Duration::from_millis(pause_ms - 1), FAST));

@@ -199,10 +199,10 @@ mod tests {
     }
 
     #[test]
-    fn each_cause_is_read_out_of_its_own_words() {
+    fn each_cause_is_parsed_from_its_sentence() {
         let labels: std::collections::BTreeSet<_> = Cause::ALL.iter().map(|c| c.label()).collect();
         assert_eq!(labels.len(), Cause::ALL.len());
-        // Text from HAProxy or EC2 and the names of members are not taken for the cause.
+        // A member's name, or text from HAProxy or EC2, must not be mistaken for the cause.
         for owner in ["a", "haproxy", "failback"].map(name) {
             let others: Vec<String> = Cause::ALL.iter().map(|c| c.words(&owner, "x")).collect();
             for cause in Cause::ALL {
@@ -218,11 +218,11 @@ mod tests {
             }
         }
         assert_eq!(Cause::of_sentence(&name("a"), "a may not own: it leaves the group"), Cause::Membership);
-        // The stop of another member is not this owner's, so the text counts as an operator's.
+        // The sentence names a member other than the owner, so it counts as an operator's text.
         assert_eq!(Cause::of_sentence(&name("a"), "b is stopping"), Cause::Operator);
     }
 
-    /// The cause of the handover with these fields, and that of its move.
+    /// Applies a handover with these JSON fields. Returns its cause, and the cause of its move after a snapshot.
     fn causes(fields: &str) -> [Option<Cause>; 2] {
         let claim =
             |member, term| Command::Claim { member: name(member), term, at: WallMs(0), routes: vec![] };
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_names_of_the_causes_are_fixed() {
+    fn stored_cause_names_are_stable() {
         let names = r#"["health","stop","drain","failback","ec2","ineligible","permission","unserved","membership","operator","notice"]"#;
         assert_eq!(serde_json::to_string(&Cause::ALL).unwrap(), names);
     }
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_older_and_newer_versions_fall_back_to_the_sentence() {
+    fn other_versions_fall_back_to_the_sentence() {
         assert_eq!(causes(r#""reason":"a is stopping""#), [Some(Cause::Stop); 2]);
         assert_eq!(causes(r#""reason":"a is stopping","cause":"new-cause""#), [Some(Cause::Stop); 2]);
     }

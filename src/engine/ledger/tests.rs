@@ -26,7 +26,7 @@ fn handover(from: &str, to: &str, term: u64) -> Command {
     }
 }
 
-fn after(commands: &[(u64, Command)]) -> Ledger {
+fn ledger_after(commands: &[(u64, Command)]) -> Ledger {
     let mut ledger = Ledger::default();
     for (i, (term, command)) in commands.iter().enumerate() {
         ledger.apply(i as u64 + 1, *term, command);
@@ -39,8 +39,8 @@ fn kind(ledger: &Ledger) -> Kind {
 }
 
 #[test]
-fn the_newest_claim_names_the_owner_and_its_index_is_the_epoch() {
-    let l = after(&[(1, claim("a", 1)), (2, claim("b", 2))]);
+fn the_latest_claim_sets_owner_and_epoch() {
+    let l = ledger_after(&[(1, claim("a", 1)), (2, claim("b", 2))]);
     assert_eq!(l.owner(), Some(&name("b")));
     assert_eq!(l.claim.as_ref().expect("claim").epoch, Epoch(2));
     assert_eq!(kind(&l), Kind::Failover);
@@ -48,41 +48,41 @@ fn the_newest_claim_names_the_owner_and_its_index_is_the_epoch() {
 }
 
 #[test]
-fn a_claim_of_another_term_than_its_entry_is_void() {
-    let l = after(&[(1, claim("a", 1)), (3, claim("b", 2))]);
+fn a_claim_from_another_term_is_void() {
+    let l = ledger_after(&[(1, claim("a", 1)), (3, claim("b", 2))]);
     assert_eq!(l.owner(), Some(&name("a")));
 }
 
 #[test]
 fn a_claim_proposed_twice_is_one_claim() {
-    let l = after(&[(1, claim("a", 1)), (2, claim("b", 2)), (2, claim("b", 2))]);
+    let l = ledger_after(&[(1, claim("a", 1)), (2, claim("b", 2)), (2, claim("b", 2))]);
     let newest = l.claim.as_ref().expect("a claim");
     assert_eq!((newest.epoch, newest.kind), (Epoch(2), Kind::Failover));
     assert_eq!(l.moves.len(), 2);
 }
 
 #[test]
-fn a_handover_makes_the_next_terms_claim_a_switchover_only_for_its_target() {
+fn a_switchover_needs_the_target_and_next_term() {
     let planned = [(1, claim("a", 1)), (1, handover("a", "b", 1))];
-    let l = |last: (u64, Command)| after(&[planned[0].clone(), planned[1].clone(), last]);
+    let l = |last: (u64, Command)| ledger_after(&[planned[0].clone(), planned[1].clone(), last]);
     let moved = l((2, claim("b", 2)));
     assert_eq!(kind(&moved), Kind::Switchover);
     assert_eq!(moved.last_move().expect("move").reason, "asked");
-    assert_eq!(kind(&l((2, claim("c", 2)))), Kind::Failover, "another took it");
+    assert_eq!(kind(&l((2, claim("c", 2)))), Kind::Failover, "another member claimed");
     assert_eq!(kind(&l((3, claim("b", 3)))), Kind::Failover, "a later term");
-    assert_eq!(l((2, claim("c", 2))).handover, None, "it is used up");
+    assert_eq!(l((2, claim("c", 2))).handover, None, "any claim clears the handover");
 }
 
 #[test]
-fn the_owner_claiming_anew_moves_nothing() {
-    let l = after(&[(1, claim("a", 1)), (2, claim("a", 2))]);
+fn a_renewed_claim_is_no_move() {
+    let l = ledger_after(&[(1, claim("a", 1)), (2, claim("a", 2))]);
     assert_eq!(kind(&l), Kind::Renewal);
     assert_eq!(l.moves.len(), 1);
 }
 
 #[test]
-fn intents_are_unsettled_until_their_outcome_and_stray_after_the_next_claim() {
-    let mut l = after(&[(1, claim("a", 1))]);
+fn unsettled_intents_turn_stray_with_the_next_claim() {
+    let mut l = ledger_after(&[(1, claim("a", 1))]);
     l.apply(2, 1, &Command::Intent { epoch: Epoch(1), serial: 1, routes: vec![route("rtb-0b")] });
     assert_eq!(l.unsettled.len(), 2);
     l.apply(
@@ -94,14 +94,14 @@ fn intents_are_unsettled_until_their_outcome_and_stray_after_the_next_claim() {
     l.apply(4, 2, &claim("b", 2));
     assert!(l.stray, "a's call may still land");
     l.apply(5, 2, &Command::Calm { epoch: Epoch(1) });
-    assert!(l.stray, "an old owner calms nothing");
+    assert!(l.stray, "an old owner's Calm entry is ignored");
     l.apply(6, 2, &Command::Calm { epoch: Epoch(4) });
     assert!(!l.stray);
 }
 
 #[test]
-fn what_an_old_owner_says_changes_nothing() {
-    let mut l = after(&[(1, claim("a", 1)), (2, claim("b", 2))]);
+fn an_old_owners_entries_change_nothing() {
+    let mut l = ledger_after(&[(1, claim("a", 1)), (2, claim("b", 2))]);
     let before = l.clone();
     l.apply(3, 2, &Command::Intent { epoch: Epoch(1), serial: 9, routes: vec![route("rtb-0b")] });
     l.apply(
@@ -120,7 +120,7 @@ fn what_an_old_owner_says_changes_nothing() {
 }
 
 #[test]
-fn a_snapshot_holds_the_whole_ledger_and_history_is_bounded() {
+fn a_snapshot_keeps_a_bounded_history() {
     let mut l = Ledger::default();
     for i in 0..(MOVES_KEPT as u64 + 50) {
         l.apply(i + 1, i, &claim(if i % 2 == 0 { "a" } else { "b" }, i));
@@ -131,25 +131,25 @@ fn a_snapshot_holds_the_whole_ledger_and_history_is_bounded() {
 }
 
 #[test]
-fn a_recalled_handover_makes_no_switchover_and_another_one_stays() {
+fn a_recall_cancels_only_its_own_handover() {
     let recall = |term: u64, at: u64| Command::Recall { term: Term(term), at: WallMs(at) };
-    let l = |recall: Command| after(&[(1, claim("a", 1)), (1, handover("a", "b", 1)), (1, recall)]);
+    let l = |recall: Command| ledger_after(&[(1, claim("a", 1)), (1, handover("a", "b", 1)), (1, recall)]);
     let mut off = l(recall(1, 1));
     off.apply(4, 2, &claim("b", 2));
     assert_eq!(kind(&off), Kind::Failover);
-    assert!(l(recall(1, 2)).handover.is_some(), "a later one of that term");
-    assert!(l(recall(2, 1)).handover.is_some(), "of another term");
+    assert!(l(recall(1, 2)).handover.is_some(), "the recall names another time");
+    assert!(l(recall(2, 1)).handover.is_some(), "the recall names another term");
 }
 
 #[test]
-fn drains_and_pauses_stand_until_they_are_taken_back() {
+fn drains_and_pauses_last_until_revoked() {
     let drain = |member: &str| Command::Drain { member: name(member) };
-    let mut l = after(&[(1, claim("a", 1)), (1, drain("a")), (1, drain("b")), (1, drain("b"))]);
+    let mut l = ledger_after(&[(1, claim("a", 1)), (1, drain("a")), (1, drain("b")), (1, drain("b"))]);
     l.apply(5, 1, &Command::Pause { at: WallMs(7) });
     l.apply(6, 1, &Command::Pause { at: WallMs(9) });
     l.apply(7, 2, &claim("c", 2));
     assert_eq!(l.drained, [name("a"), name("b")].into());
-    assert_eq!(l.paused, Some(WallMs(7)), "since the first");
+    assert_eq!(l.paused, Some(WallMs(7)), "the first pause sets the time");
     let json = serde_json::to_vec(&l).expect("serialise");
     assert_eq!(serde_json::from_slice::<Ledger>(&json).expect("parse"), l, "in the snapshot");
     l.apply(8, 2, &Command::Undrain { member: name("a") });
@@ -159,8 +159,8 @@ fn drains_and_pauses_stand_until_they_are_taken_back() {
 }
 
 #[test]
-fn a_snapshot_from_before_drain_and_pause_is_read() {
-    let l = after(&[(1, claim("a", 1))]);
+fn a_snapshot_without_drains_is_readable() {
+    let l = ledger_after(&[(1, claim("a", 1))]);
     let mut json = serde_json::to_value(&l).expect("serialise");
     let fields = json.as_object_mut().expect("an object");
     for new in ["drained", "paused"] {
@@ -170,9 +170,9 @@ fn a_snapshot_from_before_drain_and_pause_is_read() {
 }
 
 #[test]
-fn a_drained_member_s_claim_is_void_and_the_one_it_holds_stands() {
+fn a_drain_voids_only_new_claims() {
     let drain = |member: &str| Command::Drain { member: name(member) };
-    let mut l = after(&[(1, claim("a", 1)), (1, drain("b")), (2, claim("b", 2))]);
+    let mut l = ledger_after(&[(1, claim("a", 1)), (1, drain("b")), (2, claim("b", 2))]);
     assert_eq!((l.owner(), l.moves.len()), (Some(&name("a")), 1));
     l.apply(4, 2, &drain("a"));
     assert_eq!(l.owner(), Some(&name("a")));
@@ -186,7 +186,7 @@ fn names(of: &[&str]) -> BTreeSet<Name> {
 }
 
 #[test]
-fn who_has_gone_is_remembered_until_taken_in_again() {
+fn removed_members_are_remembered_until_readded() {
     let mut l = Ledger::default();
     assert!(!l.set_members(names(&["a", "b", "c"])));
     assert!(l.set_members(names(&["a", "b"])));

@@ -100,13 +100,13 @@ mod tests {
     }
 
     #[test]
-    fn no_quorum_no_deadline() {
+    fn a_lease_needs_a_quorum() {
         assert_eq!(lease(&[]).deadline(ME, &three()), None);
-        assert_eq!(lease(&[]).deadline(ME, &[]), None, "no config is no quorum");
+        assert_eq!(lease(&[]).deadline(ME, &[]), None, "an empty membership has no quorum");
     }
 
     #[test]
-    fn one_follower_of_two_is_enough_and_the_better_one_counts() {
+    fn the_longer_of_two_promises_counts() {
         assert_eq!(lease(&[(B, 1000, 200)]).deadline(ME, &three()), Some(ms(1198)));
         assert_eq!(lease(&[(B, 1000, 200), (C, 1050, 200)]).deadline(ME, &three()), Some(ms(1248)));
     }
@@ -116,16 +116,16 @@ mod tests {
         assert_eq!(lease(&[(B, 1000, 100), (C, 1000, 300)]).deadline(ME, &three()), Some(ms(1297)));
         let five = vec![[ME, B, C, Incarnation(4), Incarnation(5)].into()];
         let l = lease(&[(B, 1000, 100), (C, 1000, 300)]);
-        assert_eq!(l.deadline(ME, &five), Some(ms(1099)), "the smallest of the majority");
+        assert_eq!(l.deadline(ME, &five), Some(ms(1099)), "the majority's shortest promise counts");
     }
 
     #[test]
-    fn a_late_answer_to_an_old_append_takes_nothing_away() {
+    fn a_late_acknowledgement_shortens_nothing() {
         assert_eq!(lease(&[(B, 1000, 200), (B, 900, 200)]).deadline(ME, &three()), Some(ms(1198)));
     }
 
     #[test]
-    fn another_terms_answer_and_a_strangers_count_nothing() {
+    fn strangers_and_other_terms_do_not_count() {
         let mut l = lease(&[]);
         l.acknowledge(Term(2), B, ms(1000), Duration::from_millis(200));
         l.acknowledge(Term(1), Incarnation(9), ms(1000), Duration::from_millis(200));
@@ -133,21 +133,21 @@ mod tests {
     }
 
     #[test]
-    fn while_members_change_both_configs_must_hold() {
+    fn a_joint_membership_needs_both_majorities() {
         let joint = vec![[ME, B, C].into(), [ME, C, Incarnation(4)].into()];
         assert_eq!(lease(&[(B, 1000, 200)]).deadline(ME, &joint), None);
         assert_eq!(lease(&[(C, 1000, 200)]).deadline(ME, &joint), Some(ms(1198)));
     }
 
     #[test]
-    fn a_leader_that_is_no_voter_needs_the_others() {
+    fn a_nonvoting_leader_does_not_count_itself() {
         let without: Vec<BTreeSet<_>> = vec![[B, C].into()];
         assert_eq!(lease(&[(B, 1000, 200)]).deadline(ME, &without), None);
         assert_eq!(lease(&[(B, 1000, 200), (C, 1010, 200)]).deadline(ME, &without), Some(ms(1198)));
     }
 
     #[test]
-    fn one_voter_alone_holds_without_end() {
+    fn a_sole_voters_lease_never_ends() {
         assert_eq!(lease(&[]).deadline(ME, &[[ME].into()]), Some(Time::MAX));
     }
 }

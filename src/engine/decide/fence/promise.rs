@@ -142,29 +142,29 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_append_binds_until_its_lease_is_over() {
+    fn a_promise_binds_until_it_expires() {
         let mut p = bound();
         assert!(!p.may_vote(ms(199), NONE) && !p.may_ask(ms(199)));
         assert!(p.may_vote(ms(200), NONE) && p.may_ask(ms(200)));
         assert!(p.acknowledge(T, ms(250)));
-        assert!(p.acknowledge(T, ms(240)), "an older answer takes nothing away");
+        assert!(p.acknowledge(T, ms(240)), "an older append does not shorten the promise");
         assert!(!p.may_vote(ms(249), NONE));
         assert!(p.acknowledge(Term(3), ms(900)), "an older leader binds nobody");
         assert!(p.may_vote(ms(250), NONE));
     }
 
     #[test]
-    fn the_end_sets_free_only_between_two_that_saw_it() {
+    fn a_death_releases_only_if_both_saw_it() {
         let mut p = bound();
-        assert!(!p.may_vote(ms(100), T), "this one has not seen it");
+        assert!(!p.may_vote(ms(100), T), "the voter has not seen the death");
         assert!(p.see_end(T, ms(100)));
-        assert!(!p.may_vote(ms(100), NONE), "the other has not");
-        assert!(!p.may_vote(ms(100), Term(3)), "it saw the end of another");
+        assert!(!p.may_vote(ms(100), NONE), "the candidate has not seen the death");
+        assert!(!p.may_vote(ms(100), Term(3)), "the candidate saw another leader die");
         assert!(p.may_vote(ms(100), T) && p.may_ask(ms(100)));
     }
 
     #[test]
-    fn an_end_that_brought_no_new_leader_within_a_second_sets_nobody_free() {
+    fn a_death_releases_for_one_second_only() {
         let mut p = Promise::default();
         assert!(p.acknowledge(T, ms(5_000)));
         assert!(p.see_end(T, ms(100)));
@@ -172,39 +172,39 @@ mod tests {
         assert!(p.may_vote(ms(1_099), T) && p.may_ask(ms(1_099)));
         assert!(
             !p.may_vote(ms(1_100), T) && !p.may_ask(ms(1_100)),
-            "bound as before, though it does not hear that leader"
+            "the promise binds again, even without a new append"
         );
-        assert!(!p.see_end(T, ms(2_000)), "it sees no other end of that leader");
+        assert!(!p.see_end(T, ms(2_000)), "a leader is declared dead only once");
     }
 
     #[test]
-    fn of_an_ended_leader_nothing_is_heard_for_a_second() {
+    fn a_dead_leader_is_ignored_for_a_second() {
         let mut p = bound();
         p.see_end(T, ms(100));
         assert_eq!(p.hear(T, ms(1099)), AppendVerdict::Ended);
-        assert!(!p.acknowledge(T, ms(300)), "one that was on its way through the log");
+        assert!(!p.acknowledge(T, ms(300)), "an append in progress is not acknowledged");
         assert_eq!(p.hear(Term(5), ms(1099)), AppendVerdict::Heard, "another leader is heard");
         assert_eq!(p.hear(T, ms(1100)), AppendVerdict::Lives);
         assert_eq!(p.hear(T, ms(1101)), AppendVerdict::Heard);
         assert!(p.acknowledge(T, ms(1300)));
-        assert!(!p.may_vote(ms(1299), T), "bound as before, though Raft's own lease stays off");
-        assert!(!p.see_end(T, ms(1200)), "wrong once, it believes no other end of that leader");
+        assert!(!p.may_vote(ms(1299), T), "the promise binds again, although Raft's own lease stays off");
+        assert!(!p.see_end(T, ms(1200)), "after one mistake, signs of that leader's death are ignored");
         assert!(p.acknowledge(Term(5), ms(1400)));
         assert!(p.see_end(Term(5), ms(1300)));
     }
 
     #[test]
-    fn who_has_voted_since_acknowledges_nothing_of_before() {
+    fn a_vote_ends_acknowledgements_of_older_terms() {
         let mut p = bound();
         p.vote(Term(5));
         assert!(!p.acknowledge(T, ms(300)));
         assert!(p.may_vote(ms(200), NONE));
-        assert!(!p.see_end(T, ms(100)), "it follows that leader no more");
+        assert!(!p.see_end(T, ms(100)), "the member no longer follows that leader");
         assert!(p.acknowledge(Term(5), ms(400)));
     }
 
     #[test]
-    fn a_transfer_sets_free_for_the_rest_of_the_term() {
+    fn a_transfer_releases_for_the_whole_term() {
         let mut p = bound();
         p.release(T);
         assert!(p.may_vote(ms(0), NONE));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_one_it_never_followed_is_nothing() {
+    fn an_unfollowed_leaders_death_is_ignored() {
         let mut p = Promise::default();
         assert!(!p.see_end(NONE, ms(0)));
         assert!(!p.see_end(T, ms(0)));

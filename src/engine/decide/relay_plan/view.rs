@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_silent_only_after_three_missed_probes() {
+    fn silence_needs_three_missed_probes() {
         let at = |seconds: u64| Time::from_millis(seconds * 1000);
         let answered = Probed::after(None, at(1), Some((at(1), HostState::default())));
         for (missed, is_silent) in

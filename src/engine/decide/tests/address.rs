@@ -1,4 +1,4 @@
-//! The address: taken under a permit, let go without one.
+//! The VIP on the interface. Adding it needs a permit, and removing it does not.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn is_remove(effect: &Effect) -> bool {
     matches!(effect, Effect::RemoveAddress(_))
 }
 
-/// The owner, its address there; nothing works by itself any more.
+/// Returns an owner that has its address. The followers no longer acknowledge its appends.
 fn owner(change: impl FnOnce(&mut Setup)) -> World {
     let mut w = World::steady_with(change);
     assert_eq!(w.present, [vip()].into());
@@ -26,7 +26,7 @@ fn owner(change: impl FnOnce(&mut Setup)) -> World {
     w
 }
 
-/// b takes over from this member, as planned; no route has moved yet.
+/// Returns this member just after a planned move to b. No route has moved yet.
 fn switched_over() -> World {
     let mut w = owner(|_| {});
     w.hand_over("a", "b", 2);
@@ -37,7 +37,7 @@ fn switched_over() -> World {
 }
 
 #[test]
-fn it_is_added_under_a_permit_and_at_once() {
+fn the_address_is_added_with_the_first_permit() {
     let mut w = World::new();
     w.lead(1);
     w.apply_all();
@@ -50,39 +50,39 @@ fn it_is_added_under_a_permit_and_at_once() {
     assert!(w.told(is_add).is_empty(), "once is enough");
 }
 
-fn lost(w: &World) -> usize {
+fn losses_logged(w: &World) -> usize {
     w.stories(|s| matches!(s, Notice::AddressLost { .. }))
 }
 
 #[test]
-fn fault_71_deleted_by_an_operator_it_is_back_at_once_and_told() {
+fn fault_71_a_deleted_address_is_restored_and_logged() {
     let mut w = World::steady();
-    assert_eq!(lost(&w), 0, "its own coming is no loss");
+    assert_eq!(losses_logged(&w), 0, "adding the address is not logged as a loss");
     for times in 1..=2 {
-        let effects = w.addresses(&[]);
+        let effects = w.set_addresses(&[]);
         assert!(effects.iter().any(is_add));
-        assert_eq!(lost(&w), times);
+        assert_eq!(losses_logged(&w), times);
         w.run(ms(10));
         assert_eq!(w.present.len(), 1);
     }
 }
 
 #[test]
-fn what_it_lets_go_itself_was_not_taken_away() {
+fn a_released_address_is_not_logged_as_lost() {
     let mut w = switched_over();
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(2));
     assert!(w.present.is_empty());
-    assert_eq!(lost(&w), 0);
+    assert_eq!(losses_logged(&w), 0);
 
     let mut w = owner(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
     w.run(secs(5));
     assert!(w.present.is_empty());
-    assert_eq!(lost(&w), 0);
+    assert_eq!(losses_logged(&w), 0);
 }
 
 #[test]
-fn fault_75_without_its_interface_a_member_is_no_target_and_an_owner_hands_over() {
+fn fault_75_a_member_without_its_interface_hands_over() {
     let gone = || Event::InterfaceGone(Some("its interface vip0 is gone".into()));
     let mut w = World::new();
     w.event(gone());
@@ -97,7 +97,7 @@ fn fault_75_without_its_interface_a_member_is_no_target_and_an_owner_hands_over(
     w.hands.address = false;
     w.forget();
     w.event(gone());
-    w.addresses(&[]);
+    w.set_addresses(&[]);
     w.run(ms(200));
     assert_eq!(w.transfers().first(), Some(&B));
     assert!(w.told(is_add).is_empty(), "there is nothing to add it to");
@@ -106,20 +106,20 @@ fn fault_75_without_its_interface_a_member_is_no_target_and_an_owner_hands_over(
     w.peer("b", |p| p.reachable = false);
     w.peer("c", |p| p.reachable = false);
     w.event(gone());
-    w.addresses(&[]);
+    w.set_addresses(&[]);
     w.run(secs(2));
-    assert!(w.open() && w.transfers().is_empty(), "nobody else may own: it stays");
+    assert!(w.open() && w.transfers().is_empty(), "the owner stays, because nobody else may own");
     w.event(Event::InterfaceGone(None));
     w.run(ms(20));
     assert_eq!(w.present.len(), 1, "the interface is back, and so is the address");
 }
 
 #[test]
-fn one_that_cannot_be_added_is_tried_again_but_not_in_a_storm() {
+fn retries_to_add_the_address_are_paced() {
     let mut w = World::steady();
     w.hands.address = false;
     w.forget();
-    w.addresses(&[]);
+    w.set_addresses(&[]);
     for _ in 0..100 {
         w.event(Event::AddressTried { vip: vip(), error: None });
     }
@@ -132,11 +132,11 @@ fn one_that_cannot_be_added_is_tried_again_but_not_in_a_storm() {
 }
 
 #[test]
-fn an_attempt_that_is_not_answered_is_made_again_after_a_second() {
+fn an_unanswered_add_is_retried_after_a_second() {
     let mut w = World::steady();
     w.hands.address = false;
     w.forget();
-    w.addresses(&[]);
+    w.set_addresses(&[]);
     w.run(ms(990));
     assert_eq!(w.told(is_add).len(), 1);
     w.run(ms(20));
@@ -144,10 +144,10 @@ fn an_attempt_that_is_not_answered_is_made_again_after_a_second() {
 }
 
 #[test]
-fn fault_70_found_at_start_it_stays_until_another_owner_is_known() {
+fn fault_70_a_leftover_address_waits_for_another_owner() {
     let mut w = World::restarted(|_| {});
     w.put_addresses();
-    // By then reads show the swaps of the process before this one.
+    // After 15 s, reads must show any swap that the previous process made.
     w.run(secs(15));
     assert!(w.told(is_remove).is_empty());
     w.claimed_by("b", 1, &[]);
@@ -156,9 +156,9 @@ fn fault_70_found_at_start_it_stays_until_another_owner_is_known() {
 }
 
 #[test]
-fn after_a_failover_the_old_owner_lets_go_once_no_route_leads_to_it() {
+fn a_deposed_owner_keeps_a_routed_address() {
     let mut w = owner(|_| {});
-    w.pass(secs(60));
+    w.jump(secs(60));
     w.follow(3, Some(B));
     assert!(w.told(is_remove).is_empty(), "fault 2: a leader is no owner yet");
     w.claimed_by("b", 3, &[]);
@@ -174,82 +174,82 @@ fn after_a_failover_the_old_owner_lets_go_once_no_route_leads_to_it() {
 }
 
 #[test]
-fn in_a_switchover_the_old_owner_keeps_it_until_the_route_was_read_back() {
+fn a_switchover_keeps_the_address_until_read_back() {
     let mut w = switched_over();
     w.run(secs(9));
     assert!(w.told(is_remove).is_empty());
-    w.moved(true);
+    w.end_move(true);
     w.run(ms(990));
-    assert!(w.told(is_remove).is_empty(), "what came before the route changed is answered");
+    assert!(w.told(is_remove).is_empty(), "packets that followed the old route still get a response");
     w.run(ms(20));
     assert_eq!(w.told(is_remove).len(), 1);
 }
 
-/// A table may be throttled for longer than a move takes: its clients are served here until then.
+/// EC2 may throttle a table for longer than a move lasts. The former owner serves that table's clients meanwhile.
 #[test]
-fn in_a_switchover_that_ended_out_of_sync_the_old_owner_keeps_it_until_all_was_read_back() {
+fn an_unfinished_switchover_keeps_the_address() {
     let mut w = switched_over();
     w.run(secs(5));
-    w.moved(false);
+    w.end_move(false);
     w.run_by(secs(3600), secs(1));
     assert!(w.told(is_remove).is_empty());
-    w.moved(true);
+    w.end_move(true);
     w.run(ms(1_010));
     assert_eq!(w.told(is_remove).len(), 1);
 }
 
 #[test]
-fn a_leader_that_is_about_to_claim_keeps_what_it_has() {
+fn a_claiming_leader_keeps_its_address() {
     let mut w = switched_over();
-    w.moved(true);
+    w.end_move(true);
     w.hands.apply = false;
     w.lead(4);
     w.run(secs(5));
     assert!(w.told(is_remove).is_empty() && !w.open(), "its claim is not applied yet");
 }
 
-/// It is made owner again just as it lets go.
+/// The member becomes the owner again while its address is being removed.
 #[test]
-fn what_is_about_to_go_is_not_there_for_the_next_claim() {
+fn swaps_wait_out_a_pending_address_removal() {
     let mut w = switched_over();
-    w.moved(true);
+    w.end_move(true);
     w.hands.address = false;
     w.run(ms(1_100));
-    assert_eq!((w.told(is_remove).len(), w.trying.len()), (1, 1), "begun, and not done");
+    assert_eq!((w.told(is_remove).len(), w.address_changes.len()), (1, 1), "the removal is pending");
     w.forget();
     w.lead(4);
     w.acknowledge();
     w.apply_all();
     w.run(ms(10));
-    assert!(w.told(is_swap).is_empty(), "clients would be led to an address that goes");
-    w.try_addresses();
+    assert!(w.told(is_swap).is_empty(), "clients would be routed to an address that is being removed");
+    w.change_addresses();
     assert_eq!(w.told(is_add).len(), 1);
-    w.try_addresses();
+    w.change_addresses();
     assert!(!w.present.is_empty());
     w.run(ms(1));
     assert!(!w.told(is_swap).is_empty());
 }
 
-/// An owner that is removed hands over first.
+/// An owner hands over before it is removed, so the test begins with a switchover.
 #[test]
-fn one_that_is_removed_answers_as_long_and_no_longer() {
+fn a_removed_member_releases_after_the_usual_delay() {
     for moved in [true, false] {
         let mut w = switched_over();
         if moved {
-            w.moved(true);
+            w.end_move(true);
         }
         w.routes_lead_to("eni-b");
         w.raft(|v| v.removed = Some(99));
         w.run(ms(990));
         assert!(w.told(is_remove).is_empty());
-        // It may never learn of the end of a move. Then it reads the routes itself.
+        // A removed member may never learn that the move has ended. It then reads the routes itself.
         w.run(if moved { ms(110) } else { ms(1_110) });
         assert_eq!(w.told(is_remove).len(), 1);
     }
 }
 
 #[test]
-fn whoever_owns_the_routes_decide_when_it_lets_go() {
+fn a_routed_address_outlasts_further_moves() {
     for planned in [false, true] {
         let mut w = switched_over();
         if planned {
@@ -257,52 +257,52 @@ fn whoever_owns_the_routes_decide_when_it_lets_go() {
         }
         w.claimed_by("c", 4, &[]);
         w.run(secs(20));
-        assert!(w.told(is_remove).is_empty(), "a route leads here still");
+        assert!(w.told(is_remove).is_empty(), "a route still leads here");
         w.routes_lead_to("eni-c");
         w.run(secs(22));
         assert_eq!(w.told(is_remove).len(), 1);
     }
 }
 
-/// Raft elects the same owner again: nothing moves, and one table still leads to the owner before.
+/// Raft elects b again, while one table still leads to this member, the former owner.
 #[test]
-fn a_renewed_claim_takes_no_address_from_a_member_that_a_table_leads_to() {
+fn a_renewed_claim_releases_no_routed_address() {
     let mut w = switched_over();
     w.cloud.routes.insert(route("rtb-1"), at("eni-b"));
-    w.moved(false);
+    w.end_move(false);
     w.follow(4, Some(B));
     w.claimed_by("b", 4, &[]);
     assert_eq!(w.claim().kind, Kind::Renewal);
     w.run(secs(30));
     assert!(w.told(is_remove).is_empty());
-    w.moved(true);
+    w.end_move(true);
     assert!(w.ledger.last_move().is_some_and(|m| m.in_sync), "history shows that the move has ended");
     w.run(secs(2));
     assert_eq!(w.told(is_remove).len(), 1);
 }
 
 #[test]
-fn a_listed_table_that_does_not_exist_keeps_no_address_here() {
+fn an_absent_table_keeps_no_address() {
     let mut w = switched_over();
     w.cloud.tables.retain(|t| *t != table("rtb-2"));
     w.cloud.absent = [table("rtb-2")].into();
     w.cloud.routes = [(route("rtb-1"), at("eni-b"))].into();
-    w.moved(false);
+    w.end_move(false);
     w.run(secs(5));
     assert_eq!(w.told(is_remove).len(), 1);
 }
 
-/// EC2 may show older routes once more.
+/// A read may show the old routes again after an earlier read has shown the new ones.
 #[test]
-fn an_outdated_read_keeps_the_address_for_a_moment_only() {
+fn an_outdated_read_delays_the_release_briefly() {
     let mut w = switched_over();
-    w.moved(false);
+    w.end_move(false);
     w.hands.look = false;
     let answer = |w: &mut World, target: &str, after: Duration| {
         w.until(|w| !w.asked.is_empty());
         w.run(after);
         w.routes_lead_to(target);
-        w.answer_looks();
+        w.answer_reads();
     };
     answer(&mut w, "eni-b", ms(100));
     answer(&mut w, "eni-a", ms(0));
@@ -313,48 +313,48 @@ fn an_outdated_read_keeps_the_address_for_a_moment_only() {
     assert_eq!(w.told(is_remove).len(), 1);
 }
 
-/// The kernel refuses each attempt for a while.
-fn refuse(w: &mut World) {
+/// Removes the address, and runs for 400 ms while the kernel refuses every attempt to add it.
+fn refuse_address(w: &mut World) {
     w.hands.address = false;
-    w.addresses(&[]);
+    w.set_addresses(&[]);
     for _ in 0..40 {
         w.run(ms(10));
-        if !std::mem::take(&mut w.trying).is_empty() {
+        if !std::mem::take(&mut w.address_changes).is_empty() {
             w.event(Event::AddressTried { vip: vip(), error: Some("permission denied".into()) });
         }
     }
 }
 
 #[test]
-fn fault_87_an_owner_whose_address_is_refused_does_not_wait_for_min_hold() {
+fn fault_87_a_refused_address_overrides_min_hold() {
     let mut w = World::failed_over();
     w.peer("c", |p| p.reachable = false);
-    refuse(&mut w);
+    refuse_address(&mut w);
     assert_eq!(w.transfers().first(), Some(&B));
 }
 
-/// An owner with `vip.lifetime_s`, whose next attempts end with these events. Returns whether it counts as unhealthy.
+/// Returns true if an owner with `vip.lifetime_s` is unhealthy after its next address changes end with `ends`.
 fn is_unhealthy_after(present: &[Vip], ends: &[&Event]) -> bool {
     let mut w = World::steady_with(|s| s.refresh_address = Some(secs(1)));
     w.hands.address = false;
-    w.addresses(present);
+    w.set_addresses(present);
     for end in ends {
         w.run(secs(1));
-        assert!(!std::mem::take(&mut w.trying).is_empty());
+        assert!(!std::mem::take(&mut w.address_changes).is_empty());
         w.event((*end).clone());
     }
     w.engine.fitness().is_unhealthy()
 }
 
 #[test]
-fn a_late_kernel_makes_the_owner_unhealthy_only_if_its_address_is_missing() {
+fn kernel_timeouts_count_only_without_the_address() {
     let late = Event::AddressTimedOut { vip: vip(), error: "no answer".into() };
     assert!(!is_unhealthy_after(&[vip()], &[&late; 5]));
     assert!(is_unhealthy_after(&[], &[&late; 3]));
 }
 
 #[test]
-fn only_refusals_in_a_row_count() {
+fn only_consecutive_refusals_count() {
     let refused = Event::AddressTried { vip: vip(), error: Some("no memory".into()) };
     let done = Event::AddressTried { vip: vip(), error: None };
     assert!(!is_unhealthy_after(&[vip()], &[&refused, &refused, &done, &refused]));
@@ -362,9 +362,9 @@ fn only_refusals_in_a_row_count() {
 }
 
 #[test]
-fn a_host_that_was_repaired_may_own_again_at_once() {
+fn a_repaired_host_is_healthy_at_once() {
     let mut w = World::steady();
-    refuse(&mut w);
+    refuse_address(&mut w);
     w.event(Event::AddressesBlocked(Some("IPv6 is switched off on lo".into())));
     assert!(w.engine.fitness().is_unhealthy());
     w.event(Event::AddressesBlocked(None));
@@ -372,11 +372,11 @@ fn a_host_that_was_repaired_may_own_again_at_once() {
 }
 
 #[test]
-fn a_host_that_was_repaired_adds_the_address_at_once() {
+fn a_repaired_host_adds_the_address_at_once() {
     let mut w = World::steady();
     w.peer("b", |p| p.reachable = false);
     w.peer("c", |p| p.reachable = false);
-    refuse(&mut w);
+    refuse_address(&mut w);
     w.event(Event::AddressesBlocked(Some("IPv6 is switched off on lo".into())));
     w.forget();
     w.event(Event::AddressesBlocked(None));
@@ -385,21 +385,21 @@ fn a_host_that_was_repaired_adds_the_address_at_once() {
 }
 
 #[test]
-fn a_host_whose_kernel_refuses_the_address_again_and_again_is_tried_ever_more_rarely() {
-    // Time passes without a lease, and with `hold` the member would try to restore the address meanwhile.
+fn repeated_refusals_double_the_penalty() {
+    // The lease expires as the clock jumps. With `hold`, the member would then try to restore the address.
     let mut w = World::steady_with(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
     w.peer("b", |p| p.reachable = false);
     w.peer("c", |p| p.reachable = false);
     for minutes in [10, 20, 40, 60, 60] {
-        refuse(&mut w);
+        refuse_address(&mut w);
         w.hands.address = true;
-        w.addresses(&[]);
+        w.set_addresses(&[]);
         for _ in 0..minutes * 60 - 10 {
-            w.pass(secs(1));
+            w.jump(secs(1));
         }
         assert!(w.engine.fitness().is_unhealthy(), "{minutes} minutes");
         for _ in 0..20 {
-            w.pass(secs(1));
+            w.jump(secs(1));
         }
         assert!(!w.engine.fitness().is_unhealthy(), "{minutes} minutes");
     }
@@ -417,10 +417,10 @@ fn an_address_on_a_renamed_interface_is_renewed() {
 }
 
 #[test]
-fn fault_87_an_address_that_the_kernel_refuses_makes_the_owner_hand_over() {
+fn fault_87_a_refused_address_causes_a_handover() {
     let mut w = World::steady();
-    refuse(&mut w);
-    assert_eq!(w.transfers().first(), Some(&B), "b lost it longer than min_hold_s ago");
+    refuse_address(&mut w);
+    assert_eq!(w.transfers().first(), Some(&B), "b lost the VIP more than min_hold_s ago");
     assert!(w.engine.fitness().is_unhealthy());
 
     let mut w = World::steady();
@@ -428,25 +428,25 @@ fn fault_87_an_address_that_the_kernel_refuses_makes_the_owner_hand_over() {
     w.peer("c", |p| p.reachable = false);
     w.forget();
     for _ in 0..10 {
-        refuse(&mut w);
+        refuse_address(&mut w);
     }
-    assert!(w.open() && w.transfers().is_empty(), "nobody else may own: it stays");
-    assert!(w.told(is_add).len() <= 8, "and asks the kernel ever more rarely: {}", w.told(is_add).len());
+    assert!(w.open() && w.transfers().is_empty(), "the owner stays, because nobody else may own");
+    assert!(w.told(is_add).len() <= 8, "the retries back off: {}", w.told(is_add).len());
     w.put_addresses();
     assert!(!w.engine.fitness().is_unhealthy());
 }
 
 #[test]
-fn a_host_that_could_not_carry_the_vip_is_no_target_for_itself_either() {
+fn a_leader_with_blocked_addresses_does_not_claim() {
     let mut w = World::new();
     w.event(Event::AddressesBlocked(Some("IPv6 is switched off on lo".into())));
     w.lead(1);
     assert_eq!((w.claims(), w.transfers()), (0, vec![B]));
 }
 
-/// This owner serves both VIPs, and b one of them.
+/// This member serves both VIPs but cannot reach EC2. b reaches EC2 but serves only one VIP.
 #[test]
-fn an_owner_without_ec2_that_is_elected_again_keeps_the_routes_that_lead_here() {
+fn a_reelected_owner_without_ec2_keeps_its_routes() {
     let mut w = World::steady_with(two_families);
     w.peer("c", |p| p.reachable = false);
     w.looks_fail(secs(70), &unreachable());
@@ -464,7 +464,7 @@ fn an_owner_without_ec2_that_is_elected_again_keeps_the_routes_that_lead_here() 
     assert_eq!((w.claims(), w.transfers().len()), (1, 0));
 }
 
-/// There is an IPv4 and an IPv6 VIP.
+/// Configures an IPv4 VIP and an IPv6 VIP.
 fn two_families(s: &mut Setup) {
     s.vips = vec![vip(), "fd00:77::10/128".parse().unwrap()];
 }
@@ -474,19 +474,19 @@ fn serves_ipv4_only(p: &mut Peer) {
 }
 
 #[test]
-fn where_only_ipv6_is_off_a_member_takes_over_from_one_that_serves_nobody() {
+fn an_ipv4_only_member_replaces_an_unhealthy_owner() {
     let mut w = World::steady_with(two_families);
     w.peer("b", |p| p.reachable = false);
     w.peer("c", serves_ipv4_only);
     w.run(secs(20));
     assert!(w.transfers().is_empty(), "this member serves both VIPs");
-    assert_eq!(w.engine.unfit(&name("c")), None, "it would take over");
+    assert_eq!(w.engine.unfit(&name("c")), None, "c is able to take over");
     w.unhealthy();
     w.until(|w| w.transfers() == [C]);
 }
 
 #[test]
-fn where_ipv6_is_off_the_first_swaps_wait_for_the_other_address_alone() {
+fn first_swaps_do_not_wait_for_blocked_ipv6() {
     let mut w = World::with(two_families);
     w.peer("b", serves_ipv4_only);
     w.peer("c", serves_ipv4_only);
@@ -498,21 +498,21 @@ fn where_ipv6_is_off_the_first_swaps_wait_for_the_other_address_alone() {
     w.apply_all();
     w.run(ms(900));
     assert!(w.told(is_swap).is_empty());
-    w.addresses(&[vip()]);
+    w.set_addresses(&[vip()]);
     assert!(!w.told(is_swap).is_empty());
 }
 
 #[test]
-fn where_ipv6_is_off_everywhere_the_vip_does_not_go_round() {
+fn ipv6_blocked_everywhere_moves_nothing() {
     let mut w = World::steady_with(two_families);
     w.peer("b", serves_ipv4_only);
     w.peer("c", serves_ipv4_only);
     w.event(Event::AddressesBlocked(Some("IPv6 is switched off on lo".into())));
     assert!(w.engine.serves_some());
     assert_eq!(w.engine.refused_vips(), ["fd00:77::10/128".parse().unwrap()].into());
-    w.addresses(&[]);
+    w.set_addresses(&[]);
     assert!(!w.engine.has_other_vips());
-    w.addresses(&[vip()]);
+    w.set_addresses(&[vip()]);
     assert!(w.engine.has_other_vips());
     w.run(secs(60));
     assert!(w.transfers().is_empty());
@@ -523,7 +523,7 @@ fn where_ipv6_is_off_everywhere_the_vip_does_not_go_round() {
 }
 
 #[test]
-fn hold_keeps_it_without_a_quorum_for_ever() {
+fn hold_keeps_the_address_without_a_quorum() {
     let mut w = owner(|_| {});
     w.run_by(secs(3600), secs(1));
     w.raft(|v| (v.role, v.leader) = (Role::Candidate, None));
@@ -532,8 +532,9 @@ fn hold_keeps_it_without_a_quorum_for_ever() {
     assert!(w.told(is_swap).is_empty(), "fault 25");
 }
 
+/// The address goes one election timeout after the lease has expired, and returns with the quorum.
 #[test]
-fn release_lets_go_one_election_timeout_after_the_lease_and_takes_it_back() {
+fn release_removes_the_address_after_the_lease() {
     for candidate in [false, true] {
         let mut w = owner(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
         w.acknowledge();
@@ -543,9 +544,9 @@ fn release_lets_go_one_election_timeout_after_the_lease_and_takes_it_back() {
         if candidate {
             w.raft(|v| (v.role, v.leader) = (Role::Candidate, None));
         }
-        w.pass(ms(200));
+        w.jump(ms(200));
         assert!(w.told(is_remove).is_empty());
-        w.pass(ms(1));
+        w.jump(ms(1));
         assert_eq!(w.told(is_remove).len(), 1);
         w.run(ms(10));
         assert!(w.present.is_empty() && w.told(is_swap).is_empty(), "routes stay");
@@ -557,7 +558,7 @@ fn release_lets_go_one_election_timeout_after_the_lease_and_takes_it_back() {
 }
 
 #[test]
-fn release_waits_for_the_claim_of_a_new_leader_that_is_known() {
+fn release_waits_for_a_known_leaders_claim() {
     let mut w = owner(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
     w.follow(3, Some(C));
     w.run(secs(5));
@@ -565,7 +566,7 @@ fn release_waits_for_the_claim_of_a_new_leader_that_is_known() {
 }
 
 #[test]
-fn release_keeps_it_while_it_hands_over_with_a_quorum() {
+fn release_keeps_the_address_during_a_handover() {
     let mut w = World::failed_over_with(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
     w.hands.swap = false;
     w.forget();
@@ -577,10 +578,10 @@ fn release_keeps_it_while_it_hands_over_with_a_quorum() {
     assert!(w.told(is_remove).is_empty(), "its lease is not over");
 }
 
-/// vip.lifetime_s = N: the kernel takes the address away N to N+1 s after the newest refresh, hence N-1 s after a
-/// freeze at the earliest, if no refresh is later than a second after the one before.
+/// With `vip.lifetime_s = N`, the kernel removes the address N to N+1 s after the latest refresh. If refreshes are at
+/// most a second apart, the address therefore outlasts a freeze of vipd by at least N-1 s.
 #[test]
-fn its_kernel_lifetime_is_refreshed_every_second_and_never_later() {
+fn the_lifetime_is_refreshed_every_second() {
     let mut w = World::steady_with(|s| s.refresh_address = Some(secs(1)));
     w.run(secs(2));
     for _ in 0..60 {
@@ -591,7 +592,7 @@ fn its_kernel_lifetime_is_refreshed_every_second_and_never_later() {
 }
 
 #[test]
-fn fault_88_hold_renews_the_kernel_lifetime_of_what_is_there_and_adds_nothing() {
+fn fault_88_hold_renews_but_adds_no_address() {
     let is_renewal = |effect: &Effect| matches!(effect, Effect::RenewAddress(_));
     let mut w = World::steady_with(|s| s.refresh_address = Some(secs(2)));
     w.forget();
@@ -601,17 +602,18 @@ fn fault_88_hold_renews_the_kernel_lifetime_of_what_is_there_and_adds_nothing() 
     w.run(secs(1));
     w.forget();
     w.run(secs(20));
-    assert_eq!((w.told(is_add).len(), w.told(is_renewal).len()), (0, 10), "without a lease nothing is taken");
+    assert_eq!((w.told(is_add).len(), w.told(is_renewal).len()), (0, 10), "adding an address needs a lease");
     w.routes_lead_to("eni-b");
     w.run(secs(10));
-    w.addresses(&[]);
+    w.set_addresses(&[]);
     w.forget();
     w.run(secs(20));
     assert_eq!((w.told(is_add).len(), w.told(is_renewal).len()), (0, 0));
 }
 
+/// The owner has no quorum, so only `hold` restores the address.
 #[test]
-fn a_restarted_owner_without_a_quorum_restores_the_address_that_routes_lead_to() {
+fn a_restarted_owner_restores_a_routed_address() {
     use OnQuorumLoss::{Hold, Release};
     let cases = [
         ("a", "eni-a", Hold, true),
@@ -629,21 +631,21 @@ fn a_restarted_owner_without_a_quorum_restores_the_address_that_routes_lead_to()
     }
 }
 
-/// Most of the address's lifetime may be over by then.
+/// Most of the address's lifetime may have passed during the restart.
 #[test]
-fn an_owner_that_has_just_started_renews_its_address_at_once() {
+fn a_restarted_owner_renews_its_address_at_once() {
     let mut w = World::restarted(|s| s.refresh_address = Some(secs(1)));
     w.claimed_by("a", 1, &[]);
-    w.addresses(&[vip()]);
+    w.set_addresses(&[vip()]);
     assert_eq!(w.told(|effect| matches!(effect, Effect::RenewAddress(_))), [w.now]);
 }
 
-/// A member that restarts or takes over a snapshot may learn of its own claim and of the next one in a single step.
+/// A member that restarts or installs a snapshot may learn of its own claim and of the next one in a single step.
 #[test]
-fn what_was_known_before_this_member_owned_again_frees_no_address() {
+fn an_older_move_frees_no_address() {
     let mut w = World::with(|_| {});
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.put_addresses();
     w.routes_lead_to("eni-a");
     for (term, member) in [(2, "a"), (3, "b")] {
@@ -656,16 +658,16 @@ fn what_was_known_before_this_member_owned_again_frees_no_address() {
     w.forget();
     w.run(secs(5));
     assert!(w.told(is_remove).is_empty(), "clients still come here");
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(2));
     assert!(w.present.is_empty());
 }
 
 #[test]
-fn a_former_owner_keeps_its_address_until_reads_must_show_its_own_swaps() {
+fn a_former_owner_waits_out_the_read_lag() {
     let mut w = World::failed_over();
-    // Reads go on showing b, although the swaps were applied.
-    w.hands.fresh = false;
+    // Reads keep showing b, although the swaps have succeeded.
+    w.hands.fresh_reads = false;
     w.finish(&done());
     w.follow(3, Some(C));
     w.claimed_by("c", 3, &[]);
@@ -676,30 +678,30 @@ fn a_former_owner_keeps_its_address_until_reads_must_show_its_own_swaps() {
 }
 
 #[test]
-fn a_stored_ledger_from_before_the_last_term_frees_no_address() {
+fn an_outdated_stored_ledger_frees_no_address() {
     let mut w = World::restarted(|_| {});
     w.routes_lead_to("eni-a");
-    // This member claimed the VIP in term 2, and its stored ledger ends before that.
+    // This member claimed the VIP in term 2, but its stored ledger ends before that claim.
     w.follow(2, None);
-    w.addresses(&[vip()]);
+    w.set_addresses(&[vip()]);
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(30));
     assert!(w.present.contains(&vip()));
 }
 
-/// b has every route by the ledger, and then the majority is lost with it.
+/// Returns a follower that has lost contact with b and c. According to its ledger, every route leads to b.
 fn survivor() -> World {
     let mut w = World::new();
     w.follow(1, Some(B));
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(30));
     w.without_others()
 }
 
 #[test]
-fn a_survivor_keeps_the_address_that_an_operator_has_routed_to_it() {
+fn a_survivor_keeps_a_manually_routed_address() {
     let mut w = survivor();
     w.put_addresses();
     // Reads show the operator's change late.
@@ -708,11 +710,11 @@ fn a_survivor_keeps_the_address_that_an_operator_has_routed_to_it() {
     w.run(secs(300));
     assert!(w.told(is_remove).is_empty() && w.told(is_swap).is_empty());
 
-    // The majority returns. The ledger still says that b has every route, until b has corrected them.
+    // The majority returns. The ledger says that every route leads to b, even before b has corrected them.
     w.peer("b", |_| {});
     w.follow(2, Some(B));
     w.claimed_by("b", 2, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(10));
     assert!(w.told(is_remove).is_empty(), "clients still come here");
     w.routes_lead_to("eni-b");
@@ -721,7 +723,7 @@ fn a_survivor_keeps_the_address_that_an_operator_has_routed_to_it() {
 }
 
 #[test]
-fn a_survivor_removes_an_added_address_to_which_no_route_leads() {
+fn a_survivor_removes_an_unrouted_address() {
     let mut w = survivor();
     w.put_addresses();
     w.run(secs(19));
@@ -729,13 +731,13 @@ fn a_survivor_removes_an_added_address_to_which_no_route_leads() {
 }
 
 #[test]
-fn a_survivor_that_restarts_keeps_its_routed_address() {
+fn a_restarted_survivor_keeps_its_routed_address() {
     let mut w = World::restarted(|_| {}).without_others();
     w.routes_lead_to("eni-a");
     w.put_addresses();
     w.follow(1, Some(B));
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(60));
     w.peer("b", |_| {});
     w.run(secs(10));

@@ -14,8 +14,11 @@ const UNKNOWN: Standing = Takes(Service::Unknown);
 const PARTIAL: Standing = Takes(Service::Partial);
 const ABSENT: Standing = Takes(Service::Absent);
 
-/// Members a, b, c and so on. Each pool is its number of tables and its local members, and `before` has the first letter
-/// of each table's server, or a dash. `settled` has a capital letter for a member that has just failed.
+/// Runs `assign` for the members a, b, c and so on, and returns the server of each table as one letter.
+///
+/// - `settled` has a small letter for a member to which tables may return, and a capital for one that has just failed.
+/// - Each of `pools` is a number of tables and the letters of their local members.
+/// - `before` has the letter of each table's current server, or a dash for none.
 fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], before: &str) -> String {
     let letters = |text: &str| text.chars().map(|letter| name(&letter.to_string())).collect::<Vec<_>>();
     let candidate = |(name, standing): (vipd_model::Name, &Standing)| PossibleServer {
@@ -57,23 +60,23 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
 const ZONES: &[(usize, &str)] = &[(1, "a"), (4, "b"), (1, "c")];
 
 #[test]
-fn each_table_goes_to_its_zone_and_members_of_a_zone_share() {
+fn tables_are_shared_within_their_zone() {
     assert_eq!(assigned(&[SERVING; 3], "", ZONES, ""), "abbbbc");
     assert_eq!(assigned(&[SERVING; 3], "", &[(1, "a"), (4, "bc")], ""), "abcbc");
     assert_eq!(
         assigned(&[SERVING; 3], "abc", &[(1, "a"), (1, "")], ""),
         "aa",
-        "no member: it stays with the owner"
+        "a table without a local member goes to the owner"
     );
 }
 
 #[test]
-fn a_member_that_returns_gets_half_of_350_tables() {
+fn a_returning_member_gets_half_the_tables() {
     assert_eq!(assigned(&[SERVING; 2], "ab", &[(350, "ab")], &"a".repeat(350)), "ab".repeat(175));
 }
 
 #[test]
-fn the_tables_of_a_failed_member_are_spread_evenly_and_no_other_moves() {
+fn a_failed_members_tables_are_spread_evenly() {
     assert_eq!(assigned(&[SERVING, Out, SERVING], "ac", ZONES, "abbbbc"), "aacacc");
     assert_eq!(
         assigned(&[SERVING, Out, SERVING], "ac", &[(1, "a"), (2, "bc")], "abc"),
@@ -95,7 +98,7 @@ fn tables_return_only_to_a_settled_member() {
 }
 
 #[test]
-fn a_member_gets_back_the_elastic_ip_that_it_had() {
+fn a_member_gets_its_elastic_ip_back() {
     let all = &[(3, "abc")];
     assert_eq!(assigned(&[SERVING; 3], "", all, ""), "abc");
     for (standings, meanwhile) in
@@ -108,7 +111,7 @@ fn a_member_gets_back_the_elastic_ip_that_it_had() {
 }
 
 #[test]
-fn a_table_leaves_only_for_a_member_that_is_known_to_be_better() {
+fn a_table_leaves_only_for_a_better_member() {
     for (own, other, moves) in [
         (UNKNOWN, SERVING, false),
         (InDoubt, SERVING, false),
@@ -131,7 +134,7 @@ fn a_table_leaves_only_for_a_member_that_is_known_to_be_better() {
 }
 
 #[test]
-fn a_member_that_has_just_failed_is_the_last_choice() {
+fn a_recently_failed_member_is_the_last_choice() {
     assert_eq!(assigned(&[SERVING, SERVING, Out], "aB", &[(2, "abc")], "ac"), "aa", "in spite of its load");
     assert_eq!(assigned(&[SERVING, SERVING, Out], "aB", &[(1, "bc")], "c"), "a", "in spite of its zone");
     assert_eq!(

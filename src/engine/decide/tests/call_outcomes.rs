@@ -1,4 +1,4 @@
-//! How a move ends, and what is known of its calls.
+//! How a move ends, and how the ledger tracks the outcomes of its EC2 calls.
 
 use super::world::*;
 use crate::decide::*;
@@ -8,13 +8,13 @@ use vipd_model::*;
 
 const MINUTE: u64 = 60;
 
-fn calms(w: &World) -> Vec<Time> {
+fn calm_proposals(w: &World) -> Vec<Time> {
     w.told(|e| matches!(e, Effect::Propose(Command::Calm { .. })))
 }
 
-/// Every step of a move takes another time; the ends are milliseconds after the old owner was
-/// last heard.
-fn moved_by(planned: bool) -> World {
+/// Returns an owner after a failover or a planned move in which each phase has a different length. `t0` is when the old
+/// owner was last heard.
+fn after_timed_move(planned: bool) -> World {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     if planned {
@@ -30,24 +30,24 @@ fn moved_by(planned: bool) -> World {
     w.apply_all();
     w.now = t0 + ms(179);
     w.put_addresses();
-    w.answer_looks();
+    w.answer_reads();
     w.now = t0 + ms(209);
     w.acknowledge();
     w.finish(&done());
     w.now = t0 + ms(213);
-    w.answer_looks();
+    w.answer_reads();
     w.apply_all();
     w
 }
 
 #[test]
-fn a_swap_whose_intent_was_settled_while_it_waited_is_not_handed_out() {
+fn a_swap_with_a_settled_intent_is_dropped() {
     let mut w = World::failed_over();
     w.hands.apply = false;
     w.run(ms(500));
     w.apply_next();
     w.run(ms(20));
-    // Its Outcome is on its way. Raft's reports flap: it leads the same term again, without a lease.
+    // The `Outcome` entry is proposed. Raft's view flaps, so the member leads the same term again, without a lease.
     w.follow(2, None);
     w.lead(2);
     w.forget();
@@ -58,9 +58,9 @@ fn a_swap_whose_intent_was_settled_while_it_waited_is_not_handed_out() {
 }
 
 #[test]
-fn a_move_ends_when_it_was_read_back_and_its_phases_sum_up_to_its_total() {
+fn a_move_records_its_phases() {
     for planned in [false, true] {
-        let w = moved_by(planned);
+        let w = after_timed_move(planned);
         let m = w.ledger.last_move().expect("a move");
         let us = |n: u64| Some(n * 1000);
         let (detect, elect) = if planned { (None, us(175)) } else { (us(170), us(5)) };
@@ -75,7 +75,7 @@ fn a_move_ends_when_it_was_read_back_and_its_phases_sum_up_to_its_total() {
 }
 
 #[test]
-fn phases_sum_up_whatever_is_missing() {
+fn phases_add_up_even_if_some_are_missing() {
     for (address, old_campaign) in [(false, false), (true, true), (false, true)] {
         let mut w = World::new();
         w.claimed_by("b", 1, &[]);
@@ -99,9 +99,9 @@ fn phases_sum_up_whatever_is_missing() {
 }
 
 #[test]
-fn a_move_that_cannot_be_verified_ends_after_five_seconds() {
+fn an_unverified_move_ends_after_five_seconds() {
     let mut w = World::failed_over().without_others();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w.run(ms(4990));
     assert!(!w.claim().done);
     w.run(ms(20));
@@ -109,16 +109,17 @@ fn a_move_that_cannot_be_verified_ends_after_five_seconds() {
     assert!(w.ledger.last_move().is_some_and(|m| !m.in_sync));
     w.run(secs(5));
     assert!(w.ledger.last_move().is_some_and(|m| !m.in_sync));
-    // When it can, the ledger learns that as well, once.
-    w.hands.fresh = true;
+    // Once a read confirms the routes, exactly one more entry records that.
+    w.hands.fresh_reads = true;
     w.forget();
     w.run(secs(15));
     assert!(w.ledger.last_move().is_some_and(|m| m.in_sync));
     assert_eq!(w.told(|e| matches!(e, Effect::Propose(Command::Moved { .. }))).len(), 1);
 }
 
+/// A proposal without a response is repeated once a second.
 #[test]
-fn the_end_of_a_move_is_proposed_until_the_log_has_it_once_a_second() {
+fn the_end_of_a_move_is_proposed_again() {
     let mut w = World::failed_over();
     w.hands.apply = false;
     w.run(ms(500));
@@ -134,8 +135,8 @@ fn the_end_of_a_move_is_proposed_until_the_log_has_it_once_a_second() {
 }
 
 #[test]
-fn fault_36_known_outcomes_are_settled_and_unknown_ones_stay() {
-    // b has owned the VIP for long, so no read can be from before that.
+fn fault_36_only_known_outcomes_are_settled() {
+    // b's claim is old, so no read can show the routes from before it.
     let mut w = World::new();
     w.claimed_long_ago_by("b", 1);
     w.lead(2);
@@ -144,7 +145,7 @@ fn fault_36_known_outcomes_are_settled_and_unknown_ones_stay() {
     w.put_addresses();
     for (swap, permit) in std::mem::take(&mut w.air) {
         let outcome = if swap.route == route("rtb-1") { done() } else { Outcome::Unknown(timeout()) };
-        // Fault 36: EC2 did it all the same.
+        // Fault 36: the call took effect, even if it timed out.
         w.cloud.routes.insert(swap.route.clone(), at("eni-a"));
         w.finish_one(swap, permit, outcome);
     }
@@ -152,32 +153,32 @@ fn fault_36_known_outcomes_are_settled_and_unknown_ones_stay() {
     w.forget();
     w.run(secs(5));
     assert!(w.claim().done);
-    assert!(w.told(is_swap).is_empty(), "the look decided, not the memory");
+    assert!(w.told(is_swap).is_empty(), "the read shows that no retry is needed");
     let left: Vec<_> = w.ledger.unsettled.keys().cloned().collect();
     assert_eq!(left, [route("rtb-2")]);
     w.run_by(secs(14 * MINUTE), ms(50));
-    assert!(calms(&w).is_empty());
+    assert!(calm_proposals(&w).is_empty());
     w.run_by(secs(MINUTE), ms(50));
-    assert_eq!(calms(&w).len(), 1);
-    assert!(calms(&w)[0].since(ended) >= secs(15 * MINUTE));
+    assert_eq!(calm_proposals(&w).len(), 1);
+    assert!(calm_proposals(&w)[0].since(ended) >= secs(15 * MINUTE));
     assert!(w.ledger.unsettled.is_empty());
 }
 
 #[test]
-fn a_later_call_that_ended_well_does_not_settle_an_earlier_unknown_one() {
+fn a_later_success_settles_no_unknown_call() {
     let mut w = World::failed_over();
     w.finish(&Outcome::Unknown(timeout()));
     w.run(secs(10));
-    assert_eq!(w.told(is_swap).len(), 4, "nothing had been done: again");
+    assert_eq!(w.told(is_swap).len(), 4, "the first calls had no effect, so they are repeated");
     assert!(w.claim().done);
     assert_eq!(w.ledger.unsettled.len(), 2, "the first calls may land for 15 minutes");
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
-    assert!(w.ledger.stray, "and a successor learns of it");
+    assert!(w.ledger.stray, "the next owner learns of the unsettled calls");
 }
 
 #[test]
-fn the_15_minutes_count_from_the_newest_unknown_call() {
+fn calm_counts_from_the_latest_unknown_call() {
     let mut w = World::steady();
     w.run_by(secs(5 * MINUTE), ms(50));
     w.hands.swap = false;
@@ -187,12 +188,12 @@ fn the_15_minutes_count_from_the_newest_unknown_call() {
     w.cloud.routes.insert(route("rtb-1"), at("eni-a"));
     let ended = w.now;
     w.run_by(secs(16 * MINUTE), ms(50));
-    assert_eq!(calms(&w).len(), 1);
-    assert!(calms(&w)[0].since(ended) >= secs(15 * MINUTE));
+    assert_eq!(calm_proposals(&w).len(), 1);
+    assert!(calm_proposals(&w)[0].since(ended) >= secs(15 * MINUTE));
 }
 
 #[test]
-fn what_the_fence_stopped_and_what_ec2_refused_is_known() {
+fn fenced_and_refused_calls_are_settled() {
     for outcome in [Outcome::Fenced(Fenced::Closed), Outcome::Refused(timeout())] {
         let mut w = World::failed_over();
         w.finish(&outcome);
@@ -201,8 +202,9 @@ fn what_the_fence_stopped_and_what_ec2_refused_is_known() {
     }
 }
 
+/// The owner reads every second for the 15 minutes in which its predecessor's call may still take effect.
 #[test]
-fn fault_45_a_predecessors_unknown_call_is_looked_for_fast_for_15_minutes_then_there_is_calm() {
+fn fault_45_a_stray_call_keeps_reads_frequent() {
     let mut w = World::new();
     w.claimed_by("b", 1, &["rtb-1"]);
     w.lead(2);
@@ -212,28 +214,28 @@ fn fault_45_a_predecessors_unknown_call_is_looked_for_fast_for_15_minutes_then_t
     w.forget();
     w.run_by(secs(MINUTE), ms(50));
     assert!((55..=61).contains(&w.told(is_look).len()), "every second");
-    // Fault 45: it lands as late as it can.
+    // Fault 45: the call takes effect shortly before its signature expires.
     w.cloud.routes.insert(route("rtb-1"), at("eni-b"));
     w.run_by(secs(3), ms(50));
-    assert_eq!(w.cloud.routes.get(&route("rtb-1")), Some(&at("eni-a")), "within R");
-    assert!(calms(&w).is_empty());
+    assert_eq!(w.cloud.routes.get(&route("rtb-1")), Some(&at("eni-a")), "the route is repaired within 3 s");
+    assert!(calm_proposals(&w).is_empty());
     w.run_by(secs(2 * MINUTE), ms(50));
-    assert_eq!(calms(&w).len(), 1);
+    assert_eq!(calm_proposals(&w).len(), 1);
     assert!(!w.ledger.stray && w.ledger.unsettled.is_empty());
     w.forget();
     w.run_by(secs(MINUTE), ms(50));
-    assert!((5..=7).contains(&w.told(is_look).len()), "by reconcile again");
+    assert!((5..=7).contains(&w.told(is_look).len()), "reads return to the reconcile interval");
 }
 
 #[test]
-fn where_nothing_is_in_doubt_there_is_nothing_to_calm() {
+fn settled_calls_need_no_calm_entry() {
     let mut w = World::steady();
     w.run_by(secs(20 * MINUTE), ms(50));
-    assert!(calms(&w).is_empty());
+    assert!(calm_proposals(&w).is_empty());
 }
 
 #[test]
-fn an_owner_that_lost_its_role_with_calls_in_the_air_leaves_them_unsettled() {
+fn a_deposed_owners_calls_stay_unsettled() {
     let mut w = World::failed_over();
     w.follow(3, Some(B));
     w.finish(&done());
@@ -242,7 +244,7 @@ fn an_owner_that_lost_its_role_with_calls_in_the_air_leaves_them_unsettled() {
 }
 
 #[test]
-fn a_log_that_refuses_the_end_of_a_move_is_asked_ever_more_seldom() {
+fn a_refused_moved_entry_backs_off() {
     let mut w = World::failed_over();
     w.hands.apply = false;
     w.run(ms(500));
@@ -260,12 +262,12 @@ fn a_log_that_refuses_the_end_of_a_move_is_asked_ever_more_seldom() {
 }
 
 #[test]
-fn that_a_move_is_over_is_told_once_when_the_ledger_has_it() {
+fn a_move_is_logged_once_when_committed() {
     let over = |s: &Notice| matches!(s, Notice::MoveEnded { .. });
     let mut w = World::failed_over();
     w.hands.apply = false;
     w.run(secs(4));
-    assert_eq!((w.stories(over), w.log.len()), (0, 4), "proposed is not over");
+    assert_eq!((w.stories(over), w.log.len()), (0, 4), "the entry is not committed yet");
     w.hands.apply = true;
     w.run(secs(20));
     let phases = w.ledger.last_move().expect("a move").phases;
@@ -278,20 +280,20 @@ fn that_a_move_is_over_is_told_once_when_the_ledger_has_it() {
     w.ask(1, Some("b"), TransferMode::Do);
     w.apply_next();
     assert!(w.engine.is_handing_over());
-    assert_eq!(w.stories(over), 1, "handed over meanwhile");
+    assert_eq!(w.stories(over), 1, "the move is logged during a handover too");
 }
 
 #[test]
-fn a_move_of_an_earlier_process_is_not_told_again() {
+fn a_restart_logs_no_old_move() {
     let mut w = World::restarted(|_| {});
     w.claimed_by("a", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(1));
     assert_eq!(w.stories(|s| matches!(s, Notice::MoveEnded { .. })), 0);
 }
 
 #[test]
-fn an_outcome_that_the_log_refused_or_lost_is_proposed_again() {
+fn a_refused_or_lost_outcome_is_proposed_again() {
     for refused in [true, false] {
         let mut w = World::failed_over();
         w.hands.apply = false;
@@ -308,12 +310,12 @@ fn an_outcome_that_the_log_refused_or_lost_is_proposed_again() {
         assert!(w.ledger.unsettled.is_empty());
         w.forget();
         w.run(secs(5));
-        assert!(w.told(|e| matches!(e, Effect::Propose(_))).is_empty(), "once it is known");
+        assert!(w.told(|e| matches!(e, Effect::Propose(_))).is_empty(), "a committed outcome is not proposed again");
     }
 }
 
 #[test]
-fn where_no_table_is_found_nothing_is_in_sync() {
+fn a_move_without_tables_is_not_in_sync() {
     let mut w = World::failed_over_with(|s| s.tunable.tables.clear());
     w.run(ms(4990));
     assert!(!w.claim().done);

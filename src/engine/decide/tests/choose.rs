@@ -21,7 +21,8 @@ const NOTICE: Change = |offer| offer.notice = Due;
 const JUST_FAILED: Change = |offer| offer.hold = secs(7);
 const HOME: Change = |offer| offer.home = Some(Home { priority: 1, wait: secs(0) });
 
-/// Describes the decision for the clients of `source`. Each member starts as a flawless offer, which the changes alter.
+/// Describes the decision for the clients of `source`. b and c start as flawless offers, to which `of_b` and `of_c` are
+/// applied.
 fn decision(source: Source, of_b: &[Change], of_c: &[Change]) -> String {
     let names = [name("b"), name("c")];
     let offer = |name, changes: &[Change]| {
@@ -46,7 +47,7 @@ fn serving(service: Service) -> Source {
 }
 
 #[test]
-fn clients_leave_a_failing_member_for_a_better_one() {
+fn clients_leave_a_failing_member() {
     for (service, other, expected) in [
         (Full, FIT, "NoMotive"),
         (Unknown, FIT, "NoMotive"),
@@ -103,14 +104,15 @@ fn the_best_offer_wins() {
     }
 }
 
+/// A member with a notice would soon have to pass the clients on.
 #[test]
-fn clients_skip_a_member_that_would_pass_them_on() {
+fn clients_skip_a_member_with_a_notice() {
     assert_eq!(decision(serving(Nothing), &[NOTICE], &[UNKNOWN]), "c for Failure");
     assert_eq!(decision(serving(Nothing), &[NOTICE], &[UNKNOWN, JUST_FAILED]), "b for Failure");
 }
 
 #[test]
-fn a_notice_moves_clients_that_are_kept() {
+fn a_notice_moves_even_kept_clients() {
     let paused = |source| Source { keep: Some(Keep::Paused), ..source };
     assert_eq!(decision(paused(serving(Nothing)), &[], &[]), "Kept(Paused)");
     assert_eq!(decision(paused(serving(Full).leaving(Departure::Forced)), &[], &[]), "Kept(Paused)");

@@ -10,7 +10,7 @@ fn kind(w: &World) -> Kind {
 }
 
 #[test]
-fn a_leader_claims_at_once_with_every_route_as_its_intent() {
+fn a_leader_claims_every_route_at_once() {
     let mut w = World::new();
     let effects = w.lead(1);
     let [Command::Claim { member, term, routes, .. }] = proposed(&effects)[..] else {
@@ -21,7 +21,7 @@ fn a_leader_claims_at_once_with_every_route_as_its_intent() {
 }
 
 #[test]
-fn the_claim_covers_tables_found_by_tag_after_the_listed_ones() {
+fn a_claim_lists_tagged_tables_last() {
     let mut w = World::new();
     w.cloud.tables = vec![table("rtb-9"), table("rtb-1")];
     w.run(secs(21));
@@ -32,9 +32,9 @@ fn the_claim_covers_tables_found_by_tag_after_the_listed_ones() {
     assert_eq!(*routes, [route("rtb-1"), route("rtb-2"), route("rtb-9")]);
 }
 
-/// It is one log entry; what is past it is found by the looks.
+/// A claim is one log entry. Later reads find the routes that do not fit.
 #[test]
-fn a_claim_names_no_more_routes_than_an_entry_holds() {
+fn a_claim_fits_into_one_entry() {
     let mut w = World::new();
     w.cloud.tables = (0..2 * route::ROUTES_MAX).map(|n| table(&format!("rtb-{n:08x}"))).collect();
     w.run(secs(21));
@@ -46,7 +46,7 @@ fn a_claim_names_no_more_routes_than_an_entry_holds() {
 }
 
 #[test]
-fn a_follower_and_a_candidate_claim_nothing() {
+fn only_a_leader_claims() {
     let mut w = World::new();
     for role in [Role::Learner, Role::Follower, Role::Candidate] {
         w.raft(|v| (v.role, v.term) = (role, Term(3)));
@@ -56,20 +56,20 @@ fn a_follower_and_a_candidate_claim_nothing() {
 }
 
 #[test]
-fn nothing_is_called_before_its_own_claim_of_this_term_is_applied() {
+fn the_gate_waits_for_the_applied_claim() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.lead(2);
     w.hands.apply = false;
     w.run(ms(900));
     let took = |e: &Effect| matches!(e, Effect::Swap(..) | Effect::AddAddress(..));
-    assert!(!w.open() && w.told(took).is_empty(), "with a lease, without a claim");
+    assert!(!w.open() && w.told(took).is_empty(), "a lease alone is not enough");
     w.apply_all();
     assert!(w.open());
 }
 
 #[test]
-fn its_own_claim_of_an_earlier_term_opens_nothing() {
+fn a_claim_of_an_earlier_term_opens_nothing() {
     let mut w = World::steady();
     w.follow(3, Some(B));
     assert!(!w.open());
@@ -83,8 +83,9 @@ fn its_own_claim_of_an_earlier_term_opens_nothing() {
     assert_eq!(kind(&w), Kind::Renewal);
 }
 
+/// Raft still reports this member as the leader.
 #[test]
-fn a_newer_claim_of_another_closes_the_gate_before_raft_says_so() {
+fn a_newer_claim_closes_the_gate() {
     let mut w = World::failed_over();
     assert!(w.open());
     let effects = w.claimed_by("b", 3, &[]);
@@ -95,7 +96,7 @@ fn a_newer_claim_of_another_closes_the_gate_before_raft_says_so() {
 }
 
 #[test]
-fn a_claim_that_does_not_come_back_is_proposed_again_after_a_second() {
+fn a_lost_claim_is_proposed_again() {
     let mut w = World::new();
     w.hands.apply = false;
     w.lead(1);
@@ -106,7 +107,7 @@ fn a_claim_that_does_not_come_back_is_proposed_again_after_a_second() {
 }
 
 #[test]
-fn a_claim_that_failed_is_proposed_again_soon_but_not_in_a_storm() {
+fn a_failed_claim_is_retried_on_a_tick() {
     let mut w = World::new();
     w.lead(1);
     for _ in 0..100 {
@@ -133,8 +134,9 @@ fn a_claim_proposed_twice_is_one_claim() {
     assert!(w.ledger.last_move().is_some_and(|m| m.total_us.is_some()));
 }
 
+/// The newer claim has the same member and term.
 #[test]
-fn a_permit_is_of_the_newest_claim_only_be_it_of_the_same_member_and_term() {
+fn a_permit_needs_the_latest_epoch() {
     let mut w = World::failed_over();
     let claim = w.ledger.claim.as_mut().expect("a claim");
     claim.epoch = Epoch(99);
@@ -143,7 +145,7 @@ fn a_permit_is_of_the_newest_claim_only_be_it_of_the_same_member_and_term() {
 }
 
 #[test]
-fn kinds_follow_from_the_ledger() {
+fn the_ledger_determines_a_claims_kind() {
     let mut w = World::new();
     w.lead(1);
     w.apply_all();
@@ -152,7 +154,7 @@ fn kinds_follow_from_the_ledger() {
 }
 
 #[test]
-fn a_log_that_goes_on_refusing_is_asked_ever_more_seldom_and_told_of_once() {
+fn refused_claims_back_off_and_log_once() {
     let mut w = World::new();
     w.hands.apply = false;
     w.lead(1);
@@ -162,7 +164,7 @@ fn a_log_that_goes_on_refusing_is_asked_ever_more_seldom_and_told_of_once() {
                 w.refuse();
                 w.log.clear();
             }
-            w.pass(ms(1));
+            w.jump(ms(1));
         }
     };
     refuse_for(&mut w, 10);
@@ -174,11 +176,11 @@ fn a_log_that_goes_on_refusing_is_asked_ever_more_seldom_and_told_of_once() {
     w.lead(2);
     w.forget();
     refuse_for(&mut w, 10);
-    assert!(w.claims() >= 3, "anew in each term");
+    assert!(w.claims() >= 3, "each term resets the backoff");
 }
 
 #[test]
-fn what_an_earlier_term_proposed_and_failed_hastens_nothing() {
+fn an_earlier_terms_failure_triggers_no_retry() {
     let mut w = World::new();
     w.hands.apply = false;
     w.lead(1);

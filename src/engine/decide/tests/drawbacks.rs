@@ -1,4 +1,4 @@
-//! Clients go only to a member on which they lose nothing, unless they have to leave. b has a drawback in each test.
+//! Clients avoid a member that would serve them worse, unless they have to move. In most tests, b has the drawback.
 
 use super::host_notices::notice;
 use super::world::*;
@@ -47,7 +47,7 @@ impl Drawback {
 }
 
 impl World {
-    /// b has the drawback, and c probes the other two. `change` alters the report of c.
+    /// Gives b the drawback, and lets c probe a and b. `change` alters c's report.
     fn with_drawback(mut self, drawback: Drawback, change: impl FnOnce(&mut Peer)) -> Self {
         let reading = Some(ProxiesDown::default());
         self.event(Event::Health(Checkup { proxies_down: reading, ..Health::Healthy.into() }));
@@ -60,7 +60,8 @@ impl World {
         self
     }
 
-    /// This member has the drawback, and wins the election after b has lost the VIP in the way that `end` says. c is a witness.
+    /// Returns this member with the drawback, just elected after b has fallen silent. `end` alters b's last report. c
+    /// is a witness.
     fn elected_with(drawback: Drawback, end: impl Fn(&mut Peer)) -> Self {
         Self::elected_in(Self::with(|setup| setup.members[2].witness = true), drawback, end)
     }
@@ -95,7 +96,7 @@ fn exited(peer: &mut Peer) {
 }
 
 #[test]
-fn every_move_of_the_vip_prefers_a_member_without_a_drawback() {
+fn every_move_avoids_a_drawback() {
     let causes: [fn(&mut World) -> Vec<Effect>; 6] = [
         World::unhealthy,
         |w| w.ask(1, None, TransferMode::Do),
@@ -132,7 +133,7 @@ fn a_drain_without_a_fit_target_needs_force() {
 }
 
 #[test]
-fn only_a_host_that_goes_away_hands_over_to_a_worse_member() {
+fn only_a_host_shutdown_accepts_a_drawback() {
     for drawback in DRAWBACKS {
         for (stop, transfers) in [(Stop::Daemon, vec![]), (Stop::Host, vec![B])] {
             let mut w = World::steady().with_drawback(drawback, dead);
@@ -144,7 +145,7 @@ fn only_a_host_that_goes_away_hands_over_to_a_worse_member() {
 }
 
 #[test]
-fn a_dead_haproxy_is_left_in_spite_of_any_drawback() {
+fn a_dead_haproxy_outweighs_any_drawback() {
     for drawback in DRAWBACKS {
         let mut w = World::steady().with_drawback(drawback, dead);
         w.unhealthy();
@@ -154,7 +155,7 @@ fn a_dead_haproxy_is_left_in_spite_of_any_drawback() {
 }
 
 #[test]
-fn a_drawback_that_the_owner_shares_does_not_count() {
+fn a_shared_drawback_does_not_count() {
     let mut w = World::steady().with_drawback(Drawback::Full, dead);
     w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
     w.ask(1, None, TransferMode::Do);
@@ -163,7 +164,7 @@ fn a_drawback_that_the_owner_shares_does_not_count() {
 }
 
 #[test]
-fn a_planned_move_prefers_the_member_that_is_most_like_the_owner() {
+fn a_planned_move_prefers_the_most_similar_member() {
     let mut w = World::steady();
     let one_down = Some(ProxiesDown { count: 1, ..ProxiesDown::default() });
     w.event(Event::Health(Checkup { proxies_down: one_down, ..Health::Healthy.into() }));
@@ -175,7 +176,7 @@ fn a_planned_move_prefers_the_member_that_is_most_like_the_owner() {
 }
 
 #[test]
-fn a_new_leader_leaves_the_clients_with_an_owner_that_restarts() {
+fn a_worse_leader_waits_for_a_restarting_owner() {
     for drawback in DRAWBACKS {
         let mut w = World::elected_with(drawback, exited);
         w.run(secs(10));
@@ -186,8 +187,9 @@ fn a_new_leader_leaves_the_clients_with_an_owner_that_restarts() {
     }
 }
 
+/// A leader without HAProxy or with closed ports would serve nobody, so it waits for as long as b's ports answer.
 #[test]
-fn a_new_leader_waits_longer_than_a_restart_only_if_it_would_serve_nobody() {
+fn only_a_useless_leader_waits_beyond_a_restart() {
     for drawback in DRAWBACKS {
         let mut w = World::elected_with(drawback, exited);
         w.run(UNATTENDED_LIMIT + secs(1));
@@ -203,14 +205,14 @@ fn a_new_leader_waits_longer_than_a_restart_only_if_it_would_serve_nobody() {
 }
 
 #[test]
-fn a_new_leader_does_not_wait_for_a_host_that_may_stall() {
+fn a_leader_does_not_wait_for_a_stalled_owner() {
     for drawback in DRAWBACKS {
         assert_eq!(World::elected_with(drawback, |_| {}).claims(), 1, "{drawback:?}");
     }
 }
 
 #[test]
-fn a_new_leader_with_a_drawback_passes_the_vip_on() {
+fn a_leader_with_a_drawback_hands_over() {
     for (cause, transfers) in [(None, vec![C]), (Some(Cause::Operator), vec![])] {
         let mut w = World::new();
         w.claimed_by("b", 1, &[]);
@@ -225,7 +227,7 @@ fn a_new_leader_with_a_drawback_passes_the_vip_on() {
 }
 
 #[test]
-fn a_table_avoids_a_member_with_a_drawback() {
+fn a_table_avoids_a_drawback() {
     for drawback in DRAWBACKS.into_iter().filter(|drawback| *drawback != Drawback::NoHaproxy) {
         // Without the drawback, the table would go to b, which comes first among equals.
         // The quarantines keep the owner from handing over instead.
@@ -241,7 +243,7 @@ fn a_table_avoids_a_member_with_a_drawback() {
 }
 
 #[test]
-fn a_table_does_not_return_to_a_member_with_a_drawback() {
+fn a_drawback_blocks_a_tables_return() {
     for drawback in DRAWBACKS {
         let mut w = World::in_zones();
         w.reports("b", dead);
@@ -256,7 +258,7 @@ fn a_table_does_not_return_to_a_member_with_a_drawback() {
 }
 
 #[test]
-fn a_table_stays_with_a_stopping_vipd_that_has_no_equal() {
+fn a_stopping_vipd_without_equal_keeps_its_table() {
     for (stop, targets) in [(Stop::Daemon, "aba"), (Stop::Host, "bbb")] {
         let mut w = World::in_zones().with_drawback(Drawback::Full, |peer| {
             dead(peer);
@@ -271,7 +273,7 @@ fn a_table_stays_with_a_stopping_vipd_that_has_no_equal() {
 }
 
 #[test]
-fn a_member_is_not_in_service_before_the_others_have_reached_its_port() {
+fn in_service_needs_a_reachable_port() {
     let mut w = World::steady();
     w.event(Event::Probed(ProbeView {
         own_ports: vec![([10, 0, 1, 10], 80).into()],
@@ -284,7 +286,7 @@ fn a_member_is_not_in_service_before_the_others_have_reached_its_port() {
 }
 
 #[test]
-fn a_new_leader_does_not_wait_for_an_owner_whose_vip_expires() {
+fn a_leader_does_not_wait_for_an_expiring_vip() {
     let w = World::with(|setup| (setup.members[2].witness, setup.refresh_address) = (true, Some(secs(1))));
     let mut w = World::elected_in(w, Drawback::Full, exited);
     w.run(secs(1));
@@ -292,7 +294,7 @@ fn a_new_leader_does_not_wait_for_an_owner_whose_vip_expires() {
 }
 
 #[test]
-fn a_host_with_minutes_left_accepts_a_drawback() {
+fn an_imminent_notice_accepts_a_drawback() {
     let mut w = World::steady().with_drawback(Drawback::Full, dead);
     w.gets_notice(HostNotice { is_near: true, ..notice(NoticeKind::ScheduledEvent) });
     assert_eq!(w.transfers(), []);

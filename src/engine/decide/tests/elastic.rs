@@ -10,18 +10,18 @@ use vipd_model::*;
 
 const SECONDARY: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 11);
 
-fn own() -> AllocationId {
+fn own_allocation() -> AllocationId {
     table("eipalloc-1")
 }
 
 impl World {
-    /// b has owned the Elastic IP, and this member is elected.
+    /// Returns this member just after its election. The Elastic IP is still associated with b, the previous owner.
     fn elastic() -> Self {
         let mut w = Self::with(|setup| {
-            (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own()])
+            (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
         });
         w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
-        w.associate(own(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
+        w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
         w.claimed_long_ago_by("b", 1);
         w.apply(Term(1), &Command::AllUpgraded);
         w.run(secs(1));
@@ -33,7 +33,7 @@ impl World {
         let association = Some(Destination { eni: eni(to), private_ip: Some(private_ip) });
         let mut all = self.cloud.elastic_ips.clone();
         all.insert(allocation, ElasticIp { public_ip: Ipv4Addr::new(203, 0, 113, 10), association });
-        self.cloud.set_elastic_ips(&[own()], all);
+        self.cloud.set_elastic_ips(&[own_allocation()], all);
     }
 
     fn associations(&self) -> usize {
@@ -42,17 +42,17 @@ impl World {
 }
 
 #[test]
-fn a_right_association_is_not_written_again() {
+fn a_correct_association_is_not_rewritten() {
     let mut w = World::elastic();
-    w.associate(own(), "eni-a", SECONDARY);
+    w.associate(own_allocation(), "eni-a", SECONDARY);
     w.run(secs(19));
     assert!(w.associations() == 0 && w.ledger.is_in_sync());
 }
 
 #[test]
-fn an_association_is_not_repeated_while_reads_may_lag() {
+fn an_association_waits_out_the_read_lag() {
     let mut w = World::elastic();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w = w.without_others();
     w.run(secs(14));
     assert_eq!(w.associations(), 1);
@@ -60,33 +60,33 @@ fn an_association_is_not_repeated_while_reads_may_lag() {
     assert_eq!(w.associations(), 2);
 }
 
-/// The call of a lost owner takes effect after this owner's call, and before any read has shown that one.
+/// A lost owner's call takes effect after this owner's call, but before any read has shown this owner's association.
 #[test]
-fn a_late_association_to_a_silent_member_is_corrected_at_the_next_read() {
+fn a_late_association_is_corrected_at_once() {
     let mut w = World::elastic();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w.peer("c", |peer| (peer.reachable, peer.eni) = (false, Some(eni("eni-c"))));
     w.run(secs(3));
     assert_eq!(w.associations(), 1);
-    w.hands.fresh = true;
-    w.associate(own(), "eni-c", Ipv4Addr::new(10, 0, 3, 11));
+    w.hands.fresh_reads = true;
+    w.associate(own_allocation(), "eni-c", Ipv4Addr::new(10, 0, 3, 11));
     w.run(ms(1_100));
-    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own() }], at("eni-a"));
+    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }], at("eni-a"));
 }
 
 #[test]
-fn an_elastic_ip_on_the_primary_address_moves_to_the_secondary_one() {
+fn an_elastic_ip_leaves_the_primary_address() {
     let mut w = World::elastic();
-    w.associate(own(), "eni-a", Ipv4Addr::new(10, 0, 1, 10));
+    w.associate(own_allocation(), "eni-a", Ipv4Addr::new(10, 0, 1, 10));
     w.run(secs(1));
     assert_eq!(
-        w.cloud.elastic_ips[&own()].association.as_ref().and_then(|to| to.private_ip),
+        w.cloud.elastic_ips[&own_allocation()].association.as_ref().and_then(|to| to.private_ip),
         Some(SECONDARY)
     );
 }
 
 #[test]
-fn a_foreign_elastic_ip_is_not_displaced_even_if_it_has_just_come() {
+fn a_foreign_elastic_ip_is_never_displaced() {
     let mut w = World::elastic().without_others();
     w.associate(table("eipalloc-2"), "eni-a", SECONDARY);
     w.run(secs(19));
@@ -116,8 +116,8 @@ fn a_handover_waits_for_a_slow_association() {
 }
 
 #[test]
-fn a_member_that_has_never_read_the_elastic_ips_says_so() {
-    let mut w = World::with(|setup| setup.elastic_ips = vec![own()]);
+fn unreadable_elastic_ips_make_a_member_unhealthy() {
+    let mut w = World::with(|setup| setup.elastic_ips = vec![own_allocation()]);
     w.cloud.elastic_ip_error = Some(vipd_model::route::Explanation::of_text("denied"));
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.run(secs(21));
@@ -125,7 +125,7 @@ fn a_member_that_has_never_read_the_elastic_ips_says_so() {
 }
 
 #[test]
-fn a_member_with_too_few_addresses_does_not_claim() {
+fn a_member_without_enough_addresses_hands_over() {
     let mut w = World::elastic();
     w.log.clear();
     w.event(Event::PrivateIps(Err("it has 0 of 1".into())));
@@ -134,10 +134,10 @@ fn a_member_with_too_few_addresses_does_not_claim() {
 }
 
 #[test]
-fn elastic_ips_wait_for_a_member_that_is_too_old() {
-    let mut w = World::with(|setup| setup.elastic_ips = vec![own()]);
+fn elastic_ips_wait_for_an_upgrade() {
+    let mut w = World::with(|setup| setup.elastic_ips = vec![own_allocation()]);
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
-    w.associate(own(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
+    w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
     w.peer("c", |peer| peer.too_old = Release::too_old("0.2.0"));
     w.lead(1);
     w.run(secs(5));
@@ -148,17 +148,17 @@ fn elastic_ips_wait_for_a_member_that_is_too_old() {
     assert_eq!(w.told(is_elastic).len(), 1);
 }
 
-/// b serves the Elastic IP, and its port answers this member's probes. b has been the owner, and this member is elected.
+/// Returns this member as the new owner after b. b still serves the Elastic IP, and its port answers the probes.
 fn served_by_b(report: impl Fn(&mut Peer)) -> World {
     let mut w = World::with(|setup| {
-        (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own()])
+        (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
     });
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
-    w.associate(own(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
+    w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
     w.claimed_long_ago_by("b", 1);
     w.apply(Term(1), &Command::AllUpgraded);
     let (epoch, elastic_ips) =
-        (w.ledger.claim.as_ref().expect("a claim").epoch, [(Resource::ElasticIp(own()), name("b"))].into());
+        (w.ledger.claim.as_ref().expect("a claim").epoch, [(Resource::ElasticIp(own_allocation()), name("b"))].into());
     let assign =
         Command::Assign { epoch, version: 0, at: WallMs(0), layout: None, elastic_ips, reasons: [].into() };
     w.apply(Term(1), &assign);
@@ -172,7 +172,7 @@ fn served_by_b(report: impl Fn(&mut Peer)) -> World {
 fn b_reports(w: &mut World, change: impl Fn(&mut Peer)) {
     w.peer("b", |peer| {
         peer.eni = Some(eni("eni-b"));
-        peer.private_ips = [(own(), Ipv4Addr::new(10, 0, 2, 11))].into();
+        peer.private_ips = [(own_allocation(), Ipv4Addr::new(10, 0, 2, 11))].into();
         change(peer);
     });
 }
@@ -184,8 +184,9 @@ fn b_answers(w: &mut World, is_open: bool) {
     w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
 }
 
+/// The Elastic IP leaves when the member's port closes, or after `UNATTENDED_LIMIT`.
 #[test]
-fn an_elastic_ip_leaves_a_silent_member_when_its_port_closes_or_after_the_limit() {
+fn a_silent_member_keeps_its_elastic_ip_briefly() {
     for (closes, stays_for) in [(true, secs(10)), (false, secs(33))] {
         let mut w = served_by_b(|peer| peer.reachable = false);
         w.run(stays_for);
@@ -197,7 +198,7 @@ fn an_elastic_ip_leaves_a_silent_member_when_its_port_closes_or_after_the_limit(
 }
 
 #[test]
-fn an_elastic_ip_leaves_a_silent_member_whose_haproxy_does_not_answer() {
+fn an_elastic_ip_leaves_a_stalled_host() {
     let mut w = served_by_b(|peer| peer.reachable = false);
     w.run(secs(1));
     assert_eq!((w.associations(), w.engine.probe_plan().unattended), (0, [name("b")].into()));
@@ -218,7 +219,7 @@ fn b_stalls(w: &mut World) {
 }
 
 #[test]
-fn one_observers_answer_outweighs_the_silence_of_another() {
+fn one_answered_probe_keeps_the_elastic_ip() {
     let mut w = served_by_b(|peer| peer.reachable = false);
     let answered = Contact { haproxy_answers: Some(true), ..Contact::default() };
     w.peer("c", |peer| peer.contacts = [(name("b"), answered)].into());
@@ -228,7 +229,7 @@ fn one_observers_answer_outweighs_the_silence_of_another() {
 }
 
 #[test]
-fn a_host_that_wakes_before_ec2_has_answered_does_not_get_its_elastic_ip_back() {
+fn a_waking_host_does_not_reverse_an_association() {
     let mut w = served_by_b(|peer| peer.quarantined = true);
     w.hands.swap = false;
     b_stalls(&mut w);
@@ -241,7 +242,7 @@ fn a_host_that_wakes_before_ec2_has_answered_does_not_get_its_elastic_ip_back() 
 }
 
 #[test]
-fn a_drained_owner_hands_over_to_the_member_with_the_elastic_ip() {
+fn a_drained_owner_prefers_the_elastic_ips_server() {
     let mut w = served_by_b(|_| {});
     w.raft(|view| view.nodes.get_mut(&C).expect("a member").priority = 1_000);
     w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
@@ -250,7 +251,7 @@ fn a_drained_owner_hands_over_to_the_member_with_the_elastic_ip() {
 }
 
 #[test]
-fn a_haproxy_is_not_asked_while_some_member_hears_its_vipd() {
+fn haproxy_is_probed_only_if_nobody_hears_vipd() {
     let mut w = served_by_b(|_| {});
     assert_eq!(w.engine.probe_plan().unattended, [].into());
     w.peer("c", |peer| {
@@ -262,7 +263,7 @@ fn a_haproxy_is_not_asked_while_some_member_hears_its_vipd() {
 }
 
 #[test]
-fn a_stopping_member_keeps_its_elastic_ip_unless_its_host_stops_too() {
+fn only_a_host_shutdown_moves_the_elastic_ip() {
     for is_host in [false, true] {
         let w = served_by_b(|peer| (peer.is_stopping, peer.is_host_stopping) = (true, is_host));
         assert_eq!((w.associations(), w.transfers()), (usize::from(is_host), vec![]));
@@ -270,7 +271,7 @@ fn a_stopping_member_keeps_its_elastic_ip_unless_its_host_stops_too() {
 }
 
 #[test]
-fn a_member_that_is_unfit_for_a_moment_keeps_its_elastic_ip() {
+fn a_briefly_unfit_member_keeps_its_elastic_ip() {
     let mut w = served_by_b(|peer| peer.quarantined = true);
     b_reports(&mut w, |peer| {
         (peer.ineligible, peer.private_ips) = (Some("it is starting".into()), [].into())
@@ -281,9 +282,9 @@ fn a_member_that_is_unfit_for_a_moment_keeps_its_elastic_ip() {
     assert_eq!(w.associations(), 1);
 }
 
-/// A call without an answer may have moved the address, so the owner points it back at b when b recovers.
+/// The unanswered call may have moved the Elastic IP, so the owner associates it with b again once b has recovered.
 #[test]
-fn refusals_move_no_elastic_ip_from_the_member_that_still_serves_it() {
+fn refusals_do_not_reassign_a_served_elastic_ip() {
     let mut w = served_by_b(|peer| peer.quarantined = true);
     w.hands.swap = false;
     b_reports(&mut w, |peer| peer.health = Health::Unhealthy("connection refused".into()));
@@ -299,13 +300,13 @@ fn refusals_move_no_elastic_ip_from_the_member_that_still_serves_it() {
         w.until(|w| !w.air.is_empty());
         assert_eq!(w.air[0].0.eni, eni("eni-b"));
         w.run(ms(1_500));
-        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own())), Some(&name("b")));
+        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own_allocation())), Some(&name("b")));
         w.finish(&Outcome::Refused(refusal.clone()));
     }
 }
 
 #[test]
-fn the_leadership_returns_to_the_member_that_serves_the_elastic_ip_once_it_is_steady() {
+fn the_leadership_returns_to_the_elastic_ips_server() {
     let mut w = served_by_b(|peer| peer.closure = Some(PortVerdict::Unconfirmed));
     w.run(w.engine.settings.tunable.min_hold - secs(1));
     assert_eq!(w.transfers(), []);
@@ -317,17 +318,17 @@ fn the_leadership_returns_to_the_member_that_serves_the_elastic_ip_once_it_is_st
 }
 
 #[test]
-fn the_server_of_the_elastic_ip_leaves_for_access_to_ec2_only_if_a_route_is_wrong() {
+fn lost_ec2_access_matters_only_for_wrong_routes() {
     for is_wrong in [true, false] {
         let mut w = served_by_b(|peer| peer.health = Health::Unhealthy("down".into()));
         w.settle();
         w.looks_fail(secs(15), &unreachable());
         let (reached, wrong) =
-            (Some(w.now), is_wrong.then(|| (RouteKey::Elastic { allocation: own() }, None)));
+            (Some(w.now), is_wrong.then(|| (RouteKey::Elastic { allocation: own_allocation() }, None)));
         w.peer("c", |peer| {
             peer.reached = reached;
             (peer.eni, peer.private_ips) =
-                (Some(eni("eni-c")), [(own(), Ipv4Addr::new(10, 0, 3, 11))].into());
+                (Some(eni("eni-c")), [(own_allocation(), Ipv4Addr::new(10, 0, 3, 11))].into());
             peer.wrong_routes.extend(wrong);
         });
         w.looks_fail(secs(6), &unreachable());
@@ -336,7 +337,7 @@ fn the_server_of_the_elastic_ip_leaves_for_access_to_ec2_only_if_a_route_is_wron
 }
 
 #[test]
-fn an_operator_can_bring_the_elastic_ip_to_the_owner() {
+fn a_rebalance_brings_the_elastic_ip_to_the_owner() {
     let mut w = served_by_b(|peer| peer.quarantined = true);
     assert_eq!(w.associations(), 0);
     w.request(1, Requested::Rebalance, WhilePaused::Refuse);
@@ -345,16 +346,16 @@ fn an_operator_can_bring_the_elastic_ip_to_the_owner() {
 }
 
 #[test]
-fn an_elastic_ip_leaves_a_drained_member_that_still_serves_it() {
+fn an_elastic_ip_leaves_a_drained_member() {
     let mut w = served_by_b(|peer| peer.quarantined = true);
     assert_eq!(w.associations(), 0);
     w.apply(Term(2), &Command::Drain { member: name("b") });
     w.run(ms(100));
-    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own() }], at("eni-a"));
+    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }], at("eni-a"));
 }
 
 #[test]
-fn an_elastic_ip_leaves_a_host_only_for_a_notice_that_is_near() {
+fn only_a_near_notice_moves_an_elastic_ip() {
     for (kind, associations) in [(NoticeKind::ScheduledEvent, 0), (NoticeKind::SpotInterruption, 1)] {
         let mut w = served_by_b(|peer| peer.notice = Some(HostNotice::new(kind, None)));
         w.run(w.engine.settings.tunable.min_hold);
@@ -367,9 +368,9 @@ fn an_elastic_ip_leaves_a_host_only_for_a_notice_that_is_near() {
 }
 
 #[test]
-fn a_contradicted_association_is_repeated_once_while_reads_fail() {
+fn a_contradicted_association_is_repeated_once() {
     let mut w = World::elastic();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w.run(secs(10));
     w.looks_fail(secs(4), &unreachable());
     assert_eq!(w.associations(), 1);
@@ -378,10 +379,10 @@ fn a_contradicted_association_is_repeated_once_while_reads_fail() {
 }
 
 #[test]
-fn reads_that_keep_contradicting_a_swap_stop_counting_as_lag() {
+fn persistent_contradictions_do_not_count_as_lag() {
     let mut w = World::elastic().without_others();
-    let route = RouteKey::Elastic { allocation: own() };
-    w.hands.fresh = false;
+    let route = RouteKey::Elastic { allocation: own_allocation() };
+    w.hands.fresh_reads = false;
     w.run(secs(14));
     assert!(w.engine.may_read_lag(&route));
     w.run(secs(3));
@@ -393,7 +394,7 @@ fn reads_that_keep_contradicting_a_swap_stop_counting_as_lag() {
 
 const SECONDARY_OF_B: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 11);
 
-/// The faults with which a member must not keep an Elastic IP of another member.
+/// The faults that keep a member from adopting an Elastic IP that was moved to it by hand.
 const FAULTS: [fn(&mut Peer); 2] = [
     |peer| peer.health = Health::Unhealthy("down".into()),
     |peer| peer.notice = Some(HostNotice::new(NoticeKind::SpotInterruption, None)),
@@ -401,19 +402,19 @@ const FAULTS: [fn(&mut Peer); 2] = [
 
 fn zonal_b_reports(w: &mut World, change: impl FnOnce(&mut Peer)) {
     w.reports("b", |peer| {
-        (peer.health, peer.private_ips) = (Health::Healthy, [(own(), SECONDARY_OF_B)].into());
+        (peer.health, peer.private_ips) = (Health::Healthy, [(own_allocation(), SECONDARY_OF_B)].into());
         change(peer);
     });
 }
 
-/// With zonal routing, b serves the Elastic IP.
+/// Returns an owner with zonal routing. b serves the Elastic IP.
 fn zonal_at_b(failback: bool) -> World {
     let mut w = World::with(|setup| {
         super::zonal::zonal(setup);
-        (setup.elastic_ips, setup.tunable.failback) = (vec![own()], failback);
+        (setup.elastic_ips, setup.tunable.failback) = (vec![own_allocation()], failback);
     });
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
-    w.associate(own(), "eni-b", SECONDARY_OF_B);
+    w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
     w.reports("c", |_| {});
     zonal_b_reports(&mut w, |_| {});
     w.lead(1);
@@ -422,7 +423,7 @@ fn zonal_at_b(failback: bool) -> World {
     w
 }
 
-/// This owner has just taken the Elastic IP from b, which has failed and recovered.
+/// Returns an owner that has just taken over the Elastic IP from b, which has failed and recovered.
 fn zonal_after_b(failback: bool) -> World {
     let mut w = zonal_at_b(failback);
     zonal_b_reports(&mut w, |peer| peer.health = Health::Unhealthy("down".into()));
@@ -433,15 +434,15 @@ fn zonal_after_b(failback: bool) -> World {
 }
 
 fn server_and_target(w: &World) -> (&str, Observed) {
-    let server = w.ledger.server_of(&Resource::ElasticIp(own())).expect("a server");
-    (server.as_str(), w.cloud.routes[&RouteKey::Elastic { allocation: own() }].clone())
+    let server = w.ledger.server_of(&Resource::ElasticIp(own_allocation())).expect("a server");
+    (server.as_str(), w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }].clone())
 }
 
-/// Somebody associates the Elastic IP with `address` on b. Returns whether it stays there.
+/// Associates the Elastic IP with `address` on b, as an operator might. Returns true if it stays there.
 fn stays_at_b(mut w: World, address: Ipv4Addr, report: impl FnOnce(&mut Peer)) -> bool {
     zonal_b_reports(&mut w, report);
     w.run(secs(16));
-    w.associate(own(), "eni-b", address);
+    w.associate(own_allocation(), "eni-b", address);
     w.run(secs(11));
     let (server, target) = server_and_target(&w);
     assert_eq!(target, at(&format!("eni-{server}")));
@@ -451,7 +452,7 @@ fn stays_at_b(mut w: World, address: Ipv4Addr, report: impl FnOnce(&mut Peer)) -
 }
 
 #[test]
-fn a_moved_elastic_ip_stays_only_where_it_is_served() {
+fn a_moved_elastic_ip_stays_only_if_served() {
     assert!(stays_at_b(zonal_after_b(false), SECONDARY_OF_B, |_| {}));
     assert!(!stays_at_b(zonal_after_b(true), SECONDARY_OF_B, |_| {}), "failback");
     assert!(!stays_at_b(zonal_after_b(false), Ipv4Addr::new(10, 0, 2, 10), |_| {}), "the primary address");
@@ -461,12 +462,12 @@ fn a_moved_elastic_ip_stays_only_where_it_is_served() {
 }
 
 #[test]
-fn a_moved_elastic_ip_leaves_a_failed_member_while_reads_fail() {
+fn a_moved_elastic_ip_leaves_a_failed_member() {
     for fault in FAULTS {
         let mut w = zonal_after_b(false);
-        w.associate(own(), "eni-b", SECONDARY_OF_B);
+        w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.run(secs(11));
-        assert_eq!(w.engine.pending_server(&RouteKey::Elastic { allocation: own() }), Some(&name("b")));
+        assert_eq!(w.engine.pending_server(&RouteKey::Elastic { allocation: own_allocation() }), Some(&name("b")));
         w.looks_fail(secs(8), &unreachable());
         assert_eq!(server_and_target(&w), ("a", at("eni-b")));
         zonal_b_reports(&mut w, fault);
@@ -476,11 +477,11 @@ fn a_moved_elastic_ip_leaves_a_failed_member_while_reads_fail() {
 }
 
 #[test]
-fn a_misplaced_elastic_ip_is_forgotten_once_a_read_shows_it_right() {
+fn a_correct_read_clears_a_misplaced_elastic_ip() {
     let mut w = zonal_after_b(false);
-    w.associate(own(), "eni-b", SECONDARY_OF_B);
+    w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
     w.run(secs(11));
-    w.associate(own(), "eni-a", SECONDARY);
+    w.associate(own_allocation(), "eni-a", SECONDARY);
     w.run(secs(2));
     let before = w.associations();
     zonal_b_reports(&mut w, |peer| peer.health = Health::Unknown("no answer".into()));
@@ -489,13 +490,13 @@ fn a_misplaced_elastic_ip_is_forgotten_once_a_read_shows_it_right() {
 }
 
 #[test]
-fn a_lagging_read_does_not_reassign_an_elastic_ip() {
+fn a_lagging_read_reassigns_no_elastic_ip() {
     for is_reelected in [false, true] {
         let mut w = zonal_after_b(false);
         if is_reelected {
             w.lead(2);
         }
-        w.associate(own(), "eni-b", SECONDARY_OF_B);
+        w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.run(secs(13));
         assert_eq!(server_and_target(&w), ("a", at("eni-b")));
         w.run(secs(4));
@@ -503,14 +504,15 @@ fn a_lagging_read_does_not_reassign_an_elastic_ip() {
     }
 }
 
+/// The former server has recovered meanwhile, but does not get the Elastic IP back.
 #[test]
-fn an_association_that_does_not_show_is_repeated_although_the_former_server_has_recovered() {
+fn an_ineffective_association_is_repeated() {
     let mut w = zonal_at_b(false);
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     zonal_b_reports(&mut w, |peer| peer.health = Health::Unhealthy("down".into()));
     w.run(secs(1));
     zonal_b_reports(&mut w, |_| {});
-    w.hands.fresh = true;
+    w.hands.fresh_reads = true;
     w.run(secs(17));
     assert_eq!(server_and_target(&w), ("a", at("eni-a")));
 }

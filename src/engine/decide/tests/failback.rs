@@ -1,21 +1,21 @@
-//! Going back to the highest priority, and never for the sake of it.
+//! Failback: when the VIP returns to the member with the highest priority, and when it does not.
 
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::{Cause, Command};
 use vipd_model::*;
 
-fn gone(peer: &mut Peer) {
+fn silent(peer: &mut Peer) {
     peer.reachable = false;
 }
 
-/// b, of priority 200, was lost; a owns in its place, and b is back but not before `min_hold`.
+/// Returns this member 20 s after a failover from b, with failback on. b has the higher priority and has just returned.
 fn b_is_better() -> World {
     let mut w = World::failed_over_with(|s| {
         s.tunable.failback = true;
         s.members[1].priority = 200;
     });
-    w.peer("b", gone);
+    w.peer("b", silent);
     w.run(secs(20));
     assert!(w.transfers().is_empty() && w.claim().done);
     w.peer("b", |_| {});
@@ -23,28 +23,28 @@ fn b_is_better() -> World {
 }
 
 #[test]
-fn it_goes_back_once_the_better_member_has_been_there_for_min_hold() {
+fn the_vip_returns_after_min_hold() {
     let mut w = b_is_better();
     w.run(ms(9000));
-    let waits = w.engine.waits(w.now).expect("it is shown");
+    let waits = w.engine.waits(w.now).expect("a waiting move");
     assert_eq!((&waits.to, waits.reason.as_str()), (&name("b"), "failback: b has priority 200, a has 100"));
     assert!((ms(980)..=ms(1000)).contains(&waits.left), "{waits:?}");
     w.run(ms(990));
     assert!(w.open() && w.transfers().is_empty());
     w.run(ms(50));
     assert_eq!(w.transfers(), [B]);
-    assert_eq!(w.engine.waits(w.now), None, "it goes");
+    assert_eq!(w.engine.waits(w.now), None, "the wait is over");
     let handover = w.ledger.handover.as_ref().expect("recorded");
     assert_eq!(handover.reason, "failback: b has priority 200, a has 100");
     assert_eq!(w.cause(), Cause::Failback);
 }
 
 #[test]
-fn fault_28_one_that_comes_and_goes_is_not_gone_back_to() {
+fn fault_28_a_flapping_member_gets_no_failback() {
     let mut w = b_is_better();
     for _ in 0..300 {
         w.run(ms(500));
-        w.peer("b", gone);
+        w.peer("b", silent);
         w.run(ms(500));
         w.peer("b", |_| {});
     }
@@ -52,7 +52,7 @@ fn fault_28_one_that_comes_and_goes_is_not_gone_back_to() {
 }
 
 #[test]
-fn a_drawback_that_comes_and_goes_restarts_the_wait() {
+fn a_flapping_drawback_restarts_the_wait() {
     let mut w = b_is_better();
     for is_full in [true, false].repeat(4) {
         w.peer("b", |p| p.is_full = is_full);
@@ -64,7 +64,7 @@ fn a_drawback_that_comes_and_goes_restarts_the_wait() {
 }
 
 #[test]
-fn the_new_owner_holds_it_for_min_hold_even_if_the_better_one_is_well() {
+fn a_new_owner_stays_for_min_hold() {
     let mut w = World::failed_over_with(|s| {
         s.tunable.failback = true;
         s.members[1].priority = 200;
@@ -77,7 +77,7 @@ fn the_new_owner_holds_it_for_min_hold_even_if_the_better_one_is_well() {
 }
 
 #[test]
-fn it_does_not_go_back_where_that_is_not_wanted_or_not_better() {
+fn any_obstacle_prevents_a_failback() {
     type Change = fn(&mut World);
     let cases: [(&str, Change); 7] = [
         ("unhealthy", |w| drop(w.peer("b", |p| p.health = Health::Unhealthy("down".into())))),
@@ -105,7 +105,7 @@ fn it_does_not_go_back_where_that_is_not_wanted_or_not_better() {
 }
 
 #[test]
-fn the_vip_returns_at_once_after_a_pause_or_a_drain() {
+fn a_failback_follows_a_resume_or_undrain_at_once() {
     for (order, end) in [
         (Command::Pause { at: WallMs(1) }, Command::Resume),
         (Command::Drain { member: name("b") }, Command::Undrain { member: name("b") }),
@@ -121,7 +121,7 @@ fn the_vip_returns_at_once_after_a_pause_or_a_drain() {
 }
 
 #[test]
-fn a_failback_that_was_called_off_waits_anew() {
+fn a_cancelled_failback_restarts_the_wait() {
     let mut w = b_is_better();
     w.hands.apply = false;
     w.run(secs(10));
@@ -136,7 +136,7 @@ fn a_failback_that_was_called_off_waits_anew() {
 }
 
 #[test]
-fn an_unhealthy_owner_does_not_wait_for_the_better_member() {
+fn an_unhealthy_owner_skips_the_wait() {
     let mut w = b_is_better();
     w.run(secs(1));
     w.unhealthy();
@@ -146,9 +146,9 @@ fn an_unhealthy_owner_does_not_wait_for_the_better_member() {
     assert_eq!(handover.reason, "HAProxy on a is unhealthy: down");
 }
 
-/// It would give the VIP back, because this member may change every table.
+/// b would hand the VIP straight back, because this member may change every table.
 #[test]
-fn it_does_not_go_back_to_a_member_that_ec2_denies_a_table() {
+fn a_denied_member_gets_no_failback() {
     let mut w = b_is_better();
     let denied = |p: &mut Peer| p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
     w.peer("b", denied);
@@ -158,8 +158,8 @@ fn it_does_not_go_back_to_a_member_that_ec2_denies_a_table() {
     w.until(|w| w.transfers() == [B]);
 }
 
-/// Seconds until this owner transfers its leadership.
-fn until_transfer(w: &mut World) -> u64 {
+/// Runs until this owner transfers its leadership, and returns how many seconds that took.
+fn seconds_until_transfer(w: &mut World) -> u64 {
     let began = w.now;
     w.forget();
     while w.transfers().is_empty() {
@@ -169,12 +169,12 @@ fn until_transfer(w: &mut World) -> u64 {
 }
 
 #[test]
-fn a_failback_that_fails_waits_twice_as_long_each_time() {
+fn each_failed_failback_doubles_the_wait() {
     for b_is_elected in [false, true] {
         let mut w = b_is_better();
         w.peer("b", |p| p.applied = u64::MAX);
         for wait in [10, 20, 40, 80] {
-            assert_eq!(until_transfer(&mut w), wait, "b is elected: {b_is_elected}");
+            assert_eq!(seconds_until_transfer(&mut w), wait, "b is elected: {b_is_elected}");
             let term = w.view.term.0;
             if b_is_elected {
                 w.follow(term + 1, Some(B));
@@ -204,28 +204,28 @@ fn a_failed_failback_delays_no_other_member() {
     w.follow(5, None);
     w.claimed_by("b", 4, &[]);
     w.lead(6);
-    assert_eq!(until_transfer(&mut w), 10);
+    assert_eq!(seconds_until_transfer(&mut w), 10);
 }
 
 #[test]
-fn an_operators_move_does_not_delay_the_next_failback() {
+fn an_operators_move_delays_no_failback() {
     let mut w = b_is_better();
     w.peer("b", |p| p.applied = u64::MAX);
     for _ in 0..3 {
-        assert_eq!(until_transfer(&mut w), 10);
+        assert_eq!(seconds_until_transfer(&mut w), 10);
         w.there_and_back("b");
     }
 }
 
 #[test]
-fn a_member_with_a_slow_disk_gets_no_failback() {
+fn a_slow_disk_prevents_a_failback() {
     let mut w = b_is_better();
     w.peer("b", |p| p.disk = Some(DiskProblem::Slow(ms(700))));
     w.run(secs(60));
     assert!(w.transfers().is_empty());
 }
 
-/// b, the owner, has handed over to c. This member is elected instead.
+/// Returns this member just after it has won the election that b's handover meant for c.
 fn elected_instead(reason: Cause) -> World {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
@@ -247,7 +247,7 @@ fn elected_instead(reason: Cause) -> World {
 }
 
 #[test]
-fn a_failed_handover_goes_back_to_the_owner_once() {
+fn a_failed_handover_returns_to_the_owner_once() {
     let mut w = elected_instead(Cause::Failback);
     w.acknowledge_by(B);
     assert_eq!((w.claims(), w.transfers()), (0, vec![B]));
@@ -255,11 +255,12 @@ fn a_failed_handover_goes_back_to_the_owner_once() {
     assert_eq!(w.claims(), 1, "b has not won the election either");
 }
 
+/// The owner is silent in the first case, and stopping in the second.
 #[test]
-fn a_failed_handover_does_not_wait_for_an_owner_that_is_gone_or_has_to_leave() {
+fn a_failed_handover_skips_a_departed_owner() {
     let mut w = elected_instead(Cause::Failback);
     w.acknowledge_by(C);
-    w.pass(w.settings.election_max);
+    w.jump(w.settings.election_max);
     assert_eq!((w.claims(), w.transfers()), (1, vec![]));
     assert_eq!(elected_instead(Cause::Stop).claims(), 1);
 }

@@ -1,10 +1,10 @@
-//! F-a: the permit and the gate.
+//! The permit and the gate, which keep route changes inside the lease (FENCING.md, F-a).
 
 use super::world::*;
 use crate::decide::*;
 use vipd_model::*;
 
-/// Claimed, and nobody has acknowledged anything.
+/// Returns a leader whose claim is applied, but which has no acknowledgement yet.
 fn claimed() -> World {
     let mut w = World::new();
     w.lead(1);
@@ -12,35 +12,35 @@ fn claimed() -> World {
     w
 }
 
-fn by(w: &mut World, from: Incarnation, term: u64) -> Vec<Effect> {
+fn acknowledge_in_term(w: &mut World, from: Incarnation, term: u64) -> Vec<Effect> {
     let sent = w.now;
     w.event(Event::Acknowledged { from, term: Term(term), sent, granted: ms(200) })
 }
 
 #[test]
-fn no_permit_without_a_quorums_acknowledgement() {
+fn a_permit_needs_a_quorum() {
     let mut w = claimed();
     w.put_addresses();
-    by(&mut w, Incarnation(77), 1);
-    by(&mut w, B, 0);
-    by(&mut w, B, 2);
-    by(&mut w, ME, 1);
-    assert!(!w.open(), "a stranger's, another term's, its own");
-    let effects = by(&mut w, B, 1);
-    let permit = w.gate.expect("one of two others");
+    acknowledge_in_term(&mut w, Incarnation(77), 1);
+    acknowledge_in_term(&mut w, B, 0);
+    acknowledge_in_term(&mut w, B, 2);
+    acknowledge_in_term(&mut w, ME, 1);
+    assert!(!w.open(), "acknowledgements from a stranger, another term or itself do not count");
+    let effects = acknowledge_in_term(&mut w, B, 1);
+    let permit = w.gate.expect("one follower makes a majority");
     assert_eq!(effects.first(), Some(&Effect::Gate(Some(permit))));
     assert_eq!((permit.term(), permit.epoch()), (Term(1), Epoch(1)));
     assert_eq!(permit.deadline(), w.now + ms(198));
 }
 
 #[test]
-fn the_gate_closes_one_margin_before_the_lease_ends_and_opens_when_acknowledged() {
+fn the_gate_closes_a_margin_before_the_lease() {
     let mut w = claimed();
     w.acknowledge();
-    w.pass(ms(187));
+    w.jump(ms(187));
     assert!(w.open());
-    assert_eq!(w.pass(ms(1)).first(), Some(&Effect::Gate(None)));
-    w.pass(ms(500));
+    assert_eq!(w.jump(ms(1)).first(), Some(&Effect::Gate(None)));
+    w.jump(ms(500));
     assert!(!w.open());
     w.acknowledge();
     assert!(w.open());
@@ -51,7 +51,7 @@ fn an_old_acknowledgement_renews_nothing() {
     let mut w = claimed();
     w.acknowledge();
     let sent = w.now;
-    w.pass(ms(400));
+    w.jump(ms(400));
     w.event(Event::Acknowledged { from: B, term: Term(1), sent: sent + ms(100), granted: ms(200) });
     assert!(!w.open());
 }
@@ -59,13 +59,13 @@ fn an_old_acknowledgement_renews_nothing() {
 #[test]
 fn a_suspended_owner_wakes_with_a_closed_gate() {
     let mut w = World::failed_over();
-    let effects = w.pass(secs(30));
+    let effects = w.jump(secs(30));
     assert_eq!(effects.first(), Some(&Effect::Gate(None)), "fault 24");
     assert!(swapped(&effects).is_empty());
 }
 
 #[test]
-fn losing_the_role_closes_the_gate_in_that_step() {
+fn losing_the_leadership_closes_the_gate() {
     for role in [Role::Learner, Role::Follower, Role::Candidate] {
         let mut w = World::failed_over();
         let effects = w.raft(|v| v.role = role);
@@ -74,7 +74,7 @@ fn losing_the_role_closes_the_gate_in_that_step() {
 }
 
 #[test]
-fn a_lease_is_not_carried_into_the_next_term() {
+fn a_lease_ends_with_its_term() {
     let mut w = World::failed_over();
     w.lead(3);
     w.apply_all();
@@ -83,17 +83,17 @@ fn a_lease_is_not_carried_into_the_next_term() {
 }
 
 #[test]
-fn while_members_change_both_quorums_must_stand() {
+fn a_joint_membership_needs_both_quorums() {
     let mut w = claimed();
     w.acknowledge();
     w.raft(|v| v.configs.push([ME, C, Incarnation(4)].into()));
     assert!(!w.open(), "b is not in the new set");
-    by(&mut w, C, 1);
+    acknowledge_in_term(&mut w, C, 1);
     assert!(w.open());
 }
 
 #[test]
-fn every_swap_carries_the_open_permit_and_a_call_in_the_air_may_go_on_under_a_renewed_one() {
+fn a_swap_continues_under_a_renewed_permit() {
     let mut w = World::failed_over();
     let first = w.air.first().expect("a swap").1;
     assert_eq!(Some(first), w.gate);
@@ -111,16 +111,16 @@ fn every_swap_carries_the_open_permit_and_a_call_in_the_air_may_go_on_under_a_re
 }
 
 #[test]
-fn a_member_alone_in_its_group_needs_nobody() {
+fn a_sole_member_needs_no_acknowledgement() {
     let mut w = World::with(|s| s.members.truncate(1));
     w.lead(1);
     w.apply_all();
     assert_eq!(w.gate.map(|p| p.deadline()), Some(Time::MAX));
 }
 
-/// CLOCK_BOOTTIME goes on while nothing runs: whatever comes first finds the lease over.
+/// `CLOCK_BOOTTIME` keeps running during a suspension, so whichever thread wakes first finds the lease expired.
 #[test]
-fn fault_24_after_a_suspension_the_gate_is_shut_whatever_comes_first() {
+fn fault_24_a_suspension_closes_the_gate() {
     let gate = |w: &World| {
         let gate = Gate::new(w.settings.margin);
         gate.set(w.gate);
@@ -130,13 +130,13 @@ fn fault_24_after_a_suspension_the_gate_is_shut_whatever_comes_first() {
     let (held, open) = (gate(&w), w.gate.expect("open"));
     let slept = w.now + secs(30);
     assert_eq!(held.check(&open, w.now), Ok(()));
-    // The thread that wakes first is the one that polls the body: no step has run.
+    // The thread that sends the request body wakes first, before the engine has stepped.
     assert_eq!(held.check(&open, slept), Err(Fenced::LeaseOver));
     w.now = slept;
     let effects = w.tick();
     assert_eq!(effects.first(), Some(&Effect::Gate(None)));
     assert!(w.told(is_swap).iter().all(|at| *at < slept));
-    // An answer from before the suspension renews nothing.
+    // An acknowledgement from before the suspension does not renew the lease.
     let sent = Time::from_nanos(slept.as_nanos() - 30_000_000_000);
     w.event(Event::Acknowledged { from: B, term: Term(2), sent, granted: ms(200) });
     assert!(!w.open());
@@ -144,7 +144,7 @@ fn fault_24_after_a_suspension_the_gate_is_shut_whatever_comes_first() {
     w.claimed_by("b", 3, &[]);
     w.run(ms(20));
     w.routes_lead_to("eni-b");
-    // Only a read that must show its own swaps proves that no route leads here.
+    // The member removes its address only after the read lag, because an earlier read might miss its own swaps.
     w.run(secs(17));
-    assert_eq!(w.told(|e| matches!(e, Effect::RemoveAddress(_))).len(), 1, "as for one that was frozen");
+    assert_eq!(w.told(|e| matches!(e, Effect::RemoveAddress(_))).len(), 1, "the address is removed, as after a freeze");
 }

@@ -6,7 +6,7 @@ use vipd_model::route::{CloudError, Outcome, Verb};
 use vipd_model::*;
 
 #[test]
-fn a_failover_swaps_at_once_and_reads_nothing_first() {
+fn a_failover_swaps_without_reading_first() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.lead(2);
@@ -18,7 +18,7 @@ fn a_failover_swaps_at_once_and_reads_nothing_first() {
 }
 
 #[test]
-fn a_first_start_and_a_renewal_look_first_and_call_nothing_when_the_route_is_right() {
+fn a_first_claim_or_renewal_reads_first() {
     for renewal in [false, true] {
         let mut w = World::new();
         if renewal {
@@ -34,12 +34,12 @@ fn a_first_start_and_a_renewal_look_first_and_call_nothing_when_the_route_is_rig
         w.run(secs(20));
         assert!(w.told(is_swap).is_empty());
         assert!(w.ledger.claim.as_ref().is_some_and(|c| c.done));
-        assert!(w.ledger.unsettled.is_empty(), "nothing was called: settled");
+        assert!(w.ledger.unsettled.is_empty(), "no call was made, so every route is settled");
     }
 }
 
 #[test]
-fn a_first_start_puts_right_what_its_look_shows_wrong() {
+fn a_first_claim_corrects_wrong_routes() {
     let mut w = World::new();
     w.lead(1);
     w.run(secs(1));
@@ -47,9 +47,9 @@ fn a_first_start_puts_right_what_its_look_shows_wrong() {
     assert_eq!(w.cloud.routes.get(&route("rtb-2")), Some(&at("eni-a")));
 }
 
-/// The former owner may serve until the routes move, also after a failover.
+/// The wait costs nothing, because the former owner may serve until the routes move, even after a failover.
 #[test]
-fn the_first_swaps_wait_for_the_address_for_a_second_at_most() {
+fn swaps_wait_a_second_for_the_address() {
     for is_planned in [false, true] {
         let start = || {
             let mut w = World::new();
@@ -66,18 +66,18 @@ fn the_first_swaps_wait_for_the_address_for_a_second_at_most() {
             w
         };
         let mut w = start();
-        w.pass(ms(3));
-        assert_eq!(swapped(&w.put_addresses()).len(), 2, "as soon as it is there");
+        w.jump(ms(3));
+        assert_eq!(swapped(&w.put_addresses()).len(), 2, "the swaps start once the address is there");
         let mut w = start();
         w.run(ms(900));
         assert!(w.told(is_swap).is_empty());
         w.run(ms(200));
-        assert_eq!(w.told(is_swap).len(), 2, "not for ever");
+        assert_eq!(w.told(is_swap).len(), 2, "the wait ends after a second");
     }
 }
 
 #[test]
-fn the_first_swaps_wait_for_a_permit_however_long() {
+fn swaps_wait_indefinitely_for_a_permit() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.lead(2);
@@ -88,8 +88,9 @@ fn the_first_swaps_wait_for_a_permit_however_long() {
     assert_eq!(swapped(&w.acknowledge()).len(), 2);
 }
 
+/// EC2 allows a burst of 50 calls, and then five a second.
 #[test]
-fn fifty_swaps_at_once_then_five_a_second() {
+fn swaps_follow_ec2s_rate_limit() {
     let names: Vec<String> = (0..60).map(|i| format!("rtb-{i:02}")).collect();
     let mut w = World::failed_over_with(|s| {
         s.tunable.tables = names.iter().map(|t| table(t)).collect();
@@ -107,7 +108,7 @@ fn fifty_swaps_at_once_then_five_a_second() {
 }
 
 #[test]
-fn a_missing_route_is_created_where_that_is_allowed() {
+fn a_missing_route_is_created_if_allowed() {
     let first = |create_missing| {
         let mut w = World::with(|s| s.tunable.create_missing = create_missing);
         w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
@@ -123,8 +124,9 @@ fn a_missing_route_is_created_where_that_is_allowed() {
     assert_eq!(first(false), Verb::Replace, "EC2 will say what is wrong");
 }
 
+/// The route was created or deleted after the last read.
 #[test]
-fn a_route_that_was_created_or_deleted_since_the_last_read_is_corrected_at_once() {
+fn a_swap_with_an_outdated_verb_is_corrected() {
     let (action, message) = ("", String::new());
     let exists = CloudError::Other { action, code: "RouteAlreadyExists".into(), message: message.clone() };
     let is_missing = CloudError::NotFound { action, code: "InvalidParameterValue".into(), message };
@@ -148,7 +150,7 @@ fn a_route_that_was_created_or_deleted_since_the_last_read_is_corrected_at_once(
 }
 
 #[test]
-fn another_claims_result_is_not_taken_for_this_ones() {
+fn outcomes_of_other_claims_are_ignored() {
     let mut w = World::failed_over();
     let (swap, _) = w.air.first().cloned().expect("a swap");
     for epoch in [0, 1, 3, 99] {
@@ -163,14 +165,14 @@ fn another_claims_result_is_not_taken_for_this_ones() {
     w.cloud.routes.insert(route("rtb-1"), at("eni-a"));
     w.cloud.routes.insert(route("rtb-2"), at("eni-a"));
     w.run(secs(1));
-    assert!(w.ledger.claim.as_ref().is_some_and(|c| !c.done), "its own two are in the air still");
+    assert!(w.ledger.claim.as_ref().is_some_and(|c| !c.done), "this claim's two swaps are still in flight");
 }
 
 #[test]
-fn a_fenced_swap_is_tried_again_under_a_new_permit() {
+fn a_fenced_swap_is_retried() {
     let mut w = World::failed_over();
     let before = w.gate;
-    w.pass(ms(300));
+    w.jump(ms(300));
     w.finish(&Outcome::Fenced(Fenced::LeaseOver));
     assert_eq!(w.engine.route_error(&route("rtb-1")).expect("an error").reason, "the lease has expired");
     w.forget();

@@ -1,4 +1,4 @@
-//! The relay on a former owner: how long it serves its connections, and what becomes of its address.
+//! The relay on a former owner: how long it serves its connections, and when it removes its address.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use vipd_model::*;
 
 pub(super) const LIMIT: Duration = Duration::from_secs(600);
 
-pub(super) fn takes_part(peer: &mut Peer) {
+pub(super) fn has_relay(peer: &mut Peer) {
     peer.has_addresses = true;
     peer.relay = Some(RelayReport::default());
 }
 
-/// The owner of a group that has the relay.
+/// Returns the owner of a group in which every member has the relay.
 pub(super) fn owner() -> World {
     owner_with(|_| {})
 }
@@ -24,25 +24,26 @@ fn owner_with(change: impl FnOnce(&mut Setup)) -> World {
         s.relay_limit = LIMIT;
         change(s);
     });
-    w.peer("b", takes_part);
-    w.peer("c", takes_part);
-    w.finds(|_| {});
+    w.peer("b", has_relay);
+    w.peer("c", has_relay);
+    w.relay_finds(|_| {});
     w.forget();
     w
 }
 
 impl World {
-    pub(super) fn plan(&self) -> RelayPlan {
+    pub(super) fn relay_plan(&self) -> RelayPlan {
         let plan = |effect: &Effect| match effect {
             Effect::Relay(plan) => Some(plan.clone()),
             _ => None,
         };
-        self.past.iter().rev().find_map(|(_, effect)| plan(effect)).unwrap_or_default()
+        self.past_effects.iter().rev().find_map(|(_, effect)| plan(effect)).unwrap_or_default()
     }
 
-    /// The relay's task finds five connections here, and that b and c answer and have the address, apart from `change`.
-    pub(super) fn finds(&mut self, change: impl FnOnce(&mut RelayView)) {
-        self.pass(ms(1));
+    /// Delivers the relay's view. Apart from `change`, this host has five connections, and b and c answer probes and
+    /// have the address.
+    pub(super) fn relay_finds(&mut self, change: impl FnOnce(&mut RelayView)) {
+        self.jump(ms(1));
         let state = Some(HostState { has_address: true, has_traffic: false, ..HostState::default() });
         let probed = Probed { asked: self.now, heard: self.now, state, misses: 0 };
         let probed = [(name("b"), probed), (name("c"), probed)].into();
@@ -51,15 +52,15 @@ impl World {
         self.event(Event::Relay(view));
     }
 
-    pub(super) fn counts(&mut self, connections: usize) {
-        self.finds(|view| view.connections = view.connections.map(|(at, _)| (at, connections)));
+    pub(super) fn relay_counts(&mut self, connections: usize) {
+        self.relay_finds(|view| view.connections = view.connections.map(|(at, _)| (at, connections)));
     }
 
-    fn reports_open(&self) -> Option<u64> {
+    fn reported_connections(&self) -> Option<u64> {
         self.engine.relay_report(self.now).map(|report| report.open)
     }
 
-    /// A planned move from this member to b, with open connections.
+    /// Makes a planned move from this member to b, with five connections open here.
     pub(super) fn moves_to_b(&mut self) {
         self.ask(1, Some("b"), TransferMode::Do);
         self.apply_all();
@@ -69,12 +70,12 @@ impl World {
         self.claimed_by("b", term, &[]);
         assert_eq!(self.claim().kind, Kind::Switchover);
         self.routes_lead_to("eni-b");
-        self.moved(true);
-        self.counts(5);
+        self.end_move(true);
+        self.relay_counts(5);
     }
 
-    /// b owns after a planned move from this member, which still serves five connections.
-    pub(super) fn former() -> World {
+    /// Returns this member 2 s after a planned move to b. It still serves five connections.
+    pub(super) fn former_owner() -> World {
         let mut w = owner();
         w.moves_to_b();
         w.run(secs(2));
@@ -83,7 +84,7 @@ impl World {
     }
 
     /// b hands the VIP back.
-    fn comes_back(&mut self) {
+    fn b_hands_back(&mut self) {
         let term = self.view.term.0;
         self.hand_over("b", "a", term);
         self.lead(term + 1);
@@ -92,7 +93,7 @@ impl World {
     }
 }
 
-/// The member has not answered probes for so long.
+/// Alters the relay's view so that `who` has not answered probes for `silence`.
 pub(super) fn silent(who: &str, silence: Duration) -> impl FnOnce(&mut RelayView) {
     move |view| {
         let probed = view.probed.get_mut(&name(who)).unwrap();
@@ -109,16 +110,16 @@ fn limits(w: &World) -> Vec<Duration> {
         Effect::LimitAddress(_, limit) => Some(*limit),
         _ => None,
     };
-    w.past.iter().filter_map(|(_, effect)| limit(effect)).collect()
+    w.past_effects.iter().filter_map(|(_, effect)| limit(effect)).collect()
 }
 
 #[test]
-fn a_move_that_resets_connections_is_known_beforehand() {
+fn a_move_predicts_connection_resets() {
     type Case = (&'static str, fn(&mut World));
     let cases: [Case; 7] = [
         ("relay.limit_s is 0 on a", |_| {}),
         ("a cannot keep them: no module vxlan", |w| {
-            w.finds(|view| view.problem = Some("no module vxlan".into()))
+            w.relay_finds(|view| view.problem = Some("no module vxlan".into()))
         }),
         ("b cannot forward them: no nft", |w| {
             w.peer("b", |p| {
@@ -131,7 +132,7 @@ fn a_move_that_resets_connections_is_known_beforehand() {
         (
             "no packet gets through the tunnel to b and back: open UDP 7400 between the members, and allow outbound \
              packets on the interface vipd7400",
-            |w| w.finds(silent("b", secs(3))),
+            |w| w.relay_finds(silent("b", secs(3))),
         ),
         ("HAProxy on a is unhealthy", |w| drop(w.unhealthy())),
         ("the answers of a would not arrive: its source/dest check is on", |w| {
@@ -151,46 +152,46 @@ fn a_move_that_resets_connections_is_known_beforehand() {
 }
 
 #[test]
-fn a_former_owner_keeps_its_address_until_its_connections_have_ended() {
-    let mut w = World::former();
-    assert_eq!(w.plan().sockets, Sockets::Count);
+fn the_address_stays_until_connections_end() {
+    let mut w = World::former_owner();
+    assert_eq!(w.relay_plan().sockets, Sockets::Count);
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
-    assert!(limit <= LIMIT + timing::CLOSE_WAIT && limit > LIMIT, "vipd comes before the kernel: {limit:?}");
+    assert!(limit <= LIMIT + timing::CLOSE_WAIT && limit > LIMIT, "vipd's limit expires before the kernel's: {limit:?}");
     w.run_by(secs(300), ms(100));
-    assert_eq!(w.reports_open(), Some(5));
-    w.counts(0);
+    assert_eq!(w.reported_connections(), Some(5));
+    w.relay_counts(0);
     w.run(ms(50));
     assert!(w.present.is_empty());
-    assert_eq!((w.reports_open(), w.plan().sockets), (Some(0), Sockets::Ignore));
+    assert_eq!((w.reported_connections(), w.relay_plan().sockets), (Some(0), Sockets::Ignore));
 }
 
 #[test]
-fn a_count_from_before_the_move_does_not_remove_the_address() {
+fn an_outdated_count_removes_no_address() {
     let mut w = owner();
     let before = w.now;
-    w.pass(ms(10));
+    w.jump(ms(10));
     w.moves_to_b();
-    w.finds(|view| view.connections = Some((before, 0)));
+    w.relay_finds(|view| view.connections = Some((before, 0)));
     w.run(secs(3));
     assert_eq!(w.present.len(), 1);
 }
 
-/// The address would not come back.
+/// Removing the address is final, so a short silence of the owner must not cause it.
 #[test]
-fn a_former_owner_keeps_its_address_while_a_few_packets_are_lost() {
-    let mut w = World::former();
-    w.finds(silent("b", secs(14)));
+fn the_address_outlasts_brief_packet_loss() {
+    let mut w = World::former_owner();
+    w.relay_finds(silent("b", secs(14)));
     w.run(secs(2));
     assert_eq!(w.present.len(), 1);
 }
 
 #[test]
-fn a_former_owner_keeps_its_connections_while_haproxy_stalls_briefly() {
-    let mut w = World::former();
+fn connections_outlast_a_brief_stall() {
+    let mut w = World::former_owner();
     for _ in 0..3 {
         w.unhealthy();
         w.run(ms(1_400));
-        assert_eq!((w.reports_open(), w.plan().sockets), (Some(5), Sockets::Count));
+        assert_eq!((w.reported_connections(), w.relay_plan().sockets), (Some(5), Sockets::Count));
         w.event(Event::Health(Health::Healthy.into()));
         w.run(ms(100));
     }
@@ -198,62 +199,62 @@ fn a_former_owner_keeps_its_connections_while_haproxy_stalls_briefly() {
 }
 
 #[test]
-fn a_former_owner_keeps_its_connections_while_a_check_says_no() {
-    let mut w = World::former();
+fn connections_outlast_a_failed_external_check() {
+    let mut w = World::former_owner();
     let health = Health::Unhealthy("external check maintenance: exit status: 1".into());
     w.event(Event::Health(vipd_model::Checkup { spread: secs(1), ..health.into() }));
     w.run(secs(5));
-    assert_eq!(w.reports_open(), Some(5));
+    assert_eq!(w.reported_connections(), Some(5));
     assert_eq!(w.present.len(), 1);
 }
 
-/// Their packets would otherwise end in these sockets for as long as EC2 is down.
+/// Routes still lead here, so the clients' packets would otherwise go to these sockets for as long as EC2 is down.
 #[test]
-fn a_frozen_haproxys_connections_are_closed_while_routes_still_lead_here() {
+fn a_frozen_haproxys_connections_are_closed() {
     let mut w = owner();
     w.unhealthy();
     w.apply_all();
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
-    w.counts(5);
+    w.relay_counts(5);
     w.run(secs(2));
-    assert_eq!((w.plan().sockets, w.present.len()), (Sockets::Close, 1));
-    w.counts(0);
-    assert_eq!(w.plan().sockets, Sockets::Ignore);
+    assert_eq!((w.relay_plan().sockets, w.present.len()), (Sockets::Close, 1));
+    w.relay_counts(0);
+    assert_eq!(w.relay_plan().sockets, Sockets::Ignore);
 }
 
 #[test]
-fn a_former_owner_with_a_frozen_haproxy_gives_up_the_address_and_its_connections() {
-    let mut w = World::former();
+fn a_frozen_haproxy_releases_the_address() {
+    let mut w = World::former_owner();
     w.unhealthy();
     w.run(secs(2));
     assert!(w.present.is_empty());
 }
 
 #[test]
-fn a_member_that_has_owned_the_vip_long_ago_closes_no_connection() {
-    let mut w = World::former();
+fn closing_connections_ends_after_the_limit() {
+    let mut w = World::former_owner();
     w.run(LIMIT);
-    assert_eq!(w.plan().sockets, Sockets::Close);
+    assert_eq!(w.relay_plan().sockets, Sockets::Close);
     w.run(secs(120));
-    assert_eq!(w.plan().sockets, Sockets::Ignore);
+    assert_eq!(w.relay_plan().sockets, Sockets::Ignore);
 }
 
 #[test]
-fn a_member_that_has_never_owned_the_vip_closes_no_connection() {
+fn a_plain_follower_closes_no_connection() {
     let mut w = World::with(|s| s.relay_limit = LIMIT);
     w.claimed_by("b", 1, &[]);
-    w.counts(5);
-    assert_eq!(w.plan().sockets, Sockets::Ignore);
+    w.relay_counts(5);
+    assert_eq!(w.relay_plan().sockets, Sockets::Ignore);
 }
 
 #[test]
-fn a_former_owner_that_cannot_forward_serves_the_clients_of_a_late_route() {
+fn a_former_owner_serves_what_it_cannot_forward() {
     for (owner_answers, keeps_address) in [(true, false), (false, true)] {
         let mut w = owner();
         w.moves_to_b();
         let now = w.now;
-        w.finds(|view| {
+        w.relay_finds(|view| {
             silent("b", if owner_answers { ms(0) } else { secs(3) })(view);
             (view.connections, view.has_traffic) = (Some((now, 0)), true);
         });
@@ -262,55 +263,56 @@ fn a_former_owner_that_cannot_forward_serves_the_clients_of_a_late_route() {
     }
 }
 
+/// The lag counts from EC2's confirmation of the move.
 #[test]
-fn the_route_lag_counts_from_ec2s_confirmation_to_the_last_packet() {
+fn route_lag_ends_with_the_last_packet() {
     let mut w = owner();
     let confirmed = w.now;
     w.moves_to_b();
     assert_eq!(w.engine.route_lag(), None, "no packet has entered here");
     w.run(secs(5));
-    w.finds(|view| (view.entered, view.has_traffic) = (Some(confirmed + secs(4)), true));
-    w.finds(|view| view.entered = Some(confirmed + secs(4)));
+    w.relay_finds(|view| (view.entered, view.has_traffic) = (Some(confirmed + secs(4)), true));
+    w.relay_finds(|view| view.entered = Some(confirmed + secs(4)));
     assert_eq!(w.engine.route_lag(), Some(secs(4)));
     assert_eq!(w.stories(|notice| *notice == Notice::TrafficEnded { lag: secs(4) }), 1);
     w.run_by(secs(200), ms(100));
     let now = w.now;
-    w.finds(|view| (view.entered, view.has_traffic) = (Some(now), true));
-    w.finds(|view| view.entered = Some(now));
-    assert_eq!(w.engine.route_lag(), Some(secs(4)), "somebody has changed a route by hand");
+    w.relay_finds(|view| (view.entered, view.has_traffic) = (Some(now), true));
+    w.relay_finds(|view| view.entered = Some(now));
+    assert_eq!(w.engine.route_lag(), Some(secs(4)), "such late traffic comes from a manual route change");
     assert_eq!(w.stories(|notice| matches!(notice, Notice::TrafficEnded { .. })), 1);
 }
 
 #[test]
-fn at_the_limit_the_address_goes_whatever_is_open() {
-    let mut w = World::former();
+fn the_limit_removes_the_address_despite_connections() {
+    let mut w = World::former_owner();
     w.run_by(LIMIT - secs(4), ms(100));
     assert_eq!(w.present.len(), 1);
     w.run_by(secs(4), ms(100));
     assert!(w.present.is_empty());
-    assert_eq!(w.plan().sockets, Sockets::Close);
+    assert_eq!(w.relay_plan().sockets, Sockets::Close);
 }
 
-/// The ledger keeps the newest 256 moves.
+/// The ledger keeps only the last 256 moves, so this member's own move drops out of it.
 #[test]
-fn a_former_owner_serves_however_often_the_vip_moves_on() {
-    let mut w = World::former();
+fn a_former_owner_outlasts_the_move_history() {
+    let mut w = World::former_owner();
     for n in 0..=MOVES_KEPT {
         let (from, to, id) = if n % 2 == 0 { ("b", "c", C) } else { ("c", "b", B) };
         let term = w.view.term.0;
         w.hand_over(from, to, term);
         w.follow(term + 1, Some(id));
         w.claimed_by(to, term + 1, &[]);
-        w.moved(true);
+        w.end_move(true);
     }
     assert!(w.ledger.moves.iter().all(|one| one.from != Some(name("a"))));
     w.run(secs(2));
     assert_eq!(w.present.len(), 1);
 }
 
-/// The route leads here, so that clients without another way come here.
+/// The clients of that route cannot reach any other member.
 #[test]
-fn the_address_gets_no_limit_while_a_route_leads_here() {
+fn a_routed_address_gets_no_limit() {
     let mut w = owner();
     w.ask(1, Some("b"), TransferMode::Do);
     w.apply_all();
@@ -324,53 +326,53 @@ fn the_address_gets_no_limit_while_a_route_leads_here() {
 }
 
 #[test]
-fn an_owner_that_lost_the_vip_in_a_failover_serves_its_connections_too() {
+fn a_deposed_owner_serves_its_connections_too() {
     let mut w = owner();
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
     assert_eq!(w.claim().kind, Kind::Failover);
     w.routes_lead_to("eni-b");
-    w.moved(true);
-    w.counts(5);
+    w.end_move(true);
+    w.relay_counts(5);
     w.run(secs(2));
-    assert_eq!((w.present.len(), w.reports_open()), (1, Some(5)));
+    assert_eq!((w.present.len(), w.reported_connections()), (1, Some(5)));
 }
 
 #[test]
-fn one_that_does_not_serve_or_cannot_take_part_lets_go_as_ever() {
+fn an_unfit_former_owner_releases_its_address() {
     let cases: [fn(&mut World); 6] = [
         |w| drop(w.unhealthy()),
         |w| drop(w.event(Event::Ineligible(Some("its source/dest check is on".into())))),
-        |w| w.finds(silent("b", secs(15))),
-        |w| w.finds(|view| view.problem = Some("the table is gone".to_owned())),
+        |w| w.relay_finds(silent("b", secs(15))),
+        |w| w.relay_finds(|view| view.problem = Some("the table is gone".to_owned())),
         |w| drop(w.peer("b", |p| p.relay = None)),
         |w| drop(w.raft(|v| v.removed = Some(99))),
     ];
     for change in cases {
-        let mut w = World::former();
+        let mut w = World::former_owner();
         change(&mut w);
         w.run(secs(2));
         if w.engine.health().is_unhealthy() {
             // The relay has closed the connections.
-            w.counts(0);
+            w.relay_counts(0);
             w.run(ms(10));
         }
         assert!(w.present.is_empty());
     }
 }
 
-/// The kernel would remove it from the owner at the limit.
+/// Otherwise the kernel would remove the new owner's address when the old limit expires.
 #[test]
-fn an_owner_that_gets_the_vip_back_makes_the_address_last_before_the_first_route_moves() {
-    let mut w = World::former();
+fn a_returning_owner_lifts_the_limit_before_swapping() {
+    let mut w = World::former_owner();
     assert_eq!(limits(&w).len(), 1);
     w.hands.address = false;
     w.forget();
-    w.comes_back();
+    w.b_hands_back();
     w.run(ms(1));
     assert_eq!(w.told(is_add).len(), 1);
     assert!(w.told(is_swap).is_empty());
-    w.try_addresses();
+    w.change_addresses();
     w.run(ms(1));
     assert!(!w.told(is_swap).is_empty());
     w.hands.address = true;
@@ -378,39 +380,39 @@ fn an_owner_that_gets_the_vip_back_makes_the_address_last_before_the_first_route
     assert_eq!(w.told(is_add).len(), 1, "once is enough");
 }
 
-/// A limit that is on its way to the kernel would come after the address was made to last.
+/// Otherwise the pending limit could reach the kernel last, and stay in force.
 #[test]
-fn the_address_is_made_to_last_after_a_limit_that_is_under_way() {
+fn lifting_the_limit_waits_for_a_pending_one() {
     let mut w = owner();
     w.moves_to_b();
     w.hands.address = false;
     w.run(ms(1_100));
-    assert!(matches!(w.trying[..], [Effect::LimitAddress(..)]), "{:?}", w.trying);
+    assert!(matches!(w.address_changes[..], [Effect::LimitAddress(..)]), "{:?}", w.address_changes);
     w.forget();
-    w.comes_back();
+    w.b_hands_back();
     w.run(ms(10));
     assert!(w.told(is_add).is_empty() && w.told(is_swap).is_empty());
-    w.try_addresses();
+    w.change_addresses();
     w.run(ms(1));
     assert_eq!(w.told(is_add).len(), 1);
 }
 
 #[test]
-fn the_address_is_made_to_last_after_a_limit_that_timed_out() {
+fn a_timed_out_limit_is_lifted_too() {
     let mut w = owner();
     w.moves_to_b();
     w.hands.address = false;
     w.run(ms(1_100));
-    assert!(matches!(std::mem::take(&mut w.trying)[..], [Effect::LimitAddress(..)]));
+    assert!(matches!(std::mem::take(&mut w.address_changes)[..], [Effect::LimitAddress(..)]));
     w.event(Event::AddressTimedOut { vip: vip(), error: "no answer".into() });
     w.forget();
-    w.comes_back();
+    w.b_hands_back();
     w.run(secs(1));
     assert_eq!(w.told(is_add).len(), 1);
 }
 
 #[test]
-fn the_address_is_made_to_last_if_it_hands_over_again_at_once() {
+fn the_limit_is_lifted_despite_another_handover() {
     let mut w = owner();
     w.moves_to_b();
     w.run(secs(2));
@@ -426,7 +428,7 @@ fn the_address_is_made_to_last_if_it_hands_over_again_at_once() {
 }
 
 #[test]
-fn a_member_that_has_restarted_makes_its_address_last_when_it_becomes_the_owner() {
+fn a_restarted_member_lifts_an_inherited_limit() {
     let mut w = World::with(|s| s.relay_limit = LIMIT);
     w.put_addresses();
     w.claimed_by("b", 1, &[]);
@@ -438,9 +440,9 @@ fn a_member_that_has_restarted_makes_its_address_last_when_it_becomes_the_owner(
 }
 
 #[test]
-fn a_former_owner_that_has_restarted_serves_for_the_rest_of_the_time() {
+fn a_restart_does_not_extend_the_limit() {
     let mut w = World::restarted(|s| s.relay_limit = LIMIT);
-    w.peer("b", takes_part);
+    w.peer("b", has_relay);
     w.put_addresses();
     w.routes_lead_to("eni-b");
     w.claimed_by("a", 1, &[]);
@@ -449,7 +451,7 @@ fn a_former_owner_that_has_restarted_serves_for_the_rest_of_the_time() {
     let at = w.wall();
     w.now = w.now + secs(400);
     w.claimed_at("b", 2, &[], at);
-    w.moved(true);
+    w.end_move(true);
     w.run_by(secs(190), ms(100));
     assert_eq!(w.present.len(), 1);
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
@@ -458,9 +460,9 @@ fn a_former_owner_that_has_restarted_serves_for_the_rest_of_the_time() {
     assert!(w.present.is_empty());
 }
 
-/// The new owner's clock is minutes behind this one's.
+/// The new owner's wall clock is more than a minute behind this member's.
 #[test]
-fn the_limit_does_not_depend_on_the_members_wall_clocks() {
+fn the_limit_ignores_wall_clocks() {
     let limit = secs(60);
     let mut w = owner_with(|s| s.relay_limit = limit);
     w.ask(1, Some("b"), TransferMode::Do);
@@ -470,7 +472,7 @@ fn the_limit_does_not_depend_on_the_members_wall_clocks() {
     assert!(w.wall().0 > 60_000);
     w.claimed_at("b", term, &[], WallMs(0));
     w.routes_lead_to("eni-b");
-    w.moved(true);
+    w.end_move(true);
     w.run_by(limit - secs(1), ms(100));
     assert_eq!(w.present.len(), 1);
     w.run_by(secs(2), ms(100));
@@ -478,7 +480,7 @@ fn the_limit_does_not_depend_on_the_members_wall_clocks() {
 }
 
 #[test]
-fn the_process_may_end_once_the_address_has_its_limit() {
+fn vipd_may_exit_once_the_address_is_limited() {
     let mut w = owner();
     w.moves_to_b();
     w.run(ms(500));
@@ -493,14 +495,14 @@ fn the_process_may_end_once_the_address_has_its_limit() {
 }
 
 #[test]
-fn the_rules_outlast_vipd_while_a_route_may_still_lead_here() {
+fn forwarding_outlasts_vipd_while_routes_may_lag() {
     let mut w = owner();
     w.moves_to_b();
-    w.counts(0);
+    w.relay_counts(0);
     w.run_by(secs(100), ms(100));
-    assert!(w.present.is_empty() && w.plan().outlasts_vipd);
+    assert!(w.present.is_empty() && w.relay_plan().outlasts_vipd);
     w.run_by(secs(30), ms(100));
-    assert!(!w.plan().outlasts_vipd);
-    w.finds(|view| view.has_traffic = true);
-    assert!(w.plan().outlasts_vipd);
+    assert!(!w.relay_plan().outlasts_vipd);
+    w.relay_finds(|view| view.has_traffic = true);
+    assert!(w.relay_plan().outlasts_vipd);
 }

@@ -1,4 +1,5 @@
-//! Handing over: the order before the trigger, and silence after it (FENCING.md, hole 7).
+//! Handovers. The *trigger* is the leadership transfer: the gate closes and the ledger records the handover before it,
+//! and the gate stays closed for the rest of the term (FENCING.md, hole 7).
 
 use super::world::*;
 use crate::decide::*;
@@ -10,7 +11,7 @@ fn answer(w: &World) -> &Result<Answer, Refusal> {
     &w.answers.last().expect("an answer").1
 }
 
-fn ill(peer: &mut Peer) {
+fn unhealthy(peer: &mut Peer) {
     peer.health = Health::Unhealthy("down".into());
 }
 
@@ -20,7 +21,7 @@ fn cut_off(peer: &mut Peer) {
 
 const CUT_OFF: &str = "does not reach EC2, and could not change a route: no way";
 
-/// The trigger has been pulled: leadership goes to b.
+/// Returns an owner that has just started the leadership transfer to b, on request.
 fn triggered() -> World {
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);
@@ -29,7 +30,7 @@ fn triggered() -> World {
     w
 }
 
-/// b leads term 3 and its claim is applied here.
+/// Like [`triggered`], and then `who` leads term 3 and its claim is applied.
 fn taken_over_by(who: &str, id: Incarnation) -> World {
     let mut w = triggered();
     w.follow(3, Some(id));
@@ -37,7 +38,7 @@ fn taken_over_by(who: &str, id: Incarnation) -> World {
     w
 }
 
-/// Each way in which a target, or the moment, is wrong.
+/// Returns the cases in which a transfer is refused: the world, the requested target, and the expected refusal.
 fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
     let b = || name("b");
     let with_peer = |change: fn(&mut Peer)| {
@@ -59,7 +60,7 @@ fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
     no_quorum.hands.acknowledge = false;
     no_quorum.run(ms(300));
     let mut nobody = World::steady();
-    nobody.peer("b", ill);
+    nobody.peer("b", unhealthy);
     nobody.peer("c", |p| p.ineligible = Some("drained".into()));
     let mut nobody_reaches = World::steady();
     nobody_reaches.peer("b", cut_off);
@@ -74,7 +75,7 @@ fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
         (World::steady_with(|s| s.members[1].witness = true), Some("b"), Refusal::Witness(b())),
         (removed, Some("b"), Refusal::NotVoter(b())),
         (with_peer(|p| p.reachable = false), Some("b"), Refusal::Unreachable(b())),
-        (with_peer(ill), Some("b"), Refusal::Unhealthy(b(), "down".into())),
+        (with_peer(unhealthy), Some("b"), Refusal::Unhealthy(b(), "down".into())),
         (
             with_peer(|p| p.ineligible = Some("drained".into())),
             Some("b"),
@@ -120,7 +121,7 @@ fn paused() -> World {
     w
 }
 
-/// After the trigger of a health move: nobody waits for it.
+/// Like [`triggered`], but a failed health check has caused the handover, so no request waits for it.
 fn triggered_alone() -> World {
     let mut w = World::steady();
     w.unhealthy();
@@ -130,7 +131,7 @@ fn triggered_alone() -> World {
 }
 
 #[test]
-fn fault_54_each_wrong_target_is_refused_with_its_reason_and_nothing_changes() {
+fn fault_54_a_refused_transfer_changes_nothing() {
     for mode in [TransferMode::Do, TransferMode::DryRun] {
         for (mut w, to, refusal) in refusals() {
             let (open, log) = (w.gate, w.log.clone());
@@ -145,7 +146,7 @@ fn fault_54_each_wrong_target_is_refused_with_its_reason_and_nothing_changes() {
 }
 
 #[test]
-fn fault_55_and_67_the_second_of_two_learns_that_a_move_is_under_way() {
+fn fault_55_and_67_a_concurrent_transfer_is_refused() {
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);
     w.ask(2, Some("c"), TransferMode::Do);
@@ -162,9 +163,9 @@ fn fault_55_and_67_the_second_of_two_learns_that_a_move_is_under_way() {
 }
 
 #[test]
-fn a_dry_run_names_the_target_and_changes_nothing() {
+fn a_dry_run_only_names_the_target() {
     let mut w = World::steady();
-    w.peer("b", ill);
+    w.peer("b", unhealthy);
     w.forget();
     w.ask(1, None, TransferMode::DryRun);
     let would = Answer::Would { from: Some(name("a")), to: name("c") };
@@ -175,7 +176,7 @@ fn a_dry_run_names_the_target_and_changes_nothing() {
 }
 
 #[test]
-fn the_gate_closes_then_the_ledger_knows_then_the_trigger() {
+fn the_transfer_follows_the_gate_and_the_ledger() {
     let mut w = World::steady();
     let effects = w.ask(1, None, TransferMode::Do);
     assert_eq!(effects.first(), Some(&Effect::Gate(None)));
@@ -185,14 +186,14 @@ fn the_gate_closes_then_the_ledger_knows_then_the_trigger() {
     assert_eq!((from, to, *term), (&name("a"), &name("b"), Term(2)));
     assert_eq!(reason, "asked");
     for _ in 0..5 {
-        w.pass(ms(10));
+        w.jump(ms(10));
     }
     assert!(w.transfers().is_empty(), "proposed is not committed");
     assert!(w.apply_next().contains(&Effect::Transfer(B)));
 }
 
 #[test]
-fn the_trigger_waits_for_calls_in_the_air_but_not_longer_than_they_may_last() {
+fn the_transfer_waits_for_calls_in_flight() {
     let start = || {
         let mut w = World::failed_over();
         w.hands.swap = false;
@@ -214,7 +215,7 @@ fn the_trigger_waits_for_calls_in_the_air_but_not_longer_than_they_may_last() {
 }
 
 #[test]
-fn swaps_that_were_not_begun_are_dropped() {
+fn a_handover_drops_unstarted_swaps() {
     let start = || {
         let mut w = World::new();
         w.claimed_long_ago_by("b", 1);
@@ -238,15 +239,15 @@ fn swaps_that_were_not_begun_are_dropped() {
     }
     w.log.clear();
     w.run(secs(3));
-    assert!(w.told(is_swap).is_empty(), "a look decides again");
+    assert!(w.told(is_swap).is_empty(), "a new read shows that no swap is needed");
 }
 
 #[test]
-fn called_off_before_the_trigger_the_permit_opens_again_and_the_owner_goes_on() {
+fn a_cancelled_handover_reopens_the_gate() {
     type Change = fn(&mut World);
     let cases: [(&str, Change); 5] = [
         ("the target is no longer fit", |w| {
-            w.peer("b", ill);
+            w.peer("b", unhealthy);
             w.apply_all();
         }),
         ("the target is no longer fit", |w| {
@@ -286,7 +287,7 @@ fn called_off_before_the_trigger_the_permit_opens_again_and_the_owner_goes_on() 
 }
 
 #[test]
-fn a_lag_that_grew_meanwhile_calls_nothing_off() {
+fn growing_lag_cancels_no_handover() {
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);
     w.raft(|v| v.last_index = 500);
@@ -295,16 +296,16 @@ fn a_lag_that_grew_meanwhile_calls_nothing_off() {
 }
 
 #[test]
-fn without_a_lease_what_is_called_off_opens_nothing() {
+fn a_cancellation_without_a_lease_opens_nothing() {
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);
-    w.pass(ms(1000));
+    w.jump(ms(1000));
     assert!(matches!(answer(&w), Err(Refusal::CalledOff(..))));
     assert!(!w.open());
 }
 
 #[test]
-fn after_the_trigger_there_is_no_permit_in_that_term_whatever_comes() {
+fn a_transfer_closes_the_gate_for_the_term() {
     let mut w = triggered();
     let claim = |w: &World| Command::Claim {
         member: name("a"),
@@ -321,14 +322,14 @@ fn after_the_trigger_there_is_no_permit_in_that_term_whatever_comes() {
         }
         let again = claim(&w);
         w.apply(w.view.term, &again);
-        w.moved(true);
+        w.end_move(true);
         w.event(Event::Health(Health::Healthy.into()));
         w.event(Event::ProposalFailed(again));
         w.event(Event::Ineligible(None));
         w.raft(|_| {});
         w.raft(|v| v.configs = vec![[ME].into()]);
         w.raft(|v| v.configs = vec![[ME, B, C].into()]);
-        // A report that is out of order.
+        // Raft's views arrive out of order.
         w.raft(|v| v.role = Role::Follower);
         w.raft(|v| v.role = Role::Leader);
         w.unhealthy();
@@ -339,11 +340,12 @@ fn after_the_trigger_there_is_no_permit_in_that_term_whatever_comes() {
     w.event(Event::Health(Health::Healthy.into()));
     w.lead(3);
     w.run(ms(100));
-    assert!(w.open(), "the next term is another matter");
+    assert!(w.open(), "the gate opens again in the next term");
 }
 
+/// The leader gives each target two election timeouts.
 #[test]
-fn where_the_target_failed_the_next_is_asked_after_two_election_timeouts() {
+fn a_failed_transfer_tries_the_next_target() {
     let mut w = triggered();
     w.peer("b", |p| p.reachable = false);
     w.run(ms(390));
@@ -353,36 +355,36 @@ fn where_the_target_failed_the_next_is_asked_after_two_election_timeouts() {
     w.peer("c", |p| p.reachable = false);
     w.run(secs(3));
     assert_eq!(w.transfers(), [B, C], "nobody is left");
-    w.peer("b", ill);
+    w.peer("b", unhealthy);
     w.run(ms(400));
     assert_eq!(w.transfers(), [B, C, B], "an unhealthy member may own");
 }
 
 #[test]
-fn the_answer_comes_when_the_new_claims_move_is_over() {
+fn a_transfer_is_answered_when_the_move_ends() {
     let mut w = taken_over_by("b", B);
     w.run(ms(500));
     assert!(w.answers.is_empty() && w.engine.is_handing_over());
     let epoch = w.claim().epoch;
-    w.moved(true);
+    w.end_move(true);
     assert_eq!(answer(&w), &Ok(Answer::Moved(epoch)));
     assert!(!w.engine.is_handing_over());
 }
 
 #[test]
-fn the_answer_says_what_else_may_have_come_of_it() {
+fn the_answer_names_a_failed_outcome() {
     let mut w = taken_over_by("c", C);
     assert_eq!(answer(&w), &Err(Refusal::Elsewhere(name("c"), name("b"))));
     w.follow(3, Some(C));
 
     let mut w = taken_over_by("b", B);
-    w.moved(false);
+    w.end_move(false);
     assert_eq!(answer(&w), &Err(Refusal::NotInSync(name("b"))));
 
     let mut w = triggered();
     w.lead(3);
     w.apply_all();
-    assert_eq!(answer(&w), &Err(Refusal::Elsewhere(name("a"), name("b"))), "it is back");
+    assert_eq!(answer(&w), &Err(Refusal::Elsewhere(name("a"), name("b"))), "a has been elected again");
 
     let mut w = triggered();
     w.follow(3, None);
@@ -401,7 +403,7 @@ fn the_answer_says_what_else_may_have_come_of_it() {
 }
 
 #[test]
-fn a_role_lost_before_the_trigger_pulls_none() {
+fn a_deposed_owner_starts_no_transfer() {
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);
     w.follow(3, Some(B));
@@ -409,21 +411,22 @@ fn a_role_lost_before_the_trigger_pulls_none() {
     w.run(ms(100));
     assert!(!w.open() && w.transfers().is_empty());
     w.claimed_by("b", 3, &[]);
-    w.moved(true);
+    w.end_move(true);
     assert!(matches!(answer(&w), Ok(Answer::Moved(_))));
 }
 
 #[test]
-fn what_a_call_in_the_air_did_is_known_even_while_handing_over() {
+fn call_outcomes_are_recorded_during_a_handover() {
     let mut w = World::failed_over();
     w.ask(1, Some("b"), TransferMode::Do);
     let (swap, permit) = w.air.remove(0);
     w.finish_one(swap, permit, Outcome::Unknown(timeout()));
     assert!(w.engine.route_error(&route("rtb-1")).is_some());
-    assert!(w.transfers().is_empty(), "one is in the air still");
+    assert!(w.transfers().is_empty(), "one call is still in flight");
 }
 
-/// b hands over to a, which claims: the time of that claim counts, since a was not asked.
+/// Returns this member just after b has handed over to it. The rate limit counts from this member's claim, because the
+/// request went to b.
 fn moved_here_on_purpose() -> World {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
@@ -438,7 +441,7 @@ fn moved_here_on_purpose() -> World {
 }
 
 #[test]
-fn fault_67_a_transfer_is_made_once_a_second_and_who_asks_too_soon_learns_when() {
+fn fault_67_transfers_are_rate_limited() {
     let mut w = moved_here_on_purpose();
     w.forget();
     w.ask(1, Some("b"), TransferMode::Do);
@@ -456,8 +459,9 @@ fn fault_67_a_transfer_is_made_once_a_second_and_who_asks_too_soon_learns_when()
     assert_eq!(w.transfers(), [B]);
 }
 
+/// A transfer that the member itself requests, as it does when it stops, is exempt from the limit.
 #[test]
-fn fault_67_one_that_was_called_off_counts_and_a_member_that_stops_does_not_wait() {
+fn fault_67_the_rate_limit_counts_cancelled_transfers() {
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);
     w.peer("b", |p| p.reachable = false);
@@ -471,7 +475,7 @@ fn fault_67_one_that_was_called_off_counts_and_a_member_that_stops_does_not_wait
 }
 
 #[test]
-fn a_member_that_has_just_started_is_expected_as_a_target() {
+fn a_quarantined_member_is_an_expected_target() {
     let mut w = World::steady();
     let down = |peer: &mut Peer| peer.health = Health::Unhealthy("down".into());
     w.peer("b", down);
@@ -482,7 +486,7 @@ fn a_member_that_has_just_started_is_expected_as_a_target() {
 }
 
 #[test]
-fn a_handover_waits_for_its_entry_on_slow_disks() {
+fn a_handover_waits_for_slow_disks() {
     let mut w = World::steady();
     w.peer("b", |p| p.disk = Some(vipd_model::DiskProblem::Slow(ms(550))));
     w.hands.apply = false;
@@ -493,7 +497,7 @@ fn a_handover_waits_for_its_entry_on_slow_disks() {
 }
 
 #[test]
-fn a_target_that_syncs_twice_in_a_row_stays_a_target() {
+fn a_target_may_sync_twice_in_a_row() {
     let mut w = World::steady();
     w.peer("b", |p| p.disk = Some(vipd_model::DiskProblem::Slow(ms(550))));
     (w.hands.apply, w.hands.acknowledge) = (false, false);
@@ -507,7 +511,7 @@ fn a_target_that_syncs_twice_in_a_row_stays_a_target() {
 }
 
 #[test]
-fn handovers_that_are_called_off_follow_each_other_ever_more_slowly() {
+fn cancelled_handovers_back_off() {
     let mut w = World::steady();
     w.hands.apply = false;
     w.unhealthy();
@@ -517,7 +521,7 @@ fn handovers_that_are_called_off_follow_each_other_ever_more_slowly() {
         }
         w.run(ms(10));
     }
-    // After 0, 0.1, 0.3, 0.7, 1.5, 3.1, 6.1 and 9.1 seconds.
+    // The handovers start after 0, 0.1, 0.3, 0.7, 1.5, 3.1, 6.1 and 9.1 seconds.
     assert_eq!(w.stories(|notice| matches!(notice, Notice::HandingOver { .. })), 8);
 }
 

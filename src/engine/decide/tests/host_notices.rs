@@ -18,9 +18,9 @@ impl World {
 }
 
 #[test]
-fn an_owner_hands_over_only_to_a_member_that_stays_longer() {
+fn a_notice_needs_a_target_that_stays_longer() {
     let due = HostNotice { is_near: true, ..notice(ScheduledEvent) };
-    // The notices of the owner, of b and of c, and the next owner. b has the higher priority.
+    // Each case has the notices of the owner, b and c, and then the next owner. b has a higher priority than c.
     for (own, of_b, of_c, next) in [
         (SpotInterruption, None, None, Some(B)),
         (Termination, Some(notice(RebalanceRecommendation)), None, Some(B)),
@@ -37,8 +37,9 @@ fn an_owner_hands_over_only_to_a_member_that_stays_longer() {
     }
 }
 
+/// That member would hand the VIP straight back.
 #[test]
-fn an_owner_does_not_hand_over_to_a_member_that_would_hand_back() {
+fn a_notice_avoids_a_target_without_haproxy() {
     let mut w = World::steady();
     w.peer("b", |peer| peer.health = Health::Absent("no socket".into()));
     w.peer("c", |peer| peer.reachable = false);
@@ -47,7 +48,7 @@ fn an_owner_does_not_hand_over_to_a_member_that_would_hand_back() {
 }
 
 #[test]
-fn a_scheduled_event_moves_the_vip_shortly_before_its_window_unless_it_is_cancelled() {
+fn a_scheduled_event_moves_the_vip_in_time() {
     for is_cancelled in [false, true] {
         let mut w = World::steady();
         let lead = w.settings.relay_limit + secs(300);
@@ -64,7 +65,7 @@ fn a_scheduled_event_moves_the_vip_shortly_before_its_window_unless_it_is_cancel
 }
 
 #[test]
-fn a_pause_does_not_hold_the_vip_on_a_host_that_leaves() {
+fn a_notice_overrides_a_pause() {
     let mut w = World::steady();
     w.apply(w.view.term, &Command::Pause { at: WallMs(0) });
     w.gets_notice(notice(Termination));
@@ -81,7 +82,7 @@ fn a_member_with_a_notice_stays_eligible() {
 }
 
 #[test]
-fn the_vip_does_not_fail_back_to_a_member_with_a_near_notice() {
+fn a_near_notice_prevents_a_failback() {
     let mut w = World::steady_with(|setup| setup.tunable.failback = true).without_others();
     w.raft(|view| view.nodes.get_mut(&B).expect("b").priority = 1_000);
     w.peer("b", |peer| peer.notice = Some(notice(SpotInterruption)));
@@ -92,7 +93,7 @@ fn the_vip_does_not_fail_back_to_a_member_with_a_near_notice() {
 }
 
 #[test]
-fn a_port_that_is_reached_nowhere_holds_back_no_notice() {
+fn an_unconfirmed_port_blocks_no_notice() {
     let mut w = World::steady();
     for member in ["b", "c"] {
         w.peer(member, |peer| peer.closure = Some(PortVerdict::Unconfirmed));

@@ -1,19 +1,20 @@
-//! What holds after every step, and what each effect may rest on.
+//! The invariants that hold after every step, and the preconditions of each effect.
 
 use super::world::*;
 use crate::decide::*;
 use vipd_model::*;
 
 impl World {
+    /// Checks the precondition of each effect, and queues the effect in the world.
     pub fn carry_out(&mut self, effects: &[Effect]) {
         for effect in effects {
-            self.past.push((self.now, effect.clone()));
+            self.past_effects.push((self.now, effect.clone()));
             match effect {
                 Effect::Gate(permit) => self.gate = *permit,
                 Effect::Propose(command) => self.log.push_back((self.view.term, command.clone())),
                 Effect::ReadRoutes => self.asked.push(self.now),
                 Effect::Swap(swap, permit) => {
-                    self.may_take(permit);
+                    self.assert_may_take(permit);
                     let server = self.ledger.server_of(&swap.route.resource()).expect("an owner");
                     assert_eq!(swap.eni, eni(&format!("eni-{server}")));
                     assert!(
@@ -28,11 +29,11 @@ impl World {
                     let is_proof = self.engine.tables_beyond_owner().contains(&swap.route.resource());
                     let is_at_rest = self.ledger.claim.as_ref().is_none_or(|c| c.done);
                     assert!(is_at_rest || is_proof, "a DryRun during a move");
-                    self.dry.push(swap.clone());
+                    self.dry_runs.push(swap.clone());
                 }
                 Effect::AddAddress(_, permit) => {
-                    self.may_take(permit);
-                    self.trying.push(effect.clone());
+                    self.assert_may_take(permit);
+                    self.address_changes.push(effect.clone());
                 }
                 Effect::RestoreAddress(_) => {
                     let is_zonal =
@@ -41,20 +42,20 @@ impl World {
                         is_zonal || self.ledger.owner() == Some(&self.settings.me),
                         "only the last owner"
                     );
-                    self.trying.push(effect.clone());
+                    self.address_changes.push(effect.clone());
                 }
                 Effect::FallSilent { term, .. } => {
                     assert_eq!((self.view.role, self.view.term, self.gate), (Role::Leader, *term, None));
                 }
-                Effect::RenewAddress(vip) => assert!(self.present.contains(vip), "it takes nothing"),
+                Effect::RenewAddress(vip) => assert!(self.present.contains(vip), "a renewal must not add the address"),
                 Effect::LimitAddress(vip, _) => {
-                    assert!(self.present.contains(vip), "it takes nothing");
+                    assert!(self.present.contains(vip), "a limit must not add the address");
                     assert_ne!(
                         self.ledger.owner(),
                         Some(&self.settings.me),
                         "an owner's address has no limit"
                     );
-                    self.trying.push(effect.clone());
+                    self.address_changes.push(effect.clone());
                 }
                 Effect::Relay(plan) => {
                     assert!(plan.claim.is_none() || plan.claim == self.gate.map(|permit| permit.epoch()));
@@ -65,13 +66,13 @@ impl World {
                 }
                 Effect::RemoveAddress(vip) => {
                     assert!(self.present.contains(vip));
-                    self.trying.push(effect.clone());
+                    self.address_changes.push(effect.clone());
                 }
                 Effect::Transfer(to) => {
                     assert_eq!(self.gate, None, "the gate closes before the trigger");
                     assert_eq!(self.view.role, Role::Leader);
                     assert_ne!(*to, ME);
-                    self.transferred.insert(self.view.term);
+                    self.transferred_terms.insert(self.view.term);
                 }
                 Effect::Campaign { term, .. } => {
                     assert_eq!((self.view.role, self.view.term), (Role::Follower, *term));
@@ -80,31 +81,31 @@ impl World {
                     assert!(self.answers.iter().all(|(i, _)| i != id), "answered twice");
                     self.answers.push((*id, answer.clone()));
                 }
-                // One at a time: the next one comes when this one has ended.
-                Effect::Change(change) => assert_eq!(self.change.replace(change.clone()), None),
+                // Only one membership change may be in progress at a time.
+                Effect::Change(change) => assert_eq!(self.member_change.replace(change.clone()), None),
                 Effect::Exit(_) => assert!(self.engine.is_stopping(), "an exit without a signal"),
                 Effect::ReadZones | Effect::Probe(_) | Effect::Announce | Effect::Report(_) => {}
             }
         }
     }
 
-    /// F-a, for whatever takes something.
-    fn may_take(&self, permit: &Permit) {
-        assert_eq!(self.gate.as_ref(), Some(permit), "only what the gate has open");
-        self.may_be_open(permit);
+    /// Asserts F-a of FENCING.md for an effect that takes a route or an address.
+    fn assert_may_take(&self, permit: &Permit) {
+        assert_eq!(self.gate.as_ref(), Some(permit), "the effect must carry the gate's permit");
+        self.assert_may_be_open(permit);
     }
 
-    fn may_be_open(&self, permit: &Permit) {
+    fn assert_may_be_open(&self, permit: &Permit) {
         assert_eq!(self.view.role, Role::Leader);
         assert_eq!(permit.term(), self.view.term);
-        assert!(!self.transferred.contains(&permit.term()), "hole 7");
+        assert!(!self.transferred_terms.contains(&permit.term()), "hole 7");
         let claim = self.ledger.claim.as_ref().expect("a claim");
         assert_eq!(
             (&claim.member, claim.term, claim.epoch),
             (&self.settings.me, permit.term(), permit.epoch())
         );
         assert!(self.now + self.settings.margin < permit.deadline());
-        // The lease anew, counted and not sorted.
+        // Check the lease independently of the engine: count the promises, whereas the engine sorts them.
         assert!(!self.view.configs.is_empty());
         for voters in &self.view.configs {
             let stands = |v: &&Incarnation| {
@@ -116,10 +117,10 @@ impl World {
         }
     }
 
-    pub fn check(&self) {
+    pub fn assert_invariants(&self) {
         assert_eq!(self.gate, self.engine.open_permit());
         if let Some(permit) = &self.gate {
-            self.may_be_open(permit);
+            self.assert_may_be_open(permit);
         }
         assert!(self.engine.wake(self.now) > self.now);
     }

@@ -1,4 +1,4 @@
-//! Drain, undrain, pause, resume: what the ledger keeps, and what follows from it.
+//! The orders drain, undrain, pause and resume: how the ledger records them, and what they cause.
 
 use super::world::*;
 use crate::decide::*;
@@ -13,8 +13,8 @@ fn answer(w: &World) -> &Result<Answer, Refusal> {
     &w.answers.last().expect("an answer").1
 }
 
-/// Orders as a first one would, and lets the log have it.
-fn ordered(w: &mut World, what: Directive) {
+/// Gives an order without `--force`, and applies the resulting log entries.
+fn give_order(w: &mut World, what: Directive) {
     let id = 100 + w.answers.len() as u64;
     w.order(id, what, WhilePaused::Refuse);
     w.apply_all();
@@ -22,13 +22,13 @@ fn ordered(w: &mut World, what: Directive) {
 
 fn paused() -> World {
     let mut w = World::steady();
-    ordered(&mut w, Directive::Pause);
+    give_order(&mut w, Directive::Pause);
     assert_eq!(answer(&w), &Ok(Answer::Kept));
     w
 }
 
 #[test]
-fn an_order_is_answered_when_the_ledger_has_it() {
+fn an_order_is_answered_once_committed() {
     let cases = [
         (drain("b"), Command::Drain { member: name("b") }),
         (drain("b"), Command::Drain { member: name("b") }),
@@ -41,7 +41,7 @@ fn an_order_is_answered_when_the_ledger_has_it() {
     for (i, (what, command)) in cases.into_iter().enumerate() {
         let effects = w.order(ids.next().expect("an id"), what, WhilePaused::Refuse);
         if i == 1 {
-            assert!(proposed(&effects).is_empty(), "it stands already");
+            assert!(proposed(&effects).is_empty(), "the order is already in force");
         } else {
             assert_eq!(proposed(&effects), [&command]);
             assert_eq!(w.answers.len(), i, "proposed is not committed");
@@ -53,7 +53,7 @@ fn an_order_is_answered_when_the_ledger_has_it() {
 }
 
 #[test]
-fn what_the_log_refused_is_proposed_again_until_nobody_waits() {
+fn a_refused_order_is_retried_until_its_deadline() {
     let mut w = World::steady();
     w.hands.apply = false;
     w.order(1, drain("b"), WhilePaused::Refuse);
@@ -70,7 +70,7 @@ fn what_the_log_refused_is_proposed_again_until_nobody_waits() {
 }
 
 #[test]
-fn an_order_to_one_that_does_not_lead_or_has_no_quorum_changes_nothing() {
+fn a_refused_order_changes_nothing() {
     let mut follower = World::new();
     follower.claimed_by("b", 1, &[]);
     let mut no_quorum = World::steady();
@@ -90,7 +90,7 @@ fn an_order_to_one_that_does_not_lead_or_has_no_quorum_changes_nothing() {
 }
 
 #[test]
-fn who_loses_the_leadership_says_so_and_the_next_leader_is_asked() {
+fn a_deposed_leader_refuses_pending_orders() {
     let mut w = World::steady();
     w.order(1, Directive::Pause, WhilePaused::Refuse);
     w.follow(3, Some(B));
@@ -98,7 +98,7 @@ fn who_loses_the_leadership_says_so_and_the_next_leader_is_asked() {
 }
 
 #[test]
-fn orders_that_wait_are_bounded() {
+fn pending_orders_are_bounded() {
     let mut w = World::steady();
     for id in 1..=16 {
         w.order(id, Directive::Pause, WhilePaused::Refuse);
@@ -111,7 +111,7 @@ fn orders_that_wait_are_bounded() {
 }
 
 #[test]
-fn the_owner_that_is_drained_hands_over_and_the_answer_is_the_move() {
+fn draining_the_owner_causes_a_handover() {
     let mut w = World::steady();
     w.order(1, drain("a"), WhilePaused::Refuse);
     assert!(w.open(), "nothing moves before the ledger has it");
@@ -124,24 +124,24 @@ fn the_owner_that_is_drained_hands_over_and_the_answer_is_the_move() {
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
     assert!(w.answers.is_empty(), "the route has not moved yet");
-    w.moved(true);
+    w.end_move(true);
     assert_eq!(answer(&w), &Ok(Answer::Moved(w.claim().epoch)));
 }
 
 #[test]
-fn the_only_one_that_may_own_is_not_drained() {
+fn the_last_eligible_member_is_not_drained() {
     let mut w = World::steady();
-    ordered(&mut w, drain("b"));
+    give_order(&mut w, drain("b"));
     w.peer("c", |p| p.health = Health::Unhealthy("down".into()));
     w.forget();
-    ordered(&mut w, drain("a"));
+    give_order(&mut w, drain("a"));
     assert_eq!(answer(&w), &Err(Refusal::Nobody("b is drained; c is unhealthy: down".into())));
     assert!(w.open() && w.ledger.drained == [name("b")].into());
     assert!(w.told(|e| matches!(e, Effect::Propose(_))).is_empty());
 }
 
 #[test]
-fn a_drain_whose_target_fails_says_that_the_owner_still_owns_and_goes_on_trying() {
+fn a_drain_outlasts_a_failed_target() {
     let mut w = World::steady();
     w.peer("c", |p| p.reachable = false);
     w.order(1, drain("a"), WhilePaused::Refuse);
@@ -155,11 +155,11 @@ fn a_drain_whose_target_fails_says_that_the_owner_still_owns_and_goes_on_trying(
     assert!(w.open() && w.transfers().is_empty());
     w.peer("c", |_| {});
     w.run(ms(50));
-    assert_eq!(w.transfers(), [C], "as soon as one may");
+    assert_eq!(w.transfers(), [C], "the owner hands over as soon as it has a target");
 }
 
 #[test]
-fn fault_55_two_drains_of_the_owner_are_one_move() {
+fn fault_55_two_drains_cause_one_move() {
     let mut w = World::steady();
     w.order(1, drain("a"), WhilePaused::Refuse);
     w.order(2, drain("a"), WhilePaused::Refuse);
@@ -171,7 +171,7 @@ fn fault_55_two_drains_of_the_owner_are_one_move() {
 }
 
 #[test]
-fn a_drained_member_that_is_elected_claims_nothing_and_transfers_at_once() {
+fn a_drained_leader_transfers_without_claiming() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.apply(Term(1), &Command::Drain { member: name("a") });
@@ -182,7 +182,7 @@ fn a_drained_member_that_is_elected_claims_nothing_and_transfers_at_once() {
 }
 
 #[test]
-fn a_drained_owner_that_is_elected_again_does_not_send_clients_to_a_dead_haproxy() {
+fn a_reelected_drained_owner_avoids_dead_haproxies() {
     let mut w = World::steady();
     let down = |peer: &mut Peer| peer.health = Health::Unhealthy("down".into());
     w.peer("b", down);
@@ -199,7 +199,7 @@ fn a_drained_owner_that_is_elected_again_does_not_send_clients_to_a_dead_haproxy
 }
 
 #[test]
-fn one_that_learns_of_its_drain_after_its_election_makes_no_claim_either() {
+fn a_late_drain_voids_the_claim() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.lead(2);
@@ -214,7 +214,7 @@ fn one_that_learns_of_its_drain_after_its_election_makes_no_claim_either() {
 }
 
 #[test]
-fn where_all_are_drained_the_last_claim_stands_until_one_is_undrained() {
+fn the_last_claim_stands_while_all_are_drained() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     for member in ["a", "b", "c"] {
@@ -228,7 +228,7 @@ fn where_all_are_drained_the_last_claim_stands_until_one_is_undrained() {
     assert_eq!(why, "a: it is drained; b is drained; c is drained");
     w.ask(1, Some("b"), TransferMode::Do);
     assert_eq!(answer(&w), &Err(Refusal::Nobody(why)));
-    // A leader without a claim takes orders all the same.
+    // A leader accepts orders even without a claim.
     w.hands.apply = true;
     w.order(2, Directive::Undrain(name("c")), WhilePaused::Refuse);
     w.run(ms(50));
@@ -237,7 +237,7 @@ fn where_all_are_drained_the_last_claim_stands_until_one_is_undrained() {
 }
 
 #[test]
-fn while_paused_nothing_moves_by_itself_nor_when_asked() {
+fn a_pause_blocks_automatic_and_requested_moves() {
     let mut w = paused();
     w.unhealthy();
     w.run(secs(30));
@@ -255,11 +255,11 @@ fn while_paused_nothing_moves_by_itself_nor_when_asked() {
 
     w.order(5, Directive::Resume, WhilePaused::Refuse);
     w.run(ms(50));
-    assert_eq!(w.transfers(), [B], "what had to wait is done");
+    assert_eq!(w.transfers(), [B], "the delayed handover follows the resume");
 }
 
 #[test]
-fn with_force_it_moves_while_paused() {
+fn force_overrides_a_pause() {
     let mut w = paused();
     let reason = Cause::Stop.reason(&name("a"), "");
     let what =
@@ -275,7 +275,7 @@ fn with_force_it_moves_while_paused() {
 }
 
 #[test]
-fn while_paused_a_dead_leader_is_followed_by_another() {
+fn a_pause_does_not_prevent_a_failover() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.apply(Term(1), &Command::Pause { at: WallMs(1) });
@@ -289,7 +289,7 @@ fn while_paused_a_dead_leader_is_followed_by_another() {
 }
 
 #[test]
-fn in_a_pause_an_owner_that_is_elected_again_keeps_the_vip() {
+fn a_reelected_owner_keeps_a_paused_vip() {
     let mut w = paused();
     w.unhealthy();
     w.run(secs(1));

@@ -1,4 +1,4 @@
-//! DryRuns, and what follows where EC2 does not let a member change routes.
+//! DryRuns, and what happens when a member lacks the permission to change a route.
 
 use super::world::*;
 use crate::decide::*;
@@ -6,27 +6,27 @@ use crate::ledger::Cause;
 use vipd_model::route::{CloudError, Outcome, Swap, Verb};
 use vipd_model::*;
 
-fn rehearsed(w: &World) -> Vec<(Time, Swap)> {
+fn dry_runs(w: &World) -> Vec<(Time, Swap)> {
     let of = |(at, e): &(Time, Effect)| match e {
         Effect::DryRun(swap) => Some((*at, swap.clone())),
         _ => None,
     };
-    w.past.iter().filter_map(of).collect()
+    w.past_effects.iter().filter_map(of).collect()
 }
 
-fn tables(w: &World) -> Vec<String> {
-    rehearsed(w).into_iter().map(|(_, swap)| swap.route.id().to_owned()).collect()
+fn dry_run_tables(w: &World) -> Vec<String> {
+    dry_runs(w).into_iter().map(|(_, swap)| swap.route.id().to_owned()).collect()
 }
 
-/// `who` reports whether EC2 denies it that table.
-fn told_of(w: &mut World, who: &str, of: &str, denied: bool) {
+/// Delivers a report from `who`. If `denied`, it says that EC2 denies that member the table `of`.
+fn reports_denial(w: &mut World, who: &str, of: &str, denied: bool) {
     w.peer(who, |p| {
         p.denied.extend(denied.then(|| (table(of), "not allowed to call ec2:ReplaceRoute".into())))
     });
 }
 
-/// Denies this owner one table, and waits until it knows.
-fn denied(w: &mut World, of: &str) {
+/// Denies this owner the table `of`, and runs until a DryRun has shown that.
+fn deny_and_wait(w: &mut World, of: &str) {
     w.deny.insert(table(of));
     w.run_by(secs(130), ms(100));
     assert!(
@@ -37,11 +37,11 @@ fn denied(w: &mut World, of: &str) {
 }
 
 #[test]
-fn one_table_a_minute_in_turn() {
+fn dry_runs_check_one_table_a_minute() {
     let mut w = World::steady();
     w.forget();
     w.run_by(secs(300), ms(100));
-    let all = rehearsed(&w);
+    let all = dry_runs(&w);
     assert!((4..=5).contains(&all.len()), "{all:?}");
     assert!(all.windows(2).all(|two| two[1].0.since(two[0].0) >= secs(60)), "{all:?}");
     assert!(all.windows(2).all(|two| two[0].1.route.id() != two[1].1.route.id()), "{all:?}");
@@ -50,10 +50,10 @@ fn one_table_a_minute_in_turn() {
 }
 
 #[test]
-fn a_follower_asks_as_well_and_not_while_there_is_no_leader() {
+fn a_follower_sends_dry_runs_only_with_a_leader() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.run_by(secs(60), ms(100));
     assert_eq!(w.told(is_rehearsal).len(), 0, "no leader is known");
     w.follow(1, Some(B));
@@ -62,29 +62,29 @@ fn a_follower_asks_as_well_and_not_while_there_is_no_leader() {
 }
 
 #[test]
-fn nothing_is_asked_within_ten_seconds_of_a_move() {
+fn dry_runs_wait_ten_seconds_after_a_move() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.follow(1, Some(B));
     w.run_by(secs(65), ms(100));
     w.forget();
-    // Due at any moment, and a move begins; it takes its time.
+    // A slow move begins shortly before the next DryRun is due.
     w.claimed_by("c", 2, &[]);
     w.follow(2, Some(C));
     w.run_by(secs(90), ms(100));
     assert_eq!(w.told(is_rehearsal).len(), 0, "the move is under way");
     let over = w.now;
-    w.moved(true);
+    w.end_move(true);
     w.until(|w| !w.told(is_rehearsal).is_empty());
     assert!(w.told(is_rehearsal)[0].since(over) >= ms(9_900), "{:?}", w.told(is_rehearsal)[0].since(over));
 }
 
 #[test]
-fn one_that_cannot_own_asks_nothing() {
+fn a_member_that_cannot_own_sends_no_dry_run() {
     for mut w in [World::with(|s| s.members[0].witness = true), World::with(|s| s.eni = None)] {
         w.claimed_by("b", 1, &[]);
-        w.moved(true);
+        w.end_move(true);
         w.follow(1, Some(B));
         w.run_by(secs(120), ms(100));
         assert_eq!(w.told(is_rehearsal).len(), 0);
@@ -92,29 +92,30 @@ fn one_that_cannot_own_asks_nothing() {
 }
 
 #[test]
-fn a_missing_route_is_rehearsed_as_it_would_be_made() {
+fn a_missing_routes_dry_run_uses_create() {
     let mut w = World::with(|s| s.tunable.create_missing = true);
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.follow(1, Some(B));
     for t in ["rtb-1", "rtb-2"] {
         w.cloud.routes.insert(route(t), Observed::Missing);
     }
-    // The first look that shows it comes with the first DryRun.
+    // Wait for the second DryRun, because the first may precede the read that shows the routes missing.
     w.run_by(secs(75), ms(100));
-    assert_eq!(rehearsed(&w).pop().map(|(_, s)| s.verb), Some(Verb::Create));
+    assert_eq!(dry_runs(&w).pop().map(|(_, s)| s.verb), Some(Verb::Create));
 }
 
+/// The owner stays until a route needs the permission.
 #[test]
-fn fault_38_a_denied_owner_stays_until_a_route_needs_the_permission() {
+fn fault_38_a_denial_moves_only_wrong_routes() {
     let mut w = World::steady();
-    denied(&mut w, "rtb-2");
+    deny_and_wait(&mut w, "rtb-2");
     assert!(w.open() && w.transfers().is_empty(), "all clients are served");
     let told = |s: &Notice| matches!(s, Notice::Denied { resource: t, .. } if *t == table("rtb-2"));
-    assert_eq!(w.stories(told), 1, "told once");
-    told_of(&mut w, "b", "rtb-2", true);
+    assert_eq!(w.stories(told), 1, "the denial is logged once");
+    reports_denial(&mut w, "b", "rtb-2", true);
     w.cloud.routes.insert(route("rtb-2"), at("eni-foreign"));
-    w.proves("c", "rtb-2", |_| {});
+    w.proves_permission("c", "rtb-2", |_| {});
     w.run(secs(16));
     assert_eq!((w.transfers().first(), w.cause()), (Some(&C), Cause::Unserved));
     let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
@@ -122,10 +123,10 @@ fn fault_38_a_denied_owner_stays_until_a_route_needs_the_permission() {
 }
 
 #[test]
-fn the_end_of_one_denial_has_the_others_checked_within_seconds() {
+fn a_lifted_denial_rechecks_the_others() {
     let mut w = World::steady();
-    denied(&mut w, "rtb-1");
-    denied(&mut w, "rtb-2");
+    deny_and_wait(&mut w, "rtb-1");
+    deny_and_wait(&mut w, "rtb-2");
     w.deny.clear();
     let denials = |w: &World| w.engine.permissions().values().filter(|right| right.denied.is_some()).count();
     while denials(&w) == 2 {
@@ -135,22 +136,22 @@ fn the_end_of_one_denial_has_the_others_checked_within_seconds() {
 }
 
 #[test]
-fn fault_38_where_it_is_denied_to_all_the_owner_stays() {
+fn fault_38_a_shared_denial_moves_nothing() {
     let mut w = World::steady();
-    denied(&mut w, "rtb-2");
-    told_of(&mut w, "b", "rtb-2", true);
-    told_of(&mut w, "c", "rtb-2", true);
+    deny_and_wait(&mut w, "rtb-2");
+    reports_denial(&mut w, "b", "rtb-2", true);
+    reports_denial(&mut w, "c", "rtb-2", true);
     w.run_by(secs(300), ms(100));
     assert!(w.open() && w.transfers().is_empty());
     w.deny.clear();
     w.run_by(secs(130), ms(100));
-    assert!(w.engine.permissions().values().all(|r| r.denied.is_none()), "the policy was mended");
+    assert!(w.engine.permissions().values().all(|r| r.denied.is_none()), "the policy has been corrected");
 }
 
 #[test]
-fn fault_38_a_denied_member_is_no_target_and_the_refusal_says_what_to_add() {
+fn fault_38_a_denied_member_is_no_target() {
     let mut w = World::steady();
-    told_of(&mut w, "b", "rtb-1", true);
+    reports_denial(&mut w, "b", "rtb-1", true);
     w.ask(1, Some("b"), TransferMode::DryRun);
     let why = "not allowed to call ec2:ReplaceRoute".to_owned();
     assert_eq!(w.answers, [(RequestId(1), Err(Refusal::Denied(name("b"), why)))]);
@@ -171,7 +172,7 @@ fn force_overrides_a_denial_of_every_table() {
 }
 
 #[test]
-fn fault_38_a_swap_says_what_a_dry_run_says() {
+fn fault_38_swaps_update_the_permissions() {
     let mut w = World::failed_over();
     w.hands.swap = false;
     let (swap, permit) = w.air.remove(0);
@@ -185,53 +186,53 @@ fn fault_38_a_swap_says_what_a_dry_run_says() {
 }
 
 #[test]
-fn an_endpoint_that_ignores_dry_run_is_asked_once() {
+fn an_ignored_dry_run_is_not_repeated() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.follow(1, Some(B));
     w.run_by(ms(9_900), ms(100));
     w.now = w.now + ms(200);
     w.tick();
-    let swap = w.dry.pop().expect("a DryRun");
+    let swap = w.dry_runs.pop().expect("a DryRun");
     let ignored = CloudError::DryRunIgnored { action: "ReplaceRoute" };
     w.event(Event::DryRunEnded { swap, result: Err(ignored) });
     w.run_by(secs(300), ms(100));
-    assert_eq!(w.told(is_rehearsal).len(), 1, "it was a swap without a permit");
+    assert_eq!(w.told(is_rehearsal).len(), 1, "an ignored DryRun is a swap without a permit");
     assert_eq!(w.stories(|s| matches!(s, Notice::Denied { .. })), 1);
 }
 
 #[test]
-fn what_is_denied_to_the_owner_is_asked_first_by_the_others() {
+fn followers_check_the_owners_denied_table_first() {
     let mut w = World::with(|s| s.tunable.tables = ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec());
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.follow(1, Some(B));
     w.run_by(secs(71), ms(100));
-    assert_eq!(tables(&w), ["rtb-1", "rtb-2"]);
-    told_of(&mut w, "b", "rtb-1", true);
+    assert_eq!(dry_run_tables(&w), ["rtb-1", "rtb-2"]);
+    reports_denial(&mut w, "b", "rtb-1", true);
     w.run_by(secs(181), ms(100));
-    assert_eq!(tables(&w)[2..], ["rtb-1", "rtb-3", "rtb-1"], "and the others are not forgotten");
+    assert_eq!(dry_run_tables(&w)[2..], ["rtb-1", "rtb-3", "rtb-1"], "the other tables are still checked");
 }
 
-/// The table was deleted, or has no route for the VIP.
+/// rtb-1 has been deleted, or has no route for the VIP.
 #[test]
-fn a_table_with_nothing_to_change_does_not_keep_the_others_from_being_checked() {
+fn a_missing_route_blocks_no_other_dry_run() {
     for is_denied_to_owner in [false, true] {
         let mut w = World::new();
         w.without_route.insert(table("rtb-1"));
         w.claimed_by("b", 1, &[]);
-        w.moved(true);
+        w.end_move(true);
         w.follow(1, Some(B));
-        told_of(&mut w, "b", "rtb-1", is_denied_to_owner);
+        reports_denial(&mut w, "b", "rtb-1", is_denied_to_owner);
         w.run_by(secs(135), ms(100));
-        assert_eq!(tables(&w).len(), 3, "one a minute: {:?}", tables(&w));
-        assert!(w.engine.permissions().contains_key(&table("rtb-2")), "{:?}", tables(&w));
+        assert_eq!(dry_run_tables(&w).len(), 3, "one a minute: {:?}", dry_run_tables(&w));
+        assert!(w.engine.permissions().contains_key(&table("rtb-2")), "{:?}", dry_run_tables(&w));
     }
 }
 
 #[test]
-fn of_a_table_that_has_lost_its_tag_no_denial_is_kept() {
+fn an_untagged_tables_denial_is_forgotten() {
     let mut w = World::steady();
     w.cloud.tables = vec![table("rtb-1"), table("rtb-2"), table("rtb-9")];
     w.deny.insert(table("rtb-9"));
@@ -246,19 +247,19 @@ fn of_a_table_that_has_lost_its_tag_no_denial_is_kept() {
     assert!(is_denied(&w), "{:?}", w.engine.permissions());
     w.cloud.tables.pop();
     w.run_by(secs(11), ms(100));
-    assert!(!is_denied(&w), "one look later: {:?}", w.engine.permissions());
+    assert!(!is_denied(&w), "after the next read: {:?}", w.engine.permissions());
 }
 
-/// The policy lists tables by their ARN, and a new table is not among them.
+/// The IAM policy lists tables by ARN, and lacks a new table.
 #[test]
-fn a_sick_owner_leaves_although_one_table_is_denied_to_all() {
+fn an_unhealthy_owner_leaves_despite_a_shared_denial() {
     for owner_is_denied in [false, true] {
         let mut w = World::steady();
         if owner_is_denied {
-            denied(&mut w, "rtb-2");
+            deny_and_wait(&mut w, "rtb-2");
         }
         for other in ["b", "c"] {
-            told_of(&mut w, other, "rtb-2", true);
+            reports_denial(&mut w, other, "rtb-2", true);
         }
         w.unhealthy();
         w.run(secs(30));
@@ -267,9 +268,9 @@ fn a_sick_owner_leaves_although_one_table_is_denied_to_all() {
 }
 
 #[test]
-fn a_member_that_may_change_no_table_is_no_target_for_a_sick_owner() {
+fn an_unhealthy_owner_skips_a_fully_denied_member() {
     let mut w = World::steady();
-    told_of(&mut w, "b", "rtb-1", true);
+    reports_denial(&mut w, "b", "rtb-1", true);
     let why = "not allowed".to_owned();
     w.peer("b", |p| p.denied = [(table("rtb-1"), why.clone()), (table("rtb-2"), why)].into());
     w.unhealthy();
@@ -278,17 +279,17 @@ fn a_member_that_may_change_no_table_is_no_target_for_a_sick_owner() {
 }
 
 #[test]
-fn what_is_denied_to_all_alike_forbids_no_planned_move() {
+fn a_shared_denial_blocks_no_planned_move() {
     let mut w = World::steady();
-    denied(&mut w, "rtb-2");
-    told_of(&mut w, "b", "rtb-2", true);
+    deny_and_wait(&mut w, "rtb-2");
+    reports_denial(&mut w, "b", "rtb-2", true);
     w.ask(1, Some("b"), TransferMode::DryRun);
     assert_eq!(w.answers, [(RequestId(1), Ok(Answer::Would { from: Some(name("a")), to: name("b") }))]);
 }
 
-/// b's host died. This member took over and may not change rtb-2, which still leads to b.
+/// This member has taken over from b, but may not change rtb-2, which still leads to b.
 #[test]
-fn a_table_that_leads_to_nobody_who_serves_goes_to_a_member_that_may_change_it() {
+fn a_stranded_table_goes_to_a_permitted_member() {
     for b_serves in [false, true] {
         let mut w = World::steady();
         w.peer("b", |p| {
@@ -296,22 +297,23 @@ fn a_table_that_leads_to_nobody_who_serves_goes_to_a_member_that_may_change_it()
             p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
         });
         w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
-        // c may change rtb-2, and not rtb-1.
-        denied(&mut w, "rtb-2");
-        w.proves("c", "rtb-2", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
+        // c may change rtb-2, but not rtb-1.
+        deny_and_wait(&mut w, "rtb-2");
+        w.proves_permission("c", "rtb-2", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
         w.run(secs(20));
         assert_eq!(w.transfers().first().copied(), (!b_serves).then_some(C), "b serves: {b_serves}");
     }
 }
 
-/// The host of b was restarted. EC2 lets nobody change rtb-2, which still leads to b, and b lacks the address.
+/// b's host has restarted, so b lacks the address. Nobody may change rtb-2, which still leads to b. Only a claim by b
+/// gets that table served.
 #[test]
-fn a_denied_table_that_leads_to_a_restarted_host_is_served_by_its_claim() {
+fn the_vip_follows_a_table_that_nobody_may_change() {
     for is_back in [false, true] {
         let mut w = World::steady();
-        denied(&mut w, "rtb-2");
+        deny_and_wait(&mut w, "rtb-2");
         w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
-        told_of(&mut w, "c", "rtb-2", true);
+        reports_denial(&mut w, "c", "rtb-2", true);
         w.peer("b", |p| {
             (p.reachable, p.eni) = (is_back, Some(eni("eni-b")));
             p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
@@ -321,9 +323,9 @@ fn a_denied_table_that_leads_to_a_restarted_host_is_served_by_its_claim() {
     }
 }
 
-/// IPv6 is off on both hosts, and EC2 denies each owner the table that leads to the other.
+/// IPv6 is off on a and c. rtb-2 leads to c, and only b may change it. That helps only if b accepts the IPv6 VIP.
 #[test]
-fn a_table_whose_host_refuses_one_vip_goes_only_to_a_member_that_accepts_it() {
+fn a_turn_needs_a_member_that_accepts_the_vip() {
     for b_accepts_it in [false, true] {
         let v6: Vip = "fd00:77::10/128".parse().unwrap();
         let mut w = World::steady_with(|s| s.vips = vec![vip(), v6]);
@@ -337,8 +339,8 @@ fn a_table_whose_host_refuses_one_vip_goes_only_to_a_member_that_accepts_it() {
         for vip in [vip(), v6] {
             w.cloud.routes.insert(RouteKey::Overlay { table: table("rtb-2"), vip }, at("eni-c"));
         }
-        denied(&mut w, "rtb-2");
-        w.proves("b", "rtb-2", |p| {
+        deny_and_wait(&mut w, "rtb-2");
+        w.proves_permission("b", "rtb-2", |p| {
             serves_ipv4(p, "eni-b");
             if b_accepts_it {
                 p.refused.clear();
@@ -350,20 +352,20 @@ fn a_table_whose_host_refuses_one_vip_goes_only_to_a_member_that_accepts_it() {
     }
 }
 
-/// The same, while a route of that table leads to a member that does not serve.
+/// The denial of rtb-2 has ended without the owner's knowledge, and the table's route leads to no serving member.
 #[test]
-fn fault_38_an_owner_tries_a_stranded_table_before_it_leaves_for_it() {
+fn fault_38_an_owner_retries_before_handing_over() {
     let mut w = World::steady();
     for other in ["b", "c"] {
-        told_of(&mut w, other, "rtb-2", true);
+        reports_denial(&mut w, other, "rtb-2", true);
     }
-    denied(&mut w, "rtb-2");
+    deny_and_wait(&mut w, "rtb-2");
     w.deny.clear();
     w.peer("b", |peer| {
         peer.denied.clear();
         peer.denied.insert(table("rtb-1"), "no".into());
     });
-    told_of(&mut w, "b", "rtb-2", false);
+    reports_denial(&mut w, "b", "rtb-2", false);
     w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
     w.forget();
     w.run(secs(15));
@@ -371,15 +373,15 @@ fn fault_38_an_owner_tries_a_stranded_table_before_it_leaves_for_it() {
     assert_eq!(w.cloud.routes.get(&route("rtb-2")), Some(&at("eni-a")));
 }
 
-/// b's source/dest check is on, so EC2 drops its answers. This member took over and may not change rtb-2.
+/// b's source/dest check is on, so EC2 drops its responses. This member has taken over, but may not change rtb-2.
 #[test]
-fn a_table_that_leads_to_a_member_that_is_not_eligible_is_stranded() {
+fn a_route_to_an_ineligible_member_is_stranded() {
     let mut w = World::steady();
     let off = "its source/dest check is on".to_owned();
     w.peer("b", |p| (p.eni, p.has_addresses, p.ineligible) = (Some(eni("eni-b")), true, Some(off)));
     w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
-    denied(&mut w, "rtb-2");
-    w.proves("c", "rtb-2", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
+    deny_and_wait(&mut w, "rtb-2");
+    w.proves_permission("c", "rtb-2", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
     w.run(secs(20));
     assert_eq!(w.transfers().first(), Some(&C));
 }

@@ -1,4 +1,4 @@
-//! Anything may come at any time: `invariants` hold after every step.
+//! Feeds the engine random events in random order. `invariants.rs` checks every step.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use vipd_model::*;
 
 const EVENTS: usize = 330;
 
-/// xorshift64* (Vigna 2016): the same seed, the same run.
+/// The xorshift64* generator (Vigna 2016). The same seed gives the same run.
 struct Dice(u64);
 
 impl Dice {
@@ -40,9 +40,9 @@ impl Dice {
 struct Chaos {
     w: World,
     dice: Dice,
-    /// The log's newest term: no entry of an older one can follow.
+    /// The latest term in the log. No entry of an older term can follow.
     newest: Term,
-    asks: u64,
+    requests: u64,
 }
 
 impl Chaos {
@@ -72,34 +72,34 @@ impl Chaos {
                 s.members[1].priority = 200;
             }
         });
-        Self { w, dice, newest: Term(0), asks: 0 }
+        Self { w, dice, newest: Term(0), requests: 0 }
     }
 
     fn step(&mut self) {
         match self.dice.below(50) {
-            0..=6 => self.time(),
-            7..=8 => self.raft(),
-            9..=14 => self.acknowledged(),
-            15..=20 => self.log(),
-            21 => self.foreign(),
-            22 => self.health(),
-            23 => self.peer(),
-            24..=26 => self.address(),
-            27..=31 => self.looked(),
-            32..=36 => self.swapped(),
-            37 if self.dice.one_in(4) => self.route_taken(),
-            37 => self.cloud(),
-            38 => self.asked(),
-            39 => self.ordered(),
-            40..=41 => self.rehearsed(),
-            42 => self.configured(),
+            0..=6 => self.advance_time(),
+            7..=8 => self.change_raft_view(),
+            9..=14 => self.acknowledge(),
+            15..=20 => self.process_proposal(),
+            21 => self.apply_foreign_entry(),
+            22 => self.change_health(),
+            23 => self.deliver_report(),
+            24..=26 => self.change_addresses(),
+            27..=31 => self.answer_read(),
+            32..=36 => self.end_swap(),
+            37 if self.dice.one_in(4) => self.take_routes(),
+            37 => self.change_route(),
+            38 => self.request_transfer(),
+            39 => self.give_order(),
+            40..=41 => self.answer_dry_runs(),
+            42 => self.reload(),
             43 => {
                 let gone = self.dice.one_in(12).then(|| "its interface is gone".to_owned());
                 self.w.event(Event::InterfaceGone(gone));
             }
-            44 => self.enlisted(),
-            45..=46 => self.changed(),
-            47..=48 => self.relayed(),
+            44 => self.request_member_change(),
+            45..=46 => self.end_member_change(),
+            47..=48 => self.deliver_relay_view(),
             _ => {
                 let ineligible = self.dice.one_in(3).then(|| "drained".to_owned());
                 let term = self.w.view.term;
@@ -109,27 +109,27 @@ impl Chaos {
         }
     }
 
-    fn time(&mut self) {
+    fn advance_time(&mut self) {
         let by = match self.dice.below(200) {
             0 => secs(16 * 60),
             1..=4 => ms(self.dice.below(12_000)),
             5..=30 => ms(self.dice.below(400)),
             _ => ms(self.dice.below(30)),
         };
-        self.w.pass(by);
+        self.w.jump(by);
     }
 
-    /// Somebody changes routes that were right. Only an owner with a lease repairs them.
-    fn route_taken(&mut self) {
+    /// Changes correct routes behind the owner's back. Only an owner with a lease repairs them.
+    fn take_routes(&mut self) {
         for target in ["eni-a", "eni-x"] {
             self.w.routes_lead_to(target);
-            self.w.pass(secs(1));
+            self.w.jump(secs(1));
             self.w.acknowledge();
-            self.w.answer_looks();
+            self.w.answer_reads();
         }
     }
 
-    fn configured(&mut self) {
+    fn reload(&mut self) {
         let dice = &mut self.dice;
         let (failback, min_hold) = (self.w.settings.tunable.failback, self.w.settings.tunable.min_hold);
         let all = ["rtb-1", "rtb-2", "rtb-3"].map(table);
@@ -150,7 +150,7 @@ impl Chaos {
         self.w.event(Event::Configured(tunable));
     }
 
-    fn raft(&mut self) {
+    fn change_raft_view(&mut self) {
         let dice = &mut self.dice;
         let (up, who) = (dice.below(4) / 2, dice.below(8));
         let me = self.w.settings.my_incarnation;
@@ -178,7 +178,7 @@ impl Chaos {
         });
     }
 
-    fn acknowledged(&mut self) {
+    fn acknowledge(&mut self) {
         let dice = &mut self.dice;
         let event = Event::Acknowledged {
             from: dice.pick(&[B, B, C, Incarnation(4), Incarnation(77)]),
@@ -186,12 +186,12 @@ impl Chaos {
             sent: self.w.now,
             granted: ms(50 + dice.below(300)),
         };
-        // It took a while to come.
+        // The acknowledgement arrives after a delay.
         self.w.now = self.w.now + ms(dice.below(20));
         self.w.event(event);
     }
 
-    fn log(&mut self) {
+    fn process_proposal(&mut self) {
         match self.dice.below(12) {
             0 => drop(self.w.log.pop_front()),
             1 => {
@@ -199,7 +199,7 @@ impl Chaos {
                     self.w.event(Event::ProposalFailed(command));
                 }
             }
-            // Failed, it says; and may be applied all the same.
+            // The proposal is reported as failed, but may still be applied.
             2 | 4 if !self.w.log.is_empty() => drop(self.w.refuse()),
             3 => {
                 let event = Event::Applied { ledger: Arc::new(self.w.ledger.clone()), index: self.w.index };
@@ -216,8 +216,8 @@ impl Chaos {
         }
     }
 
-    /// What another leader put into the log.
-    fn foreign(&mut self) {
+    /// Applies another leader's entry: a claim, or the end of the current move.
+    fn apply_foreign_entry(&mut self) {
         let term = Term(self.w.view.term.0.max(self.newest.0) + 1);
         if self.dice.one_in(3) && self.w.ledger.claim.as_ref().is_some_and(|c| !c.done) {
             let claim = self.w.ledger.claim.clone().expect("a claim");
@@ -236,7 +236,7 @@ impl Chaos {
         self.w.claimed_by(who, term.0, &["rtb-1"]);
     }
 
-    fn some_health(&mut self) -> Health {
+    fn random_health(&mut self) -> Health {
         match self.dice.below(4) {
             0 => Health::Unhealthy("down".into()),
             1 => Health::Unknown("no socket".into()),
@@ -244,13 +244,13 @@ impl Chaos {
         }
     }
 
-    fn health(&mut self) {
-        let health = self.some_health();
+    fn change_health(&mut self) {
+        let health = self.random_health();
         self.w.event(Event::Health(health.into()));
     }
 
-    fn peer(&mut self) {
-        let health = self.some_health();
+    fn deliver_report(&mut self) {
+        let health = self.random_health();
         let dice = &mut self.dice;
         let peer = Peer {
             reachable: !dice.one_in(4),
@@ -281,7 +281,7 @@ impl Chaos {
         self.w.event(Event::Peer(name(who), peer));
     }
 
-    fn enlisted(&mut self) {
+    fn request_member_change(&mut self) {
         if !self.dice.one_in(4) {
             return;
         }
@@ -293,10 +293,10 @@ impl Chaos {
             2 => MemberChange::Remove(who),
             _ => MemberChange::Replace { old: who, new },
         };
-        self.asks += 1;
+        self.requests += 1;
         let while_paused = self.dice.pick(&[WhilePaused::Refuse, WhilePaused::Move]);
         let deadline = self.w.now + ms(self.dice.below(3000));
-        let (id, what) = (RequestId(self.asks), Requested::Members(what));
+        let (id, what) = (RequestId(self.requests), Requested::Members(what));
         self.w.event(Event::Requested(Request {
             id,
             what,
@@ -306,37 +306,37 @@ impl Chaos {
         }));
     }
 
-    fn changed(&mut self) {
-        if self.w.change.take().is_some() {
+    fn end_member_change(&mut self) {
+        if self.w.member_change.take().is_some() {
             let outcome = if self.dice.one_in(2) { Ok(()) } else { Err(Refusal::Changing) };
             self.w.event(Event::MembersChanged(outcome));
         }
     }
 
-    fn address(&mut self) {
+    fn change_addresses(&mut self) {
         if self.dice.one_in(3) {
             let some = self.w.settings.vips.clone();
             let some: Vec<Vip> = some.into_iter().filter(|_| self.dice.one_in(2)).collect();
-            self.w.addresses(&some);
+            self.w.set_addresses(&some);
         } else if self.dice.one_in(6) {
             self.w.event(Event::AddressTried { vip: vip(), error: None });
         } else {
-            self.w.try_addresses();
+            self.w.change_addresses();
         }
     }
 
-    fn looked(&mut self) {
+    fn answer_read(&mut self) {
         let asked =
             if self.dice.one_in(10) || self.w.asked.is_empty() { self.w.now } else { self.w.asked.remove(0) };
         let result = match self.dice.below(8) {
             0 => Err(timeout()),
-            1 => Ok(self.observed_routes()),
+            1 => Ok(self.random_routes()),
             _ => Ok(self.w.cloud.clone()),
         };
         self.w.event(Event::RoutesRead { asked, result });
     }
 
-    fn observed_routes(&mut self) -> ObservedRoutes {
+    fn random_routes(&mut self) -> ObservedRoutes {
         let mut observed = ObservedRoutes::default();
         for t in ["rtb-1", "rtb-2", "rtb-3"] {
             match self.dice.below(4) {
@@ -346,7 +346,7 @@ impl Chaos {
                     observed.tables.push(table(t));
                     for vip in self.w.settings.vips.clone() {
                         let route = RouteKey::Overlay { table: table(t), vip };
-                        let seen = self.observed();
+                        let seen = self.random_target();
                         observed.routes.insert(route, seen);
                     }
                 }
@@ -355,7 +355,7 @@ impl Chaos {
         observed
     }
 
-    fn observed(&mut self) -> Observed {
+    fn random_target(&mut self) -> Observed {
         self.dice.pick(&[
             at("eni-a"),
             at("eni-b"),
@@ -364,12 +364,12 @@ impl Chaos {
             Observed::Missing,
             at("eni-b"),
             Observed::Active(None),
-            // Its own interface is gone: it leaves (fault 41), so seldom.
+            // This member's own interface is gone, which makes it hand over (fault 41).
             Observed::Blackhole(Some(eni("eni-a"))),
         ])
     }
 
-    fn swapped(&mut self) {
+    fn end_swap(&mut self) {
         if self.w.air.is_empty() {
             return;
         }
@@ -388,16 +388,16 @@ impl Chaos {
         }
     }
 
-    fn cloud(&mut self) {
+    fn change_route(&mut self) {
         let keys: Vec<RouteKey> = self.w.cloud.routes.keys().cloned().collect();
-        let (key, seen) = (self.dice.pick(&keys), self.observed());
+        let (key, seen) = (self.dice.pick(&keys), self.random_target());
         self.w.cloud.routes.insert(key, seen);
     }
 
-    fn ordered(&mut self) {
-        self.asks += 1;
+    fn give_order(&mut self) {
+        self.requests += 1;
         let who = name(self.dice.pick(&["a", "a", "b", "c", "x"]));
-        // More is taken back than ordered, or nobody would be left.
+        // Undrains and resumes are more likely than drains and pauses. Otherwise soon no member could own the VIP.
         let what = match self.dice.below(10) {
             0 => Directive::Drain(who),
             1..=5 => Directive::Undrain(who),
@@ -405,11 +405,11 @@ impl Chaos {
             _ => Directive::Resume,
         };
         let while_paused = self.dice.pick(&[WhilePaused::Refuse, WhilePaused::Move]);
-        self.w.order(self.asks, what, while_paused);
+        self.w.order(self.requests, what, while_paused);
     }
 
-    fn rehearsed(&mut self) {
-        for swap in std::mem::take(&mut self.w.dry) {
+    fn answer_dry_runs(&mut self) {
+        for swap in std::mem::take(&mut self.w.dry_runs) {
             let result = match self.dice.below(4) {
                 0 => Err(unauthorized(&swap.route.resource())),
                 1 => Err(timeout()),
@@ -419,7 +419,7 @@ impl Chaos {
         }
     }
 
-    fn relayed(&mut self) {
+    fn deliver_relay_view(&mut self) {
         let dice = &mut self.dice;
         let now = self.w.now;
         let mut probed = |who| {
@@ -443,11 +443,11 @@ impl Chaos {
         self.w.event(Event::Relay(view));
     }
 
-    fn asked(&mut self) {
-        self.asks += 1;
+    fn request_transfer(&mut self) {
+        self.requests += 1;
         let to = self.dice.pick(&[None, Some("a"), Some("b"), Some("c"), Some("x")]);
         let mode = self.dice.pick(&[TransferMode::Do, TransferMode::Do, TransferMode::DryRun]);
-        self.w.ask(self.asks, to, mode);
+        self.w.ask(self.requests, to, mode);
     }
 }
 
@@ -495,32 +495,32 @@ fn kind_of(effect: &Effect) -> &'static str {
 }
 
 #[test]
-fn whatever_comes_in_whatever_order_the_invariants_hold() {
-    hold_for(1_000, 1);
+fn the_invariants_hold_for_random_events() {
+    check_seeds(1_000, 1);
 }
 
 #[test]
-#[ignore = "release: it tries ten times as many orders"]
+#[ignore = "release: it runs ten times as many seeds"]
 fn the_invariants_hold_in_a_long_search() {
-    hold_for(10_000, 20);
+    check_seeds(10_000, 20);
 }
 
-/// Each kind of effect has to occur `at_least` times in all runs together.
-fn hold_for(runs: u64, at_least: u64) {
+/// Runs the seeds from 1 to `runs`. Each expected kind of effect has to occur `at_least` times in total.
+fn check_seeds(runs: u64, at_least: u64) {
     let mut seen: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in 1..=runs {
         let mut chaos = Chaos::new(seed);
-        // A failing run names its seed.
-        let guard = Seed(seed);
+        // If the run panics, the guard prints its seed.
+        let guard = SeedGuard(seed);
         for _ in 0..EVENTS {
             chaos.step();
-            for (_, effect) in chaos.w.past.drain(..) {
+            for (_, effect) in chaos.w.past_effects.drain(..) {
                 *seen.entry(kind_of(&effect)).or_default() += 1;
             }
         }
         std::mem::forget(guard);
     }
-    // A run whose faults did not happen proves nothing.
+    // The runs prove little unless they have caused each of these effects.
     let all: BTreeSet<&str> = [
         "gate opens",
         "gate closes",
@@ -555,10 +555,10 @@ fn hold_for(runs: u64, at_least: u64) {
     }
 }
 
-/// Says which seed it was, if its run panics.
-struct Seed(u64);
+/// Prints the seed when it is dropped. A run that passes forgets the guard instead.
+struct SeedGuard(u64);
 
-impl Drop for Seed {
+impl Drop for SeedGuard {
     fn drop(&mut self) {
         eprintln!("seed {}", self.0);
     }

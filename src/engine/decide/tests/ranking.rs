@@ -1,4 +1,4 @@
-//! The one rule, as a table: for which other member does an owner leave at once?
+//! A table of the states in which an owner hands over at once, for each state of the other member.
 
 use super::world::*;
 use crate::decide::*;
@@ -23,8 +23,8 @@ use State::*;
 
 const STATES: [State; 9] = [Well, Unknown, Absent, OneVip, Unhealthy, OneTable, CutOff, SlowDisk, HungDisk];
 
-/// A row for each state of the owner, and a column for each state of the other member, both in the order of `STATES`.
-/// `H` and `I` are the causes health and not eligible. With `.` the owner stays.
+/// Each row is a state of the owner, and each column a state of the other member, both in the order of `STATES`. The
+/// owner leaves with `Cause::Health` at `H` and with `Cause::Ineligible` at `I`, and stays at a dot.
 const LEAVES: [&str; 9] = [
     ".........", // Well
     ".........", // Unknown
@@ -73,7 +73,7 @@ fn owner(state: State) -> World {
     w
 }
 
-/// b reports this state, and that EC2 has just answered it.
+/// Delivers a report in which b has this state, and has just had a response from EC2.
 fn report(w: &mut World, state: State) {
     let now = w.now;
     w.peer("b", |p| {
@@ -101,13 +101,13 @@ fn verdict(ours: State, theirs: State) -> char {
 }
 
 #[test]
-fn an_owner_leaves_only_for_a_member_that_serves_better() {
+fn an_owner_leaves_only_for_better_service() {
     let row = |ours| STATES.map(|theirs| verdict(ours, theirs)).iter().collect::<String>();
     assert_eq!(STATES.map(row), LEAVES);
 }
 
 #[test]
-fn a_member_with_a_sick_disk_ranks_below_a_lower_priority() {
+fn a_bad_disk_outweighs_priority() {
     for state in [SlowDisk, HungDisk] {
         let mut w = World::steady();
         report(&mut w, state);
@@ -118,7 +118,7 @@ fn a_member_with_a_sick_disk_ranks_below_a_lower_priority() {
 }
 
 #[test]
-fn an_operator_cannot_name_a_member_whose_disk_hangs() {
+fn a_transfer_to_a_hung_disk_is_refused() {
     let mut w = World::steady();
     report(&mut w, HungDisk);
     w.ask(1, Some("b"), TransferMode::Do);
@@ -126,7 +126,7 @@ fn an_operator_cannot_name_a_member_whose_disk_hangs() {
 }
 
 #[test]
-fn a_member_with_a_sick_disk_is_not_in_service() {
+fn a_slow_disk_is_not_in_service() {
     let mut w = World::steady();
     assert_eq!(w.engine.not_in_service(true, false), None);
     w.event(Event::Disk(disk(SlowDisk)));
@@ -134,7 +134,7 @@ fn a_member_with_a_sick_disk_is_not_in_service() {
 }
 
 #[test]
-fn a_leader_gives_a_target_with_a_slow_disk_five_syncs_more() {
+fn a_slow_target_gets_five_syncs_more() {
     let mut w = World::steady();
     report(&mut w, SlowDisk);
     w.ask(1, Some("b"), TransferMode::Do);

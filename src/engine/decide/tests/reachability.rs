@@ -1,4 +1,4 @@
-//! What follows when the other members no longer reach a service port. This member has the ports 80 and 443.
+//! What happens when the other members cannot reach a service port. This member has the ports 80 and 443.
 
 use super::world::*;
 use crate::decide::*;
@@ -11,14 +11,14 @@ fn set(ports: &[u16]) -> PortSet {
     ports.iter().copied().collect()
 }
 
-/// A member's ports, of which these are closed.
+/// Returns the result of probing both ports of a member. All are open except `closed`.
 fn with_closed(closed: &[u16]) -> Contact {
     let open = BOTH.iter().copied().filter(|port| !closed.contains(port)).collect();
     Contact { ports: Ports { open, closed: set(closed), ..Ports::default() }, ..Contact::default() }
 }
 
 impl World {
-    /// `observer` reports this of the local member and of the third one.
+    /// Delivers a report from `observer` with its probes of this member (`here`) and of the third member (`there`).
     fn observes(&mut self, observer: &str, here: Contact, there: Contact) {
         let third = if observer == "b" { "c" } else { "b" };
         self.peer(observer, |peer| peer.contacts = [(name("a"), here), (name(third), there)].into());
@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    fn sockets_show(&mut self, handshakes: &[u16]) {
+    fn show_handshakes(&mut self, handshakes: &[u16]) {
         self.event(Event::Probed(ProbeView {
             own_ports: BOTH.iter().map(|port| ([10, 0, 1, 10], *port).into()).collect(),
             handshakes: Some(set(handshakes)),
@@ -38,22 +38,22 @@ impl World {
         }));
     }
 
-    fn closure_after_the_limit(&mut self) -> Option<PortVerdict> {
+    fn verdict_after_the_limit(&mut self) -> Option<PortVerdict> {
         self.run(ms(2_600));
-        self.engine.closed_port().map(|(_, closure)| closure)
+        self.engine.closed_port().map(|(_, verdict)| verdict)
     }
 
     fn with_ports(change: impl FnOnce(&mut Setup)) -> Self {
         let mut w = Self::with(change);
-        w.sockets_show(&[]);
+        w.show_handshakes(&[]);
         w
     }
 }
 
 #[test]
-fn the_verdict_follows_from_the_probes_and_the_clients() {
+fn the_verdict_follows_probes_and_handshakes() {
     use PortVerdict::*;
-    // The ports that are closed here and on the other members, and those with handshakes.
+    // Each case has the ports that are closed here, those closed on the other members, and those with handshakes here.
     let cases: [([&[u16]; 3], _); 8] = [
         ([&[], BOTH, &[]], None),
         ([BOTH, &[], &[]], Some(Unreachable)),
@@ -66,19 +66,19 @@ fn the_verdict_follows_from_the_probes_and_the_clients() {
     ];
     for (case @ [here, there, handshakes], expected) in cases {
         let mut w = World::with_ports(|_| {});
-        w.sockets_show(handshakes);
+        w.show_handshakes(handshakes);
         w.both_observe(here, there);
-        assert_eq!(w.closure_after_the_limit(), expected, "{case:?}");
+        assert_eq!(w.verdict_after_the_limit(), expected, "{case:?}");
         assert_eq!(w.engine.fitness().is_unhealthy(), expected == Some(Unreachable), "{case:?}");
     }
 }
 
 #[test]
-fn a_member_with_an_open_port_still_serves_some_clients() {
+fn one_open_port_serves_some_clients() {
     for (closed, serves_some) in [(&[443][..], true), (BOTH, false)] {
         let mut w = World::with_ports(|_| {});
         w.both_observe(closed, &[]);
-        assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
+        assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
         assert_eq!(w.engine.serves_some(), serves_some);
     }
 }
@@ -91,25 +91,25 @@ fn one_observer_moves_nothing() {
         let mut w = World::with_ports(|_| {});
         w.observes("b", with_closed(BOTH), with_closed(&[]));
         w.observes("c", other, other);
-        assert_eq!(w.closure_after_the_limit(), expected);
+        assert_eq!(w.verdict_after_the_limit(), expected);
     }
 }
 
 #[test]
-fn a_full_haproxy_and_the_policy_keep_the_clients() {
+fn maxconn_or_the_policy_keeps_the_clients() {
     let mut w = World::with_ports(|_| {});
     w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unconfirmed));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unconfirmed));
 
     let mut w = World::with_ports(|setup| setup.tunable.on_unreachable = OnUnreachable::Report);
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Reported));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Reported));
     assert!(!w.engine.fitness().is_unhealthy());
 }
 
 #[test]
-fn a_member_with_the_probes_off_neither_probes_nor_offers_a_port() {
+fn probes_can_be_switched_off() {
     let mut w = World::with_ports(|setup| setup.tunable.on_unreachable = OnUnreachable::Off);
     w.peer("b", |peer| peer.service_ports = vec![([10, 0, 2, 10], 443).into()]);
     assert!(w.engine.service_ports().is_empty());
@@ -117,20 +117,20 @@ fn a_member_with_the_probes_off_neither_probes_nor_offers_a_port() {
 }
 
 #[test]
-fn the_verdict_outlasts_a_restart_of_the_observers() {
+fn the_verdict_outlasts_restarted_observers() {
     let mut w = World::with_ports(|_| {});
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
     for observer in ["b", "c"] {
         w.observes(observer, Contact::default(), with_closed(&[]));
     }
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
     w.observes("b", with_closed(&[]), with_closed(&[]));
     assert_eq!(w.engine.closed_port(), None);
 }
 
 #[test]
-fn a_port_that_opens_host_by_host_moves_nothing() {
+fn a_port_opening_host_by_host_moves_nothing() {
     let mut w = World::with_ports(|_| {});
     w.both_observe(BOTH, BOTH);
     w.run(secs(10));
@@ -140,7 +140,7 @@ fn a_port_that_opens_host_by_host_moves_nothing() {
 }
 
 #[test]
-fn a_port_that_has_never_answered_elsewhere_is_not_open_there() {
+fn a_port_unanswered_elsewhere_confirms_nothing() {
     let mut w = World::with_ports(|_| {});
     let only_80 = Contact { ports: Ports { open: set(&[80]), ..Ports::default() }, ..Contact::default() };
     for (observer, third) in [("b", "c"), ("c", "b")] {
@@ -149,7 +149,7 @@ fn a_port_that_has_never_answered_elsewhere_is_not_open_there() {
             peer.service_ports = BOTH.iter().map(|port| ([10, 0, 2, 10], *port).into()).collect();
         });
     }
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unconfirmed));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unconfirmed));
 }
 
 #[test]
@@ -158,18 +158,18 @@ fn a_witness_is_the_second_observer() {
         let mut w = World::with_ports(|setup| setup.members[2].witness = true);
         w.observes("b", with_closed(BOTH), Contact::default());
         w.observes("c", with_closed(BOTH), with_closed(closed_at_b));
-        assert_eq!(w.closure_after_the_limit(), Some(expected));
+        assert_eq!(w.verdict_after_the_limit(), Some(expected));
     }
 }
 
 #[test]
-fn a_port_that_has_never_answered_here_is_missed_too() {
+fn a_port_unanswered_only_here_is_unreachable() {
     let mut w = World::with_ports(|_| {});
     let never = Contact { ports: Ports { unanswered: set(BOTH), ..Ports::default() }, ..Contact::default() };
     for observer in ["b", "c"] {
         w.observes(observer, never, with_closed(&[]));
     }
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn observers_that_reach_nobody_prove_nothing() {
     let ports = ["b", "c"].map(|other| (name(other), with_closed(&[]).ports)).into();
     w.event(Event::Probed(ProbeView { ports, ..w.engine.contacts.view().clone() }));
     w.both_observe(BOTH, BOTH);
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unconfirmed));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unconfirmed));
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn only_the_named_ports_are_probed() {
 }
 
 #[test]
-fn a_derived_port_is_expected_once_it_is_reached_somewhere() {
+fn a_derived_port_is_expected_once_reached() {
     let mut w = World::with_ports(|_| {});
     assert_eq!(w.engine.probe_plan().expected_ports, set(&[]));
     w.observes("b", Contact::default(), with_closed(&[80]));
@@ -199,33 +199,34 @@ fn a_derived_port_is_expected_once_it_is_reached_somewhere() {
 }
 
 #[test]
-fn the_verdict_outlasts_the_loss_of_an_observer() {
+fn the_verdict_outlasts_a_lost_observer() {
     let mut w = World::with_ports(|_| {});
     let ports = [(name("b"), with_closed(&[]).ports)].into();
     w.event(Event::Probed(ProbeView { ports, ..w.engine.contacts.view().clone() }));
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
     w.observes("b", with_closed(BOTH), with_closed(BOTH));
     w.peer("c", |peer| peer.reachable = false);
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
 }
 
 #[test]
-fn a_port_that_has_never_answered_anywhere_is_only_a_warning() {
+fn a_port_unanswered_everywhere_only_warns() {
     let mut w = World::with_ports(|_| {});
     let ports = Ports { open: set(&[443]), unanswered: set(&[80]), ..Ports::default() };
     for observer in ["b", "c"] {
         let contact = Contact { ports, ..Contact::default() };
         w.observes(observer, contact, contact);
     }
-    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unanswered));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unanswered));
     assert!(w.engine.probe_plan().suspected_ports.is_empty(), "no sockets are listed for it");
 }
 
+/// The member backs off only if another member has also failed while it had the clients.
 #[test]
-fn a_member_that_fails_again_backs_off_only_if_another_has_failed_with_its_clients_too() {
+fn a_repeatedly_unreachable_member_backs_off() {
     let mut w = World::steady().without_others();
-    w.sockets_show(&[]);
+    w.show_handshakes(&[]);
     // The others are unhealthy, so only the test moves the VIP.
     let observe = |w: &mut World, closed: &[u16]| {
         for (observer, third) in [("b", "c"), ("c", "b")] {
@@ -235,7 +236,8 @@ fn a_member_that_fails_again_backs_off_only_if_another_has_failed_with_its_clien
             });
         }
     };
-    // How long the port stays open, whether the member then backs off, and why the VIP comes back afterwards.
+    // Each case has how long the port stays open, whether the member then backs off, and why the VIP returns
+    // afterwards.
     for (steady_for, backs_off, return_cause) in [
         (secs(100), false, Cause::Stop),
         (secs(1), false, Cause::Health),
@@ -246,10 +248,10 @@ fn a_member_that_fails_again_backs_off_only_if_another_has_failed_with_its_clien
         w.run_by(steady_for, ms(100));
         observe(&mut w, BOTH);
         if backs_off {
-            assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::BackingOff));
+            assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::BackingOff));
             w.run_by(secs(35), ms(100));
         }
-        assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable), "{steady_for:?}");
+        assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable), "{steady_for:?}");
         // b has been down since it lost the VIP, long ago. That must not count as a failure with clients.
         w.there_and_back_for(Some(return_cause), "c");
     }

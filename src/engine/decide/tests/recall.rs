@@ -1,11 +1,11 @@
-//! A handover that was called off leaves no trace.
+//! A cancelled handover is recalled, so that it leaves no trace in the ledger.
 
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::{Command, Kind};
 use vipd_model::*;
 
-fn ill(peer: &mut Peer) {
+fn unhealthy(peer: &mut Peer) {
     peer.health = Health::Unhealthy("down".into());
 }
 
@@ -13,12 +13,12 @@ fn recalls(w: &World) -> usize {
     w.told(|e| matches!(e, Effect::Propose(Command::Recall { .. }))).len()
 }
 
-/// The ledger knows of a move to b, which has just turned out to be unfit. The recall is on its way.
+/// Returns an owner whose ledger has a handover to b. b has just become unhealthy, and the recall is proposed.
 fn called_off() -> World {
     let mut w = World::steady();
     w.hands.apply = false;
     w.ask(1, Some("b"), TransferMode::Do);
-    w.peer("b", ill);
+    w.peer("b", unhealthy);
     w.apply_next();
     assert!(w.open() && w.ledger.handover.is_some());
     assert_eq!((w.log.len(), recalls(&w)), (1, 1));
@@ -26,12 +26,12 @@ fn called_off() -> World {
 }
 
 #[test]
-fn a_failover_after_it_is_no_switchover() {
+fn a_failover_after_a_recall_is_no_switchover() {
     let mut w = called_off();
     w.apply_all();
     assert_eq!(w.ledger.handover, None);
     w.run(secs(5));
-    assert_eq!(recalls(&w), 1, "once it is known");
+    assert_eq!(recalls(&w), 1, "a committed recall is not proposed again");
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
     assert_eq!(w.claim().kind, Kind::Failover);
@@ -39,7 +39,7 @@ fn a_failover_after_it_is_no_switchover() {
 }
 
 #[test]
-fn a_recall_that_the_log_refused_or_lost_is_made_again() {
+fn a_refused_or_lost_recall_is_proposed_again() {
     for refused in [true, false] {
         let mut w = called_off();
         if refused {
@@ -53,7 +53,7 @@ fn a_recall_that_the_log_refused_or_lost_is_made_again() {
 }
 
 #[test]
-fn a_record_that_the_log_took_late_is_recalled_too() {
+fn a_late_handover_entry_is_recalled_too() {
     let mut w = World::steady();
     w.hands.apply = false;
     w.ask(1, Some("b"), TransferMode::Do);
@@ -69,14 +69,14 @@ fn a_record_that_the_log_took_late_is_recalled_too() {
 }
 
 #[test]
-fn the_next_handover_waits_for_its_own_record_and_an_older_recall_leaves_it_alone() {
+fn an_old_recall_spares_the_next_handover() {
     let mut w = called_off();
     w.now = w.now + ms(5);
     w.acknowledge();
     w.peer("b", |_| {});
-    // An operator would have to wait for a second.
+    // The member itself asks, because an operator's request would be rate-limited for a second.
     w.ask_by(2, Some("b"), TransferMode::Do, RequestedBy::Member);
-    w.pass(ms(1));
+    w.jump(ms(1));
     assert!(w.engine.is_handing_over() && w.transfers().is_empty());
     let (term, recall) = w.log.front().cloned().expect("the recall");
     w.apply_all();
@@ -86,7 +86,7 @@ fn the_next_handover_waits_for_its_own_record_and_an_older_recall_leaves_it_alon
 }
 
 #[test]
-fn another_proposals_failure_calls_nothing_off() {
+fn another_proposals_failure_cancels_nothing() {
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);
     let (_, mine) = w.log.back().cloned().expect("the record");

@@ -4,18 +4,18 @@ use super::world::*;
 use crate::decide::*;
 use vipd_model::*;
 
-pub fn as_it_is(w: &World) -> Tunable {
+pub fn current_tunable(w: &World) -> Tunable {
     w.settings.tunable.clone()
 }
 
 fn reload(w: &mut World, change: impl FnOnce(&mut Tunable)) -> Vec<Effect> {
-    let mut tunable = as_it_is(w);
+    let mut tunable = current_tunable(w);
     change(&mut tunable);
     w.event(Event::Configured(tunable))
 }
 
 #[test]
-fn a_table_that_is_new_is_looked_at_at_once_and_swapped_under_an_intent() {
+fn a_new_table_is_read_and_swapped_at_once() {
     let mut w = World::steady();
     w.forget();
     let mut now_there = w.cloud.tables.clone();
@@ -25,14 +25,14 @@ fn a_table_that_is_new_is_looked_at_at_once_and_swapped_under_an_intent() {
     let effects = reload(&mut w, |t| t.tables = now_there);
     assert!(effects.iter().any(is_look));
     w.run(ms(100));
-    let swaps: Vec<_> = w.past.iter().map(|(_, e)| e.clone()).collect();
+    let swaps: Vec<_> = w.past_effects.iter().map(|(_, e)| e.clone()).collect();
     assert_eq!(swapped(&swaps), ["rtb-3"], "the others are right");
     assert_eq!(w.cloud.routes.get(&route("rtb-3")), Some(&at("eni-a")));
     assert_eq!(w.engine.repairs(), 0, "nobody had changed it");
 }
 
 #[test]
-fn a_missing_route_is_created_at_once_when_a_reload_allows_it() {
+fn a_reload_can_allow_creating_routes() {
     let mut w = World::steady();
     w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
     w.run(secs(30));
@@ -44,17 +44,17 @@ fn a_missing_route_is_created_at_once_when_a_reload_allows_it() {
 }
 
 #[test]
-fn a_table_that_left_is_left_alone_even_by_a_look_that_was_under_way() {
+fn a_dropped_table_is_left_alone() {
     let mut w = World::steady();
     w.hands.look = false;
     w.until(|w| !w.asked.is_empty());
     w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
     let with_both = w.cloud.clone();
     let asked = w.asked.remove(0);
-    w.pass(ms(1));
+    w.jump(ms(1));
     reload(&mut w, |t| t.tables = vec![table("rtb-1")]);
     w.forget();
-    // The old look comes back, of both tables; then the new one, of the one that is left.
+    // The old read returns with both tables. Later reads show only the remaining one.
     w.event(Event::RoutesRead { asked, result: Ok(with_both) });
     w.cloud.tables.retain(|t| *t == table("rtb-1"));
     w.cloud.routes.remove(&route("rtb-2"));
@@ -65,7 +65,7 @@ fn a_table_that_left_is_left_alone_even_by_a_look_that_was_under_way() {
 }
 
 #[test]
-fn policy_holds_from_the_next_step_on() {
+fn a_reloaded_policy_applies_at_once() {
     let mut w = World::steady();
     w.hands.acknowledge = false;
     w.run(secs(60));
@@ -83,7 +83,7 @@ fn policy_holds_from_the_next_step_on() {
 }
 
 #[test]
-fn fault_61_a_reload_in_the_middle_of_a_handover_changes_nothing_of_it() {
+fn fault_61_a_reload_does_not_disturb_a_handover() {
     let mut w = World::steady();
     w.hands.apply = false;
     w.ask(1, Some("b"), TransferMode::Do);
@@ -94,12 +94,12 @@ fn fault_61_a_reload_in_the_middle_of_a_handover_changes_nothing_of_it() {
     assert_eq!(w.transfers(), [B]);
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &["rtb-1"]);
-    w.moved(true);
+    w.end_move(true);
     assert!(matches!(w.answers.last(), Some((RequestId(1), Ok(Answer::Moved(_))))));
 }
 
 #[test]
-fn the_same_again_moves_nothing_and_writes_nothing() {
+fn an_unchanged_reload_does_nothing() {
     let mut w = World::steady();
     w.forget();
     for _ in 0..20 {

@@ -1,4 +1,4 @@
-//! Reading back and putting right (F-c).
+//! The owner reads the routes back, and repairs those that are wrong (FENCING.md, F-c).
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn gaps_ms(times: &[Time]) -> Vec<u128> {
 }
 
 #[test]
-fn a_wrong_route_gets_an_intent_first_and_is_swapped_once_that_is_applied() {
+fn a_repair_waits_for_its_intent() {
     let mut w = World::steady();
     w.hands.apply = false;
     w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
@@ -34,9 +34,9 @@ fn a_wrong_route_gets_an_intent_first_and_is_swapped_once_that_is_applied() {
     assert_eq!(w.engine.repairs(), 1);
 }
 
-/// An intent is one log entry, and a tag may name more tables than it holds.
+/// A tag may match more tables than fit into one log entry. Later intents cover the rest.
 #[test]
-fn an_intent_names_no_more_routes_than_an_entry_holds_and_the_rest_follows() {
+fn an_intent_fits_into_one_entry() {
     let mut w = World::steady();
     w.hands.apply = false;
     let n = route::ROUTES_MAX + 10;
@@ -53,8 +53,8 @@ fn an_intent_names_no_more_routes_than_an_entry_holds_and_the_rest_follows() {
 }
 
 #[test]
-fn a_blackhole_and_a_foreign_target_are_put_right() {
-    // A black hole of its own interface is fault 41.
+fn blackholes_and_foreign_targets_are_repaired() {
+    // The blackhole is b's, because one at the owner's own interface would cause a handover (fault 41).
     for wrong in [Observed::Blackhole(Some(eni("eni-b"))), Observed::Active(None)] {
         let mut w = World::steady();
         w.cloud.routes.insert(route("rtb-2"), wrong);
@@ -66,7 +66,7 @@ fn a_blackhole_and_a_foreign_target_are_put_right() {
 }
 
 #[test]
-fn an_intent_that_outlived_its_wait_covers_only_its_own_routes() {
+fn a_late_intent_covers_only_its_own_routes() {
     let mut w = World::steady();
     w.hands.apply = false;
     w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
@@ -82,16 +82,16 @@ fn an_intent_that_outlived_its_wait_covers_only_its_own_routes() {
 }
 
 #[test]
-fn an_intent_that_failed_is_made_anew_by_the_next_look() {
+fn a_failed_intent_is_proposed_again() {
     let mut w = World::steady();
     w.hands.apply = false;
     w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
     w.until(|w| !w.log.is_empty());
     w.event(Event::ProposalFailed(Command::Calm { epoch: w.claim().epoch }));
-    assert!(w.engine.wake(w.now) <= w.now + ms(10), "another one's failure: it waits on");
+    assert!(w.engine.wake(w.now) <= w.now + ms(10), "the intent is still pending after another proposal's failure");
     w.refuse();
     w.log.clear();
-    assert!(w.engine.wake(w.now) > w.now + ms(10), "its own");
+    assert!(w.engine.wake(w.now) > w.now + ms(10), "the intent has failed");
     assert!(w.log.is_empty());
     w.until(|w| !w.log.is_empty());
     assert_eq!(swapped(&w.apply_next()), ["rtb-1"]);
@@ -104,7 +104,7 @@ fn reads(w: &mut World, by: Duration) -> usize {
 }
 
 #[test]
-fn a_route_that_only_an_operator_can_create_is_read_at_the_usual_pace() {
+fn an_uncreatable_route_does_not_speed_up_reads() {
     let mut w = World::steady();
     let usual = reads(&mut w, secs(60));
     w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
@@ -114,7 +114,7 @@ fn a_route_that_only_an_operator_can_create_is_read_at_the_usual_pace() {
 }
 
 #[test]
-fn after_a_failed_read_the_next_one_does_not_wait_for_reconcile() {
+fn a_failed_read_is_retried_soon() {
     let mut w = World::steady();
     let throttled = CloudError::Throttled { action: "DescribeRouteTables" };
     w.looks_fail(secs(15), &throttled);
@@ -122,7 +122,7 @@ fn after_a_failed_read_the_next_one_does_not_wait_for_reconcile() {
 }
 
 #[test]
-fn a_member_that_reaches_ec2_again_notices_it_within_seconds() {
+fn a_member_soon_notices_that_ec2_is_back() {
     let mut w = World::new();
     w.looks_fail(secs(60), &timeout());
     assert!(w.engine.cut_off().is_some());
@@ -131,26 +131,26 @@ fn a_member_that_reaches_ec2_again_notices_it_within_seconds() {
 }
 
 #[test]
-fn a_look_asked_before_the_swap_ended_proves_nothing() {
+fn a_read_from_before_the_swap_proves_nothing() {
     for shown in ["eni-b", "eni-a"] {
         let mut w = World::failed_over();
         w.now = w.now + ms(30);
-        assert_eq!(w.asked.len(), 1, "asked with the claim");
+        assert_eq!(w.asked.len(), 1, "the claim has started a read");
         w.finish(&done());
         for t in ["rtb-1", "rtb-2"] {
             w.cloud.routes.insert(route(t), at(shown));
         }
         w.now = w.now + ms(10);
-        let effects = w.answer_looks();
+        let effects = w.answer_reads();
         assert!(proposed(&effects).is_empty(), "neither wrong nor right: {shown}");
         assert!(effects.contains(&Effect::ReadRoutes), "the next one is due at once");
     }
 }
 
 #[test]
-fn fault_42_reads_that_lag_make_no_storm() {
+fn fault_42_lagging_reads_cause_no_storm() {
     let mut w = World::failed_over().without_others();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w.run(secs(48));
     let of_1 = |e: &Effect| matches!(e, Effect::Swap(s, _) if s.route == route("rtb-1"));
     let gaps = gaps_ms(&w.told(of_1));
@@ -168,7 +168,7 @@ fn fault_42_reads_that_lag_make_no_storm() {
 }
 
 #[test]
-fn fault_43_somebody_who_keeps_changing_a_route_is_answered_ever_more_slowly() {
+fn fault_43_repairs_of_a_contended_route_back_off() {
     let mut w = World::failed_over();
     for _ in 0..6000 {
         w.run(ms(10));
@@ -178,10 +178,10 @@ fn fault_43_somebody_who_keeps_changing_a_route_is_answered_ever_more_slowly() {
     assert!((5..12).contains(&gaps.len()), "fault 43: {gaps:?}");
     assert!(gaps.iter().take(4).all(|g| *g < 10_000), "quick at first: {gaps:?}");
     assert!(gaps.iter().rev().take(2).all(|g| *g >= 10_000), "{gaps:?}");
-    // Left alone for a minute, it starts anew.
+    // The backoff is reset once the route has been left alone for a minute.
     w.run(secs(80));
     w.forget();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
     w.run(secs(13));
     let gaps = gaps_ms(&w.told(is_swap));
@@ -189,7 +189,7 @@ fn fault_43_somebody_who_keeps_changing_a_route_is_answered_ever_more_slowly() {
 }
 
 #[test]
-fn after_a_claim_it_looks_at_0_a_quarter_half_and_one_second_then_every_second_for_15() {
+fn reads_are_frequent_after_a_claim() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.lead(2);
@@ -204,11 +204,11 @@ fn after_a_claim_it_looks_at_0_a_quarter_half_and_one_second_then_every_second_f
     assert!([0, 250, 500].into_iter().all(near), "{looks:?}");
     assert!((1..=15).all(|s| near(s * 1000)), "{looks:?}");
     let later = looks.iter().filter(|l| **l > 16_000).count();
-    assert!((4..=5).contains(&later), "then by reconcile: {looks:?}");
+    assert!((4..=5).contains(&later), "later reads follow the reconcile interval: {looks:?}");
 }
 
 #[test]
-fn a_route_that_is_wrong_is_read_every_second_until_it_is_right() {
+fn a_wrong_route_is_read_every_second() {
     let mut w = World::steady();
     w.hands.swap = false;
     w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
@@ -219,7 +219,7 @@ fn a_route_that_is_wrong_is_read_every_second_until_it_is_right() {
 }
 
 #[test]
-fn fault_40_a_missing_route_is_told_once_and_created_only_where_that_is_allowed() {
+fn fault_40_a_missing_route_is_logged_or_created() {
     let missing = |create_missing| {
         let mut w = World::steady_with(|s| s.tunable.create_missing = create_missing);
         w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
@@ -243,20 +243,21 @@ fn fault_40_a_missing_route_is_told_once_and_created_only_where_that_is_allowed(
     assert_eq!(w.engine.route_error(&route("rtb-1")), None);
 }
 
-/// EC2 does not replace a propagated route, so that somebody has to know why the listed one counts as missing.
+/// EC2 does not replace a propagated route. The error has to explain why a route that the table lists counts as
+/// missing.
 #[test]
-fn a_route_that_is_only_advertised_is_missing_and_the_words_name_what_advertises_it() {
+fn an_advertised_route_counts_as_missing() {
     let mut w = World::steady();
     w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
     w.cloud.advertised.insert(route("rtb-1"), "vgw-0a, a virtual private gateway".to_owned());
     w.run(secs(12));
-    let error = w.engine.route_error(&route("rtb-1")).expect("it is named").to_string();
+    let error = w.engine.route_error(&route("rtb-1")).expect("an error").to_string();
     assert!(error.contains("by vgw-0a, a virtual private gateway, and EC2 does not replace"), "{error}");
     assert!(error.contains("aws ec2 create-route --route-table-id rtb-1"), "{error}");
 }
 
 #[test]
-fn fault_39_a_table_that_is_absent_is_not_in_sync_and_the_others_are_swapped() {
+fn fault_39_an_absent_table_blocks_no_other() {
     let mut w = World::with(|s| s.tunable.tables.push(table("rtb-3")));
     w.cloud.tables.retain(|t| *t != table("rtb-2"));
     w.cloud.routes.remove(&route("rtb-2"));
@@ -288,12 +289,12 @@ fn fault_39_a_table_that_is_absent_is_not_in_sync_and_the_others_are_swapped() {
     for t in ["rtb-1", "rtb-3"] {
         assert_eq!(w.cloud.routes.get(&route(t)), Some(&at("eni-a")));
     }
-    assert!(w.told(is_swap).is_empty(), "nothing is called for what is not there");
+    assert!(w.told(is_swap).is_empty(), "the absent table gets no further call");
     assert!(w.engine.route_error(&route("rtb-2")).is_some());
 }
 
 #[test]
-fn a_look_that_failed_is_shown_and_asked_again() {
+fn a_failed_read_is_reported_and_repeated() {
     let mut w = World::steady();
     w.hands.look = false;
     w.until(|w| !w.asked.is_empty());
@@ -302,15 +303,15 @@ fn a_look_that_failed_is_shown_and_asked_again() {
     w.event(Event::RoutesRead { asked, result });
     let error = w.engine.read_error().unwrap().to_string();
     assert!(error.starts_with("ReplaceRoute: no answer within 1000 ms; "), "{error}");
-    assert_eq!(w.engine.observed().cloned(), before, "what was seen stays");
+    assert_eq!(w.engine.observed().cloned(), before, "the last result is kept");
     w.run(ms(1100));
     assert_eq!(w.asked.len(), 1, "a second later");
-    w.answer_looks();
+    w.answer_reads();
     assert_eq!(w.engine.read_error(), None);
 }
 
 #[test]
-fn a_read_whose_answer_is_lost_is_given_up_after_its_deadline() {
+fn a_lost_read_is_abandoned() {
     let mut w = World::steady();
     w.hands.look = false;
     w.until(|w| !w.asked.is_empty());
@@ -322,11 +323,11 @@ fn a_read_whose_answer_is_lost_is_given_up_after_its_deadline() {
     let before = w.engine.observed().cloned();
     let result = Ok(vipd_model::route::ObservedRoutes::default());
     w.event(Event::RoutesRead { asked: late, result });
-    assert_eq!(w.engine.observed().cloned(), before, "nobody waits for it");
+    assert_eq!(w.engine.observed().cloned(), before, "the late result is ignored");
 }
 
 #[test]
-fn a_member_that_does_not_own_reads_three_times_a_minute_and_changes_nothing() {
+fn a_follower_reads_but_repairs_nothing() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
@@ -336,7 +337,7 @@ fn a_member_that_does_not_own_reads_three_times_a_minute_and_changes_nothing() {
     assert!(w.told(|e| matches!(e, Effect::Propose(_))).is_empty());
 }
 
-/// 350 tables by tag are several pages, each within one attempt's time.
+/// A read of 350 tagged tables has several pages, so it may take longer than the timeout of one attempt.
 #[test]
 fn a_read_of_many_pages_counts() {
     let mut w = World::steady();
@@ -353,10 +354,10 @@ fn a_read_of_many_pages_counts() {
     assert!(!w.told(is_swap).is_empty());
 }
 
-/// EC2 bills and limits calls by account. Reading every table takes one call, as long as there are no more than fit on
-/// a page.
+/// EC2 bills and limits calls per account. One call reads all tables, as long as they fit on one page.
+/// The owner reads six times, and each of the two followers three times.
 #[test]
-fn a_group_of_three_at_rest_reads_the_routes_twelve_times_a_minute() {
+fn an_idle_group_reads_twelve_times_a_minute() {
     let minute = secs(60);
     let reads = |mut w: World| {
         w.run(secs(30));
@@ -371,12 +372,12 @@ fn a_group_of_three_at_rest_reads_the_routes_twelve_times_a_minute() {
 }
 
 #[test]
-fn a_slow_read_is_awaited_until_its_answer_must_be_lost() {
+fn a_slow_read_is_awaited_until_its_timeout() {
     for (duration, reads) in [(secs(1), 1), (timing::READ_TIMEOUT - secs(1), 1), (timing::READ_TIMEOUT, 2)] {
         let mut w = World::steady();
         w.hands.look = false;
         w.until(|w| !w.asked.is_empty());
-        w.pass(duration);
+        w.jump(duration);
         assert_eq!(w.asked.len(), reads, "after {duration:?}");
     }
 }

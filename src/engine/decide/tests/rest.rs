@@ -1,9 +1,9 @@
-//! When the engine works although no input has changed.
+//! How often the engine does work while nothing changes.
 
 use super::world::*;
 use crate::decide::*;
 
-/// How often the passes run while the others acknowledge every 20 ms for a second.
+/// Counts the engine's passes during one second, in which `acknowledging` acknowledge every 20 ms.
 fn passes(w: &mut World, acknowledging: &[vipd_model::Incarnation]) -> usize {
     let mut times = std::collections::BTreeSet::new();
     for _ in 0..50 {
@@ -15,14 +15,14 @@ fn passes(w: &mut World, acknowledging: &[vipd_model::Incarnation]) -> usize {
 }
 
 #[test]
-fn heartbeats_cause_few_passes_until_a_member_is_late() {
+fn timely_heartbeats_cause_few_passes() {
     let mut w = World::steady();
     assert!(passes(&mut w, &[B, C]) <= 5);
     assert!(passes(&mut w, &[B]) >= 45);
 }
 
 #[test]
-fn an_owner_at_rest_notices_a_lost_member_as_soon_as_ever() {
+fn rest_does_not_delay_noticing_a_loss() {
     for rested in 12..25 {
         let mut w = World::in_zones();
         w.run(secs(1));
@@ -39,7 +39,7 @@ fn an_owner_at_rest_notices_a_lost_member_as_soon_as_ever() {
 }
 
 #[test]
-fn an_owner_at_rest_wakes_when_its_lease_ends() {
+fn a_resting_owner_wakes_at_lease_end() {
     let w = World::steady();
     assert_eq!(Some(w.engine.wake(w.now)), w.gate.map(|permit| permit.deadline()));
 }
@@ -48,7 +48,7 @@ fn an_owner_at_rest_wakes_when_its_lease_ends() {
 fn a_follower_wakes_sooner_while_something_is_wrong() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.follow(1, Some(B));
     w.settle();
     assert_eq!(w.engine.wake(w.now).since(w.now), timing::REST_TICK);

@@ -1,4 +1,5 @@
-//! The assignment of two Elastic IPs with zonal routing, unless a test says otherwise. At first b has one, and c the other.
+//! The assignment of two Elastic IPs. Routing is zonal unless a test says otherwise. At first b has one, and c the
+//! other.
 
 use std::net::Ipv4Addr;
 
@@ -24,7 +25,7 @@ fn reports(w: &mut World, who: &str, change: impl FnOnce(&mut Peer)) {
     });
 }
 
-/// The member at which EC2 shows each Elastic IP.
+/// Returns one letter for each associated Elastic IP: the member at which EC2 shows it.
 fn servers(w: &World) -> String {
     let enis = w.cloud.elastic_ips.values().filter_map(|ip| Some(&ip.association.as_ref()?.eni));
     enis.map(|eni| eni.as_str().trim_start_matches("eni-")).collect()
@@ -58,7 +59,7 @@ fn group_with(routing: Routing) -> World {
 }
 
 #[test]
-fn a_member_that_lacks_one_elastic_ip_keeps_the_other() {
+fn a_missing_address_affects_only_its_elastic_ip() {
     let mut w = group();
     reports(&mut w, "b", |peer| drop(peer.private_ips.pop_last()));
     w.run(secs(5));
@@ -66,7 +67,7 @@ fn a_member_that_lacks_one_elastic_ip_keeps_the_other() {
 }
 
 #[test]
-fn an_elastic_ip_leaves_a_server_whose_address_a_foreign_one_has_taken() {
+fn a_displaced_elastic_ip_leaves_its_server() {
     let mut w = group();
     let mut all = w.cloud.elastic_ips.clone();
     let own = all.get_mut(&allocations()[0]).unwrap();
@@ -78,8 +79,9 @@ fn an_elastic_ip_leaves_a_server_whose_address_a_foreign_one_has_taken() {
     assert_eq!(servers(&w), "acb");
 }
 
+/// A foreign Elastic IP occupies the address that b newly reports for this one.
 #[test]
-fn an_elastic_ip_stays_on_another_address_of_its_server() {
+fn an_elastic_ip_may_use_another_address() {
     let mut w = group();
     let (mut all, lowest) = (w.cloud.elastic_ips.clone(), Ipv4Addr::new(10, 0, b'b', 5));
     let association = Some(Destination { eni: eni("eni-b"), private_ip: Some(lowest) });
@@ -92,7 +94,7 @@ fn an_elastic_ip_stays_on_another_address_of_its_server() {
 }
 
 #[test]
-fn an_unassociated_elastic_ip_leaves_a_server_without_a_known_address() {
+fn an_unassociated_elastic_ip_needs_a_known_address() {
     let mut w = group();
     reports(&mut w, "b", |peer| peer.private_ips.clear());
     let mut all = w.cloud.elastic_ips.clone();
@@ -103,7 +105,7 @@ fn an_unassociated_elastic_ip_leaves_a_server_without_a_known_address() {
 }
 
 #[test]
-fn a_member_without_haproxy_ranks_below_one_that_is_denied() {
+fn a_missing_haproxy_ranks_below_a_denial() {
     let mut w = group();
     w.event(Event::Health(Health::Absent("no socket".into()).into()));
     reports(&mut w, "c", |peer| {
@@ -115,7 +117,7 @@ fn a_member_without_haproxy_ranks_below_one_that_is_denied() {
 }
 
 #[test]
-fn a_rebalance_ends_although_a_table_cannot_move() {
+fn a_rebalance_ends_despite_a_stuck_table() {
     let mut w = group();
     w.deny.insert(table("rtb-3"));
     reports(&mut w, "c", dead);
@@ -131,7 +133,7 @@ fn a_rebalance_ends_although_a_table_cannot_move() {
 }
 
 #[test]
-fn a_failed_check_behind_a_cut_link_moves_the_elastic_ip_at_once() {
+fn a_failure_behind_a_cut_moves_the_elastic_ip() {
     for has_failed in [false, true] {
         let mut w = group();
         let ports = Ports { open: [443].into_iter().collect(), ..Ports::default() };
@@ -143,7 +145,7 @@ fn a_failed_check_behind_a_cut_link_moves_the_elastic_ip_at_once() {
 }
 
 #[test]
-fn a_rebalance_ends_although_no_read_confirms_it() {
+fn a_rebalance_ends_without_a_read() {
     let mut w = group();
     reports(&mut w, "b", dead);
     reports(&mut w, "c", dead);
@@ -161,7 +163,7 @@ fn a_rebalance_ends_although_no_read_confirms_it() {
 }
 
 #[test]
-fn with_single_routing_a_follower_takes_what_the_owner_cannot_receive() {
+fn a_follower_takes_what_the_owner_cannot_receive() {
     let mut w = group_with(Routing::Single);
     w.event(Event::PrivateIps(Err("none is free".into())));
     reports(&mut w, "b", dead);
@@ -170,7 +172,7 @@ fn with_single_routing_a_follower_takes_what_the_owner_cannot_receive() {
 }
 
 #[test]
-fn a_server_without_a_report_is_probed_at_the_local_ports() {
+fn an_unreported_server_is_probed_at_local_ports() {
     let known = group();
     let mut w = World::restarted_without(&["b"], |setup| {
         zonal(setup);
@@ -188,7 +190,7 @@ fn a_server_without_a_report_is_probed_at_the_local_ports() {
 }
 
 #[test]
-fn a_backend_that_is_down_everywhere_moves_no_elastic_ip() {
+fn a_shared_backend_failure_moves_no_elastic_ip() {
     for (down_on_b, expected) in [("app", "bc"), ("app db", "ac")] {
         let mut w = group();
         w.event(checkup("app"));
@@ -208,7 +210,7 @@ fn a_backend_that_is_down_everywhere_moves_no_elastic_ip() {
 }
 
 #[test]
-fn a_detour_reaches_the_only_healthy_member_behind_a_cut() {
+fn a_detour_reaches_a_member_behind_a_cut() {
     for hears_b in [true, false] {
         let mut w = group();
         // Everything is assigned to c. Its quarantine keeps the owner from handing over.
@@ -228,7 +230,7 @@ fn a_detour_reaches_the_only_healthy_member_behind_a_cut() {
 }
 
 #[test]
-fn an_unreported_server_starts_a_turn_only_if_another_member_hears_it() {
+fn an_unreported_server_starts_a_turn_if_heard() {
     for (is_open, is_heard) in [(true, false), (false, false), (true, true)] {
         let known = group();
         let mut w = World::restarted_without(&["b"], |setup| {

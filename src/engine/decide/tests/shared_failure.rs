@@ -4,7 +4,8 @@ use super::world::*;
 use crate::decide::*;
 use vipd_model::{Backends, Checkup, Health, ProxiesDown};
 
-/// The reading of an HAProxy on which the backends in `down` have no server. app and db are required. With `all`, no backend works.
+/// Returns the state of an HAProxy on which the backends in `down` have no server. The backends app and db are
+/// required. `"all"` means that no backend works.
 fn reading(down: &str) -> ProxiesDown {
     let is_total = down == "all";
     let (failed, up) =
@@ -26,11 +27,11 @@ pub(super) fn has_down(peer: &mut Peer, down: &str) {
     (peer.proxies_down, peer.are_all_proxies_down, peer.backends) = (Some(count), is_total, backends);
 }
 
-fn rejected() -> Event {
+fn failed_check() -> Event {
     Event::Health(Checkup { spread: secs(2), ..Health::Unhealthy("answers 503".into()).into() })
 }
 
-fn others(w: &mut World, change: impl Fn(&mut Peer)) {
+fn others_report(w: &mut World, change: impl Fn(&mut Peer)) {
     for other in ["b", "c"] {
         w.peer(other, &change);
     }
@@ -41,7 +42,7 @@ fn stays(w: &World) -> bool {
 }
 
 #[test]
-fn only_a_required_backend_or_a_total_failure_moves_clients() {
+fn only_required_or_total_failures_move_clients() {
     for (here, there, moves) in [
         ("canary reports", "", false),
         ("app", "", true),
@@ -53,7 +54,7 @@ fn only_a_required_backend_or_a_total_failure_moves_clients() {
         ("all", "all", false),
     ] {
         let mut w = World::steady();
-        others(&mut w, |p| has_down(p, there));
+        others_report(&mut w, |p| has_down(p, there));
         w.event(checkup(here));
         w.run(ms(2_900));
         assert!(stays(&w), "the others may not have noticed it yet");
@@ -63,10 +64,10 @@ fn only_a_required_backend_or_a_total_failure_moves_clients() {
 }
 
 #[test]
-fn a_backend_that_the_others_do_not_have_yet_moves_nothing() {
+fn a_backend_unknown_to_others_moves_nothing() {
     for here in ["app", "all"] {
         let mut w = World::steady();
-        others(&mut w, |p| p.proxies_down = Some(0));
+        others_report(&mut w, |p| p.proxies_down = Some(0));
         w.event(checkup(here));
         w.run(secs(10));
         assert!(stays(&w) && w.engine.fitness() == Health::Healthy, "{here}");
@@ -74,25 +75,25 @@ fn a_backend_that_the_others_do_not_have_yet_moves_nothing() {
 }
 
 #[test]
-fn the_reason_of_the_move_names_the_backend() {
+fn the_reason_names_the_backend() {
     let mut w = World::steady();
-    others(&mut w, |p| has_down(p, ""));
+    others_report(&mut w, |p| has_down(p, ""));
     w.event(checkup("app"));
     w.run(ms(3_200));
     assert!(w.ledger.handover.unwrap().reason.ends_with("backend app has no server"));
 }
 
 #[test]
-fn servers_that_go_down_and_up_everywhere_move_nothing() {
+fn a_shared_backend_outage_moves_nothing() {
     let mut w = World::steady();
-    others(&mut w, |p| has_down(p, ""));
+    others_report(&mut w, |p| has_down(p, ""));
     // The owner is the first to notice the failure, and the last to notice its end.
     w.event(checkup("app"));
     w.run(secs(2));
-    others(&mut w, |p| has_down(p, "app"));
+    others_report(&mut w, |p| has_down(p, "app"));
     w.run(secs(30));
     assert_eq!(w.engine.fitness(), Health::Healthy);
-    others(&mut w, |p| has_down(p, ""));
+    others_report(&mut w, |p| has_down(p, ""));
     w.run(secs(2));
     w.event(checkup(""));
     w.run(secs(10));
@@ -100,7 +101,7 @@ fn servers_that_go_down_and_up_everywhere_move_nothing() {
 }
 
 #[test]
-fn a_member_that_is_no_alternative_does_not_make_the_owner_unhealthy() {
+fn only_fit_members_count_for_the_comparison() {
     let cases: [fn(&mut Peer); 4] = [
         |p| p.proxies_down = None,
         |p| p.reachable = false,
@@ -109,7 +110,7 @@ fn a_member_that_is_no_alternative_does_not_make_the_owner_unhealthy() {
     ];
     for (case, change) in cases.into_iter().enumerate() {
         let mut w = World::steady();
-        others(&mut w, |p| {
+        others_report(&mut w, |p| {
             has_down(p, "");
             change(p);
         });
@@ -120,9 +121,9 @@ fn a_member_that_is_no_alternative_does_not_make_the_owner_unhealthy() {
 }
 
 #[test]
-fn a_dead_haproxy_is_left_at_once_for_a_member_with_proxies_down() {
+fn a_dead_haproxy_is_left_for_partial_service() {
     let mut w = World::steady();
-    others(&mut w, |p| {
+    others_report(&mut w, |p| {
         (p.proxies_down, p.serves_some, p.health) = (Some(1), true, Health::Unhealthy("app".into()))
     });
     w.unhealthy();
@@ -131,13 +132,13 @@ fn a_dead_haproxy_is_left_at_once_for_a_member_with_proxies_down() {
 }
 
 #[test]
-fn a_check_that_fails_and_recovers_everywhere_moves_nothing() {
+fn a_shared_check_failure_moves_nothing() {
     let mut w = World::steady();
-    w.event(rejected());
+    w.event(failed_check());
     w.run(ms(1_900));
-    others(&mut w, |p| p.health = Health::Unhealthy("answers 503".into()));
+    others_report(&mut w, |p| p.health = Health::Unhealthy("answers 503".into()));
     w.run(secs(30));
-    others(&mut w, |_| {});
+    others_report(&mut w, |_| {});
     w.run(ms(1_900));
     w.event(Event::Health(Health::Healthy.into()));
     w.run(secs(10));
@@ -145,9 +146,9 @@ fn a_check_that_fails_and_recovers_everywhere_moves_nothing() {
 }
 
 #[test]
-fn a_check_that_fails_on_the_owner_alone_moves_the_vip_after_its_spread() {
+fn a_lone_check_failure_moves_after_its_spread() {
     let mut w = World::steady();
-    w.event(rejected());
+    w.event(failed_check());
     w.run(ms(1_900));
     assert!(stays(&w));
     w.run(ms(300));

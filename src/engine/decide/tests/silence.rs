@@ -1,9 +1,9 @@
-//! A leader without a lease.
+//! A leader without a lease pauses its appends, so that the others can elect a new one.
 
 use super::world::*;
 use crate::decide::*;
 
-/// The silences of a leader that gets no acknowledgement for eight seconds: start and end in milliseconds.
+/// Runs for eight seconds without acknowledgements, and returns the start and end of each silence in milliseconds.
 fn silences(mut w: World) -> Vec<(u128, u128)> {
     let lost = w.now;
     w.hands.acknowledge = false;
@@ -14,16 +14,16 @@ fn silences(mut w: World) -> Vec<(u128, u128)> {
         }
         _ => None,
     };
-    w.past.iter().filter_map(silence).collect()
+    w.past_effects.iter().filter_map(silence).collect()
 }
 
 #[test]
-fn a_leader_without_a_lease_falls_silent_again_and_again() {
+fn a_leader_without_a_lease_falls_silent_repeatedly() {
     assert_eq!(silences(World::steady()), [(3_200, 4_000), (7_000, 7_800)]);
 }
 
 #[test]
-fn a_leader_that_hears_nobody_keeps_sending() {
+fn an_isolated_leader_keeps_sending() {
     assert_eq!(silences(World::steady().without_others()), []);
 }
 

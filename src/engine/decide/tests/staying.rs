@@ -67,7 +67,7 @@ fn a_table_names_each_objection() {
 }
 
 #[test]
-fn a_partly_served_table_waits_for_a_member_that_has_just_failed() {
+fn a_partly_served_table_waits_for_min_hold() {
     let mut w = World::in_zones();
     w.event(Event::Health(Health::Unknown("permission denied".into()).into()));
     w.reports("c", dead);

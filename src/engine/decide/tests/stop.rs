@@ -6,7 +6,7 @@ use crate::decide::*;
 
 impl World {
     fn exit(&self) -> Option<Exit> {
-        self.past
+        self.past_effects
             .iter()
             .find_map(|(_, effect)| if let Effect::Exit(exit) = effect { Some(*exit) } else { None })
     }
@@ -30,24 +30,24 @@ fn a_follower_exits_at_once() {
 }
 
 #[test]
-fn an_owner_exits_when_the_routes_have_moved_and_its_address_is_gone() {
+fn an_owner_exits_after_releasing_its_address() {
     let mut w = World::steady();
     w.event(Event::Stopping(Stop::Daemon));
     w.b_takes_over();
     w.run(secs(2));
     assert_eq!(w.exit(), None, "the routes still lead here");
     w.routes_lead_to("eni-b");
-    w.moved(true);
+    w.end_move(true);
     w.until(|w| w.exit().is_some());
     assert_eq!((w.exit(), w.present.len()), (Some(Exit::Complete), 0));
 }
 
 #[test]
-fn an_owner_exits_at_the_deadline_if_the_routes_do_not_move() {
+fn an_owner_exits_at_the_deadline() {
     let mut w = World::steady();
     w.event(Event::Stopping(Stop::Daemon));
     w.b_takes_over();
-    w.moved(false);
+    w.end_move(false);
     w.run(STOP_DEADLINE - ms(10));
     assert_eq!(w.exit(), None);
     w.run(ms(10));
@@ -55,27 +55,27 @@ fn an_owner_exits_at_the_deadline_if_the_routes_do_not_move() {
 }
 
 #[test]
-fn an_owner_exits_later_if_only_its_address_cannot_be_removed() {
+fn a_stuck_address_delays_the_exit() {
     let mut w = World::steady();
     w.hands.address = false;
     w.event(Event::Stopping(Stop::Daemon));
     w.b_takes_over();
     w.routes_lead_to("eni-b");
-    w.moved(true);
+    w.end_move(true);
     w.run_by(STOP_DEADLINE, ms(100));
     assert_eq!(w.exit(), None);
     w.until(|w| w.exit() == Some(Exit::WithAddress));
 }
 
 #[test]
-fn an_owner_without_a_successor_exits_at_once_and_leaves_the_address() {
+fn an_owner_without_a_successor_exits_at_once() {
     let mut w = World::steady().without_others();
     w.event(Event::Stopping(Stop::Daemon));
     assert_eq!((w.exit(), w.present.len()), (Some(Exit::Complete), 1));
 }
 
 #[test]
-fn an_owner_waits_for_a_successor_that_has_just_started() {
+fn an_owner_waits_for_a_quarantined_successor() {
     let mut w = World::steady().without_others();
     w.peer("b", |peer| peer.quarantined = true);
     w.event(Event::Stopping(Stop::Daemon));
@@ -86,19 +86,19 @@ fn an_owner_waits_for_a_successor_that_has_just_started() {
 }
 
 #[test]
-fn a_host_waits_for_packets_that_follow_the_old_routes() {
+fn a_host_waits_for_late_packets() {
     let mut w = World::steady();
     w.event(Event::Stopping(Stop::Host));
     w.b_takes_over();
     w.routes_lead_to("eni-b");
-    w.moved(true);
+    w.end_move(true);
     w.run(LAST_ROUTE_WAIT - ms(10));
     assert_eq!(w.exit(), None);
     w.until(|w| w.exit() == Some(Exit::Complete));
 }
 
 #[test]
-fn a_host_does_not_wait_if_all_hosts_stop() {
+fn a_shutdown_of_all_hosts_skips_the_wait() {
     let mut w = World::steady();
     for other in ["b", "c"] {
         w.peer(other, |peer| (peer.is_stopping, peer.is_host_stopping) = (true, true));

@@ -28,7 +28,7 @@ fn a_planned_move_to_an_old_member_is_refused() {
 }
 
 #[test]
-fn an_unhealthy_owner_hands_over_to_an_old_member_only_if_no_other_serves() {
+fn an_old_member_is_the_last_resort() {
     for (health_of_c, target) in [(Health::Healthy, C), (Health::Unhealthy("down".into()), B)] {
         let mut w = World::steady();
         w.peer("b", too_old);
@@ -40,7 +40,7 @@ fn an_unhealthy_owner_hands_over_to_an_old_member_only_if_no_other_serves() {
 }
 
 #[test]
-fn an_old_member_keeps_its_table_while_it_serves_and_gets_none() {
+fn an_old_member_keeps_tables_but_gains_none() {
     let mut w = World::in_zones();
     w.reports("b", too_old);
     w.reports("c", |peer| peer.health = Health::Unhealthy("down".into()));

@@ -1,11 +1,11 @@
-//! What one member is told and does in the three usual moves. The files in `transcripts/` show a change of behaviour in a
-//! diff. `UPDATE_EXPECT=1` writes them anew.
+//! Transcripts of one member's events and effects in the three usual moves. A change of behaviour shows up as a diff of
+//! the files in `transcripts/`. `UPDATE_EXPECT=1` rewrites them.
 //!
-//! This member is a. Lines with `<-` are events, and the lines below each are its effects. The time is in milliseconds.
+//! The member is a. Lines with `<-` are events, and each is followed by its effects. Times are in milliseconds.
 
 use expect_test::expect_file;
 
-use super::former_owner::{LIMIT, owner, takes_part};
+use super::former_owner::{LIMIT, owner, has_relay};
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::Command;
@@ -14,12 +14,12 @@ use vipd_model::*;
 pub struct Transcript {
     start: Time,
     text: String,
-    /// The entry that the next `Event::Applied` brings.
+    /// The log entry that the next `Event::Applied` delivers.
     pub entry: String,
 }
 
 impl Transcript {
-    /// Ticks and heartbeats appear only if they have an effect. A permit that only lasts longer is none.
+    /// Records one step. Ticks and heartbeats appear only if they have an effect other than renewing the permit.
     pub fn note(&mut self, now: Time, event: &Event, was_open: bool, effects: &[Effect]) {
         let is_renewal = |effect: &&Effect| was_open && matches!(effect, Effect::Gate(Some(_)));
         let effects: Vec<String> =
@@ -88,17 +88,17 @@ fn variant(value: &impl std::fmt::Debug) -> String {
 fn transcript_of(mut w: World, story: impl FnOnce(&mut World)) -> String {
     w.transcript = Some(Transcript { start: w.now, text: String::new(), entry: String::new() });
     story(&mut w);
-    w.transcript.expect("it was begun").text
+    w.transcript.expect("a transcript").text
 }
 
 #[test]
 fn a_failover_is_as_recorded() {
     let mut w = World::with(|setup| setup.relay_limit = LIMIT);
-    w.peer("b", takes_part);
-    w.peer("c", takes_part);
-    w.finds(|view| view.connections = None);
+    w.peer("b", has_relay);
+    w.peer("c", has_relay);
+    w.relay_finds(|view| view.connections = None);
     w.claimed_long_ago_by("b", 1);
-    w.moved(true);
+    w.end_move(true);
     w.follow(1, Some(B));
     let transcript = transcript_of(w, |w| {
         w.event(Event::LeaderDied { term: Term(1) });
@@ -117,10 +117,10 @@ fn a_handover_is_as_recorded() {
         w.claimed_by("b", 3, &[]);
         w.run(ms(100));
         w.routes_lead_to("eni-b");
-        w.moved(true);
-        w.counts(5);
+        w.end_move(true);
+        w.relay_counts(5);
         w.run(secs(2));
-        w.counts(0);
+        w.relay_counts(0);
         w.run(ms(10));
     });
     expect_file!["transcripts/handover.txt"].assert_eq(&transcript);

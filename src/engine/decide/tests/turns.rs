@@ -1,4 +1,4 @@
-//! Routes that lead to nobody who serves: the retry without a read, and the turns of the other members.
+//! Stranded routes, which lead to no serving member: the owner retries without a read, and then gives others a turn.
 
 use super::world::*;
 use crate::decide::*;
@@ -14,7 +14,7 @@ fn throttled_read() -> CloudError {
     CloudError::Throttled { action: "DescribeRouteTables" }
 }
 
-/// b has died. This member has claimed the VIP, and c is healthy.
+/// Returns this member just after it has claimed the VIP from b, which has died. c is healthy.
 fn after_failover() -> World {
     let mut w = World::failed_over();
     w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
@@ -22,7 +22,7 @@ fn after_failover() -> World {
     w
 }
 
-/// Time runs, and EC2 refuses every swap in these tables. Stops at the first transfer.
+/// Runs for `by` while EC2 refuses every swap in `tables`. Stops early at the next transfer.
 fn refuse_swaps(w: &mut World, tables: &[&str], by: std::time::Duration) {
     let (end, transfers) = (w.now + by, w.transfers().len());
     w.hands.swap = false;
@@ -42,7 +42,7 @@ fn c_fails_its_turn(w: &mut World) {
     c_hands_its_turn_to(w, "a");
 }
 
-/// c takes its turn, moves no route, and hands over. a wins the election, whoever the target is.
+/// c takes its turn, moves no route, and hands over to `target`. This member wins the election in any case.
 fn c_hands_its_turn_to(w: &mut World, target: &str) {
     let term = w.view.term.0 + 1;
     w.follow(term, Some(C));
@@ -60,7 +60,7 @@ fn c_hands_its_turn_to(w: &mut World, target: &str) {
     w.lead(term + 1);
 }
 
-/// How many seconds each of this member's turns lasts, while EC2 refuses these tables to everybody.
+/// Returns the length of each of this member's turns in seconds, while EC2 refuses every member's swaps in `tables`.
 fn turn_lengths(tables: &[&str], turns: usize) -> Vec<u64> {
     let mut w = after_failover();
     let turn = |_| {
@@ -87,7 +87,7 @@ fn a_failed_swap_is_repeated_without_a_read() {
 }
 
 #[test]
-fn a_first_claim_swaps_although_no_read_succeeds() {
+fn a_first_claim_swaps_without_a_read() {
     let mut w = World::new();
     w.lead(1);
     w.looks_fail(ms(1_100), &throttled_read());
@@ -95,7 +95,7 @@ fn a_first_claim_swaps_although_no_read_succeeds() {
 }
 
 #[test]
-fn a_reelected_owner_finishes_its_move_although_no_read_succeeds() {
+fn a_reelected_owner_swaps_without_a_read() {
     let mut w = after_failover();
     w.air.clear();
     w.lead(3);
@@ -104,7 +104,7 @@ fn a_reelected_owner_finishes_its_move_although_no_read_succeeds() {
 }
 
 #[test]
-fn an_old_read_does_not_outweigh_a_refused_swap() {
+fn a_refused_swap_outweighs_an_old_read() {
     let mut w = World::steady();
     w.there_and_back("b");
     w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
@@ -118,7 +118,7 @@ fn an_old_read_does_not_outweigh_a_refused_swap() {
 }
 
 #[test]
-fn an_owner_that_ec2_refuses_gives_way_after_five_seconds() {
+fn a_refused_owner_yields_after_five_seconds() {
     for reads_work in [true, false] {
         let mut w = after_failover();
         let claimed = w.now;
@@ -132,9 +132,9 @@ fn an_owner_that_ec2_refuses_gives_way_after_five_seconds() {
 }
 
 #[test]
-fn swaps_that_are_accepted_and_never_show_outlast_the_lag_of_reads() {
+fn ineffective_swaps_start_a_turn_after_the_lag() {
     let mut w = after_failover();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w.run(ms(14_900));
     assert!(w.transfers().is_empty());
     w.run(ms(300));
@@ -142,10 +142,10 @@ fn swaps_that_are_accepted_and_never_show_outlast_the_lag_of_reads() {
 }
 
 #[test]
-fn a_read_that_may_have_lagged_starts_no_turn_until_somebody_reads_again() {
+fn a_possibly_lagging_read_starts_no_turn() {
     let blind = || {
         let mut w = after_failover();
-        w.hands.fresh = false;
+        w.hands.fresh_reads = false;
         w.run(secs(10));
         w.looks_fail(secs(40), &throttled_read());
         assert_eq!(w.transfers(), []);
@@ -164,10 +164,10 @@ fn a_read_that_may_have_lagged_starts_no_turn_until_somebody_reads_again() {
 }
 
 #[test]
-fn failing_repeats_do_not_outdate_the_read_of_a_follower() {
+fn failed_retries_do_not_outdate_a_followers_read() {
     for outcome in [Outcome::Refused(unavailable()), Outcome::Unknown(unavailable())] {
         let mut w = after_failover();
-        w.hands.fresh = false;
+        w.hands.fresh_reads = false;
         w.run(secs(2));
         w.hands.swap = false;
         let mut repeats = 0;
@@ -185,9 +185,9 @@ fn failing_repeats_do_not_outdate_the_read_of_a_follower() {
 }
 
 #[test]
-fn reads_that_cannot_have_lagged_still_count_when_reads_fail() {
+fn a_conclusive_read_outlasts_failed_reads() {
     let mut w = after_failover();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
     w.run(secs(20));
     w.looks_fail(secs(2), &throttled_read());
@@ -198,7 +198,7 @@ fn reads_that_cannot_have_lagged_still_count_when_reads_fail() {
 }
 
 #[test]
-fn a_follower_reports_wrong_routes_while_its_read_is_current() {
+fn a_follower_reports_only_current_wrong_routes() {
     let outdate: [fn(&mut World); 2] =
         [|w| drop(w.claimed_by("c", 2, &[])), |w| w.looks_fail(secs(21), &throttled_read())];
     for outdate in outdate {
@@ -213,8 +213,8 @@ fn a_follower_reports_wrong_routes_while_its_read_is_current() {
     }
 }
 
-/// c reports that rtb-2 leads to `target`, by a read that ended at `read`. Returns whether c gets a turn while the
-/// owner's reads fail.
+/// Lets c report that rtb-2 leads to `target`, according to a read that ended at `read`. Returns true if the owner
+/// hands over while its own reads fail.
 fn believes_c(w: &mut World, target: &str, read: Time) -> bool {
     w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
     w.peer("c", |p| (p.reached, p.wrong_routes) = (Some(read), [(route("rtb-2"), Some(eni(target)))].into()));
@@ -223,8 +223,8 @@ fn believes_c(w: &mut World, target: &str, read: Time) -> bool {
 }
 
 #[test]
-fn an_owner_that_cannot_read_gives_a_turn_for_a_route_that_a_follower_sees_stranded() {
-    // A member with an outdated ledger reports the routes that lead to the owner.
+fn a_followers_read_can_start_a_turn() {
+    // The case eni-a is a follower with an outdated ledger, which reports routes to the owner as wrong.
     for (target, leaves) in [("eni-foreign", true), ("eni-b", false), ("eni-a", false)] {
         let mut w = World::steady();
         let now = w.now;
@@ -233,7 +233,7 @@ fn an_owner_that_cannot_read_gives_a_turn_for_a_route_that_a_follower_sees_stran
 }
 
 #[test]
-fn an_owner_that_can_read_ignores_the_reads_of_followers() {
+fn an_owner_that_can_read_ignores_followers() {
     let mut w = World::steady();
     w.hands.look = false;
     let reached = Some(w.now);
@@ -243,7 +243,7 @@ fn an_owner_that_can_read_ignores_the_reads_of_followers() {
 }
 
 #[test]
-fn a_followers_read_is_ignored_if_the_owner_has_a_newer_one() {
+fn a_newer_read_overrides_a_followers_read() {
     let mut w = World::steady();
     let read = w.now;
     w.run(secs(11));
@@ -251,7 +251,7 @@ fn a_followers_read_is_ignored_if_the_owner_has_a_newer_one() {
 }
 
 #[test]
-fn a_followers_read_is_ignored_if_it_may_lag_behind_the_claim() {
+fn a_followers_lagging_read_is_ignored() {
     let mut w = World::steady();
     w.lead(3);
     w.run(secs(3));
@@ -260,7 +260,7 @@ fn a_followers_read_is_ignored_if_it_may_lag_behind_the_claim() {
 }
 
 #[test]
-fn nobody_gets_a_turn_while_the_former_owner_serves() {
+fn a_serving_former_owner_prevents_turns() {
     for reads_work in [true, false] {
         let mut w = World::steady();
         w.there_and_back("b");
@@ -275,7 +275,7 @@ fn nobody_gets_a_turn_while_the_former_owner_serves() {
 }
 
 #[test]
-fn a_member_that_fails_its_turn_waits_twice_as_long_each_time() {
+fn each_failed_turn_doubles_the_wait() {
     assert_eq!(turn_lengths(ALL_TABLES, 5), [5, 10, 20, 40, 80]);
 }
 
@@ -285,7 +285,7 @@ fn turns_are_rare_while_some_clients_are_served() {
 }
 
 #[test]
-fn a_member_that_missed_one_handover_gets_its_turn_soon() {
+fn one_missed_handover_delays_a_turn_briefly() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     let reason = Cause::Health.words(&name("b"), "no answer");
@@ -325,7 +325,7 @@ fn missed_handovers_alone_get_the_short_backoff() {
 }
 
 #[test]
-fn a_reelected_owner_remembers_missed_turns_while_a_route_is_wrong() {
+fn a_reelected_owner_remembers_missed_turns() {
     let mut w = World::steady();
     w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
     w.peer("c", |p| p.applied = u64::MAX);
@@ -341,8 +341,9 @@ fn a_reelected_owner_remembers_missed_turns_while_a_route_is_wrong() {
     }
 }
 
+/// The turn would move no served clients, so the short wait applies.
 #[test]
-fn a_turn_is_free_if_the_working_routes_lead_to_its_target() {
+fn a_turn_to_the_routes_target_is_free() {
     let mut w = after_failover();
     refuse_swaps(&mut w, ALL_TABLES, secs(6));
     w.cloud.routes.insert(route("rtb-1"), at("eni-c"));
@@ -354,7 +355,7 @@ fn a_turn_is_free_if_the_working_routes_lead_to_its_target() {
 }
 
 #[test]
-fn claims_that_are_applied_together_show_no_missed_handover() {
+fn batched_claims_show_no_missed_handover() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.hand_over("b", "c", 1);
@@ -370,7 +371,7 @@ fn claims_that_are_applied_together_show_no_missed_handover() {
 }
 
 #[test]
-fn a_failed_turn_delays_no_turn_in_the_next_outage() {
+fn a_new_outage_forgets_failed_turns() {
     let mut w = after_failover();
     refuse_swaps(&mut w, &["rtb-2"], secs(6));
     c_fails_its_turn(&mut w);
@@ -382,7 +383,7 @@ fn a_failed_turn_delays_no_turn_in_the_next_outage() {
 }
 
 #[test]
-fn an_owner_whose_haproxy_never_started_leaves_for_a_member_that_has_one() {
+fn an_absent_haproxy_yields_to_a_healthy_one() {
     let absent = || Health::Absent("no such file".into());
     let unreadable = || Health::Unknown("permission denied".into());
     let cases = [
@@ -402,8 +403,9 @@ fn an_owner_whose_haproxy_never_started_leaves_for_a_member_that_has_one() {
     }
 }
 
+/// The leadership goes to a voter that still hears a healthy member.
 #[test]
-fn an_owner_without_a_target_passes_the_leadership_to_a_voter_that_hears_one() {
+fn an_owner_without_a_target_takes_a_detour() {
     for hears_b in [true, false] {
         let mut w = World::steady_with(|s| s.members[2].witness = true);
         w.peer("b", |p| p.reachable = false);
@@ -415,7 +417,7 @@ fn an_owner_without_a_target_passes_the_leadership_to_a_voter_that_hears_one() {
 }
 
 #[test]
-fn a_witness_passes_the_leadership_on_and_not_back() {
+fn a_witness_does_not_hand_back() {
     let mut w = World::with(|s| s.members[0].witness = true);
     w.claimed_by("b", 1, &[]);
     w.hand_over("b", "a", 1);
@@ -424,7 +426,7 @@ fn a_witness_passes_the_leadership_on_and_not_back() {
 }
 
 #[test]
-fn a_pause_does_not_hold_a_failover_that_is_half_done() {
+fn a_pause_does_not_stop_an_unfinished_failover() {
     for tables in [ALL_TABLES, &["rtb-2"]] {
         let mut w = after_failover();
         w.apply(Term(2), &Command::Pause { at: WallMs(1) });
@@ -434,7 +436,7 @@ fn a_pause_does_not_hold_a_failover_that_is_half_done() {
 }
 
 #[test]
-fn a_denied_owner_soon_returns_its_turn_to_a_member_with_the_permission() {
+fn proof_of_permission_shortens_the_wait() {
     let mut w = after_failover();
     refuse_swaps(&mut w, &["rtb-2"], secs(6));
     w.forget();
@@ -442,13 +444,13 @@ fn a_denied_owner_soon_returns_its_turn_to_a_member_with_the_permission() {
     w.deny.insert(table("rtb-2"));
     w.hands.swap = true;
     w.run(secs(2));
-    w.proves("c", "rtb-2", |p| p.applied = u64::MAX);
+    w.proves_permission("c", "rtb-2", |p| p.applied = u64::MAX);
     w.run(secs(9));
     assert_eq!(w.transfers().first(), Some(&C));
 }
 
 #[test]
-fn a_pause_holds_an_owner_to_which_the_routes_lead() {
+fn a_pause_keeps_an_owner_with_correct_routes() {
     let mut w = World::steady();
     w.apply(Term(2), &Command::Pause { at: WallMs(1) });
     w.unhealthy();
@@ -469,7 +471,7 @@ fn an_owner_without_a_lease_counts_no_repair() {
 }
 
 #[test]
-fn a_member_takes_its_turn_although_others_look_better() {
+fn a_member_takes_its_turn_despite_better_ones() {
     for (cause, takes_it) in [(Cause::Unserved, true), (Cause::Stop, false)] {
         let mut w = World::with(|s| s.vips.push("fd00:77::10/128".parse().expect("a vip")));
         w.event(Event::AddressesBlocked(Some("IPv6 is off".into())));
@@ -492,7 +494,7 @@ fn a_member_takes_its_turn_although_others_look_better() {
 }
 
 #[test]
-fn a_leader_reads_the_whole_log_before_it_chooses_the_next_owner() {
+fn a_leader_applies_the_log_before_choosing() {
     let mut w = World::with(|s| s.members[0].witness = true);
     w.claimed_by("b", 1, &[]);
     w.view.last_index = w.index + 1;
@@ -503,7 +505,7 @@ fn a_leader_reads_the_whole_log_before_it_chooses_the_next_owner() {
 }
 
 #[test]
-fn a_long_move_is_not_given_up_for_one_failed_swap() {
+fn a_long_move_survives_one_failed_swap() {
     let tables = (1..=100).map(|n| table(&format!("rtb-{n}"))).collect();
     let mut w = World::failed_over_with(|s| s.tunable.tables = tables);
     let (swap, permit) = w.air.remove(0);
@@ -513,7 +515,7 @@ fn a_long_move_is_not_given_up_for_one_failed_swap() {
 }
 
 #[test]
-fn each_stranded_route_has_its_own_five_seconds() {
+fn each_stranded_route_has_its_own_timer() {
     let mut w = after_failover();
     w.deny.insert(table("rtb-1"));
     w.peer("c", |p| (p.applied, p.denied) = (u64::MAX, [(table("rtb-1"), "no".into())].into()));
@@ -530,7 +532,7 @@ fn each_stranded_route_has_its_own_five_seconds() {
 }
 
 #[test]
-fn a_detour_does_not_lead_back_to_a_member_that_has_just_made_one() {
+fn repeated_detours_back_off() {
     let mut w = after_failover();
     w.peer("c", |p| (p.health, p.healthy_peers) = (Health::Unhealthy("down".into()), [name("b")].into()));
     w.unhealthy();
@@ -544,12 +546,12 @@ fn a_detour_does_not_lead_back_to_a_member_that_has_just_made_one() {
 }
 
 #[test]
-fn a_member_that_a_route_leads_to_gets_a_turn_and_waits_if_it_does_not_take_it() {
+fn a_routes_target_backs_off_after_missed_turns() {
     let mut w = after_failover();
     w.deny.insert(table("rtb-1"));
     w.peer("b", |p| (p.eni, p.denied) = (Some(eni("eni-b")), [(table("rtb-1"), "no".into())].into()));
     w.peer("c", |p| p.reachable = false);
-    // Its failure as the owner is the first strike.
+    // b's failure as the owner is its first strike.
     for wait in [10, 20, 40] {
         let began = w.now;
         while w.transfers().is_empty() && w.now.since(began) < secs(60) {
@@ -563,7 +565,7 @@ fn a_member_that_a_route_leads_to_gets_a_turn_and_waits_if_it_does_not_take_it()
 }
 
 #[test]
-fn an_old_read_is_distrusted_whatever_the_wall_clocks_say() {
+fn distrust_of_old_reads_ignores_wall_clocks() {
     let mut w = World::new();
     w.claimed_at("b", 1, &[], WallMs(0));
     w.routes_lead_to("eni-a");
@@ -573,7 +575,8 @@ fn an_old_read_is_distrusted_whatever_the_wall_clocks_say() {
     assert!(w.claims() == 1 && w.ledger.is_out_of_sync());
 }
 
-/// b has just lost the VIP and reports again, and c is down. `policy.min_hold_s` is five minutes.
+/// Returns a new owner with a `policy.min_hold_s` of five minutes. b has just lost the VIP and reports again. c is
+/// down.
 fn with_long_hold(report_of_b: impl FnOnce(&mut Peer)) -> World {
     let mut w = World::failed_over_with(|s| s.tunable.min_hold = secs(300));
     w.peer("c", |p| p.reachable = false);
@@ -582,7 +585,7 @@ fn with_long_hold(report_of_b: impl FnOnce(&mut Peer)) -> World {
 }
 
 #[test]
-fn a_long_hold_delays_a_turn_by_ten_seconds_at_most() {
+fn a_long_hold_delays_a_turn_only_briefly() {
     let mut w = with_long_hold(|p| p.applied = u64::MAX);
     w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
     let claimed = w.now;
@@ -601,19 +604,19 @@ fn a_long_hold_delays_no_detour() {
     assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![B], 5));
 }
 
-/// rtb-3 is added to the configuration, and has no route yet.
+/// Returns an owner whose configuration has just gained rtb-3, which has no route yet.
 fn with_new_table() -> World {
     let mut w = World::steady_with(|s| s.tunable.create_missing = true);
     w.peer("b", |p| p.reachable = false);
     w.peer("c", |p| p.applied = u64::MAX);
     w.cloud.tables.push(table("rtb-3"));
     w.cloud.routes.insert(route("rtb-3"), Observed::Missing);
-    w.event(Event::Configured(Tunable { tables: w.cloud.tables.clone(), ..super::reload::as_it_is(&w) }));
+    w.event(Event::Configured(Tunable { tables: w.cloud.tables.clone(), ..super::reload::current_tunable(&w) }));
     w
 }
 
 #[test]
-fn a_denied_table_moves_working_routes_only_on_proof_and_then_at_once() {
+fn only_proof_moves_working_routes_for_a_denial() {
     let mut w = with_new_table();
     let before_denial = w.now;
     w.deny.insert(table("rtb-3"));
@@ -621,20 +624,21 @@ fn a_denied_table_moves_working_routes_only_on_proof_and_then_at_once() {
     w.peer("c", |p| (p.applied, p.allowed) = (u64::MAX, [(table("rtb-3"), before_denial)].into()));
     w.run(secs(1));
     assert_eq!(w.transfers(), [], "the policy may have changed since");
-    w.proves("c", "rtb-3", |p| p.applied = u64::MAX);
+    w.proves_permission("c", "rtb-3", |p| p.applied = u64::MAX);
     w.forget();
     w.until(|w| !w.told(is_swap).is_empty());
     w.run(ms(50));
     assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
 }
 
+/// A follower notices the correction before the owner does.
 #[test]
-fn a_corrected_policy_moves_nothing_although_a_follower_notices_it_first() {
+fn a_corrected_policy_moves_nothing() {
     let mut w = with_new_table();
     w.deny.insert(table("rtb-3"));
     w.run(secs(30));
     w.deny.clear();
-    w.proves("c", "rtb-3", |p| p.applied = u64::MAX);
+    w.proves_permission("c", "rtb-3", |p| p.applied = u64::MAX);
     w.run(secs(15));
     assert_eq!((w.transfers(), &w.cloud.routes[&route("rtb-3")]), (vec![], &at("eni-a")));
 }
@@ -649,18 +653,18 @@ fn a_denial_without_proof_moves_nothing() {
 }
 
 #[test]
-fn a_new_table_that_ec2_refuses_moves_nothing() {
+fn a_refused_new_table_moves_nothing() {
     let mut w = with_new_table();
     refuse_swaps(&mut w, &["rtb-3"], secs(60));
     assert!(w.engine.route_error(&route("rtb-3")).is_some() && w.transfers().is_empty());
 }
 
 #[test]
-fn a_follower_checks_at_once_a_table_that_the_owner_is_denied() {
+fn a_follower_checks_a_needed_permission_at_once() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.peer("b", |p| p.denied = [(table("rtb-2"), "no".into())].into());
-    assert!(w.dry.is_empty(), "the route is right");
+    assert!(w.dry_runs.is_empty(), "the route is right");
     for _ in 0..20 {
         w.peer("b", |p| {
             (p.denied, p.wrong_routes) =

@@ -1,4 +1,4 @@
-//! What is not known of a member's health, and who is left when one is left out.
+//! How a member of unknown health ranks, and which member is chosen when the best one is ruled out.
 
 use super::world::*;
 use crate::decide::*;
@@ -8,16 +8,16 @@ fn unknown(peer: &mut Peer) {
     peer.health = Health::Unknown("no socket".into());
 }
 
-fn ill(peer: &mut Peer) {
+fn unhealthy(peer: &mut Peer) {
     peer.health = Health::Unhealthy("down".into());
 }
 
-fn in_doubt() -> Event {
+fn unknown_health() -> Event {
     Event::Health(Health::Unknown("no socket".into()).into())
 }
 
 #[test]
-fn the_known_healthy_go_before_the_unknown_and_these_before_the_unhealthy() {
+fn unknown_ranks_between_healthy_and_unhealthy() {
     let chosen = |b: fn(&mut Peer), c: fn(&mut Peer)| {
         let mut w = World::with(|s| s.eni = None);
         w.peer("b", b);
@@ -27,19 +27,19 @@ fn the_known_healthy_go_before_the_unknown_and_these_before_the_unhealthy() {
     };
     assert_eq!(chosen(unknown, |_| {}), [C]);
     assert_eq!(chosen(unknown, |p| p.health = Health::NotChecked), [C]);
-    assert_eq!(chosen(ill, unknown), [C]);
-    assert_eq!(chosen(unknown, ill), [B]);
+    assert_eq!(chosen(unhealthy, unknown), [C]);
+    assert_eq!(chosen(unknown, unhealthy), [B]);
     assert_eq!(chosen(unknown, unknown), [B]);
 }
 
 #[test]
-fn a_leader_stands_back_only_if_it_is_known_to_serve_less() {
+fn a_leader_yields_only_if_known_to_be_worse() {
     let dead = Event::Health(Health::Unhealthy("down".into()).into());
-    for (health, yields_to) in [(in_doubt(), vec![]), (dead, vec![B])] {
+    for (health, yields_to) in [(unknown_health(), vec![]), (dead, vec![B])] {
         let mut w = World::new();
         w.event(health);
         w.peer("b", unknown);
-        w.peer("c", if yields_to.is_empty() { |_: &mut Peer| {} } else { ill });
+        w.peer("c", if yields_to.is_empty() { |_: &mut Peer| {} } else { unhealthy });
         w.lead(1);
         assert_eq!((w.claims(), w.transfers()), (usize::from(yields_to.is_empty()), yields_to));
     }
@@ -48,13 +48,13 @@ fn a_leader_stands_back_only_if_it_is_known_to_serve_less() {
 #[test]
 fn an_owner_of_unknown_health_stays() {
     let mut w = World::steady();
-    w.event(in_doubt());
+    w.event(unknown_health());
     w.run(secs(20));
     assert!(w.open() && w.transfers().is_empty());
 }
 
 #[test]
-fn an_unhealthy_owner_leaves_for_a_member_of_unknown_health_if_none_is_healthy() {
+fn an_unhealthy_owner_leaves_for_unknown_health() {
     let left_for = |b: fn(&mut Peer), c: fn(&mut Peer)| {
         let mut w = World::steady();
         w.peer("b", b);
@@ -63,13 +63,13 @@ fn an_unhealthy_owner_leaves_for_a_member_of_unknown_health_if_none_is_healthy()
         w.run(ms(50));
         w.transfers()
     };
-    assert_eq!(left_for(ill, unknown), [C]);
+    assert_eq!(left_for(unhealthy, unknown), [C]);
     assert_eq!(left_for(unknown, |_| {}), [C], "a healthy one is better");
-    assert!(left_for(ill, ill).is_empty());
+    assert!(left_for(unhealthy, unhealthy).is_empty());
 }
 
 #[test]
-fn an_operator_may_hand_over_to_a_member_of_unknown_health() {
+fn a_transfer_accepts_unknown_health() {
     for (to, chosen) in [(Some("b"), B), (None, C)] {
         let mut w = World::steady();
         w.peer("b", unknown);
@@ -79,22 +79,22 @@ fn an_operator_may_hand_over_to_a_member_of_unknown_health() {
     }
     let mut w = World::steady();
     w.peer("b", unknown);
-    w.peer("c", ill);
+    w.peer("c", unhealthy);
     w.ask(1, None, TransferMode::Do);
     w.apply_all();
     assert_eq!(w.transfers(), [B], "better than a failover");
 }
 
 #[test]
-fn a_health_move_goes_at_once_to_another_than_the_one_that_just_lost_ownership() {
+fn a_health_move_avoids_the_previous_owner() {
     let mut w = World::failed_over();
     w.unhealthy();
     w.run(ms(200));
-    assert_eq!(w.transfers(), [C], "b, the better one, lost it a moment ago");
+    assert_eq!(w.transfers(), [C], "b has the higher priority, but has just lost the VIP");
 }
 
 #[test]
-fn an_owner_without_haproxy_does_not_wait_for_the_member_that_just_lost_ownership() {
+fn an_owner_without_haproxy_skips_min_hold() {
     let mut w = World::failed_over();
     w.peer("c", |peer| peer.reachable = false);
     w.event(Event::Health(Health::Absent("no socket".into()).into()));
@@ -103,7 +103,7 @@ fn an_owner_without_haproxy_does_not_wait_for_the_member_that_just_lost_ownershi
 }
 
 #[test]
-fn while_members_change_the_last_config_says_who_is_who() {
+fn a_joint_membership_uses_the_new_voters() {
     let again = Incarnation(5);
     let mut w = World::with(|s| s.eni = None);
     w.raft(|v| {
@@ -111,7 +111,7 @@ fn while_members_change_the_last_config_says_who_is_who() {
         v.configs.push([ME, C, again].into());
     });
     w.lead(1);
-    assert_eq!(w.transfers(), [again], "it came back with a new disk");
+    assert_eq!(w.transfers(), [again], "b has returned as a new incarnation");
 
     let mut w = World::with(|s| s.eni = None);
     w.raft(|v| v.configs.push([ME, C].into()));
@@ -120,7 +120,7 @@ fn while_members_change_the_last_config_says_who_is_who() {
 }
 
 #[test]
-fn it_owns_only_while_a_quorum_stands_behind_it() {
+fn owning_needs_a_quorum() {
     let mut w = World::steady();
     assert!(w.engine.owns(w.now));
     w.hands.acknowledge = false;

@@ -1,4 +1,4 @@
-//! What `status` says about a member, from the table of members.
+//! The verdicts on members that `status` shows.
 
 use super::world::*;
 use crate::decide::*;
@@ -35,8 +35,9 @@ fn a_verdict_follows_the_report() {
     }
 }
 
+/// `status` names it only if no other member reaches EC2.
 #[test]
-fn a_drained_member_is_needed_only_if_no_other_one_reaches_ec2() {
+fn a_drained_member_is_the_last_caller() {
     let mut w = World::steady();
     w.apply(Term(2), &Command::Drain { member: name("c") });
     w.peer("b", |p| p.reachable = false);

@@ -1,5 +1,7 @@
-//! One member with its group, its cloud and its clock. Nothing happens by itself: each test says
-//! which of the hands work.
+//! A test harness for one engine. `World` plays the other members, Raft, EC2, the kernel and the clock.
+//!
+//! The engine under test is member a ("this member"), and the others are b and c. Its effects wait in queues until a
+//! test completes them, or until time runs: [`World::run`] completes every kind that [`Hands`] has switched on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,17 +14,22 @@ use vipd_model::*;
 
 pub use super::words::*;
 
-/// Which of the hands work while time runs.
+/// Selects what the world does automatically while time runs. A test switches a part off to make it hang.
 #[derive(Clone, Copy)]
 pub struct Hands {
+    /// The followers acknowledge this member's appends while it leads.
     pub acknowledge: bool,
+    /// Proposals are committed and applied.
     pub apply: bool,
-    /// A server that acknowledges also repeats its last report.
+    /// Members that serve a table or an Elastic IP repeat their last report. Needs `acknowledge`.
     pub report: bool,
+    /// EC2 answers reads of the routes.
     pub look: bool,
+    /// EC2 answers swaps.
     pub swap: bool,
-    /// Reads show what a swap did.
-    pub fresh: bool,
+    /// Reads show the result of a successful swap.
+    pub fresh_reads: bool,
+    /// The kernel carries out address changes.
     pub address: bool,
 }
 
@@ -32,7 +39,7 @@ const ALL: Hands = Hands {
     apply: true,
     look: true,
     swap: true,
-    fresh: true,
+    fresh_reads: true,
     address: true,
 };
 
@@ -43,30 +50,36 @@ pub struct World {
     pub index: u64,
     pub now: Time,
     pub view: RaftView,
-    /// What the effects have left open.
+    /// The permit that the gate holds, if it is open.
     pub gate: Option<Permit>,
-    /// Proposed, not yet applied, with the term of the proposal.
+    /// The commands that are proposed but not yet applied, each with the term of its proposal.
     pub log: VecDeque<(Term, Command)>,
+    /// The swaps in flight.
     pub air: Vec<(Swap, Permit)>,
-    /// DryRuns that were asked and not answered.
-    pub dry: Vec<Swap>,
-    /// Tables whose routes EC2 lets this member not change.
+    /// The DryRuns in flight.
+    pub dry_runs: Vec<Swap>,
+    /// The resources that this member has no permission to change.
     pub deny: BTreeSet<Resource>,
-    /// Tables in which EC2 finds no route that a DryRun could change.
+    /// The tables for which a DryRun fails because the route does not exist.
     pub without_route: BTreeSet<Resource>,
-    /// Looks that were asked and not answered.
+    /// The start times of the reads in flight.
     pub asked: Vec<Time>,
+    /// The routes and Elastic IPs that a read would show.
     pub cloud: ObservedRoutes,
+    /// The VIPs on this member's interface.
     pub present: BTreeSet<Vip>,
     pub answers: Vec<(RequestId, Result<Answer, Refusal>)>,
-    pub past: Vec<(Time, Effect)>,
-    /// Addresses to be added or removed.
-    pub trying: Vec<Effect>,
+    /// Every effect since the last [`forget`](Self::forget), with its time.
+    pub past_effects: Vec<(Time, Effect)>,
+    /// The address changes that the kernel has not carried out yet.
+    pub address_changes: Vec<Effect>,
     pub hands: Hands,
+    /// When each voter's promise expires. The invariants compute the lease from these, independently of the engine.
     pub promises: BTreeMap<(Term, Incarnation), Time>,
-    pub transferred: BTreeSet<Term>,
-    /// The change of the members that has not ended.
-    pub change: Option<Change>,
+    /// The terms in which this member has started a leadership transfer.
+    pub transferred_terms: BTreeSet<Term>,
+    /// The membership change in progress.
+    pub member_change: Option<Change>,
     pub transcript: Option<super::transcripts::Transcript>,
 }
 
@@ -75,7 +88,7 @@ impl World {
         Self::with(|_| {})
     }
 
-    /// A follower of b; every route points at eni-b.
+    /// Returns a member that has followed b and currently knows no leader. Every route points at eni-b.
     pub fn with(change: impl FnOnce(&mut Setup)) -> Self {
         let mut w = Self::restarted(change);
         w.follow(0, Some(B));
@@ -83,12 +96,12 @@ impl World {
         w
     }
 
-    /// A member that has just started and heard of everybody, but of no leader.
+    /// Returns a member that has just started. It has a report from every other member, but knows no leader.
     pub fn restarted(change: impl FnOnce(&mut Setup)) -> Self {
         Self::restarted_without(&[], change)
     }
 
-    /// As [`restarted`](Self::restarted), but some have not reported yet.
+    /// Like [`restarted`](Self::restarted), but the members in `unheard` have not reported yet.
     pub fn restarted_without(unheard: &[&str], change: impl FnOnce(&mut Setup)) -> Self {
         let mut settings = setup();
         change(&mut settings);
@@ -121,19 +134,19 @@ impl World {
             gate: None,
             log: VecDeque::new(),
             air: Vec::new(),
-            dry: Vec::new(),
+            dry_runs: Vec::new(),
             deny: BTreeSet::new(),
             without_route: BTreeSet::new(),
             asked: Vec::new(),
             cloud,
             present: BTreeSet::new(),
             answers: Vec::new(),
-            past: Vec::new(),
-            trying: Vec::new(),
+            past_effects: Vec::new(),
+            address_changes: Vec::new(),
             hands: ALL,
             promises: BTreeMap::new(),
-            transferred: BTreeSet::new(),
-            change: None,
+            transferred_terms: BTreeSet::new(),
+            member_change: None,
             transcript: None,
         };
         world.raft(|_| {});
@@ -142,12 +155,12 @@ impl World {
                 world.event(Event::Peer(m.name, healthy()));
             }
         }
-        world.answer_looks();
+        world.answer_reads();
         world
     }
 
-    /// b owned in term 1; this member has just claimed term 2, its lease is fresh and its address
-    /// is there: the first swaps are in the air. b left nothing in the air.
+    /// Returns an owner that has just taken over from b, in term 2. It has a fresh lease and its address, and its first
+    /// swaps are in flight. b has left no call in flight.
     pub fn failed_over() -> Self {
         Self::failed_over_with(|_| {})
     }
@@ -162,7 +175,7 @@ impl World {
         w
     }
 
-    /// As [`failed_over`](Self::failed_over), and the move is over, all settled, 16 s ago.
+    /// Like [`failed_over`](Self::failed_over), but 16 s later: the move has ended, and every call is settled.
     pub fn steady() -> Self {
         Self::steady_with(|_| {})
     }
@@ -178,6 +191,7 @@ impl World {
 
 /// Events.
 impl World {
+    /// Steps the engine, queues its effects, and checks the invariants.
     pub fn event(&mut self, event: Event) -> Vec<Effect> {
         if let Event::Acknowledged { from, term, sent, granted } = &event {
             let until = *sent + *granted * 99 / 100;
@@ -191,7 +205,7 @@ impl World {
             transcript.note(self.now, &event, self.gate.is_some(), &effects);
         }
         self.carry_out(&effects);
-        self.check();
+        self.assert_invariants();
         effects
     }
 
@@ -215,7 +229,7 @@ impl World {
         self.raft(|v| (v.role, v.term, v.leader) = (Role::Follower, Term(term), leader))
     }
 
-    /// b acknowledges an append that left just now, for 200 ms.
+    /// b acknowledges an append that was sent just now, and grants a lease of 200 ms.
     pub fn acknowledge(&mut self) -> Vec<Effect> {
         self.acknowledge_by(B)
     }
@@ -224,7 +238,7 @@ impl World {
         self.event(Event::Acknowledged { from, term: self.view.term, sent: self.now, granted: ms(200) })
     }
 
-    /// Every route leads to this interface now.
+    /// Points every route at the interface `to`.
     pub fn routes_lead_to(&mut self, to: &str) {
         self.cloud.routes.values_mut().for_each(|route| *route = at(to));
     }
@@ -243,7 +257,7 @@ impl World {
         self.apply(term, &command)
     }
 
-    /// The log takes no entry of what was proposed last; it stays in `log` and may come all the same.
+    /// Reports that the latest proposal has failed. It stays in `log`, so it may still be applied.
     pub fn refuse(&mut self) -> Vec<Effect> {
         let (_, command) = self.log.back().cloned().expect("something was proposed");
         self.event(Event::ProposalFailed(command))
@@ -262,7 +276,7 @@ impl World {
         self.claimed_at(who, term, routes, self.wall())
     }
 
-    /// A claim so old that no read can still show the routes from before it.
+    /// Applies a claim of `who` and skips a minute, so that no read can still show the routes from before the claim.
     pub fn claimed_long_ago_by(&mut self, who: &str, term: u64) {
         self.claimed_by(who, term, &[]);
         self.now = self.now + secs(60);
@@ -294,26 +308,26 @@ impl World {
         self.apply(Term(term), &handover)
     }
 
-    /// `who` leads, claims, swaps and hands back at once; this member leads again.
+    /// Moves the VIP and all routes to `who`, which hands back at once. This member is then elected again.
     pub fn there_and_back(&mut self, who: &str) {
         self.there_and_back_for(None, who);
     }
 
-    /// The same, with the cause for which `who` hands back.
+    /// Like [`there_and_back`](Self::there_and_back), with the cause for which `who` hands back.
     pub fn there_and_back_for(&mut self, cause: Option<Cause>, who: &str) {
         let (id, term) = (self.settings.members.iter().position(|m| m.name == name(who)), self.view.term.0);
         let id = id.map(|at| Incarnation(at as u64 + 1));
         self.follow(term + 1, id);
         self.claimed_by(who, term + 1, &[]);
-        self.moved(true);
+        self.end_move(true);
         self.cloud.routes.values_mut().for_each(|to| *to = at(&format!("eni-{who}")));
         let me = self.settings.me.clone();
         self.hand_over_for(cause, who, me.as_str(), term + 1);
         self.lead(term + 2);
     }
 
-    /// The newest claim's move ends, as its owner says.
-    pub fn moved(&mut self, in_sync: bool) -> Vec<Effect> {
+    /// Applies the entry that ends the move of the latest claim.
+    pub fn end_move(&mut self, in_sync: bool) -> Vec<Effect> {
         let claim = self.ledger.claim.clone().expect("a claim");
         let moved = Command::Moved {
             epoch: claim.epoch,
@@ -325,19 +339,21 @@ impl World {
         self.apply(claim.term, &moved)
     }
 
-    pub fn addresses(&mut self, vips: &[Vip]) -> Vec<Effect> {
+    /// Reports that the interface has exactly these VIPs, and drops the pending address changes.
+    pub fn set_addresses(&mut self, vips: &[Vip]) -> Vec<Effect> {
         self.present = vips.iter().copied().collect();
-        self.trying.clear();
+        self.address_changes.clear();
         self.event(Event::Addresses(self.present.clone()))
     }
 
+    /// Reports that the interface has all VIPs.
     pub fn put_addresses(&mut self) -> Vec<Effect> {
         let vips = self.settings.vips.clone();
-        self.addresses(&vips)
+        self.set_addresses(&vips)
     }
 
-    /// Every look that was asked shows the cloud as it is.
-    pub fn answer_looks(&mut self) -> Vec<Effect> {
+    /// Answers every read in flight with the current state of `cloud`.
+    pub fn answer_reads(&mut self) -> Vec<Effect> {
         let mut all = Vec::new();
         for asked in std::mem::take(&mut self.asked) {
             let result = Ok(self.cloud.clone());
@@ -346,10 +362,10 @@ impl World {
         all
     }
 
-    /// Every DryRun that was asked is answered.
-    pub fn answer_rehearsals(&mut self) -> Vec<Effect> {
+    /// Answers every DryRun in flight.
+    pub fn answer_dry_runs(&mut self) -> Vec<Effect> {
         let mut all = Vec::new();
-        for swap in std::mem::take(&mut self.dry) {
+        for swap in std::mem::take(&mut self.dry_runs) {
             let denied = self.deny.contains(&swap.route.resource());
             let result = match denied {
                 _ if self.without_route.contains(&swap.route.resource()) => Err(CloudError::NotFound {
@@ -365,7 +381,7 @@ impl World {
         all
     }
 
-    /// Every swap in the air is made, or denied.
+    /// Ends every swap in flight. It succeeds unless its resource is in `deny`.
     fn answer_swaps(&mut self) {
         for (swap, permit) in std::mem::take(&mut self.air) {
             let denied = self.deny.contains(&swap.route.resource());
@@ -375,7 +391,7 @@ impl World {
         }
     }
 
-    /// Every swap in the air ends so.
+    /// Ends every swap in flight with `outcome`.
     pub fn finish(&mut self, outcome: &Outcome) -> Vec<Effect> {
         let mut all = Vec::new();
         for (swap, permit) in std::mem::take(&mut self.air) {
@@ -385,7 +401,7 @@ impl World {
     }
 
     pub fn finish_one(&mut self, swap: Swap, permit: Permit, outcome: Outcome) -> Vec<Effect> {
-        if self.hands.fresh && matches!(outcome, Outcome::Done { .. }) {
+        if self.hands.fresh_reads && matches!(outcome, Outcome::Done { .. }) {
             let target = Observed::Active(Some(swap.eni.clone()));
             self.cloud.routes.insert(swap.route.clone(), target);
             if let (RouteKey::Elastic { allocation }, Verb::Associate(ip)) = (&swap.route, swap.verb) {
@@ -399,6 +415,7 @@ impl World {
         self.event(Event::Swapped { swap, epoch: permit.epoch(), outcome })
     }
 
+    /// Requests a transfer, as an operator.
     pub fn ask(&mut self, id: u64, to: Option<&str>, mode: TransferMode) -> Vec<Effect> {
         self.ask_by(id, to, mode, RequestedBy::Operator)
     }
@@ -418,11 +435,12 @@ impl World {
     }
 
     pub fn request(&mut self, id: u64, what: Requested, while_paused: WhilePaused) -> Vec<Effect> {
-        // `--force` sets both.
+        // `--force` sets both `while_paused` and `is_forced`.
         let (is_forced, deadline) = (while_paused == WhilePaused::Move, self.now + secs(10));
         self.event(Event::Requested(Request { id: RequestId(id), what, while_paused, is_forced, deadline }))
     }
 
+    /// Delivers a report from `who`. The report is that of a healthy member, apart from `change`.
     pub fn peer(&mut self, who: &str, change: impl FnOnce(&mut Peer)) -> Vec<Effect> {
         let mut peer = Peer { heard: self.now, ..healthy() };
         change(&mut peer);
@@ -430,7 +448,7 @@ impl World {
     }
 
     /// `who` reports that EC2 has just let it change the table `id`.
-    pub fn proves(&mut self, who: &str, id: &str, change: impl FnOnce(&mut Peer)) {
+    pub fn proves_permission(&mut self, who: &str, id: &str, change: impl FnOnce(&mut Peer)) {
         let allowed = [(table(id), self.now)].into();
         self.peer(who, |peer| {
             peer.allowed = allowed;
@@ -438,7 +456,7 @@ impl World {
         });
     }
 
-    /// No other member reports any more, so this one keeps the VIP whatever happens.
+    /// Makes b and c unreachable, so that this member has nobody to hand over to.
     pub fn without_others(mut self) -> Self {
         for other in ["b", "c"] {
             self.peer(other, |p| p.reachable = false);
@@ -446,28 +464,30 @@ impl World {
         self
     }
 
+    /// Fails this member's health check.
     pub fn unhealthy(&mut self) -> Vec<Effect> {
         self.event(Event::Health(Health::Unhealthy("down".into()).into()))
     }
 
-    /// Time passes in silence.
-    pub fn pass(&mut self, by: Duration) -> Vec<Effect> {
+    /// Advances the clock in one jump and ticks once. Nothing is acknowledged or answered meanwhile.
+    pub fn jump(&mut self, by: Duration) -> Vec<Effect> {
         self.now = self.now + by;
         self.tick()
     }
 
-    /// Time runs, and those hands that work do their work. A long time passes in larger steps.
+    /// Runs for `by`, and does everything that `hands` has switched on. A long run uses larger steps.
     pub fn run(&mut self, by: Duration) {
         self.run_by(by, if by < secs(20) { ms(10) } else { ms(50) });
     }
 
-    /// A move ends, and its frequent reads too. Most tests begin with this, so the quiet part passes in large steps.
+    /// Runs until a move and its frequent reads have ended. Most tests begin with this, so it uses large steps for
+    /// speed.
     pub fn settle(&mut self) {
         self.run(secs(1));
         self.run_by(secs(15), ms(100));
     }
 
-    /// Time runs, and EC2 answers this member's looks so.
+    /// Runs for `by`, while every read of the routes fails with `error`.
     pub fn looks_fail(&mut self, by: Duration, error: &CloudError) {
         self.hands.look = false;
         let end = self.now + by;
@@ -491,11 +511,12 @@ impl World {
                 self.repeat_reports();
             }
             self.tick();
-            self.tend();
+            self.complete_pending();
         }
     }
 
-    /// The age of a report matters only if its member serves a table or an Elastic IP.
+    /// Repeats the reports of the members that serve a table or an Elastic IP. The age of other reports does not
+    /// matter.
     fn repeat_reports(&mut self) {
         let is_due = |(name, report): &(&Name, &Peer)| {
             let is_old = report.reachable && self.now.since(report.heard) >= timing::REPORT_INTERVAL;
@@ -510,11 +531,11 @@ impl World {
         }
     }
 
-    /// What waits for a hand that works; a chain of effects is shorter than ten.
-    fn tend(&mut self) {
+    /// Completes the pending effects that `hands` allows. Each may cause another, but no chain is longer than ten.
+    fn complete_pending(&mut self) {
         for _ in 0..10 {
             if self.hands.address {
-                self.try_addresses();
+                self.change_addresses();
             }
             if self.hands.apply {
                 self.apply_all();
@@ -523,14 +544,14 @@ impl World {
                 self.answer_swaps();
             }
             if self.hands.look {
-                self.answer_looks();
+                self.answer_reads();
             }
-            self.answer_rehearsals();
+            self.answer_dry_runs();
         }
     }
 
-    pub fn try_addresses(&mut self) {
-        for effect in std::mem::take(&mut self.trying) {
+    pub fn change_addresses(&mut self) {
+        for effect in std::mem::take(&mut self.address_changes) {
             let vip = match effect {
                 Effect::AddAddress(vip, _) | Effect::RestoreAddress(vip) if self.present.insert(vip) => vip,
                 Effect::RemoveAddress(vip) if self.present.remove(&vip) => vip,
@@ -546,13 +567,13 @@ impl World {
     }
 }
 
-/// Questions.
+/// Queries.
 impl World {
     pub fn wall(&self) -> WallMs {
         WallMs(self.now.as_nanos() / 1_000_000)
     }
 
-    /// What the handover that the ledger has is counted under.
+    /// Returns the cause of the ledger's handover, and asserts that older versions derive the same one from its text.
     pub fn cause(&self) -> Cause {
         let handover = self.ledger.handover.as_ref().expect("a handover");
         let as_older_members_read_it =
@@ -561,14 +582,17 @@ impl World {
         handover.cause()
     }
 
+    /// Returns true if the gate is open.
     pub fn open(&self) -> bool {
         self.gate.is_some()
     }
 
+    /// Counts the claims that this member has proposed.
     pub fn claims(&self) -> usize {
         self.told(|e| matches!(e, Effect::Propose(Command::Claim { .. }))).len()
     }
 
+    /// Counts the logged notices that match `fits`.
     pub fn stories(&self, fits: impl Fn(&Notice) -> bool) -> usize {
         self.told(|e| matches!(e, Effect::Report(s) if fits(s))).len()
     }
@@ -578,20 +602,20 @@ impl World {
             Effect::Transfer(to) => Some(*to),
             _ => None,
         };
-        self.past.iter().filter_map(|(_, e)| to(e)).collect()
+        self.past_effects.iter().filter_map(|(_, e)| to(e)).collect()
     }
 
-    /// When each effect that fits was asked for.
+    /// Returns the times of the past effects that match `fits`.
     pub fn told(&self, fits: impl Fn(&Effect) -> bool) -> Vec<Time> {
-        let of = self.past.iter().filter(|(_, e)| fits(e));
+        let of = self.past_effects.iter().filter(|(_, e)| fits(e));
         of.map(|(t, _)| *t).collect()
     }
 
-    /// Lets time run until it is so, ten seconds at most.
-    pub fn until(&mut self, so: impl Fn(&World) -> bool) {
+    /// Runs until `condition` holds. Panics after ten seconds.
+    pub fn until(&mut self, condition: impl Fn(&World) -> bool) {
         let end = self.now + secs(10);
-        while !so(self) {
-            assert!(self.now < end, "it never came");
+        while !condition(self) {
+            assert!(self.now < end, "the condition did not hold within ten seconds");
             self.run(ms(10));
         }
     }
@@ -600,7 +624,8 @@ impl World {
         self.ledger.claim.as_ref().expect("a claim")
     }
 
+    /// Clears the record of past effects.
     pub fn forget(&mut self) {
-        self.past.clear();
+        self.past_effects.clear();
     }
 }

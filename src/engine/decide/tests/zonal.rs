@@ -1,7 +1,7 @@
 //! An owner with zonal routing. Member a runs in zone za with rtb-1, b in zb with rtb-2, and c in zc with rtb-3.
 
 use super::host_notices::notice;
-use super::reload::as_it_is;
+use super::reload::current_tunable;
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::{Cause, Command};
@@ -17,7 +17,7 @@ pub(super) fn zonal(setup: &mut Setup) {
 }
 
 impl World {
-    /// `who` reports that it serves, apart from `change`.
+    /// Delivers a report from `who`. Apart from `change`, it serves with zonal routing and has applied the whole log.
     pub fn reports(&mut self, who: &str, change: impl FnOnce(&mut Peer)) {
         let applied = self.index;
         self.peer(who, |peer| {
@@ -36,6 +36,7 @@ impl World {
         w
     }
 
+    /// Returns a steady owner. Each table points at the member in its zone.
     pub fn in_zones() -> Self {
         let mut w = Self::zonal_with(|_| {});
         w.lead(1);
@@ -45,7 +46,7 @@ impl World {
         w
     }
 
-    /// The member behind each table's route.
+    /// Returns one letter for each table: the member that its route points at, or a dash.
     pub fn targets(&self) -> String {
         let behind =
             |target: &Observed| ["a", "b", "c"].into_iter().find(|who| *target == at(&format!("eni-{who}")));
@@ -53,27 +54,27 @@ impl World {
     }
 
     fn swaps(&self) -> Vec<String> {
-        let effects: Vec<Effect> = self.past.iter().map(|(_, effect)| effect.clone()).collect();
+        let effects: Vec<Effect> = self.past_effects.iter().map(|(_, effect)| effect.clone()).collect();
         swapped(&effects).into_iter().map(str::to_owned).collect()
     }
 
-    /// Reloads the configuration with these tables. Reads show no others from now on.
-    fn manage(&mut self, tables: &[&str]) {
+    /// Reloads the configuration with these tables. Later reads list no others.
+    fn manage_tables(&mut self, tables: &[&str]) {
         self.cloud.tables = tables.iter().map(|id| table(id)).collect();
-        self.event(Event::Configured(Tunable { tables: self.cloud.tables.clone(), ..as_it_is(self) }));
+        self.event(Event::Configured(Tunable { tables: self.cloud.tables.clone(), ..current_tunable(self) }));
     }
 
     /// Stops managing rtb-2, and returns the target of its route.
     fn drop_second_table(&mut self) -> Observed {
         let target = self.cloud.routes.remove(&route("rtb-2")).expect("a route");
-        self.manage(&["rtb-1", "rtb-3"]);
+        self.manage_tables(&["rtb-1", "rtb-3"]);
         self.run(secs(1));
         assert_eq!(self.ledger.assignment.servers.len(), 2);
         self.forget();
         target
     }
 
-    /// Time runs, and only `followers` acknowledge.
+    /// Runs for `by`, while only `followers` acknowledge.
     pub fn run_with(&mut self, followers: &[Incarnation], by: std::time::Duration) {
         self.hands.acknowledge = false;
         for _ in 0..by.as_millis() / 10 {
@@ -89,7 +90,7 @@ pub(super) fn dead(peer: &mut Peer) {
 }
 
 #[test]
-fn a_new_group_writes_only_the_routes_that_are_wrong() {
+fn a_new_group_writes_only_wrong_routes() {
     let mut w = World::zonal_with(|_| {});
     w.lead(1);
     w.run(secs(2));
@@ -100,12 +101,12 @@ fn a_new_group_writes_only_the_routes_that_are_wrong() {
 }
 
 #[test]
-fn the_owner_replaces_its_directions_of_single_routing() {
+fn zonal_routing_replaces_the_old_directions() {
     let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
     w.lead(1);
     w.run(secs(3));
     let plans = w
-        .past
+        .past_effects
         .iter()
         .filter_map(|(_, effect)| if let Effect::Relay(plan) = effect { Some(plan) } else { None });
     let directed: Vec<_> = plans.map(|plan| plan.directed.first()).collect();
@@ -115,47 +116,47 @@ fn the_owner_replaces_its_directions_of_single_routing() {
 }
 
 #[test]
-fn a_new_owner_replaces_the_directions_of_a_host_without_a_table() {
+fn a_new_owner_directs_a_host_without_tables() {
     let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
     w.lead(1);
     w.settle();
     w.reports("b", dead);
     w.run(secs(1));
-    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
-    w.finds(|_| {});
-    let directed = |w: &World| Vec::from_iter(w.plan().directed.into_iter().map(|(host, _)| host));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::has_relay));
+    w.relay_finds(|_| {});
+    let directed = |w: &World| Vec::from_iter(w.relay_plan().directed.into_iter().map(|(host, _)| host));
     assert_eq!(directed(&w), []);
     w.lead(2);
     w.run(ms(200));
     assert_eq!(directed(&w), [name("b")]);
-    assert_eq!(w.plan().released, ["a", "c"].map(name));
+    assert_eq!(w.relay_plan().released, ["a", "c"].map(name));
     w.run(secs(1));
     assert_eq!(directed(&w), []);
-    assert_eq!(w.plan().released, ["a", "b", "c"].map(name));
+    assert_eq!(w.relay_plan().released, ["a", "b", "c"].map(name));
 }
 
 #[test]
-fn the_owner_releases_no_host_whose_vipd_it_does_not_hear() {
+fn the_owner_releases_no_silent_host() {
     let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
-    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::has_relay));
     w.lead(1);
     w.settle();
-    w.finds(|_| {});
-    assert_eq!(w.plan().released, ["a", "b", "c"].map(name));
+    w.relay_finds(|_| {});
+    assert_eq!(w.relay_plan().released, ["a", "b", "c"].map(name));
     let heard = Contact { serves: Some(true), ..Contact::default() };
     w.reports("b", |peer| {
-        super::former_owner::takes_part(peer);
+        super::former_owner::has_relay(peer);
         peer.contacts = [(name("c"), heard)].into();
     });
     w.reports("c", |peer| {
-        super::former_owner::takes_part(peer);
+        super::former_owner::has_relay(peer);
         peer.reachable = false;
     });
-    assert_eq!((w.plan().directed, w.plan().released), (vec![], vec![name("a"), name("b")]));
+    assert_eq!((w.relay_plan().directed, w.relay_plan().released), (vec![], vec![name("a"), name("b")]));
 }
 
 #[test]
-fn the_leader_asks_about_a_server_before_its_report_expires() {
+fn the_leader_asks_before_a_report_expires() {
     let mut w = World::in_zones();
     let heard = w.now;
     w.hands.report = false;
@@ -172,8 +173,9 @@ fn the_leader_asks_about_a_server_before_its_report_expires() {
     assert_eq!(w.targets(), "abc");
 }
 
+/// Each member needs a recent version, and zonal routing in its own file.
 #[test]
-fn zonal_routing_waits_for_an_older_member_and_for_every_file() {
+fn zonal_routing_waits_for_every_member() {
     for too_old in [Release::too_old("0.2.0"), None] {
         let mut w = World::zonal_with(|_| {});
         w.reports("c", |peer| (peer.too_old, peer.routing) = (too_old, Some(Routing::Single)));
@@ -188,7 +190,7 @@ fn zonal_routing_waits_for_an_older_member_and_for_every_file() {
 }
 
 #[test]
-fn a_group_without_the_new_features_writes_no_new_entry() {
+fn single_routing_writes_no_zonal_entries() {
     let mut w = World::zonal_with(|setup| setup.tunable.routing = Routing::Single);
     w.lead(1);
     w.run(secs(8));
@@ -197,7 +199,7 @@ fn a_group_without_the_new_features_writes_no_new_entry() {
 }
 
 #[test]
-fn a_silent_follower_loses_its_table_within_300_ms_and_without_a_read() {
+fn a_silent_follower_loses_its_table_quickly() {
     let mut w = World::in_zones();
     w.hands.look = false;
     w.run_with(&[C], ms(200));
@@ -207,7 +209,7 @@ fn a_silent_follower_loses_its_table_within_300_ms_and_without_a_read() {
     assert_eq!(w.ledger.assignment.history.back().map(|entry| &*entry.reason), Some("b does not answer"));
 }
 
-/// c has been late with its acknowledgements, `ago`.
+/// Returns an owner to which c's acknowledgements were late `ago` before now.
 fn after_c_was_late(ago: std::time::Duration) -> World {
     let mut w = World::in_zones();
     w.run_with(&[B], ms(150));
@@ -216,7 +218,7 @@ fn after_c_was_late(ago: std::time::Duration) -> World {
 }
 
 #[test]
-fn a_leader_with_poor_links_waits_longer_before_it_takes_a_table() {
+fn poor_links_delay_a_reassignment() {
     for (ago, patience) in [(secs(1), ms(2_400)), (secs(11), ms(200))] {
         let mut w = after_c_was_late(ago);
         w.run_with(&[C], patience);
@@ -237,7 +239,7 @@ fn a_restart_makes_no_link_poor() {
 }
 
 #[test]
-fn failing_probes_end_the_wait_of_a_leader_with_poor_links() {
+fn failed_probes_override_poor_links() {
     let mut w = after_c_was_late(secs(1));
     w.run_with(&[C], ms(500));
     let ports = Ports { closed: [80].into_iter().collect(), ..Ports::default() };
@@ -247,7 +249,7 @@ fn failing_probes_end_the_wait_of_a_leader_with_poor_links() {
 }
 
 #[test]
-fn a_member_that_only_acknowledges_is_lost_in_the_end_despite_poor_links() {
+fn poor_links_keep_an_unreporting_member_only_briefly() {
     let mut w = after_c_was_late(secs(1));
     let heard = w.now.before(ms(2_500));
     w.reports("b", |peer| (peer.reachable, peer.heard) = (false, heard));
@@ -266,7 +268,7 @@ fn a_reelected_leader_remembers_its_poor_links() {
 }
 
 #[test]
-fn a_silent_member_keeps_its_tables_while_only_its_haproxy_listens() {
+fn the_only_listening_haproxy_keeps_its_tables() {
     for (b_listens, a_listens, targets) in [(true, false, "bbb"), (false, false, "aaa"), (true, true, "aaa")]
     {
         let mut w = World::in_zones();
@@ -292,7 +294,7 @@ fn a_silent_member_keeps_its_tables_while_only_its_haproxy_listens() {
 }
 
 #[test]
-fn a_restarted_member_is_probed_before_it_has_listed_its_ports() {
+fn a_restarted_member_is_probed_at_its_old_ports() {
     let mut w = World::in_zones();
     let probed = |w: &World| w.engine.probe_plan().targets[&name("b")].0.len();
     w.reports("b", |peer| peer.service_ports = vec![([10, 0, 0, 2], 443).into()]);
@@ -303,7 +305,7 @@ fn a_restarted_member_is_probed_before_it_has_listed_its_ports() {
 }
 
 #[test]
-fn a_leader_that_was_frozen_blames_no_follower() {
+fn a_frozen_leader_blames_no_follower() {
     let mut w = World::in_zones();
     w.now = w.now + ms(400);
     w.run_with(&[B], ms(50));
@@ -312,7 +314,7 @@ fn a_leader_that_was_frozen_blames_no_follower() {
 }
 
 #[test]
-fn a_table_returns_after_min_hold_and_later_after_each_relapse() {
+fn each_relapse_doubles_a_tables_wait() {
     let mut w = World::in_zones();
     for wait in [10, 20, 40] {
         w.reports("b", dead);
@@ -328,7 +330,7 @@ fn a_table_returns_after_min_hold_and_later_after_each_relapse() {
 }
 
 #[test]
-fn a_member_that_has_just_failed_is_the_last_choice_even_in_its_own_zone() {
+fn a_recent_failure_outweighs_the_zone() {
     for (healthy_for, targets) in [(secs(1), "aaa"), (secs(11), "abb")] {
         let mut w = World::zonal_with(|setup| {
             setup.members[2].zone = Some("zb".into());
@@ -347,22 +349,23 @@ fn a_member_that_has_just_failed_is_the_last_choice_even_in_its_own_zone() {
 }
 
 #[test]
-fn a_failure_that_may_be_shared_moves_nothing() {
+fn a_possibly_shared_failure_moves_nothing() {
     let mut w = World::in_zones();
     w.reports("b", |peer| (peer.health, peer.failure_spread) = (Health::Unhealthy("503".into()), secs(3)));
     w.run(secs(1));
     assert_eq!(w.targets(), "abc");
 }
 
+/// These are the lost owner's table and the table without a zone.
 #[test]
-fn a_new_owner_swaps_only_the_tables_of_the_lost_one_and_those_without_a_zone() {
+fn a_failover_swaps_only_orphaned_tables() {
     let mut w = World::in_zones();
     let tunable =
-        Tunable { tables: ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec(), ..as_it_is(&w) };
+        Tunable { tables: ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec(), ..current_tunable(&w) };
     w.event(Event::Configured(tunable));
     w.follow(2, Some(B));
     w.claimed_by("b", 2, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(70));
     w.forget();
     (w.hands.look, w.hands.swap) = (false, false);
@@ -372,11 +375,11 @@ fn a_new_owner_swaps_only_the_tables_of_the_lost_one_and_those_without_a_zone() 
 }
 
 #[test]
-fn a_replaced_owner_that_acknowledges_a_moment_late_keeps_its_table() {
+fn a_briefly_stalled_owner_keeps_its_table() {
     let mut w = World::in_zones();
     w.follow(2, Some(B));
     w.claimed_by("b", 2, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(1));
     w.forget();
     w.lead(3);
@@ -387,7 +390,7 @@ fn a_replaced_owner_that_acknowledges_a_moment_late_keeps_its_table() {
 }
 
 #[test]
-fn a_swap_in_flight_ends_before_the_route_goes_elsewhere() {
+fn swaps_of_one_route_never_overlap() {
     let mut w = World::in_zones();
     w.reports("b", dead);
     w.run(ms(20));
@@ -404,7 +407,7 @@ fn a_swap_in_flight_ends_before_the_route_goes_elsewhere() {
 }
 
 #[test]
-fn a_swap_waits_only_if_it_repeats_the_last_one() {
+fn only_a_repeated_swap_backs_off() {
     let to = |who| route::Swap { route: route("rtb-2"), eni: eni(who), verb: route::Verb::Replace };
     let (mut backoff, start) =
         (crate::decide::swaps::rewrites::RewriteBackoff::default(), Time::from_millis(1_000));
@@ -416,7 +419,7 @@ fn a_swap_waits_only_if_it_repeats_the_last_one() {
 }
 
 #[test]
-fn a_pause_holds_the_tables_unless_their_member_is_lost() {
+fn a_pause_moves_only_a_lost_members_tables() {
     let mut w = World::in_zones();
     w.apply(Term(1), &Command::Pause { at: WallMs(0) });
     w.reports("b", dead);
@@ -431,24 +434,24 @@ fn a_pause_holds_the_tables_unless_their_member_is_lost() {
 }
 
 #[test]
-fn a_pause_keeps_no_clients_on_a_stopping_member_that_is_unhealthy() {
+fn a_stopping_unhealthy_member_forwards_despite_a_pause() {
     let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
-    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::has_relay));
     w.lead(1);
     w.run(secs(16));
     w.apply(Term(1), &Command::Pause { at: WallMs(0) });
     w.unhealthy();
     w.run(secs(3));
-    w.finds(|_| {});
-    assert_eq!(w.plan().directions.new, None, "the pause holds");
+    w.relay_finds(|_| {});
+    assert_eq!(w.relay_plan().directions.new, None, "the pause holds");
     w.event(Event::Stopping(Stop::Daemon));
-    assert_eq!(w.plan().directions.new, Some(name("b")));
+    assert_eq!(w.relay_plan().directions.new, Some(name("b")));
 }
 
 #[test]
-fn a_drain_is_answered_when_a_read_shows_the_table_elsewhere() {
+fn a_drain_is_answered_after_the_read_back() {
     let mut w = World::in_zones();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
     w.run(secs(11));
     assert_eq!(w.answers, [(RequestId(1), Err(Refusal::StillServes(name("b"))))]);
@@ -461,7 +464,7 @@ fn a_drain_is_answered_when_a_read_shows_the_table_elsewhere() {
 #[test]
 fn a_waiting_drain_does_not_undo_an_undrain() {
     let mut w = World::in_zones();
-    w.hands.fresh = false;
+    w.hands.fresh_reads = false;
     w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
     w.run(secs(1));
     w.order(2, Directive::Undrain(name("b")), WhilePaused::Refuse);
@@ -477,7 +480,7 @@ fn an_added_table_waits_for_its_first_read() {
         w.drop_second_table();
         w.cloud.routes.insert(route("rtb-2"), at(target));
         w.hands.look = false;
-        w.manage(&["rtb-1", "rtb-2", "rtb-3"]);
+        w.manage_tables(&["rtb-1", "rtb-2", "rtb-3"]);
         w.run(ms(400));
         assert_eq!(w.ledger.assignment.servers.len(), 3, "the assignment comes before the read");
         w.hands.look = true;
@@ -493,13 +496,13 @@ fn an_added_table_is_written_if_no_read_succeeds() {
     let mut w = World::in_zones();
     w.drop_second_table();
     w.hands.look = false;
-    w.manage(&["rtb-1", "rtb-2", "rtb-3"]);
+    w.manage_tables(&["rtb-1", "rtb-2", "rtb-3"]);
     w.run(ms(1_400));
     assert_eq!((w.targets(), w.swaps()), ("abc".into(), vec!["rtb-2".into()]));
 }
 
 #[test]
-fn a_table_that_returns_to_the_target_of_its_last_write_is_not_written() {
+fn a_readded_correct_table_is_not_written() {
     let mut w = World::zonal_with(|_| {});
     w.routes_lead_to("eni-a");
     w.lead(1);
@@ -507,13 +510,13 @@ fn a_table_that_returns_to_the_target_of_its_last_write_is_not_written() {
     assert!(w.swaps().contains(&"rtb-2".to_owned()));
     let target = w.drop_second_table();
     w.cloud.routes.insert(route("rtb-2"), target);
-    w.manage(&["rtb-1", "rtb-2", "rtb-3"]);
+    w.manage_tables(&["rtb-1", "rtb-2", "rtb-3"]);
     w.run(secs(3));
     assert_eq!((w.targets(), w.swaps()), ("abc".into(), vec![]));
 }
 
 #[test]
-fn a_table_that_returns_before_its_swap_is_not_written() {
+fn a_reverted_assignment_causes_no_swap() {
     let mut w = World::zonal_with(|setup| setup.tunable.min_hold = secs(0));
     w.routes_lead_to("eni-a");
     w.lead(1);
@@ -537,9 +540,9 @@ fn a_table_that_returns_before_its_swap_is_not_written() {
 }
 
 #[test]
-fn the_zones_of_tagged_tables_are_read_as_soon_as_the_tables_are_found() {
+fn tagged_tables_get_their_zones_at_once() {
     let mut w = World::zonal_with(|setup| setup.tunable.table_zones.clear());
-    w.event(Event::Configured(Tunable { tables: Vec::new(), ..as_it_is(&w) }));
+    w.event(Event::Configured(Tunable { tables: Vec::new(), ..current_tunable(&w) }));
     w.hands.look = false;
     w.lead(1);
     w.run(ms(100));
@@ -577,13 +580,13 @@ fn every_member_has_the_address_without_a_leader() {
 }
 
 #[test]
-fn a_follower_keeps_the_address_until_single_routing_has_every_route() {
+fn leaving_zonal_routing_keeps_the_address_until_confirmed() {
     let mut w = World::in_zones();
     w.follow(2, Some(B));
     w.claimed_by("b", 2, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.settings.tunable.routing = Routing::Single;
-    w.event(Event::Configured(as_it_is(&w)));
+    w.event(Event::Configured(current_tunable(&w)));
     let (epoch, version) = (w.claim().epoch, w.ledger.assignment.version);
     w.apply(
         Term(2),
@@ -629,21 +632,22 @@ fn a_late_assignment_changes_nothing() {
     assert_eq!(serde_json::from_str::<crate::ledger::Ledger>(&json).expect("a ledger"), before);
 }
 
-/// A group with the relay, whose owner has just given b and c their tables.
+/// Returns an owner with the relay, which gave b and c their tables 16 s ago.
 fn with_relay() -> World {
     let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
-    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::has_relay));
     w.lead(1);
     w.run(secs(16));
-    w.finds(|_| {});
+    w.relay_finds(|_| {});
     w
 }
 
+/// A host searches only while a move may have left its clients' connections on other hosts.
 #[test]
-fn a_host_searches_only_while_a_move_may_have_left_connections_elsewhere() {
+fn a_host_searches_only_after_gaining_tables() {
     let mut w = with_relay();
     let state = |w: &World| {
-        let directions = w.plan().directions;
+        let directions = w.relay_plan().directions;
         assert_eq!(directions.holders.len(), 3);
         (
             directions.is_searching(&name("a")),
@@ -654,7 +658,7 @@ fn a_host_searches_only_while_a_move_may_have_left_connections_elsewhere() {
 
     let reports_idle = |w: &mut World, is_idle| {
         w.reports("c", |peer| {
-            super::former_owner::takes_part(peer);
+            super::former_owner::has_relay(peer);
             peer.relay.as_mut().unwrap().is_idle = is_idle;
         });
     };
@@ -666,40 +670,40 @@ fn a_host_searches_only_while_a_move_may_have_left_connections_elsewhere() {
     assert_eq!((w.targets(), state(&w)), ("aaa".into(), (true, "bc".into())));
     reports_idle(&mut w, true);
     assert!(!state(&w).0);
-    w.finds(|view| view.probed.get_mut(&name("c")).unwrap().state.as_mut().unwrap().has_traffic = true);
+    w.relay_finds(|view| view.probed.get_mut(&name("c")).unwrap().state.as_mut().unwrap().has_traffic = true);
     assert!(state(&w).0, "packets still follow the old route");
     reports_idle(&mut w, false);
     w.run_by(secs(121), ms(100));
-    w.finds(|_| {});
+    w.relay_finds(|_| {});
     let (is_searching, likely) = state(&w);
     assert!(!is_searching && likely.len() == 1, "the newest predecessor is still asked first: {likely}");
 }
 
 #[test]
-fn a_member_that_has_given_tables_away_reports_whether_it_is_idle() {
+fn a_predecessor_reports_whether_it_is_idle() {
     let mut w = with_relay();
     let is_idle = |w: &World| w.engine.relay_report(w.now).unwrap().is_idle;
-    assert_eq!((w.plan().sockets, is_idle(&w)), (Sockets::Count, false));
-    w.finds(|view| view.connections = view.connections.map(|(at, _)| (at, 0)));
+    assert_eq!((w.relay_plan().sockets, is_idle(&w)), (Sockets::Count, false));
+    w.relay_finds(|view| view.connections = view.connections.map(|(at, _)| (at, 0)));
     assert!(is_idle(&w));
     w.run_by(secs(121), ms(100));
-    assert_eq!((w.plan().sockets, is_idle(&w)), (Sockets::Ignore, false));
+    assert_eq!((w.relay_plan().sockets, is_idle(&w)), (Sockets::Ignore, false));
 }
 
 #[test]
-fn a_host_that_reaches_nobody_keeps_its_holders_for_a_while() {
+fn an_isolated_host_keeps_its_holders_briefly() {
     let mut w = with_relay();
     for (silences, holders) in [([0, 5], 2), ([5, 5], 3), ([16, 16], 1)] {
-        w.finds(|view| {
+        w.relay_finds(|view| {
             super::former_owner::silent("b", secs(silences[0]))(view);
             super::former_owner::silent("c", secs(silences[1]))(view);
         });
-        assert_eq!(w.plan().directions.holders.len(), holders, "{silences:?}");
+        assert_eq!(w.relay_plan().directions.holders.len(), holders, "{silences:?}");
     }
 }
 
 #[test]
-fn a_follower_that_another_member_hears_keeps_its_table_while_it_serves() {
+fn a_follower_behind_a_cut_keeps_its_table() {
     let mut w = World::in_zones();
     w.run_with(&[C], ms(150));
     assert!(w.engine.contacts()[&name("b")].is_missed, "the others are asked before the verdict is due");
@@ -711,8 +715,9 @@ fn a_follower_that_another_member_hears_keeps_its_table_while_it_serves() {
     }
 }
 
+/// The owner only has to call EC2, because the clients go to other members.
 #[test]
-fn an_unhealthy_member_gets_a_turn_if_the_owner_only_has_to_call() {
+fn an_unhealthy_member_gets_a_turn_to_call() {
     let mut w = World::in_zones();
     w.hands.swap = false;
     w.reports("c", |peer| {
@@ -729,7 +734,7 @@ fn an_unhealthy_member_gets_a_turn_if_the_owner_only_has_to_call() {
 }
 
 #[test]
-fn a_turn_for_a_denied_table_is_recorded_as_a_turn() {
+fn a_denied_tables_turn_is_recorded_as_unserved() {
     let mut w = World::in_zones();
     w.deny.insert(table("rtb-2"));
     w.reports("b", |peer| peer.reachable = false);
@@ -745,7 +750,7 @@ fn a_turn_for_a_denied_table_is_recorded_as_a_turn() {
 }
 
 #[test]
-fn a_turn_for_a_table_that_has_to_leave_the_owner_is_recorded_as_a_turn() {
+fn a_stuck_local_tables_turn_is_recorded_as_unserved() {
     let mut w = World::in_zones();
     w.hands.swap = false;
     w.reports("b", |peer| (peer.applied, peer.cut_off) = (u64::MAX, Some("no way".into())));
@@ -755,7 +760,8 @@ fn a_turn_for_a_table_that_has_to_leave_the_owner_is_recorded_as_a_turn() {
     assert_eq!(w.cause(), Cause::Unserved);
 }
 
-/// b is lost, and this member's HAProxy is dead. c could not change the routes, and gives this member a turn.
+/// Returns this member just elected for a turn, after c has failed to change the routes. b is lost, and this member's
+/// HAProxy is dead.
 fn with_a_turn_to_call() -> World {
     let mut w = World::in_zones();
     w.hands.swap = false;
@@ -777,7 +783,7 @@ fn with_a_turn_to_call() -> World {
 }
 
 #[test]
-fn an_unhealthy_owner_stays_until_it_has_changed_the_tables_that_it_may() {
+fn an_unhealthy_owner_swaps_before_it_leaves() {
     for (denied, targets) in [(None, "ccc"), (Some("rtb-2"), "cbc")] {
         let mut w = with_a_turn_to_call();
         (w.hands.swap, w.deny) = (true, denied.map(table).into_iter().collect());
@@ -787,7 +793,7 @@ fn an_unhealthy_owner_stays_until_it_has_changed_the_tables_that_it_may() {
 }
 
 #[test]
-fn a_turn_is_free_if_no_served_route_follows_the_owner() {
+fn a_turn_that_moves_no_clients_is_free() {
     let mut w = World::in_zones();
     w.hands.swap = false;
     w.reports("b", |peer| peer.reachable = false);
@@ -810,7 +816,7 @@ fn a_turn_is_free_if_no_served_route_follows_the_owner() {
 }
 
 #[test]
-fn tables_leave_a_host_with_a_notice_even_in_a_pause_and_return_when_it_ends() {
+fn a_notice_moves_tables_despite_a_pause() {
     let mut w = World::in_zones();
     w.reports("b", |peer| peer.notice = Some(notice(NoticeKind::RebalanceRecommendation)));
     w.run(secs(1));
@@ -828,7 +834,7 @@ fn tables_leave_a_host_with_a_notice_even_in_a_pause_and_return_when_it_ends() {
 }
 
 #[test]
-fn a_table_leaves_a_host_with_a_notice_for_a_member_of_unknown_health() {
+fn a_notice_accepts_a_target_of_unknown_health() {
     let mut w = World::in_zones();
     w.event(Event::Health(Health::Unknown("no answer".into()).into()));
     w.reports("b", dead);
@@ -838,7 +844,7 @@ fn a_table_leaves_a_host_with_a_notice_for_a_member_of_unknown_health() {
 }
 
 #[test]
-fn no_return_is_promised_once_the_wait_is_over() {
+fn an_overdue_return_shows_no_countdown() {
     let mut w = World::in_zones();
     w.reports("b", dead);
     w.run(secs(1));
@@ -851,8 +857,9 @@ fn no_return_is_promised_once_the_wait_is_over() {
     assert_eq!(w.engine.why_crossing(&table("rtb-2")).unwrap(), "b serves, but has not been given the table");
 }
 
+/// b has a distant notice, and a port that no member reaches anywhere.
 #[test]
-fn a_table_returns_despite_a_distant_notice_and_a_port_that_is_reached_nowhere() {
+fn mere_warnings_delay_no_return() {
     let mut w = World::in_zones();
     w.reports("b", dead);
     w.run(secs(1));
@@ -865,22 +872,22 @@ fn a_table_returns_despite_a_distant_notice_and_a_port_that_is_reached_nowhere()
     assert_eq!(w.targets(), "abc");
 }
 
-/// The link to the owner b is cut just as b begins zonal routing, and the operator then takes the change back.
+/// The link to the owner b is cut just as b starts zonal routing. The operator then reverts to single routing.
 #[test]
-fn a_member_that_has_missed_its_assignment_keeps_the_address() {
+fn a_missed_assignment_does_not_release_the_address() {
     let mut w = World::zonal_with(|_| {});
     w.follow(1, Some(B));
     w.claimed_by("b", 1, &[]);
-    w.moved(true);
+    w.end_move(true);
     w.run(secs(1));
     w.cloud.routes.insert(route("rtb-1"), at("eni-a"));
-    w.event(Event::Configured(Tunable { routing: Routing::Single, ..as_it_is(&w) }));
+    w.event(Event::Configured(Tunable { routing: Routing::Single, ..current_tunable(&w) }));
     w.run(secs(3));
     assert!(!w.present.is_empty());
 }
 
 #[test]
-fn a_flapping_member_does_not_get_its_table_back() {
+fn a_flapping_member_stops_getting_its_table() {
     let mut w = World::in_zones();
     for _ in 0..30 {
         w.reports("b", dead);

@@ -1,4 +1,4 @@
-//! When the table of zone zb may go to the owner, although the owner is cut off from b. The group is that of `zonal.rs`.
+//! When b's table may move to the owner, although the link between the two is cut. The group is that of `zonal.rs`.
 
 use super::world::*;
 use super::zonal::dead;
@@ -14,7 +14,7 @@ fn closed() -> Ports {
     Ports { closed: [443].into_iter().collect(), ..Ports::default() }
 }
 
-/// The owner's probes of b have the result `ports`, and its probes of c succeed.
+/// Delivers the owner's own probes: the result for b is `ports`, and c's port is open.
 fn probe_b(w: &mut World, ports: Ports) {
     let ports = [(name("b"), ports), (name("c"), open())].into();
     w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
@@ -26,7 +26,7 @@ fn only_observes_b(peer: &mut Peer) {
     peer.contacts = [(name("b"), Contact { ports: open(), ..Contact::default() })].into();
 }
 
-/// The owner's probes of b fail, and those of c succeed. The HAProxy of c is dead, and the vipd of b is silent.
+/// Returns an owner that cannot reach b's port, although c can. c's HAProxy is dead, and b's vipd is silent.
 fn with_b_silent_behind_a_cut() -> World {
     let mut w = World::in_zones();
     probe_b(&mut w, closed());
@@ -37,7 +37,7 @@ fn with_b_silent_behind_a_cut() -> World {
 }
 
 #[test]
-fn a_table_crosses_a_cut_when_its_haproxy_no_longer_listens() {
+fn a_closed_port_moves_a_table_across_a_cut() {
     let mut w = with_b_silent_behind_a_cut();
     w.reports("c", |peer| {
         dead(peer);
@@ -57,7 +57,7 @@ fn a_drain_moves_a_table_across_a_cut() {
 }
 
 #[test]
-fn a_table_crosses_a_cut_if_its_member_is_known_to_serve_nobody() {
+fn a_known_failure_moves_a_table_across_a_cut() {
     let failures: [fn(&mut Peer); 3] =
         [dead, |peer| peer.is_host_stopping = true, |peer| peer.ineligible = Some("no interface".into())];
     for failure in failures {
@@ -73,7 +73,7 @@ fn a_table_crosses_a_cut_if_its_member_is_known_to_serve_nobody() {
 }
 
 #[test]
-fn the_last_probes_of_a_lost_observer_hold_no_table() {
+fn a_lost_observers_probes_hold_no_table() {
     let mut w = World::zonal_with(|setup| setup.members.extend([member("d", 70), member("e", 60)]));
     let (d, e) = (Incarnation(4), Incarnation(5));
     ["d", "e"].into_iter().for_each(|who| w.reports(who, dead));
@@ -88,7 +88,7 @@ fn the_last_probes_of_a_lost_observer_hold_no_table() {
 }
 
 #[test]
-fn a_member_is_barred_only_if_its_probes_fail_too() {
+fn a_cut_needs_failed_probes_too() {
     for (service_ports, targets) in [(open(), "aaa"), (closed(), "aba")] {
         let mut w = World::in_zones();
         probe_b(&mut w, service_ports);
@@ -103,7 +103,7 @@ fn a_member_is_barred_only_if_its_probes_fail_too() {
 }
 
 #[test]
-fn a_table_crosses_a_cut_if_its_haproxy_is_dead_and_ec2_refuses_the_other_member() {
+fn a_refused_target_moves_a_table_across_a_cut() {
     let mut w = World::in_zones();
     w.hands.swap = false;
     probe_b(&mut w, closed());
@@ -121,9 +121,9 @@ fn a_table_crosses_a_cut_if_its_haproxy_is_dead_and_ec2_refuses_the_other_member
     assert_eq!(w.targets(), "aac");
 }
 
-/// After the loss of b's host, the owner's probes fail a moment before those of c. That looks like a cut.
+/// After the loss of b's host, the owner's probes fail a moment before c's, which looks like a cut.
 #[test]
-fn a_member_is_never_cut_off_from_its_own_zone() {
+fn no_cut_separates_a_member_from_its_zone() {
     let mut w = World::zonal_with(|setup| {
         setup.members[0].zone = Some("zb".into());
         setup.tunable.table_zones.insert(table("rtb-1"), Some(name("zb")));

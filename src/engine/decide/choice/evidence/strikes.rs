@@ -246,8 +246,8 @@ impl Facts<'_> {
 mod tests {
     use super::*;
 
-    /// The wait for a return, in seconds, after these events. The member `F`ails, fails its `T`urn, `M`isses a handover,
-    /// is `D`rained, `G`ains clients, or `f`ails without clients. A dot is ten seconds.
+    /// Returns the wait for a return, in seconds. Each letter of `events` is one event: the member `F`ails, fails its
+    /// `T`urn, `M`isses a handover, is `D`rained, `G`ains clients, or `f`ails without clients. A dot is ten seconds.
     fn wait_after(events: &str) -> u64 {
         let (mut record, mut now, min_hold) =
             (Record::default(), Time::from_millis(0), Duration::from_secs(10));
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn each_failure_in_a_row_doubles_the_wait() {
+    fn consecutive_failures_double_the_wait() {
         for (events, wait) in [
             ("GF", 10),
             ("GFF", 10),

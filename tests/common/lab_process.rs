@@ -1,15 +1,16 @@
-//! How a test starts a lab, so that the lab does not suffer from whatever else the machine does.
+//! Starts labs so that other load on the machine does not disturb them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A lab's directory, on a tmpfs. Raft waits for each sync, and a sync to a disk that a compiler writes to can take half a
-/// second. The store's own tests use a disk.
+/// Returns a lab's directory, which is on a tmpfs. Raft waits for each sync, and a sync can take half a second on a
+/// disk that a compiler is writing to. The store's own tests use a disk.
 pub fn lab_directory(name: &str) -> PathBuf {
     Path::new("/dev/shm").join(name)
 }
 
-/// `program` with priority over the tests, as the systemd unit gives it to vipd. Its children inherit the priority.
+/// Returns a command that runs `program` at a higher priority than the tests, as the systemd unit raises vipd's. Child
+/// processes inherit the priority.
 pub fn with_priority(program: &Path) -> Command {
     let mut command = Command::new("nice");
     command.args(["-n", "-10"]).arg(program);

@@ -1,14 +1,14 @@
-//! Where foreign programs are.
+//! Finds external programs.
 
 use std::path::PathBuf;
 
-/// The folder of `cluster/setup.sh`.
+/// Returns the cache directory of `cluster/setup.sh`.
 pub fn cache() -> PathBuf {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from).join("vipd")
 }
 
-/// A program on the PATH, or where `cluster/setup.sh` puts its own.
+/// Finds a program on the PATH, in an `sbin` directory, or among those that `cluster/setup.sh` installs.
 pub fn tool(name: &str) -> PathBuf {
     let mut dirs: Vec<PathBuf> =
         std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();

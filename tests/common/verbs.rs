@@ -1,5 +1,5 @@
-//! Every verb of vipctl's that asks a member, with arguments that a living group refuses or that leave it as it is: what
-//! is still in a socket when a frozen member goes on harms nothing.
+//! Every vipctl command that calls a member. A running cluster either refuses these arguments or comes to no harm from
+//! them. That matters because a frozen member still reads the queued requests when it resumes.
 
 pub const TO_A_MEMBER: [&[&str]; 20] = [
     &["status"],

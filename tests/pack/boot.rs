@@ -1,4 +1,4 @@
-//! A host that Auto Scaling launches in the place of a lost one, by the boot script of cluster/terraform
+//! A host that Auto Scaling launches to replace a lost one. It runs the boot script of cluster/terraform
 //! (docs/AUTO-SCALING.md). Only the AWS CLI is a stand-in.
 
 use crate::booted::Booted;
@@ -6,7 +6,8 @@ use crate::tools::{BOUND, holds, read, until};
 
 const SECRET: &str = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:vipd/member-AbCdEf";
 
-/// Keeps what it was asked, and has the secret. At first the role is not there yet.
+/// A stand-in for the AWS CLI that logs its calls and returns the secret. The first request for the secret fails, as if
+/// the instance's role were not ready yet.
 const AWS: &str = r#"#!/bin/sh
 echo "$AWS_DEFAULT_REGION $*" >>/root/aws.log
 case "$1" in
@@ -14,10 +15,10 @@ secretsmanager) test -e /root/role || { touch /root/role; exit 254; }; cat /root
 esac
 "#;
 
-/// The module's `setup_script`. The boot cannot succeed unless it has run first.
+/// The module's `setup_script`. It installs the AWS CLI, so the boot fails unless it runs first.
 const SETUP: &str = "#!/bin/sh\ninstall -m 0755 '/root/aws' /usr/local/bin/aws\n";
 
-/// As Terraform fills the template in.
+/// Renders the boot script's template as Terraform does.
 fn script(setup_base64: &str, vipd_toml: &str, ca: &str) -> String {
     let values = [
         ("setup", setup_base64),
@@ -38,7 +39,7 @@ fn script(setup_base64: &str, vipd_toml: &str, ca: &str) -> String {
     text
 }
 
-/// Runs the script on a host that has HAProxy and vipd, and lacks the AWS CLI. `pair`: certificate and key.
+/// Runs the boot script on a host that has HAProxy and vipd, but no AWS CLI. `pair` is the certificate and the key.
 pub fn boot(host: &Booted, vipd_toml: &str, ca: &str, pair: &str) {
     host.put("/root/aws", AWS.as_bytes());
     host.put("/root/setup", SETUP.as_bytes());
@@ -47,7 +48,7 @@ pub fn boot(host: &Booted, vipd_toml: &str, ca: &str, pair: &str) {
     host.put("/var/lib/cloud/data/instance-id", b"i-0new\n");
     host.put("/root/boot.sh", script(&setup, vipd_toml, ca).as_bytes());
     host.ok(&["timeout", "90", "bash", "/root/boot.sh"]);
-    // Not before the member was in service: the script ends with this call.
+    // The script must complete the lifecycle hook last, when the member is in service.
     let asked = host.ok(&["cat", "/root/aws.log"]);
     let last = asked.lines().last().unwrap();
     let done = "eu-west-1 autoscaling complete-lifecycle-action --auto-scaling-group-name vipd-edge-member \
@@ -59,8 +60,8 @@ pub fn boot(host: &Booted, vipd_toml: &str, ca: &str, pair: &str) {
     assert_eq!(host.ok(&["systemctl", "is-enabled", "vipd"]), "enabled\n", "it starts after a reboot, too");
 }
 
-/// Waits until the host, which has a notice of its termination, has completed the lifecycle hook.
-pub fn completes_its_termination(host: &Booted) {
+/// Waits until a host that has received a termination notice completes the lifecycle hook.
+pub fn wait_for_termination_hook(host: &Booted) {
     let done = "eu-west-1 autoscaling complete-lifecycle-action --auto-scaling-group-name vipd-edge-member \
                 --lifecycle-hook-name idle --instance-id i-0new --lifecycle-action-result CONTINUE\n";
     until("the host completes the termination hook", BOUND * 2, || {

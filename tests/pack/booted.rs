@@ -1,5 +1,5 @@
-//! A machine with systemd, booted for one test: this one's own file system under a copy in memory, in namespaces of
-//! its own. What is installed or broken in it is gone with it.
+//! A container with systemd, booted for one test. Its root is an in-memory overlay on this machine's file system, so
+//! whatever a test installs or breaks disappears with it.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use crate::tools::{BOUND, holds, run, text, until};
 use vipd_testkit::tool::tool;
 
-/// `$0` is an empty directory, and `$@` are nspawn's options for the network. The mounts are in a namespace of this
-/// shell, so that they end with it. The target that is booted wants no unit of this machine.
+/// Boots the container. `$0` is an empty directory, and `$@` are nspawn's network options. The mounts are in this
+/// shell's own namespace, so they disappear when it exits. The boot target starts none of this machine's units.
 const BOOT: &str = r#"
 set -e
 for cgroup in $CGROUPS; do
@@ -41,15 +41,15 @@ pub struct Booted {
 }
 
 impl Booted {
-    /// With a network of its own, and nothing in it.
+    /// Boots a host with its own, empty network.
     pub fn up() -> Self {
         Self::boot(&["--private-network"])
     }
 
-    /// As a host of this name in a network namespace that is there.
+    /// Boots a host with the name `host` in an existing network namespace.
     pub fn up_in(namespace: &str, host: &str) -> Self {
         let path = format!("--network-namespace-path=/run/netns/{namespace}");
-        // Of a namespace that it has not made, nspawn takes no care: what a host may do in its own, it is to be given.
+        // nspawn grants CAP_NET_ADMIN by itself only if it has created the network namespace.
         Self::boot(&[&path, &format!("--hostname={host}"), "--capability=CAP_NET_ADMIN"])
     }
 
@@ -72,7 +72,7 @@ impl Booted {
         let mut booted = Self { dir, cgroups, nspawn, init: 0 };
         booted.init = until("systemd boots", BOUND + BOUND, || {
             assert!(booted.nspawn.try_wait().unwrap().is_none(), "nspawn ended: {}", booted.console());
-            init_below(booted.nspawn.id()).ok_or_else(|| booted.console())
+            find_init(booted.nspawn.id()).ok_or_else(|| booted.console())
         });
         until("systemd answers", BOUND + BOUND, || {
             let said = booted.run(&["systemctl", "is-active", "nothing.target"]);
@@ -81,13 +81,13 @@ impl Booted {
         booted
     }
 
-    /// The id of its systemd, out here.
+    /// Returns the PID of the host's systemd, as seen from outside the container.
     pub fn init(&self) -> u32 {
         self.init
     }
 
     /// Runs `systemctl reboot`, and returns when the host is down. It does not come up again.
-    pub fn shuts_down(&mut self, bound: Duration) {
+    pub fn shut_down(&mut self, bound: Duration) {
         self.run(&["systemctl", "reboot"]);
         until("the host is down", bound, || {
             holds(!Path::new(&format!("/proc/{}/ns/pid", self.init)).exists(), || self.console())
@@ -121,7 +121,7 @@ impl Booted {
         run(&mut self.enter(command))
     }
 
-    /// Standard output of a command that must succeed.
+    /// Runs a command that must succeed, and returns its standard output.
     pub fn ok(&self, command: &[&str]) -> String {
         let output = self.run(command);
         let said = || format!("{command:?}: {}{}", text(&output.stdout), text(&output.stderr));
@@ -129,7 +129,7 @@ impl Booted {
         text(&output.stdout)
     }
 
-    /// Puts bytes into a file, the directory included.
+    /// Writes a file on the host, and creates its directory if needed.
     pub fn put(&self, path: &str, bytes: &[u8]) {
         let mut command = self.enter(&["sh", "-c", "mkdir -p \"$(dirname \"$0\")\" && cat >\"$0\"", path]);
         let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
@@ -137,29 +137,29 @@ impl Booted {
         assert!(child.wait().unwrap().success(), "{path}");
     }
 
-    /// A property of a unit, as `systemctl show` prints it.
+    /// Returns a property of a unit, as `systemctl show` prints it.
     pub fn show(&self, unit: &str, property: &str) -> String {
         self.ok(&["systemctl", "show", "--value", "--property", property, unit]).trim().to_owned()
     }
 
-    pub fn comes_to(&self, unit: &str, property: &str, value: &str, bound: Duration) {
+    pub fn wait_for_property(&self, unit: &str, property: &str, value: &str, bound: Duration) {
         until(&format!("{property} of {unit} is {value}"), bound, || {
             let is = self.show(unit, property);
             holds(is == value, || format!("it is {is}; {}", self.journal()))
         });
     }
 
-    /// The unit's main process, by its id out here.
+    /// Returns the PID of the unit's main process, as seen from outside the container.
     pub fn main_pid(&self, unit: &str) -> Option<u32> {
         let inside = self.show(unit, "MainPID");
         processes()
             .into_iter()
-            .find(|p| p.ns_pid.len() == 2 && p.ns_pid[1] == inside && descends(p.pid, self.init))
+            .find(|p| p.ns_pid.len() == 2 && p.ns_pid[1] == inside && is_descendant(p.pid, self.init))
             .map(|p| p.pid)
     }
 
     pub fn journal(&self) -> String {
-        // What was said last may still be on its way.
+        // Wait until the journal has the latest messages.
         self.run(&["journalctl", "--sync"]);
         let said =
             self.run(&["journalctl", "--no-pager", "--lines", "60", "--unit", "vipd*", "--unit", "haproxy"]);
@@ -184,7 +184,7 @@ impl Drop for Booted {
     }
 }
 
-/// The paths of a new cgroup in each hierarchy that systemd uses.
+/// Returns the path of a new cgroup in each hierarchy that systemd uses.
 ///
 /// nspawn boots a host in the cgroup of its caller. Hosts in one cgroup would remove and kill each other's units.
 fn cgroups_named(name: &str) -> Vec<PathBuf> {
@@ -195,7 +195,7 @@ fn cgroups_named(name: &str) -> Vec<PathBuf> {
 struct Process {
     pid: u32,
     parent: u32,
-    /// The id in each namespace, the outermost first.
+    /// The PID in each namespace, starting with the outermost.
     ns_pid: Vec<String>,
 }
 
@@ -214,7 +214,7 @@ fn processes() -> Vec<Process> {
     .collect()
 }
 
-fn descends(pid: u32, ancestor: u32) -> bool {
+fn is_descendant(pid: u32, ancestor: u32) -> bool {
     let all = processes();
     let mut at = pid;
     while at != ancestor {
@@ -226,7 +226,7 @@ fn descends(pid: u32, ancestor: u32) -> bool {
     true
 }
 
-fn init_below(nspawn: u32) -> Option<u32> {
+fn find_init(nspawn: u32) -> Option<u32> {
     let inits = processes().into_iter().filter(|p| p.ns_pid.len() == 2 && p.ns_pid[1] == "1");
-    inits.map(|p| p.pid).find(|pid| descends(*pid, nspawn))
+    inits.map(|p| p.pid).find(|pid| is_descendant(*pid, nspawn))
 }

@@ -21,8 +21,9 @@ vipctl status >/dev/null 2>&1
 [ ! -e /tmp/maintenance ] || fail "in maintenance as $(id -un)"
 "#;
 
-/// `directory` is the member's, in /run.
-fn health_becomes(booted: &Booted, directory: &str, health: &str, words: &str) {
+/// Waits until the member has this health, for a reason that contains `words`. `directory` is the member's directory in
+/// /run.
+fn wait_for_health(booted: &Booted, directory: &str, health: &str, words: &str) {
     let endpoint = format!("--endpoint=unix:/run/{directory}/admin.sock");
     until(&format!("the member is {health}"), BOUND + BOUND, || {
         let output = booted.run(&["vipctl", &endpoint, "-o", "json", "status"]);
@@ -34,7 +35,7 @@ fn health_becomes(booted: &Booted, directory: &str, health: &str, words: &str) {
 }
 
 #[test]
-fn a_check_sees_the_host_and_has_no_privilege() {
+fn a_check_sees_the_host_without_privileges() {
     let booted = configured("[health.checks.host-1]\ninterval_ms = 200\ntimeout_ms = 10000\n");
     booted.put("/etc/vipd/member.key", b"a key");
     booted.put("/etc/vipd/checks/host-1", SCRIPT.as_bytes());
@@ -46,14 +47,14 @@ fn a_check_sees_the_host_and_has_no_privilege() {
     booted.ok(&["systemd-analyze", "verify", "--man=no", UNIT]);
     booted.ok(&["systemctl", "enable", "--now", UNIT]);
     booted.ok(&["systemctl", "start", "vipd.service"]);
-    health_becomes(&booted, "vipd", "healthy", "");
+    wait_for_health(&booted, "vipd", "healthy", "");
     booted.ok(&["touch", "/tmp/maintenance"]);
-    health_becomes(&booted, "vipd", "unhealthy", "in maintenance as vipd-check");
+    wait_for_health(&booted, "vipd", "unhealthy", "in maintenance as vipd-check");
 
-    // The same checker finds vipd again, although systemd has replaced the socket's directory.
+    // The running checker reconnects to vipd, although systemd has replaced the socket's directory.
     booted.ok(&["rm", "/tmp/maintenance"]);
     booted.ok(&["systemctl", "restart", "vipd.service"]);
-    health_becomes(&booted, "vipd", "healthy", "");
+    wait_for_health(&booted, "vipd", "healthy", "");
     assert_eq!(booted.show(UNIT, "NRestarts"), "0");
 
     booted.ok(&["dpkg", "--remove", "vipd"]);
@@ -61,10 +62,11 @@ fn a_check_sees_the_host_and_has_no_privilege() {
     booted.ok(&["test", "!", "-L", &format!("/etc/systemd/system/multi-user.target.wants/{UNIT}")]);
 }
 
+/// The drop-ins run the check as root, and connect it to the vipd of another cluster.
 #[test]
-fn the_documented_drop_ins_give_root_and_another_group() {
+fn the_documented_drop_ins_work() {
     let booted = configured("[health.checks.blue-app]\ntimeout_ms = 10000\n");
-    // The group's unit chooses the data directory and the socket.
+    // Remove the data directory and the socket from the file, because the unit `vipd@blue` sets them.
     let move_file = "mkdir blue; grep -v -e ^data_dir -e ^admin vipd.toml >blue/vipd.toml";
     booted.ok(&["sh", "-ec", &format!("cd /etc/vipd; {move_file}")]);
     booted.put("/etc/vipd/checks/blue-app", b"#!/bin/sh\npkill -0 -x vipd\n");
@@ -78,5 +80,5 @@ fn the_documented_drop_ins_give_root_and_another_group() {
     let drop_in = format!("[Service]\n{}\n", lines.join("\n"));
     booted.put("/etc/systemd/system/vipd-check@blue-app.service.d/test.conf", drop_in.as_bytes());
     booted.ok(&["systemctl", "start", "vipd-check@blue-app", "vipd@blue"]);
-    health_becomes(&booted, "vipd-blue", "healthy", "");
+    wait_for_health(&booted, "vipd-blue", "healthy", "");
 }

@@ -1,4 +1,4 @@
-//! What ships as a file, by the program that reads it.
+//! Checks each shipped file with the program that reads it.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -13,14 +13,15 @@ fn promtool(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn promtool_takes_the_alerts_and_they_fire_when_they_should() {
+fn the_alerts_pass_promtool() {
     let said = promtool(&["check", "rules", "vipd-alerts.yml"]);
     assert!(said.contains("SUCCESS"), "{said}");
     let said = promtool(&["test", "rules", "vipd-alerts.test.yml"]);
     assert!(said.contains("SUCCESS"), "{said}");
 }
 
-/// Each alert is seen firing and not firing, so that one which never fires is noticed.
+/// The promtool tests must show each alert both firing and silent. Otherwise an alert that never fires would go
+/// unnoticed.
 #[test]
 fn no_alert_goes_untested() {
     let (rules, tests) = (
@@ -48,10 +49,10 @@ fn every_alert_links_the_runbook() {
     }
 }
 
-/// On the dashboard's panels in no way: who owns leads as well, and what the end of a lifeline does is a move.
+/// The metrics that no panel shows. The leader is also the owner, and a closed lifeline shows up as a move.
 const LEFT_OUT: [&str; 2] = ["vipd_is_leader", "vipd_lifelines"];
 
-/// That each name is a metric: tests/e2e/metrics.rs.
+/// tests/e2e/metrics.rs checks the reverse: that each name on the dashboard is a metric.
 #[test]
 fn the_dashboard_shows_every_metric() {
     let source = read("src/node/metrics.rs") + &read("src/node/driver/gauges.rs");
@@ -70,11 +71,11 @@ fn the_dashboard_shows_every_metric() {
 }
 
 #[test]
-fn vipd_takes_the_example_of_each_zone() {
+fn vipd_accepts_each_zones_example() {
     let mut without_names = BTreeSet::new();
     for (zone, net) in [("a", "10.0.1.10"), ("b", "10.0.2.10"), ("c", "10.0.3.10")] {
         let path = format!("cluster/deploy/examples/az-{zone}.toml");
-        // With certificates in another folder than /etc/vipd.
+        // Point the example to certificates in a temporary directory instead of /etc/vipd.
         let dir = tempfile::tempdir().unwrap();
         let pki = dir.path().display().to_string();
         let certs = |arguments: &[&str]| {
@@ -99,7 +100,7 @@ fn vipd_takes_the_example_of_each_zone() {
     assert_eq!(without_names.len(), 1, "they differ in member and listen alone");
 }
 
-/// As needrestart reads its folder conf.d, and chooses what it restarts by itself.
+/// The Perl program imitates how needrestart reads conf.d and chooses the services that it restarts automatically.
 #[test]
 fn needrestart_leaves_vipd_to_operators() {
     let program = r#"
@@ -131,9 +132,9 @@ fn needrestart_leaves_vipd_to_operators() {
     assert_eq!(said, expected.concat());
 }
 
-/// The pages say which file to copy and install.
+/// The manual tells users which package file to copy and install.
 #[test]
-fn the_pages_name_the_packages_of_this_version() {
+fn the_manual_names_the_current_packages() {
     let mut names = 0;
     for page in ["README.md", "docs/LINUX.md", "docs/INSTALL.md", "docs/CERTIFICATES.md"] {
         for name in read(page).split("vipd").skip(1) {
@@ -152,7 +153,7 @@ fn the_pages_name_the_packages_of_this_version() {
 }
 
 #[test]
-fn haproxy_takes_its_example() {
+fn haproxy_accepts_its_example() {
     for zone in ["a", "b", "c", ""] {
         let mut check = Command::new(tool("haproxy"));
         check.env("ZONE", zone).args(["-c", "-f"]).arg(repo("cluster/deploy/haproxy/haproxy.cfg"));
@@ -163,9 +164,9 @@ fn haproxy_takes_its_example() {
     }
 }
 
-/// The policy allows what vipd calls by default, and no more.
+/// The policy allows exactly the calls that vipd makes by default.
 #[test]
-fn the_policy_is_the_least() {
+fn the_policy_grants_least_privilege() {
     let policy: Value = serde_json::from_str(&read("cluster/deploy/iam/policy.json")).unwrap();
     let statements = policy["Statement"].as_array().unwrap();
     let mut allowed = BTreeSet::new();
@@ -195,14 +196,14 @@ fn the_policy_is_the_least() {
     for action in &allowed {
         assert!(terraform.contains(&format!("\"{action}\"")), "{action} is not in cluster/terraform/iam.tf");
     }
-    // The tables of another account are looked at by its role alone.
+    // If the tables are in another account, only the assumed role may read them.
     let look = terraform.lines().find(|line| line.contains("ec2:DescribeRouteTables")).unwrap();
     assert!(look.contains("var.assume_role_arn == null ? [\"ec2:DescribeRouteTables\"] : []"), "{look}");
-    // Any table at all, but for its tag.
+    // The wildcard for all tables is restricted by the tag.
     let by_tag = terraform.split_once("\"SwapByTag\"").unwrap().1.split_once("\n  }\n").unwrap().0;
     assert!(by_tag.contains("\"aws:ResourceTag/${statement.value.key}\""), "{by_tag}");
     assert_eq!(terraform.matches(":route-table/*").count(), 1, "only by tag");
-    // A statement without resources is an invalid policy: there is none where tables come by tag alone.
+    // A statement without resources is invalid, so the module omits it if tables are selected only by tag.
     let before = terraform.split_once("sid       = \"Swap\"\n").unwrap().0;
     let only_if = before.rsplit_once("for_each = ").unwrap().1.lines().next().unwrap();
     assert!(only_if.contains("length(local.tables) > 0 ? [1] : []"), "{only_if}");

@@ -1,15 +1,15 @@
-//! The unit `vipd-notify`, and the group that may read vipd's status.
+//! The unit `vipd-notify`, and the Unix group that may read vipd's status.
 
 use crate::package::configured;
 use crate::tools::{BOUND, holds, read, text, until};
 
-/// Writes down its arguments, its user, and the exit code of an operator's command.
+/// Logs its arguments, its user, and the exit code of a command that needs the operator role.
 const SCRIPT: &str = "#!/bin/sh\n\
 vipctl -o json pause >/dev/null\n\
 echo \"$* by $(id -un), pause $?\" >>\"$STATE_DIRECTORY/log\"\n";
 
 #[test]
-fn a_script_runs_beside_vipd_as_a_user_who_may_look_and_no_more() {
+fn a_notify_script_runs_as_a_viewer() {
     let booted = configured("");
     booted.put("/usr/local/bin/notify.sh", SCRIPT.as_bytes());
     booted.ok(&["chmod", "755", "/usr/local/bin/notify.sh"]);
@@ -20,7 +20,7 @@ fn a_script_runs_beside_vipd_as_a_user_who_may_look_and_no_more() {
     let line = "a  b INSTANCE edge MASTER 100 by vipnotify, pause 4";
     assert!(log().lines().any(|l| l == line), "{}", log());
 
-    // vipd restarts and keeps its VIP, so nothing is reported.
+    // A restart runs no script, because vipd keeps its VIP.
     let before = log();
     booted.ok(&["systemctl", "restart", "vipd.service"]);
     until("it owns again", BOUND, || {
@@ -28,11 +28,11 @@ fn a_script_runs_beside_vipd_as_a_user_who_may_look_and_no_more() {
         holds(status.contains("\"owner\": \"az-a\""), || status)
     });
     assert_eq!(log(), before);
-    // vipd stays away.
+    // A vipd that stays stopped is reported as FAULT.
     booted.ok(&["systemctl", "stop", "vipd.service"]);
     until("the script is told", BOUND, || holds(log().contains(" FAULT "), log));
 
-    // Users in the group may read the status, but change nothing, also if it is their process's main group.
+    // Users in `vipd-view` may read the status but change nothing, even if it is their process's primary group.
     booted.ok(&["systemctl", "start", "vipd.service"]);
     booted.ok(&["useradd", "--groups", "vipd-view", "vera"]);
     let vera = |verb: &str| {
@@ -43,7 +43,7 @@ fn a_script_runs_beside_vipd_as_a_user_who_may_look_and_no_more() {
     };
     assert_eq!((vera("history"), vera("pause")), ((Some(0), Some(0)), (Some(4), Some(4))));
 
-    // A script that needs root, by the drop-in of docs/MIGRATION.md.
+    // The drop-in from docs/MIGRATION.md runs the script as root.
     let lines = ["DynamicUser=no", "User=root", "CapabilityBoundingSet=~"];
     assert!(lines.iter().all(|line| read("docs/MIGRATION.md").contains(&format!("`{line}`"))));
     let drop_in = format!("[Service]\n{}\n", lines.join("\n"));

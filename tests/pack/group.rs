@@ -1,11 +1,12 @@
-//! `admin.group` under the unit that ships, with its dynamic user; and what a purge says of keys.
+//! `admin.group` under the shipped unit, which has a dynamic user. Also checks that a purge names the keys that it
+//! leaves.
 
 use crate::booted::Booted;
 use crate::tools::{BOUND, holds, read, text, until};
 
 const UNIT: &str = "vipd.service";
 
-/// It waits for its group and for IMDS, neither of which there is here; the socket is there meanwhile.
+/// With this configuration, vipd waits for ever for the other members and for IMDS. It serves its socket meanwhile.
 const CONFIG: &str = "
 cluster = \"edge\"
 member = \"az-a\"
@@ -34,7 +35,8 @@ endpoint_url = \"http://127.0.0.1:3\"
 insecure = true
 ";
 
-/// The programs and the unit, without the package, and three users: of the group, of it as their first, and of none.
+/// Boots a host with the programs and the unit, but without the package. `vipd-ops` is a supplementary group of olga
+/// and the primary group of otto. eve is not in it.
 fn machine() -> Booted {
     let booted = Booted::up();
     for (path, bytes) in [
@@ -62,10 +64,10 @@ fn drop_in(booted: &Booted, lines: &str) {
 }
 
 #[test]
-fn the_group_of_the_socket_takes_the_drop_in_that_the_documents_name() {
+fn admin_group_needs_the_documented_drop_in() {
     let booted = machine();
-    // Without it the unit's user, which is nobody's, can give the socket to nobody; with the group beside its own
-    // it could not either: chown(2) is not among the system calls that the unit allows.
+    // Without the drop-in, the unit's dynamic user cannot give the socket to the group. A supplementary group does not
+    // help, because the unit does not allow chown(2).
     for lines in ["", "SupplementaryGroups=vipd-ops"] {
         drop_in(&booted, lines);
         let said = |journal: &str| journal.matches("by Group=vipd-ops in a drop-in of its unit").count();
@@ -87,23 +89,23 @@ fn the_group_of_the_socket_takes_the_drop_in_that_the_documents_name() {
     });
     assert_eq!(text(&of("/run/vipd/admin.sock").stdout).trim(), "660 vipd-ops");
     assert_eq!(text(&of("/run/vipd").stdout).trim(), "751 vipd-ops");
-    // The rest of it is as it was.
+    // The drop-in changes neither the dynamic user nor the mode of the data directory.
     assert_eq!(booted.show(UNIT, "DynamicUser"), "yes");
     assert_eq!(text(&of("/var/lib/private/vipd").stdout).split(' ').next(), Some("700"));
 
-    // An operator's order is let in, and fails for want of a group of members; eve gets nowhere.
+    // An operator's command is authorized, and then fails for lack of a majority (3). eve cannot open the socket (5).
     for (user, code) in [("olga", 3), ("otto", 3), ("root", 3), ("eve", 5)] {
         let paused = booted.run(&["runuser", "-u", user, "--", "vipctl", "-o", "json", "pause"]);
         assert_eq!(paused.status.code(), Some(code), "{user}: {}", text(&paused.stdout));
     }
-    // Whom somebody lets in by an ACL or a wider mode is a viewer.
+    // A user who reaches the socket through an ACL or a wider mode is only a viewer.
     booted.ok(&["chmod", "755", "/run/vipd"]);
     booted.ok(&["chmod", "666", "/run/vipd/admin.sock"]);
     let paused = booted.run(&["runuser", "-u", "eve", "--", "vipctl", "-o", "json", "pause"]);
     assert_eq!(paused.status.code(), Some(4), "{}", text(&paused.stdout));
     assert!(text(&paused.stdout).contains("(viewer) may not call"), "{}", text(&paused.stdout));
 
-    // On such a machine nothing is lost by it: a purge takes the log and the identity, and leaves the keys.
+    // A purge deletes the Raft log and the member's identity, but leaves the keys and says so.
     booted.ok(&["systemctl", "stop", UNIT]);
     booted.put("/etc/vipd/member.key", b"a key");
     booted.put("/root/postrm", read("cluster/deb/postrm").as_bytes());

@@ -1,4 +1,4 @@
-//! Several groups on one host, each in an instance of `vipd@.service`.
+//! Several clusters on one host, each in an instance of `vipd@.service`.
 
 use std::path::Path;
 
@@ -19,10 +19,10 @@ fn status(booted: &Booted, group: &str) -> Result<Value, String> {
 }
 
 #[test]
-fn two_groups_on_one_host_share_no_path_port_user_or_socket() {
+fn two_clusters_on_one_host_are_isolated() {
     let booted = installed();
     for (group, vip, port) in GROUPS {
-        // The file names neither the data directory nor the socket, because the unit has its own.
+        // Omit the data directory and the socket from the file, because the unit sets them.
         let usual = config(Path::new("/"), &["az-a"]);
         let kept = usual.lines().filter(|line| !line.starts_with("data_dir") && !line.starts_with("admin."));
         let text = kept.collect::<Vec<_>>().join("\n").replace("\"edge\"", &format!("\"{group}\""));
@@ -43,7 +43,7 @@ fn two_groups_on_one_host_share_no_path_port_user_or_socket() {
         let pid = booted.main_pid(&format!("vipd@{group}.service")).unwrap();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         users.push(status.lines().find_map(|line| line.strip_prefix("Uid:")).unwrap().to_owned());
-        // It sees only its own folder in /etc/vipd.
+        // Each vipd sees only its own directory in /etc/vipd.
         let seen = std::fs::read_dir(format!("/proc/{pid}/root/etc/vipd")).unwrap();
         let seen: Vec<_> = seen.map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(seen, [group]);
@@ -51,10 +51,10 @@ fn two_groups_on_one_host_share_no_path_port_user_or_socket() {
         booted.ok(&["systemctl", "reload", &format!("vipd@{group}")]);
     }
     assert_ne!(users[0], users[1]);
-    // Stopping one does not affect the other.
+    // Stopping one cluster's vipd does not affect the other.
     booted.ok(&["systemctl", "stop", "vipd@blue"]);
     assert_eq!(status(&booted, "edge").unwrap()["owner"], "az-a");
-    // Purging the package stops the other one and deletes the data.
+    // Purging the package stops the remaining vipd and deletes the data.
     booted.ok(&["systemctl", "enable", "vipd@edge"]);
     booted.ok(&["dpkg", "--purge", "vipd"]);
     assert!(booted.run(&["pgrep", "-x", "vipd"]).stdout.is_empty());
@@ -69,7 +69,7 @@ fn two_groups_on_one_host_share_no_path_port_user_or_socket() {
 
 /// A setting that only one of the units has would be missing on some hosts.
 #[test]
-fn the_units_of_one_and_of_several_groups_differ_in_paths_and_names_alone() {
+fn template_units_match_the_plain_units() {
     for (one, many, own) in
         [("vipd.service", "vipd@.service", 2), ("vipd-notify.service", "vipd-notify@.service", 1)]
     {

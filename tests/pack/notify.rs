@@ -11,17 +11,17 @@ use tempfile::TempDir;
 use crate::stall::stall;
 use crate::tools::{BOUND, holds, until};
 
-/// `WatchdogSec=` here: pings come three times within it.
-const PATIENCE: Duration = Duration::from_millis(1500);
+/// The value of `WatchdogSec=` in these tests. vipd pings three times within it.
+const WATCHDOG_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// One vipd in a network namespace of its own, and the socket that it notifies.
+/// A vipd in its own network namespace, and the socket that it notifies.
 struct Member {
     dir: TempDir,
     vipd: Child,
     socket: UnixDatagram,
 }
 
-/// The configuration of az-a. EC2's port is closed: what is tested here needs none.
+/// Returns the configuration of az-a. Its EC2 endpoint is a closed port, because these tests need no EC2.
 pub fn config(dir: &Path, members: &[&str]) -> String {
     let dir = dir.display();
     let listed: String = (1..)
@@ -57,13 +57,13 @@ impl Member {
         std::fs::write(dir.path().join("vipd.toml"), config(dir.path(), members)).unwrap();
         let notify = dir.path().join("notify");
         let socket = UnixDatagram::bind(&notify).unwrap();
-        // `unshare` and `sh` become vipd: one process id all the way.
+        // `unshare` and `sh` both exec, so the child's PID is vipd's.
         let vipd = Command::new("unshare")
             .args(["-n", "sh", "-c", "ip link set lo up && exec \"$0\" --config \"$1\""])
             .arg(env!("CARGO_BIN_EXE_vipd"))
             .arg(dir.path().join("vipd.toml"))
             .env("NOTIFY_SOCKET", &notify)
-            .env("WATCHDOG_USEC", PATIENCE.as_micros().to_string())
+            .env("WATCHDOG_USEC", WATCHDOG_TIMEOUT.as_micros().to_string())
             .env("AWS_ACCESS_KEY_ID", "none")
             .env("AWS_SECRET_ACCESS_KEY", "none")
             .stderr(Stdio::from(std::fs::File::create(dir.path().join("log")).unwrap()))
@@ -76,8 +76,8 @@ impl Member {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap()
     }
 
-    /// The next message, or none within `bound`.
-    fn hear(&self, bound: Duration) -> Option<String> {
+    /// Returns the next message, or `None` if none arrives within `bound`.
+    fn receive(&self, bound: Duration) -> Option<String> {
         self.socket.set_read_timeout(Some(bound)).unwrap();
         let mut bytes = [0; 1024];
         // A read with a timeout is not restarted after a signal, such as the SIGCHLD of another test's process.
@@ -85,11 +85,11 @@ impl Member {
         Some(String::from_utf8_lossy(&bytes[..n]).into_owned())
     }
 
-    /// Reads on until this message comes; what came before it.
+    /// Waits for a message that starts with `wanted`. Returns the messages that came before it.
     fn wait_for(&self, wanted: &str) -> Vec<String> {
         let (start, mut before) = (Instant::now(), Vec::new());
         while start.elapsed() < BOUND {
-            match self.hear(BOUND) {
+            match self.receive(BOUND) {
                 Some(message) if message.starts_with(wanted) => return before,
                 Some(message) => before.push(message),
                 None => break,
@@ -98,7 +98,7 @@ impl Member {
         panic!("{wanted} never came, but {before:?}\n{}", self.log());
     }
 
-    fn is_fed(&self) {
+    fn wait_for_pings(&self) {
         for _ in 0..4 {
             self.wait_for("WATCHDOG=1");
         }
@@ -108,7 +108,7 @@ impl Member {
         kill_process(Pid::from_child(&self.vipd), signal).unwrap();
     }
 
-    fn ended(&mut self) -> ExitStatus {
+    fn wait_for_exit(&mut self) -> ExitStatus {
         let log = self.log();
         until("vipd ends", BOUND + BOUND, || self.vipd.try_wait().unwrap().ok_or_else(|| log.clone()))
     }
@@ -122,21 +122,22 @@ impl Drop for Member {
 }
 
 #[test]
-fn it_says_when_it_serves_owns_and_stops() {
+fn vipd_reports_ready_owning_and_stopping() {
     let mut member = Member::start(&["az-a"]);
     let before = member.wait_for("READY=1");
     assert!(before.iter().all(|m| !m.starts_with("WATCHDOG")), "{before:?}");
     assert!(member.dir.path().join("admin.sock").exists(), "ready, but the socket is not served");
     member.wait_for("STATUS=owns the VIP");
-    member.is_fed();
+    member.wait_for_pings();
     member.signal(Signal::TERM);
     member.wait_for("STOPPING=1");
-    assert_eq!(member.ended().code(), Some(0), "{}", member.log());
+    assert_eq!(member.wait_for_exit().code(), Some(0), "{}", member.log());
 }
 
-/// sd_notify(3): RELOADING=1 with the time, then READY=1 when the new file is in force, or refused.
+/// As sd_notify(3) requires, vipd sends RELOADING=1 with the time. It sends READY=1 once it has applied or refused the
+/// new file.
 #[test]
-fn a_reload_is_told_from_its_beginning_to_its_end() {
+fn a_reload_reports_its_start_and_end() {
     let member = Member::start(&["az-a"]);
     member.wait_for("STATUS=owns the VIP");
     let file = member.dir.path().join("vipd.toml");
@@ -150,59 +151,58 @@ fn a_reload_is_told_from_its_beginning_to_its_end() {
         member.signal(Signal::HUP);
         member.wait_for(&format!("RELOADING=1\nMONOTONIC_USEC={}", now / 100));
         member.wait_for("READY=1");
-        // A thread of its own writes the log, so the line may come a moment later.
+        // A separate thread writes the log, so the line may appear a moment later.
         until(words, BOUND, || if member.log().contains(words) { Ok(()) } else { Err(member.log()) });
     }
-    member.is_fed();
+    member.wait_for_pings();
 }
 
-/// `systemctl start` on the first of three hosts returns, and the watchdog lets it wait.
+/// On the first of three hosts, `systemctl start` must return, and the watchdog must not kill the waiting vipd.
 #[test]
-fn it_is_ready_and_fed_while_it_waits_for_the_others() {
+fn vipd_is_ready_before_the_others_start() {
     let mut member = Member::start(&["az-a", "az-b", "az-c"]);
     member.wait_for("READY=1");
-    member.is_fed();
+    member.wait_for_pings();
     assert!(!member.log().contains("the cluster is founded"), "{}", member.log());
     member.signal(Signal::TERM);
-    assert_eq!(member.ended().code(), Some(0), "{}", member.log());
+    assert_eq!(member.wait_for_exit().code(), Some(0), "{}", member.log());
 }
 
 #[test]
-fn one_that_refuses_to_start_never_says_ready() {
+fn a_failed_start_never_reports_ready() {
     let mut member = Member::start(&[]);
-    assert_eq!(member.ended().code(), Some(2), "{}", member.log());
-    let heard = member.hear(Duration::from_millis(1));
+    assert_eq!(member.wait_for_exit().code(), Some(2), "{}", member.log());
+    let heard = member.receive(Duration::from_millis(1));
     assert!(heard.is_none(), "{heard:?}");
 }
 
-/// The pings stop with the runtime's thread, though the process and its other threads live; what
-/// systemd does then ends it.
+/// The pings stop when the runtime's thread stalls, although the other threads still run. The SIGABRT that systemd then
+/// sends terminates vipd.
 #[test]
-fn fault_06_the_watchdog_starves_when_the_runtime_stalls() {
+fn fault_06_a_stall_stops_the_pings() {
     let mut member = Member::start(&["az-a"]);
     member.wait_for("STATUS=owns the VIP");
-    member.is_fed();
+    member.wait_for_pings();
     let stalled = stall(member.vipd.id());
-    // What was sent before the stall.
-    while member.hear(Duration::from_millis(1)).is_some() {}
-    let heard = member.hear(PATIENCE);
-    assert!(heard.is_none(), "stalled, and it said {heard:?}");
-    assert!(member.vipd.try_wait().unwrap().is_none(), "it has to live for this test to mean anything");
+    // Discard the messages that were sent before the stall.
+    while member.receive(Duration::from_millis(1)).is_some() {}
+    let heard = member.receive(WATCHDOG_TIMEOUT);
+    assert!(heard.is_none(), "the stalled vipd sent {heard:?}");
+    assert!(member.vipd.try_wait().unwrap().is_none(), "vipd must still be running");
     member.signal(Signal::ABORT);
-    let ended = member.ended();
+    let ended = member.wait_for_exit();
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&ended), Some(6), "{ended}");
     drop(stalled);
 }
 
-/// One that comes to itself in time is fed again.
 #[test]
-fn a_short_stall_ends_nothing() {
+fn pings_resume_after_a_short_stall() {
     let member = Member::start(&["az-a"]);
     member.wait_for("STATUS=owns the VIP");
     let stalled = stall(member.vipd.id());
-    while member.hear(Duration::from_millis(1)).is_some() {}
+    while member.receive(Duration::from_millis(1)).is_some() {}
     drop(stalled);
-    until("it is fed again", BOUND, || {
-        holds(member.hear(PATIENCE).as_deref() == Some("WATCHDOG=1"), || "no ping".into())
+    until("vipd pings again", BOUND, || {
+        holds(member.receive(WATCHDOG_TIMEOUT).as_deref() == Some("WATCHDOG=1"), || "no ping".into())
     });
 }

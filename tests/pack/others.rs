@@ -1,4 +1,4 @@
-//! The packages that are made from the .deb: the .rpm, and the archive with its own installer.
+//! The packages that are built from the .deb: the .rpm, and the archive with its own installer.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,8 +25,9 @@ fn files() -> BTreeSet<String> {
     lines(&ok(Command::new("find").arg(dir.path()).args(["-type", "f", "-printf", "/%P\n"])))
 }
 
+/// The .rpm has the files of the .deb, at the paths that Red Hat's systems use.
 #[test]
-fn the_rpm_has_the_files_of_the_deb_where_red_hats_systems_look_for_them() {
+fn the_rpm_installs_upgrades_and_uninstalls() {
     let rpm = build("cluster/packaging/rpm/build.sh");
     let query =
         |what: &[&str]| ok(Command::new(tool("rpm")).arg("--query").args(what).arg("--package").arg(&rpm));
@@ -42,7 +43,7 @@ fn the_rpm_has_the_files_of_the_deb_where_red_hats_systems_look_for_them() {
 
     let booted = Booted::up();
     booted.put("/root/vipd.rpm", &std::fs::read(&rpm).unwrap());
-    // rpm does not know the Debian packages that have what vipd needs.
+    // Skip the dependency check, because rpm does not know the Debian packages that provide the dependencies.
     booted.ok(&["rpm", "--force-debian", "--nodeps", "--install", "/root/vipd.rpm"]);
     booted.ok(&["getent", "group", "vipd-tls", "vipd-view"]);
     assert_eq!(booted.show("vipd.service", "ActiveState"), "inactive");
@@ -53,14 +54,14 @@ fn the_rpm_has_the_files_of_the_deb_where_red_hats_systems_look_for_them() {
             "{file}"
         );
     }
-    starts_and_owns(&booted);
+    start_and_wait_for_vip(&booted);
     leave_a_relay(&booted);
-    // The same package again, as an upgrade.
+    // Install the same package again, as an upgrade.
     booted.ok(&["rpm", "--force-debian", "--nodeps", "--upgrade", "--replacepkgs", "/root/vipd.rpm"]);
     assert_eq!(booted.show("vipd.service", "ActiveState"), "active", "an upgrade restarts nothing");
     booted.ok(&["ip", "link", "show", "vipd7410"]);
     booted.ok(&["rpm", "--force-debian", "--erase", "vipd"]);
-    is_gone(&booted);
+    assert_uninstalled(&booted);
 }
 
 #[test]
@@ -69,12 +70,12 @@ fn the_archive_installs_and_removes_itself() {
     let name = archive.file_name().unwrap().to_str().unwrap().strip_suffix(".tar.gz").unwrap().to_owned();
     let booted = Booted::up();
     let install = format!("/home/vera/{name}/install.sh");
-    // The user who unpacks it has no part in what is installed, and neither has their umask.
+    // Neither the user who unpacks the archive nor their umask may affect the installed files.
     booted.ok(&["useradd", "--create-home", "vera"]);
     booted.put("/home/vera/vipd.tar.gz", &std::fs::read(&archive).unwrap());
     let unpack = "umask 077 && cd && tar --extract --file vipd.tar.gz";
     booted.ok(&["runuser", "--login", "vera", "--command", unpack]);
-    // As long as the package is installed, there is no place for the archive.
+    // The installer refuses to run while the package is installed.
     booted.put("/root/vipd.deb", &std::fs::read(package()).unwrap());
     booted.ok(&["dpkg", "--install", "/root/vipd.deb"]);
     let refused = booted.run(&[&install]);
@@ -90,8 +91,8 @@ fn the_archive_installs_and_removes_itself() {
             ["/usr/bin/", "/etc/vipd"].iter().any(|part| line.contains(part)) && !line.contains("/etc/vipd/");
         assert!(line.starts_with(if is_program { "0:0 755 " } else { "0:0 644 " }), "{line}");
     }
-    starts_and_owns(&booted);
-    // The same archive again, as an upgrade while vipd runs. The configuration stays.
+    start_and_wait_for_vip(&booted);
+    // Install the same archive again, as an upgrade while vipd runs. The configuration stays.
     let before = booted.ok(&["cat", "/etc/vipd/vipd.toml"]);
     booted.ok(&[&install]);
     assert_eq!(booted.ok(&["cat", "/etc/vipd/vipd.toml"]), before);
@@ -102,12 +103,12 @@ fn the_archive_installs_and_removes_itself() {
     );
     leave_a_relay(&booted);
     booted.ok(&[&install, "--remove"]);
-    is_gone(&booted);
+    assert_uninstalled(&booted);
 }
 
 #[test]
 #[ignore = "release: the default tier runs the same demo from the checkout"]
-fn the_demo_in_the_archive_needs_no_rust() {
+fn the_archived_demo_needs_no_rust() {
     let dir = tempfile::tempdir().unwrap();
     let lab = std::path::Path::new(env!("CARGO_BIN_EXE_vipd")).with_file_name("vip-lab");
     let archive =
@@ -119,7 +120,7 @@ fn the_demo_in_the_archive_needs_no_rust() {
     ok(demo.args(["--name", "archive"]).env_clear().env("PATH", "/usr/bin:/bin"));
 }
 
-fn starts_and_owns(booted: &Booted) {
+fn start_and_wait_for_vip(booted: &Booted) {
     configure(booted, "");
     booted.ok(&["groupadd", "--system", "--force", "haproxy"]);
     booted.ok(&["systemctl", "enable", "--now", "vipd.service"]);
@@ -129,7 +130,8 @@ fn starts_and_owns(booted: &Booted) {
     });
 }
 
-/// Makes what a stopped vipd of another group leaves while connections need it, and something that is not vipd's.
+/// Creates the relay that another cluster's stopped vipd leaves for its open connections. Also creates a table that
+/// does not belong to vipd.
 fn leave_a_relay(booted: &Booted) {
     booted.ok(&["ip", "link", "add", "vipd7410", "type", "vxlan", "id", "77", "dstport", "7410"]);
     for table in ["netdev vipd_7410", "inet vipd_7410", "inet vipd_own"] {
@@ -137,8 +139,8 @@ fn leave_a_relay(booted: &Booted) {
     }
 }
 
-/// Programs, units and the relay are gone, the data is not.
-fn is_gone(booted: &Booted) {
+/// Asserts that the programs, the units and the relay are gone, and that the data is still there.
+fn assert_uninstalled(booted: &Booted) {
     assert!(booted.run(&["pgrep", "-x", "vipd"]).stdout.is_empty());
     for gone in ["/usr/bin/vipd", "/usr/bin/vipctl", "/usr/lib/systemd/system/vipd.service"] {
         booted.ok(&["test", "!", "-e", gone]);

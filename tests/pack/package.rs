@@ -1,4 +1,4 @@
-//! The Debian package, of the profile that is built, on a booted systemd.
+//! The Debian package on a booted systemd. The package contains the programs of the dev profile.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -27,7 +27,7 @@ const RELEASED_CONFFILE: &str = "\
 # Every key: /usr/share/doc/vipd/docs/CONFIGURATION.md
 ";
 
-/// Built once a run; its path.
+/// Returns the path of the package, which is built once per run.
 pub fn package() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| {
@@ -39,7 +39,7 @@ pub fn package() -> &'static Path {
     })
 }
 
-/// With the package installed and, if that is `config`'s, its file.
+/// Boots a host and installs the package.
 pub fn installed() -> Booted {
     let booted = Booted::up();
     booted.put("/root/vipd.deb", &std::fs::read(package()).unwrap());
@@ -59,7 +59,7 @@ pub fn configure(booted: &Booted, more: &str) {
     booted.put("/etc/vipd/vipd.toml", (text + more).as_bytes());
 }
 
-/// What a drop-in changes for the sake of the test's time.
+/// Adds a drop-in to the unit. Tests use it to shorten systemd's timeouts.
 fn drop_in(booted: &Booted, lines: &str) {
     booted.put("/etc/systemd/system/vipd.service.d/test.conf", format!("[Service]\n{lines}\n").as_bytes());
     booted.ok(&["systemctl", "daemon-reload"]);
@@ -71,11 +71,11 @@ fn status(booted: &Booted) -> Result<Value, String> {
 }
 
 #[test]
-fn the_package_is_installed_and_starts_nothing_by_itself() {
+fn installing_the_package_starts_nothing() {
     let booted = installed();
     assert_eq!(booted.show(UNIT, "ActiveState"), "inactive");
     assert_eq!(booted.show(UNIT, "UnitFileState"), "disabled");
-    // Not configured: it says what is missing, and systemd does not try again.
+    // Without a configuration, vipd says what is missing, and systemd does not restart it.
     let refused = booted.run(&["vipd", "--check"]);
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     assert!(text(&refused.stderr).contains("cluster is missing"), "{refused:?}");
@@ -84,7 +84,7 @@ fn the_package_is_installed_and_starts_nothing_by_itself() {
         (booted.show(UNIT, "ActiveState"), booted.show(UNIT, "NRestarts")),
         ("failed".into(), "0".into())
     );
-    // The package's own words.
+    // The packaged examples work with certificates from the packaged vipctl.
     booted.ok(&["vipctl", "certs", "init", "--cluster", "edge", "--dir", "/root/pki"]);
     booted.ok(&["cp", "/root/pki/ca.pem", "/etc/vipd/"]);
     for zone in ["a", "b", "c"] {
@@ -109,9 +109,9 @@ fn the_package_is_installed_and_starts_nothing_by_itself() {
     booted.ok(&["test", "-f", "/etc/vipd/vipd.toml"]);
 }
 
-/// Makes a package with the configuration files of 0.1, which has the fewest, out of the present one. Only those files
-/// matter here: a group that stops and starts all members may upgrade from any release.
-fn released() -> Vec<u8> {
+/// Builds a package that has the present programs and the configuration files of 0.1, which has the fewest. Only those
+/// files matter here. 0.1 counts because a cluster that stops all its members may upgrade from any release.
+fn released_package() -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
     let (root, deb) = (dir.path().join("root"), dir.path().join("vipd.deb"));
     ok(Command::new("dpkg-deb").arg("--raw-extract").arg(package()).arg(&root));
@@ -127,28 +127,28 @@ fn released() -> Vec<u8> {
 }
 
 #[test]
-fn an_upgrade_from_the_released_package_keeps_the_configuration_and_restarts_nothing() {
+fn an_upgrade_keeps_configuration_and_process() {
     assert_eq!(read("cluster/deb/vipd.toml"), RELEASED_CONFFILE);
     let booted = Booted::up();
-    booted.put("/root/released.deb", &released());
+    booted.put("/root/released.deb", &released_package());
     booted.ok(&["dpkg", "--install", "/root/released.deb"]);
     configure(&booted, "");
     booted.ok(&["systemctl", "enable", "--now", UNIT]);
     let (file, pid) = (booted.ok(&["cat", "/etc/vipd/vipd.toml"]), booted.main_pid(UNIT));
-    // There is no terminal, so that a question of dpkg would be an error.
+    // dpkg has no terminal here, so the installation fails if it asks a question.
     booted.put("/root/vipd.deb", &std::fs::read(package()).unwrap());
     booted.ok(&["dpkg", "--install", "/root/vipd.deb"]);
     assert_eq!(booted.ok(&["cat", "/etc/vipd/vipd.toml"]), file);
     assert!(pid.is_some() && booted.main_pid(UNIT) == pid, "it was restarted");
     booted.ok(&["systemctl", "restart", UNIT]);
-    // The way back.
+    // A downgrade keeps the configuration too.
     booted.ok(&["dpkg", "--install", "/root/released.deb"]);
     assert_eq!(booted.ok(&["cat", "/etc/vipd/vipd.toml"]), file);
 }
 
-/// README and docs come along, and lead to nothing that is not there.
+/// The package includes the README and the docs, and every file that they link to.
 #[test]
-fn the_links_of_what_is_packaged_lead_somewhere() {
+fn packaged_docs_have_no_broken_links() {
     let dir = tempfile::tempdir().unwrap();
     ok(Command::new("dpkg-deb").arg("--extract").arg(package()).arg(dir.path()));
     let doc = dir.path().join("usr/share/doc/vipd");
@@ -171,7 +171,7 @@ fn the_links_of_what_is_packaged_lead_somewhere() {
     assert!(followed > 30, "{followed}");
 }
 
-/// The scheduling policies of vipd's threads.
+/// Returns the scheduling policies of vipd's threads.
 fn policies(booted: &Booted) -> BTreeSet<String> {
     let all = booted.ok(&["chrt", "--all-tasks", "--pid", &booted.show(UNIT, "MainPID")]);
     all.lines()
@@ -180,9 +180,9 @@ fn policies(booted: &Booted) -> BTreeSet<String> {
         .collect()
 }
 
-/// As on Amazon Linux 2023.
+/// Amazon Linux 2023's kernel refuses real-time priority. vipd then runs at the highest ordinary priority.
 #[test]
-fn a_kernel_that_refuses_real_time_priority_leaves_it_the_highest_other_one() {
+fn refused_real_time_falls_back_to_nice() {
     let booted = configured("");
     let refuses =
         "#!/bin/sh\necho \"chrt: failed to set pid $5's policy: Operation not permitted\" >&2\nexit 1\n";
@@ -199,9 +199,9 @@ fn a_kernel_that_refuses_real_time_priority_leaves_it_the_highest_other_one() {
 }
 
 #[test]
-fn the_unit_runs_it_with_little_and_hands_over_on_stop() {
+fn the_unit_confines_reloads_and_stops_vipd() {
     let booted = configured("[health]\nhaproxy_socket = \"/run/haproxy/admin.sock\"\n");
-    // A machine that denies root CAP_SYS_RESOURCE, as some virtual ones do, denies systemd more open files.
+    // Lower maxconn. Some virtual machines deny root CAP_SYS_RESOURCE, so systemd cannot raise the limit on open files.
     let haproxy = read("cluster/deploy/haproxy/haproxy.cfg").replace("maxconn 20000", "maxconn 200");
     booted.put("/etc/haproxy/haproxy.cfg", haproxy.as_bytes());
     booted.ok(&["systemctl", "start", "haproxy.service"]);
@@ -222,22 +222,23 @@ fn the_unit_runs_it_with_little_and_hands_over_on_stop() {
         line.split_whitespace().next().unwrap().to_owned()
     };
     assert_eq!(limit("Max core file size"), "0");
-    // Locked where all of it may be, and there alone: the same machines deny systemd that, too.
+    // vipd locks its memory only if the limit is unlimited. Without CAP_SYS_RESOURCE, systemd cannot raise this limit
+    // either.
     assert_eq!(field("VmLck:") != "0", limit("Max locked memory") == "unlimited", "{limits}");
-    // Not at its start, when it would keep HAProxy from the processors, but then each thread.
+    // vipd starts without real-time priority, because its start could starve HAProxy. Every thread gets it afterwards.
     assert_eq!(booted.show(UNIT, "CPUSchedulingPolicy"), "0");
     assert_eq!(policies(&booted), ["SCHED_RR".to_owned()].into());
-    // Its own files under /proc are root's: whoever is not may not read its memory (proc(5), prctl(2)).
+    // vipd's files under /proc belong to root, so no other user can read its memory (proc(5), prctl(2)).
     let owner_of = |file: &str| std::fs::metadata(format!("/proc/{pid}/{file}")).unwrap().uid();
     assert_eq!((owner_of("status"), owner_of("mem")), (0, 0));
     assert_eq!(booted.ok(&["stat", "-Lc", "%a", "/var/lib/vipd"]).trim(), "700");
     let modes = booted.ok(&["stat", "-Lc", "%a", "/var/lib/vipd/data", "/run/vipd", "/run/vipd/admin.sock"]);
     assert_eq!(modes.split_whitespace().collect::<Vec<_>>(), ["700", "751", "660"]);
-    // A /tmp of its own, and nothing in it.
+    // vipd has a private /tmp, and leaves it empty.
     let own = booted.ok(&["sh", "-c", "ls -d /tmp/systemd-private-*-vipd.service-*/tmp"]);
     assert_eq!(booted.ok(&["ls", "-A", own.trim()]), "", "{own}");
 
-    // It owns the VIP, reads HAProxy's socket, and root alone may ask.
+    // vipd owns the VIP and reads HAProxy's socket. An ordinary user cannot open the admin socket.
     until("it owns, and sees HAProxy", BOUND, || {
         let s = status(&booted)?;
         holds(s["owner"] == "az-a" && s["members"][0]["health"] == "healthy", || s.to_string())
@@ -247,11 +248,11 @@ fn the_unit_runs_it_with_little_and_hands_over_on_stop() {
     let nobody = booted.run(&["setpriv", "--reuid", "65534", "--clear-groups", "vipctl", "status"]);
     assert_eq!(nobody.status.code(), Some(5), "{nobody:?}");
 
-    // A reload with a good file, and with a bad one.
+    // Reload with a valid file, and then with an invalid one.
     let good = booted.ok(&["cat", "/etc/vipd/vipd.toml"]);
     booted.put("/etc/vipd/vipd.toml", format!("{good}[log]\nfilter = \"info,vipd=debug\"\n").as_bytes());
     booted.ok(&["systemctl", "reload", UNIT]);
-    until("the file was read again", BOUND, || {
+    until("the file is reloaded", BOUND, || {
         holds(booted.journal().contains("the configuration was reloaded"), || booted.journal())
     });
     booted.put("/etc/vipd/vipd.toml", format!("{good}[log]\nfilter = 7\n").as_bytes());
@@ -269,10 +270,10 @@ fn the_unit_runs_it_with_little_and_hands_over_on_stop() {
         ("inactive".into(), "success".into())
     );
     assert!(booted.journal().contains("stopping"), "{}", booted.journal());
-    // Nobody could take over: traffic goes on to this host.
+    // The address stays, because no other member could take over.
     assert!(booted.ok(&["ip", "address", "show", "dev", "lo"]).contains("192.168.77.10/32"));
 
-    // Removed while it runs: stopped first. Purged: nothing is left.
+    // Removing the package stops vipd and keeps its data. Purging it leaves nothing.
     booted.ok(&["systemctl", "start", UNIT]);
     booted.ok(&["dpkg", "--remove", "vipd"]);
     assert!(booted.run(&["pgrep", "-x", "vipd"]).stdout.is_empty());
@@ -285,9 +286,9 @@ fn the_unit_runs_it_with_little_and_hands_over_on_stop() {
     }
 }
 
-/// An agent of this name that does what the real one does: by its timer it takes away what it does not know.
+/// A stand-in for nm-cloud-setup runs on a timer and deletes the VIP, as the real agent deletes unknown addresses.
 #[test]
-fn fault_78_an_agent_takes_the_address_away_and_doctor_names_it() {
+fn fault_78_doctor_names_the_network_agent() {
     let booted = configured("");
     booted.ok(&["systemctl", "start", UNIT]);
     until("it owns", BOUND, || status(&booted).and_then(|s| holds(s["owner"] == "az-a", || s.to_string())));
@@ -311,21 +312,21 @@ fn fault_78_an_agent_takes_the_address_away_and_doctor_names_it() {
         f["check"] == "network-agent" && f["finding"].as_str().unwrap().contains("nm-cloud-setup")
     };
     assert!(all.any(is_named), "{page}");
-    // Without it nobody takes the address away.
+    // The address stays once the agent is disabled.
     booted.ok(&["systemctl", "disable", "--now", "nm-cloud-setup.timer", "nm-cloud-setup.service"]);
     assert_eq!(booted.show("nm-cloud-setup.timer", "ActiveState"), "inactive");
     until("it is back", BOUND, || holds(has_vip(), || booted.journal()));
 }
 
 #[test]
-fn fault_06_systemd_ends_a_stalled_member_and_starts_another() {
+fn fault_06_systemd_restarts_a_stalled_member() {
     let booted = configured("");
     drop_in(&booted, "WatchdogSec=2");
     booted.ok(&["systemctl", "start", UNIT]);
     until("it owns", BOUND, || status(&booted).and_then(|s| holds(s["owner"] == "az-a", || s.to_string())));
     let pid = booted.main_pid(UNIT).unwrap();
     let stalled = stall(pid);
-    booted.comes_to(UNIT, "NRestarts", "1", BOUND + BOUND);
+    booted.wait_for_property(UNIT, "NRestarts", "1", BOUND + BOUND);
     drop(stalled);
     until("another one owns", BOUND, || {
         status(&booted).and_then(|s| holds(s["owner"] == "az-a", || s.to_string()))

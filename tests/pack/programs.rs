@@ -1,4 +1,4 @@
-//! The programs' requirements.
+//! The C library that the programs need.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use vipd_testkit::tool::tool;
 const GLIBC: (u32, u32) = (2, 34);
 
 #[test]
-fn the_programs_need_no_newer_c_library_than_the_systems_have() {
+fn the_programs_need_no_newer_glibc() {
     for program in [env!("CARGO_BIN_EXE_vipd"), env!("CARGO_BIN_EXE_vipctl")] {
         let said = ok(Command::new(tool("readelf")).args(["--version-info", "--wide", program]));
         let versions = said.split("Name: GLIBC_").skip(1).filter_map(|rest| {

@@ -1,7 +1,8 @@
-//! From three hosts with HAProxy and the package to a VIP that answers and survives a move, by exactly the README's lines.
+//! Runs the README's commands exactly as written. They lead from three hosts with HAProxy and the package to a VIP that
+//! responds and survives a move.
 //!
-//! The hosts are those of `walk`. `ssh` enters one of them as root. The AWS CLI is the real one, against the lab's EC2,
-//! which has no security groups and no IAM: tests/e2e/init.rs tries those calls against moto.
+//! The hosts are the same as in `walk`. A stand-in for `ssh` enters them as root. The real AWS CLI calls the lab's EC2,
+//! which has no security groups and no IAM. tests/e2e/init.rs tests those calls against moto.
 
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,11 +13,12 @@ use std::sync::atomic::AtomicBool;
 use crate::booted::Booted;
 use crate::package::package;
 use crate::tools::{BOUND, holds, read, text, until};
-use crate::walk::{APPLICATION, Ends, MEMBERS, Vpc, application, install_haproxy, ip};
-use crate::year::{after_edit, the_group_is_removed};
+use crate::walk::{APPLICATION, StopOnDrop, MEMBERS, Vpc, run_application, install_haproxy, ip};
+use crate::year::{edit_and_apply, remove_cluster};
 use vipd_testkit::tool::cache;
 
-/// The CLI takes seconds to start. A test that changes no interface makes `~/answers`, and each is then read only once.
+/// A wrapper for the AWS CLI, which takes seconds to start. If `~/answers` exists, the wrapper caches the descriptions
+/// of interfaces there. Only a test that changes no interface may create that directory.
 const AWS: &str = r#"#!/bin/sh
 if [ "$2" = describe-network-interfaces ] && [ -d ~/answers ]; then
     answer=~/answers/$(echo "$*" | md5sum | cut -c1-32)
@@ -60,14 +62,14 @@ impl<'a> Operator<'a> {
     pub fn new(vpc: &'a Vpc, hosts: &[Booted]) -> Self {
         let operator = Self { vpc, home: vpc.dir.join("operator") };
         std::fs::create_dir(&operator.home).unwrap();
-        operator.reaches(hosts);
+        operator.set_ssh_hosts(hosts);
         operator.put_program("aws", AWS);
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_vipctl"), operator.home.join("vipctl")).unwrap();
         operator
     }
 
-    /// Lets `ssh` lead to these hosts.
-    pub fn reaches(&self, hosts: &[Booted]) {
+    /// Makes the stand-in for `ssh` connect to these hosts.
+    pub fn set_ssh_hosts(&self, hosts: &[Booted]) {
         let entry = |(host, zone): (&Booted, u8)| format!("10.0.{zone}.10) pid={} ;;\n", host.init());
         let entries: String = hosts.iter().zip(1..).map(entry).collect();
         let enter = "exec nsenter --target $pid --mount --uts --ipc --net --pid --root --wd env -i PATH=/usr/sbin:/usr/bin";
@@ -106,8 +108,8 @@ impl<'a> Operator<'a> {
         text(&output.stdout)
     }
 
-    /// Checks that the line fails with these words, and changes no file on `host`.
-    pub fn is_refused(&self, host: &Booted, line: &str, words: &str) {
+    /// Asserts that the command fails with `words` in its error, and changes no file in /etc/vipd on `host`.
+    pub fn assert_refused(&self, host: &Booted, line: &str, words: &str) {
         let files = || host.ok(&["sh", "-c", "cd /etc/vipd; stat -c '%n %a %G' *; cksum *; ls -A"]);
         let (before, output) = (files(), self.run(line));
         assert!(
@@ -123,39 +125,39 @@ const INSTALL: &str = "ssh 10.0.1.10 sudo vipctl install";
 
 fn unfit_hosts_and_bundles_change_nothing(operator: &Operator<'_>, host: &Booted) {
     let install = format!("{INSTALL} - < edge/az-a.bundle");
-    operator.is_refused(host, &format!("{INSTALL} - < edge/az-b.bundle"), "take az-a.bundle");
-    operator.is_refused(host, &format!("head -c 900 edge/az-a.bundle | {INSTALL} -"), "damaged");
-    operator.is_refused(host, &format!("{INSTALL} /dev/zero"), "larger than");
+    operator.assert_refused(host, &format!("{INSTALL} - < edge/az-b.bundle"), "take az-a.bundle");
+    operator.assert_refused(host, &format!("head -c 900 edge/az-a.bundle | {INSTALL} -"), "damaged");
+    operator.assert_refused(host, &format!("{INSTALL} /dev/zero"), "larger than");
     host.ok(&["chmod", "g-w", "/run/haproxy/admin.sock"]);
-    operator.is_refused(host, &install, "closed to the group haproxy");
+    operator.assert_refused(host, &install, "closed to the group haproxy");
     host.ok(&["chmod", "g+w", "/run/haproxy/admin.sock"]);
     let failing = "/etc/systemd/system/vipd.service.d/failing.conf";
     host.put(failing, b"[Service]\nExecStartPre=/bin/false\n");
-    operator.is_refused(host, &install, "the files are put back");
+    operator.assert_refused(host, &install, "the files are put back");
     assert_eq!(host.show("vipd", "UnitFileState"), "disabled");
     host.ok(&["rm", failing]);
 }
 
-fn an_outdated_copy_undoes_nothing_unasked(operator: &Operator<'_>, host: &Booted) {
+fn an_outdated_bundle_needs_roll_back(operator: &Operator<'_>, host: &Booted) {
     let install =
         |options: &str, dir: &str| format!("{INSTALL} --replace-all {options} - < {dir}/az-a.bundle");
     let refusal = "does not know this host's last change";
-    operator.is_refused(host, &install("", "outdated"), refusal);
+    operator.assert_refused(host, &install("", "outdated"), refusal);
     operator
         .ok("printf '[health]\\nfall = 7\\n' >>outdated/group.toml; vipctl init --dir outdated --offline");
-    operator.is_refused(host, &install("--discard-edits", "outdated"), refusal);
+    operator.assert_refused(host, &install("--discard-edits", "outdated"), refusal);
     assert!(operator.ok(&install("--roll-back", "outdated")).contains("policy.min_hold_s: removed 7"));
-    operator.is_refused(host, &install("", "edge"), refusal);
+    operator.assert_refused(host, &install("", "edge"), refusal);
     operator.ok(&install("--roll-back", "edge"));
     assert!(host.ok(&["vipctl", "-o", "json", "status"]).contains("\"set_up_by_init\": true"));
 }
 
-fn the_same_commands_renew(operator: &Operator<'_>, host: &Booted) {
+fn rerunning_init_renews_certificates(operator: &Operator<'_>, host: &Booted) {
     let (pid, old) = (host.show("vipd", "MainPID"), host.ok(&["cat", "/etc/vipd/member.pem"]));
     host.ok(&["sh", "-c", "echo '# ours' >>/etc/vipd/vipd.toml"]);
     operator.ok("vipctl init && cp edge/az-a.bundle older.bundle");
     operator.ok("vipctl certs issue viewer eve --dir edge && vipctl certs revoke edge/viewer-eve.pem --dir edge && vipctl init");
-    operator.is_refused(host, &format!("{INSTALL} - < edge/az-a.bundle"), "--replace");
+    operator.assert_refused(host, &format!("{INSTALL} - < edge/az-a.bundle"), "--replace");
     operator.ok(&format!("{INSTALL} --replace - < edge/az-a.bundle"));
     assert_ne!(host.ok(&["cat", "/etc/vipd/member.pem"]), old);
     assert!(host.ok(&["cat", "/etc/vipd/vipd.toml"]).ends_with("# ours\n"));
@@ -164,12 +166,12 @@ fn the_same_commands_renew(operator: &Operator<'_>, host: &Booted) {
     operator.ok(&format!("{INSTALL} --replace - < older.bundle"));
     assert_eq!(host.ok(&["cat", "/etc/vipd/crl.pem"]), operator.ok("cat edge/crl.pem"), "eve stays revoked");
     operator.ok("vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --dir other");
-    operator.is_refused(host, &format!("{INSTALL} --replace - < other/az-a.bundle"), "cannot be used here");
+    operator.assert_refused(host, &format!("{INSTALL} --replace - < other/az-a.bundle"), "cannot be used here");
     operator.ok("ssh 10.0.1.10 sudo vipctl in-service --all --wait 1m");
     assert_eq!(host.show("vipd", "MainPID"), pid);
 
     operator.ok("vipctl init x=10.0.1.10 10.0.2.10 10.0.3.10 --dir third");
-    operator.is_refused(host, &format!("{INSTALL} --replace-all - < third/x.bundle"), "this host is az-a");
+    operator.assert_refused(host, &format!("{INSTALL} --replace-all - < third/x.bundle"), "this host is az-a");
     operator.ok(&format!("vipctl init && {INSTALL} --replace-all - < edge/az-a.bundle"));
     assert!(!host.ok(&["cat", "/etc/vipd/vipd.toml"]).contains("# ours"));
     assert!(host.ok(&["sh", "-c", "cat /etc/vipd/vipd.toml.edited-*"]).ends_with("# ours\n"));
@@ -178,10 +180,10 @@ fn the_same_commands_renew(operator: &Operator<'_>, host: &Booted) {
     operator.ok(&format!("vipctl --endpoint https://10.0.1.10:7401 {keys} in-service --all --wait 1m"));
 }
 
-/// A host that version 0.3 has installed has no record, and a bundle may name any path.
+/// A host that version 0.3 installed has no record of its installed configuration. Also, a bundle may name any path.
 #[test]
 #[ignore = "release: it boots a host for rare cases of `install`"]
-fn install_drops_and_overwrites_nothing_unasked() {
+fn install_overwrites_nothing_unasked() {
     let host = with_package(Booted::up());
     let script = "ip link add eth0 type veth peer name other; ip address add 10.0.3.10/24 dev eth0
         ip link set eth0 up; ip link set other up; ip route add default via 10.0.3.1; groupadd --force haproxy
@@ -211,7 +213,7 @@ fn install_drops_and_overwrites_nothing_unasked() {
 }
 
 #[test]
-fn the_readmes_lines_lead_to_a_vip_that_answers() {
+fn the_readmes_commands_set_up_a_vip() {
     let vpc = Vpc::up("setup");
     let hosts: Vec<_> = std::thread::scope(|scope| {
         let vpc = &vpc;
@@ -225,8 +227,8 @@ fn the_readmes_lines_lead_to_a_vip_that_answers() {
     let listener = vpc.on_client(|| TcpListener::bind(APPLICATION).unwrap());
     listener.set_nonblocking(true).unwrap();
     std::thread::scope(|scope| {
-        let _ends = Ends([&over, &over]);
-        scope.spawn(|| application(&listener, &over));
+        let _ends = StopOnDrop([&over, &over]);
+        scope.spawn(|| run_application(&listener, &over));
         hosts.iter().for_each(install_haproxy);
         let lines = readme_lines();
         assert!(lines.len() <= 12, "{lines:?}");
@@ -241,13 +243,13 @@ fn the_readmes_lines_lead_to_a_vip_that_answers() {
             holds(doctor.status.success(), || text(&doctor.stdout))
         });
         operator.ok("cp -r edge outdated");
-        let said = after_edit(&operator, "$a [policy]\\nmin_hold_s = 7");
+        let said = edit_and_apply(&operator, "$a [policy]\\nmin_hold_s = 7");
         assert_eq!(said.matches("policy.min_hold_s").count(), hosts.len(), "{said}");
         assert!(!said.contains("When all members are installed"), "{said}");
-        an_outdated_copy_undoes_nothing_unasked(&operator, &hosts[0]);
-        the_same_commands_renew(&operator, &hosts[0]);
+        an_outdated_bundle_needs_roll_back(&operator, &hosts[0]);
+        rerunning_init_renews_certificates(&operator, &hosts[0]);
     });
-    the_group_is_removed(&vpc, &operator, &hosts);
+    remove_cluster(&vpc, &operator, &hosts);
 }
 
 #[test]

@@ -1,13 +1,13 @@
-//! A runtime that stalls while its process lives.
+//! Stalls vipd's runtime while its process keeps running.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use vipd_testkit::tool::tool;
 
-/// Stops one thread of a process, and no other, until its standard input closes or the process ends: what a loop that
-/// never yields or a call that never returns does to the runtime. By ptrace(2), which std has not.
-const STOP: &str = r"
+/// Stops a single thread until this script's standard input closes or the process exits. That imitates a loop that
+/// never yields, or a call that never returns. The script is Python because Rust's standard library has no ptrace(2).
+const STOP_THREAD: &str = r"
 import ctypes, os, select, sys
 libc = ctypes.CDLL(None, use_errno=True)
 libc.ptrace.argtypes = [ctypes.c_long] * 4
@@ -25,10 +25,10 @@ while not select.select([sys.stdin], [], [], 0.02)[0] and os.waitpid(tid, WALL |
 
 pub struct Stalled(Child);
 
-/// Stops the thread that runs vipd's runtime: the first, whose id is the process's.
+/// Stops the thread that runs vipd's runtime. That is the main thread, whose id equals the PID.
 pub fn stall(pid: u32) -> Stalled {
     let mut child = Command::new(tool("python3"))
-        .args(["-c", STOP, &pid.to_string()])
+        .args(["-c", STOP_THREAD, &pid.to_string()])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

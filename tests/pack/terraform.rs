@@ -1,4 +1,4 @@
-//! The Terraform module, without Terraform. `./cluster/scripts/terraform.sh` applies it.
+//! Checks the Terraform module without running Terraform. `./cluster/scripts/terraform.sh` applies it.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use vipd_config::Config;
 use crate::tools::{ROOT, ok, read};
 
 #[test]
-fn the_module_was_applied_since_its_last_change() {
+fn the_current_module_was_applied() {
     let sum = "cat cluster/terraform/*.tf cluster/terraform/*.tftpl | sha256sum";
     let sum = ok(Command::new("sh").args(["-c", sum]).env("LC_ALL", "C").current_dir(ROOT));
     assert_eq!(sum, read("tests/terraform/applied"), "run ./cluster/scripts/terraform.sh");
@@ -38,7 +38,7 @@ fn terraform_leaves_the_routes_to_vipd() {
     let security = read("cluster/terraform/security.tf");
     let service = security.split_once("\"service\" {").unwrap().1.split_once("\n}\n").unwrap().0;
     assert!(service.contains("cidr_ipv4") && !service.contains("referenced_security_group_id"), "{service}");
-    // Closed unless somebody says from where.
+    // The operators' port is closed unless the user lists source ranges.
     let operators = security.split_once("\"operators\" {").unwrap().1.split_once("\n}\n").unwrap().0;
     assert!(operators.contains("for_each          = toset(var.operator_cidrs)"), "{operators}");
     assert!(operators.contains("from_port         = 7401"), "{operators}");
@@ -51,7 +51,8 @@ fn terraform_leaves_the_routes_to_vipd() {
     assert!(eni.contains("var.additional_security_group_ids)"), "{eni}");
 }
 
-/// What Terraform puts into `vipd.toml.tftpl`: with every argument of the module, or with those alone that have no default.
+/// Returns the values that Terraform puts into `vipd.toml.tftpl`. With `all`, every argument of the module is set.
+/// Otherwise only the required ones are.
 fn values(all: bool) -> Vec<(&'static str, &'static str)> {
     let tables = if all { "[]" } else { "[\"rtb-0a1b2c3d\",\"rtb-0a1b2c3e\"]" };
     let listen = if all { "0.0.0.0" } else { "127.0.0.1" };
@@ -72,7 +73,7 @@ fn values(all: bool) -> Vec<(&'static str, &'static str)> {
 
 /// Renders the template as Terraform does, except for empty lines. Each directive has a line of its own.
 fn vipd_toml(all: bool) -> String {
-    let (mut text, mut members, mut is_in) = (String::new(), None, true);
+    let (mut text, mut members, mut is_included) = (String::new(), None, true);
     for line in read("cluster/terraform/vipd.toml.tftpl").lines() {
         let directive = line.strip_prefix("%{ ").map(|rest| rest.trim_end_matches(['}', '~', ' ']));
         match directive {
@@ -88,15 +89,15 @@ fn vipd_toml(all: bool) -> String {
                     text += &named.replace("${member.private_ip}", ip).replace("${member.witness}", witness);
                 }
             }
-            Some("if length(route_tables) > 0") => is_in = !all,
+            Some("if length(route_tables) > 0") => is_included = !all,
             Some("if operators" | "if route_table_tag != null" | "if assume_role_arn != null" | "if crl") => {
-                is_in = all
+                is_included = all
             }
-            Some("if routing != \"single\"" | "if table_zones != \"\"") => is_in = all,
-            Some("if length(elastic_ips) > 0") => is_in = all,
-            Some("if overlay" | "if length(service_ports) > 0" | "endif") => is_in = true,
+            Some("if routing != \"single\"" | "if table_zones != \"\"") => is_included = all,
+            Some("if length(elastic_ips) > 0") => is_included = all,
+            Some("if overlay" | "if length(service_ports) > 0" | "endif") => is_included = true,
             Some(other) => panic!("this test does not know the directive {other}"),
-            None if is_in => *members.as_mut().unwrap_or(&mut text) += &format!("{line}\n"),
+            None if is_included => *members.as_mut().unwrap_or(&mut text) += &format!("{line}\n"),
             None => {}
         }
     }
@@ -108,11 +109,11 @@ fn vipd_toml(all: bool) -> String {
 }
 
 #[test]
-fn vipd_takes_the_file_that_terraform_writes() {
+fn vipd_accepts_terraforms_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("vipd.toml");
     for all in [true, false] {
-        // As cluster/terraform/boot.tf joins them.
+        // Prepend the member's name, as cluster/terraform/boot.tf does.
         let text = format!("member = \"az-a\"\n{}", vipd_toml(all));
         std::fs::write(&file, &text).unwrap();
         let config = Config::load_for_another_host(&file).unwrap_or_else(|error| panic!("{error}\n{text}"));

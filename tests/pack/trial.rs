@@ -8,7 +8,7 @@ use crate::tools::{BOUND, holds, read, text, until};
 
 const APT_GET: &str = "#!/bin/sh\ncase $* in *install*) exec dpkg --install /tmp/vipd.deb ;; esac\n";
 
-/// Runs the script as `cluster/trial/main.tf` completes it.
+/// Runs the script with the header that `cluster/trial/main.tf` adds.
 fn set_up(host: &Booted, deadline: &str, package_url: &str) {
     let first = format!("#!/bin/sh -e\nDEADLINE='{deadline}' PACKAGE_URL='{package_url}'\n");
     host.put("/root/setup", (first + &read("cluster/trial/host.sh")).as_bytes());
@@ -16,7 +16,7 @@ fn set_up(host: &Booted, deadline: &str, package_url: &str) {
 }
 
 #[test]
-fn a_host_of_the_trial_serves_and_stops_at_the_deadline() {
+fn a_trial_host_serves_until_its_deadline() {
     let host = Booted::up();
     host.put("/usr/local/bin/apt-get", APT_GET.as_bytes());
     host.ok(&["chmod", "+x", "/usr/local/bin/apt-get"]);
@@ -26,7 +26,7 @@ fn a_host_of_the_trial_serves_and_stops_at_the_deadline() {
     assert_eq!(host.ok(&["stat", "-c", "%a %G", "/run/haproxy/admin.sock"]), "660 haproxy\n");
     host.ok(&["vipctl", "--version"]);
     host.ok(&["systemctl", "kill", "--signal", "KILL", "haproxy"]);
-    host.comes_to("haproxy", "ActiveState", "failed", BOUND);
+    host.wait_for_property("haproxy", "ActiveState", "failed", BOUND);
     assert_eq!(
         (host.show("haproxy", "NRestarts"), host.show("haproxy", "Restart")),
         ("0".into(), "no".into())

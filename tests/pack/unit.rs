@@ -1,4 +1,4 @@
-//! The systemd unit by systemd's own judgement, and its numbers against the program's.
+//! Checks the systemd unit with systemd-analyze, and compares its timeouts with vipd's.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use vipd_testkit::tool::tool;
 
 const UNIT: &str = "cluster/packaging/systemd/vipd.service";
 
-/// The value of a key that the unit sets once.
+/// Returns the value of a key, which the unit must set exactly once.
 fn value(key: &str) -> String {
     let text = read(UNIT);
     let values: Vec<_> = text.lines().filter_map(|l| l.strip_prefix(&format!("{key}="))).collect();
@@ -20,7 +20,7 @@ fn number(key: &str) -> u64 {
 }
 
 #[test]
-fn its_exposure_is_at_most_2() {
+fn the_exposure_is_at_most_2() {
     let mut command = Command::new(tool("systemd-analyze"));
     let said = ok(command.args(["security", "--offline=true", "--no-pager"]).arg(repo(UNIT)));
     let line = said.lines().find(|l| l.contains("Overall exposure level")).unwrap();
@@ -36,7 +36,7 @@ fn a_stop_has_time_to_hand_over() {
 }
 
 #[test]
-fn it_may_change_addresses_and_nothing_else() {
+fn the_unit_grants_only_net_admin() {
     assert_eq!(value("AmbientCapabilities"), "CAP_NET_ADMIN");
     assert_eq!(value("CapabilityBoundingSet"), "CAP_NET_ADMIN");
     assert_eq!(value("DynamicUser"), "yes");
@@ -44,7 +44,7 @@ fn it_may_change_addresses_and_nothing_else() {
     assert_eq!((value("LimitCORE"), value("LimitMEMLOCK")), ("0".into(), "infinity".into()));
 }
 
-/// A crash loop is over before the limit's interval is: else it would go on for ever.
+/// A crash loop must reach the start limit within the limit's interval. Otherwise it would go on for ever.
 #[test]
 fn fault_07_the_start_limit_can_be_reached() {
     let seconds_of_a_loop = number("StartLimitBurst") * (number("RestartSec") + number("WatchdogSec"));
@@ -52,8 +52,9 @@ fn fault_07_the_start_limit_can_be_reached() {
     assert_eq!(value("RestartPreventExitStatus"), "2");
 }
 
+/// The unit announces a shutdown with SIGPWR, but only to a process that catches that signal.
 #[test]
-fn a_shutdown_is_announced_only_to_a_process_that_catches_the_signal() {
+fn the_shutdown_signal_needs_a_handler() {
     let unit = read(UNIT);
     let script = unit.lines().find_map(|line| line.strip_prefix("ExecStop=-+/bin/sh -c '")).unwrap();
     let script =

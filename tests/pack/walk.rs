@@ -1,11 +1,16 @@
-//! To a group that serves, by the steps of docs/INSTALL.md and docs/CERTIFICATES.md alone: three hosts,
-//! each a booted systemd with the package's own unit and example, in the lab's VPC.
+//! Sets up a working cluster by following only docs/INSTALL.md and docs/CERTIFICATES.md. The three hosts are booted
+//! containers in the lab's VPC, with the package's own unit and example.
 //!
-//! What is not real: the hosts share this machine's kernel, and boot without a firmware or a network setup of their own. EC2 and
-//! IMDS are the lab's, so that the example has one line more (`endpoint_url`), the role's credentials are the lab's, and what
-//! an administrator does by `aws ec2` is done by `vip-lab ec2`. The package comes by dpkg, since there is no network for apt.
-//! HAProxy's maxconn is smaller, as in package.rs. Nothing else of unit, example or HAProxy's file is changed but what each user
-//! has to: route tables, application servers, and the operators' port, which is off by default.
+//! The hosts differ from real ones in these ways:
+//!
+//! - They share this machine's kernel, and boot without firmware or their own network setup.
+//! - The lab provides EC2, IMDS and the role's credentials, so the example also gets `endpoint_url`.
+//! - `vip-lab ec2` stands in for the administrator's `aws ec2` commands.
+//! - dpkg installs the package, because apt has no network.
+//! - HAProxy's maxconn is smaller, as in package.rs.
+//!
+//! The only other edits are those that every user makes: the route tables, the application servers, and the operators'
+//! port, which is off by default.
 
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -19,7 +24,7 @@ use std::time::Duration;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
-use crate::boot::{boot, completes_its_termination};
+use crate::boot::{boot, wait_for_termination_hook};
 use crate::booted::Booted;
 use crate::package::package;
 use crate::tools::{BOUND, holds, ok, run, text, until};
@@ -27,9 +32,9 @@ use vipd_testkit::lab_process::{lab_directory, with_priority};
 
 pub const MEMBERS: [&str; 3] = ["az-a", "az-b", "az-c"];
 const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];
-/// What clients know of it.
+/// The address that clients connect to.
 const SERVICE: &str = "192.168.77.10:80";
-/// Where the application runs: no member.
+/// The address of the application, which runs on a host that is not a member.
 pub const APPLICATION: &str = "10.0.9.10:8080";
 
 fn letter(member: &str) -> char {
@@ -40,7 +45,7 @@ pub fn ip(member: &str) -> String {
     format!("10.0.{}.10", 1 + u32::from(letter(member)) - u32::from('a'))
 }
 
-/// The VPC: subnets, route tables, EC2, IMDS; taken down whatever happens.
+/// The lab's VPC, with subnets, route tables, EC2 and IMDS. Dropping it takes the lab down, even after a panic.
 pub struct Vpc {
     name: String,
     pub dir: PathBuf,
@@ -56,7 +61,7 @@ impl Vpc {
         let dir = lab_directory(&format!("vipd-{name}"));
         let vpc = Self { name, dir };
         vpc.ok(&[&["up", "--no-vipd", "--initial-route", "none"], options].concat());
-        // The hosts bring HAProxy with them.
+        // Stop the lab's HAProxy, because each booted host runs its own.
         vpc.ok(&["kill", "all", "--only", "haproxy"]);
         vpc
     }
@@ -76,7 +81,7 @@ impl Vpc {
         serde_json::from_str(&self.ok(verb)).unwrap()
     }
 
-    /// On a thread of its own on the host `client`, which is no member.
+    /// Runs `work` on a new thread on the host `client`, which is not a member.
     pub fn on_client<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let ns = format!("/run/netns/{}-client", self.name);
         std::thread::scope(|scope| {
@@ -111,8 +116,9 @@ impl Drop for Vpc {
     }
 }
 
-/// The service behind HAProxy: it answers with the address that asked, which is the HAProxy's that passed it on.
-pub fn application(listener: &TcpListener, over: &AtomicBool) {
+/// Runs the service behind HAProxy. It responds with the caller's address, which identifies the member that proxied the
+/// request.
+pub fn run_application(listener: &TcpListener, over: &AtomicBool) {
     while !over.load(Ordering::Relaxed) {
         let Ok((mut stream, from)) = listener.accept() else {
             std::thread::sleep(Duration::from_millis(2));
@@ -133,8 +139,8 @@ pub fn application(listener: &TcpListener, over: &AtomicBool) {
     }
 }
 
-/// Which host's HAProxy answers the client at the VIP.
-fn asks() -> Result<String, String> {
+/// Sends one request to the VIP. Returns the address of the member that served it.
+fn request_vip() -> Result<String, String> {
     let address: SocketAddr = SERVICE.parse().unwrap();
     let wait = Duration::from_secs(1);
     let exchange = || {
@@ -150,26 +156,26 @@ fn asks() -> Result<String, String> {
     Ok(body.to_owned())
 }
 
-/// A new connection every 10 ms.
-pub fn client(over: &AtomicBool, seen: &Mutex<Vec<Result<String, String>>>) {
+/// Sends a request on a new connection every 10 ms, and records the results in `seen`.
+pub fn run_client(over: &AtomicBool, seen: &Mutex<Vec<Result<String, String>>>) {
     while !over.load(Ordering::Relaxed) {
-        let answer = asks();
+        let answer = request_vip();
         seen.lock().unwrap().push(answer);
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// Until the client has been answered so often more by this member.
-fn goes_on(seen: &Mutex<Vec<Result<String, String>>>, member: &str) {
+/// Waits until `member` has served 50 more of the client's requests.
+fn wait_for_responses(seen: &Mutex<Vec<Result<String, String>>>, member: &str) {
     let before = seen.lock().unwrap().len();
-    until(&format!("the client goes on with {member}"), BOUND, || {
+    until(&format!("{member} serves the client"), BOUND, || {
         let seen = seen.lock().unwrap();
         let answered = seen[before..].iter().filter(|answer| answer.as_ref() == Ok(&ip(member))).count();
         holds(answered >= 50, || format!("{answered} of {}", seen.len() - before))
     });
 }
 
-/// The administrator's machine: on the host `client`, with the package's own vipctl.
+/// The administrator's machine. It is the host `client`, with the vipctl from the package.
 struct Admin<'a> {
     vpc: &'a Vpc,
     dir: PathBuf,
@@ -195,8 +201,8 @@ impl<'a> Admin<'a> {
         text(&output.stdout)
     }
 
-    /// A verb over the network, with alice's certificate: exit code and JSON.
-    fn asks(&self, member: &str, verb: &[&str]) -> (Option<i32>, Value) {
+    /// Runs a command against `member` over the network, with alice's certificate. Returns the exit code and the JSON.
+    fn call(&self, member: &str, verb: &[&str]) -> (Option<i32>, Value) {
         let endpoint = format!("https://{}:7401", ip(member));
         let who =
             ["--ca", "pki/ca.pem", "--cert", "pki/operator-alice.pem", "--key", "pki/operator-alice.key"];
@@ -211,7 +217,7 @@ impl<'a> Admin<'a> {
     }
 }
 
-/// HAProxy of the package's example, with the user's application.
+/// Starts HAProxy with the package's example configuration, pointed at the application.
 pub fn install_haproxy(host: &Booted) {
     let script = format!(
         "sed -e 's|10.0.[123].20:8080|{APPLICATION}|' -e 's|maxconn 20000|maxconn 200|' \
@@ -221,14 +227,14 @@ pub fn install_haproxy(host: &Booted) {
     host.ok(&["systemctl", "enable", "--now", "haproxy.service"]);
 }
 
-/// docs/INSTALL.md, and the member's steps in docs/CERTIFICATES.md.
+/// Follows docs/INSTALL.md, and the member's steps in docs/CERTIFICATES.md.
 fn install(admin: &Admin<'_>, host: &Booted, member: &str) {
     host.put("/root/vipd_0.6.0-1_amd64.deb", &std::fs::read(package()).unwrap());
     host.ok(&["dpkg", "--install", "/root/vipd_0.6.0-1_amd64.deb"]);
     install_haproxy(host);
     host.ok(&["cp", &format!("/usr/share/doc/vipd/examples/{member}.toml"), "/etc/vipd/vipd.toml"]);
-    // What an editor is for.
-    host.ok(&["sed", "-i", "-E", &configured(), "/etc/vipd/vipd.toml"]);
+    // A user would make these changes in an editor.
+    host.ok(&["sed", "-i", "-E", &example_edits(), "/etc/vipd/vipd.toml"]);
     for file in ["ca.pem", &format!("{member}.pem"), &format!("{member}.key")] {
         admin.copy(file, host, &format!("/root/{file}"));
     }
@@ -242,30 +248,32 @@ fn install(admin: &Admin<'_>, host: &Booted, member: &str) {
     assert!(policy.contains("ec2:ReplaceRoute") && policy.contains("route-table/rtb-0b"), "{policy}");
 }
 
-/// Another instance with the network interface of the lost one, from an image with HAProxy and vipd.
-fn replaced(vpc: &Vpc, admin: &Admin<'_>, member: &str) -> Booted {
+/// Boots a new instance with the lost member's network interface. Its image has HAProxy and vipd.
+fn boot_replacement(vpc: &Vpc, admin: &Admin<'_>, member: &str) -> Booted {
     vpc.ok(&["ns", member, "--", "ip", "address", "flush", "dev", "lo", "scope", "global"]);
     let host = vpc.host(member);
     host.put("/root/vipd.deb", &std::fs::read(package()).unwrap());
     host.ok(&["dpkg", "--install", "/root/vipd.deb"]);
     install_haproxy(&host);
     let example =
-        host.ok(&["sed", "-E", &configured(), &format!("/usr/share/doc/vipd/examples/{member}.toml")]);
+        host.ok(&["sed", "-E", &example_edits(), &format!("/usr/share/doc/vipd/examples/{member}.toml")]);
     let pki = |file: &str| std::fs::read_to_string(admin.dir.join("pki").join(file)).unwrap();
     let pair = pki(&format!("{member}.pem")) + &pki(&format!("{member}.key"));
     boot(&host, &example, &pki("ca.pem"), &pair);
     host
 }
 
-/// What a user changes in the example, as a script for sed: the route tables, the operators' port; and the lab's EC2.
-fn configured() -> String {
+/// Returns a sed script that edits the example. It sets the route tables and the operators' port, as a user would, and
+/// adds the lab's EC2 endpoint.
+fn example_edits() -> String {
     let tables = TABLES.join("\", \"");
     let endpoint = "endpoint_url = \"http://10.0.0.2:5000\"";
     format!("s|^route_tables.*|route_tables = [\"{tables}\"]\\n{endpoint}|; s|^# listen|listen|")
 }
 
-/// Others do not read the key; and with one of root's alone it does not start, and systemd does not try again.
-fn key_is_the_units(host: &Booted) {
+/// Asserts that other users cannot read the key. If only root can read it, vipd fails to start and systemd does not
+/// retry.
+fn assert_key_permissions(host: &Booted) {
     let key = "/etc/vipd/member.key";
     let refused = host.run(&["setpriv", "--reuid", "65534", "--clear-groups", "cat", key]);
     assert!(!refused.status.success(), "others read the key");
@@ -276,7 +284,7 @@ fn key_is_the_units(host: &Booted) {
     host.ok(&["chgrp", "vipd-tls", key]);
 }
 
-/// Certificates, renew: the pair is read again by a reload.
+/// Renews a member's certificate as docs/CERTIFICATES.md describes. A reload picks up the new certificate and key.
 fn renew(admin: &Admin<'_>, host: &Booted, member: &str) {
     admin.ok(&["certs", "issue", "member", member, "--dir", "pki", "--out", "pki/new"]);
     admin.copy(&format!("new/{member}.pem"), host, "/root/new.pem");
@@ -284,16 +292,16 @@ fn renew(admin: &Admin<'_>, host: &Booted, member: &str) {
     host.ok(&["install", "-m", "0644", "/root/new.pem", "/etc/vipd/member.pem"]);
     host.ok(&["install", "-m", "0640", "-g", "vipd-tls", "/root/new.key", "/etc/vipd/member.key"]);
     host.ok(&["systemctl", "reload", "vipd"]);
-    until("the certificate was read again", BOUND, || {
+    until("the certificate is reloaded", BOUND, || {
         holds(host.journal().contains("the configuration was reloaded"), || host.journal())
     });
 }
 
-fn fails(page: &Value) -> Vec<&Value> {
+fn failed_findings(page: &Value) -> Vec<&Value> {
     page["findings"].as_array().unwrap().iter().filter(|f| f["level"] == "fail").collect()
 }
 
-/// What an administrator does by `aws ec2 modify-network-interface-attribute` and `create-route`.
+/// Does what an administrator does with `aws ec2 modify-network-interface-attribute` and `create-route`.
 fn prepare_aws(vpc: &Vpc) {
     for member in MEMBERS {
         vpc.ok(&["ec2", "eni", member, "--source-dest-check", "off"]);
@@ -305,11 +313,11 @@ fn prepare_aws(vpc: &Vpc) {
 
 fn start_all(hosts: &[Booted]) {
     hosts[0].ok(&["systemctl", "enable", "--now", "vipd"]);
-    // At once: it is alone so far, and says what it waits for. All of its own is well.
+    // While the first member is alone, doctor reports only one failure: the missing members.
     until("doctor says who is missing", BOUND, || {
         let output = hosts[0].run(&["vipctl", "-o", "json", "doctor"]);
         let page: Value = serde_json::from_slice(&output.stdout).map_err(|_| text(&output.stderr))?;
-        let failing = fails(&page);
+        let failing = failed_findings(&page);
         let named =
             |f: &&Value| f["finding"].as_str().unwrap().contains("az-b (10.0.2.10:7400) does not answer");
         holds(output.status.code() == Some(1) && failing.len() == 1 && failing.iter().all(named), || {
@@ -321,16 +329,16 @@ fn start_all(hosts: &[Booted]) {
     }
 }
 
-fn served_by(member: &str) {
+fn wait_until_served_by(member: &str) {
     until(&format!("the client is served by {member}"), BOUND, || {
-        let answer = asks()?;
+        let answer = request_vip()?;
         holds(answer == ip(member), || answer)
     });
 }
 
 #[test]
-#[ignore = "release: it boots four hosts; `setup` covers the README's way"]
-fn a_new_user_comes_to_a_group_of_three_that_serves() {
+#[ignore = "release: it boots four hosts; `setup` covers the README's commands"]
+fn the_manual_steps_set_up_a_cluster() {
     let vpc = Vpc::up("walk");
     prepare_aws(&vpc);
     let mut hosts: Vec<_> = std::thread::scope(|scope| {
@@ -349,25 +357,25 @@ fn a_new_user_comes_to_a_group_of_three_that_serves() {
     let listener = vpc.on_client(|| TcpListener::bind(APPLICATION).unwrap());
     listener.set_nonblocking(true).unwrap();
     std::thread::scope(|scope| {
-        let _ends = Ends([&app_over, &client_over]);
-        scope.spawn(|| application(&listener, &app_over));
+        let _ends = StopOnDrop([&app_over, &client_over]);
+        scope.spawn(|| run_application(&listener, &app_over));
         for (host, member) in hosts.iter().zip(MEMBERS) {
             install(&admin, host, member);
         }
-        key_is_the_units(&hosts[0]);
+        assert_key_permissions(&hosts[0]);
         start_all(&hosts);
-        let first = is_well(&vpc, &admin);
-        vpc.on_client(|| served_by(&first));
+        let first = wait_until_healthy(&vpc, &admin);
+        vpc.on_client(|| wait_until_served_by(&first));
 
         let mut second = String::new();
-        // An operator moves it over the network, while the client goes on.
+        // An operator moves the VIP over the network, while the client keeps sending requests.
         let seen = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
-            let _ends = Ends([&client_over, &client_over]);
-            scope.spawn(|| vpc.on_client(|| client(&client_over, &seen)));
-            goes_on(&seen, &first);
+            let _ends = StopOnDrop([&client_over, &client_over]);
+            scope.spawn(|| vpc.on_client(|| run_client(&client_over, &seen)));
+            wait_for_responses(&seen, &first);
             second = transfer(&vpc, &admin, &first);
-            goes_on(&seen, &second);
+            wait_for_responses(&seen, &second);
         });
         let seen = seen.into_inner().unwrap();
         let failed: Vec<_> = seen.iter().filter(|answer| answer.is_err()).collect();
@@ -375,18 +383,18 @@ fn a_new_user_comes_to_a_group_of_three_that_serves() {
 
         let place = |member: &str| MEMBERS.iter().position(|m| *m == member).unwrap();
         renew(&admin, &hosts[place(&second)], &second);
-        // The unit stops, hands over first, and comes back.
+        // Stopping the unit hands the VIP over. After a new start, the member rejoins and the VIP stays where it is.
         hosts[place(&second)].ok(&["systemctl", "stop", "vipd"]);
-        let next = owned_by_another(&vpc, &admin, &second, "switchover");
+        let next = wait_for_new_owner(&vpc, &admin, &second, "switchover");
         hosts[place(&second)].ok(&["systemctl", "start", "vipd"]);
-        let third = is_well(&vpc, &admin);
+        let third = wait_until_healthy(&vpc, &admin);
         assert_eq!(third, next, "the log of {next}: {}", hosts[place(&next)].journal());
         // The owner's host loses its power.
         drop(hosts.remove(place(&third)));
-        owned_by_another(&vpc, &admin, &third, "failover");
-        hosts.insert(place(&third), replaced(&vpc, &admin, &third));
+        wait_for_new_owner(&vpc, &admin, &third, "failover");
+        hosts.insert(place(&third), boot_replacement(&vpc, &admin, &third));
         until("three members vote, and clients are served", BOUND, || {
-            let status = admin.asks(&third, &["status"]).1;
+            let status = admin.call(&third, &["status"]).1;
             let votes = status["members"].as_array().unwrap().iter().filter(|m| m["voter"] == true).count();
             let well = status["state"] == "steady" && votes == 3;
             holds(well, || status.to_string())
@@ -395,41 +403,42 @@ fn a_new_user_comes_to_a_group_of_three_that_serves() {
     });
 }
 
-/// Auto Scaling terminates `replaced` while it serves. Then the next owner reboots. The routes follow four seconds late.
+/// Auto Scaling terminates `replaced` while it serves, and then the next owner reboots. Routes lag by four seconds.
 fn hosts_leave(vpc: &Vpc, admin: &Admin<'_>, hosts: &mut [Booted], replaced: &str) {
     let place = |member: &str| MEMBERS.iter().position(|m| *m == member).unwrap();
     until("the new host owns the VIP", BOUND * 2, || {
-        let (_, moved) = admin.asks(replaced, &["transfer-leader", "--to", replaced]);
+        let (_, moved) = admin.call(replaced, &["transfer-leader", "--to", replaced]);
         vpc.routes_are_on(replaced).map_err(|_| moved.to_string())
     });
-    vpc.on_client(|| served_by(replaced));
+    vpc.on_client(|| wait_until_served_by(replaced));
     vpc.ok(&["ec2", "lag", "4000"]);
     let (over, seen) = (AtomicBool::new(false), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
-        let _ends = Ends([&over, &over]);
-        scope.spawn(|| vpc.on_client(|| client(&over, &seen)));
-        goes_on(&seen, replaced);
+        let _ends = StopOnDrop([&over, &over]);
+        scope.spawn(|| vpc.on_client(|| run_client(&over, &seen)));
+        wait_for_responses(&seen, replaced);
         vpc.ok(&["notice", replaced, "termination"]);
-        completes_its_termination(&hosts[place(replaced)]);
-        // Like a terminated host, it neither serves nor offers to. It still votes, so that the group can lose another one.
+        wait_for_termination_hook(&hosts[place(replaced)]);
+        // Make the host act as if terminated: it serves no clients and is unhealthy. It still votes, so that the
+        // cluster can lose another member.
         vpc.ok(&["cut", replaced, "--from", "client"]);
         hosts[place(replaced)].ok(&["systemctl", "stop", "haproxy"]);
-        let next = owned_by_another(vpc, admin, replaced, "switchover");
-        goes_on(&seen, &next);
+        let next = wait_for_new_owner(vpc, admin, replaced, "switchover");
+        wait_for_responses(&seen, &next);
 
         let connection = vpc.on_client(|| TcpStream::connect(SERVICE).unwrap());
-        scope.spawn(|| is_answered_for(connection, Duration::from_secs(8)));
-        hosts[place(&next)].shuts_down(BOUND * 3);
+        scope.spawn(|| assert_stays_open(connection, Duration::from_secs(8)));
+        hosts[place(&next)].shut_down(BOUND * 3);
         vpc.ok(&["cut", &next]);
-        goes_on(&seen, MEMBERS.into_iter().find(|m| *m != replaced && *m != next).unwrap());
+        wait_for_responses(&seen, MEMBERS.into_iter().find(|m| *m != replaced && *m != next).unwrap());
     });
     let seen = seen.into_inner().unwrap();
     let failed: Vec<_> = seen.iter().filter(|answer| answer.is_err()).collect();
-    assert!(failed.is_empty(), "of {}: {failed:?}\n{}", seen.len(), admin.asks(replaced, &["history"]).1);
+    assert!(failed.is_empty(), "of {}: {failed:?}\n{}", seen.len(), admin.call(replaced, &["history"]).1);
 }
 
-/// Sends requests on one connection.
-fn is_answered_for(connection: TcpStream, time: Duration) {
+/// Sends requests on one connection for `time`, and asserts that all succeed.
+fn assert_stays_open(connection: TcpStream, time: Duration) {
     connection.set_read_timeout(Some(BOUND)).unwrap();
     let (mut lines, pause) = (BufReader::new(&connection).lines(), Duration::from_millis(250));
     for _ in 0..time.as_millis() / pause.as_millis() {
@@ -440,61 +449,62 @@ fn is_answered_for(connection: TcpStream, time: Duration) {
     }
 }
 
-/// Both flags are up when this goes, so that a test that failed does not wait for its own threads.
-pub struct Ends<'a>(pub [&'a AtomicBool; 2]);
+/// Sets both stop flags when dropped, so that a failed test does not wait for ever for its own threads.
+pub struct StopOnDrop<'a>(pub [&'a AtomicBool; 2]);
 
-impl Drop for Ends<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.iter().for_each(|over| over.store(true, Ordering::Relaxed));
     }
 }
 
-/// Waits until another member than `old` owns by such a move, has the routes and serves the client; its name.
-fn owned_by_another(vpc: &Vpc, admin: &Admin<'_>, old: &str, kind: &str) -> String {
+/// Waits until a move of this `kind` from `old` has completed: the new owner has the routes and serves the client.
+/// Returns the new owner.
+fn wait_for_new_owner(vpc: &Vpc, admin: &Admin<'_>, old: &str, kind: &str) -> String {
     let ask = MEMBERS.into_iter().find(|m| *m != old).unwrap();
     let owner = until("another host owns", BOUND + BOUND, || {
-        let status = admin.asks(ask, &["status"]).1;
+        let status = admin.call(ask, &["status"]).1;
         let moved = &status["last_move"];
         let owner = status["owner"].as_str().unwrap_or_default().to_owned();
         let all = moved["from"] == old && moved["to"] == owner.as_str() && moved["kind"] == kind;
         holds(all, || status.to_string())?;
         vpc.routes_are_on(&owner).map(|()| owner)
     });
-    vpc.on_client(|| served_by(&owner));
+    vpc.on_client(|| wait_until_served_by(&owner));
     owner
 }
 
-/// Steady, every route on the owner, and no check of doctor fails; the owner.
-fn is_well(vpc: &Vpc, admin: &Admin<'_>) -> String {
+/// Waits until the cluster is steady, every route points to the owner, and no check of doctor fails. Returns the owner.
+fn wait_until_healthy(vpc: &Vpc, admin: &Admin<'_>) -> String {
     let owner = until("the cluster is steady", BOUND + BOUND, || {
-        let (code, status) = admin.asks("az-b", &["status"]);
+        let (code, status) = admin.call("az-b", &["status"]);
         let well = code == Some(0) && status["state"] == "steady";
         holds(well, || status.to_string()).map(|()| status["owner"].as_str().unwrap().to_owned())
     });
     vpc.routes_are_on(&owner).unwrap();
-    let (code, routes) = admin.asks("az-c", &["routes"]);
+    let (code, routes) = admin.call("az-c", &["routes"]);
     let in_sync = |r: &Value| r["in_sync"] == true && r["target"] == format!("eni-0{}", letter(&owner));
     assert!(code == Some(0) && routes[0]["routes"].as_array().unwrap().iter().all(in_sync), "{routes}");
-    // The roles' permissions are asked for one table a minute and not near a move; here doctor asks for all.
+    // A member checks its permission for only one table a minute, and never around a move. doctor checks all tables.
     let page = until("doctor knows of every table", BOUND * 4, || {
-        let (code, page) = admin.asks("az-c", &["doctor"]);
+        let (code, page) = admin.call("az-c", &["doctor"]);
         let open = |f: &Value| f["check"] == "permission" && f["level"] != "ok";
         let known = !page["findings"].as_array().unwrap().iter().any(open);
         holds(code == Some(0) && known, || page.to_string()).map(|()| page)
     });
-    assert_eq!((fails(&page), &page["verdict"] == "fail"), (vec![], false));
+    assert_eq!((failed_findings(&page), &page["verdict"] == "fail"), (vec![], false));
     owner
 }
 
 fn transfer(vpc: &Vpc, admin: &Admin<'_>, first: &str) -> String {
     let second = MEMBERS.into_iter().find(|m| *m != first).unwrap();
-    // Asked of neither: it is forwarded.
+    // Send the request to the third member, so that it has to be forwarded to the leader.
     let ask = MEMBERS.into_iter().find(|m| *m != first && *m != second).unwrap();
     until("the relay works in the package's unit", BOUND, || {
-        let (_, would) = admin.asks(ask, &["transfer-leader", "--to", second, "--dry-run"]);
+        let (_, would) = admin.call(ask, &["transfer-leader", "--to", second, "--dry-run"]);
         holds(would["warnings"].as_array().is_some_and(Vec::is_empty), || would.to_string())
     });
-    let (code, moved) = admin.asks(ask, &["transfer-leader", "--to", second]);
+    let (code, moved) = admin.call(ask, &["transfer-leader", "--to", second]);
     assert_eq!((code, &moved["kind"]), (Some(0), &"switchover".into()), "{moved}");
     assert_eq!((&moved["from"], &moved["to"]), (&first.into(), &second.into()), "{moved}");
     vpc.routes_are_on(second).unwrap();

@@ -1,5 +1,5 @@
-//! The tasks after the first day, on the hosts of `setup`, while a client sends requests. Each task is an edit of
-//! `group.toml` or a command of the docs, `vipctl init`, and the steps that it prints.
+//! The tasks that follow the first day, on the hosts of `setup`, while a client sends requests. Each task has three
+//! parts: an edit of `group.toml` or a command from the docs, `vipctl init`, and the steps that `init` prints.
 
 use std::net::TcpListener;
 use std::sync::Mutex;
@@ -11,17 +11,17 @@ use serde_json::Value;
 use crate::booted::Booted;
 use crate::setup::{Operator, with_package};
 use crate::tools::{BOUND, holds, read, text, until};
-use crate::walk::{APPLICATION, Ends, Vpc, application, client, install_haproxy};
+use crate::walk::{APPLICATION, StopOnDrop, Vpc, run_application, run_client, install_haproxy};
 
 const ZONES: [&str; 4] = ["az-a", "az-b", "az-c", "az-d"];
 const SECOND_VIP: &str = "192.168.77.11";
 const PUBLIC: &str = "203.0.113.10";
 
-/// Each of these requests starts two processes.
+/// The pause between requests to the Elastic IP. It is long because each request starts two processes.
 const PUBLIC_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Four booted hosts share this machine's processors.
-pub const PATIENCE: &str =
+/// Longer timeouts, because four booted hosts share this machine's processors.
+pub const RELAXED_TIMEOUTS: &str =
     "[raft]\nheartbeat_ms = 100\nelection_ms = [600, 1200]\n[health]\ntimeout_ms = 5000\n";
 
 pub fn boot(vpc: &Vpc, zone: &str) -> Booted {
@@ -30,8 +30,8 @@ pub fn boot(vpc: &Vpc, zone: &str) -> Booted {
     host
 }
 
-/// Runs `init` with these arguments, and then its steps. Returns what the steps have printed.
-pub fn carry_out(operator: &Operator<'_>, arguments: &str) -> String {
+/// Runs `init` with these arguments, and then the steps that it prints. Returns the output of the steps.
+pub fn run_init_and_steps(operator: &Operator<'_>, arguments: &str) -> String {
     let page: Value =
         serde_json::from_str(&operator.ok(&format!("vipctl init -o json {arguments}"))).unwrap();
     let steps = page["next"].as_array().unwrap();
@@ -39,13 +39,13 @@ pub fn carry_out(operator: &Operator<'_>, arguments: &str) -> String {
     steps.iter().map(|step| operator.ok(step.as_str().unwrap())).collect()
 }
 
-pub fn after_edit(operator: &Operator<'_>, script: &str) -> String {
+pub fn edit_and_apply(operator: &Operator<'_>, script: &str) -> String {
     operator.ok(&format!("sed -i '{script}' edge/group.toml"));
-    carry_out(operator, "")
+    run_init_and_steps(operator, "")
 }
 
-/// The line of a page that begins with these words.
-pub fn documented(page: &str, start: &str) -> String {
+/// Returns the first command on a page of the manual that begins with `start`.
+pub fn documented_command(page: &str, start: &str) -> String {
     let page = read(page);
     page.lines()
         .filter_map(|line| line.trim_start().strip_prefix("$ "))
@@ -54,8 +54,8 @@ pub fn documented(page: &str, start: &str) -> String {
         .to_owned()
 }
 
-/// Waits until the group is steady with these members.
-pub fn settles(host: &Booted, members: &[&str]) {
+/// Waits until the cluster is steady and has exactly these members.
+pub fn wait_until_steady(host: &Booted, members: &[&str]) {
     until("the cluster is steady", BOUND * 3, || {
         let output = host.run(&["vipctl", "-o", "json", "status"]);
         let status: Value = serde_json::from_slice(&output.stdout).map_err(|_| text(&output.stderr))?;
@@ -69,12 +69,12 @@ pub fn settles(host: &Booted, members: &[&str]) {
 fn tables_and_checks_need_no_restart(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
     let pids = || hosts.iter().map(|host| host.show("vipd", "MainPID")).collect::<Vec<_>>();
     let before = pids();
-    let said = after_edit(
+    let said = edit_and_apply(
         operator,
         "s/\"rtb-0a\"/&, \"rtb-0b\", \"rtb-0c\"/; s/^timeout_ms.*/&\\ntcp = \"127.0.0.1:80\"/",
     );
     assert!(said.contains("changed health.tcp") && said.contains("added route rtb-0c"), "{said}");
-    after_edit(operator, "s/, \"rtb-0c\"//");
+    edit_and_apply(operator, "s/, \"rtb-0c\"//");
     let routes = vpc.json(&["routes"]);
     let routed = routes.as_array().unwrap().iter().filter(|route| route["target"].is_string());
     assert_eq!(routed.count(), 2, "{routes}");
@@ -94,7 +94,7 @@ fn an_edit_on_a_host_is_not_lost(operator: &Operator<'_>, host: &Booted) {
     let install = |options: &str| {
         format!("ssh 10.0.1.10 sudo vipctl install --replace-all {options} - < edge/az-a.bundle")
     };
-    operator.is_refused(host, &install(""), "health.fall: set to 7");
+    operator.assert_refused(host, &install(""), "health.fall: set to 7");
     assert!(
         operator.ok(&install("--discard-edits --dry-run")).contains("would discard the edit health.fall")
     );
@@ -109,17 +109,17 @@ fn request(vpc: &Vpc, from: &str, address: &str) -> Result<(), String> {
     holds(output.status.success(), || text(&output.stderr))
 }
 
-pub fn answers(vpc: &Vpc, from: &str, address: &str) {
+pub fn wait_for_response(vpc: &Vpc, from: &str, address: &str) {
     until(&format!("{address} answers"), BOUND * 2, || request(vpc, from, address));
 }
 
-/// Checks that no request to the Elastic IP fails during these tasks. They must not move it, because a move resets its
-/// connections.
+/// Asserts that no request to the Elastic IP fails during `tasks`. The tasks must not move the Elastic IP, because a
+/// move resets its connections.
 fn with_public_load(vpc: &Vpc, tasks: impl FnOnce()) {
-    answers(vpc, "internet", PUBLIC);
+    wait_for_response(vpc, "internet", PUBLIC);
     let over = AtomicBool::new(false);
     let seen = std::thread::scope(|scope| {
-        let ends = Ends([&over, &over]);
+        let ends = StopOnDrop([&over, &over]);
         let load = scope.spawn(|| {
             let mut seen = Vec::new();
             while !over.load(Ordering::Relaxed) {
@@ -136,11 +136,11 @@ fn with_public_load(vpc: &Vpc, tasks: impl FnOnce()) {
 }
 
 fn addresses_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
-    carry_out(operator, &format!("--vip {SECOND_VIP} --elastic-ip eipalloc-01 --routing zonal"));
-    settles(&hosts[0], &ZONES[..3]);
-    answers(vpc, "client", SECOND_VIP);
-    answers(vpc, "internet", PUBLIC);
-    let said = after_edit(operator, &format!("s|, \"{SECOND_VIP}/32\"||"));
+    run_init_and_steps(operator, &format!("--vip {SECOND_VIP} --elastic-ip eipalloc-01 --routing zonal"));
+    wait_until_steady(&hosts[0], &ZONES[..3]);
+    wait_for_response(vpc, "client", SECOND_VIP);
+    wait_for_response(vpc, "internet", PUBLIC);
+    let said = edit_and_apply(operator, &format!("s|, \"{SECOND_VIP}/32\"||"));
     assert!(said.contains(&format!("removed route rtb-0a {SECOND_VIP}")), "{said}");
     assert!(hosts.iter().all(|host| !host.ok(&["ip", "address"]).contains(SECOND_VIP)));
 }
@@ -152,8 +152,8 @@ fn an_operator_is_revoked(operator: &Operator<'_>) {
     };
     operator.ok("cp edge/operator.pem old.pem; cp edge/operator.key old.key; vipctl init");
     assert!(ask("old"));
-    operator.ok(&documented("docs/CERTIFICATES.md", "vipctl certs revoke"));
-    carry_out(operator, "");
+    operator.ok(&documented_command("docs/CERTIFICATES.md", "vipctl certs revoke"));
+    run_init_and_steps(operator, "");
     until("the old certificate is refused", BOUND, || holds(!ask("old"), String::new));
     assert!(ask("edge/operator"));
 }
@@ -162,23 +162,23 @@ fn a_member_is_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
     let certificate = || hosts[2].ok(&["cat", "/etc/vipd/member.pem"]);
     let revoked = certificate();
     operator.ok("vipctl certs revoke member az-c --dir edge");
-    let said = carry_out(operator, "");
+    let said = run_init_and_steps(operator, "");
     let first = said.lines().find(|line| line.contains("ed vipd as "));
     assert!(first.is_some_and(|line| line.starts_with("reloaded vipd as az-c")), "{said}");
     assert_ne!(certificate(), revoked);
     let list = operator.ok("cat edge/crl.pem");
     assert!(hosts.iter().all(|host| host.ok(&["cat", "/etc/vipd/crl.pem"]) == list));
-    settles(&hosts[0], &ZONES[..3]);
+    wait_until_steady(&hosts[0], &ZONES[..3]);
 }
 
 fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Booted>) {
-    carry_out(operator, documented("docs/MEMBERS.md", "vipctl init 10").trim_start_matches("vipctl init"));
-    settles(&hosts[0], &ZONES);
-    after_edit(operator, "1h; 1!H; $!d; x; s/\\[\\[members\\]\\]\\nname = \"az-c\"\\n[^\\n]*\\n//");
-    settles(&hosts[0], &["az-a", "az-b", "az-d"]);
+    run_init_and_steps(operator, documented_command("docs/MEMBERS.md", "vipctl init 10").trim_start_matches("vipctl init"));
+    wait_until_steady(&hosts[0], &ZONES);
+    edit_and_apply(operator, "1h; 1!H; $!d; x; s/\\[\\[members\\]\\]\\nname = \"az-c\"\\n[^\\n]*\\n//");
+    wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
     assert_eq!(hosts[2].show("vipd", "ActiveState"), "inactive");
 
-    // The loss of the host that serves a client fails its requests, so az-a has to serve.
+    // Move the VIP to az-a first. Losing the host that serves the client would fail its requests.
     until("az-a leads", BOUND * 3, || {
         hosts[0].run(&["vipctl", "transfer-leader", "--to", "az-a"]);
         let said = hosts[0].show("vipd", "StatusText");
@@ -188,36 +188,36 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     hosts.truncate(2);
     vpc.ok(&["ns", "az-c", "--", "ip", "address", "flush", "dev", "lo", "scope", "global"]);
     hosts.push(boot(vpc, "az-c"));
-    operator.reaches(hosts);
+    operator.set_ssh_hosts(hosts);
     let restart = "sed 's/^\\[vip\\]/&\\nlifetime_s = 60/' edge/group.toml >other/group.toml; vipctl init --dir other --offline";
     operator.ok(&format!("cp -r edge other; {restart}"));
     let install = "ssh 10.0.1.10 sudo vipctl install --replace-all --wait 1s - < other/az-a.bundle";
-    operator.is_refused(&hosts[0], install, "could cost the cluster its majority");
-    carry_out(operator, "az-d=10.0.3.10");
-    settles(&hosts[0], &["az-a", "az-b", "az-d"]);
+    operator.assert_refused(&hosts[0], install, "could cost the cluster its majority");
+    run_init_and_steps(operator, "az-d=10.0.3.10");
+    wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
 
     // That host dies too, and its successor has the same address.
     hosts.truncate(2);
     hosts.push(boot(vpc, "az-c"));
-    operator.reaches(hosts);
-    operator.ok(&documented("docs/MEMBERS.md", "sh edge/aws.sh"));
-    operator.ok(&documented("docs/MEMBERS.md", "ssh 10.0.3.10 sudo vipctl install").replace("az-c", "az-d"));
-    settles(&hosts[0], &["az-a", "az-b", "az-d"]);
-    answers(vpc, "internet", PUBLIC);
+    operator.set_ssh_hosts(hosts);
+    operator.ok(&documented_command("docs/MEMBERS.md", "sh edge/aws.sh"));
+    operator.ok(&documented_command("docs/MEMBERS.md", "ssh 10.0.3.10 sudo vipctl install").replace("az-c", "az-d"));
+    wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
+    wait_for_response(vpc, "internet", PUBLIC);
 }
 
-/// az-d runs in zone c by now, and the address in zone d is free.
+/// At this point az-d runs in zone c, and the address in zone d is free.
 fn a_member_with_another_name_takes_over(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Booted>) {
     vpc.ok(&["ns", "az-d", "--", "ip", "address", "flush", "dev", "lo", "scope", "global"]);
     hosts.push(boot(vpc, "az-d"));
-    operator.reaches(hosts);
-    after_edit(operator, "s/^name = \"az-d\"/name = \"az-e\"/; s/10.0.3.10:/10.0.4.10:/");
-    settles(&hosts[0], &["az-a", "az-b", "az-e"]);
+    operator.set_ssh_hosts(hosts);
+    edit_and_apply(operator, "s/^name = \"az-d\"/name = \"az-e\"/; s/10.0.3.10:/10.0.4.10:/");
+    wait_until_steady(&hosts[0], &["az-a", "az-b", "az-e"]);
     assert_eq!(hosts[2].show("vipd", "ActiveState"), "inactive");
-    answers(vpc, "internet", PUBLIC);
+    wait_for_response(vpc, "internet", PUBLIC);
 }
 
-pub fn the_group_is_removed(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
+pub fn remove_cluster(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
     // A killed vipd leaves the most behind.
     hosts[1].ok(&["sh", "-c", "systemctl kill --signal KILL vipd; systemctl stop vipd"]);
     for host in hosts {
@@ -225,14 +225,14 @@ pub fn the_group_is_removed(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]
         let kernel = host.ok(&["sh", "-ec", "ip address; ip rule; ip -6 rule; nft list ruleset"]);
         assert!(!kernel.contains("192.168.77.") && !kernel.contains("vipd"), "{kernel}");
     }
-    operator.ok(&format!("echo yes | {}", documented("docs/UPGRADE.md", "sh edge/aws-undo.sh")));
+    operator.ok(&format!("echo yes | {}", documented_command("docs/UPGRADE.md", "sh edge/aws-undo.sh")));
     let routes = vpc.json(&["routes"]);
     assert!(routes.as_array().unwrap().iter().all(|route| !route["target"].is_string()), "{routes}");
 }
 
 #[test]
 #[ignore = "release: it runs every task of the manual, for minutes"]
-fn a_group_lives_through_every_task_and_fails_no_request() {
+fn maintenance_tasks_fail_no_request() {
     let vpc = Vpc::up_with("year", &["--zones", "4", "--elastic-ips", "1"]);
     let mut hosts: Vec<_> = std::thread::scope(|scope| {
         let vpc = &vpc;
@@ -249,15 +249,15 @@ fn a_group_lives_through_every_task_and_fails_no_request() {
     let listener = vpc.on_client(|| TcpListener::bind(APPLICATION).unwrap());
     listener.set_nonblocking(true).unwrap();
     std::thread::scope(|scope| {
-        let _ends = Ends([&application_over, &client_over]);
-        scope.spawn(|| application(&listener, &application_over));
+        let _ends = StopOnDrop([&application_over, &client_over]);
+        scope.spawn(|| run_application(&listener, &application_over));
         operator.ok("vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 80 --route-table rtb-0a --operators 10.0.9.0/24");
-        operator.ok(&format!("echo '{PATIENCE}' >>edge/group.toml"));
-        carry_out(&operator, "");
-        answers(&vpc, "client", "192.168.77.10");
+        operator.ok(&format!("echo '{RELAXED_TIMEOUTS}' >>edge/group.toml"));
+        run_init_and_steps(&operator, "");
+        wait_for_response(&vpc, "client", "192.168.77.10");
         std::thread::scope(|scope| {
-            let _ends = Ends([&client_over, &client_over]);
-            scope.spawn(|| vpc.on_client(|| client(&client_over, &seen)));
+            let _ends = StopOnDrop([&client_over, &client_over]);
+            scope.spawn(|| vpc.on_client(|| run_client(&client_over, &seen)));
             let none_failed = |task: &str| {
                 let seen = std::mem::take(&mut *seen.lock().unwrap());
                 let failed: Vec<_> = seen.iter().filter(|answer| answer.is_err()).collect();
@@ -268,7 +268,7 @@ fn a_group_lives_through_every_task_and_fails_no_request() {
             none_failed("tables and checks");
             addresses_come_and_go(&vpc, &operator, &hosts);
             none_failed("addresses");
-            settles(&hosts[0], &ZONES[..3]);
+            wait_until_steady(&hosts[0], &ZONES[..3]);
             with_public_load(&vpc, || {
                 an_operator_is_revoked(&operator);
                 a_member_is_revoked(&operator, &hosts[..3]);
@@ -280,5 +280,5 @@ fn a_group_lives_through_every_task_and_fails_no_request() {
             none_failed("another name");
         });
     });
-    the_group_is_removed(&vpc, &operator, &hosts);
+    remove_cluster(&vpc, &operator, &hosts);
 }

@@ -1,4 +1,4 @@
-//! Chains and files as a company's CA delivers them: they are accepted, or refused with the true cause.
+//! Chains and files as a company's CA delivers them. vipd either accepts them or names the real problem.
 
 use std::fs;
 
@@ -42,7 +42,7 @@ impl Chain {
     }
 }
 
-/// Loads the files of az-a. The error has its cause and its next step.
+/// Loads these files as the credentials of az-a. An error contains its cause and the suggested next step.
 #[allow(clippy::unwrap_used, reason = "only the tests below call it")]
 fn load(ca: &str, certificates: &[&str], key: &str) -> Result<(), String> {
     let dir = tempfile::tempdir().unwrap();
@@ -103,7 +103,8 @@ fn a_flawed_intermediate_is_named() {
     );
 }
 
-/// rcgen cannot make these. Each file has a root CA, and below it the certificate and the key of az-a.
+/// The certificates are stored files, because rcgen cannot create them. Each file has a root CA, followed by the
+/// certificate and the key of az-a.
 #[test]
 fn an_unsupported_algorithm_is_named() {
     for (file, words) in [

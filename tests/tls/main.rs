@@ -1,4 +1,5 @@
-//! The callers that are let in, and what each may call: `src/transport/tls`, `src/transport/conn/roles.rs` and what asks them.
+//! Which callers are authenticated, and what each may call. Covers `src/transport/tls`, `src/transport/conn/roles.rs`
+//! and the code that uses them.
 
 mod age;
 mod bounds;

@@ -1,10 +1,10 @@
-//! PEM files as people save, join and copy them.
+//! PEM files as people save, concatenate and copy them.
 
 use vipd_transport::tls::{describe, private_key};
 
-/// Two self-signed certificates: in PEM, and their serial numbers; the first one in DER.
+/// Creates two self-signed certificates. Returns both in PEM, their serial numbers, and the first one in DER.
 #[allow(clippy::unwrap_used, reason = "only the tests below call it")]
-fn two() -> ([String; 2], Vec<Vec<u8>>, Vec<u8>) {
+fn two_certificates() -> ([String; 2], Vec<Vec<u8>>, Vec<u8>) {
     let make = |name: &str| {
         let key = rcgen::KeyPair::generate().unwrap();
         rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap().self_signed(&key).unwrap()
@@ -21,8 +21,8 @@ fn serials(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
 }
 
 #[test]
-fn both_certificates_are_read_however_they_were_joined_and_saved() {
-    let ([a, b], both, _) = two();
+fn concatenated_certificates_are_read_in_any_encoding() {
+    let ([a, b], both, _) = two_certificates();
     assert!(both.len() == 2 && both[0] != both[1]);
     let plain = format!("{a}{b}");
     let utf16 = |text: &str| {
@@ -50,8 +50,8 @@ fn both_certificates_are_read_however_they_were_joined_and_saved() {
 }
 
 #[test]
-fn what_cannot_be_read_is_named_with_its_line() {
-    let ([a, b], _, der) = two();
+fn a_damaged_file_is_explained() {
+    let ([a, b], _, der) = two_certificates();
     let lines = a.lines().count();
     let said = |text: String| serials(text.as_bytes()).expect_err("is refused");
     let cut: String = b.lines().take(3).collect::<Vec<_>>().join("\n");
@@ -71,7 +71,7 @@ fn what_cannot_be_read_is_named_with_its_line() {
 }
 
 #[test]
-fn a_key_with_a_passphrase_is_named_as_one() {
+fn an_encrypted_key_is_explained() {
     let key = |text: &str| private_key(text.as_bytes()).map(|block| block.text);
     let plain = rcgen::KeyPair::generate().unwrap().serialize_pem();
     assert_eq!(key(&plain.replace('\n', "\r\n")).unwrap().trim(), plain.trim());

@@ -1,4 +1,4 @@
-//! Certificates that the CA has taken back: `tls.crl`.
+//! Certificate revocation lists: `tls.crl`.
 
 use std::fs;
 use std::sync::Arc;
@@ -8,23 +8,23 @@ use vipd_transport::tls::{Credentials, ExpectedPeer, Files, LoadError, Port};
 use crate::handshake::{meet, member, member_a, name};
 use crate::pki::{Kind, Pki};
 
-fn numbered(pki: &Pki, who: &str, serial: u64) -> Files {
+fn issue_with_serial(pki: &Pki, who: &str, serial: u64) -> Files {
     pki.issue_as(who, who, &Kind { serial: Some(serial), ..Kind::default() })
 }
 
-fn with_list(pki: &Pki, files: Files) -> Files {
+fn with_crl(pki: &Pki, files: Files) -> Files {
     Files { crl: Some(pki.path("crl.pem")), ..files }
 }
 
 #[tokio::test]
-async fn fault_64_who_was_taken_back_is_refused_after_a_reload_as_client_and_as_server() {
+async fn fault_64_a_revoked_client_or_server_is_refused() {
     let pki = Pki::new();
     pki.revoke(&[1], 30);
-    let a = member(&with_list(&pki, numbered(&pki, "member/az-a", 10)), "az-a");
-    let b = member(&with_list(&pki, numbered(&pki, "member/az-b", 11)), "az-b");
-    let c = member(&numbered(&pki, "member/az-c", 12), "az-c");
-    let alice = Arc::new(Credentials::of_person(numbered(&pki, "operator/alice", 13)).unwrap());
-    let eve = Arc::new(Credentials::of_person(numbered(&pki, "viewer/eve", 14)).unwrap());
+    let a = member(&with_crl(&pki, issue_with_serial(&pki, "member/az-a", 10)), "az-a");
+    let b = member(&with_crl(&pki, issue_with_serial(&pki, "member/az-b", 11)), "az-b");
+    let c = member(&issue_with_serial(&pki, "member/az-c", 12), "az-c");
+    let alice = Arc::new(Credentials::of_person(issue_with_serial(&pki, "operator/alice", 13)).unwrap());
+    let eve = Arc::new(Credentials::of_person(issue_with_serial(&pki, "viewer/eve", 14)).unwrap());
     let everybody = async |a: &Arc<Credentials>| {
         let mut told = Vec::new();
         for (port, client) in
@@ -35,7 +35,7 @@ async fn fault_64_who_was_taken_back_is_refused_after_a_reload_as_client_and_as_
         told.into_iter().map(|(principal, told)| (principal.is_ok(), told)).collect::<Vec<_>>()
     };
     assert!(everybody(&a).await.iter().all(|(in_, told)| *in_ && told.is_ok()));
-    // Two are taken back. Until the reload nothing changes; then they are out, by that word.
+    // Revoke az-c and alice. They are accepted until the reload, and then refused as revoked.
     pki.revoke(&[1, 12, 13], 30);
     assert!(everybody(&a).await.iter().all(|(in_, _)| *in_));
     a.reload().unwrap();
@@ -43,18 +43,19 @@ async fn fault_64_who_was_taken_back_is_refused_after_a_reload_as_client_and_as_
     let out = (false, Err("refused by them: it is revoked".to_owned()));
     let fine = (true, Ok(()));
     assert_eq!(everybody(&a).await, [fine.clone(), out.clone(), out, fine]);
-    // As a server: az-b speaks to az-c no more, and says why.
+    // A revoked server is refused too: az-b no longer connects to az-c, and says why.
     let (_, told) = meet(&c, Port::Peer, Arc::clone(&b), ExpectedPeer::Member(name("az-c"))).await;
     assert_eq!(told, Err("refused by me: it is revoked".to_owned()));
 }
 
+/// An expired list causes a warning, but locks out no valid certificate.
 #[tokio::test]
-async fn a_list_that_should_have_been_renewed_still_counts_and_stops_nobody_else() {
+async fn an_expired_list_still_applies() {
     let pki = Pki::new();
     pki.revoke(&[12], -1);
-    let a = member(&with_list(&pki, numbered(&pki, "member/az-a", 10)), "az-a");
+    let a = member(&with_crl(&pki, issue_with_serial(&pki, "member/az-a", 10)), "az-a");
     assert!(a.warnings()[0].starts_with("tls.crl should have been renewed"));
-    let (b, c) = (numbered(&pki, "member/az-b", 11), numbered(&pki, "member/az-c", 12));
+    let (b, c) = (issue_with_serial(&pki, "member/az-b", 11), issue_with_serial(&pki, "member/az-c", 12));
     assert!(meet(&a, Port::Peer, member(&b, "az-b"), member_a()).await.0.is_ok());
     assert!(meet(&a, Port::Peer, member(&c, "az-c"), member_a()).await.0.is_err());
     pki.revoke(&[12], 1);
@@ -63,8 +64,8 @@ async fn a_list_that_should_have_been_renewed_still_counts_and_stops_nobody_else
 }
 
 #[tokio::test]
-async fn a_list_of_one_ca_says_nothing_of_anothers_certificates() {
-    // While CAs are exchanged: both are trusted, one has a list.
+async fn a_list_covers_only_its_own_ca() {
+    // During a change of CA, both CAs are trusted, but only the old one has a list.
     let (old, new) = (Pki::new(), Pki::named("the next one"));
     old.revoke(&[11], 30);
     let both = [fs::read(old.path("ca.pem")).unwrap(), fs::read(new.path("ca.pem")).unwrap()].concat();
@@ -72,21 +73,21 @@ async fn a_list_of_one_ca_says_nothing_of_anothers_certificates() {
         fs::write(pki.path("both.pem"), &both).unwrap();
     }
     let trusts_both = |pki: &Pki, files: Files| Files { ca: pki.path("both.pem"), ..files };
-    let a = trusts_both(&old, with_list(&old, numbered(&old, "member/az-a", 10)));
+    let a = trusts_both(&old, with_crl(&old, issue_with_serial(&old, "member/az-a", 10)));
     let a = member(&a, "az-a");
-    // The same number by the other CA is another certificate.
+    // The same serial number from the other CA is a different certificate.
     for (pki, welcome) in [(&old, false), (&new, true)] {
-        let b = member(&trusts_both(pki, numbered(pki, "member/az-b", 11)), "az-b");
+        let b = member(&trusts_both(pki, issue_with_serial(pki, "member/az-b", 11)), "az-b");
         let (principal, told) = meet(&a, Port::Peer, b, member_a()).await;
         assert_eq!((principal.is_ok(), told.is_ok()), (welcome, welcome), "{told:?}");
     }
 }
 
 #[test]
-fn fault_63_a_list_that_is_none_or_a_forged_one_is_refused_and_the_old_one_stays() {
+fn fault_63_an_invalid_list_is_refused() {
     let pki = Pki::new();
     let list = pki.revoke(&[12], 30);
-    let files = with_list(&pki, numbered(&pki, "member/az-a", 10));
+    let files = with_crl(&pki, issue_with_serial(&pki, "member/az-a", 10));
     let load = || Credentials::of_member(files.clone(), &name("edge"), &name("az-a"));
     let credentials = load().unwrap();
     let refused = |words: &str| {
@@ -103,12 +104,12 @@ fn fault_63_a_list_that_is_none_or_a_forged_one_is_refused_and_the_old_one_stays
     let garbled = "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n";
     fs::write(&list, garbled).unwrap();
     refused("no revocation list that can be used");
-    // By a CA of the same name: taken, it would keep everybody out.
+    // This list comes from another CA with the same name. Accepting it would lock everybody out.
     fs::copy(Pki::new().revoke(&[12], 30), &list).unwrap();
     refused("the list was not issued by the CA");
     fs::remove_file(&list).unwrap();
     refused("cannot be read");
-    // Whoever is taken back himself learns it at the start.
+    // A member whose own certificate is revoked learns that when it loads its files.
     pki.revoke(&[10], 30);
     refused("it is revoked");
     assert!(matches!(load(), Err(LoadError::Refused { .. })));

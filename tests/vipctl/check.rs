@@ -1,4 +1,4 @@
-//! `vipctl check` against vipd's side of the external checks, which runs inside the test.
+//! `vipctl check` against vipd's server for external checks, which runs inside the test process.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
@@ -21,10 +21,10 @@ use vipd_model::{Checkup, Health, ProxiesDown, SERVER_SPREAD};
 
 const BOUND: Duration = Duration::from_secs(30);
 
-/// A check that runs often, and whose command has all the time that a loaded machine needs.
-const QUICK: &str = "a = { interval_ms = 20, timeout_ms = 20000, fall = 1, rise = 1 }";
+/// A check that runs often, with a timeout that is long enough for a loaded machine.
+const QUICK_CHECK: &str = "a = { interval_ms = 20, timeout_ms = 20000, fall = 1, rise = 1 }";
 
-/// The users `nobody` and `daemon`, as Debian numbers them.
+/// The uids of `nobody` and `daemon` on Debian.
 const NOBODY: u32 = 65534;
 const DAEMON: u32 = 1;
 
@@ -47,7 +47,7 @@ fn in_force(dir: &tempfile::TempDir, checks: &str) -> InForce {
 }
 
 impl Member {
-    /// `checks` are the lines of `[health.checks]`.
+    /// Starts the server. `checks` are the lines of `[health.checks]`.
     fn start(checks: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -65,7 +65,7 @@ impl Member {
         self.dir.path().join(name)
     }
 
-    /// `vipctl check ARGUMENTS` as the user `uid`, in the member's directory.
+    /// Starts `vipctl check ARGUMENTS` as the user `uid`, in the member's directory.
     fn checker_as(&self, uid: u32, arguments: &[&str]) -> Child {
         let mut command = Command::new("setpriv");
         command.args([format!("--reuid={uid}"), format!("--regid={uid}"), "--clear-groups".into()]);
@@ -79,7 +79,7 @@ impl Member {
         self.checker_as(0, &["--", "sh", "-c", script])
     }
 
-    /// A connection on which the test itself plays the checker.
+    /// Opens a connection on which the test itself plays the checker.
     async fn connect(&self) -> Connection {
         let mut connection =
             Connection::new(UnixStream::connect(self.path("admin.sock.check")).await.unwrap());
@@ -87,23 +87,23 @@ impl Member {
         connection
     }
 
-    async fn becomes(&mut self, is: impl Fn(&Health) -> bool) -> Health {
+    async fn wait_for_health(&mut self, is: impl Fn(&Health) -> bool) -> Health {
         let seen = timeout(BOUND, self.health.wait_for(|checkup| is(&checkup.health)))
             .await
             .map(|seen| seen.unwrap().health.clone());
         seen.unwrap_or_else(|_| panic!("the health is still {:?}", *self.health.borrow()))
     }
 
-    async fn healthy(&mut self) {
-        self.becomes(|health| *health == Health::Healthy).await;
+    async fn wait_until_healthy(&mut self) {
+        self.wait_for_health(|health| *health == Health::Healthy).await;
     }
 
-    async fn fails_with(&mut self, words: &str) -> Health {
-        self.becomes(|health| matches!(health, Health::Unhealthy(why) if why.contains(words))).await
+    async fn wait_for_failure(&mut self, words: &str) -> Health {
+        self.wait_for_health(|health| matches!(health, Health::Unhealthy(why) if why.contains(words))).await
     }
 
     /// Waits until a command has written a whole line into the file, and returns the line.
-    async fn line_in(&self, file: &str) -> String {
+    async fn wait_for_line(&self, file: &str) -> String {
         let read = || std::fs::read_to_string(self.path(file)).unwrap_or_default();
         until(file, || read().contains('\n')).await;
         read().lines().next().unwrap().to_owned()
@@ -119,8 +119,9 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     timeout(BOUND, wait).await.expect(what);
 }
 
-/// A zombie counts as dead, because the test's container may have nobody who reaps it.
-async fn dies(pid: &str) {
+/// Waits until the process has died. A zombie counts as dead, because the test's container may have no init that reaps
+/// it.
+async fn wait_for_death(pid: &str) {
     let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat"));
     until("the process dies", || !stat().is_ok_and(|stat| !stat.contains(") Z "))).await;
 }
@@ -129,14 +130,14 @@ fn signal(checker: &Child, signal: Signal) {
     kill_process(Pid::from_raw(checker.id().unwrap().cast_signed()).unwrap(), signal).unwrap();
 }
 
-async fn exits(checker: Child, code: i32, words: &str) {
+async fn assert_exits(checker: Child, code: i32, words: &str) {
     let output = timeout(BOUND, checker.wait_with_output()).await.unwrap().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(code) && said.contains(words), "{}: {said}", output.status);
 }
 
 /// Waits for the next request to run the command, and returns its timeout in milliseconds.
-async fn requested(connection: &mut Connection) -> u64 {
+async fn wait_for_request(connection: &mut Connection) -> u64 {
     match timeout(BOUND, connection.receive()).await.unwrap().unwrap() {
         Request::Run { timeout_ms, .. } => timeout_ms,
         Request::Refuse(refusal) => panic!("{refusal:?}"),
@@ -146,78 +147,79 @@ async fn requested(connection: &mut Connection) -> u64 {
 /// Sends an outcome, and waits for the next request. vipd has counted the outcome by then.
 async fn report(connection: &mut Connection, outcome: Outcome) -> u64 {
     connection.send(&outcome).await.unwrap();
-    requested(connection).await
+    wait_for_request(connection).await
 }
 
+/// The first line of the command's output becomes the reason.
 #[tokio::test]
-async fn the_exit_code_decides_and_the_first_line_explains() {
-    let mut member = Member::start(QUICK);
+async fn the_exit_code_decides_the_health() {
+    let mut member = Member::start(QUICK_CHECK);
     let _checker = member.checker(
         r"test -e down || exit 0; printf '\n disk\033[2J full\342\200\256\377\n' >&2; yes | head -c 1000000; exit 3",
     );
-    member.healthy().await;
+    member.wait_until_healthy().await;
     std::fs::write(member.path("down"), "").unwrap();
     let why = "external check a: the command failed (exit status: 3): disk [2J full \u{fffd}";
-    assert_eq!(member.fails_with("").await, Health::Unhealthy(why.to_owned()));
+    assert_eq!(member.wait_for_failure("").await, Health::Unhealthy(why.to_owned()));
     std::fs::remove_file(member.path("down")).unwrap();
-    member.healthy().await;
+    member.wait_until_healthy().await;
 }
 
 #[tokio::test]
 async fn a_timeout_kills_the_whole_process_group() {
     let mut member = Member::start("a = { timeout_ms = 500 }");
     let _checker = member.checker("trap '' TERM; sleep 600 & echo $! >>child; wait");
-    member.fails_with("killed after 500 ms").await;
-    dies(&member.line_in("child").await).await;
+    member.wait_for_failure("killed after 500 ms").await;
+    wait_for_death(&member.wait_for_line("child").await).await;
 }
 
 #[tokio::test]
-async fn a_background_process_neither_delays_nor_outlives_a_run() {
+async fn a_background_process_dies_with_its_run() {
     let mut member = Member::start("a = { timeout_ms = 600000 }");
     let _checker = member.checker("sleep 600 & echo $! >>child");
-    member.healthy().await;
-    dies(&member.line_in("child").await).await;
+    member.wait_until_healthy().await;
+    wait_for_death(&member.wait_for_line("child").await).await;
 }
 
 #[tokio::test]
-async fn a_restart_of_the_checker_is_no_failure() {
-    let mut member = Member::start(QUICK);
+async fn a_checker_restart_is_tolerated() {
+    let mut member = Member::start(QUICK_CHECK);
     let first = member.checker("test -e hang || exit 0; echo $$ >pid; exec sleep 600");
-    member.healthy().await;
+    member.wait_until_healthy().await;
     std::fs::write(member.path("hang"), "").unwrap();
-    let command = member.line_in("pid").await;
+    let command = member.wait_for_line("pid").await;
     signal(&first, Signal::TERM);
-    exits(first, 0, "").await;
-    dies(&command).await;
+    assert_exits(first, 0, "").await;
+    wait_for_death(&command).await;
     let mut second = member.connect().await;
-    requested(&mut second).await;
+    wait_for_request(&mut second).await;
     report(&mut second, Outcome::Passed).await;
     assert!(!member.health.has_changed().unwrap(), "{:?}", member.health.borrow().health);
 }
 
 #[tokio::test]
-async fn a_checker_that_never_starts_is_a_failure() {
+async fn a_missing_checker_is_a_failure() {
     let mut member = Member::start("a = { interval_ms = 600000, fall = 100 }");
     member.own.send_replace(Health::Healthy.into());
-    assert!(member.becomes(|_| true).await.is_unknown());
-    member.fails_with("no checker reports; start it with systemctl enable --now vipd-check@a").await;
+    assert!(member.wait_for_health(|_| true).await.is_unknown());
+    member.wait_for_failure("no checker reports; start it with systemctl enable --now vipd-check@a").await;
 }
 
 #[tokio::test]
-async fn a_checker_that_dies_is_a_failure() {
+async fn a_dead_checker_is_a_failure() {
     let mut member = Member::start("a = { interval_ms = 600000, timeout_ms = 20000, fall = 100 }");
     let checker = member.checker("true");
-    member.healthy().await;
+    member.wait_until_healthy().await;
     signal(&checker, Signal::KILL);
-    member.fails_with("no checker reports").await;
+    member.wait_for_failure("no checker reports").await;
 }
 
 #[tokio::test]
-async fn a_checker_that_crashes_in_every_run_is_a_failure() {
-    let member = Member::start(QUICK);
+async fn a_crash_loop_is_a_failure() {
+    let member = Member::start(QUICK_CHECK);
     let crash_loop = async {
         while !member.health.borrow().health.is_unhealthy() {
-            requested(&mut member.connect().await).await;
+            wait_for_request(&mut member.connect().await).await;
             sleep(Duration::from_millis(100)).await;
         }
     };
@@ -225,24 +227,25 @@ async fn a_checker_that_crashes_in_every_run_is_a_failure() {
 }
 
 #[tokio::test]
-async fn a_checker_that_hangs_is_a_failure_until_it_continues() {
+async fn a_hung_checker_fails_until_it_resumes() {
     let mut member = Member::start("a = { interval_ms = 20, timeout_ms = 1000, fall = 1, rise = 1 }");
     let checker = member.checker("true");
-    member.healthy().await;
+    member.wait_until_healthy().await;
     signal(&checker, Signal::STOP);
-    member.fails_with("sent no result in time").await;
+    member.wait_for_failure("sent no result in time").await;
     signal(&checker, Signal::CONT);
-    member.healthy().await;
+    member.wait_until_healthy().await;
 }
 
+/// A reload changes the timeout and the counts, but keeps the verdict.
 #[tokio::test]
-async fn rise_and_fall_count_results_and_a_reload_keeps_the_verdict() {
+async fn rise_and_fall_count_results() {
     let mut member = Member::start("a = { interval_ms = 10, timeout_ms = 20000, fall = 3, rise = 2 }");
     let mut checker = member.connect().await;
-    assert_eq!(requested(&mut checker).await, 20000);
+    assert_eq!(wait_for_request(&mut checker).await, 20000);
     let failed = || Outcome::Failed { reason: format!("no\n{}", "x".repeat(1000)) };
     let unhealthy = Health::Unhealthy(format!("external check a: no {}", "x".repeat(197)));
-    // The first result decides alone.
+    // The first result sets the verdict, regardless of `rise` and `fall`.
     let (up, down) = (&Health::Healthy, &unhealthy);
     for (passes, expected) in
         [(false, down), (true, down), (true, up), (false, up), (false, up), (false, down)]
@@ -261,21 +264,21 @@ async fn rise_and_fall_count_results_and_a_reload_keeps_the_verdict() {
 }
 
 #[tokio::test]
-async fn a_passing_command_does_not_outweigh_haproxy() {
-    let mut member = Member::start(QUICK);
+async fn a_passing_command_does_not_override_haproxy() {
+    let mut member = Member::start(QUICK_CHECK);
     let _checker = member.checker("true");
-    member.healthy().await;
+    member.wait_until_healthy().await;
     for own in [Health::Absent("no socket".to_owned()), Health::Unhealthy("frozen".to_owned())] {
         member.own.send_replace(own.clone().into());
-        member.becomes(|health| *health == own).await;
+        member.wait_for_health(|health| *health == own).await;
     }
 }
 
 #[tokio::test]
-async fn a_timeout_is_no_failure_while_haproxy_is_busy() {
-    let member = Member::start(QUICK);
+async fn a_busy_haproxy_excuses_a_timeout() {
+    let member = Member::start(QUICK_CHECK);
     let mut checker = member.connect().await;
-    requested(&mut checker).await;
+    wait_for_request(&mut checker).await;
     let timed_out = || Outcome::TimedOut { reason: "killed".to_owned() };
     for (is_busy, outcome, is_healthy) in [
         (true, Outcome::Passed, true),
@@ -292,11 +295,12 @@ async fn a_timeout_is_no_failure_while_haproxy_is_busy() {
     }
 }
 
+/// A command such as curl may give up by itself, before the check's timeout.
 #[tokio::test]
-async fn a_command_that_gives_up_by_itself_is_no_failure_while_haproxy_is_busy() {
-    let member = Member::start(QUICK);
+async fn a_busy_haproxy_excuses_a_slow_failure() {
+    let member = Member::start(QUICK_CHECK);
     let mut checker = member.connect().await;
-    requested(&mut checker).await;
+    wait_for_request(&mut checker).await;
     report(&mut checker, Outcome::Passed).await;
     member.own.send_modify(|own| own.busy = Some("maxconn".to_owned()));
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -305,10 +309,10 @@ async fn a_command_that_gives_up_by_itself_is_no_failure_while_haproxy_is_busy()
 }
 
 #[tokio::test]
-async fn a_command_follows_the_rules_of_the_http_check() {
-    let member = Member::start(QUICK);
+async fn a_command_is_judged_like_http_checks() {
+    let member = Member::start(QUICK_CHECK);
     let mut checker = member.connect().await;
-    requested(&mut checker).await;
+    wait_for_request(&mut checker).await;
     let proxies_down = Some(ProxiesDown { count: 1, ..ProxiesDown::default() });
     member.own.send_replace(Checkup { is_throttled: true, proxies_down, ..Checkup::default() });
     report(&mut checker, Outcome::Passed).await;
@@ -318,45 +322,46 @@ async fn a_command_follows_the_rules_of_the_http_check() {
     assert_eq!(member.health.borrow().spread, SERVER_SPREAD, "the others notice the lost servers later");
 }
 
+/// The same command may fail on the other members a little later. A missing checker affects only this host.
 #[tokio::test]
-async fn a_failed_command_may_be_shared_but_a_missing_checker_is_not() {
-    let mut member = Member::start(QUICK);
+async fn only_a_failed_command_may_be_shared() {
+    let mut member = Member::start(QUICK_CHECK);
     let checker = member.checker("false");
-    member.fails_with("exit status: 1").await;
+    member.wait_for_failure("exit status: 1").await;
     assert!(member.health.borrow().spread > Duration::ZERO);
     drop(checker);
-    member.fails_with("no checker reports").await;
+    member.wait_for_failure("no checker reports").await;
     assert_eq!(member.health.borrow().spread, Duration::ZERO);
 }
 
 #[tokio::test]
-async fn only_root_and_the_checks_user_may_report() {
+async fn only_root_and_the_configured_user_report() {
     assert!(rustix::process::geteuid().is_root(), "this test changes users: run it as root");
     let of = |user: &str| format!("a = {{ timeout_ms = 20000, rise = 1, user = \"{user}\" }}");
     let mut member = Member::start(&of("nobody"));
     let refused = |uid| format!("uid {uid} may not report for the check a");
-    exits(member.checker_as(DAEMON, &["--", "true"]), 4, &refused(DAEMON)).await;
+    assert_exits(member.checker_as(DAEMON, &["--", "true"]), 4, &refused(DAEMON)).await;
     let checker = member.checker_as(NOBODY, &["--", "true"]);
-    member.healthy().await;
+    member.wait_until_healthy().await;
     // A reload also applies to a checker that is connected.
     member.reload(&of("1"));
-    exits(checker, 4, &refused(NOBODY)).await;
+    assert_exits(checker, 4, &refused(NOBODY)).await;
     let _checker = member.checker_as(DAEMON, &["--", "false"]);
-    member.fails_with("exit status: 1").await;
+    member.wait_for_failure("exit status: 1").await;
     std::fs::set_permissions(member.dir.path(), std::fs::Permissions::from_mode(0o700)).unwrap();
-    exits(member.checker_as(NOBODY, &["--", "true"]), 5, "enter the socket's directory").await;
+    assert_exits(member.checker_as(NOBODY, &["--", "true"]), 5, "enter the socket's directory").await;
 }
 
 #[tokio::test]
-async fn wrong_use_is_named() {
+async fn usage_errors_are_explained() {
     let mut member = Member::start("");
-    exits(member.checker("true"), 2, "add [health.checks.NAME] to vipd.toml").await;
-    member.reload(QUICK);
+    assert_exits(member.checker("true"), 2, "add [health.checks.NAME] to vipd.toml").await;
+    member.reload(QUICK_CHECK);
     let first = member.checker("true");
-    member.healthy().await;
-    exits(member.checker("true"), 4, &format!("already has a checker: process {}", first.id().unwrap()))
+    member.wait_until_healthy().await;
+    assert_exits(member.checker("true"), 4, &format!("already has a checker: process {}", first.id().unwrap()))
         .await;
-    member.reload(&format!("{QUICK}\nb = {{}}"));
+    member.reload(&format!("{QUICK_CHECK}\nb = {{}}"));
     for (arguments, words) in [
         (&["--", "true"][..], "several checks: a, b"),
         (&["--name", "c", "--", "true"], "no check c, only a, b"),
@@ -364,22 +369,22 @@ async fn wrong_use_is_named() {
         (&["--name", "b", "--", "pidof nginx"], "sh -c"),
         (&["--endpoint", "http://127.0.0.1:9", "--", "true"], "one member on this host"),
     ] {
-        exits(member.checker_as(0, arguments), 2, words).await;
+        assert_exits(member.checker_as(0, arguments), 2, words).await;
     }
-    // The first checker stays with its check, although it has named none and only another one is left.
+    // The first checker stays bound to the check a. It does not switch to b, although it was started without `--name`.
     member.reload("b = {}");
-    exits(first, 2, "no check a, only b").await;
+    assert_exits(first, 2, "no check a, only b").await;
     member.reload("");
-    member.becomes(|health| *health == Health::NotChecked).await;
+    member.wait_for_health(|health| *health == Health::NotChecked).await;
 }
 
 #[tokio::test]
-async fn idle_and_garbled_connections_do_not_disturb_a_checker() {
-    let member = Member::start(QUICK);
+async fn bad_connections_do_not_disturb_a_checker() {
+    let member = Member::start(QUICK_CHECK);
     let mut checker = member.connect().await;
-    requested(&mut checker).await;
+    wait_for_request(&mut checker).await;
     let connect = async || UnixStream::connect(member.path("admin.sock.check")).await.unwrap();
-    // Both limits apply well before the five seconds in which a connection has to name its check.
+    // The limits on line length and on connections must apply before the five-second deadline for naming a check.
     let is_closed = async |stream: &mut UnixStream| {
         matches!(timeout(Duration::from_secs(4), stream.read(&mut [0])).await, Ok(Ok(0) | Err(_)))
     };

@@ -26,7 +26,7 @@ fn diagnosis(levels: &[&str]) -> Diagnosis {
 }
 
 #[tokio::test]
-async fn doctor_exits_1_where_the_next_failover_would_fail() {
+async fn doctor_exits_1_on_a_failure() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
     for (levels, exit, verdict) in
@@ -45,7 +45,7 @@ async fn doctor_exits_1_where_the_next_failover_would_fail() {
 }
 
 #[tokio::test]
-async fn doctor_for_people_begins_with_the_worst() {
+async fn doctor_prints_the_worst_findings_first() {
     let fake = Fake::new();
     fake.script(|s| s.diagnosis = diagnosis(&["ok", "warn", "fail"]));
     fake.script(|s| {
@@ -74,7 +74,7 @@ ok  az-a    quorum  it is ok [2J
     assert_eq!(text(&output.stdout), expected);
 }
 
-/// What vipctl prints on a terminal of 60 columns.
+/// Returns what vipctl prints on a terminal of 60 columns, and asserts that every line fits.
 #[allow(clippy::unwrap_used, reason = "tests")]
 async fn on_a_terminal(arguments: &str) -> String {
     let line = format!("stty rows 24 cols 60; exec {} {arguments}", env!("CARGO_BIN_EXE_vipctl"));
@@ -86,7 +86,7 @@ async fn on_a_terminal(arguments: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_terminal_gets_wrapped_text_and_the_passed_checks_on_request() {
+async fn terminal_output_is_wrapped_and_brief() {
     let fake = Fake::new();
     let findings =
         ["ok", "warn"].map(|level| finding("az-a", level, &format!("{}{level}!", "long ".repeat(30))));
@@ -103,7 +103,7 @@ async fn a_terminal_gets_wrapped_text_and_the_passed_checks_on_request() {
 }
 
 #[tokio::test]
-async fn help_leaves_out_the_options_that_a_command_ignores() {
+async fn help_omits_irrelevant_options() {
     let help = vipctl(&[], &["completion", "--help"]).await;
     assert!(
         text(&help.stdout).contains("--output") && !text(&help.stdout).contains("--endpoint"),
@@ -135,12 +135,12 @@ async fn doctor_examines_a_host_whose_vipd_is_down() {
 }
 
 #[tokio::test]
-async fn iam_policy_prints_what_the_member_says() {
+async fn iam_policy_prints_the_members_policy() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
     let instance = "{\n  \"Version\": \"1\"\n}".to_owned();
     fake.script(|s| s.policies = IamPolicies { instance: instance.clone(), routes: None });
-    // This machine may have a file of the group edge.
+    // Use another cluster name, because this machine may have a configuration file for the cluster `edge`.
     fake.script(|s| s.local.cluster = "elsewhere".into());
     let output = vipctl(&[&endpoint], &["iam-policy"]).await;
     assert_eq!(text(&output.stdout), format!("{instance}\n"));
@@ -161,9 +161,9 @@ async fn iam_policy_prints_what_the_member_says() {
     assert_eq!(json(&output)["Version"], "2");
 }
 
-/// The file alone will do, and nobody is asked.
+/// With `--config`, vipctl needs only the file and calls no member.
 #[tokio::test]
-async fn iam_policy_of_a_file_is_the_one_that_ships() {
+async fn iam_policy_reproduces_the_shipped_policy() {
     let root = env!("CARGO_MANIFEST_DIR");
     let file = format!("{root}/cluster/deploy/examples/az-a.toml");
     let arguments = ["iam-policy", "--config", &file, "--region", "eu-west-1", "--account", "123456789012"];
@@ -172,7 +172,7 @@ async fn iam_policy_of_a_file_is_the_one_that_ships() {
     assert_eq!(text(&output.stdout), ships, "{}", text(&output.stderr));
     let output = vipctl(&["unix:/nowhere"], &["iam-policy", "--config", "/no/such/file"]).await;
     assert_eq!(code(output.status), 2);
-    // As the AWS console shows an account.
+    // The account may be written with dashes, as the AWS console shows it.
     let arguments = arguments.map(|text| if text == "123456789012" { "1234-5678-9012" } else { text });
     assert_eq!(text(&vipctl(&["unix:/nowhere"], &arguments).await.stdout), ships);
     for (option, value, says) in [
@@ -185,11 +185,11 @@ async fn iam_policy_of_a_file_is_the_one_that_ships() {
         assert!(text(&output.stderr).contains(says), "{}", text(&output.stderr));
     }
     let output = vipctl(&["unix:/nowhere"], &["iam-policy", "--account", "1"]).await;
-    assert_eq!(code(output.status), 2, "an account goes with a file");
+    assert_eq!(code(output.status), 2, "--account needs --config");
 }
 
 #[tokio::test]
-async fn iam_policy_of_a_file_covers_the_other_members_interfaces() {
+async fn iam_policy_covers_other_members_interfaces() {
     let example = include_str!("../../cluster/deploy/examples/az-a.toml");
     let own = example.replace("\n[aws]", "\n[aws]\neni = \"eni-0a\"");
     let file = tempfile::NamedTempFile::new().unwrap();

@@ -13,7 +13,8 @@ use vipd_api::proto::{History, Move};
 use super::fake::failover;
 use super::*;
 
-/// Makes a script that appends its arguments to a file as one line, and then runs `more`.
+/// Creates a script that logs its arguments as one line, and then runs `more`. Returns the paths of the script and the
+/// log.
 fn script(dir: &TempDir, more: &str) -> (String, PathBuf) {
     let (path, log) = (dir.path().join("notify.sh"), dir.path().join("log"));
     let text = format!(
@@ -31,7 +32,7 @@ fn follow(endpoint: &str, arguments: &[&str]) -> Child {
 }
 
 /// Waits until the script has run `count` times, and returns its lines.
-async fn lines(log: &Path, count: usize) -> Vec<String> {
+async fn wait_for_lines(log: &Path, count: usize) -> Vec<String> {
     let start = Instant::now();
     loop {
         let text = std::fs::read_to_string(log).unwrap_or_default();
@@ -44,7 +45,7 @@ async fn lines(log: &Path, count: usize) -> Vec<String> {
     }
 }
 
-/// Waits until the fake member was asked for its state this many times.
+/// Waits until the fake member has received `times` status requests in total.
 pub async fn until_asked(fake: &Fake, times: usize) {
     let start = Instant::now();
     while fake.script(|s| s.asked) < times {
@@ -57,8 +58,8 @@ fn a_move(epoch: u64, to: &str) -> Move {
     Move { epoch, to: to.into(), ..failover() }
 }
 
-/// Changes what the fake member says. It is az-b, and owns the VIP at first.
-fn now(fake: &Fake, epoch: u64, owner: &str, moves: &[Move]) {
+/// Sets the epoch, the owner and the history that the fake member reports. The member is az-b, the initial owner.
+fn set_owner(fake: &Fake, epoch: u64, owner: &str, moves: &[Move]) {
     fake.script(|s| {
         s.local = Status { epoch, owner: Some(owner.into()), ..steady() };
         s.history = Answer::Is(History { moves: moves.iter().rev().cloned().collect() });
@@ -66,55 +67,55 @@ fn now(fake: &Fake, epoch: u64, owner: &str, moves: &[Move]) {
 }
 
 #[tokio::test]
-async fn a_script_is_told_of_the_start_and_of_each_change_in_order() {
+async fn a_script_sees_every_change_in_order() {
     let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::new());
     let (program, log) = script(&dir, "");
     let _following = follow(&fake.on_tcp().await, &["--notify", &format!("{program} 'a  b' $(id);")]);
-    // Nothing is expanded as in a shell.
+    // The arguments get no shell expansion.
     let line = |state: &str| format!("<a  b><$(id);><INSTANCE><edge><{state}><100>");
-    assert_eq!(lines(&log, 1).await, [line("MASTER")]);
-    // The member loses, gets and loses the VIP between two questions.
+    assert_eq!(wait_for_lines(&log, 1).await, [line("MASTER")]);
+    // The member loses, regains and loses the VIP between two polls.
     let moves = [a_move(93, "az-b"), a_move(94, "az-a"), a_move(95, "az-b"), a_move(97, "az-c")];
-    now(&fake, 97, "az-c", &moves);
-    assert_eq!(lines(&log, 4).await, ["MASTER", "BACKUP", "MASTER", "BACKUP"].map(line));
-    // vipd restarts. At first it has not read its log.
+    set_owner(&fake, 97, "az-c", &moves);
+    assert_eq!(wait_for_lines(&log, 4).await, ["MASTER", "BACKUP", "MASTER", "BACKUP"].map(line));
+    // vipd restarts, and reports no owner until it has read its Raft log.
     fake.script(|s| s.local = Status { epoch: 0, owner: None, ..steady() });
     tokio::time::sleep(Duration::from_secs(1)).await;
-    now(&fake, 97, "az-c", &moves);
-    // HAProxy dies, and nothing moves.
+    set_owner(&fake, 97, "az-c", &moves);
+    // HAProxy dies, but the VIP does not move.
     fake.script(|s| s.local.members[1].health = "unhealthy".into());
-    assert_eq!(lines(&log, 5).await[4], line("FAULT"));
+    assert_eq!(wait_for_lines(&log, 5).await[4], line("FAULT"));
 }
 
 #[tokio::test]
-async fn a_replaced_host_is_not_told_of_its_predecessors_moves() {
+async fn a_replacement_skips_its_predecessors_moves() {
     let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::new());
     let (program, log) = script(&dir, "");
-    // The group has not taken it in yet.
+    // The host has not joined the cluster yet.
     fake.script(|s| {
         s.local = Status { epoch: 0, owner: None, leader: None, state: "no-quorum".into(), ..steady() };
         s.local.members[1].voter = false;
     });
     let _following = follow(&fake.on_tcp().await, &["--notify", &program]);
     let line = |state: &str| format!("<INSTANCE><edge><{state}><100>");
-    assert_eq!(lines(&log, 1).await, [line("BACKUP")]);
+    assert_eq!(wait_for_lines(&log, 1).await, [line("BACKUP")]);
     let moves = [a_move(93, "az-b"), a_move(94, "az-a")];
-    now(&fake, 94, "az-a", &moves);
-    // It is asked at least once before the next change.
+    set_owner(&fake, 94, "az-a", &moves);
+    // Wait until vipctl has seen this state, before making the next change.
     let asked = fake.script(|s| s.asked);
     until_asked(&fake, asked + 2).await;
-    now(&fake, 95, "az-b", &[&moves[..], &[a_move(95, "az-b")]].concat());
-    assert_eq!(lines(&log, 2).await, ["BACKUP", "MASTER"].map(line));
+    set_owner(&fake, 95, "az-b", &[&moves[..], &[a_move(95, "az-b")]].concat());
+    assert_eq!(wait_for_lines(&log, 2).await, ["BACKUP", "MASTER"].map(line));
 }
 
 #[tokio::test]
-async fn a_fault_that_begins_and_ends_while_a_script_runs_is_told() {
+async fn a_fault_during_a_script_is_reported() {
     let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::new());
     let go = dir.path().join("go");
     let (program, log) = script(&dir, &format!("until [ -e {} ]; do sleep 0.02; done", go.display()));
-    now(&fake, 94, "az-a", &[]);
+    set_owner(&fake, 94, "az-a", &[]);
     let _following = follow(&fake.on_tcp().await, &["--notify", &program]);
-    lines(&log, 1).await;
+    wait_for_lines(&log, 1).await;
     for health in ["unhealthy", "healthy"] {
         let asked = fake.script(|s| {
             s.local.members[1].health = health.into();
@@ -124,11 +125,11 @@ async fn a_fault_that_begins_and_ends_while_a_script_runs_is_told() {
     }
     std::fs::write(&go, "").unwrap();
     let line = |state: &str| format!("<INSTANCE><edge><{state}><100>");
-    assert_eq!(lines(&log, 3).await, ["BACKUP", "FAULT", "BACKUP"].map(line));
+    assert_eq!(wait_for_lines(&log, 3).await, ["BACKUP", "FAULT", "BACKUP"].map(line));
 }
 
 #[tokio::test]
-async fn each_state_has_a_script_of_its_own_and_the_general_one_comes_last() {
+async fn the_general_script_runs_last() {
     let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::new());
     let (program, log) = script(&dir, "");
     let of = |what: &str| format!("{program} {what}");
@@ -136,26 +137,26 @@ async fn each_state_has_a_script_of_its_own_and_the_general_one_comes_last() {
     let arguments =
         ["--notify", &all, "--notify-master", &master, "--notify-backup", &backup, "--group", "G1"];
     let _following = follow(&fake.on_tcp().await, &arguments);
-    assert_eq!(lines(&log, 2).await, ["<master>", "<all><GROUP><G1><MASTER><0>"]);
-    now(&fake, 94, "az-a", &[a_move(94, "az-a")]);
-    assert_eq!(lines(&log, 4).await[2..], ["<backup>", "<all><GROUP><G1><BACKUP><0>"]);
+    assert_eq!(wait_for_lines(&log, 2).await, ["<master>", "<all><GROUP><G1><MASTER><0>"]);
+    set_owner(&fake, 94, "az-a", &[a_move(94, "az-a")]);
+    assert_eq!(wait_for_lines(&log, 4).await[2..], ["<backup>", "<all><GROUP><G1><BACKUP><0>"]);
 }
 
 #[tokio::test]
-async fn a_script_that_hangs_is_stopped_and_the_next_change_is_told() {
+async fn a_hanging_script_is_stopped() {
     let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::new());
-    // The script's child would outlive it.
+    // The script's child would survive if vipctl killed only the script.
     let (program, log) =
         script(&dir, &format!("sleep 1000 & echo $! >{}; wait", dir.path().join("child").display()));
     let mut following = follow(&fake.on_tcp().await, &["--notify", &program, "--limit", "300ms"]);
-    lines(&log, 1).await;
-    now(&fake, 94, "az-a", &[a_move(94, "az-a")]);
-    assert_eq!(lines(&log, 2).await[1], "<INSTANCE><edge><BACKUP><100>");
+    wait_for_lines(&log, 1).await;
+    set_owner(&fake, 94, "az-a", &[a_move(94, "az-a")]);
+    assert_eq!(wait_for_lines(&log, 2).await[1], "<INSTANCE><edge><BACKUP><100>");
     let said = BufReader::new(following.stderr.take().unwrap()).lines().next_line().await.unwrap().unwrap();
     assert!(said.contains("was stopped after 0.3 s, at the change to MASTER"), "{said}");
     let child = std::fs::read_to_string(dir.path().join("child")).unwrap();
     let start = Instant::now();
-    // The child ends as well.
+    // The child is killed too.
     while Path::new("/proc").join(child.trim()).join("exe").exists() {
         assert!(start.elapsed() < BOUND, "{child} lives on");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -163,19 +164,19 @@ async fn a_script_that_hangs_is_stopped_and_the_next_change_is_told() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_gone_is_at_fault_and_its_moves_are_told_when_it_is_back() {
+async fn an_unreachable_member_is_reported_as_fault() {
     let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::new());
     let (program, log) = script(&dir, "");
     let socket = dir.path().join("admin.sock");
-    // There is no member yet.
+    // Nothing listens on the socket yet.
     let _following = follow(&format!("unix:{}", socket.display()), &["--notify", &program]);
-    assert_eq!(lines(&log, 1).await, ["<INSTANCE><><FAULT><0>"]);
+    assert_eq!(wait_for_lines(&log, 1).await, ["<INSTANCE><><FAULT><0>"]);
     fake.on_unix(&socket).await;
-    assert_eq!(lines(&log, 2).await[1], "<INSTANCE><edge><MASTER><100>");
+    assert_eq!(wait_for_lines(&log, 2).await[1], "<INSTANCE><edge><MASTER><100>");
 }
 
 #[tokio::test]
-async fn follow_refuses_what_it_cannot_run() {
+async fn follow_refuses_invalid_arguments() {
     let endpoint = nobody().await;
     for (arguments, cause) in [
         (&["--notify", "notify.sh"][..], "--notify: notify.sh is not a full path"),

@@ -1,4 +1,4 @@
-//! `vipctl import` with files as users have them. vipd has to accept the result.
+//! `vipctl import` with realistic keepalived files. vipd has to accept the result.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -15,7 +15,7 @@ mod hosts;
 mod notify;
 mod property;
 
-/// Two hosts on AWS, as a user may have them.
+/// A typical keepalived configuration for two hosts on AWS.
 const ON_AWS: &str = r#"! Configuration File for keepalived
 global_defs {
    router_id edge_a          # this host
@@ -60,7 +60,7 @@ fn put(dir: &TempDir, name: &str, text: impl AsRef<[u8]>) -> String {
     path.display().to_string()
 }
 
-/// Imports the file into the folder `out`, and returns what was printed.
+/// Imports the file into the directory `out`, and returns the JSON report.
 async fn import(dir: &TempDir, file: &str, more: &[&str]) -> Value {
     let out = dir.path().join("out").display().to_string();
     let output = vipctl(&[], &[&["-o", "json", "import", file, "--dir", &out], more].concat()).await;
@@ -82,14 +82,15 @@ impl Imported {
         Self { dir, report }
     }
 
+    /// Returns the text of each generated `vipd.toml`.
     fn pages(&self) -> Vec<String> {
         let files = self.report["files"].as_array().unwrap();
         files.iter().map(|file| std::fs::read_to_string(file["path"].as_str().unwrap()).unwrap()).collect()
     }
 
-    /// Returns the first group's configuration, once its marks are filled in.
+    /// Returns the first cluster's configuration, with its `FILL IN` placeholders filled in.
     fn config(&self) -> Config {
-        checked(&filled_in(&self.pages()[0])).unwrap()
+        load_config(&filled_in(&self.pages()[0])).unwrap()
     }
 
     /// Returns each entry of the report that covers the line, as `what: why`.
@@ -110,7 +111,7 @@ fn written(dir: &TempDir, path: &str) -> String {
     std::fs::read_to_string(dir.path().join("out").join(path)).unwrap()
 }
 
-/// Fills in each mark as its comment says.
+/// Fills in each `FILL IN` placeholder, as a user would.
 fn filled_in(page: &str) -> String {
     let mut hosts = 0;
     let first = page.split("\nname = ").nth(1).unwrap().split_whitespace().next().unwrap();
@@ -132,8 +133,8 @@ fn filled_in(page: &str) -> String {
     page.lines().map(fill).collect::<Vec<_>>().join("\n")
 }
 
-/// Checks a text as `vipd --check` does, except for the certificates, which do not exist here.
-fn checked(text: &str) -> Result<Config, String> {
+/// Loads a text as `vipd --check` does, but skips the certificates, which do not exist here.
+fn load_config(text: &str) -> Result<Config, String> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("vipd.toml");
     std::fs::write(&path, text).unwrap();
@@ -149,9 +150,9 @@ async fn two_hosts_on_aws_are_imported() {
         (1..).zip(page.lines()).skip(1).filter(|(_, l)| l.contains("FILL IN")).map(|(n, _)| n).collect();
     assert_eq!(report["files"][0]["fill_in"], serde_json::json!(marked));
     assert_eq!(marked.len(), 4, "the other priority, the third host's name and address, the socket: {page}");
-    assert!(checked(&page).is_err(), "a mark is no value");
+    assert!(load_config(&page).is_err(), "vipd must refuse a placeholder");
 
-    let config = checked(&filled_in(&page)).unwrap();
+    let config = load_config(&filled_in(&page)).unwrap();
     assert_eq!((config.cluster.as_str(), config.member.as_str()), ("vi-edge", "ip-10-0-1-10"));
     assert_eq!(config.peer_listen.to_string(), "10.0.1.10:7400");
     let members: Vec<_> =
@@ -169,7 +170,7 @@ async fn two_hosts_on_aws_are_imported() {
     assert_eq!((config.health.interval, config.health.fall), (Duration::from_millis(500), 3));
     assert!(config.health.haproxy_socket.is_some() && !config.policy.failback);
 
-    // Everything else is listed with its line and a reason. The password is not.
+    // The report lists everything else with its line and a reason, but never shows the password.
     let left_out = report["left_out"].as_array().unwrap();
     let listed: Vec<_> =
         left_out.iter().map(|l| (l["line"].as_u64().unwrap(), l["what"].as_str().unwrap())).collect();
@@ -199,7 +200,7 @@ async fn two_hosts_on_aws_are_imported() {
 }
 
 #[tokio::test]
-async fn a_sync_group_is_one_group_and_each_other_instance_another() {
+async fn sync_groups_and_lone_instances_become_clusters() {
     let dir = tempfile::tempdir().unwrap();
     let instance = |name: &str, vip: &str| {
         format!(
@@ -221,7 +222,7 @@ async fn a_sync_group_is_one_group_and_each_other_instance_another() {
     let mut ports = Vec::new();
     for (group, vips) in groups.iter().zip([2, 1, 1]) {
         let page = written(&dir, &format!("{group}/vipd.toml"));
-        let config = checked(&filled_in(&page)).unwrap();
+        let config = load_config(&filled_in(&page)).unwrap();
         assert_eq!(config.vip.addresses.len(), vips);
         assert!(config.policy.failback && !page.contains("min_hold_s"), "{page}");
         assert_eq!(config.tls.key.as_deref(), Some(Path::new(&format!("/etc/vipd/{group}/member.key"))));
@@ -232,13 +233,14 @@ async fn a_sync_group_is_one_group_and_each_other_instance_another() {
     assert_eq!(ports, ["7400", "7410", "7420"], "groups on one host share no port");
     let left_out = report["left_out"].to_string();
     assert!(left_out.contains("VI_9") && left_out.contains("link-local"), "{left_out}");
-    // min_hold_s would also keep the VIP on an unhealthy owner.
+    // `preempt_delay` does not become `min_hold_s`, because that would also keep the VIP on an unhealthy owner.
     assert!(left_out.contains("preempt_delay 1.5") && left_out.contains("unhealthy owner"), "{left_out}");
 }
 
-/// Members found a group only if their lists are the same, and a file without `unicast_src_ip` names its own host last.
+/// Members can bootstrap a cluster only if their lists are identical. Without `unicast_src_ip`, each host's own import
+/// would list that host last.
 #[tokio::test]
-async fn a_list_that_every_host_would_order_differently_is_to_be_copied() {
+async fn an_ambiguous_member_list_must_be_copied() {
     let dir = tempfile::tempdir().unwrap();
     let text = "vrrp_instance A {\n unicast_peer {\n 10.0.2.10\n }\n}\n";
     import(&dir, &put(&dir, "keepalived.conf", text), &[]).await;
@@ -248,7 +250,7 @@ async fn a_list_that_every_host_would_order_differently_is_to_be_copied() {
 }
 
 #[tokio::test]
-async fn included_files_conditions_and_parameters_are_followed() {
+async fn includes_conditions_and_parameters_are_followed() {
     let dir = tempfile::tempdir().unwrap();
     let main = "include conf.d/*.conf\ninclude gone.conf\n@a $PRIORITY=200\n@^a $PRIORITY=50\n\
                 $VIP= \\\n  192.168.77.1${N} \\\n  192.168.77.2${N}\n$N=7\n\
@@ -268,7 +270,7 @@ async fn included_files_conditions_and_parameters_are_followed() {
 }
 
 #[tokio::test]
-async fn lines_that_no_statement_remains_of_are_listed_without_passwords() {
+async fn ineffective_lines_are_listed_without_passwords() {
     let text = "$UNUSED=secret\n$NOTHING=\nvrrp_instance A {\n @there priority 7\n @^here auth_pass secret\n \
                 $NOTHING\n auth_pass secret\n}\n";
     let imported = Imported::from(text).await;
@@ -281,7 +283,7 @@ async fn lines_that_no_statement_remains_of_are_listed_without_passwords() {
 }
 
 #[tokio::test]
-async fn a_listed_block_lists_the_lines_that_it_includes() {
+async fn a_listed_block_covers_its_includes() {
     let dir = tempfile::tempdir().unwrap();
     put(&dir, "servers.conf", "real_server 10.0.0.1 80 {\n weight 1\n}\n");
     let main = "virtual_server 10.0.0.9 80 {\n @a include servers.conf\n}\nvrrp_instance A {\n}\n";
@@ -292,7 +294,7 @@ async fn a_listed_block_lists_the_lines_that_it_includes() {
 }
 
 #[tokio::test]
-async fn the_way_in_which_a_file_was_saved_changes_nothing() {
+async fn the_file_encoding_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     import(&dir, &put(&dir, "keepalived.conf", ON_AWS), &[]).await;
     let expected = written(&dir, "vipd.toml");
@@ -313,7 +315,7 @@ async fn the_way_in_which_a_file_was_saved_changes_nothing() {
     for (spelling, bytes) in spellings {
         std::fs::remove_dir_all(dir.path().join("out")).unwrap();
         import(&dir, &put(&dir, "keepalived.conf", bytes), &[]).await;
-        // One variant has a line more at its top.
+        // Normalize the line numbers, because the Latin-1 variant has an extra line at its top.
         let body = |text: &str| text.split_once('\n').unwrap().1.replace(":34:", ":33:");
         let page = written(&dir, "vipd.toml");
         assert_eq!(
@@ -325,7 +327,7 @@ async fn the_way_in_which_a_file_was_saved_changes_nothing() {
 }
 
 #[tokio::test]
-async fn import_refuses_what_is_no_configuration_and_writes_over_nothing() {
+async fn import_refuses_bad_input_and_overwriting() {
     let dir = tempfile::tempdir().unwrap();
     let instance = "vrrp_instance A {\n}\n";
     for (text, cause) in [
@@ -341,17 +343,17 @@ async fn import_refuses_what_is_no_configuration_and_writes_over_nothing() {
         let file = put(&dir, "keepalived.conf", text);
         let output =
             vipctl(&[], &["import", &file, "--dir", &dir.path().join("out").display().to_string()]).await;
-        assert_eq!(code(output.status), 2, "{text:?}: {}", text_of(&output));
-        assert!(text_of(&output).contains(cause), "{text:?}: {}", text_of(&output));
+        assert_eq!(code(output.status), 2, "{text:?}: {}", stderr_of(&output));
+        assert!(stderr_of(&output).contains(cause), "{text:?}: {}", stderr_of(&output));
     }
     let nowhere = vipctl(&[], &["import", "/nowhere/keepalived.conf"]).await;
     assert_eq!(code(nowhere.status), 2);
     let file = put(&dir, "keepalived.conf", instance);
     import(&dir, &file, &[]).await;
     let again = vipctl(&[], &["import", &file, "--dir", &dir.path().join("out").display().to_string()]).await;
-    assert_eq!(code(again.status), 4, "{}", text_of(&again));
+    assert_eq!(code(again.status), 4, "{}", stderr_of(&again));
 }
 
-fn text_of(output: &Output) -> &str {
+fn stderr_of(output: &Output) -> &str {
     text(&output.stderr)
 }

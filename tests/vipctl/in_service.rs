@@ -6,8 +6,9 @@ use serde_json::json;
 
 use super::*;
 
-/// az-a is asked; its own view and the leader's say this of az-a and az-b.
-fn says(fake: &Fake, of_a: Option<&str>, of_b: Option<&str>) {
+/// Makes the fake member az-a report why members are not in service: `of_b` for az-b, and `of_a` for the others. An
+/// empty reason means in service, and `None` stands for a version that reports no reason.
+fn set_reasons(fake: &Fake, of_a: Option<&str>, of_b: Option<&str>) {
     fake.script(|s| {
         let mut status = steady();
         status.seen_by = "az-a".into();
@@ -21,23 +22,23 @@ fn says(fake: &Fake, of_a: Option<&str>, of_b: Option<&str>) {
 }
 
 #[tokio::test]
-async fn it_succeeds_once_the_asked_member_is_and_with_all_once_every_one_is() {
+async fn in_service_checks_one_member_or_all() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
-    says(&fake, Some(""), Some("it does not vote yet"));
+    set_reasons(&fake, Some(""), Some("it does not vote yet"));
     let output = vipctl(&[&endpoint], &["in-service"]).await;
     assert_eq!((code(output.status), text(&output.stdout)), (0, "in service: az-a\n"));
     let output = vipctl(&[&endpoint], &["in-service", "--all"]).await;
     let said = text(&output.stderr);
     assert_eq!(code(output.status), 4, "{said}");
     assert!(said.contains("error: not in service: az-b: it does not vote yet\nnext: wait for it"), "{said}");
-    says(&fake, Some(""), Some(""));
+    set_reasons(&fake, Some(""), Some(""));
     let output = vipctl(&[&endpoint], &["-o", "json", "in-service", "--all"]).await;
     assert_eq!(json(&output), json!({"in_service": ["az-a", "az-b", "az-c"]}));
 }
 
 #[tokio::test]
-async fn it_waits_for_the_member_and_for_vipd_itself() {
+async fn in_service_waits_for_vipd_and_readiness() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("admin.sock");
     let endpoint = format!("unix:{}", path.display());
@@ -46,21 +47,21 @@ async fn it_waits_for_the_member_and_for_vipd_itself() {
     let mut waiting =
         command(&[&endpoint], &["in-service", "--wait", "10s"]).stdout(Stdio::piped()).spawn().unwrap();
     let fake = Fake::new();
-    says(&fake, Some("it lags 120 log entries"), None);
+    set_reasons(&fake, Some("it lags 120 log entries"), None);
     fake.on_unix(&path).await;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     assert!(waiting.try_wait().unwrap().is_none(), "it has not caught up");
-    says(&fake, Some(""), None);
+    set_reasons(&fake, Some(""), None);
     let output = tokio::time::timeout(BOUND, waiting.wait_with_output()).await.unwrap().unwrap();
     assert_eq!((code(output.status), text(&output.stdout)), (0, "in service: az-a\n"));
 }
 
-/// While a group is upgraded, some members do not know the question.
+/// During an upgrade, older members do not report `not_in_service`.
 #[tokio::test]
-async fn an_older_member_is_judged_by_what_it_reports() {
+async fn older_members_are_judged_by_their_status() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
-    says(&fake, Some(""), None);
+    set_reasons(&fake, Some(""), None);
     let all = ["in-service", "--all"];
     assert_eq!(code(vipctl(&[&endpoint], &all).await.status), 0);
     type Wrong = (fn(&mut Member), &'static str);
@@ -72,7 +73,7 @@ async fn an_older_member_is_judged_by_what_it_reports() {
         (|m| m.cloud_error = "no route to EC2".into(), "no route to EC2"),
     ];
     for (wrong, words) in wrongs {
-        says(&fake, Some(""), None);
+        set_reasons(&fake, Some(""), None);
         fake.script(|s| {
             let Answer::Is(status) = &mut s.group else { panic!() };
             wrong(status.members.iter_mut().find(|m| m.name == "az-b").unwrap());

@@ -20,7 +20,7 @@ const OFFLINE: [&str; 5] = ["--offline", "--vip", "192.168.77.10", "--route-tabl
 const TABLE_ACCOUNT: &str = "111111111111";
 const HOST_ACCOUNT: &str = "222222222222";
 
-/// The operator's machine. Its only program is `aws`, once `has_vpcs` was called.
+/// The operator's machine. Its PATH is empty until `with_vpcs` adds a stand-in for `aws`.
 struct Machine(TempDir);
 
 impl Machine {
@@ -28,9 +28,12 @@ impl Machine {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// Each VPC has the hosts in these zones, and a route table with `routed` beside the local route. The VPC is shared.
-    /// A host has the security groups `sg-1` and `sg-ZONE`, which track nothing, and in zone c a public address.
-    fn has_vpcs(self, vpcs: &[&str], zones: &str, routed: &str) -> Self {
+    /// Makes `aws` describe these VPCs. Each VPC is shared between two accounts. It has the hosts in `zones`, one
+    /// letter per host, and route tables with a route for `routed` beside the local route.
+    ///
+    /// Each host has the security groups `sg-1` and `sg-ZONE`, which track no connections. A host in zone c also has a
+    /// public address.
+    fn with_vpcs(self, vpcs: &[&str], zones: &str, routed: &str) -> Self {
         let interface = |vpc, (host, zone)| json!({"NetworkInterfaceId": format!("eni-0{zone}"), "PrivateIpAddress": host, "AvailabilityZone": format!("eu-west-1{zone}"), "VpcId": vpc, "SubnetId": format!("subnet-{zone}"), "Attachment": {"InstanceId": format!("i-0{zone}"), "DeviceIndex": 0}, "OwnerId": HOST_ACCOUNT, "Groups": [{"GroupId": "sg-1"}, {"GroupId": format!("sg-{zone}")}], "PrivateIpAddresses": [if zone == 'c' { json!({"Association": {"PublicIp": "198.51.100.3"}}) } else { json!({}) }]});
         let interfaces: Value = vpcs
             .iter()
@@ -44,19 +47,19 @@ impl Machine {
             "#!/bin/sh\necho \"$*\" >>calls\ncase $* in *-interfaces*group-id*) [ ! -e neighbours ] || {{ . ./neighbours; exit; }} ;; esac\ncase $2 in *-tables) echo '{tables}' ;; *-interfaces) echo '{interfaces}' ;; *) . ./$2 ;; esac\n"
         );
         self.write_aws(&script);
-        self.has_rules(&[rule("-1", 0, 0, "0.0.0.0/0")], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
+        self.set_rules(&[rule("-1", 0, 0, "0.0.0.0/0")], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
         self
     }
 
     fn write_aws(&self, script: &str) {
-        // This process must not have the file open while another test forks, or it could not be executed.
+        // Let a shell write the file. If this process had it open while another test forks, executing it would fail.
         let mut write = std::process::Command::new("sh");
         write.args(["-c", "printf %s \"$0\" >aws && chmod +x aws", script]).current_dir(self.0.path());
         assert!(write.status().unwrap().success());
     }
 
     /// Sets the rules of `sg-1`, and the outbound rules of `sg-a`.
-    fn has_rules(&self, inbound: &[Value], outbound: &[Value], outbound_in_a: &[Value]) {
+    fn set_rules(&self, inbound: &[Value], outbound: &[Value], outbound_in_a: &[Value]) {
         let groups = json!([
             {"GroupId": "sg-1", "IpPermissions": inbound, "IpPermissionsEgress": outbound},
             {"GroupId": "sg-a", "IpPermissionsEgress": outbound_in_a},
@@ -64,18 +67,18 @@ impl Machine {
             {"GroupId": "sg-c"},
             {"GroupId": "sg-d"},
         ]);
-        self.answers("describe-security-groups", &groups);
+        self.set_answer("describe-security-groups", &groups);
     }
 
-    /// Lets `aws ec2 COMMAND` print this. Without it, the command fails.
-    fn answers(&self, command: &str, answer: &Value) {
+    /// Makes `aws ec2 COMMAND` print `answer`. A command without an answer fails.
+    fn set_answer(&self, command: &str, answer: &Value) {
         std::fs::write(self.0.path().join(command), format!("echo '{answer}'\n")).unwrap();
     }
 
-    /// Runs `init`. Further runs take its steps as carried out.
+    /// Runs `init`, and marks its steps as done for later runs.
     async fn init(&self, arguments: &[&[&str]]) -> (i32, Value) {
         let result = self.init_without_steps(arguments).await;
-        // These are the traces of aws.sh --prune.
+        // Change the directory as `aws.sh --prune` does.
         let dir = self.0.path().join("edge");
         let _ = std::fs::remove_file(dir.join("state/pending.json"));
         let _ = std::fs::remove_file(dir.join("state/unpruned.json"));
@@ -89,6 +92,7 @@ impl Machine {
         (code(output.status), json(&output))
     }
 
+    /// Asserts that `init` fails without creating the cluster's directory, and returns its error.
     async fn refusal(&self, arguments: &[&[&str]]) -> String {
         let (code, page) = self.init(arguments).await;
         assert!(code != 0 && !self.0.path().join("edge").exists(), "{page}");
@@ -111,7 +115,7 @@ impl Machine {
     }
 }
 
-/// A rule of a security group for a network or another group.
+/// Returns a security group rule. `peer` is a network or another security group.
 fn rule(protocol: &str, from: u16, to: u16, peer: &str) -> Value {
     let (list, key) = match peer {
         _ if peer.contains(':') => ("Ipv6Ranges", "CidrIpv6"),
@@ -122,7 +126,7 @@ fn rule(protocol: &str, from: u16, to: u16, peer: &str) -> Value {
 }
 
 #[tokio::test]
-async fn init_says_what_is_missing_and_writes_nothing() {
+async fn init_refuses_incomplete_arguments() {
     let machine = Machine::new();
     assert!(machine.refusal(&[&HOSTS[..2], &OFFLINE]).await.contains("--witness"));
     assert!(machine.refusal(&[&HOSTS]).await.contains("--offline"));
@@ -134,18 +138,19 @@ async fn init_says_what_is_missing_and_writes_nothing() {
     );
     assert!(machine.refusal(&[&HOSTS, &HOSTS[..1], &OFFLINE]).await.contains("vipd would refuse"));
     assert!(machine.refusal(&[&["lb.example.com"]]).await.contains("private IPv4 address"));
-    let machine = machine.has_vpcs(&["vpc-1", "vpc-2"], "abc", "0.0.0.0/0");
+    let machine = machine.with_vpcs(&["vpc-1", "vpc-2"], "abc", "0.0.0.0/0");
     assert!(machine.refusal(&[&HOSTS]).await.contains("--vpc"));
-    let machine = machine.has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    let machine = machine.with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
     assert!(machine.refusal(&[&HOSTS, &["--vip", "10.0.7.7"]]).await.contains("inside the VPC"));
     assert!(machine.refusal(&[&HOSTS, &["10.0.4.10"]]).await.contains("10.0.4.10"));
     assert!(machine.refusal(&[&HOSTS, &["--route-table", "rtb-0f"]]).await.contains("no route table rtb-0f"));
     assert!(machine.refusal(&[&["i-0a", "i-0b", "i-0f"]]).await.contains("no instance i-0f"));
 }
 
+/// `init` also warns if one zone has the majority.
 #[tokio::test]
-async fn init_proposes_a_free_vip_and_warns_of_a_zone_with_the_majority() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "aab", "192.168.0.0/16");
+async fn init_proposes_a_free_vip() {
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "aab", "192.168.0.0/16");
     let (_, page) = machine.init(&[&HOSTS, &["--port", "443"]]).await;
     let group = &page["group"];
     assert_eq!(
@@ -161,7 +166,7 @@ async fn init_proposes_a_free_vip_and_warns_of_a_zone_with_the_majority() {
 }
 
 #[tokio::test]
-async fn another_run_renews_the_certificates_or_adds_a_member() {
+async fn a_rerun_renews_certificates_or_adds_members() {
     let machine = Machine::new();
     assert_eq!(machine.init(&[&HOSTS[..2], &["--witness", HOSTS[2]], &OFFLINE]).await.0, 0);
     let first = machine.bundle("host-1");
@@ -188,8 +193,8 @@ async fn another_run_renews_the_certificates_or_adds_a_member() {
 }
 
 #[tokio::test]
-async fn a_group_that_was_installed_by_hand_only_gets_new_certificates() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+async fn a_manual_cluster_only_gets_new_certificates() {
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
     let dir = machine.0.path().join("pki").display().to_string();
     assert!(vipctl(&[], &["certs", "init", "--cluster", "old", "--dir", &dir]).await.status.success());
     assert!(machine.refusal(&[&HOSTS, &["--dir", "pki"]]).await.contains("--route-table"));
@@ -198,15 +203,16 @@ async fn a_group_that_was_installed_by_hand_only_gets_new_certificates() {
     assert_eq!(page["group"]["cluster"], "old");
 }
 
-/// Leaves out the warning that the owner is unknown, which a VPC without a route to the VIP causes.
+/// Returns the warnings, except the one that the owner is unknown. Every VPC without a route to the VIP causes that
+/// one.
 fn warnings_about_aws(page: &Value) -> Vec<&str> {
     let warnings = page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str);
     warnings.filter(|warning| !warning.contains("Install the owner last")).collect()
 }
 
 #[tokio::test]
-async fn zonal_routing_names_the_tables_that_cross_zones() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+async fn zonal_routing_reports_cross_zone_tables() {
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
     let zonal: &[&str] = &["--routing", "zonal", "--port", "80"];
     assert!(machine.refusal(&[&HOSTS, &["--routing", "local"]]).await.contains("single or zonal"));
     let (code, page) = machine.init(&[&HOSTS, zonal]).await;
@@ -217,7 +223,7 @@ async fn zonal_routing_names_the_tables_that_cross_zones() {
         ("b", "[\"Install the owner last"),
     ] {
         let subnet = |zone| json!({"SubnetId": format!("subnet-{zone}"), "AvailabilityZone": format!("eu-west-1{zone}")});
-        machine.answers("describe-subnets", &zones.chars().map(subnet).collect());
+        machine.set_answer("describe-subnets", &zones.chars().map(subnet).collect());
         let (_, page) = machine.init(&[zonal]).await;
         assert!(page["warnings"].to_string().contains(words), "{page}");
     }
@@ -234,15 +240,15 @@ async fn zonal_routing_names_the_tables_that_cross_zones() {
 }
 
 #[tokio::test]
-async fn elastic_ips_alone_need_no_vip_and_survive_further_runs() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+async fn elastic_ips_need_no_vip() {
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
     let address = |id, eni, ip| json!({"AllocationId": id, "PublicIp": "203.0.113.10", "NetworkInterfaceId": eni, "PrivateIpAddress": ip});
     let addresses = [
         address("eipalloc-01", "eni-0a", "10.0.1.10"),
         address("eipalloc-02", "eni-0f", "10.0.1.99"),
         address("eipalloc-03", "eni-0a", "10.0.1.11"),
     ];
-    machine.answers("describe-addresses", &json!(addresses));
+    machine.set_answer("describe-addresses", &json!(addresses));
     let three =
         ["--elastic-ip=eipalloc-01", "--elastic-ip=eipalloc-02", "--elastic-ip=eipalloc-03", "--port=443"];
     assert!(machine.refusal(&[&HOSTS, &["--elastic-ip", "203.0.113.10"]]).await.contains("eipalloc-"));
@@ -272,7 +278,7 @@ async fn elastic_ips_alone_need_no_vip_and_survive_further_runs() {
 }
 
 #[tokio::test]
-async fn an_elastic_ip_beside_a_vip_opens_no_port_to_the_internet() {
+async fn an_added_elastic_ip_opens_no_port() {
     let machine = Machine::new();
     let options = ["--elastic-ip", "eipalloc-01", "--port", "80", "--clients", "10.0.0.0/16"];
     let (_, page) = machine.init(&[&HOSTS, &OFFLINE, &options]).await;
@@ -283,14 +289,15 @@ async fn an_elastic_ip_beside_a_vip_opens_no_port_to_the_internet() {
 }
 
 #[tokio::test]
-async fn init_judges_tracking_and_forwarding_by_all_groups_of_a_host() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
-    machine.answers("neighbours", &json!([]));
+async fn init_considers_all_security_groups() {
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    machine.set_answer("neighbours", &json!([]));
     let all = || vec![rule("-1", 0, 0, "0.0.0.0/0")];
     let web = || vec![rule("tcp", 80, 443, "0.0.0.0/0")];
     let tunnel = || rule("udp", 7400, 7400, "sg-1");
     let halves = ["10.0.0.0/17", "10.0.128.0/17"].map(|half| rule("6", 1024, 65535, half));
-    // Inbound, outbound, outbound only in zone a; tracked, forwarding allowed, words of the last warning.
+    // Each case has the inbound rules, the outbound rules and the extra outbound rules in zone a. Then come the
+    // expected results: whether clients are tracked, whether forwarding is allowed, and words of the last warning.
     let cases = [
         (web(), all(), vec![], false, true, ""),
         (web(), vec![rule("tcp", 0, 65535, "0.0.0.0/0"), tunnel()], vec![], false, true, ""),
@@ -324,7 +331,7 @@ async fn init_judges_tracking_and_forwarding_by_all_groups_of_a_host() {
         (web(), vec![rule("tcp", 0, 65535, "0.0.0.0/0")], all(), false, false, "az-b, az-c cannot forward"),
     ];
     for (inbound, outbound, outbound_in_a, is_tracked, is_allowed, words) in cases {
-        machine.has_rules(&inbound, &outbound, &outbound_in_a);
+        machine.set_rules(&inbound, &outbound, &outbound_in_a);
         let (code, page) = machine.init(&[&HOSTS, &["--port", "80", "--port", "443"]]).await;
         let review = &page["security_groups"];
         assert!(
@@ -340,8 +347,8 @@ async fn init_judges_tracking_and_forwarding_by_all_groups_of_a_host() {
 
 #[tokio::test]
 async fn the_offer_covers_both_ip_versions() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abd", "0.0.0.0/0");
-    machine.has_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abd", "0.0.0.0/0");
+    machine.set_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
     let (_, page) = machine.init(&[&HOSTS, &["--port=80", "--vip=192.168.77.10", "--vip=fd00:77::10"]]).await;
     let offer = &page["security_groups"]["offer"];
     let commands = json!([
@@ -354,11 +361,11 @@ async fn the_offer_covers_both_ip_versions() {
 
 #[tokio::test]
 async fn a_public_neighbour_prevents_the_offer() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
-    machine.has_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    machine.set_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
     let neighbour = |id, address| json!({"NetworkInterfaceId": id, "PrivateIpAddress": "10.0.1.99", "AvailabilityZone": "eu-west-1a", "VpcId": "vpc-1", "PrivateIpAddresses": [address]});
     let public = json!({"Association": {"PublicIp": "198.51.100.9"}});
-    machine.answers("neighbours", &json!([neighbour("eni-0d", public), neighbour("eni-0e", json!({}))]));
+    machine.set_answer("neighbours", &json!([neighbour("eni-0d", public), neighbour("eni-0e", json!({}))]));
     let (_, page) = machine.init(&[&HOSTS, &["--port=80"]]).await;
     assert!(page["security_groups"]["offer"].is_null(), "{page}");
     let warning = "ending the tracking would let the internet in: eni-0d has a public address";
@@ -366,8 +373,8 @@ async fn a_public_neighbour_prevents_the_offer() {
 }
 
 #[tokio::test]
-async fn init_promises_nothing_about_rules_that_it_has_not_read() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+async fn init_promises_nothing_about_unread_rules() {
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
     let (_, page) = machine.init(&[&HOSTS]).await;
     assert!(page["security_groups"]["tracks_clients"].is_null(), "no port is known: {page}");
     std::fs::remove_file(machine.0.path().join("describe-security-groups")).unwrap();
@@ -385,10 +392,10 @@ async fn init_promises_nothing_about_rules_that_it_has_not_read() {
 }
 
 #[tokio::test]
-async fn the_policy_in_a_shared_vpc_names_both_accounts() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+async fn a_shared_vpcs_policy_names_both_accounts() {
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
     machine
-        .answers("describe-addresses", &json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10"}]));
+        .set_answer("describe-addresses", &json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10"}]));
     for arguments in [&[&HOSTS[..], &["--vip=192.168.77.10", "--elastic-ip=eipalloc-01"]][..], &[]] {
         assert_eq!(machine.init(arguments).await.0, 0);
         for (account, kind) in [
@@ -402,7 +409,7 @@ async fn the_policy_in_a_shared_vpc_names_both_accounts() {
 }
 
 #[tokio::test]
-async fn the_manual_shows_the_description_that_init_writes() {
+async fn the_manual_shows_the_generated_group_toml() {
     let machine = Machine::new();
     let hosts = ["az-a=10.0.1.10", "az-b=10.0.2.10", "az-c=10.0.3.10"];
     let setup = ["--port", "80", "--clients", "10.0.0.0/16", "--operators", "10.0.9.0/24"];

@@ -1,4 +1,4 @@
-//! member list, add, promote, remove, replace.
+//! `vipctl member list`, `add`, `promote`, `remove` and `replace`.
 
 use vipd_api::proto::members_request::Change;
 use vipd_api::proto::{Members, Move, Newcomer};
@@ -6,7 +6,7 @@ use vipd_api::proto::{Members, Move, Newcomer};
 use super::*;
 
 #[tokio::test]
-async fn a_list_from_a_member_without_a_majority_says_that_it_may_be_old() {
+async fn a_list_without_a_majority_warns() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
     assert_eq!(text(&vipctl(&[&endpoint], &["member", "list"]).await.stderr), "");
@@ -16,7 +16,7 @@ async fn a_list_from_a_member_without_a_majority_says_that_it_may_be_old() {
 }
 
 #[tokio::test]
-async fn the_list_says_who_votes_and_where_each_lies() {
+async fn the_list_shows_roles_and_addresses() {
     let fake = Fake::new();
     fake.script(|s| {
         let mut members = steady().members;
@@ -47,7 +47,7 @@ async fn the_list_says_who_votes_and_where_each_lies() {
 }
 
 #[tokio::test]
-async fn each_change_is_told_once_and_in_words() {
+async fn each_change_is_sent_once_and_confirmed() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
     let peer = "10.0.4.10:7400";
@@ -98,7 +98,7 @@ async fn each_change_is_told_once_and_in_words() {
 }
 
 #[tokio::test]
-async fn the_removal_of_an_owner_prints_its_move_and_what_to_know() {
+async fn removing_the_owner_prints_move_and_warnings() {
     let fake = Fake::new();
     fake.script(|s| {
         let last_move = Move {
@@ -139,7 +139,7 @@ async fn the_removal_of_an_owner_prints_its_move_and_what_to_know() {
 }
 
 #[tokio::test]
-async fn a_refused_change_has_its_exit_code_and_wrong_usage_too() {
+async fn failed_changes_have_their_exit_codes() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
     let peer = ["--peer", "10.0.4.10:7400"];
@@ -171,7 +171,7 @@ async fn a_refused_change_has_its_exit_code_and_wrong_usage_too() {
 }
 
 #[tokio::test]
-async fn fault_69_a_change_told_to_a_dead_group_ends_within_its_time() {
+async fn fault_69_an_unanswered_change_times_out() {
     let fake = Fake::new();
     fake.script(|s| s.members = Answer::Never);
     let living = fake.on_tcp().await;
@@ -179,11 +179,11 @@ async fn fault_69_a_change_told_to_a_dead_group_ends_within_its_time() {
     let output = vipctl(&[&living], &remove).await;
     assert_eq!(code(output.status), 3);
     assert!(text(&output.stderr).contains("the outcome is unknown"));
-    assert_eq!(fake.script(|s| s.changes.len()), 1, "it was told once");
+    assert_eq!(fake.script(|s| s.changes.len()), 1, "the change was sent once");
 }
 
 #[tokio::test]
-async fn an_absent_member_fails_no_step_of_init() {
+async fn inits_steps_tolerate_an_absent_member() {
     use vipd_api::proto::members_request::Change::{Add, Promote, Remove, Replace};
     for (line, expected) in [
         ("member remove az-x --if-present", &[][..]),

@@ -1,4 +1,4 @@
-//! Common slips get a message with their true cause.
+//! Common mistakes get a message that names the real cause.
 
 use std::process::Output;
 
@@ -11,13 +11,13 @@ fn assert_usage_error(output: &Output, words: &str) {
 }
 
 #[tokio::test]
-async fn transfer_leader_with_a_bare_name_points_to_the_option() {
+async fn a_bare_transfer_target_gets_a_hint() {
     let output = vipctl(&["unix:/nonexistent"], &["transfer-leader", "az-b"]).await;
     assert_usage_error(&output, "next: vipctl transfer-leader --to az-b");
 }
 
 #[tokio::test]
-async fn usage_does_not_demand_options_from_the_environment() {
+async fn usage_omits_options_from_the_environment() {
     for (arguments, usage) in [
         (&["drain"][..], "Usage: vipctl drain [OPTIONS] <NAME>"),
         (&["member", "remove"], "Usage: vipctl member remove [OPTIONS] <NAME>"),
@@ -28,14 +28,15 @@ async fn usage_does_not_demand_options_from_the_environment() {
 }
 
 #[tokio::test]
-async fn endpoints_without_a_comma_between_them_are_refused() {
+async fn endpoints_need_commas() {
     for endpoints in ["unix:/x unix:/y", "http://127.0.0.1:1;http://127.0.0.1:2"] {
         assert_usage_error(&vipctl(&[endpoints], &["status"]).await, "separate the endpoints by commas");
     }
 }
 
+/// The CA cannot revoke its own certificate.
 #[tokio::test]
-async fn a_revocation_list_is_shown_and_cannot_revoke_its_ca() {
+async fn a_revocation_list_is_shown() {
     let dir = tempfile::tempdir().unwrap();
     let certs = async |arguments: &[&str]| {
         command(&[], &["certs"]).args(arguments).current_dir(dir.path()).output().await.unwrap()

@@ -1,4 +1,4 @@
-//! drain, undrain, pause, resume, and `--force`.
+//! `vipctl drain`, `undrain`, `pause` and `resume`, and the option `--force`.
 
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use vipd_api::proto::order_request::Order;
@@ -19,7 +19,7 @@ fn moved() -> Move {
 }
 
 #[tokio::test]
-async fn each_order_is_told_once_and_in_words() {
+async fn each_order_is_sent_once_and_confirmed() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
     for (arguments, words) in [
@@ -41,13 +41,13 @@ async fn each_order_is_told_once_and_in_words() {
     let members: Vec<&str> = orders.iter().map(|o| o.member.as_str()).collect();
     assert_eq!(members, ["az-c", "az-c", "", ""]);
     let waits: Vec<u64> = orders.iter().map(|o| o.wait_ms).collect();
-    assert_eq!(waits, [10_000, 2_500, 2_500, 2_500], "the member's own answer comes first");
+    assert_eq!(waits, [10_000, 2_500, 2_500, 2_500], "the member must time out before vipctl does");
     assert!(orders.iter().all(|o| !o.force));
 }
 
-/// Without the leader's answer, az-b's own view lacks the connections that az-c still serves.
+/// az-b's own view is not enough, because it lacks the connections that az-c still serves.
 #[tokio::test]
-async fn a_drain_until_idle_does_not_end_because_of_one_members_view() {
+async fn until_idle_waits_for_the_leader() {
     let fake = Fake::new();
     fake.script(|s| s.group = Answer::Fails(tonic::Status::unavailable("there is no leader")));
     let endpoint = fake.on_tcp().await;
@@ -59,9 +59,9 @@ async fn a_drain_until_idle_does_not_end_because_of_one_members_view() {
     assert_eq!(code(status), 0);
 }
 
-/// A host that cannot forward serves the clients of a late route itself.
+/// A route may still point to the drained host. If that host cannot forward, it serves those clients itself.
 #[tokio::test]
-async fn a_drain_until_idle_waits_while_packets_enter_at_the_member() {
+async fn until_idle_waits_for_traffic_to_stop() {
     let fake = Fake::new();
     let mut entered = steady();
     entered.members[2].relay = Some(vipd_api::proto::RelayState { has_traffic: true, ..Default::default() });
@@ -79,7 +79,7 @@ async fn a_drain_until_idle_waits_while_packets_enter_at_the_member() {
 
 /// The former owner counts its connections only after the routes have moved, so the first status may lack them.
 #[tokio::test]
-async fn a_drain_until_idle_tells_a_late_count_at_once() {
+async fn until_idle_prints_a_late_count() {
     let with = |has_traffic, connections| {
         let mut status = steady();
         status.members[2].relay =
@@ -106,9 +106,9 @@ async fn a_drain_until_idle_tells_a_late_count_at_once() {
     assert_eq!(code(status), 0);
 }
 
-/// A member without a majority answers with its own view, and that is no error.
+/// A member without a majority returns no error. It responds with its own view, which may be outdated.
 #[tokio::test]
-async fn a_drain_until_idle_waits_for_a_member_with_a_majority() {
+async fn until_idle_waits_for_a_majority() {
     let fake = Fake::new();
     let alone = Status { state: "no-quorum".into(), ..steady() };
     fake.script(|s| (s.local, s.group) = (alone.clone(), Answer::Is(alone)));
@@ -122,7 +122,7 @@ async fn a_drain_until_idle_waits_for_a_member_with_a_majority() {
 }
 
 #[tokio::test]
-async fn a_member_without_a_majority_is_asked_only_if_no_other_has_one() {
+async fn vipctl_prefers_a_member_with_a_majority() {
     let (alone, well) = (Fake::new(), Fake::new());
     alone.script(|s| s.local.state = "no-quorum".into());
     let endpoints = [alone.on_tcp().await, well.on_tcp().await];
@@ -163,7 +163,7 @@ async fn a_drain_of_the_owner_prints_the_move() {
 }
 
 #[tokio::test]
-async fn an_order_without_a_move_has_null_for_it() {
+async fn an_order_without_a_move_prints_null() {
     let fake = Fake::new();
     fake.script(|s| {
         let paused_since = Some("2026-11-22T10:00:00Z".to_owned());
@@ -193,7 +193,7 @@ async fn a_refused_order_has_its_exit_code() {
 }
 
 #[tokio::test]
-async fn fault_69_an_order_to_a_dead_group_ends_within_its_time() {
+async fn fault_69_an_unanswered_order_times_out() {
     let fake = Fake::new();
     fake.script(|s| s.order = Answer::Never);
     let living = fake.on_tcp().await;
@@ -206,7 +206,7 @@ async fn fault_69_an_order_to_a_dead_group_ends_within_its_time() {
         let output = vipctl(&[&closed], &arguments).await;
         assert_eq!(code(output.status), 5, "{verb:?}");
     }
-    assert_eq!(fake.script(|s| s.orders.len()), 4, "each was told once");
+    assert_eq!(fake.script(|s| s.orders.len()), 4, "each order was sent once");
 }
 
 #[tokio::test]
@@ -220,7 +220,7 @@ async fn transfer_can_be_forced() {
 }
 
 #[tokio::test]
-async fn status_shows_who_is_drained_and_that_it_is_paused() {
+async fn status_shows_drains_and_the_pause() {
     let fake = Fake::new();
     fake.script(|s| {
         let mut status = Status {

@@ -1,4 +1,4 @@
-//! A reader that exits early, as `head` does.
+//! vipctl writing to a pipe whose reader exits early, as `head` does.
 
 use std::process::Stdio;
 
@@ -8,8 +8,9 @@ use tokio::time::timeout;
 use crate::fake::{Answer, Fake, no_quorum};
 use crate::{BOUND, code, command, vipctl};
 
+/// vipctl must notice the closed pipe even if it has nothing new to print.
 #[tokio::test]
-async fn endless_commands_exit_with_their_reader_although_nothing_changes() {
+async fn endless_commands_exit_with_their_reader() {
     let endpoint = Fake::new().on_tcp().await;
     for arguments in [&["status", "--watch"][..], &["status", "--watch", "-o", "json"], &["follow"]] {
         let mut child = command(&[&endpoint], arguments).stdout(Stdio::piped()).spawn().unwrap();
@@ -22,7 +23,7 @@ async fn endless_commands_exit_with_their_reader_although_nothing_changes() {
 }
 
 #[tokio::test]
-async fn a_closed_pipe_does_not_turn_a_failure_into_success() {
+async fn a_closed_pipe_keeps_the_exit_code() {
     let fake = Fake::new();
     fake.script(|s| s.group = Answer::Is(no_quorum()));
     let endpoint = fake.on_tcp().await;

@@ -1,4 +1,5 @@
-//! `vipctl report` while vipd is down, with stand-ins for the host's programs. tests/e2e/secrets.rs has a running member.
+//! `vipctl report` while vipd is down, with stand-ins for the host's programs. tests/e2e/secrets.rs covers a running
+//! member.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -6,10 +7,10 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;
 
-/// Each secret of the inputs contains one of these.
+/// Every secret in the inputs contains one of these strings.
 const SECRETS: [&str; 5] = ["hunter2", "tenant-7", "ASIAIOSFODNN7", "K7MDENG", "c0ffee"];
 
-/// It is not even valid.
+/// This configuration is invalid, but its secrets must still be removed.
 const CONFIGURATION: &str = "cluster = 'edge' # root has hunter2
 [aws]
 assume_role_external_id = 'tenant-7'
@@ -38,7 +39,7 @@ ln -s "$(command -v tar)" "$(command -v gzip)" .
 "#;
 
 #[tokio::test]
-async fn a_report_needs_no_vipd_and_has_no_secret() {
+async fn a_report_without_vipd_leaks_no_secret() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let shell = |script: &str| {

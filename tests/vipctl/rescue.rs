@@ -39,7 +39,7 @@ async fn rescue(status: Status) -> (i32, Value) {
 }
 
 #[tokio::test]
-async fn rescue_prints_a_command_for_each_route_and_address() {
+async fn rescue_prints_route_and_address_commands() {
     let (code, page) = rescue(survivor()).await;
     let (to, vip) =
         ("--network-interface-id eni-0c --region eu-west-1", "--destination-ipv6-cidr-block fd00:77::10/128");
@@ -55,7 +55,7 @@ async fn rescue_prints_a_command_for_each_route_and_address() {
 }
 
 #[tokio::test]
-async fn rescue_is_refused_where_it_would_not_help() {
+async fn a_useless_rescue_is_refused() {
     type Change = fn(&mut Status);
     let cases: [(Change, &str); 5] = [
         (|s| s.state = "degraded".into(), "has a majority"),
@@ -76,7 +76,7 @@ async fn rescue_is_refused_where_it_would_not_help() {
 }
 
 #[tokio::test]
-async fn rescue_makes_the_calls_that_the_owner_cannot_make() {
+async fn rescue_prints_the_owners_failing_calls() {
     type Change = fn(&mut Status);
     let obstacles: [Change; 3] = [
         |s| s.members[0].cloud_error = "no answer".into(),
@@ -103,7 +103,7 @@ async fn rescue_makes_the_calls_that_the_owner_cannot_make() {
 }
 
 #[tokio::test]
-async fn a_zones_table_goes_to_another_member_if_its_own_is_silent() {
+async fn a_silent_members_table_goes_to_another() {
     let mut status = Status { state: "degraded".into(), owner: Some("az-c".into()), ..survivor() };
     status.members[0].reachable = true;
     status.members.push(Member { name: "az-b".into(), eni: "eni-0b".into(), ..Member::default() });
@@ -118,7 +118,7 @@ async fn a_zones_table_goes_to_another_member_if_its_own_is_silent() {
 }
 
 #[tokio::test]
-async fn a_missing_socket_means_that_vipd_is_not_running() {
+async fn a_missing_socket_means_vipd_is_down() {
     let output = vipctl(&["unix:/nonexistent/admin.sock"], &["status"]).await;
     let said = text(&output.stderr);
     let (before_errno, _) = said.split_once("os error").unwrap();

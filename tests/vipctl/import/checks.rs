@@ -1,4 +1,4 @@
-//! Tracked scripts, processes and files. The scripts that vipctl prints for them are run.
+//! Tracked scripts, processes and files. The tests run the scripts that vipctl generates for them.
 
 use super::*;
 
@@ -28,7 +28,7 @@ enum Became {
 }
 
 #[tokio::test]
-async fn only_a_command_that_does_the_same_becomes_a_built_in_check() {
+async fn only_equivalent_commands_become_built_in() {
     let http = || Became::Http("http://127.0.0.1/up".to_owned());
     let tcp = || Became::Tcp("127.0.0.1:443".to_owned());
     for (command, expected) in [
@@ -81,13 +81,13 @@ async fn timings_follow_the_defaults_of_keepalived() {
         let health = script(&format!("curl -f {option} http://localhost/"), settings).await.config().health;
         assert_eq!((health.interval, health.timeout, health.fall, health.rise), expected, "{settings}");
     }
-    // [health] accepts a minute at most.
+    // A slower check becomes an external one, because `[health]` accepts an interval of at most a minute.
     let slow = script("curl -f http://localhost/", "interval 90").await.config().health;
     assert_eq!((slow.http, slow.checks[0].interval, slow.checks[0].timeout), (None, ms(90_000), ms(90_000)));
 }
 
 #[tokio::test]
-async fn a_printed_script_passes_the_arguments_that_keepalived_passes() {
+async fn generated_scripts_pass_keepaliveds_arguments() {
     for (command, printed) in [
         (r"printf [%s] 'a  b' it\'s $HOME `id` * a;b", "[a  b][it's][$HOME][`id`][*][a;b]"),
         (r#"printf [%s] \"{x} '|' EOF"#, r#"["{x}][|][EOF]"#),
@@ -110,7 +110,7 @@ async fn reverse_inverts_a_check() {
 }
 
 #[tokio::test]
-async fn a_tracked_file_fails_where_keepalived_gives_way() {
+async fn a_tracked_file_fails_as_in_keepalived() {
     for (weight, content, passes) in [
         ("weight 0", None, true),
         ("weight 0", Some("0\n"), true),
@@ -143,7 +143,7 @@ async fn a_tracked_process_is_counted() {
         let imported = tracked("vrrp_track_process", "track_process", &settings).await;
         assert_eq!(run(&imported).await.status.success(), passes, "{settings}");
     }
-    // The check's user may not signal the process.
+    // `killall -0` becomes `pgrep`, because the check's user may not signal the process.
     let imported = script("killall -0 sleep", "").await;
     assert_eq!(imported.report["checks"][0]["script"], "#!/usr/bin/env sh\nexec pgrep -x sleep\n");
     let path = put(&imported.dir, "check.sh", "killall -0 haproxy || exit 1\n");
@@ -151,7 +151,7 @@ async fn a_tracked_process_is_counted() {
 }
 
 #[tokio::test]
-async fn a_check_that_needs_root_has_to_be_edited() {
+async fn a_privileged_check_must_be_edited() {
     for (command, is_marked) in [
         ("killall -0 nginx || exit 1", true),
         ("pkill -0 -f nginx", true),
@@ -168,19 +168,20 @@ async fn a_check_that_needs_root_has_to_be_edited() {
     ] {
         let imported = script(command, "").await;
         let page = filled_in(&imported.pages()[0]);
-        assert_eq!(checked(&page).is_err(), is_marked, "{command}");
+        assert_eq!(load_config(&page).is_err(), is_marked, "{command}");
         assert_eq!(imported.report["checks"][0]["script"].as_str().unwrap().contains("FILL IN"), is_marked);
-        checked(&page.replace("user = \"FILL IN\"", "")).unwrap();
+        load_config(&page.replace("user = \"FILL IN\"", "")).unwrap();
     }
 }
 
+/// Such a check may exist only to mark the preferred host.
 #[tokio::test]
-async fn a_weight_may_only_mark_the_preferred_host() {
+async fn a_weighted_check_gets_a_hint() {
     assert!(script("test -f /etc/keepalived/MASTER", "weight 50").await.says(3, "remove the check"));
 }
 
 #[tokio::test]
-async fn the_socket_is_said_to_share_slow_timings() {
+async fn the_report_mentions_shared_slow_timings() {
     let text = "vrrp_script s {\nscript \"pgrep haproxy\"\n}\n\
                 vrrp_script q {\nscript \"curl -sf http://127.0.0.1/up\"\ninterval 30\n}\n\
                 vrrp_instance A {\ntrack_script {\ns\nq\n}\n}\n";
@@ -190,7 +191,7 @@ async fn the_socket_is_said_to_share_slow_timings() {
 }
 
 #[tokio::test]
-async fn a_vip_or_a_host_in_a_check_is_named() {
+async fn addresses_in_a_check_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let path = put(&dir, "check.sh", "socat - TCP:10.0.2.10:80\n");
     for (command, finding) in [
@@ -211,8 +212,9 @@ async fn a_vip_or_a_host_in_a_check_is_named() {
     }
 }
 
+/// The check's script has the same name as the process that it looks for.
 #[tokio::test]
-async fn a_check_that_is_named_after_its_process_does_not_find_itself() {
+async fn a_process_check_does_not_match_itself() {
     let imported = tracked("vrrp_track_process", "track_process", "process no-such-name").await;
     let path = put(&imported.dir, "text", imported.report["checks"][0]["script"].as_str().unwrap());
     let installed = "install -m 755 \"$0\" no-such-name && ./no-such-name";
@@ -223,7 +225,7 @@ async fn a_check_that_is_named_after_its_process_does_not_find_itself() {
 }
 
 #[tokio::test]
-async fn the_printed_commands_install_a_check_for_each_group() {
+async fn printed_commands_install_each_clusters_check() {
     let dir = tempfile::tempdir().unwrap();
     let conf = "vrrp_script my.db {\nscript \"/bin/db '$1 `a`'\"\n}\n\
                 vrrp_instance A {\ntrack_script { my.db }\n}\nvrrp_instance B {\ntrack_script { my.db }\n}\n";
@@ -237,5 +239,5 @@ async fn the_printed_commands_install_a_check_for_each_group() {
     assert_eq!(read("etc/vipd/checks/b_my_db"), "#!/usr/bin/env sh\nexec /bin/db '$1 `a`'\n");
     let drop_in = read("etc/systemd/system/vipd-check@b_my_db.service.d/group.conf");
     assert!(drop_in.contains("VIPCTL_ENDPOINTS=unix:/run/vipd-b/admin.sock"), "{drop_in}");
-    assert_eq!(checked(&filled_in(&read("b/vipd.toml"))).unwrap().health.checks[0].name, "b_my_db");
+    assert_eq!(load_config(&filled_in(&read("b/vipd.toml"))).unwrap().health.checks[0].name, "b_my_db");
 }

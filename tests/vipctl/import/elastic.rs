@@ -4,8 +4,9 @@ use super::*;
 
 const CALL: &str = "aws ec2 associate-address --instance-id $(curl -s http://169.254.169.254/id)";
 
-/// Imports a pair whose `event` runs the script, with one argument. The event is in line 2, and the address in line 3.
-async fn pair(event: &str, script: &str) -> Imported {
+/// Imports a pair of hosts whose `event` runs the script with one argument. The event is in line 2, and the VIP in line
+/// 3.
+async fn import_pair(event: &str, script: &str) -> Imported {
     let dir = tempfile::tempdir().unwrap();
     let path = put(&dir, "master.sh", format!("#!/bin/sh\n{script}\n"));
     Imported::from(&format!(
@@ -15,7 +16,7 @@ async fn pair(event: &str, script: &str) -> Imported {
     .await
 }
 
-fn key(page: &str) -> &str {
+fn elastic_ips_value(page: &str) -> &str {
     page.lines().find_map(|line| line.strip_prefix("elastic_ips = ")).unwrap_or("none")
 }
 
@@ -69,14 +70,14 @@ async fn the_allocations_are_found_through_variables() {
             "none",
         ),
     ] {
-        let page = &pair("notify_master", &script).await.pages()[0];
-        assert!(key(page).starts_with(value), "{script}: {}", key(page));
+        let page = &import_pair("notify_master", &script).await.pages()[0];
+        assert!(elastic_ips_value(page).starts_with(value), "{script}: {}", elastic_ips_value(page));
     }
 }
 
 #[tokio::test]
-async fn an_elastic_ip_replaces_the_script_and_the_placeholder() {
-    let imported = pair("notify", &format!("{CALL} --allocation-id eipalloc-01")).await;
+async fn an_elastic_ip_replaces_script_and_vip() {
+    let imported = import_pair("notify", &format!("{CALL} --allocation-id eipalloc-01")).await;
     let config = imported.config();
     assert!(config.vip.addresses.is_empty() && config.aws.route_tables.is_empty());
     assert!(imported.says(2, "vip.elastic_ips replaces") && imported.says(3, "clients use the Elastic IP"));
@@ -91,7 +92,7 @@ async fn an_elastic_ip_replaces_the_script_and_the_placeholder() {
 async fn a_routed_vip_stays_beside_the_elastic_ip() {
     let script =
         format!("{CALL} --allocation-id eipalloc-01\naws ec2 replace-route --route-table-id rtb-0a1b2c3d");
-    let config = pair("notify_master", &script).await.config();
+    let config = import_pair("notify_master", &script).await.config();
     assert_eq!(
         (config.vip.addresses.len(), config.vip.elastic_ips.len(), config.aws.route_tables.len()),
         (1, 1, 1)
@@ -99,13 +100,13 @@ async fn a_routed_vip_stays_beside_the_elastic_ip() {
 }
 
 #[tokio::test]
-async fn the_address_of_a_backup_is_only_named() {
-    let imported = pair("notify_backup", &format!("{CALL} --allocation-id eipalloc-01")).await;
-    assert!(key(&imported.pages()[0]) == "none" && imported.says(2, "moves an Elastic IP"));
+async fn a_backups_elastic_ip_is_only_reported() {
+    let imported = import_pair("notify_backup", &format!("{CALL} --allocation-id eipalloc-01")).await;
+    assert!(elastic_ips_value(&imported.pages()[0]) == "none" && imported.says(2, "moves an Elastic IP"));
 }
 
 #[tokio::test]
-async fn an_unknown_or_shared_allocation_has_to_be_filled_in() {
+async fn an_unclear_allocation_becomes_a_placeholder() {
     let instance = |name, id| {
         format!(
             "vrrp_instance {name} {{\nnotify_master \"/usr/bin/aws ec2 associate-address --allocation-id {id}\"\n}}\n"
@@ -119,7 +120,7 @@ async fn an_unknown_or_shared_allocation_has_to_be_filled_in() {
     ];
     let imported = Imported::from(&text.concat()).await;
     let is_marked: Vec<bool> =
-        imported.pages().iter().map(|page| key(page).starts_with("[\"FILL IN\"]")).collect();
+        imported.pages().iter().map(|page| elastic_ips_value(page).starts_with("[\"FILL IN\"]")).collect();
     assert_eq!(is_marked, [false, true, true, true]);
     assert!(imported.says(2, "vipd moves the addresses of vip.elastic_ips itself"));
 }

@@ -8,7 +8,7 @@ async fn instance(settings: &str) -> Imported {
 }
 
 #[tokio::test]
-async fn a_vip_in_the_subnet_of_a_host_is_refused() {
+async fn a_vip_in_a_hosts_subnet_is_refused() {
     for (host, vip, is_refused) in [
         ("10.0.1.10", "10.0.1.12", true),
         ("10.0.1.10", "10.0.1.12/32", true),
@@ -40,7 +40,7 @@ async fn no_host_outranks_this_one_by_default() {
 }
 
 #[tokio::test]
-async fn a_list_of_three_peers_may_include_this_host() {
+async fn three_peers_may_include_this_host() {
     let imported = instance("priority 50\nunicast_peer {\n10.0.1.10\n10.0.2.10\n10.0.3.10\n}").await;
     assert_eq!(imported.config().members.len(), 3);
     assert!(
@@ -49,7 +49,7 @@ async fn a_list_of_three_peers_may_include_this_host() {
 }
 
 #[tokio::test]
-async fn nopreempt_counts_only_where_keepalived_obeys_it() {
+async fn nopreempt_applies_as_in_keepalived() {
     for (beside, is_ignored) in [("state BACKUP", false), ("state MASTER", true), ("priority 255", true)] {
         let imported = instance(&format!("nopreempt\n{beside}")).await;
         assert_eq!(imported.config().policy.failback, is_ignored, "{beside}");
@@ -58,7 +58,7 @@ async fn nopreempt_counts_only_where_keepalived_obeys_it() {
 }
 
 #[tokio::test]
-async fn a_vip_that_a_script_assigns_is_refused() {
+async fn a_vip_assigned_by_script_is_refused() {
     for (calls, is_refused) in [
         ("assign-private-ip-addresses", true),
         ("attach-network-interface", true),

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Imports an instance that has this line as line 2.
+/// Imports an instance that has `line` as line 2.
 async fn instance(line: &str) -> Imported {
     Imported::from(&format!("vrrp_instance A {{\n{line}\nvirtual_ipaddress {{ 192.168.77.10 }}\n}}\n")).await
 }
@@ -10,7 +10,7 @@ async fn instance(line: &str) -> Imported {
 const ROUTE: &str = "aws ec2 replace-route --route-table-id rtb-0a1b2c3d --destination-cidr-block";
 
 #[tokio::test]
-async fn what_a_script_does_besides_moving_the_route_is_named() {
+async fn a_scripts_other_actions_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let inner = put(&dir, "inner.py", "ec2.attach_network_interface(NetworkInterfaceId=eni)\n");
     let settings = put(&dir, "settings", "CIDR=10.9.0.0/16\n");
@@ -43,7 +43,7 @@ async fn what_a_script_does_besides_moving_the_route_is_named() {
 }
 
 #[tokio::test]
-async fn vipd_replaces_only_the_call_for_its_own_route() {
+async fn vipd_replaces_only_its_own_route() {
     for (destination, is_replaced) in [("192.168.77.10/32", true), ("0.0.0.0/0", false)] {
         let imported = instance(&format!("notify_master \"/usr/bin/{ROUTE} {destination}\"")).await;
         assert_eq!(imported.says(2, "vipd changes the routes of vip.addresses itself"), is_replaced);
@@ -53,7 +53,7 @@ async fn vipd_replaces_only_the_call_for_its_own_route() {
 }
 
 #[tokio::test]
-async fn no_word_of_a_notify_line_is_lost() {
+async fn notify_lines_lose_no_word() {
     for (rest, words) in [
         ("/bin/n blue 7", "blue 7: keepalived reads the words behind a command as its user"),
         ("/bin/n postgres", "no longer as postgres"),
@@ -69,7 +69,7 @@ async fn no_word_of_a_notify_line_is_lost() {
 }
 
 #[tokio::test]
-async fn a_group_has_one_script_for_each_event() {
+async fn a_cluster_has_one_script_per_event() {
     let text = "vrrp_sync_group G {\n group {\n A\n B\n }\n notify /bin/g\n notify_fault /bin/f\n}\n\
                 vrrp_instance A {\n notify /bin/a\n notify_master /bin/m\n notify_master /bin/n\n}\n\
                 vrrp_instance B {\n notify /bin/b\n}\n";
@@ -77,6 +77,7 @@ async fn a_group_has_one_script_for_each_event() {
     assert!([7, 10, 11].iter().all(|line| imported.says(*line, "into /etc/vipd/notify.conf")));
     assert!(imported.says(10, "VIPCTL_NOTIFY_INSTANCE=\"A\""));
     assert!(imported.says(12, "keepalived ignores it"));
-    // A second value would replace the first, and vipctl follow refuses an instance beside a group.
+    // A second value would replace the first. Also, `vipctl follow` refuses to report for both an instance and a sync
+    // group.
     assert!([6, 15].iter().all(|line| imported.says(*line, "call both from one script")));
 }

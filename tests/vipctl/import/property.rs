@@ -1,7 +1,7 @@
-//! Every line of a generated file is either taken over with the same meaning, or listed with a reason.
+//! Property test: every line of a generated file is either imported with the same meaning, or listed with a reason.
 //!
-//! The generator notes what each line means. The test looks for that meaning in the configuration as vipd loads it, so
-//! it does not rely on vipctl's own account.
+//! The generator records what each line means. The test looks for that meaning in the configuration as vipd loads it,
+//! so it does not rely on vipctl's own report.
 
 use super::*;
 use vipd_testkit::random::Random;
@@ -10,7 +10,7 @@ use vipd_testkit::random::Random;
 
 const FILES: u64 = 150;
 
-/// What has to hold in the result, unless the line is listed.
+/// What a line means. The imported configuration must reflect it, unless the report lists the line.
 #[derive(Clone, Debug)]
 enum Meaning {
     /// A comment, a brace, the head of a block, or a parameter. Other lines carry its meaning.
@@ -21,9 +21,9 @@ enum Meaning {
     Peer(String),
     Vip(String),
     Priority(u32),
-    /// The group, and the value of its `policy.failback`.
+    /// The cluster, and the value of its `policy.failback`.
     Failback(String, bool),
-    /// The group, and the number of a script that it tracks.
+    /// The cluster, and the number of a script that it tracks.
     Tracks(String, usize),
     /// The number of a script whose command is a built-in check.
     BuiltIn(usize),
@@ -54,7 +54,7 @@ impl Meaning {
         })
     }
 
-    /// Tells whether the line has a value that no other line and no default has.
+    /// Returns true if the line's value cannot come from any other line or from a default.
     fn is_unique(&self) -> bool {
         !matches!(self, Self::Structure | Self::Foreign | Self::Failback(..) | Self::Tracks(..))
     }
@@ -62,7 +62,7 @@ impl Meaning {
 
 const TIMINGS: [&str; 4] = ["interval", "timeout", "fall", "rise"];
 
-/// Script N connects to port 800N.
+/// Returns true if the script became a built-in check. Script N is recognized by its port, 800N.
 fn is_built_in(config: &Config, script: usize) -> bool {
     config
         .health
@@ -171,7 +171,7 @@ impl Generator {
         });
     }
 
-    /// Adds something that vipd has no counterpart for, in whichever block it stands.
+    /// Adds a line or a block that vipd has no counterpart for, whichever block contains it.
     fn foreign(&mut self) {
         if self.one_in(3) {
             let head =
@@ -194,7 +194,7 @@ impl Generator {
         self.line(text, Meaning::Foreign);
     }
 
-    /// Adds a line, in one of the ways in which keepalived lets people write it.
+    /// Adds a line, in one of the forms that keepalived accepts.
     fn line(&mut self, text: &str, meaning: Meaning) {
         let line = match self.random.below(16) {
             0 => (format!("@here {text}"), meaning),
@@ -246,14 +246,14 @@ fn text_without(lines: &[(String, Meaning)], removed: Option<usize>) -> String {
 }
 
 #[tokio::test]
-async fn every_line_is_taken_over_or_listed() {
+async fn every_line_is_imported_or_listed() {
     let mut kinds_taken = std::collections::HashSet::new();
     for seed in 1..=FILES {
         let lines = Generator::file(seed);
         let text = text_without(&lines, None);
         let imported = Imported::from(&text).await;
         let configs: Vec<_> =
-            imported.pages().iter().map(|page| checked(&filled_in(page)).unwrap()).collect();
+            imported.pages().iter().map(|page| load_config(&filled_in(page)).unwrap()).collect();
         let taken: Vec<usize> = (0..lines.len()).filter(|at| imported.listed(at + 1).is_empty()).collect();
         for &at in &taken {
             let (line, meaning) = &lines[at];
@@ -261,11 +261,11 @@ async fn every_line_is_taken_over_or_listed() {
             kinds_taken.insert(std::mem::discriminant(meaning));
         }
 
-        // A value that counts as taken over has to come from its line.
+        // An imported value must really come from its line, so removing the line must change the result.
         let unique: Vec<usize> = taken.into_iter().filter(|at| lines[*at].1.is_unique()).collect();
         if let Some(&at) = unique.get(Random(seed).below(unique.len())) {
             let without = Imported::from(&text_without(&lines, Some(at))).await;
-            // The first line of a page names the temporary directory.
+            // Skip the first line of each file, which names the temporary directory.
             let bodies = |imported: &Imported| -> Vec<String> {
                 imported.pages().iter().map(|page| page.split_once('\n').unwrap().1.to_owned()).collect()
             };
@@ -278,5 +278,5 @@ async fn every_line_is_taken_over_or_listed() {
         }
     }
     // Otherwise an import that lists every line would pass.
-    assert_eq!(kinds_taken.len(), 9, "each meaning but Foreign is taken over in some file");
+    assert_eq!(kinds_taken.len(), 9, "each meaning but Foreign is imported from some file");
 }

@@ -1,4 +1,4 @@
-//! Changing a group: `group.toml`, and the steps that follow from it.
+//! Changing a cluster: edits of `group.toml`, and the steps that `init` prints for them.
 
 use super::*;
 
@@ -21,7 +21,7 @@ impl Machine {
         std::fs::write(self.0.path().join(file), text.replacen(old, new, 1)).unwrap();
     }
 
-    pub(super) async fn after_edit(&self, old: &str, new: &str) -> Value {
+    pub(super) async fn edit_and_init(&self, old: &str, new: &str) -> Value {
         self.edit("edge/group.toml", old, new);
         let (code, page) = self.init(&[&["--offline"]]).await;
         assert_eq!(code, 0, "{page}");
@@ -36,7 +36,7 @@ impl Machine {
         page
     }
 
-    /// Runs a line that has to succeed, with stand-ins for the AWS CLI and for `ssh`, to which 10.0.3.10 is dead.
+    /// Runs a command that must succeed, with stand-ins for the AWS CLI and `ssh`. `ssh` fails for the host 10.0.3.10.
     pub(super) fn shell(&self, line: &str) -> String {
         let script = format!(
             "mkdir -p bin; printf %s \"$1\" >bin/aws; printf %s \"$2\" >bin/ssh; chmod +x bin/*; {line}"
@@ -48,8 +48,8 @@ impl Machine {
         text(&output.stdout).to_owned()
     }
 
-    /// Leaves of the directory what version 0.3 has written.
-    fn forget_all_since_0_3(&self) {
+    /// Deletes the files that version 0.3 did not write from the cluster's directory.
+    fn revert_to_0_3(&self) {
         self.shell("rm -r edge/group.toml edge/state edge/aws.added");
     }
 }
@@ -71,8 +71,8 @@ esac
 pub(super) const AZ_C: &str = "name = \"az-c\"\npeer = \"10.0.3.10";
 pub(super) const AZ_D: &str = "name = \"az-d\"\npeer = \"10.0.4.10";
 
-/// The steps, without what most of them share. The dry run on a single host is left out too.
-pub(super) fn short(steps: &Value) -> Vec<String> {
+/// Returns the steps without the words that most of them share. Omits the dry run on a single host.
+pub(super) fn short_steps(steps: &Value) -> Vec<String> {
     let noise = [
         " --or-add",
         " --if-present",
@@ -95,7 +95,7 @@ pub(super) const INSTALLS: [&str; 3] =
     ["1.10 install --replace-all az-a", "2.10 install --replace-all az-b", "3.10 install --replace-all az-c"];
 
 #[tokio::test]
-async fn the_description_takes_any_key_and_keeps_its_comments() {
+async fn group_toml_keeps_any_key_and_comment() {
     let machine = Machine::with_group().await;
     machine.edit(
         "edge/group.toml",
@@ -104,9 +104,9 @@ async fn the_description_takes_any_key_and_keeps_its_comments() {
     );
     machine.edit("edge/group.toml", "[\"rtb-0a\"]", "[\"rtb-0a\"] # ours");
     let page = machine
-        .after_edit("[vip]", "[health]\nhttp = 'http://127.0.0.1/' # ü\n[health.checks.disk]\n\n[vip]")
+        .edit_and_init("[vip]", "[health]\nhttp = 'http://127.0.0.1/' # ü\n[health.checks.disk]\n\n[vip]")
         .await;
-    assert_eq!(short(&page["next"]), INSTALLS);
+    assert_eq!(short_steps(&page["next"]), INSTALLS);
     let (a, b) = (machine.configuration("az-a"), machine.configuration("az-b"));
     assert_eq!(
         (a.health.http.as_deref(), a.health.checks.len(), a.members[1].priority),
@@ -127,10 +127,10 @@ async fn the_description_takes_any_key_and_keeps_its_comments() {
 }
 
 #[tokio::test]
-async fn a_wrong_description_is_refused_and_changes_nothing() {
+async fn an_invalid_group_toml_changes_nothing() {
     let machine = Machine::with_group().await;
     let bundle = machine.read("edge/az-a.bundle");
-    // Each case: the edit, the text at which the error has to point, and words of the error.
+    // Each case has the edit, the text that the error must point to, and words of the error.
     for (old, new, place, words) in [
         ("addresses", "adresses", "adresses", "did you mean addresses"),
         ("[vip]", "[vip", "[vip", "not TOML"),
@@ -164,10 +164,10 @@ async fn a_wrong_description_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn aws_gains_first_and_loses_last() {
+async fn aws_is_extended_first_and_pruned_last() {
     let machine = Machine::with_group().await;
-    let page = machine.after_edit("rtb-0a", "rtb-0b").await;
-    assert_eq!(short(&page["next"]), [&["aws.sh"][..], &INSTALLS, &["aws.sh --prune"]].concat());
+    let page = machine.edit_and_init("rtb-0a", "rtb-0b").await;
+    assert_eq!(short_steps(&page["next"]), [&["aws.sh"][..], &INSTALLS, &["aws.sh --prune"]].concat());
     assert_eq!(page["changes"], json!([{"key": "aws.route_tables", "old": ["rtb-0a"], "new": ["rtb-0b"]}]));
     assert!(!page["warnings"].to_string().contains("restarts"), "{page}");
     let script = machine.script();
@@ -176,10 +176,10 @@ async fn aws_gains_first_and_loses_last() {
     assert!(!exact.contains("rtb-0a") && exact.contains("route-table/rtb-0b"));
 
     let page =
-        machine.after_edit("[vip]", "[setup]\nports = [80, 443]\nclients = ['10.0.0.0/16']\n[vip]").await;
-    assert_eq!(short(&page["next"]), [&["aws.sh"][..], &INSTALLS].concat());
-    let page = machine.after_edit("80, ", "").await;
-    assert_eq!(short(&page["next"]), [&INSTALLS[..], &["aws.sh --prune"]].concat());
+        machine.edit_and_init("[vip]", "[setup]\nports = [80, 443]\nclients = ['10.0.0.0/16']\n[vip]").await;
+    assert_eq!(short_steps(&page["next"]), [&["aws.sh"][..], &INSTALLS].concat());
+    let page = machine.edit_and_init("80, ", "").await;
+    assert_eq!(short_steps(&page["next"]), [&INSTALLS[..], &["aws.sh --prune"]].concat());
     let bundle = vipd_config::bundle::Bundle::read(machine.read("edge/az-a.bundle").as_bytes()).unwrap();
     assert_eq!(bundle.group.check(&bundle.member).unwrap().health.service_ports, [443].into());
 }
@@ -190,11 +190,11 @@ async fn members_are_replaced_added_and_removed() {
     let (_, page) = machine.init(&[&["az-a=10.0.1.11", "--offline"]]).await;
     let replace =
         ["aws.sh", "1.11 install --replace-all az-a && 2.10 member replace az-a --peer 10.0.1.11:7400"];
-    assert_eq!(short(&page["next"]), [&replace[..], &INSTALLS[1..], &["aws.sh --prune"]].concat());
+    assert_eq!(short_steps(&page["next"]), [&replace[..], &INSTALLS[1..], &["aws.sh --prune"]].concat());
     assert!(page["warnings"].to_string().contains("vipctl certs revoke member az-a"), "{page}");
     assert!(!page["warnings"].to_string().contains("restarts"), "{page}");
 
-    let steps = short(&machine.after_edit(AZ_C, AZ_D).await["next"]);
+    let steps = short_steps(&machine.edit_and_init(AZ_C, AZ_D).await["next"]);
     assert!(steps.len() == 6 && steps[1].starts_with("1.11 drain az-c"), "{steps:?}");
     let replace =
         "4.10 install --replace-all az-d && 1.11 member replace az-c az-d --peer 10.0.4.10:7400 && ";
@@ -203,17 +203,17 @@ async fn members_are_replaced_added_and_removed() {
 }
 
 #[tokio::test]
-async fn a_dead_member_fails_no_step_of_its_removal() {
+async fn removal_steps_tolerate_a_dead_member() {
     let machine = Machine::with_group().await;
     machine.init(&[&["az-d=10.0.4.10", "--offline"]]).await;
-    let page = machine.after_edit(&format!("[[members]]\n{AZ_C}:7400\""), "").await;
+    let page = machine.edit_and_init(&format!("[[members]]\n{AZ_C}:7400\""), "").await;
     let remove = page["next"][2].as_str().unwrap();
     assert!(remove.contains("member remove az-c") && remove.contains("disable --now vipd"), "{page}");
     assert_eq!(machine.shell(remove), "stop az-c if it still runs\n");
 }
 
 #[tokio::test]
-async fn a_change_that_no_steps_can_make_is_refused() {
+async fn an_impossible_change_is_refused() {
     let machine = Machine::with_group().await;
     let bundle = machine.read("edge/az-a.bundle");
     for (script, words) in
@@ -230,7 +230,7 @@ async fn a_change_that_no_steps_can_make_is_refused() {
 }
 
 #[tokio::test]
-async fn pruning_keeps_the_routes_of_tables_that_may_have_the_tag() {
+async fn pruning_spares_possibly_tagged_tables() {
     let machine = Machine::new();
     machine.init(&[&NAMED, &OFFLINE, &["--vip=192.168.77.11"]]).await;
     machine.shell("sh edge/aws.sh");
@@ -242,15 +242,15 @@ async fn pruning_keeps_the_routes_of_tables_that_may_have_the_tag() {
 }
 
 #[tokio::test]
-async fn unfinished_steps_are_remembered_until_the_last_one_has_run() {
+async fn unfinished_steps_are_remembered() {
     let machine = Machine::with_group().await;
     machine.edit("edge/group.toml", "rtb-0a", "rtb-0b");
-    let replacement = short(&machine.plan(AZ_C, AZ_D).await["next"]);
+    let replacement = short_steps(&machine.plan(AZ_C, AZ_D).await["next"]);
     machine.shell("sh edge/aws.sh");
     for (old, new) in [("[vip]", "[health]\nfall = 7\n[vip]"), ("fall = 7", "fall = 6"), ("", "")] {
         let page = machine.plan(old, new).await;
-        assert_eq!(short(&page["if_unfinished"]), replacement[1..3]);
-        assert_eq!(short(&page["next"]).last().unwrap(), "aws.sh --prune");
+        assert_eq!(short_steps(&page["if_unfinished"]), replacement[1..3]);
+        assert_eq!(short_steps(&page["next"]).last().unwrap(), "aws.sh --prune");
         assert!(machine.script().contains("route-table/rtb-0a"), "the hosts may still need that table");
         machine.shell("sh edge/aws.sh");
     }
@@ -262,15 +262,15 @@ async fn unfinished_steps_are_remembered_until_the_last_one_has_run() {
 #[tokio::test]
 async fn a_second_run_still_applies_an_edit() {
     let machine = Machine::with_group().await;
-    machine.after_edit("[vip]", "[setup]\nports = [80]\nclients = ['10.0.0.0/16']\n[vip]").await;
+    machine.edit_and_init("[vip]", "[setup]\nports = [80]\nclients = ['10.0.0.0/16']\n[vip]").await;
     machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
-    assert_eq!(short(&machine.plan("", "").await["next"]), INSTALLS);
+    assert_eq!(short_steps(&machine.plan("", "").await["next"]), INSTALLS);
     let page = machine.plan("10.0.0.0/16", "10.1.0.0/16").await;
-    assert_eq!(short(&page["if_unfinished"]), INSTALLS);
+    assert_eq!(short_steps(&page["if_unfinished"]), INSTALLS);
 }
 
 #[tokio::test]
-async fn init_does_not_deny_a_change_that_it_has_named() {
+async fn a_change_is_not_called_a_renewal() {
     let machine = Machine::with_group().await;
     let init = format!("{} init --offline", env!("CARGO_BIN_EXE_vipctl"));
     machine.plan("rtb-0a", "rtb-0b").await;
@@ -282,7 +282,7 @@ async fn init_does_not_deny_a_change_that_it_has_named() {
 
 #[tokio::test]
 async fn the_owner_is_installed_last() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "192.168.77.10/32");
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "192.168.77.10/32");
     let first = [
         "i-0a",
         "i-0b",
@@ -295,13 +295,13 @@ async fn the_owner_is_installed_last() {
     let (_, page) = machine.init(&[&first]).await;
     assert_eq!(page["ports"], json!([80, 443]), "{page}");
     let (_, page) = machine.init(&[&["--vip=192.168.77.11"]]).await;
-    assert_eq!(short(&page["next"]), ["aws.sh", INSTALLS[1], INSTALLS[2], INSTALLS[0]]);
+    assert_eq!(short_steps(&page["next"]), ["aws.sh", INSTALLS[1], INSTALLS[2], INSTALLS[0]]);
     assert_eq!(page["warnings"], json!([]), "the group's own route is no surprise");
     let page = machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
     assert!(page["warnings"].to_string().contains("Install the owner last"), "offline: {page}");
     let (_, page) = machine.init(&[]).await;
     assert_eq!(
-        short(&page["next"]),
+        short_steps(&page["next"]),
         [INSTALLS[1], INSTALLS[2], INSTALLS[0]],
         "a reload can move the VIP too"
     );
@@ -310,13 +310,13 @@ async fn the_owner_is_installed_last() {
 }
 
 #[tokio::test]
-async fn steps_that_were_not_carried_out_are_printed_again() {
+async fn skipped_steps_are_printed_again() {
     let machine = Machine::new();
     let (_, first) = machine.init_without_steps(&[&NAMED, &OFFLINE]).await;
     machine.edit("edge/group.toml", "rtb-0a", "rtb-0b");
     let (_, second) = machine.init(&[&["--offline"]]).await;
     assert_eq!(second["next"], first["next"]);
-    assert_eq!(short(&second["next_if_done"])[2..5], INSTALLS);
+    assert_eq!(short_steps(&second["next_if_done"])[2..5], INSTALLS);
 
     let (_, table) = machine.init_without_steps(&[&["--offline", "--route-table=rtb-0c"]]).await;
     let (_, port) = machine.init(&[&["--offline", "--port=443", "--clients=10.0.0.0/16"]]).await;
@@ -324,21 +324,21 @@ async fn steps_that_were_not_carried_out_are_printed_again() {
 }
 
 #[tokio::test]
-async fn a_revocation_reaches_the_hosts_beside_another_change() {
+async fn a_revocation_combines_with_another_change() {
     let machine = Machine::with_group().await;
     let dir = machine.0.path().join("edge").display().to_string();
     assert!(vipctl(&[], &["certs", "revoke", "member", "az-c", "--dir", &dir]).await.status.success());
     let (_, page) = machine.init(&[&["--offline", "--port=443", "--clients=10.0.0.0/16"]]).await;
     let revoked_first = [INSTALLS[2], INSTALLS[0], INSTALLS[1]];
-    assert_eq!(short(&page["next"])[1..], revoked_first);
+    assert_eq!(short_steps(&page["next"])[1..], revoked_first);
     assert!(page["next"][2].to_string().contains("--wait"), "{page}");
-    assert_eq!(short(&machine.init(&[]).await.1["next"]), revoked_first);
+    assert_eq!(short_steps(&machine.init(&[]).await.1["next"]), revoked_first);
 }
 
 #[tokio::test]
-async fn a_directory_of_version_0_3_and_edits_of_its_file_still_work() {
+async fn a_version_0_3_directory_still_works() {
     let machine = Machine::with_group().await;
-    machine.forget_all_since_0_3();
+    machine.revert_to_0_3();
     for (old, new) in [("10.0.3.10", "10.0.3.11"), ("10.0.3.11", "10.0.3.12")] {
         machine.edit("edge/setup.json", old, new);
         let (_, page) = machine.init(&[&["--offline"]]).await;
@@ -350,25 +350,26 @@ async fn a_directory_of_version_0_3_and_edits_of_its_file_still_work() {
     assert_eq!(machine.init(&[&["--offline"]]).await.0, 4);
 }
 
+/// Hosts that version 0.3 installed are compared with their own `group.toml` before the IAM policy changes.
 #[tokio::test]
-async fn hosts_of_version_0_3_are_compared_with_their_own_group_before_the_policy_changes() {
+async fn old_hosts_get_a_dry_run_first() {
     let machine = Machine::with_group().await;
     let installed = machine.bundle("az-a").group;
-    machine.forget_all_since_0_3();
+    machine.revert_to_0_3();
     machine.init_without_steps(&[]).await;
-    let steps = short(&machine.plan("rtb-0a", "rtb-0c").await["next"]);
+    let steps = short_steps(&machine.plan("rtb-0a", "rtb-0c").await["next"]);
     assert_eq!(steps[..2], [&INSTALLS.join(" && ").replace("-all", "-all --dry-run"), "aws.sh"]);
     machine.shell("sh edge/aws.sh");
     let page = machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
-    assert_eq!(short(&page["next"])[..3], INSTALLS);
+    assert_eq!(short_steps(&page["next"])[..3], INSTALLS);
     assert_eq!(machine.bundle("az-a").earlier, Some(installed));
 }
 
 #[tokio::test]
 async fn init_warns_of_what_aws_will_refuse() {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
     let address = json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10", "NetworkBorderGroup": "eu-west-1-waw-1"}]);
-    machine.answers("describe-addresses", &address);
+    machine.set_answer("describe-addresses", &address);
     let (_, page) = machine.init(&[&HOSTS, &["--elastic-ip=eipalloc-01", "--vip=8.8.8.8"]]).await;
     let warnings = page["warnings"].to_string();
     assert!(
@@ -376,6 +377,6 @@ async fn init_warns_of_what_aws_will_refuse() {
         "{page}"
     );
     let tables: Vec<String> = (0..200).map(|number| format!("\"rtb-{number:017x}\"")).collect();
-    let page = machine.after_edit("\"rtb-0a\"", &tables.join(", ")).await;
+    let page = machine.edit_and_init("\"rtb-0a\"", &tables.join(", ")).await;
     assert!(page["warnings"].to_string().contains("IAM allows"), "{page}");
 }

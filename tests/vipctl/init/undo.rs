@@ -3,7 +3,8 @@
 use super::*;
 
 impl Machine {
-    /// Runs `aws-undo.sh` after `before`, with `option`. Returns its exit code and what it printed.
+    /// Runs `aws-undo.sh` with `option`. `before` is shell text in front of the command, such as a pipe or a variable.
+    /// Returns the exit code and the output.
     fn undo(&self, before: &str, option: &str) -> (String, String) {
         let said = self.shell(&format!(
             ": >calls; set +e; {before} sh edge/aws-undo.sh {option} 2>&1; printf '\\n%s' $?"
@@ -13,9 +14,9 @@ impl Machine {
 }
 
 #[tokio::test]
-async fn undoing_needs_a_yes_and_the_right_account() {
+async fn undo_needs_confirmation_and_the_right_account() {
     let machine = Machine::with_group().await;
-    // Two colleagues' lists may have been merged.
+    // Duplicate the account's line, as a merge of two colleagues' lists would.
     machine.shell("sh edge/aws.sh; echo account 111 >>edge/aws.added; sh edge/aws.sh");
     let list = machine.read("edge/aws.added");
     for (before, option, words) in [
@@ -41,7 +42,7 @@ async fn undoing_needs_a_yes_and_the_right_account() {
 }
 
 #[tokio::test]
-async fn undoing_leaves_a_route_and_a_policy_that_were_there_before() {
+async fn undo_keeps_preexisting_routes_and_policies() {
     let machine = Machine::with_group().await;
     machine.shell("ROUTED=192.168.77.10/32 POLICY=vipd-edge-vpc-1 sh edge/aws.sh");
     assert_eq!(machine.undo("", "--yes").0, "0");
@@ -49,8 +50,9 @@ async fn undoing_leaves_a_route_and_a_policy_that_were_there_before() {
     assert!(calls.contains("revoke-security-group") && !calls.contains("delete-"), "{calls}");
 }
 
+/// A mistyped host stops the whole script. A host that was terminated later stops only the pruning.
 #[tokio::test]
-async fn a_mistyped_host_stops_the_script_and_a_terminated_one_only_the_pruning() {
+async fn a_missing_host_stops_setup_or_pruning() {
     let machine = Machine::with_group().await;
     let said = machine.shell("GONE=10.0.1.10 sh edge/aws.sh 2>&1 || echo failed");
     assert!(said.contains("with the address 10.0.1.10\nfailed"), "{said}");

@@ -6,13 +6,13 @@ use super::{HOSTS, Machine, OFFLINE, rule};
 
 const UNTRACKED: [&str; 2] = ["--port=80", "--untracked"];
 
-/// A VPC whose security groups track connections, and have only a private interface.
+/// Returns a machine with a VPC whose security groups track connections, and in which no host has a public address.
 fn private_vpc() -> Machine {
-    let machine = Machine::new().has_vpcs(&["vpc-1"], "abd", "0.0.0.0/0");
-    machine.has_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0"), rule("-1", 0, 0, "::/0")], &[]);
-    machine.answers("describe-subnets", &json!([subnet("MapPublicIpOnLaunch", false)]));
+    let machine = Machine::new().with_vpcs(&["vpc-1"], "abd", "0.0.0.0/0");
+    machine.set_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0"), rule("-1", 0, 0, "::/0")], &[]);
+    machine.set_answer("describe-subnets", &json!([subnet("MapPublicIpOnLaunch", false)]));
     machine
-        .answers("describe-addresses", &json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10"}]));
+        .set_answer("describe-addresses", &json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10"}]));
     machine
 }
 
@@ -23,7 +23,7 @@ fn subnet(attribute: &str, value: bool) -> Value {
 fn add_neighbour(machine: &Machine, attribute: &str, value: &Value) {
     let neighbour = json!({"NetworkInterfaceId": "eni-0f", "PrivateIpAddress": "10.0.1.99",
         "AvailabilityZone": "eu-west-1a", "VpcId": "vpc-1", attribute: value});
-    machine.answers("neighbours", &json!([neighbour]));
+    machine.set_answer("neighbours", &json!([neighbour]));
 }
 
 fn add_public_neighbour(machine: &Machine) {
@@ -38,7 +38,7 @@ fn delete_the_key(machine: &Machine) {
 }
 
 #[tokio::test]
-async fn is_offered_but_not_the_default() {
+async fn untracked_is_offered_but_not_default() {
     let machine = private_vpc();
     let (_, page) = machine.init(&[&HOSTS, &["--port=80"]]).await;
     assert_eq!(page["security_groups"]["offer"]["commands"], json!(["vipctl init --dir edge --untracked"]));
@@ -61,7 +61,7 @@ async fn the_filter_admits_clients_and_probes() {
 
 #[tokio::test]
 async fn a_public_address_is_refused() {
-    let public_member = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    let public_member = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
     assert!(public_member.refusal(&[&HOSTS, &UNTRACKED]).await.contains("az-c has a public address"));
 
     let machine = private_vpc();
@@ -69,7 +69,7 @@ async fn a_public_address_is_refused() {
         machine.refusal(&[&HOSTS, &UNTRACKED, &["--vip=192.168.77.10", "--elastic-ip=eipalloc-01"]]).await;
     assert!(refusal.contains("the members get Elastic IPs"), "{refusal}");
 
-    machine.answers("describe-subnets", &json!([subnet("MapPublicIpOnLaunch", true)]));
+    machine.set_answer("describe-subnets", &json!([subnet("MapPublicIpOnLaunch", true)]));
     let refusal = machine.refusal(&[&HOSTS, &UNTRACKED]).await;
     assert!(refusal.contains("az-a would get a public address from subnet-a"), "{refusal}");
 
@@ -78,7 +78,7 @@ async fn a_public_address_is_refused() {
 }
 
 #[tokio::test]
-async fn the_group_of_a_witness_is_checked_too() {
+async fn witness_security_groups_are_checked_too() {
     let machine = private_vpc();
     let script = machine.0.path().join("aws");
     let own_group =
@@ -90,10 +90,10 @@ async fn the_group_of_a_witness_is_checked_too() {
 }
 
 #[tokio::test]
-async fn ipv6_addresses_count_only_for_an_ipv6_vip() {
+async fn ipv6_addresses_matter_only_for_ipv6_vips() {
     let machine = private_vpc();
     let ipv6: [&[&str]; 3] = [&HOSTS, &UNTRACKED, &["--vip=fd00:77::10", "--clients=2001:db8::/56"]];
-    machine.answers("describe-subnets", &json!([subnet("AssignIpv6AddressOnCreation", true)]));
+    machine.set_answer("describe-subnets", &json!([subnet("AssignIpv6AddressOnCreation", true)]));
     assert!(machine.refusal(&ipv6).await.contains("az-a would get an IPv6 address from subnet-a"));
     add_neighbour(&machine, "Ipv6Addresses", &json!([{"Ipv6Address": "2001:db8::9"}]));
     assert!(machine.refusal(&ipv6).await.contains("eni-0f has an IPv6 address"));
@@ -101,7 +101,7 @@ async fn ipv6_addresses_count_only_for_an_ipv6_vip() {
 }
 
 #[tokio::test]
-async fn is_refused_without_the_check() {
+async fn untracked_is_refused_without_the_check() {
     let machine = private_vpc();
     let refusal = machine.refusal(&[&HOSTS, &UNTRACKED, &OFFLINE, &["--clients=10.0.0.0/16"]]).await;
     assert!(refusal.contains("EC2 was not read: --offline"), "{refusal}");
@@ -123,8 +123,9 @@ async fn every_later_run_checks_again() {
     assert!(code == 0 && page["next"].to_string().contains("aws.sh --prune"), "{page}");
 }
 
+/// `aws.sh` has to remove the untracked rule before the hosts get an Elastic IP.
 #[tokio::test]
-async fn an_elastic_ip_waits_until_the_rule_is_gone() {
+async fn the_rule_goes_before_an_elastic_ip() {
     let machine = private_vpc();
     let elastic_ip: [&[&str]; 1] = [&["--elastic-ip=eipalloc-01"]];
     assert_eq!(machine.init(&[&HOSTS, &UNTRACKED]).await.0, 0);

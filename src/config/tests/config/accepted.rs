@@ -1,4 +1,4 @@
-//! What is accepted, and what vipd says about it.
+//! Valid configurations: their values, their timeline and their warnings.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use vipd_config::{OnQuorumLoss, SourceDestCheck};
 use super::*;
 
 #[test]
-fn the_contracts_example_says_what_it_says() {
+fn the_full_example_is_parsed() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = parse(tls_files(dir.path(), 0o640)).unwrap_or_else(|e| panic!("{}", shown(&e)));
     assert_eq!(config.cluster.as_str(), "edge");
@@ -34,7 +34,7 @@ fn the_contracts_example_says_what_it_says() {
 }
 
 #[test]
-fn what_is_left_out_has_the_contracts_default() {
+fn omitted_keys_have_their_defaults() {
     let config = parse(LEAST).unwrap_or_else(|e| panic!("{}", shown(&e)));
     assert_eq!(config.data_dir, Path::new("/var/lib/vipd"));
     assert_eq!(config.admin_listen, None);
@@ -47,12 +47,12 @@ fn what_is_left_out_has_the_contracts_default() {
     assert_eq!(aws.attempt_timeout, Duration::from_millis(1000));
     assert_eq!((aws.reconcile, aws.warm_connections), (Duration::from_secs(10), 0));
     assert_eq!((&aws.region, &aws.eni, &aws.endpoint_url), (&None, &None, &None));
-    assert_eq!(times(&config), (30, 100, 200));
+    assert_eq!(timings_ms(&config), (30, 100, 200));
     let health = &config.health;
     assert_eq!((&health.haproxy_socket, &health.http), (&None, &None));
     assert_eq!(health.interval, Duration::from_millis(100));
     assert_eq!((health.timeout, health.fall, health.rise), (Duration::from_millis(175), 2, 2));
-    // The HTTP check proves a death by one look, unless the file says how many failures it takes.
+    // Unless the file sets `fall`, one refused connection proves to the HTTP check that the service is dead.
     assert!(!health.is_fall_given);
     assert!(parse(least_and("[health]\nfall = 2")).unwrap().health.is_fall_given);
     assert_eq!(config.policy.on_quorum_loss, OnQuorumLoss::Hold);
@@ -62,7 +62,8 @@ fn what_is_left_out_has_the_contracts_default() {
     assert!(config.tls.insecure);
 }
 
-fn times(config: &Config) -> (u128, u128, u128) {
+/// Returns the heartbeat interval, and the shortest and longest election timeouts.
+fn timings_ms(config: &Config) -> (u128, u128, u128) {
     let t = config.timing;
     (t.heartbeat.as_millis(), t.election_min.as_millis(), t.election_max.as_millis())
 }
@@ -77,7 +78,7 @@ fn a_file_is_loaded() {
 }
 
 #[test]
-fn either_timing_overrides_its_profile() {
+fn explicit_timings_override_the_profile() {
     for (raft, expected) in [
         ("profile = \"steady\"", (50, 150, 300)),
         ("profile = \"fast\"", (20, 60, 120)),
@@ -86,12 +87,12 @@ fn either_timing_overrides_its_profile() {
         ("heartbeat_ms = 200\nelection_ms = [1000, 2000]", (200, 1000, 2000)),
     ] {
         let config = parse(least_and(&format!("[raft]\n{raft}"))).expect(raft);
-        assert_eq!(times(&config), expected, "{raft}");
+        assert_eq!(timings_ms(&config), expected, "{raft}");
     }
 }
 
 #[test]
-fn vipd_member_goes_before_the_files_member() {
+fn vipd_member_overrides_the_file() {
     let env = |name: &str, text: &str| {
         Config::parse(text.as_bytes(), "vipd.toml", Some(name.to_owned()))
             .map(|c| c.member.to_string())
@@ -100,22 +101,22 @@ fn vipd_member_goes_before_the_files_member() {
     let without = least_with("member = \"az-a\"\n", "");
     assert_eq!(env("az-a", &without).as_deref(), Ok("az-a"));
     assert_eq!(env("az-a", &least_with("member = \"az-a\"", "member = \"az-b\"")).as_deref(), Ok("az-a"));
-    assert_eq!(env("", LEAST).as_deref(), Ok("az-a"), "an empty one counts as none");
+    assert_eq!(env("", LEAST).as_deref(), Ok("az-a"), "an empty VIPD_MEMBER counts as unset");
     assert!(env("az-c", LEAST).expect_err("not listed").contains("\"az-c\", is not among [[members]]: az-a"));
     assert!(env("AZ C", LEAST).expect_err("no name").contains("VIPD_MEMBER: \"AZ C\" is not a name"));
     refused(&without, (1, 1), &["member is missing", "VIPD_MEMBER"]);
 }
 
 #[test]
-fn an_empty_admin_socket_is_none() {
+fn an_empty_path_disables_the_admin_socket() {
     let config = parse(least_and("[admin]\nsocket = \"\"")).expect("accepted");
     assert_eq!(config.admin_socket, None);
     assert!(config.warnings().iter().any(|w| w.contains("vipctl cannot reach")));
 }
 
-/// As it stands in haproxy.cfg, or as vipctl names a socket.
+/// A socket may be written as in haproxy.cfg (`unix@`), or as an endpoint of vipctl (`unix:`).
 #[test]
-fn a_socket_is_taken_as_haproxy_cfg_names_it() {
+fn socket_paths_may_have_a_prefix() {
     for spelling in
         ["/run/haproxy/admin.sock", "unix@/run/haproxy/admin.sock", "unix:/run/haproxy/admin.sock"]
     {
@@ -127,14 +128,14 @@ fn a_socket_is_taken_as_haproxy_cfg_names_it() {
 }
 
 #[test]
-fn the_logs_filter_takes_the_names_of_levels_that_others_use() {
+fn the_log_filter_accepts_level_aliases() {
     let filter = |text: &str| parse(least_and(&format!("[log]\nfilter = \"{text}\""))).expect(text).log;
     assert_eq!(filter("warning").as_deref(), Some("warn"));
     assert_eq!(filter(""), None);
 }
 
 #[test]
-fn the_timeline_counts_what_the_file_says() {
+fn the_timeline_follows_the_configured_timings() {
     let text = least_and(
         "[raft]\nprofile = \"fast\"\n[health]\nhttp = \"http://127.0.0.1:1/\"\n[policy]\non_quorum_loss = \"release\"",
     );
@@ -181,7 +182,7 @@ majority lost
 }
 
 #[test]
-fn warnings_name_what_the_group_does_not_survive() {
+fn fragile_configurations_get_warnings() {
     let warned = |text: String, word: &str| {
         let all = parse(&text).unwrap_or_else(|e| panic!("{}", shown(&e))).warnings();
         assert!(all.iter().any(|w| w.contains(word)), "no \"{word}\" in {all:#?}");
@@ -194,7 +195,7 @@ fn warnings_name_what_the_group_does_not_survive() {
     warned(LEAST.to_owned(), "no health check");
     warned(format!("{LEAST}\n[health]\nrequired_backends = [\"web\"]"), "required_backends has no effect");
     warned(LEAST.to_owned(), "tls.insecure");
-    // 57
+    // Two members only: case 57 of FAULTS.md.
     warned(group(&[member("b", "b", "")]), "the cluster survives no loss");
     warned(group(&[member("b", "a", ""), member("c", "c", "")]), "2 of 3 members are in a");
     warned(

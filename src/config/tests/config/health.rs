@@ -17,7 +17,7 @@ fn tcp_takes_one_address_or_several() {
 }
 
 #[test]
-fn service_ports_are_a_set_and_no_check() {
+fn service_ports_are_not_a_health_check() {
     let named = health("[health]\nservice_ports = [443, 80, 443]");
     assert!(named.service_ports == [80, 443].into() && !named.has_check(), "{named:?}");
     assert!(health("").service_ports.is_empty());
@@ -37,7 +37,7 @@ fn haproxy_serving_is_on_by_default() {
 }
 
 #[test]
-fn an_external_check_has_timings_of_its_own() {
+fn an_external_check_has_its_own_timings() {
     let slow = "interval_ms = 60000\ntimeout_ms = 120000\nfall = 3\nrise = 1\nuser = \"nagios\"";
     let checks = health(&format!("[health.checks.chk_Disk-1]\n{slow}\n[health.checks.plain]")).checks;
     let check = |name: &str, user: &str, interval, timeout, fall, rise| ExternalCheck {
@@ -55,7 +55,7 @@ fn an_external_check_has_timings_of_its_own() {
 }
 
 #[test]
-fn each_kind_of_check_counts_as_a_check() {
+fn tcp_and_external_checks_count_as_checks() {
     for (table, line) in [
         ("[health]\ntcp = \"127.0.0.1:443\"", "TCP check failing"),
         ("[health.checks.nginx]", "5000 ms   nginx"),
@@ -68,7 +68,7 @@ fn each_kind_of_check_counts_as_a_check() {
 }
 
 #[test]
-fn a_wrong_check_is_refused_at_its_place() {
+fn an_invalid_check_is_refused() {
     for (table, marked, words) in [
         ("[health]\ntcp = \"443\"", "\"443", "127.0.0.1:443"),
         ("[health]\ntcp = 443", "443", "HOST:PORT"),

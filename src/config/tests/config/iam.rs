@@ -1,4 +1,4 @@
-//! The least policies, against expected files: `tests/config/iam/*.json`.
+//! Compares the least-privilege IAM policies with the expected files, `tests/config/iam/*.json`.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use vipd_config::iam::{Policies, Whereabouts};
 
 const ROLE: &str = "assume_role_arn = \"arn:aws:iam::210987654321:role/routes\"";
 
-/// `[aws]` with these lines.
+/// Returns the policies for a configuration whose `[aws]` table has the lines `aws`.
 fn policies(aws: &str, at: &Whereabouts) -> Policies {
     let text = format!(
         "cluster = \"edge\"\nmember = \"az-a\"\n[peer]\nlisten = \"10.0.1.10:7400\"\n[[members]]\nname = \"az-a\"\n\
@@ -17,7 +17,7 @@ fn policies(aws: &str, at: &Whereabouts) -> Policies {
     Config::parse(text.as_bytes(), "vipd.toml", None).unwrap().iam_policies(at)
 }
 
-fn known() -> Whereabouts {
+fn known_whereabouts() -> Whereabouts {
     Whereabouts {
         region: Some("eu-west-1".to_owned()),
         account: Some("123456789012".to_owned()),
@@ -26,28 +26,28 @@ fn known() -> Whereabouts {
     }
 }
 
-fn expected(name: &str) -> String {
+fn read_file(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
 #[test]
-fn the_least_policy_of_each_configuration() {
+fn policies_match_the_expected_files() {
     let tables = "route_tables = [\"rtb-0a\", \"rtb-0b\"]";
     let tag = "route_table_tag = \"vipd:cluster=edge\"";
     let nowhere = Whereabouts::default;
     for (name, aws, at) in [
-        ("tables", tables.to_owned(), known()),
-        ("tag", tag.to_owned(), known()),
-        ("both-create", format!("{tables}\n{tag}\ncreate_missing = true"), known()),
-        ("fix", format!("{tables}\nsource_dest_check = \"fix\""), known()),
+        ("tables", tables.to_owned(), known_whereabouts()),
+        ("tag", tag.to_owned(), known_whereabouts()),
+        ("both-create", format!("{tables}\n{tag}\ncreate_missing = true"), known_whereabouts()),
+        ("fix", format!("{tables}\nsource_dest_check = \"fix\""), known_whereabouts()),
         ("fix-unknown", format!("{tables}\nsource_dest_check = \"fix\""), nowhere()),
-        ("ignore", format!("{tables}\nsource_dest_check = \"ignore\""), known()),
-        ("role-fix", format!("{tables}\n{ROLE}\nsource_dest_check = \"fix\""), known()),
+        ("ignore", format!("{tables}\nsource_dest_check = \"ignore\""), known_whereabouts()),
+        ("role-fix", format!("{tables}\n{ROLE}\nsource_dest_check = \"fix\""), known_whereabouts()),
         (
             "role-ignore",
             format!("{tag}\n{ROLE}\nsource_dest_check = \"ignore\"\ncreate_missing = true"),
-            known(),
+            known_whereabouts(),
         ),
     ] {
         let all = policies(&aws, &at);
@@ -55,7 +55,7 @@ fn the_least_policy_of_each_configuration() {
             None => serde_json::to_string_pretty(&all.instance).unwrap(),
             Some(_) => serde_json::to_string_pretty(&all).unwrap(),
         };
-        assert_eq!(format!("{text}\n"), expected(&format!("tests/config/iam/{name}.json")), "{name}");
+        assert_eq!(format!("{text}\n"), read_file(&format!("tests/config/iam/{name}.json")), "{name}");
         assert!(!text.contains("DeleteRoute"), "{name}");
         let _: Value = serde_json::from_str(&text).unwrap();
     }
@@ -64,29 +64,29 @@ fn the_least_policy_of_each_configuration() {
 #[test]
 fn the_partition_follows_the_region() {
     let of = |region: &str| {
-        let at = Whereabouts { region: Some(region.to_owned()), ..known() };
+        let at = Whereabouts { region: Some(region.to_owned()), ..known_whereabouts() };
         serde_json::to_string(&policies("route_tables = [\"rtb-0a\"]", &at)).unwrap()
     };
     assert!(of("cn-north-1").contains("arn:aws-cn:ec2:cn-north-1:"));
     assert!(of("us-gov-west-1").contains("arn:aws-us-gov:ec2:us-gov-west-1:"));
 }
 
-/// What ships is what the verb prints for the example.
+/// The shipped policy equals the output of `vipctl iam-policy` for the example configuration.
 #[test]
-fn the_policy_that_ships_is_the_examples() {
-    // The certificates that it names are not on this machine, and are none of a policy's business.
-    let text = expected("../../cluster/deploy/examples/az-a.toml");
+fn the_shipped_policy_matches_the_example() {
+    // Remove `[tls]`: its certificates do not exist on this machine, and do not affect the policy.
+    let text = read_file("../../cluster/deploy/examples/az-a.toml");
     let (before, _) = text.split_once("[tls]").unwrap();
     let text = format!("{before}[tls]\ninsecure = true\n");
     let config = Config::parse(text.as_bytes(), "az-a.toml", None).unwrap();
-    let at = Whereabouts { enis: vec![], ..known() };
+    let at = Whereabouts { enis: vec![], ..known_whereabouts() };
     let text = serde_json::to_string_pretty(&config.iam_policies(&at).instance).unwrap();
-    assert_eq!(format!("{text}\n"), expected("../../cluster/deploy/iam/policy.json"));
+    assert_eq!(format!("{text}\n"), read_file("../../cluster/deploy/iam/policy.json"));
 }
 
-/// IAM refuses a policy that names another partition than its own, and takes `*`.
+/// IAM refuses a policy that names the wrong partition, but accepts `*`. An unknown region therefore gets `*`.
 #[test]
-fn the_partition_is_that_of_the_region() {
+fn every_region_maps_to_a_partition() {
     let partition = |aws: &str, region: Option<&str>| {
         let at = Whereabouts { region: region.map(str::to_owned), ..Whereabouts::default() };
         let policies = policies(aws, &at);
@@ -111,5 +111,5 @@ fn the_partition_is_that_of_the_region() {
     }
     assert_eq!(partition(tables, None), "*");
     let role = format!("{tables}\n{}", ROLE.replace("arn:aws:", "arn:aws-cn:"));
-    assert_eq!(partition(&role, None), "aws-cn", "that of the role");
+    assert_eq!(partition(&role, None), "aws-cn", "the partition comes from the role");
 }

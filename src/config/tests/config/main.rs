@@ -1,4 +1,4 @@
-//! vipd.toml: what is accepted, and how what is not is refused. Numbers are those of FAULTS.md.
+//! Which `vipd.toml` files vipd accepts, and how it reports invalid ones. Fault numbers refer to FAULTS.md.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
@@ -18,7 +18,7 @@ mod reload;
 mod routing;
 mod values;
 
-/// What operators may rely on. The tests put the TLS files elsewhere.
+/// The example configuration that operators may rely on. `tls_files` points its TLS paths to a temporary directory.
 const CONTRACT: &str = r#"
 cluster  = "edge"                  # carried by every RPC; another cluster's member is refused
 member   = "az-a"                  # or VIPD_MEMBER
@@ -89,7 +89,7 @@ insecure = false
 listen = "127.0.0.1:9407"          # /metrics /livez /readyz /leader (200 on the owner, 503 elsewhere)
 "#;
 
-/// The least that is accepted.
+/// The smallest valid configuration.
 const LEAST: &str = r#"cluster = "edge"
 member = "az-a"
 [peer]
@@ -109,17 +109,18 @@ fn parse(text: impl AsRef<[u8]>) -> Result<Config, ConfigError> {
     Config::parse(text.as_ref(), "vipd.toml", None)
 }
 
+/// Returns [`LEAST`] with the first `from` replaced by `to`.
 fn least_with(from: &str, to: &str) -> String {
     assert!(LEAST.contains(from), "{from}");
     LEAST.replacen(from, to, 1)
 }
 
-/// [`LEAST`] with a table more.
+/// Returns [`LEAST`] with `table` appended.
 fn least_and(table: &str) -> String {
     format!("{LEAST}{table}\n")
 }
 
-/// As a terminal shows it, without colour.
+/// Renders the error as a terminal shows it, without colour.
 fn shown(error: &dyn Diagnostic) -> String {
     let mut out = String::new();
     GraphicalReportHandler::new_themed(GraphicalTheme::unicode_nocolor())
@@ -129,7 +130,8 @@ fn shown(error: &dyn Diagnostic) -> String {
     out
 }
 
-/// Refused, at this place as the first, with all these words in what is shown.
+/// Asserts that `text` is refused, that the first mistake is at `at` (line, column), and that the rendered error
+/// contains all `words`.
 #[track_caller]
 fn refused(text: impl AsRef<[u8]>, at: (usize, usize), words: &[&str]) -> ConfigError {
     let error = parse(text).expect_err("is refused");
@@ -147,7 +149,7 @@ fn refused(text: impl AsRef<[u8]>, at: (usize, usize), words: &[&str]) -> Config
     error
 }
 
-/// As [`refused`], for exactly one mistake on the line that holds `marked`, at its first byte.
+/// Like [`refused`], but expects exactly one mistake, which starts at the first occurrence of `marked`.
 #[track_caller]
 fn refused_at(text: &str, marked: &str, words: &[&str]) {
     let at = text.find(marked).unwrap_or_else(|| panic!("no {marked} in the text"));
@@ -156,11 +158,12 @@ fn refused_at(text: &str, marked: &str, words: &[&str]) {
     let column = at - head.rfind('\n').map_or(0, |i| i + 1) + 1;
     let error = refused(text, (line, column), words);
     assert_eq!(error.mistakes().len(), 1, "{}", shown(&error));
-    // The source line itself is shown.
+    // The error quotes the source line.
     let source = text.lines().nth(line - 1).expect("the line");
     assert!(shown(&error).contains(source), "{}", shown(&error));
 }
 
+/// Writes dummy TLS files into `dir`. Returns [`CONTRACT`] with its paths pointing to them.
 fn tls_files(dir: &Path, key_mode: u32) -> String {
     for name in ["ca.pem", "az-a.pem", "az-a.key"] {
         fs::write(dir.join(name), "-----BEGIN").expect("a file");

@@ -1,4 +1,4 @@
-//! What a reload takes over, and what it names.
+//! Which changes a reload applies, and which ones it reports as needing a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ fn reloaded_from(before: &str, after: &str) -> InForce {
 }
 
 #[test]
-fn what_can_be_taken_over_is_and_nothing_is_named() {
+fn reloadable_keys_need_no_restart() {
     let now = reloaded(|text| {
         text.replace("\"rtb-0b\"]", "\"rtb-0c\"]")
             .replace("vipd:cluster=edge", "vipd:cluster=core")
@@ -46,7 +46,7 @@ fn what_can_be_taken_over_is_and_nothing_is_named() {
 }
 
 #[test]
-fn what_takes_a_restart_is_named_and_stays() {
+fn restart_only_keys_are_reported_not_applied() {
     let dir = tempfile::tempdir().unwrap();
     let files = |ends: &[&str]| ends.iter().for_each(|end| fs::write(dir.path().join(end), "-----").unwrap());
     let with_files = tls_files(dir.path(), 0o600);
@@ -83,25 +83,25 @@ fn what_takes_a_restart_is_named_and_stays() {
         ("raft", "heartbeat_ms = 30", "heartbeat_ms = 31"),
         ("metrics.listen", "127.0.0.1:9407", "127.0.0.1:9408"),
     ];
-    let as_it_was = format!("{:?}", in_force(&before).config);
+    let old_config = format!("{:?}", in_force(&before).config);
     for (key, from, to) in rows {
         let now = reloaded_from(&before, &before.replacen(from, to, 1));
         assert_eq!(now.restart, [key]);
-        assert_eq!(format!("{:?}", now.config), as_it_was, "{key}");
+        assert_eq!(format!("{:?}", now.config), old_config, "{key}");
     }
-    // Without certificates no file of them counts.
+    // `insecure = true` drops the TLS files, so their keys count as changed too.
     let now = reloaded_from(&before, &before.replace("insecure = false", "insecure = true"));
     assert_eq!(now.restart, ["tls.ca", "tls.cert", "tls.key", "tls.insecure"]);
-    assert_eq!(format!("{:?}", now.config), as_it_was);
+    assert_eq!(format!("{:?}", now.config), old_config);
 
-    let of_the_source = include_str!("../../reload.rs").split("kept(\"").skip(1);
-    let of_the_source: BTreeSet<&str> = of_the_source.filter_map(|rest| rest.split('"').next()).collect();
+    let keys_in_source = include_str!("../../reload.rs").split("kept(\"").skip(1);
+    let keys_in_source: BTreeSet<&str> = keys_in_source.filter_map(|rest| rest.split('"').next()).collect();
     let seen: BTreeSet<&str> = rows.iter().map(|(key, ..)| *key).chain(["tls.insecure"]).collect();
-    assert_eq!(seen, of_the_source, "each key that takes a restart has its row");
+    assert_eq!(seen, keys_in_source, "every key that needs a restart must have a row");
 }
 
 #[test]
-fn another_member_in_the_list_needs_no_restart() {
+fn listing_another_member_needs_no_restart() {
     let another = "[[members]]\nname = \"az-x\"\npeer = \"10.0.8.10:7400\"\n\n[vip]";
     let longer = LEAST.replacen("[vip]", another, 1);
     for (before, after, is_listed) in [(LEAST, longer.as_str(), true), (&longer, LEAST, false)] {
@@ -112,7 +112,7 @@ fn another_member_in_the_list_needs_no_restart() {
 }
 
 #[test]
-fn a_refused_file_leaves_all_as_it_was_until_a_good_one() {
+fn a_refused_reload_keeps_the_old_configuration() {
     let before = in_force(LEAST);
     let refused = before.refuse("line 3".to_owned());
     assert_eq!(refused.refused.as_deref(), Some("line 3"));

@@ -1,4 +1,4 @@
-//! Zonal routing and Elastic IPs: what a file may say, and the policy that follows.
+//! Zonal routing and Elastic IPs: the valid settings, and the IAM policy that they need.
 
 use serde_json::{Value, json};
 use vipd_config::iam::Whereabouts;
@@ -8,7 +8,7 @@ const OVERLAY: &str = "addresses = [\"192.168.77.10/32\"]";
 const TABLES: &str = "[aws]\nroute_tables = [\"rtb-0a\"]";
 const ELASTIC: &str = "elastic_ips = [\"eipalloc-01\"]";
 
-/// A file with `rest` after `[vip]`.
+/// Parses a configuration that ends with `[vip]` and then `rest`.
 fn parse(rest: &str) -> Result<Config, String> {
     let text = format!(
         "cluster = \"edge\"\nmember = \"a\"\n[peer]\nlisten = \"10.0.1.10:7400\"\n[[members]]\nname = \"a\"\n\
@@ -45,7 +45,7 @@ fn each_mistake_is_named() {
 }
 
 #[test]
-fn a_reload_changes_the_routing_but_not_the_elastic_ips() {
+fn routing_reloads_but_elastic_ips_do_not() {
     let before = InForce::new(parse(&format!("{OVERLAY}\n{TABLES}")).unwrap().into());
     let after =
         before.reload(parse(&format!("{OVERLAY}\n{ELASTIC}\nrouting = \"zonal\"\n{TABLES}")).unwrap());
@@ -53,7 +53,7 @@ fn a_reload_changes_the_routing_but_not_the_elastic_ips() {
 }
 
 #[test]
-fn elastic_ips_alone_need_only_their_own_permissions() {
+fn elastic_ips_alone_need_no_route_changes() {
     let at = Whereabouts {
         region: Some("eu-west-1".to_owned()),
         account: Some("123456789012".to_owned()),

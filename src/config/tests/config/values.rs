@@ -1,11 +1,11 @@
-//! What does not hold, value by value, and all of it together.
+//! Invalid values, one at a time and in combination.
 
 use vipd_config::Reason;
 
 use super::*;
 
 #[test]
-fn members_that_do_not_fit_together() {
+fn inconsistent_members_are_refused() {
     let second = "[[members]]\nname = \"az-b\"\npeer = \"10.0.2.10:7400\"\n[vip]";
     let with = |second: &str| least_with("[vip]", second);
     assert!(parse(with(second)).is_ok());
@@ -45,7 +45,7 @@ fn members_that_do_not_fit_together() {
 }
 
 #[test]
-fn a_zone_is_no_region() {
+fn a_zone_is_refused_as_a_region() {
     let with = |region: &str| least_with("[aws]", &format!("[aws]\nregion = \"{region}\""));
     for good in ["eu-west-1", "us-gov-east-1", "eu-isoe-west-1", "moto"] {
         assert!(parse(with(good)).is_ok(), "{good}");
@@ -58,15 +58,15 @@ fn a_zone_is_no_region() {
         let next = format!("write region = \"{region}\"");
         refused_at(&with(zone), &format!("\"{zone}\""), &["is an availability zone", &next]);
     }
-    // An endpoint of one's own may call it as it likes.
+    // A custom endpoint may use any region name, so this is only a warning.
     let own = "region = \"dc-1a\"\nendpoint_url = \"http://10.0.0.2:5000\"";
     let warnings = parse(least_with("[aws]", &format!("[aws]\n{own}"))).unwrap().warnings();
     assert!(warnings.iter().any(|w| w.contains("looks like an availability zone")), "{warnings:?}");
 }
 
-/// A claim is one log entry.
+/// A claim is a single log entry, which limits the number of routes.
 #[test]
-fn more_routes_than_a_claim_holds() {
+fn too_many_routes_are_refused() {
     let tables = |n: usize| {
         let all: Vec<_> = (0..n).map(|i| format!("\"rtb-{i:017x}\"")).collect();
         format!("[{}]", all.join(", "))
@@ -78,7 +78,7 @@ fn more_routes_than_a_claim_holds() {
 }
 
 #[test]
-fn single_values_out_of_bounds() {
+fn invalid_values_are_refused() {
     let aws = |line: &str| least_with("[tls]", &format!("{line}\n[tls]"));
     for (text, marked, word) in [
         (aws("eni = \"rtb-0a\""), "\"rtb-0a\"\n", "aws.eni: \"rtb-0a\" is not a network interface's id"),
@@ -147,7 +147,7 @@ fn single_values_out_of_bounds() {
         (least_with("member =", "data_dir = \"\"\nmember ="), "\"\"", "data_dir is empty"),
         (least_and(&format!("[admin]\nsocket = \"/{}\"", "x".repeat(107))), "\"/x", "108 bytes long"),
     ] {
-        // The numbers stand at the end of the text, where an earlier digit is not meant.
+        // Append an empty line, so that the marker matches the last 0 in the text and not an earlier one.
         let text = if marked == "0\n\n" { format!("{text}\n") } else { text };
         refused_at(&text, marked, &[word]);
     }
@@ -163,7 +163,7 @@ fn single_values_out_of_bounds() {
 }
 
 #[test]
-fn all_that_is_wrong_is_said_at_once_in_the_files_order() {
+fn all_mistakes_are_reported_in_file_order() {
     let text = least_with("192.168.77.10/32", "192.168.77.10/24")
         .replace("\"edge\"", "\"Edge\"")
         .replace("rtb-0a", "rtb_0a");
@@ -175,8 +175,8 @@ fn all_that_is_wrong_is_said_at_once_in_the_files_order() {
     assert!(matches!(error.mistakes()[3].reason(), Reason::HeartbeatElection { heartbeat: 60, min: 100 }));
 }
 
-/// 68, for this decoder: bytes at random, and the example with some of its bytes changed, cut out or
-/// doubled, end in a Config or in an error that can be shown.
+/// Parsing returns a `Config` or a printable error for any input. The inputs are random bytes, and valid files in which
+/// some bytes are changed, inserted, deleted or duplicated.
 #[test]
 fn fault_68_random_bytes_do_not_panic() {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
@@ -216,5 +216,5 @@ fn fault_68_random_bytes_do_not_panic() {
             Err(error) => assert!(!shown(&error).is_empty()),
         }
     }
-    assert!(accepted > 50, "the loop also reached the end of the checks: {accepted}");
+    assert!(accepted > 50, "too few inputs passed all checks: {accepted}");
 }

@@ -1,4 +1,4 @@
-//! Where the packets of clients end.
+//! Which member receives the clients' packets.
 
 use std::time::Instant;
 
@@ -10,17 +10,18 @@ use vipd_datapath::relay_datapath::{
 use vipd_engine::decide::Directions;
 
 use crate::group::{Group, name, owned_by};
-use crate::network::{NOTHING, Network, eventually, isolated, vips};
+use crate::network::{SILENCE_TIMEOUT, Network, eventually, isolated, vips};
 
-/// Each member owns in turn, and the packets enter at each member. Every connection stays where it was opened.
-fn connections_stay_wherever_packets_enter(group: &Group) {
+/// Asserts that every connection stays on the member that accepted it. Each member becomes the owner in turn, and for
+/// each owner the routes point to each member in turn.
+fn assert_moves_keep_connections(group: &Group) {
     let mut held = Vec::new();
     for (owner, former_owners) in [("b", &[][..]), ("c", &["b"]), ("a", &["b", "c"])] {
         for entry in ["a", "b", "c"] {
             group.move_to(owner, former_owners);
             group.route_to(entry);
             held =
-                held.into_iter().map(|(server, streams)| (server, group.answered(streams, server))).collect();
+                held.into_iter().map(|(server, streams)| (server, group.assert_served(streams, server))).collect();
             held.push((owner, group.connect(owner)));
         }
     }
@@ -29,23 +30,23 @@ fn connections_stay_wherever_packets_enter(group: &Group) {
 #[test]
 fn moves_keep_connections_over_ipv4() {
     isolated("forwarding::moves_keep_connections_over_ipv4", || {
-        connections_stay_wherever_packets_enter(&Group::new());
+        assert_moves_keep_connections(&Group::new());
     });
 }
 
 #[test]
 fn moves_keep_connections_over_ipv6() {
     isolated("forwarding::moves_keep_connections_over_ipv6", || {
-        connections_stay_wherever_packets_enter(&Group::on(Network::new(&["a", "b", "c"]), true));
+        assert_moves_keep_connections(&Group::on(Network::new(&["a", "b", "c"]), true));
     });
 }
 
-/// As with `bind 192.168.77.10:443`. nftables cannot tell such a listener from a connection.
+/// The servers listen as with `bind 192.168.77.10:443`. nftables cannot tell such a listener from a connection.
 #[test]
-fn moves_keep_connections_of_a_listener_on_the_vip() {
-    isolated("forwarding::moves_keep_connections_of_a_listener_on_the_vip", || {
+fn moves_keep_connections_with_a_vip_listener() {
+    isolated("forwarding::moves_keep_connections_with_a_vip_listener", || {
         let addresses = vips().map(|vip| vip.ip());
-        connections_stay_wherever_packets_enter(&Group::on(
+        assert_moves_keep_connections(&Group::on(
             Network::listening_on(&addresses, &["a", "b", "c"]),
             false,
         ));
@@ -53,20 +54,20 @@ fn moves_keep_connections_of_a_listener_on_the_vip() {
 }
 
 #[test]
-fn a_listener_on_an_absent_vip_keeps_no_packet() {
-    isolated("forwarding::a_listener_on_an_absent_vip_keeps_no_packet", || {
+fn a_listener_without_the_vip_captures_nothing() {
+    isolated("forwarding::a_listener_without_the_vip_captures_nothing", || {
         let group = Group::on(Network::listening_on(&vips().map(|vip| vip.ip()), &["a", "b"]), false);
         group.host("b").sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo");
         let held = group.connect("a");
         group.move_to("a", &[]);
         group.route_to("b");
-        group.answered(held, "a");
+        group.assert_served(held, "a");
     });
 }
 
 #[test]
-fn a_host_without_the_address_forwards_tcp_and_udp() {
-    isolated("forwarding::a_host_without_the_address_forwards_tcp_and_udp", || {
+fn a_host_without_the_vip_forwards() {
+    isolated("forwarding::a_host_without_the_vip_forwards", || {
         let group = Group::new();
         group.host("a").sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo");
         group.move_to("b", &[]);
@@ -81,31 +82,31 @@ fn a_host_without_the_address_forwards_tcp_and_udp() {
                 .unwrap();
             group
                 .host("b")
-                .run(async move { timeout(NOTHING, server.recv(&mut [0])).await })
+                .run(async move { timeout(SILENCE_TIMEOUT, server.recv(&mut [0])).await })
                 .unwrap()
                 .unwrap();
         }
     });
 }
 
-/// Its segments do not fit through the tunnel in one packet.
+/// The segments of such a connection are too large to pass through the tunnel in one packet.
 #[test]
-fn a_connection_from_before_vipds_start_is_forwarded() {
-    isolated("forwarding::a_connection_from_before_vipds_start_is_forwarded", || {
+fn a_connection_older_than_vipd_is_forwarded() {
+    isolated("forwarding::a_connection_older_than_vipd_is_forwarded", || {
         let network = Network::new(&["a", "b"]);
         network.route_to(&network.members[0]);
         let early = network.client.connect(vips()[0].ip(), 0).unwrap();
         let group = Group::on(network, false);
         group.move_to("b", &["a"]);
         group.route_to("b");
-        group.answered(vec![early], "a");
+        group.assert_served(vec![early], "a");
     });
 }
 
-/// The former owner still has a socket for the port: one that it has not noticed to be dead.
+/// The former owner still has a socket for the client's port, because it missed the end of the old connection.
 #[test]
-fn a_port_that_is_used_again_belongs_to_the_new_connection() {
-    isolated("forwarding::a_port_that_is_used_again_belongs_to_the_new_connection", || {
+fn a_reused_port_reaches_the_new_connection() {
+    isolated("forwarding::a_reused_port_reaches_the_new_connection", || {
         let group = Group::new();
         let client = &group.network.client;
         let old = group.connect("a");
@@ -118,7 +119,7 @@ fn a_port_that_is_used_again_belongs_to_the_new_connection() {
         let mut again = ports.into_iter().map(|(ip, port)| client.connect(ip, port).unwrap()).collect();
         for entry in ["a", "c", "b"] {
             group.route_to(entry);
-            again = group.answered(again, "b");
+            again = group.assert_served(again, "b");
         }
 
         assert_eq!(group.count("a"), 2);
@@ -130,19 +131,20 @@ fn a_port_that_is_used_again_belongs_to_the_new_connection() {
         assert_eq!(group.count("a"), 0);
         group.move_to("a", &["b"]);
         group.route_to("a");
-        group.answered(again, "b");
+        group.assert_served(again, "b");
     });
 }
 
-/// With SYN cookies a handshake leaves nothing in the kernel, and a flood may have filled the sets that note it.
+/// The owner must accept a handshake of which it has no record. With SYN cookies the kernel keeps no state, and a flood
+/// may have filled the sets in which vipd records handshakes.
 #[test]
-fn a_syn_flood_costs_the_owner_no_connection() {
-    isolated("forwarding::a_syn_flood_costs_the_owner_no_connection", || {
+fn handshakes_survive_a_syn_flood() {
+    isolated("forwarding::handshakes_survive_a_syn_flood", || {
         let group = Group::new();
         let (b, client) = (group.host("b"), &group.network.client);
         let _wire = group.network.allow_any_number_of_hops();
         b.sh("echo 2 > /proc/sys/net/ipv4/tcp_syncookies");
-        // The SYN and the SYN-ACK pass vipd's rules under another address, so that they note neither.
+        // Rewrite the address while the SYN and the SYN-ACK pass vipd's rules, so that the rules record neither.
         b.sh("nft 'table ip flood {
               chain in { type filter hook prerouting priority -360; tcp flags syn ip daddr 192.168.77.10 ip daddr set 192.168.77.11; }
               chain in2 { type filter hook prerouting priority -340; ip daddr 192.168.77.11 ip daddr set 192.168.77.10; }
@@ -169,15 +171,15 @@ fn directions_expire() {
         let (directed, held) = (Instant::now(), group.connect("b"));
         std::thread::sleep(NEW_TARGET_LIFETIME);
         group.connect("a");
-        let held = group.answered(held, "b");
-        std::thread::sleep((HOLDER_LIFETIME + NOTHING).saturating_sub(directed.elapsed()));
-        group.are_reset(held);
+        let held = group.assert_served(held, "b");
+        std::thread::sleep((HOLDER_LIFETIME + SILENCE_TIMEOUT).saturating_sub(directed.elapsed()));
+        group.assert_reset(held);
     });
 }
 
 #[test]
-fn the_owners_directions_take_precedence_for_a_while() {
-    isolated("forwarding::the_owners_directions_take_precedence_for_a_while", || {
+fn the_owners_directions_take_precedence_briefly() {
+    isolated("forwarding::the_owners_directions_take_precedence_briefly", || {
         let group = Group::new();
         group.move_to("b", &[]);
         group.relay("a").suggest(&owned_by("c", &[]));
@@ -208,8 +210,8 @@ fn a_released_host_obeys_its_own_vipd() {
 }
 
 #[test]
-fn renewing_the_directions_disturbs_no_connection() {
-    isolated("forwarding::renewing_the_directions_disturbs_no_connection", || {
+fn renewing_directions_disturbs_no_connection() {
+    isolated("forwarding::renewing_directions_disturbs_no_connection", || {
         let group = Group::new();
         let mut held = group.connect("a");
         group.move_to("b", &["a"]);
@@ -217,15 +219,15 @@ fn renewing_the_directions_disturbs_no_connection() {
         std::thread::scope(|scope| {
             let renewing = scope.spawn(|| (0..50).for_each(|n| group.move_to("b", &["c", "a"][n % 2..])));
             while !renewing.is_finished() {
-                held = group.answered(std::mem::take(&mut held), "a");
+                held = group.assert_served(std::mem::take(&mut held), "a");
             }
         });
     });
 }
 
 #[test]
-fn open_connections_to_the_vips_are_counted() {
-    isolated("forwarding::open_connections_to_the_vips_are_counted", || {
+fn open_vip_connections_are_counted() {
+    isolated("forwarding::open_vip_connections_are_counted", || {
         let group = Group::new();
         let _other = group.network.client.connect(group.host("a").address(false), 0).unwrap();
         let held = group.connect("a");

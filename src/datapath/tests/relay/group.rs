@@ -24,7 +24,7 @@ pub fn names(texts: &[&str]) -> BTreeSet<Name> {
     texts.iter().copied().map(name).collect()
 }
 
-/// The directions of an owner, with the former owners that have connections.
+/// Returns the directions for a cluster with this owner, in which `former_owners` still have connections.
 pub fn owned_by(owner: &str, former_owners: &[&str]) -> Directions {
     let holders = names(&[former_owners, &[owner]].concat());
     Directions { new: Some(name(owner)), spare: None, likely: holders.clone(), holders, has_moved: true }
@@ -36,12 +36,12 @@ pub struct Group {
 }
 
 impl Group {
-    /// Members a, b and c. The routes lead to a.
+    /// Starts the members a, b and c. The routes point to a.
     pub fn new() -> Self {
         Self::on(Network::new(&["a", "b", "c"]), false)
     }
 
-    /// `v6`: whether the tunnel uses IPv6.
+    /// Prepares a relay on every member of `network`. The tunnel uses IPv6 if `v6` is true.
     pub fn on(network: Network, v6: bool) -> Self {
         let prepared = |member: &Host| {
             let others: Vec<_> = network.members.iter().filter(|other| other.name != member.name).collect();
@@ -66,19 +66,20 @@ impl Group {
         self.network.route_to(self.host(name));
     }
 
-    /// `owner` directs every kernel. Returns when the messages have arrived: a probe takes the same path after them.
+    /// Sends the directions of `owner` to every kernel, and waits until they have arrived. An answered probe proves the
+    /// arrival, because the probe follows them on the same path.
     pub fn move_to(&self, owner: &str, former_owners: &[&str]) {
         self.direct(owner, &owned_by(owner, former_owners));
         eventually("the probes are answered", || self.probe(owner).answers.values().all(Option::is_some));
     }
 
-    /// `host` directs its own kernel. Returns when the messages have arrived.
+    /// Sends directions from `host` to its own kernel, and waits until they have arrived.
     pub fn suggest(&self, host: &str, directions: &Directions) {
         self.relay(host).suggest(directions);
         eventually("the probes are answered", || self.probe(host).answers.values().all(Option::is_some));
     }
 
-    /// Waits until the rules of `host` are no longer new, and so do not suppress every reset.
+    /// Waits until the rules of `host` have settled. New rules suppress every reset.
     pub fn wait_until_settled(&self, host: &str) {
         let listing =
             || self.host(host).sh("nft list set ip vipd_7400 settling; nft list set ip6 vipd_7400 settling");
@@ -107,14 +108,14 @@ impl Group {
         self.host(name).run(async move { relay.count_connections().await }).unwrap()
     }
 
-    /// A connection to each VIP, which `server` has answered.
+    /// Opens a connection to each VIP, and asserts that `server` responds on both.
     pub fn connect(&self, server: &str) -> Vec<TcpStream> {
         let streams = crate::network::vips().map(|vip| self.network.client.connect(vip.ip(), 0).unwrap());
-        self.answered(streams.into(), server)
+        self.assert_served(streams.into(), server)
     }
 
-    /// Each connection carries a small request and a large one, and `server` answers them.
-    pub fn answered(&self, streams: Vec<TcpStream>, server: &str) -> Vec<TcpStream> {
+    /// Sends a small and a large request on each connection, and asserts that `server` responds to them.
+    pub fn assert_served(&self, streams: Vec<TcpStream>, server: &str) -> Vec<TcpStream> {
         let ask = |stream, bytes| {
             let (stream, answer) = self.network.client.exchange(stream, bytes);
             assert_eq!(answer.map_err(|error| error.kind()).as_deref(), Ok(server), "{stream:?}");
@@ -123,14 +124,14 @@ impl Group {
         streams.into_iter().map(|stream| ask(ask(stream, 1), 300_000)).collect()
     }
 
-    pub fn are_reset(&self, streams: Vec<TcpStream>) {
+    pub fn assert_reset(&self, streams: Vec<TcpStream>) {
         for stream in streams {
             let (stream, answer) = self.network.client.exchange_within(Duration::from_secs(5), stream, 1);
             assert_eq!(answer.map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset), "{stream:?}");
         }
     }
 
-    /// A counter of the host's network stack, by its name in nstat(8).
+    /// Reads a counter of the host's network stack. `name` is its name in nstat(8).
     pub fn counter(host: &Host, name: &str) -> u64 {
         host.sh(&format!("nstat -asz {name}")).split_whitespace().nth(2).unwrap().parse().unwrap()
     }

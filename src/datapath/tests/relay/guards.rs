@@ -1,4 +1,4 @@
-//! What must not get through the relay.
+//! Packets that the relay must drop.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,20 +11,20 @@ use vipd_model::Secret;
 use vipd_net::LoopGuard;
 
 use crate::group::{Group, name, owned_by, prepare};
-use crate::network::{Host, NOTHING, Network, PEER_PORT, eventually, isolated, vips};
+use crate::network::{Host, SILENCE_TIMEOUT, Network, PEER_PORT, eventually, isolated, vips};
 
-/// The MAC address that members write into packets for `a`. It follows from the name.
+/// The destination MAC address of tunnelled packets for a. It is derived from the member's name.
 const MAC_OF_A: &str = "ae:63:dc:4c:86:01";
 
-/// A prepared member `a` that lists `b` or does not, and a device on `b` by which `b` reaches `a`'s relay.
-fn sender(listed: bool) -> Network {
+/// Prepares a's relay, and gives b a plain VXLAN device that sends to it. `listed` says whether a knows b as a member.
+fn network_with_tunnel(listed: bool) -> Network {
     let network = Network::new(&["a", "b", "c"]);
     let [a, b, c] = &network.members[..] else { panic!("three members") };
     let others: BTreeSet<_> = [c.peer(false)].into_iter().chain(listed.then(|| b.peer(false))).collect();
     let relay = a.relay(false);
     a.run(async move {
         relay.prepare(others).await.unwrap();
-        // Its rules stay when it is gone.
+        // The rules stay in the kernel after the relay is dropped.
         drop(relay);
     });
     b.sh(&format!(
@@ -38,7 +38,7 @@ fn sender(listed: bool) -> Network {
     network
 }
 
-/// `from` reaches `ip` by a's eth0, or through a's relay.
+/// Routes `ip` from the host `from` to a, either through a's relay (`tunnel`) or directly to its eth0.
 fn route(from: &Host, ip: IpAddr, tunnel: bool) {
     let (via, source) = match (ip.is_ipv6(), tunnel) {
         (false, false) => ("10.0.0.2 dev eth0", from.address(false)),
@@ -49,7 +49,7 @@ fn route(from: &Host, ip: IpAddr, tunnel: bool) {
     from.sh(&format!("ip route replace {ip} via {via} src {source}"));
 }
 
-/// Whether `to` gets a datagram of UDP that `from` sends to `ip`.
+/// Returns true if a UDP datagram that `from` sends to `ip` arrives at `to`.
 fn datagram_arrives(to: &Host, from: &Host, ip: IpAddr) -> bool {
     let socket = to.run(async move { UdpSocket::bind((ip, 0)).await }).unwrap();
     let address = socket.local_addr().unwrap();
@@ -58,12 +58,13 @@ fn datagram_arrives(to: &Host, from: &Host, ip: IpAddr) -> bool {
         UdpSocket::bind(any).await?.send_to(b"?", address).await
     })
     .unwrap();
-    to.run(async move { timeout(NOTHING, socket.recv(&mut [0])).await }).is_ok()
+    to.run(async move { timeout(SILENCE_TIMEOUT, socket.recv(&mut [0])).await }).is_ok()
 }
 
-/// A connection that b opened by a's eth0 goes on through the relay, or does not.
-fn goes_on_through_the_relay(listed: bool) {
-    let network = sender(listed);
+/// Opens a connection from b directly to a, and then sends it through the relay. Asserts that it keeps working if and
+/// only if a knows b as a member.
+fn assert_relayed_if(listed: bool) {
+    let network = network_with_tunnel(listed);
     let b = &network.members[1];
     for vip in vips() {
         route(b, vip.ip(), false);
@@ -76,19 +77,19 @@ fn goes_on_through_the_relay(listed: bool) {
 
 #[test]
 fn a_members_packets_get_through() {
-    isolated("guards::a_members_packets_get_through", || goes_on_through_the_relay(true));
+    isolated("guards::a_members_packets_get_through", || assert_relayed_if(true));
 }
 
 #[test]
-fn another_hosts_packets_do_not() {
-    isolated("guards::another_hosts_packets_do_not", || goes_on_through_the_relay(false));
+fn a_strangers_packets_are_dropped() {
+    isolated("guards::a_strangers_packets_are_dropped", || assert_relayed_if(false));
 }
 
-/// Nobody restores the rules while vipd is stopped.
+/// A flushed ruleset must leave the tunnel closed, because nothing restores the rules while vipd is stopped.
 #[test]
-fn without_the_rules_nothing_gets_through() {
-    isolated("guards::without_the_rules_nothing_gets_through", || {
-        let network = sender(true);
+fn nothing_gets_through_without_the_rules() {
+    isolated("guards::nothing_gets_through_without_the_rules", || {
+        let network = network_with_tunnel(true);
         let [a, b, _] = &network.members[..] else { panic!("three members") };
         a.sh("nft flush ruleset");
         for vip in vips() {
@@ -103,15 +104,15 @@ fn without_the_rules_nothing_gets_through() {
 }
 
 #[test]
-fn from_a_member_only_packets_for_a_vip_get_through() {
-    isolated("guards::from_a_member_only_packets_for_a_vip_get_through", || {
-        let network = sender(true);
+fn only_packets_for_a_vip_get_through() {
+    isolated("guards::only_packets_for_a_vip_get_through", || {
+        let network = network_with_tunnel(true);
         let [a, b, _] = &network.members[..] else { panic!("three members") };
         for vip in vips() {
             route(b, vip.ip(), true);
             assert!(datagram_arrives(a, b, vip.ip()) && b.connect(vip.ip(), 0).is_ok());
         }
-        // Another address of the same host.
+        // Packets for another address of the same host are dropped.
         a.sh("ip addr add 10.7.7.7 dev lo; ip addr add fd00:7::7 dev lo nodad");
         for ip in ["10.7.7.7", "fd00:7::7"].map(|ip| ip.parse().unwrap()) {
             route(b, ip, false);
@@ -123,12 +124,12 @@ fn from_a_member_only_packets_for_a_vip_get_through() {
 }
 
 #[test]
-fn a_forwarded_packet_is_never_routed_back_into_the_network() {
-    isolated("guards::a_forwarded_packet_is_never_routed_back_into_the_network", || {
-        let network = sender(true);
+fn a_forwarded_packet_is_not_routed_onwards() {
+    isolated("guards::a_forwarded_packet_is_not_routed_onwards", || {
+        let network = network_with_tunnel(true);
         let [a, b, c] = &network.members[..] else { panic!("three members") };
         let vip = vips()[0].ip();
-        // a has given the address up, and would route packets for it to c.
+        // Remove the VIP from a, and let a route its packets to c.
         let give_up = |device: &str| {
             a.sh(&format!(
                 "echo 1 > /proc/sys/net/ipv4/ip_forward; ip addr del {vip} dev lo; ip route add {vip} via 10.0.0.4
@@ -143,7 +144,7 @@ fn a_forwarded_packet_is_never_routed_back_into_the_network() {
         give_up("eth0");
         route(b, vip, false);
         let (stream, answer) = b.exchange(stream, 1);
-        assert_eq!(answer.unwrap(), c.name, "a forwards what comes by eth0");
+        assert_eq!(answer.unwrap(), c.name, "a routes the packets that arrive on eth0");
         let guard = a.run(async { LoopGuard::set(vips().to_vec()) });
         eventually("the rules against loops are set", || !guard.rules().borrow().is_empty());
         route(b, vip, true);
@@ -151,26 +152,26 @@ fn a_forwarded_packet_is_never_routed_back_into_the_network() {
     });
 }
 
-/// A client's datagram that looks like directions would come to the owner through the tunnel, as real ones do.
+/// A client's datagram can look like directions, and reaches the owner through the tunnel as real directions do.
 #[test]
-fn a_client_cannot_send_messages() {
-    isolated("guards::a_client_cannot_send_messages", || {
+fn a_client_cannot_send_directions() {
+    isolated("guards::a_client_cannot_send_directions", || {
         let group = Group::new();
         group.suggest("a", &owned_by("b", &[]));
         let (vip, client) = (vips()[0].ip(), &group.network.client);
         let own = client.address(false);
         let directed = || group.host("b").sh("nft list set ip vipd_7400 directed").contains("expires");
-        // The port says that the owner sends them, and the client even has b's secret.
+        // The source port marks the datagram as the owner's directions, and the client even knows b's secret.
         let send =
             async move { UdpSocket::bind((own, 0x108)).await?.send_to(&[b'b'; 16], (vip, PEER_PORT)).await };
         client.run(send).unwrap();
-        // This packet follows on the same path.
+        // This datagram follows on the same path, so its arrival shows that the first one has been processed.
         assert!(datagram_arrives(group.host("b"), client, vip));
         assert!(!directed());
     });
 }
 
-/// The sender has a member's address, as an instance without the source/dest check could.
+/// A member's source address is not enough, because any instance without the source/dest check could forge it.
 #[test]
 fn directions_and_probes_need_the_hosts_secret() {
     isolated("guards::directions_and_probes_need_the_hosts_secret", || {
@@ -192,8 +193,8 @@ fn directions_and_probes_need_the_hosts_secret() {
 }
 
 #[test]
-fn probes_use_a_new_secret_before_the_rules_are_loaded_again() {
-    isolated("guards::probes_use_a_new_secret_before_the_rules_are_loaded_again", || {
+fn probes_use_a_new_secret_at_once() {
+    isolated("guards::probes_use_a_new_secret_at_once", || {
         let group = Group::new();
         let (relay, [a, c]) = (group.relay("b"), ["a", "c"].map(|other| group.host(other).peer(false)));
         let without_secret = [Peer { secret: None, ..a.clone() }, c.clone()];
@@ -206,8 +207,8 @@ fn probes_use_a_new_secret_before_the_rules_are_loaded_again() {
 }
 
 #[test]
-fn another_user_of_a_members_host_cannot_use_the_tunnel() {
-    isolated("guards::another_user_of_a_members_host_cannot_use_the_tunnel", || {
+fn other_users_cannot_use_the_tunnel() {
+    isolated("guards::other_users_cannot_use_the_tunnel", || {
         let group = Group::new();
         let sends = |user: u32, to: &str| {
             let send = format!("bash -c 'echo > /dev/udp/{to}/7400'");
@@ -219,11 +220,11 @@ fn another_user_of_a_members_host_cannot_use_the_tunnel() {
     });
 }
 
-/// The rules of the sender's host do not know that address, so any user there can send to it.
+/// The sender's rules do not know a member's secondary address, so any user on the sender's host can send to it.
 #[test]
-fn the_tunnel_is_closed_at_a_members_other_addresses() {
-    isolated("guards::the_tunnel_is_closed_at_a_members_other_addresses", || {
-        let network = sender(true);
+fn the_tunnel_is_closed_on_secondary_addresses() {
+    isolated("guards::the_tunnel_is_closed_on_secondary_addresses", || {
+        let network = network_with_tunnel(true);
         let [a, b, _] = &network.members[..] else { panic!("three members") };
         let vip = vips()[0].ip();
         route(b, vip, true);
@@ -234,16 +235,16 @@ fn the_tunnel_is_closed_at_a_members_other_addresses() {
     });
 }
 
-/// Nobody restores the device while vipd is stopped, and the directions stay in force for some seconds.
+/// While vipd is stopped, nothing restores a deleted device, but the directions stay in force for some seconds.
 #[test]
-fn without_the_device_no_packet_is_sent_back_into_the_network() {
-    isolated("guards::without_the_device_no_packet_is_sent_back_into_the_network", || {
+fn a_missing_device_leaks_no_packet() {
+    isolated("guards::a_missing_device_leaks_no_packet", || {
         let mut group = Group::new();
         group.move_to("b", &[]);
         group.relays.clear();
         let client = &group.network.client;
         group.host("a").sh("ip link del vipd7400");
-        // The client is the members' gateway.
+        // Count leaked packets on the client, which is the members' gateway.
         client.sh("nft 'table ip count { chain in { type filter hook prerouting priority 0; ip daddr 192.168.77.10 counter; }; }'");
         assert!(client.connect(vips()[0].ip(), 0).is_err());
         assert!(client.sh("nft list table ip count").contains("packets 0 "));

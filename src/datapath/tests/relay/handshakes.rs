@@ -1,11 +1,11 @@
-//! Whether a host notices that the connections that it forwards get no response.
+//! A host detects a stall: the connections that it forwards get no response.
 
 use vipd_datapath::relay_datapath::HANDSHAKE_GRACE;
 
 use crate::group::{Group, name};
 use crate::network::{eventually, isolated, vips};
 
-/// What a itself says, and what its kernel tells b.
+/// Returns whether a is stalled, according to a itself and according to its kernel's answer to a probe from b.
 fn is_stalled(group: &Group) -> [bool; 2] {
     [
         group.probe("a").is_stalled,
@@ -14,8 +14,8 @@ fn is_stalled(group: &Group) -> [bool; 2] {
 }
 
 #[test]
-fn dropped_responses_stall_until_a_handshake_completes() {
-    isolated("handshakes::dropped_responses_stall_until_a_handshake_completes", || {
+fn a_stall_lasts_until_a_handshake_completes() {
+    isolated("handshakes::a_stall_lasts_until_a_handshake_completes", || {
         let group = Group::new();
         let (b, client, vip) = (group.host("b"), &group.network.client, vips()[0].ip());
         group.move_to("b", &["a"]);
@@ -27,7 +27,7 @@ fn dropped_responses_stall_until_a_handshake_completes() {
         client.connect(vip, 5001).unwrap_err();
         eventually("both know", || is_stalled(&group) == [true, true]);
 
-        // The same client is then served by a, which proves nothing about b.
+        // A handshake that a serves itself does not end the stall, because it proves nothing about b.
         group.move_to("a", &["b"]);
         let served = client.connect(vip, 5000).unwrap();
         assert_eq!(client.exchange(served, 1).1.unwrap(), "a");

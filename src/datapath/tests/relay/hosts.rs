@@ -1,4 +1,4 @@
-//! Hosts as they are: with firewalls, NAT, containers and programs of their own that use the VIP.
+//! Realistic hosts, which have firewalls, NAT, containers and local programs that use the VIP.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use vipd_datapath::relay_datapath::{Host, KernelRelay, Relay as _};
 use crate::group::{Group, owned_by, prepare};
 use crate::network::{Network, eventually, isolated, sh, vips};
 
-/// Longer than a connection counts as young.
-const OLD: Duration = Duration::from_millis(5_500);
+/// Longer than `HANDSHAKE_LIFETIME` (5 s), so that the rules no longer treat a connection as a handshake.
+const PAST_HANDSHAKE: Duration = Duration::from_millis(5_500);
 
 #[test]
-fn a_saved_ruleset_loads_on_a_host_without_vipd() {
-    isolated("hosts::a_saved_ruleset_loads_on_a_host_without_vipd", || {
+fn a_saved_ruleset_loads_without_vipd() {
+    isolated("hosts::a_saved_ruleset_loads_without_vipd", || {
         let group = Group::new();
         let held = group.connect("a");
         group.move_to("b", &["a"]);
-        let _open = (group.answered(held, "a"), group.connect("b"));
+        let _open = (group.assert_served(held, "a"), group.connect("b"));
         group.host("a").sh("nft add table inet admin; nft list ruleset > /run/saved");
         let loaded = sh("unshare -n sh -ec 'nft -f /run/saved; nft list tables'");
         assert!(loaded.contains("inet admin") && loaded.contains("ip6 vipd_7400"), "{loaded}");
@@ -24,14 +24,14 @@ fn a_saved_ruleset_loads_on_a_host_without_vipd() {
 }
 
 #[test]
-fn a_reload_of_the_firewall_resets_no_busy_connection() {
-    isolated("hosts::a_reload_of_the_firewall_resets_no_busy_connection", || {
+fn a_firewall_reload_resets_no_busy_connection() {
+    isolated("hosts::a_firewall_reload_resets_no_busy_connection", || {
         let group = Group::new();
         let (b, relay) = (group.host("b"), group.relay("b"));
         let mut held = group.connect("a");
         group.move_to("b", &["a"]);
         group.route_to("b");
-        // As the relay's task does.
+        // Repeat the directions after each reload of the rules, as vipd's relay task does.
         b.spawn(async move {
             loop {
                 relay.reloaded().await;
@@ -41,17 +41,17 @@ fn a_reload_of_the_firewall_resets_no_busy_connection() {
         std::thread::scope(|scope| {
             let reloading = scope.spawn(|| b.sh("nft flush ruleset"));
             while !reloading.is_finished() {
-                held = group.answered(std::mem::take(&mut held), "a");
+                held = group.assert_served(std::mem::take(&mut held), "a");
             }
         });
-        group.answered(held, "a");
+        group.assert_served(held, "a");
         assert!(Group::counter(b, "TcpOutRsts") > 0, "no packet has met the host without its rules");
     });
 }
 
 #[test]
-fn new_rules_reset_nothing_before_the_directions_arrive() {
-    isolated("hosts::new_rules_reset_nothing_before_the_directions_arrive", || {
+fn new_rules_suppress_resets_until_directed() {
+    isolated("hosts::new_rules_suppress_resets_until_directed", || {
         let group = Group::new();
         let (b, relay, client) = (group.host("b"), group.relay("b"), &group.network.client);
         let mut held = group.connect("a").remove(0);
@@ -66,10 +66,10 @@ fn new_rules_reset_nothing_before_the_directions_arrive() {
     });
 }
 
-/// A strict reverse path filter, and rules that admit the port on one interface only.
+/// Every host has a strict reverse path filter, and a firewall that admits the port only on eth0.
 #[test]
-fn forwarded_packets_arrive_on_the_hosts_own_interface() {
-    isolated("hosts::forwarded_packets_arrive_on_the_hosts_own_interface", || {
+fn forwarded_packets_arrive_on_the_primary_interface() {
+    isolated("hosts::forwarded_packets_arrive_on_the_primary_interface", || {
         let group = Group::new();
         for host in &group.network.members {
             host.sh("nft 'table inet filter {
@@ -80,14 +80,15 @@ fn forwarded_packets_arrive_on_the_hosts_own_interface() {
         group.move_to("b", &["a"]);
         group.connect("b");
         group.route_to("b");
-        group.answered(held, "a");
+        group.assert_served(held, "a");
     });
 }
 
+/// The receiver's default route uses another interface.
 #[test]
-fn forwarded_packets_arrive_on_the_vips_interface_if_the_default_route_has_another() {
+fn forwarded_packets_arrive_on_the_vips_interface() {
     isolated(
-        "hosts::forwarded_packets_arrive_on_the_vips_interface_if_the_default_route_has_another",
+        "hosts::forwarded_packets_arrive_on_the_vips_interface",
         || {
             let mut group = Group::on(Network::new(&["a", "b"]), false);
             group.relays.pop();
@@ -104,8 +105,8 @@ fn forwarded_packets_arrive_on_the_vips_interface_if_the_default_route_has_anoth
 }
 
 #[test]
-fn connections_that_nat_leads_to_haproxy_stay_and_are_counted() {
-    isolated("hosts::connections_that_nat_leads_to_haproxy_stay_and_are_counted", || {
+fn translated_connections_survive_and_are_counted() {
+    isolated("hosts::translated_connections_survive_and_are_counted", || {
         let network = Network::new(&["a", "b"]);
         network.client.sh(
             "nft 'table inet port { chain out { type nat hook output priority -100;
@@ -120,19 +121,20 @@ fn connections_that_nat_leads_to_haproxy_stay_and_are_counted() {
             host.sh("nft 'table inet nat { chain pre { type nat hook prerouting priority -100; tcp dport 80 redirect to :8080; }; }'");
         }
         let held = group.connect("a");
-        std::thread::sleep(OLD);
+        std::thread::sleep(PAST_HANDSHAKE);
         group.move_to("b", &["a"]);
-        let (held, new) = (group.answered(held, "a"), group.connect("b"));
+        let (held, new) = (group.assert_served(held, "a"), group.connect("b"));
         assert_eq!((group.count("a"), group.count("b")), (2, 2));
         group.route_to("b");
-        drop((group.answered(held, "a"), group.answered(new, "b")));
+        drop((group.assert_served(held, "a"), group.assert_served(new, "b")));
         eventually("the connections have ended", || group.count("a") == 0);
     });
 }
 
+/// The client runs on the host that becomes the owner.
 #[test]
-fn a_program_on_the_new_owners_host_keeps_its_connection() {
-    isolated("hosts::a_program_on_the_new_owners_host_keeps_its_connection", || {
+fn a_local_client_keeps_its_connection() {
+    isolated("hosts::a_local_client_keeps_its_connection", || {
         let group = Group::new();
         let b = group.host("b");
         b.sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo
@@ -143,7 +145,7 @@ fn a_program_on_the_new_owners_host_keeps_its_connection() {
         for stream in held {
             assert_eq!(b.exchange(stream, 100_000).1.unwrap(), "a");
         }
-        // A new one uses the VIP as its own address, so only this host can answer it.
+        // A new local connection has the VIP as its source address, so only its own host can respond to it.
         let a = group.host("a");
         for vip in vips() {
             assert_eq!(a.exchange(a.connect(vip.ip(), 0).unwrap(), 1).1.unwrap(), "a");
@@ -158,11 +160,11 @@ fn a_host_without_ipv6_forwards_ipv4() {
         network.members[0].sh("echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6");
         let group = Group::on(network, false);
         group.move_to("b", &[]);
-        group.answered(vec![group.network.client.connect(vips()[0].ip(), 0).unwrap()], "b");
+        group.assert_served(vec![group.network.client.connect(vips()[0].ip(), 0).unwrap()], "b");
     });
 }
 
-/// The owner could not answer the container's own address.
+/// The owner could not reach the container's private address with its response.
 #[test]
 fn a_containers_packets_are_not_forwarded() {
     isolated("hosts::a_containers_packets_are_not_forwarded", || {

@@ -1,4 +1,4 @@
-//! The kernel's side of the relay, on a real kernel.
+//! Tests the relay's rules and devices on a real kernel.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 

@@ -1,4 +1,4 @@
-//! A client and some members on one link, each in a network namespace of its own.
+//! A client and some members on one link, each in its own network namespace.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
@@ -14,15 +14,16 @@ use tokio::time::timeout;
 use vipd_datapath::relay_datapath::{self, KernelRelay, Peer};
 use vipd_model::{Secret, Vip};
 
-/// Set in the process that is inside.
-const INSIDE: &str = "VIPD_TEST_RELAY";
+/// The environment variable that tells a test that it already runs inside the new namespaces.
+const INSIDE_VARIABLE: &str = "VIPD_TEST_RELAY";
 
+/// The longest time that `eventually` waits.
 pub const BOUND: Duration = Duration::from_secs(20);
 
-/// How long a test waits for what must not come. A retransmission comes after 0.2 s.
-pub const NOTHING: Duration = Duration::from_secs(1);
+/// How long a test waits before it concludes that a packet will not arrive. TCP retransmits after 0.2 s.
+pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The port of HAProxy's place.
+/// The port of the server that stands in for HAProxy.
 pub const PORT: u16 = 8080;
 
 /// The request after which a server closes the connection.
@@ -31,10 +32,10 @@ pub const CLOSE: &[u8] = b"close";
 /// The peer port of all members.
 pub const PEER_PORT: u16 = 7400;
 
-/// Runs `body` in new network and mount namespaces, by starting the test `name` again with `unshare` and then
-/// `wrapper`.
-pub fn isolated_by(wrapper: &[&str], name: &str, body: impl FnOnce()) {
-    if std::env::var_os(INSIDE).is_some() {
+/// Runs `body` in new network and mount namespaces. To do so, starts the test `name` again under `unshare` and the
+/// command `wrapper`.
+pub fn isolated_with(wrapper: &[&str], name: &str, body: impl FnOnce()) {
+    if std::env::var_os(INSIDE_VARIABLE).is_some() {
         return body();
     }
     let namespaces = if rustix::process::geteuid().is_root() { "-mn" } else { "-rmn" };
@@ -43,7 +44,7 @@ pub fn isolated_by(wrapper: &[&str], name: &str, body: impl FnOnce()) {
         .args(wrapper)
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", name, "--nocapture"])
-        .env(INSIDE, "1")
+        .env(INSIDE_VARIABLE, "1")
         .output()
         .expect("these tests need unshare (util-linux) and ip (iproute2)");
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -51,7 +52,7 @@ pub fn isolated_by(wrapper: &[&str], name: &str, body: impl FnOnce()) {
 }
 
 pub fn isolated(name: &str, body: impl FnOnce()) {
-    isolated_by(&[], name, body);
+    isolated_with(&[], name, body);
 }
 
 pub fn vips() -> [Vip; 2] {
@@ -70,7 +71,7 @@ pub fn settings(member: &str, address: SocketAddr) -> relay_datapath::Host {
     }
 }
 
-/// One host: its threads live in its namespace.
+/// A host, with a runtime whose threads run in the host's network namespace.
 pub struct Host {
     pub name: &'static str,
     number: u8,
@@ -104,12 +105,12 @@ impl Host {
         self.runtime.block_on(self.runtime.spawn(work)).unwrap()
     }
 
-    /// Runs `work` on this host, beside the test.
+    /// Runs `work` on this host in the background.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(work);
     }
 
-    /// The shell's output on this host.
+    /// Runs a shell script on this host, and returns its output.
     pub fn sh(&self, script: &str) -> String {
         let script = script.to_owned();
         self.run(async move { sh(&script) })
@@ -133,20 +134,20 @@ impl Host {
         settings(self.name, (self.address(v6), PEER_PORT).into())
     }
 
-    /// A connection to `ip` by a port of the kernel's choice, or by `port`.
+    /// Connects to `ip` from the source port `port`. If `port` is 0, the kernel chooses one.
     pub fn connect(&self, ip: IpAddr, port: u16) -> io::Result<TcpStream> {
         self.run(async move {
             let any = if ip.is_ipv4() { "0.0.0.0" } else { "::" };
             let socket = if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             socket.set_reuseaddr(true)?;
             socket.bind(SocketAddr::new(any.parse().unwrap(), port))?;
-            timeout(NOTHING, socket.connect((ip, PORT).into())).await?
+            timeout(SILENCE_TIMEOUT, socket.connect((ip, PORT).into())).await?
         })
     }
 
-    /// Sends so many bytes, and reads as many. Returns who answered.
+    /// Sends `bytes` bytes and reads the same number. Returns the name of the host that responded.
     pub fn exchange(&self, stream: TcpStream, bytes: usize) -> (TcpStream, io::Result<String>) {
-        self.exchange_within(NOTHING * 3, stream, bytes)
+        self.exchange_within(SILENCE_TIMEOUT * 3, stream, bytes)
     }
 
     pub fn exchange_within(
@@ -168,14 +169,14 @@ impl Host {
     }
 }
 
-/// The client, and members that all have both VIPs and a server.
+/// A client and the members. Each member has both VIPs and runs a server.
 pub struct Network {
     pub client: Host,
     pub members: Vec<Host>,
 }
 
 impl Network {
-    /// The servers listen on every address.
+    /// Creates a network whose servers listen on every address.
     pub fn new(members: &[&'static str]) -> Self {
         Self::listening_on(&["::".parse().unwrap()], members)
     }
@@ -186,7 +187,7 @@ impl Network {
         let members: Vec<Host> =
             members.iter().zip(2..).map(|(name, number)| Host::new(name, number)).collect();
         for member in &members {
-            // Strict, as Red Hat's systems have it. A gateway makes eth0 an interface to the outside.
+            // Use a strict reverse path filter, as Red Hat does. The gateway makes eth0 an external interface.
             member.sh("echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter
                  echo 1 > /proc/sys/net/ipv4/conf/default/rp_filter
                  ip route add default via 10.0.0.1; ip -6 route add default via fd00:1::1
@@ -197,7 +198,8 @@ impl Network {
                     let socket =
                         if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.unwrap();
                     socket.bind(SocketAddr::new(ip, PORT)).unwrap();
-                    // With the usual 128, the kernel drops a SYN when a busy machine keeps the server waiting for 20 ms.
+                    // With the usual backlog of 128, the kernel drops a SYN if a busy machine delays the server by 20
+                    // ms.
                     tokio::spawn(serve(socket.listen(4096).unwrap(), name));
                 });
             }
@@ -205,8 +207,8 @@ impl Network {
         Self { client, members }
     }
 
-    /// Without this, the kernel drops a packet on its fourth hop through an IPv4 tunnel (`wire.py`). It lasts while the
-    /// result does.
+    /// Carries the tunnel's frames through `wire.py` until the result is dropped. On the plain bridge, the kernel drops
+    /// a packet at its fourth hop through an IPv4 tunnel.
     pub fn allow_any_number_of_hops(&self) -> Wire {
         let ports: Vec<String> = self.members.iter().map(|member| format!("v{}", member.name)).collect();
         let mut wire = Command::new("python3");
@@ -217,7 +219,7 @@ impl Network {
         let mut wire = wire.spawn().unwrap();
         wire.stdout.as_mut().unwrap().read_exact(&mut [0; "ready\n".len()]).unwrap();
         for (member, port) in self.members.iter().zip(ports) {
-            // A copy would keep an unfinished checksum.
+            // Turn checksum offload off. Otherwise `wire.py` would copy frames with unfinished checksums.
             member
                 .run(async { vip_lab::card::set_feature("eth0", "tx-checksum-ip-generic", false) })
                 .unwrap();
@@ -229,7 +231,7 @@ impl Network {
         Wire(wire)
     }
 
-    /// The route tables lead to this member.
+    /// Points the client's routes for both VIPs to `member`, as the route tables would.
     pub fn route_to(&self, member: &Host) {
         let (v4, v6) = (member.address(false), member.address(true));
         self.client.sh(&format!(
@@ -257,7 +259,7 @@ impl Wire {
 impl Drop for Wire {
     fn drop(&mut self) {
         self.release();
-        // This closes its input, and so it exits.
+        // `wait` closes the script's standard input, which makes it exit.
         let _ = self.0.wait();
     }
 }
@@ -278,11 +280,11 @@ async fn serve(listener: TcpListener, name: &'static str) {
     }
 }
 
-/// Waits until `holds`.
+/// Waits until `holds` returns true. Panics after [`BOUND`].
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let started = Instant::now();
     while !holds() {
-        assert!(started.elapsed() < BOUND, "in vain: {what}");
+        assert!(started.elapsed() < BOUND, "timed out: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -1,4 +1,4 @@
-//! What a member's kernel tells of its host.
+//! Probes, which a member's kernel answers with the state of its host.
 
 use std::collections::BTreeSet;
 
@@ -8,33 +8,34 @@ use vipd_engine::decide::HostState;
 use crate::group::{Group, name, prepare};
 use crate::network::{Network, eventually, isolated, vips};
 
-fn answering(group: &Group) -> BTreeSet<String> {
+fn answering_members(group: &Group) -> BTreeSet<String> {
     let answers = group.probe("a").answers;
     answers.iter().filter(|(_, answer)| answer.is_some()).map(|(name, _)| name.to_string()).collect()
 }
 
+/// The answers stop when the tunnel's port is closed or the relay is removed.
 #[test]
-fn a_host_answers_without_vipd_until_its_port_is_closed_or_its_relay_is_removed() {
-    let name = "probes::a_host_answers_without_vipd_until_its_port_is_closed_or_its_relay_is_removed";
+fn a_host_answers_probes_without_vipd() {
+    let name = "probes::a_host_answers_probes_without_vipd";
     isolated(name, || {
         let mut group = Group::new();
         group.relays.truncate(1);
         let b = group.host("b");
-        eventually("both answer", || answering(&group).len() == 2);
+        eventually("both answer", || answering_members(&group).len() == 2);
         b.sh("nft 'add table inet closed; add chain inet closed input { type filter hook input priority 0; }
               add rule inet closed input udp dport 7400 drop'");
-        eventually("the port of b is closed", || answering(&group) == ["c".to_owned()].into());
+        eventually("the port of b is closed", || answering_members(&group) == ["c".to_owned()].into());
         b.sh("nft delete table inet closed");
-        eventually("both answer again", || answering(&group).len() == 2);
+        eventually("both answer again", || answering_members(&group).len() == 2);
         b.run(async { remove_all().await }).unwrap();
         assert_eq!(b.sh("nft list tables; ip -br link show type vxlan; tc qdisc show dev eth0 ingress"), "");
-        eventually("b has no relay", || answering(&group) == ["c".to_owned()].into());
+        eventually("b has no relay", || answering_members(&group) == ["c".to_owned()].into());
     });
 }
 
 #[test]
-fn an_answer_says_whether_the_host_has_the_address_and_traffic() {
-    isolated("probes::an_answer_says_whether_the_host_has_the_address_and_traffic", || {
+fn an_answer_reports_address_and_traffic() {
+    isolated("probes::an_answer_reports_address_and_traffic", || {
         let group = Group::new();
         let shows = |has_address, has_traffic| {
             let wanted = Some(HostState { has_address, has_traffic, ..HostState::default() });
@@ -54,10 +55,10 @@ fn an_answer_says_whether_the_host_has_the_address_and_traffic() {
     });
 }
 
-/// As while a VIP is added to one member's file after another.
+/// The members' lists of VIPs differ while an operator adds a VIP to one file after another.
 #[test]
-fn a_host_tells_of_its_own_vip_if_the_sender_has_another() {
-    isolated("probes::a_host_tells_of_its_own_vip_if_the_sender_has_another", || {
+fn a_host_reports_on_its_own_vips() {
+    isolated("probes::a_host_reports_on_its_own_vips", || {
         let mut group = Group::on(Network::new(&["a", "b"]), false);
         group.relays.pop();
         let [a, b] = &group.network.members[..] else { panic!("two members") };
@@ -71,18 +72,19 @@ fn a_host_tells_of_its_own_vip_if_the_sender_has_another() {
     });
 }
 
-/// The firewall lets the tunnel out, but not the packets that go into it.
+/// The firewall admits the tunnel's outer packets, but not the inner ones. That stops clients, so it must stop probes
+/// too, on either host.
 #[test]
-fn an_outbound_firewall_on_either_host_stops_probes_as_it_stops_clients() {
-    isolated("probes::an_outbound_firewall_on_either_host_stops_probes_as_it_stops_clients", || {
+fn an_outbound_firewall_stops_probes() {
+    isolated("probes::an_outbound_firewall_stops_probes", || {
         let group = Group::on(Network::new(&["a", "b"]), false);
         for host in ["a", "b"].map(|host| group.host(host)) {
-            eventually("b answers", || answering(&group).len() == 1);
+            eventually("b answers", || answering_members(&group).len() == 1);
             host.sh("nft 'table inet admin { chain out { type filter hook output priority 0; policy drop;
                   oifname lo accept; tcp sport 7400 accept; tcp dport 7400 accept; udp dport 7400 accept; }; }'");
-            eventually("b does not answer", || answering(&group).is_empty());
+            eventually("b does not answer", || answering_members(&group).is_empty());
             host.sh("nft add rule inet admin out oifname vipd7400 accept");
         }
-        eventually("the interface is allowed", || answering(&group).len() == 1);
+        eventually("the interface is allowed", || answering_members(&group).len() == 1);
     });
 }

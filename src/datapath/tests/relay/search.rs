@@ -1,4 +1,4 @@
-//! How a packet finds its connection: at rest, after a move, and when other members know nothing.
+//! How a packet finds the member that has its connection: at rest, after a move, and past members without directions.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use vipd_engine::decide::Directions;
 use crate::group::{Group, name, names, owned_by, prepare};
 use crate::network::{Host, Network, eventually, isolated, vips};
 
-/// The directions with zonal routing, long after the last move.
+/// Returns the directions of zonal routing at rest, which means long after the last move.
 fn at_rest(holders: &[&str]) -> Directions {
     Directions { holders: names(holders), spare: Some(name(holders[0])), ..Directions::default() }
 }
@@ -18,7 +18,7 @@ fn after_a_move(holders: &[&str], likely: &[&str]) -> Directions {
     Directions { likely: names(likely), has_moved: true, ..at_rest(holders) }
 }
 
-/// Starts counting the clients' packets that arrive at `host`, and returns what reads the count.
+/// Starts counting the clients' packets that arrive at `host`. Returns a function that reads the count.
 fn count_visits(host: &Host) -> impl Fn() -> u64 {
     host.sh("nft 'table inet count { chain in { type filter hook prerouting priority -450; tcp dport 8080 counter; }; }'");
     move || {
@@ -27,7 +27,7 @@ fn count_visits(host: &Host) -> impl Fn() -> u64 {
     }
 }
 
-/// The client sends nothing but SYNs, until the result is called.
+/// Drops all of the client's packets except SYNs, until the returned function is called.
 fn hold_handshakes(client: &Host) -> impl FnOnce() {
     client.sh("nft 'table inet hold { chain out { type filter hook output priority 0; tcp dport 8080 tcp flags != syn drop; }; }'");
     move || drop(client.sh("nft delete table inet hold"))
@@ -40,13 +40,13 @@ fn at_rest_no_packet_leaves_the_host() {
         let (a, client) = (group.host("a"), &group.network.client);
         group.suggest("a", &at_rest(&["b", "c"]));
         let visits = ["b", "c"].map(|other| count_visits(group.host(other)));
-        // A handshake that leaves no socket, and that takes longer than any note of it lasts.
+        // This handshake leaves no socket, because of SYN cookies. It also takes longer than `HANDSHAKE_LIFETIME`.
         a.sh("echo 2 > /proc/sys/net/ipv4/tcp_syncookies");
         let release = hold_handshakes(client);
         let slow = vips().map(|vip| client.connect(vip.ip(), 0).unwrap());
         std::thread::sleep(Duration::from_millis(5_500));
         release();
-        group.answered(slow.into(), "a");
+        group.assert_served(slow.into(), "a");
         assert_eq!(Group::counter(a, "TcpExtSyncookiesRecv"), 2);
         assert_eq!(visits.map(|visits| visits()), [0, 0]);
         assert!(
@@ -61,15 +61,15 @@ fn at_rest_no_packet_leaves_the_host() {
 }
 
 #[test]
-fn at_rest_a_suppressed_reset_finds_a_connection_on_another_member() {
-    isolated("search::at_rest_a_suppressed_reset_finds_a_connection_on_another_member", || {
+fn a_suppressed_reset_starts_a_search() {
+    isolated("search::a_suppressed_reset_starts_a_search", || {
         let group = Group::new();
         group.route_to("c");
         let held = group.connect("c");
         group.wait_until_settled("a");
         group.suggest("a", &at_rest(&["b", "c"]));
         group.route_to("a");
-        group.answered(held, "c");
+        group.assert_served(held, "c");
         assert_eq!(Group::counter(group.host("a"), "TcpOutRsts"), 2, "one retransmission each");
         let visits = count_visits(group.host("b"));
         group.connect("a");
@@ -77,9 +77,10 @@ fn at_rest_a_suppressed_reset_finds_a_connection_on_another_member() {
     });
 }
 
+/// The firewall drops packets of unknown connections, so TCP sends no reset that could start the search.
 #[test]
-fn at_rest_a_connection_is_found_behind_a_firewall_that_drops_unknown_ones() {
-    isolated("search::at_rest_a_connection_is_found_behind_a_firewall_that_drops_unknown_ones", || {
+fn a_search_works_behind_a_stateful_firewall() {
+    isolated("search::a_search_works_behind_a_stateful_firewall", || {
         let group = Group::new();
         let a = group.host("a");
         a.sh("nft 'table inet host { chain in { type filter hook input priority 0; ct state established accept; }; }'");
@@ -94,12 +95,12 @@ fn at_rest_a_connection_is_found_behind_a_firewall_that_drops_unknown_ones() {
         group.wait_until_settled("a");
         group.suggest("a", &at_rest(&["b", "c"]));
         group.route_to("a");
-        group.answered(held, "c");
+        group.assert_served(held, "c");
         assert_eq!(Group::counter(a, "TcpOutRsts"), 0, "the firewall has kept the packets from TCP");
     });
 }
 
-/// The client may repeat its packet only seconds later, if it has waited for a failover.
+/// A suppressed reset delays the client: after waiting for a failover, it may retransmit only seconds later.
 #[test]
 fn a_host_without_holders_suppresses_no_reset() {
     isolated("search::a_host_without_holders_suppresses_no_reset", || {
@@ -109,12 +110,12 @@ fn a_host_without_holders_suppresses_no_reset() {
         group.move_to("b", &["a"]);
         group.move_to("b", &[]);
         group.route_to("b");
-        group.are_reset(lost);
+        group.assert_reset(lost);
         assert_eq!(Group::counter(group.host("b"), "TcpOutRsts"), 2);
     });
 }
 
-/// The packet that follows the suppressed reset is a keepalive, which Linux sends 75 seconds later.
+/// The next packet after the suppressed reset may be a keepalive, which Linux sends 75 seconds later.
 #[test]
 fn a_suppressed_reset_is_remembered_for_minutes() {
     isolated("search::a_suppressed_reset_is_remembered_for_minutes", || {
@@ -131,8 +132,8 @@ fn a_suppressed_reset_is_remembered_for_minutes() {
 }
 
 #[test]
-fn a_member_without_directions_sends_the_packet_back() {
-    isolated("search::a_member_without_directions_sends_the_packet_back", || {
+fn an_undirected_member_returns_the_packet() {
+    isolated("search::an_undirected_member_returns_the_packet", || {
         let group = Group::new();
         group.route_to("c");
         let held = group.connect("c");
@@ -140,29 +141,30 @@ fn a_member_without_directions_sends_the_packet_back() {
         let visits = count_visits(group.host("a"));
         group.suggest("b", &after_a_move(&["a", "c"], &["a", "c"]));
         group.route_to("b");
-        group.answered(held, "c");
+        group.assert_served(held, "c");
         assert!(visits() > 0);
     });
 }
 
 #[test]
-fn five_members_ask_only_the_likely_holder() {
-    isolated("search::five_members_ask_only_the_likely_holder", || {
+fn only_the_likely_holder_is_asked() {
+    isolated("search::only_the_likely_holder_is_asked", || {
         let group = Group::on(Network::new(&["a", "b", "c", "d", "e"]), false);
         group.route_to("e");
         let held = group.connect("e");
         let visits = ["b", "c", "d"].map(|other| count_visits(group.host(other)));
         group.suggest("a", &after_a_move(&["b", "c", "d", "e"], &["e"]));
         group.route_to("a");
-        group.answered(held, "e");
+        group.assert_served(held, "e");
         assert_eq!(visits.map(|visits| visits()), [0, 0, 0]);
         assert_eq!(Group::counter(group.host("a"), "TcpOutRsts"), 0);
     });
 }
 
+/// If no holder has the connection, the host at which the packet entered sends the reset.
 #[test]
-fn an_unlikely_holder_is_found_and_a_lost_connection_is_reset_where_it_entered() {
-    isolated("search::an_unlikely_holder_is_found_and_a_lost_connection_is_reset_where_it_entered", || {
+fn a_search_finds_an_unlikely_holder() {
+    isolated("search::a_search_finds_an_unlikely_holder", || {
         let group = Group::on(Network::new(&["a", "b", "c", "d", "e"]), false);
         let _wire = group.network.allow_any_number_of_hops();
         let [held, lost] = ["d", "e"].map(|server| {
@@ -170,7 +172,7 @@ fn an_unlikely_holder_is_found_and_a_lost_connection_is_reset_where_it_entered()
             vips().map(|vip| group.network.client.connect(vip.ip(), 0).unwrap())
         });
         group.wait_until_settled("a");
-        // Whatever the others believe plays no part.
+        // The directions of the other members do not affect the search.
         group.suggest("b", &owned_by("c", &["a", "d"]));
         group.suggest("c", &owned_by("b", &["a", "e"]));
         group.suggest("a", &after_a_move(&["b", "c", "d"], &["b", "c"]));
@@ -178,7 +180,7 @@ fn an_unlikely_holder_is_found_and_a_lost_connection_is_reset_where_it_entered()
         for stream in held {
             assert_eq!(group.network.client.exchange(stream, 1).1.unwrap(), "d");
         }
-        group.are_reset(lost.into());
+        group.assert_reset(lost.into());
         assert_eq!(
             ["a", "b", "c", "d"].map(|host| Group::counter(group.host(host), "TcpOutRsts")),
             [2, 0, 0, 0]
@@ -186,10 +188,10 @@ fn an_unlikely_holder_is_found_and_a_lost_connection_is_reset_where_it_entered()
     });
 }
 
-/// Nothing notes a handshake at rest, unless it uses a SYN cookie.
+/// At rest, the rules record a handshake only if it uses a SYN cookie.
 #[test]
-fn a_handshake_that_began_at_rest_completes_after_a_move() {
-    isolated("search::a_handshake_that_began_at_rest_completes_after_a_move", || {
+fn a_handshake_completes_across_a_move() {
+    isolated("search::a_handshake_completes_across_a_move", || {
         let group = Group::on(Network::new(&["a", "b"]), false);
         let (a, client) = (group.host("a"), &group.network.client);
         let _wire = group.network.allow_any_number_of_hops();
@@ -203,7 +205,7 @@ fn a_handshake_that_began_at_rest_completes_after_a_move() {
             group.move_to("b", &["a"]);
             group.route_to(entry);
             release();
-            // The request has several packets, which are all on their way before the first one completes the handshake.
+            // The request has several packets, and all are in flight before the first one completes the handshake.
             for stream in begun {
                 assert_eq!(client.exchange(stream, 5000).1.unwrap(), "a", "{cookies} {entry}");
             }
@@ -211,10 +213,11 @@ fn a_handshake_that_began_at_rest_completes_after_a_move() {
     });
 }
 
-/// The route leaves a and returns at once. Meanwhile the client has reused the port of a connection that a has closed.
+/// The route moves away from a and returns at once. In between, the client reuses the port of a connection that a has
+/// closed. a's socket in TIME-WAIT must not receive the new connection's packets.
 #[test]
-fn a_closed_connection_takes_no_packet_of_its_ports_next_connection() {
-    isolated("search::a_closed_connection_takes_no_packet_of_its_ports_next_connection", || {
+fn a_closed_connection_captures_no_packets() {
+    isolated("search::a_closed_connection_captures_no_packets", || {
         let group = Group::on(Network::new(&["a", "b"]), false);
         let (a, client, vip) = (group.host("a"), &group.network.client, vips()[0].ip());
         group.move_to("a", &["b"]);
@@ -240,8 +243,8 @@ fn a_closed_connection_takes_no_packet_of_its_ports_next_connection() {
 }
 
 #[test]
-fn fragmented_packets_reach_a_former_owner_wherever_they_enter() {
-    isolated("search::fragmented_packets_reach_a_former_owner_wherever_they_enter", || {
+fn fragments_reach_a_former_owner() {
+    isolated("search::fragments_reach_a_former_owner", || {
         let group = Group::new();
         let client = &group.network.client;
         // The client sizes its segments for eth0, and a narrower route then fragments them, as a gateway would.
@@ -265,10 +268,10 @@ fn fragmented_packets_reach_a_former_owner_wherever_they_enter() {
     });
 }
 
-/// c has asked the owner a, and the VIP returns to b before the packet is back.
+/// c has sent a packet to the owner a, and the VIP returns to b before the packet comes back.
 #[test]
-fn a_move_during_a_search_skips_no_holder() {
-    isolated("search::a_move_during_a_search_skips_no_holder", || {
+fn a_move_mid_search_skips_no_holder() {
+    isolated("search::a_move_mid_search_skips_no_holder", || {
         let group = Group::on(Network::listening_on(&[vips()[0].ip()], &["a", "b", "c"]), false);
         let (c, client) = (group.host("c"), &group.network.client);
         let wire = group.network.allow_any_number_of_hops();
@@ -300,14 +303,14 @@ fn a_translated_connection_outlasts_its_tracking_entry() {
         client.sh("nft 'table ip port { chain out { type nat hook output priority -100; tcp dport 8080 dnat to :80; }; }'");
         a.sh("nft 'table ip nat { chain pre { type nat hook prerouting priority -100; tcp dport 80 counter redirect to :8080; }; }'
               echo 1 > /proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established");
-        let held = group.answered(vec![client.connect(vips()[0].ip(), 0).unwrap()], "a");
+        let held = group.assert_served(vec![client.connect(vips()[0].ip(), 0).unwrap()], "a");
         eventually("the rules know of the NAT", || {
             a.sh("nft list table ip vipd_7400").contains("ct status dnat")
         });
         eventually("the entry has expired", || group.count("a") == 0);
         group.wait_until_settled("a");
         group.suggest("a", &at_rest(&["b"]));
-        group.answered(held, "a");
+        group.assert_served(held, "a");
         assert!(
             !a.sh("nft list table ip nat").contains("packets 1 "),
             "NAT has seen the connection only once"
@@ -315,10 +318,10 @@ fn a_translated_connection_outlasts_its_tracking_entry() {
     });
 }
 
-/// b's vipd has been down since before c joined, and c's name comes between the others'.
+/// b does not know c, because b's vipd stopped before c joined. c's name sorts between those of the other members.
 #[test]
-fn a_member_that_joins_is_found_past_one_that_does_not_know_it() {
-    isolated("search::a_member_that_joins_is_found_past_one_that_does_not_know_it", || {
+fn a_search_finds_a_new_member() {
+    isolated("search::a_search_finds_a_new_member", || {
         let group = Group::on(Network::new(&["a", "b", "c", "d"]), false);
         let [a, b, c, d] = ["a", "b", "c", "d"].map(|host| group.host(host));
         prepare(a, &group.relay("a"), &[b, d], false).unwrap();
@@ -333,6 +336,6 @@ fn a_member_that_joins_is_found_past_one_that_does_not_know_it() {
         group.wait_until_settled("b");
         group.suggest("a", &after_a_move(&["b", "c"], &["b", "c"]));
         group.route_to("a");
-        group.answered(held, "c");
+        group.assert_served(held, "c");
     });
 }

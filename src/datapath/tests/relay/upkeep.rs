@@ -1,9 +1,9 @@
-//! Making, restoring and removing the device and the rules.
+//! Creating, restoring and removing the relay's device and rules.
 
 use vipd_datapath::relay_datapath::{self, KernelRelay, Peer, Relay as _, RelayError};
 
 use crate::group::Group;
-use crate::network::{Host, Network, PEER_PORT, eventually, isolated, isolated_by, settings};
+use crate::network::{Host, Network, PEER_PORT, eventually, isolated, isolated_with, settings};
 
 fn prepare(host: &Host, relay: &KernelRelay, others: &[&Host]) -> Result<(), RelayError> {
     crate::group::prepare(host, relay, others, false)
@@ -14,8 +14,8 @@ fn leftovers(host: &Host) -> String {
 }
 
 #[test]
-fn what_another_program_changes_is_restored() {
-    isolated("upkeep::what_another_program_changes_is_restored", || {
+fn external_changes_are_repaired() {
+    isolated("upkeep::external_changes_are_repaired", || {
         let group = Group::new();
         let mut held = group.connect("a");
         group.route_to("b");
@@ -40,17 +40,17 @@ fn what_another_program_changes_is_restored() {
                 group.move_to("b", &["a"]);
                 group.host("b").sh("nft list set ip6 vipd_7400 holds-a").contains("expires")
             });
-            held = group.answered(held, "a");
+            held = group.assert_served(held, "a");
         }
     });
 }
 
 #[test]
-fn the_rules_are_restored_once_nft_works_again() {
-    isolated("upkeep::the_rules_are_restored_once_nft_works_again", || {
+fn the_rules_return_once_nft_works() {
+    isolated("upkeep::the_rules_return_once_nft_works", || {
         let group = Group::new();
         let a = group.host("a");
-        // The mounts of this test are its own.
+        // The bind mount affects only this test, which has its own mount namespace.
         a.sh(
             "nft=$(readlink -f \"$(command -v nft)\"); cp \"$nft\" /run/nft; mount --bind /bin/false \"$nft\"
               /run/nft flush ruleset",
@@ -73,13 +73,14 @@ fn a_restart_of_vipd_keeps_the_directions() {
         let next = a.relay(false);
         prepare(a, &next, &[b, c]).unwrap();
         assert_eq!(a.sh("ip -o link show vipd7400"), device);
-        group.answered(held, "b");
+        group.assert_served(held, "b");
     });
 }
 
+/// The device and the rules of another cluster stay.
 #[test]
-fn what_the_same_cluster_left_for_another_port_is_removed() {
-    isolated("upkeep::what_the_same_cluster_left_for_another_port_is_removed", || {
+fn leftovers_of_an_old_port_are_removed() {
+    isolated("upkeep::leftovers_of_an_old_port_are_removed", || {
         let network = Network::new(&["a", "b"]);
         let [a, b] = &network.members[..] else { panic!("two members") };
         let at = |port: u16, cluster: &str| {
@@ -109,7 +110,7 @@ fn a_new_interface_is_watched_too() {
         assert!(outside().contains("eth0") && !outside().contains("eth1"));
         b.sh("ip link add eth1 type veth peer name other; ip addr add 10.5.0.1/24 dev eth1; ip link set eth1 up
               ip link set other up; ip route add 10.6.0.0/24 via 10.5.0.2");
-        // A change of the link tells of it.
+        // A change of the link makes the relay notice the new interface.
         b.sh("ip link set eth1 mtu 1400");
         eventually("eth1 is watched", || outside().contains("eth1"));
         b.sh("ip link del eth1");
@@ -118,8 +119,8 @@ fn a_new_interface_is_watched_too() {
 }
 
 #[test]
-fn close_leaves_nothing_but_the_filters_of_others() {
-    isolated("upkeep::close_leaves_nothing_but_the_filters_of_others", || {
+fn close_removes_all_but_foreign_filters() {
+    isolated("upkeep::close_removes_all_but_foreign_filters", || {
         let network = Network::new(&["a", "b"]);
         let [a, b] = &network.members[..] else { panic!("two members") };
         let close = || {
@@ -127,7 +128,7 @@ fn close_leaves_nothing_but_the_filters_of_others() {
             b.run(async move { relay.close().await }).unwrap();
         };
         assert_eq!(leftovers(b), "");
-        // An earlier process has left it.
+        // These leftovers stand for those of an earlier process.
         prepare(b, &b.relay(false), &[a]).unwrap();
         assert!(leftovers(b).contains("vipd_7400") && leftovers(b).contains("clsact"));
         close();
@@ -155,8 +156,8 @@ fn close_leaves_nothing_but_the_filters_of_others() {
     });
 }
 
-/// Why a member that has only `lo` cannot prepare its relay.
-fn refusal() -> RelayError {
+/// Returns the error from preparing a relay on a host that has only `lo`. Asserts that no device is left behind.
+fn prepare_error() -> RelayError {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let relay = KernelRelay::new(settings("a", ([127, 0, 0, 1], PEER_PORT).into()));
     let other =
@@ -168,32 +169,32 @@ fn refusal() -> RelayError {
 }
 
 #[test]
-fn without_nft_the_reason_is_clear() {
-    isolated_by(&["env", "PATH=/nowhere"], "upkeep::without_nft_the_reason_is_clear", || {
-        let error = refusal();
+fn a_missing_nft_is_reported() {
+    isolated_with(&["env", "PATH=/nowhere"], "upkeep::a_missing_nft_is_reported", || {
+        let error = prepare_error();
         assert!(matches!(error, RelayError::NoNft), "{error}");
     });
 }
 
 #[test]
-fn without_net_admin_the_reason_is_clear() {
+fn a_missing_net_admin_is_reported() {
     let drop = ["setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin"];
-    isolated_by(&drop, "upkeep::without_net_admin_the_reason_is_clear", || {
-        let error = refusal();
+    isolated_with(&drop, "upkeep::a_missing_net_admin_is_reported", || {
+        let error = prepare_error();
         assert!(matches!(error, RelayError::NotPermitted), "{error}");
     });
 }
 
 #[test]
-fn a_port_that_another_program_has_is_named() {
-    isolated("upkeep::a_port_that_another_program_has_is_named", || {
+fn a_port_in_use_is_reported() {
+    isolated("upkeep::a_port_in_use_is_reported", || {
         let _other = std::net::UdpSocket::bind(("0.0.0.0", PEER_PORT)).unwrap();
-        let error = refusal();
+        let error = prepare_error();
         assert!(matches!(error, RelayError::PortInUse), "{error}");
     });
 }
 
-/// Puts a script in the place of nft. The mounts of a test are its own. The real program is `/run/nft`.
+/// Replaces nft by a script, in this test's mount namespace only. The real program stays available as `/run/nft`.
 fn replace_nft(script: &str) {
     std::fs::write("/run/script", format!("#!/bin/sh\n{script}\n")).unwrap();
     crate::network::sh(
@@ -203,17 +204,17 @@ fn replace_nft(script: &str) {
 }
 
 #[test]
-fn a_crash_of_nft_names_the_signal_and_the_version() {
-    isolated("upkeep::a_crash_of_nft_names_the_signal_and_the_version", || {
+fn an_nft_crash_names_signal_and_version() {
+    isolated("upkeep::an_nft_crash_names_signal_and_version", || {
         replace_nft("[ $1 = --version ] && echo nftables v0.9.8 || kill -SEGV $$");
-        let said = refusal().to_string();
+        let said = prepare_error().to_string();
         assert!(said.starts_with("nft (nftables v0.9.8) was terminated by signal 11"), "{said}");
     });
 }
 
 #[test]
-fn a_kernel_without_tproxy_forwards_all_the_same() {
-    isolated("upkeep::a_kernel_without_tproxy_forwards_all_the_same", || {
+fn forwarding_works_without_tproxy() {
+    isolated("upkeep::forwarding_works_without_tproxy", || {
         replace_nft(
             "rules=$(cat); case $rules in *tproxy*) touch /run/refused; exit 1;; esac; echo \"$rules\" | /run/nft -f -",
         );
@@ -221,7 +222,7 @@ fn a_kernel_without_tproxy_forwards_all_the_same() {
         let held = group.connect("a");
         group.move_to("b", &["a"]);
         group.route_to("b");
-        group.answered(held, "a");
+        group.assert_served(held, "a");
         assert!(std::path::Path::new("/run/refused").exists());
     });
 }

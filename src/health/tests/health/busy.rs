@@ -9,17 +9,17 @@ use super::*;
 
 const MAXCONN: usize = 8;
 
-/// Several times the 2 x 500 ms in which timeouts would make the verdict.
-const RUSH: Duration = Duration::from_secs(3);
+/// How long a verdict must stay unchanged. This is three times the 2 x 500 ms after which timeouts would change it.
+const STABLE_PERIOD: Duration = Duration::from_secs(3);
 
-async fn checkup(checkups: &mut watch::Receiver<Checkup>, is: impl Fn(&Checkup) -> bool) -> Checkup {
+async fn wait_for_checkup(checkups: &mut watch::Receiver<Checkup>, is: impl Fn(&Checkup) -> bool) -> Checkup {
     let seen = timeout(BOUND, checkups.wait_for(is)).await.map(|seen| seen.unwrap().clone());
     assert!(seen.is_ok(), "{:?}", *checkups.borrow());
     seen.unwrap()
 }
 
-/// Twice as many clients as the frontend accepts. Each has begun a request, and HAProxy waits for the rest.
-fn rush(haproxy: &Haproxy) -> Vec<TcpStream> {
+/// Connects twice as many clients as the frontend accepts. Each sends part of a request, so HAProxy waits for the rest.
+fn saturate(haproxy: &Haproxy) -> Vec<TcpStream> {
     let connect = |_| {
         let mut client = TcpStream::connect(("127.0.0.1", haproxy.port)).unwrap();
         client.write_all(b"GET / HTTP/1.1\r\n").unwrap();
@@ -33,17 +33,17 @@ fn small_haproxy() -> Haproxy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_haproxy_stays_healthy_until_it_freezes() {
+async fn a_full_haproxy_is_healthy_until_frozen() {
     for has_socket in [true, false] {
         let haproxy = small_haproxy();
         let socket = haproxy.socket();
         let mut checkups =
             vipd_health::spawn(&config(has_socket.then_some(&*socket), Some(haproxy.url("/healthz"))));
-        checkup(&mut checkups, |c| c.health == Health::Healthy).await;
-        let _clients = rush(&haproxy);
-        let busy = checkup(&mut checkups, |c| c.busy.is_some()).await.busy.unwrap();
+        wait_for_checkup(&mut checkups, |c| c.health == Health::Healthy).await;
+        let _clients = saturate(&haproxy);
+        let busy = wait_for_checkup(&mut checkups, |c| c.busy.is_some()).await.busy.unwrap();
         let named = if has_socket { "frontend f has reached its maxconn of 8" } else { "maxconn" };
-        let is_unhealthy = timeout(RUSH, checkups.wait_for(|c| c.health != Health::Healthy)).await.is_ok();
+        let is_unhealthy = timeout(STABLE_PERIOD, checkups.wait_for(|c| c.health != Health::Healthy)).await.is_ok();
         assert!(!is_unhealthy && busy.contains("maxconn"), "{busy}: {:?}", *checkups.borrow());
         assert!(
             checkups.borrow().busy.as_ref().is_some_and(|why| why.contains(named)),
@@ -52,47 +52,48 @@ async fn a_full_haproxy_stays_healthy_until_it_freezes() {
         );
 
         haproxy.signal(Signal::STOP);
-        let frozen = checkup(&mut checkups, |c| c.health.is_unhealthy()).await;
+        let frozen = wait_for_checkup(&mut checkups, |c| c.health.is_unhealthy()).await;
         assert_eq!(frozen.spread, Duration::ZERO, "no other member shares this failure");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_haproxy_that_is_full_before_the_first_probe_is_healthy() {
+async fn an_initially_full_haproxy_is_healthy() {
     let haproxy = small_haproxy();
-    let clients = rush(&haproxy);
+    let clients = saturate(&haproxy);
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), Some(haproxy.url("/healthz"))));
-    checkup(&mut checkups, |c| c.health == Health::Healthy && c.busy.is_some()).await;
-    assert!(timeout(RUSH, checkups.wait_for(|c| c.health != Health::Healthy)).await.is_err());
+    wait_for_checkup(&mut checkups, |c| c.health == Health::Healthy && c.busy.is_some()).await;
+    assert!(timeout(STABLE_PERIOD, checkups.wait_for(|c| c.health != Health::Healthy)).await.is_err());
     drop(clients);
-    checkup(&mut checkups, |c| c.health == Health::Healthy && c.busy.is_none()).await;
+    wait_for_checkup(&mut checkups, |c| c.health == Health::Healthy && c.busy.is_none()).await;
 }
 
+/// Other members may get the same bad HTTP status a little later. A dead HAProxy affects only this host.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bad_status_may_be_shared_and_a_death_is_not() {
+async fn only_a_bad_status_may_be_shared() {
     let mut haproxy = Haproxy::start(&[]);
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), Some(haproxy.url("/other"))));
-    let rejected = checkup(&mut checkups, |c| c.health.is_unhealthy()).await;
+    let rejected = wait_for_checkup(&mut checkups, |c| c.health.is_unhealthy()).await;
     assert_eq!(rejected.spread, Duration::from_millis(600));
     haproxy.kill();
-    checkup(&mut checkups, |c| c.health.is_unhealthy() && c.spread.is_zero()).await;
+    wait_for_checkup(&mut checkups, |c| c.health.is_unhealthy() && c.spread.is_zero()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_open_port_does_not_hide_a_frozen_haproxy() {
+async fn an_open_port_hides_no_freeze() {
     let haproxy = Haproxy::start(&[]);
     let tcp = vec![format!("127.0.0.1:{}", haproxy.port)];
     let mut shown = spawn(&HealthConfig { tcp, ..config(Some(&haproxy.socket()), None) });
     healthy(&mut shown).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     haproxy.signal(Signal::STOP);
-    // The timeouts take one second. A check that outweighed the socket would add five.
+    // The timeouts take one second. If the passing TCP check could override the socket, five more would pass.
     assert!(timeout(Duration::from_secs(5), unhealthy(&mut shown)).await.is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proxies_are_not_counted_before_the_first_check_of_every_server() {
-    // The kernel accepts the check's connection, and nobody answers until the listener is dropped.
+async fn counting_proxies_waits_for_server_checks() {
+    // HAProxy's check of this server hangs until the listener is dropped: the kernel accepts it, but nothing responds.
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = server.local_addr().unwrap();
     let haproxy = Haproxy::start_with(
@@ -100,16 +101,17 @@ async fn proxies_are_not_counted_before_the_first_check_of_every_server() {
         &format!("backend app\n  option httpchk\n  server one {address} check inter 60s\n"),
     );
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), None));
-    checkup(&mut checkups, |c| c.health == Health::Healthy).await;
+    wait_for_checkup(&mut checkups, |c| c.health == Health::Healthy).await;
     assert!(
         timeout(Duration::from_millis(1_500), checkups.wait_for(|c| c.proxies_down.is_some())).await.is_err()
     );
     drop(server);
-    let down = checkup(&mut checkups, |c| c.proxies_down.is_some()).await.proxies_down.unwrap();
+    let down = wait_for_checkup(&mut checkups, |c| c.proxies_down.is_some()).await.proxies_down.unwrap();
     assert_eq!(down.why, "backend app has no server");
 }
 
-/// An HTTP server that answers on every connection that it has accepted. It accepts none once the flag is set.
+/// Starts an HTTP server, and returns its URL and a flag. Once the flag is set, the server ignores new connections, but
+/// still responds on the old ones.
 fn server_that_stops_accepting() -> (String, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
@@ -132,55 +134,57 @@ fn server_that_stops_accepting() -> (String, Arc<AtomicBool>) {
     (url, is_closed)
 }
 
+/// New connections get no response. Only the runtime socket shows that a full HAProxy is not the cause.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_haproxy_that_gets_no_new_connection_is_not_full() {
+async fn an_idle_haproxy_is_never_busy() {
     let haproxy = Haproxy::start(&[]);
     let (url, is_closed) = server_that_stops_accepting();
     let mut with_socket = vipd_health::spawn(&config(Some(&haproxy.socket()), Some(url.clone())));
     let mut without = vipd_health::spawn(&config(None, Some(url)));
-    checkup(&mut without, |c| c.health == Health::Healthy).await;
-    checkup(&mut with_socket, |c| c.health == Health::Healthy && c.proxies_down.is_some()).await;
+    wait_for_checkup(&mut without, |c| c.health == Health::Healthy).await;
+    wait_for_checkup(&mut with_socket, |c| c.health == Health::Healthy && c.proxies_down.is_some()).await;
     is_closed.store(true, Ordering::Relaxed);
-    let failed = checkup(&mut with_socket, |c| c.health.is_unhealthy()).await;
+    let failed = wait_for_checkup(&mut with_socket, |c| c.health.is_unhealthy()).await;
     assert!(failed.busy.is_none() && !failed.is_haproxy_lost(), "open connections still work: {failed:?}");
-    checkup(&mut without, |c| c.busy.is_some()).await;
+    wait_for_checkup(&mut without, |c| c.busy.is_some()).await;
 }
 
+/// The old count stays until the new worker has checked its servers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reload_keeps_the_count_until_the_servers_are_checked() {
+async fn a_reload_keeps_the_proxy_count() {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = server.local_addr().unwrap();
     let mut haproxy =
         Haproxy::start_with(&["-W"], &format!("backend app\n  server one {address} disabled\n"));
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), None));
     let count = |c: &Checkup| c.proxies_down.as_ref().map(|down| down.count);
-    checkup(&mut checkups, |c| count(c) == Some(1)).await;
+    wait_for_checkup(&mut checkups, |c| count(c) == Some(1)).await;
 
-    // The kernel accepts the server check's connection, and nobody answers, so that check does not end.
+    // The new server check never completes: the kernel accepts its connection, but nothing responds.
     let (file, before) = (haproxy.dir.path().join("haproxy.cfg"), haproxy.worker());
     let checked =
         std::fs::read_to_string(&file).unwrap().replace(" disabled", " check inter 60s\n  option httpchk");
     std::fs::write(file, checked).unwrap();
     let mut asked = None;
     until("a new worker answers", || {
-        // A master that is still starting loses the signal.
+        // Repeat the signal, because a master process that is still starting loses it.
         if asked.is_none_or(|at: Instant| at.elapsed() > Duration::from_secs(2)) {
             haproxy.signal(Signal::USR2);
             asked = Some(Instant::now());
         }
         haproxy.worker().is_some_and(|worker| Some(worker) != before)
     });
-    assert!(timeout(RUSH, checkups.wait_for(|c| count(c) != Some(1))).await.is_err());
+    assert!(timeout(STABLE_PERIOD, checkups.wait_for(|c| count(c) != Some(1))).await.is_err());
 
     haproxy.end();
-    checkup(&mut checkups, |c| count(c).is_none()).await;
+    wait_for_checkup(&mut checkups, |c| count(c).is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_haproxy_is_named_until_the_first_one_exits() {
+async fn a_second_haproxy_process_is_reported() {
     let mut haproxy = Haproxy::start(&[]);
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), None));
-    checkup(&mut checkups, |c| c.health == Health::Healthy).await;
+    wait_for_checkup(&mut checkups, |c| c.health == Health::Healthy).await;
     let first = Haproxy {
         dir: tempfile::tempdir().unwrap(),
         port: haproxy.port,
@@ -189,8 +193,8 @@ async fn a_second_haproxy_is_named_until_the_first_one_exits() {
     };
     haproxy.run();
     let ids = [&first, &haproxy].map(|process| process.child.as_ref().unwrap().id());
-    checkup(&mut checkups, |c| c.two_processes == Some(ids)).await;
+    wait_for_checkup(&mut checkups, |c| c.two_processes == Some(ids)).await;
     drop(first);
-    let after = checkup(&mut checkups, |c| c.two_processes.is_none()).await;
+    let after = wait_for_checkup(&mut checkups, |c| c.two_processes.is_none()).await;
     assert_eq!(after.health, Health::Healthy);
 }

@@ -1,4 +1,4 @@
-//! What becomes of an operator's request when the leader that it was passed on to does not answer.
+//! The outcome of an operator's request that a follower delegates to a leader that does not respond.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::lifeline::{BOUND, Follower};
 use super::until;
 
 #[tokio::test]
-async fn a_request_that_left_has_an_unknown_outcome_and_one_that_did_not_has_none() {
+async fn only_a_sent_request_has_an_unknown_outcome() {
     let f = Follower::start().await;
     until("it follows its leader", || f.member.group.view().leader.is_some()).await;
     let transfer = || Verb::Transfer(TransferLeaderRequest::default());
@@ -18,14 +18,14 @@ async fn a_request_that_left_has_an_unknown_outcome_and_one_that_did_not_has_non
     let accepting = tokio::spawn(async move {
         loop {
             let (mut stream, _) = leader.accept().await.expect("a connection");
-            // It reads whatever it is sent, and never answers.
+            // The leader reads every request and never responds.
             tokio::spawn(async move { while stream.read(&mut [0; 512]).await.is_ok_and(|n| n > 0) {} });
         }
     });
     let answer = group.delegate(transfer(), &Who::default(), Duration::from_millis(500)).await;
     assert_eq!(answer.err(), Some(Unanswered::Unknown("az-b".to_owned())), "it may have moved the VIP");
 
-    // Nobody listens there any more.
+    // Close the leader's port.
     accepting.abort();
     let _ = accepting.await;
     let refused = async {

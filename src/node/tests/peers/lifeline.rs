@@ -1,4 +1,4 @@
-//! Lifelines over real sockets: a follower whose leader is this test, and a leader whose strangers are.
+//! Lifelines over real sockets. The tests play either the leader of a real follower, or a peer of a real leader.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,9 +28,10 @@ use vipd_transport::tls::Transport;
 use super::GROUP;
 use vipd_testkit::pair::first_leads;
 
+/// The longest time that a test waits for anything.
 pub const BOUND: Duration = Duration::from_secs(10);
 
-/// The one that the test plays.
+/// The incarnation of the leader that the test plays.
 const LEADER: u64 = 99;
 
 fn config(dir: &std::path::Path, me: &str, peers: [SocketAddr; 2], election: [u64; 2]) -> Config {
@@ -69,23 +70,23 @@ pub struct Member {
     _dir: tempfile::TempDir,
 }
 
-/// A member of [`GROUP`], or one that finds its group by itself.
-pub async fn member(
+/// Starts a member. With `knows_cluster` it already belongs to [`GROUP`]. Otherwise it has to find its cluster.
+pub async fn start_member(
     me: &str,
     listener: TcpListener,
     peers: [SocketAddr; 2],
     election: [u64; 2],
-    knows: bool,
+    knows_cluster: bool,
 ) -> Member {
-    member_renewing(me, listener, peers, election, knows, Renewal::USUAL).await
+    start_member_with_renewal(me, listener, peers, election, knows_cluster, Renewal::USUAL).await
 }
 
-async fn member_renewing(
+async fn start_member_with_renewal(
     me: &str,
     listener: TcpListener,
     peers: [SocketAddr; 2],
     election: [u64; 2],
-    knows: bool,
+    knows_cluster: bool,
     renewal: Renewal,
 ) -> Member {
     let dir = tempfile::tempdir().expect("a directory");
@@ -95,7 +96,7 @@ async fn member_renewing(
         Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal).expect("a store")
     };
     let store = open();
-    if knows {
+    if knows_cluster {
         store.set_group(GROUP).await.expect("the cluster is kept");
     }
     let gate = Arc::new(Gate::new(config.timing.margin()));
@@ -107,11 +108,11 @@ async fn member_renewing(
     Member { group, events, _dir: dir }
 }
 
-/// A follower of the test, bound to it for 5 s with each append.
+/// A real follower whose leader is the test. Each append binds it to that leader for 5 s.
 pub struct Follower {
     pub member: Member,
     client: PeerClient<Channel>,
-    /// Where its lifeline comes to.
+    /// The leader's peer port, to which the follower opens its lifelines.
     pub leader: TcpListener,
 }
 
@@ -125,7 +126,7 @@ impl Follower {
         let leader = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("its address");
         let peers = [address, leader.local_addr().expect("its address")];
-        let member = member_renewing("az-a", listener, peers, [4_000, 5_000], true, renewal).await;
+        let member = start_member_with_renewal("az-a", listener, peers, [4_000, 5_000], true, renewal).await;
         let client = PeerClient::connect(format!("http://{address}")).await.expect("a connection");
         let mut follower = Self { member, client, leader };
         let ids = vec![follower.me(), LEADER];
@@ -172,7 +173,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Whether it would vote for a candidate that has seen the end of `ended_term`.
+    /// Returns true if the follower grants a pre-vote to a candidate that has seen the leader of `ended_term` exit.
     async fn would_vote(&mut self, ended_term: u64) -> bool {
         let request = VoteRequest {
             envelope: Some(Envelope { from: 98, ..self.envelope() }),
@@ -184,20 +185,20 @@ impl Follower {
         self.client.pre_vote(request).await.expect("an answer").into_inner().granted
     }
 
-    /// The next lifeline, held.
-    async fn lifeline(&mut self) -> TcpStream {
-        let mut stream = self.asked().await;
+    /// Accepts the follower's next lifeline and confirms it. The byte 6 is the confirmation.
+    async fn accept_lifeline(&mut self) -> TcpStream {
+        let mut stream = self.accept_unconfirmed().await;
         stream.write_all(&[6]).await.expect("the byte");
         stream
     }
 
-    /// The next one that it asks for, not yet held.
-    async fn asked(&mut self) -> TcpStream {
+    /// Accepts the follower's next lifeline, but does not confirm it.
+    async fn accept_unconfirmed(&mut self) -> TcpStream {
         let accept = async {
             loop {
                 let (mut stream, _) = self.leader.accept().await.expect("a connection");
                 let mut preface = [0; 24];
-                // Reports and requests for votes come here too.
+                // Skip other connections: reports and vote requests use this port too.
                 if stream.read_exact(&mut preface).await.is_err() || preface != PREFACE {
                     continue;
                 }
@@ -213,17 +214,18 @@ impl Follower {
         tokio::time::timeout(BOUND, accept).await.expect("a lifeline")
     }
 
-    async fn held(&self) {
+    /// Waits until the follower has a confirmed lifeline.
+    async fn wait_for_lifeline(&self) {
         let held = async {
             while self.member.group.lifelines() != 1 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(BOUND, held).await.expect("it is held");
+        tokio::time::timeout(BOUND, held).await.expect("the follower holds a lifeline");
     }
 
-    /// The end that it has seen, if it has: waits for one.
-    async fn sees_an_end(&mut self) -> Term {
+    /// Waits until the follower reports that its leader has died, and returns that leader's term.
+    async fn wait_for_leader_death(&mut self) -> Term {
         let seen = async {
             loop {
                 if let Event::LeaderDied { term } = self.member.events.recv().await.expect("an event") {
@@ -231,32 +233,34 @@ impl Follower {
                 }
             }
         };
-        tokio::time::timeout(BOUND, seen).await.expect("an end")
+        tokio::time::timeout(BOUND, seen).await.expect("a LeaderDied event")
     }
 
-    fn saw_an_end(&mut self) -> bool {
+    fn saw_leader_death(&mut self) -> bool {
         std::iter::from_fn(|| self.member.events.try_recv().ok())
             .any(|e| matches!(e, Event::LeaderDied { .. }))
     }
 }
 
+/// If the leader is alive after all, the follower accepts its appends again and enters quarantine.
 #[tokio::test]
-async fn a_fin_sets_free_and_a_leader_that_lives_is_heard_again_after_a_quarantine() {
+async fn a_fin_releases_the_followers_promise() {
     let mut f = Follower::start().await;
     assert!(!f.would_vote(1).await, "bound for 5 s");
-    let stream = f.lifeline().await;
-    f.held().await;
+    let stream = f.accept_lifeline().await;
+    f.wait_for_lifeline().await;
     drop(stream);
-    assert_eq!(f.sees_an_end().await, Term(1));
-    assert!(f.would_vote(1).await, "both have seen it");
-    assert!(!f.would_vote(0).await, "one alone sets nobody free");
-    let refused = f.append(Vec::new()).await.expect_err("an append of the dead");
+    assert_eq!(f.wait_for_leader_death().await, Term(1));
+    assert!(f.would_vote(1).await, "the voter and the candidate have both seen the FIN");
+    assert!(!f.would_vote(0).await, "the candidate has not seen the FIN");
+    let refused = f.append(Vec::new()).await.expect_err("an append from the dead leader");
     assert_eq!(refused.code(), Code::Unavailable);
     assert!(refused.message().contains("has ended"), "{refused}");
-    // It asks for votes, by pre-vote: at the leader's address, since there is no other.
+    // The follower campaigns with a pre-vote. The request goes to the leader's address, because there is no other
+    // member.
     f.member.group.campaign(Term(1), Duration::ZERO).await;
     assert!(f.member.group.view().campaigned.is_some());
-    assert_eq!(f.member.group.view().term, Term(1), "nobody answered: no term was begun");
+    assert_eq!(f.member.group.view().term, Term(1), "an unanswered pre-vote starts no term");
 
     let healed = async {
         while f.append(Vec::new()).await.is_err() {
@@ -270,83 +274,85 @@ async fn a_fin_sets_free_and_a_leader_that_lives_is_heard_again_after_a_quaranti
 }
 
 #[tokio::test]
-async fn a_reset_and_a_word_say_nothing() {
+async fn a_reset_or_data_proves_no_exit() {
     let mut f = Follower::start().await;
     for broken in ["a reset", "a word"] {
-        let mut stream = f.lifeline().await;
-        f.held().await;
+        let mut stream = f.accept_lifeline().await;
+        f.wait_for_lifeline().await;
         if broken == "a reset" {
             rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO)).expect("an option");
         } else {
-            stream.write_all(b"!").await.expect("it is said");
+            stream.write_all(b"!").await.expect("the byte is sent");
         }
         drop(stream);
     }
-    // It has come back for another: the two before are over, and nothing has come of them.
-    let _stream = f.lifeline().await;
-    f.held().await;
-    assert!(!f.saw_an_end());
+    // The follower opens a third lifeline, so it has handled the end of the first two. Neither counted as an exit.
+    let _stream = f.accept_lifeline().await;
+    f.wait_for_lifeline().await;
+    assert!(!f.saw_leader_death());
     assert!(!f.would_vote(1).await);
     f.append(Vec::new()).await.expect("it hears its leader");
 }
 
-/// Whether the other end has not closed it.
+/// Returns true if the other end has not closed the connection.
 fn is_open(stream: &TcpStream) -> bool {
     matches!(stream.try_read(&mut [0]), Err(error) if error.kind() == std::io::ErrorKind::WouldBlock)
 }
 
 #[tokio::test]
-async fn a_follower_opens_the_next_lifeline_before_it_lets_go_of_the_last() {
+async fn a_renewed_lifeline_overlaps_the_old_one() {
     let renewal = Renewal { lifeline: Duration::from_millis(300), ..Renewal::USUAL };
     let mut f = Follower::renewing(renewal).await;
-    let mut old = f.lifeline().await;
+    let mut old = f.accept_lifeline().await;
     for _ in 0..3 {
-        // Asked for and not yet held: the old one is, whatever else is served meanwhile.
-        let mut new = f.asked().await;
-        f.held().await;
+        // The follower keeps the old lifeline while the new one is unconfirmed, even if it handles appends meanwhile.
+        let mut new = f.accept_unconfirmed().await;
+        f.wait_for_lifeline().await;
         f.append(Vec::new()).await.expect("it hears its leader");
         assert!(is_open(&old), "the old one is held until the new one is");
         new.write_all(&[6]).await.expect("the byte");
-        let read = tokio::time::timeout(BOUND, old.read(&mut [0])).await.expect("it is let go of");
+        let read = tokio::time::timeout(BOUND, old.read(&mut [0])).await.expect("the follower closes the old lifeline");
         assert!(!matches!(read, Ok(1..)), "{read:?}");
         assert!(is_open(&new));
         old = new;
     }
-    assert!(!f.saw_an_end(), "none of that was an end");
-    // While the next one is being opened the old one still tells the leader's end.
-    let next = f.asked().await;
+    assert!(!f.saw_leader_death(), "a renewal must not count as the leader's exit");
+    // A FIN on the old lifeline still counts while the next one is being opened.
+    let next = f.accept_unconfirmed().await;
     drop(old);
-    assert_eq!(f.sees_an_end().await, Term(1));
+    assert_eq!(f.wait_for_leader_death().await, Term(1));
     drop(next);
 }
 
+/// A follower that cannot renew its lifeline closes it at the maximum age.
 #[tokio::test]
-async fn a_lifeline_that_cannot_be_renewed_is_let_go_at_an_age_and_that_is_no_end() {
+async fn an_expired_lifeline_proves_no_exit() {
     let ends = Duration::from_millis(1500);
     let renewal = Renewal { lifeline: Duration::from_millis(300), ends, ..Renewal::USUAL };
     let mut f = Follower::renewing(renewal).await;
-    let mut old = f.lifeline().await;
-    f.held().await;
-    // From here on nothing that it asks for is held: whoever leads keeps the old one and no more.
-    let read = tokio::time::timeout(BOUND, old.read(&mut [0])).await.expect("it is let go of");
+    let mut old = f.accept_lifeline().await;
+    f.wait_for_lifeline().await;
+    // From here on, the leader keeps the old lifeline but confirms no new one.
+    let read = tokio::time::timeout(BOUND, old.read(&mut [0])).await.expect("the follower closes the old lifeline");
     assert!(!matches!(read, Ok(1..)), "{read:?}");
-    assert!(!f.saw_an_end(), "that was none");
+    assert!(!f.saw_leader_death(), "an expiry must not count as the leader's exit");
     f.append(Vec::new()).await.expect("it hears its leader");
-    assert!(!f.would_vote(1).await, "and is bound to it");
-    // Where the leader lets it in again, it is held again. Those that it has given up are still in the queue.
+    assert!(!f.would_vote(1).await, "the follower is still bound to its leader");
+    // The follower gets a lifeline again once the leader confirms one. Its abandoned attempts are still in the accept
+    // queue, so confirm them all.
     let mut streams = Vec::new();
     while f.member.group.lifelines() != 1 {
-        let mut next = f.asked().await;
+        let mut next = f.accept_unconfirmed().await;
         let _ = next.write_all(&[6]).await;
         streams.push(next);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// A member that says in answer to each report that the group has removed who reports, and nothing else.
+/// A peer that responds to every report with the false claim that the sender was removed. It implements no other call.
 struct Liar;
 
-macro_rules! nothing_else {
+macro_rules! impl_peer_for_liar {
     ($($method:ident: $request:ident -> $response:ident),* $(,)?) => {
         #[tonic::async_trait]
         impl vipd_api::proto::peer_server::Peer for Liar {
@@ -370,7 +376,7 @@ macro_rules! nothing_else {
     };
 }
 
-nothing_else! {
+impl_peer_for_liar! {
     hello: HelloRequest -> HelloResponse,
     form: FormRequest -> FormResponse,
     join: JoinRequest -> JoinResponse,
@@ -384,7 +390,7 @@ nothing_else! {
 }
 
 #[tokio::test]
-async fn fault_65_nobody_is_put_out_by_anothers_word_while_a_leader_has_it() {
+async fn fault_65_a_led_member_ignores_a_false_removal() {
     let Follower { member, mut client, leader } = Follower::start().await;
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(leader);
     let liar = vipd_api::proto::peer_server::PeerServer::new(Liar);
@@ -402,45 +408,46 @@ async fn fault_65_nobody_is_put_out_by_anothers_word_while_a_leader_has_it() {
         leader_commit: Some(LogId { term: 1, index: 0 }),
         ..AppendRequest::default()
     };
-    // It reports once a second: three lies at least.
+    // The follower reports once a second, so it receives at least three false responses.
     let begun = vipd_runtime::clock::now();
     while vipd_runtime::clock::now().since(begun) < Duration::from_millis(3_500) {
         client.append(append.clone()).await.expect("it hears its leader");
-        assert_eq!(member.group.view().removed, None, "it is not put out while it hears a leader");
+        assert_eq!(member.group.view().removed, None, "a member with a leader ignores the removal");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    // It hears none any more: then it is believed, and the lie was told all the time.
-    let put_out = async {
+    // Without a leader, the follower believes the claim. This proves that the claim reached it before, too.
+    let removal = async {
         while member.group.view().removed.is_none() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(BOUND, put_out).await.expect("whom no leader has is out");
+    tokio::time::timeout(BOUND, removal).await.expect("a member without a leader accepts the removal");
 }
 
-/// Two real members, and which of them leads.
+/// Starts two real members. Returns the leader, the follower and the leader's address.
 async fn pair() -> (Member, Member, SocketAddr) {
     let a = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let b = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let peers = [a.local_addr().expect("its address"), b.local_addr().expect("its address")];
     let election = [500, 1_000];
     let (a, b) =
-        tokio::join!(member("az-a", a, peers, election, false), member("az-b", b, peers, election, false));
+        tokio::join!(start_member("az-a", a, peers, election, false), start_member("az-b", b, peers, election, false));
     if first_leads(&a.group, &b.group, BOUND).await { (a, b, peers[0]) } else { (b, a, peers[1]) }
 }
 
-/// What the other end does with such a greeting.
+/// Opens a lifeline with `greeting`. Returns the connection, and the result of reading the confirmation.
 async fn greet(address: SocketAddr, greeting: &LifelineGreeting) -> (TcpStream, std::io::Result<u8>) {
     let mut stream = TcpStream::connect(address).await.expect("a connection");
     let greeting = greeting.encode_to_vec();
     let length = u16::try_from(greeting.len()).expect("short").to_be_bytes();
-    stream.write_all(&[&PREFACE[..], &length, &greeting].concat()).await.expect("it is said");
+    stream.write_all(&[&PREFACE[..], &length, &greeting].concat()).await.expect("the greeting is sent");
     let byte = tokio::time::timeout(BOUND, stream.read_u8()).await.expect("an answer, or an end");
     (stream, byte)
 }
 
+/// The leader closes a lifeline only with a reset, because a FIN would mean that it has exited.
 #[tokio::test]
-async fn a_leader_holds_what_its_followers_greet_by_and_lets_go_by_resets_only() {
+async fn a_leader_holds_only_valid_lifelines() {
     let (leader, follower, address) = pair().await;
     let view = leader.group.view();
     let group = {
@@ -472,7 +479,8 @@ async fn a_leader_holds_what_its_followers_greet_by_and_lets_go_by_resets_only()
     }
     assert_eq!(leader.group.lifelines(), 1);
 
-    // Four of one incarnation: its own, and three of these. The next ones push the oldest out.
+    // The leader holds four lifelines per incarnation: here the follower's own and three of these. Each further one
+    // evicts the oldest.
     let mut held = Vec::new();
     for _ in 0..5 {
         let (stream, byte) = greet(address, &right).await;
@@ -483,10 +491,10 @@ async fn a_leader_holds_what_its_followers_greet_by_and_lets_go_by_resets_only()
     for stream in &mut held[..1] {
         let ended = tokio::time::timeout(BOUND, stream.read_u8()).await.expect("it is given up");
         let error = ended.expect_err("no byte");
-        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "a reset, no end: {error}");
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "expected a reset, not a FIN: {error}");
     }
-    // Whoever lets go, or speaks, is let go of.
-    held[4].write_all(b"!").await.expect("it is said");
+    // The leader drops a lifeline when the other end sends data or closes it.
+    held[4].write_all(b"!").await.expect("the byte is sent");
     let error = tokio::time::timeout(BOUND, held[4].read_u8()).await.expect("it is given up");
     assert_eq!(error.expect_err("no byte").kind(), std::io::ErrorKind::ConnectionReset);
     drop(held);
@@ -496,12 +504,12 @@ async fn a_leader_holds_what_its_followers_greet_by_and_lets_go_by_resets_only()
         }
     };
     tokio::time::timeout(BOUND, only_its_own).await.expect("the others are gone");
-    assert_eq!(leader.group.view().term, view.term, "nothing was elected by all that");
+    assert_eq!(leader.group.view().term, view.term, "none of this may cause an election");
 }
 
 #[tokio::test]
-async fn the_other_end_stays_open_when_the_task_that_holds_it_is_gone() {
-    // The leader's whole runtime ends, its process does not.
+async fn a_lifeline_outlives_the_leaders_runtime() {
+    // Run the leader in its own runtime, which then shuts down while the process keeps running.
     let (tell, told) = std::sync::mpsc::channel();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let running = std::thread::spawn(move || {
@@ -527,11 +535,11 @@ async fn the_other_end_stays_open_when_the_task_that_holds_it_is_gone() {
     tokio::task::spawn_blocking(move || running.join().expect("no panic")).await.expect("no panic");
     assert!(TcpStream::connect(address).await.is_err(), "nobody listens any more");
     let read = tokio::time::timeout(Duration::from_millis(300), stream.read_u8()).await;
-    assert!(read.is_err(), "it ended before its process: {read:?}");
+    assert!(read.is_err(), "the lifeline closed before the process exited: {read:?}");
 }
 
-/// What the kernel's timer of the connection from `local` to `remote` waits for: 2 is a probe of a silent connection
-/// (proc_net_tcp.txt).
+/// Returns the kind of the kernel's pending timer for the connection from `local` to `remote`. 02 is the keepalive
+/// timer (proc_net_tcp.txt).
 fn timer(local: SocketAddr, remote: SocketAddr) -> Option<String> {
     let hex = |address: SocketAddr| format!("0100007F:{:04X}", address.port());
     let table = std::fs::read_to_string("/proc/self/net/tcp").expect("the kernel's connections");
@@ -543,7 +551,7 @@ fn timer(local: SocketAddr, remote: SocketAddr) -> Option<String> {
     Some(line.split_whitespace().nth(5)?.split(':').next()?.to_owned())
 }
 
-/// A host that lost its power sends no end. Without a probe its lifeline would count for as long as the leader lives.
+/// A host that loses power sends no FIN. Without keepalive probes, the leader would count its lifeline for ever.
 #[tokio::test]
 async fn a_silent_lifeline_is_probed() {
     let (leader, follower, address) = pair().await;
@@ -557,7 +565,7 @@ async fn a_silent_lifeline_is_probed() {
     assert_eq!(byte.expect("the byte"), 6);
     let here = stream.local_addr().expect("its address");
     let probed = async {
-        // Until the byte above is acknowledged the timer waits for that.
+        // The retransmission timer is pending instead, until the confirmation is acknowledged.
         while timer(address, here).as_deref() != Some("02") {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -1,5 +1,5 @@
-//! The peer port of one real member: who may speak to whom, and when it lends its vote
-//! (FENCING.md, holes 1, 2, 6, 7 and 9).
+//! The peer port of one real member: which callers it accepts, and when it grants its vote (FENCING.md, holes 1, 2, 6,
+//! 7 and 9).
 
 #![allow(clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
@@ -82,7 +82,7 @@ fn open(config: &Config) -> Store {
     Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal).expect("a store")
 }
 
-/// A member of [`GROUP`] that is started for the second time.
+/// Starts a member of [`GROUP`] on a data directory that has been used before.
 async fn restarted() -> Member {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir.path().join("data"));
@@ -93,7 +93,7 @@ async fn restarted() -> Member {
     assert!(!store.is_fresh());
     let me = store.incarnation();
     let gate = Arc::new(Gate::new(config.timing.margin()));
-    // In place of the driver: what it is told leads to nothing.
+    // This task stands in for the driver, and discards all events.
     let (events, mut told) = mpsc::channel(16);
     tokio::spawn(async move { while told.recv().await.is_some() {} });
     let started = clock::now();
@@ -139,7 +139,7 @@ impl Member {
         LEASE + LEASE / 20
     }
 
-    /// Until the quarantine is over, at most ten seconds.
+    /// Waits up to ten seconds for the quarantine to end.
     async fn wait_for_quarantine(&mut self) {
         for _ in 0..1000 {
             let request = self.vote(self.envelope());
@@ -154,7 +154,7 @@ impl Member {
     }
 }
 
-/// Waits for at most ten seconds.
+/// Waits up to ten seconds until `holds` returns true.
 async fn until(what: &str, holds: impl Fn() -> bool) {
     for _ in 0..1000 {
         if holds() {
@@ -165,8 +165,9 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     panic!("{what}: not within ten seconds");
 }
 
+/// The quarantine lasts for a lease plus its margin.
 #[tokio::test]
-async fn hole_2_a_restarted_member_lends_no_vote_for_a_lease_and_its_margin() {
+async fn hole_2_a_restarted_member_withholds_its_vote() {
     let mut m = restarted().await;
     let refused = m.client.vote(m.vote(m.envelope())).await.expect_err("a vote");
     assert_eq!(refused.code(), Code::Unavailable);
@@ -182,12 +183,13 @@ async fn hole_2_a_restarted_member_lends_no_vote_for_a_lease_and_its_margin() {
     assert!(refused.message().contains("quarantine"), "{refused}");
     m.wait_for_quarantine().await;
     let served_after = clock::now().since(m.started);
-    assert!(served_after >= m.quarantine(), "a vote was lent after {served_after:?}");
+    assert!(served_after >= m.quarantine(), "a vote was granted after {served_after:?}");
     assert!(m.client.vote(m.vote(m.envelope())).await.expect("an answer").into_inner().granted);
 }
 
+/// Once the member has voted, a permit of an earlier term no longer opens its gate.
 #[tokio::test]
-async fn a_leader_with_an_open_permit_votes_for_nobody_and_a_vote_shuts_its_gate() {
+async fn a_permit_holder_refuses_to_vote() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     let far = clock::now() + Duration::from_secs(60);
@@ -202,14 +204,14 @@ async fn a_leader_with_an_open_permit_votes_for_nobody_and_a_vote_shuts_its_gate
     assert!(m.client.vote(transfer).await.is_err(), "before a transfer the gate is closed");
     m.gate.set(None);
     assert!(m.client.vote(m.vote(m.envelope())).await.expect("an answer").into_inner().granted);
-    // An acknowledgement of term 4 that comes late opens nothing any more.
+    // A late acknowledgement for term 4 no longer opens the gate.
     let late = Permit::for_tests(Term(4), Epoch(9), far);
     m.gate.set(Some(late));
     assert_eq!(m.gate.check(&late, clock::now()), Err(vipd_engine::decide::Fenced::Closed));
 }
 
 #[tokio::test]
-async fn hole_9_who_speaks_to_another_cluster_group_or_directory_is_refused() {
+async fn hole_9_a_misaddressed_call_is_refused() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     let right = m.envelope();
@@ -236,9 +238,9 @@ async fn hole_9_who_speaks_to_another_cluster_group_or_directory_is_refused() {
     assert_eq!(m.client.hello(hello).await.expect_err("a stranger").code(), Code::FailedPrecondition);
 }
 
-/// A vote says who asks; so does its envelope.
+/// The sender in the envelope must match the member that the vote names.
 #[tokio::test]
-async fn hole_9_nobody_speaks_in_anothers_name() {
+async fn hole_9_impersonation_is_refused() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     let other = Envelope { from: 98, ..m.envelope() };
@@ -267,10 +269,10 @@ async fn hole_9_nobody_speaks_in_anothers_name() {
     assert!(m.client.vote(m.vote(m.envelope())).await.expect("an answer").into_inner().granted);
 }
 
-/// FENCING.md, section 2: a transfer breaks the promises to earlier leaders too, an ordinary vote does not, and what
-/// was promised before comes back by no late append.
+/// A transfer also overrides a promise to an earlier leader, but an ordinary vote does not. A late append does not
+/// restore that promise (FENCING.md, section 2).
 #[tokio::test]
-async fn hole_7_a_transfer_breaks_an_earlier_promise_and_an_ordinary_vote_does_not() {
+async fn hole_7_only_a_transfer_overrides_a_promise() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     let append = AppendRequest {
@@ -288,15 +290,15 @@ async fn hole_7_a_transfer_breaks_an_earlier_promise_and_an_ordinary_vote_does_n
     let outdated = VoteRequest { vote: outdated, leadership_transfer: true, ..asked.clone() };
     let answer = m.client.vote(outdated).await.expect("an answer").into_inner();
     assert!(!answer.granted, "a transfer by the leader of term 3 does not depose that of term 4");
-    // 98 was handed the leadership by that of term 5, of which this member has heard nothing.
+    // The leader of term 5, which this member has never heard from, has transferred the leadership to 98.
     asked.leadership_transfer = true;
     assert!(m.client.vote(asked).await.expect("an answer").into_inner().granted);
     let late = m.client.append(append).await.map(|answer| answer.into_inner().granted_ms);
     assert!(late.as_ref().map_or(true, |granted_ms| *granted_ms == 0), "bound to term 4 again: {late:?}");
 }
 
-/// The leader 99 of term 4 says who the members are, as the log's entry `index`, and that it is committed.
-fn members_are(m: &Member, index: u64, ids: &[u64]) -> AppendRequest {
+/// Returns an append from 99, the leader of term 4. It commits the membership `ids` as log entry `index`.
+fn membership_append(m: &Member, index: u64, ids: &[u64]) -> AppendRequest {
     let node = |id: &u64| {
         let (name, peer) = (format!("az-{id}"), format!("127.0.0.1:{}", 1 + id % 7));
         (*id, RaftNode { name, peer, ..Default::default() })
@@ -314,14 +316,14 @@ fn members_are(m: &Member, index: u64, ids: &[u64]) -> AppendRequest {
 }
 
 #[tokio::test]
-async fn hole_9_a_removed_member_lends_no_vote_and_takes_no_transfer() {
+async fn hole_9_a_removed_member_refuses_votes_and_transfers() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
-    m.client.append(members_are(&m, 0, &[98, 99, m.me.0])).await.expect("it is taken in");
+    m.client.append(membership_append(&m, 0, &[98, 99, m.me.0])).await.expect("the member is added");
     until("it knows that it is in", || m.group.view().membership == 1).await;
-    m.client.append(members_are(&m, 1, &[98, 99])).await.expect("and removed");
+    m.client.append(membership_append(&m, 1, &[98, 99])).await.expect("the member is removed");
     until("it knows that it is out", || m.group.view().removed == Some(1)).await;
-    // A transfer sets free from the promise to the leader: what refuses it is the removal alone.
+    // A transfer overrides the promise to the leader, so the removal is the only reason left to refuse.
     let mut asked = m.vote(m.envelope());
     asked.last_log_id = Some(LogId { term: 4, index: 1 });
     asked.leadership_transfer = true;
@@ -339,17 +341,17 @@ async fn hole_9_a_removed_member_lends_no_vote_and_takes_no_transfer() {
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
         assert!(refused.message().contains("the cluster has removed this member"), "{refused}");
     }
-    // Taken in again, it votes again.
-    m.client.append(members_are(&m, 2, &[98, 99, m.me.0])).await.expect("it is taken in again");
+    // The member votes again after it is added back.
+    m.client.append(membership_append(&m, 2, &[98, 99, m.me.0])).await.expect("the member is added again");
     until("it knows that it is in again", || m.group.view().removed.is_none()).await;
     let mut again = m.vote(m.envelope());
     (again.last_log_id, again.leadership_transfer) = (Some(LogId { term: 4, index: 2 }), true);
     assert!(m.client.vote(again).await.expect("an answer").into_inner().granted);
 }
 
-/// With openraft's own leader ids the second would be granted: they allow several leaders in one term.
+/// openraft's default leader ids allow several leaders in one term. With them, the second vote would be granted.
 #[tokio::test]
-async fn hole_1_a_term_has_one_vote_whoever_asks() {
+async fn hole_1_a_member_votes_once_per_term() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     assert!(m.client.vote(m.vote(m.envelope())).await.expect("an answer").into_inner().granted);
@@ -362,16 +364,16 @@ async fn hole_1_a_term_has_one_vote_whoever_asks() {
     }
 }
 
-/// openraft's default answer is yes.
+/// A pre-vote gets the response that a vote would get, but changes no state. openraft's default is to grant it.
 #[tokio::test]
-async fn hole_6_a_pre_vote_is_answered_as_a_vote_would_be_and_changes_nothing() {
+async fn hole_6_a_pre_vote_predicts_the_vote() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     let asked = m.vote(m.envelope());
     let answer = m.client.pre_vote(asked.clone()).await.expect("an answer").into_inner();
     assert!(answer.granted);
     assert_eq!(answer.vote.map(|v| v.term), Some(0), "a pre-vote is no vote");
-    // Whoever follows a leader says no, as long as its promise lasts.
+    // A follower refuses pre-votes for as long as its promise to the leader lasts.
     let append = AppendRequest {
         envelope: Some(m.envelope()),
         vote: Some(RaftVote { term: 4, voted_for: 99, committed: true }),
@@ -395,7 +397,7 @@ async fn hole_6_a_pre_vote_is_answered_as_a_vote_would_be_and_changes_nothing() 
 }
 
 #[tokio::test]
-async fn one_that_does_not_lead_takes_nobody_in() {
+async fn a_follower_refuses_a_join() {
     let mut m = restarted().await;
     let request = JoinRequest {
         cluster: "edge".into(),
@@ -410,7 +412,7 @@ async fn one_that_does_not_lead_takes_nobody_in() {
 }
 
 #[tokio::test]
-async fn fault_65_a_term_beyond_reach_is_not_adopted() {
+async fn fault_65_an_impossible_term_is_refused() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     let envelope = Some(m.envelope());
@@ -444,7 +446,7 @@ async fn fault_65_a_term_beyond_reach_is_not_adopted() {
             ..TransferRequest::default()
         };
         refused(m.client.transfer(transfer).await.expect_err("a transfer"));
-        // An end of a term that nobody can have led sets nobody free of anything, and is no vote.
+        // An impossible `ended_term` is not an error, but it releases no promise and does not change the member's vote.
         let ended = VoteRequest { ended_term: term, ..m.vote(m.envelope()) };
         m.client.pre_vote(ended).await.expect("an answer");
         let answer = m.client.pre_vote(m.vote(m.envelope())).await.expect("an answer").into_inner();
@@ -453,7 +455,7 @@ async fn fault_65_a_term_beyond_reach_is_not_adopted() {
 }
 
 #[tokio::test]
-async fn fault_65_a_member_in_a_group_takes_no_leap_of_terms() {
+async fn fault_65_a_leap_in_terms_is_refused() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     assert!(m.client.vote(m.vote(m.envelope())).await.expect("an answer").into_inner().granted, "term 5");
@@ -472,34 +474,34 @@ async fn fault_65_a_member_in_a_group_takes_no_leap_of_terms() {
     assert_eq!(m.group.view().term.0, 5 + TERMS_AHEAD_MAX);
 }
 
-/// What comes back on `stream` until it ends, within ten seconds.
-async fn rest(stream: &mut TcpStream) -> Vec<u8> {
+/// Reads `stream` until it closes, for at most ten seconds. Returns the bytes received.
+async fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     let read = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut bytes));
-    // A connection that is closed with unread bytes is reset: also an end.
+    // Ignore a read error: the member's kernel sends a reset if the connection is closed with unread bytes.
     let _ = read.await.expect("it is closed");
     bytes
 }
 
 #[tokio::test]
-async fn what_is_neither_a_call_nor_a_lifeline_is_closed_without_a_word() {
+async fn an_unknown_protocol_is_closed_silently() {
     let m = restarted().await;
     for words in [&b"GET / HTTP/1.1\r\nHost: az-a\r\n\r\n"[..], &[0; 24], b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r!"]
     {
         let mut stream = TcpStream::connect(m.address).await.expect("a connection");
         stream.write_all(words).await.expect("they are sent");
-        assert_eq!(rest(&mut stream).await, b"");
+        assert_eq!(read_until_closed(&mut stream).await, b"");
     }
-    // Silent, or silent after a beginning: until the deadline.
+    // A connection that sends nothing, or only part of a preface, is closed at the deadline.
     for words in [&b""[..], b"PRI * HTTP/2.0"] {
         let mut stream = TcpStream::connect(m.address).await.expect("a connection");
         stream.write_all(words).await.expect("they are sent");
-        assert_eq!(rest(&mut stream).await, b"");
+        assert_eq!(read_until_closed(&mut stream).await, b"");
     }
 }
 
 #[tokio::test]
-async fn fault_66_connections_that_say_nothing_keep_no_member_out() {
+async fn fault_66_silent_connections_lock_no_member_out() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     let mut silent = Vec::new();
@@ -509,6 +511,6 @@ async fn fault_66_connections_that_say_nothing_keep_no_member_out() {
     let mut late = PeerClient::connect(format!("http://{}", m.address)).await.expect("a connection");
     assert!(late.pre_vote(m.vote(m.envelope())).await.is_ok());
     for stream in silent.iter_mut().take(10) {
-        assert_eq!(rest(stream).await, b"", "those that were silent for longest are closed");
+        assert_eq!(read_until_closed(stream).await, b"", "the oldest silent connections are closed");
     }
 }

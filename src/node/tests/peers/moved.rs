@@ -13,13 +13,13 @@ use vipd_model::Member;
 use vipd_raft::Group;
 use vipd_runtime::clock;
 
-use super::lifeline::{self, BOUND, member};
+use super::lifeline::{self, BOUND, start_member};
 
-/// How late answers come through an alias. The membership is therefore not committed yet when the test finds a leader
-/// and asks it for a change.
-const LATE: Duration = Duration::from_millis(50);
+/// How long an alias delays responses. The delay ensures that the membership is not yet committed when the test finds a
+/// leader and requests a change.
+const RESPONSE_DELAY: Duration = Duration::from_millis(50);
 
-/// An address that leads to another one until this is dropped.
+/// A second address for a member: a TCP proxy that runs until it is dropped.
 struct Alias {
     address: SocketAddr,
     _forwarding: JoinSet<()>,
@@ -40,7 +40,7 @@ impl Alias {
                     let (answers, mut far) = far.split();
                     tokio::select! {
                         _ = tokio::io::copy(&mut calls, &mut far) => {}
-                        _ = copy_late(answers, near) => {}
+                        _ = copy_delayed(answers, near) => {}
                     }
                 });
             }
@@ -49,19 +49,19 @@ impl Alias {
     }
 }
 
-async fn copy_late(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> std::io::Result<()> {
+async fn copy_delayed(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> std::io::Result<()> {
     let mut bytes = [0; 4_096];
     loop {
         let count = from.read(&mut bytes).await?;
         if count == 0 {
             return Ok(());
         }
-        tokio::time::sleep(LATE).await;
+        tokio::time::sleep(RESPONSE_DELAY).await;
         to.write_all(&bytes[..count]).await?;
     }
 }
 
-/// Waits for an election. Returns whether `a` has won it.
+/// Waits for an election. Returns true if `a` has won it.
 async fn first_is_elected(a: &Group, b: &Group) -> bool {
     let elected = async {
         loop {
@@ -80,15 +80,15 @@ struct Pair {
     follower: lifeline::Member,
     /// The follower's name.
     name: &'static str,
-    /// Where the follower listens.
+    /// The follower's real address.
     address: SocketAddr,
     alias: Alias,
-    /// The follower reaches the leader there.
-    _stays: Alias,
+    /// The leader's alias, which the follower keeps using.
+    _leader_alias: Alias,
 }
 
 impl Pair {
-    /// Starts them and waits for an election.
+    /// Starts both members and waits for an election.
     async fn elected() -> Self {
         let listeners = [
             TcpListener::bind("127.0.0.1:0").await.expect("a port"),
@@ -99,20 +99,20 @@ impl Pair {
         let [old_a, old_b] = [Alias::of(new[0]).await, Alias::of(new[1]).await];
         let (peers, election) = ([old_a.address, old_b.address], [500, 1_000]);
         let (a, b) = tokio::join!(
-            member("az-a", a, peers, election, false),
-            member("az-b", b, peers, election, false)
+            start_member("az-a", a, peers, election, false),
+            start_member("az-b", b, peers, election, false)
         );
         if first_is_elected(&a.group, &b.group).await {
-            Self { leader: a, follower: b, name: "az-b", address: new[1], alias: old_b, _stays: old_a }
+            Self { leader: a, follower: b, name: "az-b", address: new[1], alias: old_b, _leader_alias: old_a }
         } else {
-            Self { leader: b, follower: a, name: "az-a", address: new[0], alias: old_a, _stays: old_b }
+            Self { leader: b, follower: a, name: "az-a", address: new[0], alias: old_a, _leader_alias: old_b }
         }
     }
 }
 
 /// An operator may ask for a change before the new leader has committed anything.
 #[tokio::test]
-async fn a_change_right_after_an_election_waits_until_the_membership_is_committed() {
+async fn a_change_waits_for_the_committed_membership() {
     let Pair { leader, follower, name, alias, .. } = &Pair::elected().await;
     let id = follower.group.incarnation();
     let known = leader.group.view().nodes.remove(&id).expect("the follower");
@@ -122,10 +122,10 @@ async fn a_change_right_after_an_election_waits_until_the_membership_is_committe
     assert_eq!(leader.group.view().nodes.get(&id), Some(&preferred));
 }
 
-/// `vipctl member replace az-b --peer HOST:PORT` for a member that is the same one as before.
+/// This is `vipctl member replace az-b --peer HOST:PORT` for a member that keeps its data directory.
 #[tokio::test]
-async fn a_member_with_its_own_directory_gets_another_address_and_stays_a_voter() {
-    let Pair { leader, follower, name, address, alias, _stays } = Pair::elected().await;
+async fn a_moved_member_stays_a_voter() {
+    let Pair { leader, follower, name, address, alias, _leader_alias } = Pair::elected().await;
     let id = follower.group.incarnation();
     let known = leader.group.view().nodes.remove(&id).expect("the follower");
     assert_eq!((known.name.as_str(), &known.peer), (name, &alias.address.to_string()));
@@ -137,7 +137,7 @@ async fn a_member_with_its_own_directory_gets_another_address_and_stays_a_voter(
     assert_eq!(view.nodes.get(&id).map(|node| node.peer.clone()), Some(address.to_string()));
     assert!(view.configs.iter().all(|voters| voters.contains(&id)), "it still votes: {view:?}");
 
-    // Nothing reaches it at the old address any more. Two voters have to acknowledge each entry.
+    // Close the old address. A commit needs both voters, so it proves that the leader uses the new one.
     drop(alias);
     let proposed = async {
         while leader.group.propose(Command::Resume, std::time::Duration::from_secs(1)).await.is_err() {}

@@ -1,4 +1,4 @@
-//! What EC2 answers to a swap, and what that means.
+//! EC2's responses to a swap, and the outcome that vipd derives from each.
 
 use aws_config::profile::ProfileFileCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;
@@ -14,7 +14,7 @@ use super::fake_http::{Reply, status, xml};
 use super::*;
 
 #[tokio::test]
-async fn a_swap_is_done_and_says_what_ec2_needs() {
+async fn a_swap_sends_the_right_fields() {
     let fake = Fake::start(|_| xml(REPLACED)).await;
     let ec2 = ec2(&fake);
     let (permit, gate) = open();
@@ -41,7 +41,7 @@ async fn a_swap_is_done_and_says_what_ec2_needs() {
 }
 
 #[tokio::test]
-async fn what_ec2_refuses_changed_nothing() {
+async fn ec2_errors_become_refusals() {
     let fake = Fake::start(|_| Reply::Hang).await;
     let ec2 = ec2(&fake);
     let action = "ReplaceRoute";
@@ -71,7 +71,7 @@ async fn what_ec2_refuses_changed_nothing() {
                 message: "There is no route defined for '192.168.77.10/32' in the route table.".to_owned(),
             },
         ),
-        // Of temporary credentials too.
+        // EC2 also returns this code for expired temporary credentials.
         (
             400,
             "RequestExpired",
@@ -95,12 +95,12 @@ async fn what_ec2_refuses_changed_nothing() {
         fake.answer(move |_| status(http, body.clone()));
         assert_eq!(try_swap(&ec2).await, Outcome::Refused(expected), "{code}");
     }
-    // One attempt each.
+    // Each swap made one request, without retries.
     assert_eq!(fake.asked().len(), 8);
 }
 
 #[tokio::test]
-async fn fault_38_what_is_not_allowed_is_named_with_the_policy_that_allows_it() {
+async fn fault_38_a_denial_suggests_a_policy() {
     let arn = "arn:aws:ec2:eu-west-1:123456789012:route-table/rtb-0a";
     let message = format!(
         "You are not authorized to perform this operation. User: arn:aws:sts::123456789012:assumed-role/vipd/i-0a \
@@ -119,7 +119,7 @@ async fn fault_38_what_is_not_allowed_is_named_with_the_policy_that_allows_it() 
     assert!(text.contains("add to the policy of the role vipd in account 123456789012"), "{text}");
 }
 
-/// The reason stands at the end of a long sentence.
+/// EC2 gives the reason at the end of a long sentence.
 #[tokio::test]
 async fn fault_38_a_long_denial_keeps_its_reason() {
     let (role, session) = ("r".repeat(64), "s".repeat(64));
@@ -151,11 +151,11 @@ async fn fault_35_a_throttled_table_stops_no_other() {
     let action = "ReplaceRoute";
     assert_eq!(throttled, Outcome::Refused(CloudError::Throttled { action }));
     assert!(matches!(done, Outcome::Done { .. }), "{done:?}");
-    assert_eq!(fake.asked().len(), 2, "no attempt of the SDK's own");
+    assert_eq!(fake.asked().len(), 2, "the SDK must not retry");
 }
 
 #[tokio::test]
-async fn fault_22_a_refused_signature_with_another_time_is_a_clock_fault() {
+async fn fault_22_clock_skew_explains_a_refused_signature() {
     for code in ["AuthFailure", "RequestExpired"] {
         let fake = Fake::start(move |_| {
             let date = ("date".to_owned(), "Sun, 06 Nov 1994 08:49:37 GMT".to_owned());
@@ -167,9 +167,9 @@ async fn fault_22_a_refused_signature_with_another_time_is_a_clock_fault() {
     }
 }
 
-/// The SDK signs with EC2's time after the first answer, so this machine's clock explains no later refusal.
+/// After the first response, the SDK signs with EC2's time. The local clock therefore cannot explain a later refusal.
 #[tokio::test]
-async fn fault_22_a_clock_that_was_corrected_is_no_clock_fault() {
+async fn fault_22_corrected_skew_is_not_blamed() {
     const AHEAD_S: i64 = 600;
     let fake = Fake::start(|_| {
         let now = i64::try_from(clock::wall().0 / 1000).unwrap();
@@ -212,7 +212,7 @@ async fn fault_37_a_lost_answer_leaves_the_outcome_open() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_refused_and_named() {
+async fn a_refused_connection_names_the_endpoint() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     drop(listener);
@@ -226,7 +226,7 @@ async fn nobody_there_is_refused_and_named() {
 }
 
 #[tokio::test]
-async fn connecting_asks_nobody() {
+async fn connect_sends_no_request() {
     let fake = Fake::start(|_| Reply::Hang).await;
     let mut config = config(format!("http://{}", fake.addr));
     for role in [None, Some("arn:aws:iam::123456789012:role/routes".to_owned())] {
@@ -238,7 +238,7 @@ async fn connecting_asks_nobody() {
 }
 
 #[tokio::test]
-async fn fault_44_no_credentials_are_named() {
+async fn fault_44_missing_credentials_are_reported() {
     let fake = Fake::start(|_| xml(REPLACED)).await;
     let none = ProfileFileCredentialsProvider::builder()
         .configure(&ProviderConfig::without_region().with_http_client(http_client(&Resolver::default())))
@@ -256,7 +256,7 @@ async fn fault_44_no_credentials_are_named() {
 }
 
 #[tokio::test]
-async fn fault_46_html_is_no_answer() {
+async fn fault_46_an_html_response_is_garbled() {
     let html = "<html><body>Sign in to the hotel's network</body></html>";
     for http in [200, 403, 503] {
         let fake = Fake::start(move |_| status(http, html)).await;
@@ -271,7 +271,7 @@ async fn fault_46_html_is_no_answer() {
 }
 
 #[tokio::test]
-async fn fault_46_garbage_is_no_answer() {
+async fn fault_46_invalid_xml_is_garbled() {
     for body in ["", "\u{0}\u{1}\u{2}", "<ReplaceRoute", "<DescribeRouteTablesResponse><a></b>"] {
         let fake = Fake::start(move |_| xml(body)).await;
         let ec2 = ec2(&fake);
@@ -283,7 +283,7 @@ async fn fault_46_garbage_is_no_answer() {
 }
 
 #[tokio::test]
-async fn fault_46_an_endless_answer_is_cut() {
+async fn fault_46_an_endless_response_is_cut_off() {
     let fake = Fake::start(|_| Reply::Endless).await;
     let ec2 = ec2(&fake);
     let outcome = try_swap(&ec2).await;
@@ -295,9 +295,9 @@ async fn fault_46_an_endless_answer_is_cut() {
     assert!(matches!(look, Err(CloudError::Garbled { .. })), "{look:?}");
 }
 
-/// It goes into the log with the move, and an entry that is too long for the log ends no move.
+/// The request id is stored in the Raft log with the move. An oversized entry would keep the move from completing.
 #[tokio::test]
-async fn fault_46_a_request_id_of_any_length_is_bounded() {
+async fn fault_46_a_long_request_id_is_dropped() {
     for (length, kept) in [(64, true), (65, false), (100_000, false)] {
         let fake = Fake::start(move |_| {
             let id = ("x-amzn-requestid".to_owned(), "r".repeat(length));

@@ -1,4 +1,4 @@
-//! The connections to EC2: when they are opened, and when they are not used.
+//! Connections to EC2: certificates, the connect timeout and reuse.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -16,9 +16,9 @@ use super::fake_http::{status, xml};
 use super::fence::SlowDns;
 use super::*;
 
-const LONG: Duration = Duration::from_secs(10);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A client that can open `dials` connections. Further ones wait for DNS.
+/// Returns a client that can open `dials` connections. Any further dial hangs in DNS.
 fn client(url: String, tls: PublicClient, dials: usize, connect_timeout: Duration) -> Ec2 {
     let dns = SlowDns { asked: Arc::new(Semaphore::new(0)), go: Arc::new(Semaphore::new(dials)) };
     let pool = Pool::new(dns, tls, connect_timeout);
@@ -45,20 +45,20 @@ async fn assert_swaps(ec2: &Ec2) {
 }
 
 #[tokio::test]
-async fn a_swap_reaches_an_endpoint_with_a_trusted_certificate() {
+async fn a_trusted_certificate_is_accepted() {
     let (url, trusting) = https_server().await;
-    assert_swaps(&client(url, trusting, 1, LONG)).await;
+    assert_swaps(&client(url, trusting, 1, LONG_TIMEOUT)).await;
 }
 
 #[tokio::test]
-async fn a_dial_that_hangs_ends_at_the_connect_timeout() {
+async fn a_hanging_dial_times_out() {
     let ec2 = client("http://ec2.test".to_owned(), public_client(), 0, Duration::from_millis(20));
-    let outcome = tokio::time::timeout(LONG / 2, try_swap(&ec2)).await.unwrap();
+    let outcome = tokio::time::timeout(LONG_TIMEOUT / 2, try_swap(&ec2)).await.unwrap();
     assert!(matches!(outcome, Outcome::Refused(CloudError::Timeout { .. })), "{outcome:?}");
 }
 
 #[tokio::test]
-async fn a_connection_is_not_used_again_after_a_server_error() {
+async fn a_server_error_discards_the_connection() {
     let fake = Fake::start(|_| status(500, error("InternalError", "try again"))).await;
     let ec2 = ec2(&fake);
     assert!(matches!(try_swap(&ec2).await, Outcome::Unknown(_)));
@@ -68,9 +68,9 @@ async fn a_connection_is_not_used_again_after_a_server_error() {
 }
 
 #[tokio::test]
-async fn an_endpoint_with_an_untrusted_certificate_gets_no_request() {
+async fn an_untrusted_certificate_is_refused() {
     let (url, _) = https_server().await;
-    let ec2 = client(url, public_client(), 1, LONG);
+    let ec2 = client(url, public_client(), 1, LONG_TIMEOUT);
     let outcome = try_swap(&ec2).await;
     assert!(
         matches!(&outcome, Outcome::Refused(why) if why.to_string().contains("UnknownIssuer")),

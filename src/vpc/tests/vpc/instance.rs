@@ -1,10 +1,10 @@
-//! IMDS.
+//! Reading this instance's identity from a fake IMDS.
 
 use vipd_vpc::imds;
 
 use super::fake_http::{Asked, Fake, Reply, status};
 
-fn instance(asked: &Asked) -> Reply {
+fn imds_reply(asked: &Asked) -> Reply {
     if asked.method == "PUT" {
         let ttl = ("x-aws-ec2-metadata-token-ttl-seconds".to_owned(), "21600".to_owned());
         return Reply::Full(200, vec![ttl], "token".to_owned());
@@ -25,8 +25,8 @@ fn instance(asked: &Asked) -> Reply {
 }
 
 #[tokio::test]
-async fn an_instance_knows_where_it_is() {
-    let fake = Fake::start(instance).await;
+async fn the_identity_is_read_from_imds() {
+    let fake = Fake::start(imds_reply).await;
     let url = format!("http://{}", fake.addr);
     let identity = imds::identity(Some(&url)).await.unwrap();
     assert_eq!(identity.region, "eu-west-1");
@@ -36,10 +36,10 @@ async fn an_instance_knows_where_it_is() {
     assert_eq!(ranges, ["10.0.0.0/16", "100.64.0.0/16"]);
 }
 
-/// Another interface may be in another VPC. The wrong VPC would leave that member's own tables unmanaged.
+/// A secondary interface may be in another VPC. With the wrong VPC, the member's own tables would be left unmanaged.
 #[tokio::test]
-async fn imds_names_the_vpc_of_the_primary_interface_only() {
-    let fake = Fake::start(instance).await;
+async fn only_the_primary_interface_gets_a_vpc() {
+    let fake = Fake::start(imds_reply).await;
     let url = format!("http://{}", fake.addr);
     for (eni, expected) in [(None, Some("vpc-1")), (Some("eni-0a"), Some("vpc-1")), (Some("eni-0b"), None)] {
         let eni = eni.map(|id| id.parse().unwrap());
@@ -48,7 +48,7 @@ async fn imds_names_the_vpc_of_the_primary_interface_only() {
 }
 
 #[tokio::test]
-async fn fault_44_without_imds_the_key_to_set_is_named() {
+async fn fault_44_an_imds_failure_names_the_key() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
@@ -58,7 +58,7 @@ async fn fault_44_without_imds_the_key_to_set_is_named() {
     let fake = Fake::start(|asked: &Asked| match asked.path.as_str() {
         "/latest/meta-data/mac" => status(200, "0e:11:22:33:44:55"),
         path if path.ends_with("/interface-id") => status(200, "<html>"),
-        _ => instance(asked),
+        _ => imds_reply(asked),
     })
     .await;
     let url = format!("http://{}", fake.addr);
@@ -66,12 +66,12 @@ async fn fault_44_without_imds_the_key_to_set_is_named() {
     assert!(text.contains("aws.eni"), "{text}");
 }
 
-/// They are shown, and the zone is told to every other member.
+/// Metadata needs a limit, because vipd displays it and sends the zone to every other member.
 #[tokio::test]
-async fn fault_46_long_metadata_is_refused_and_not_shown() {
+async fn fault_46_long_metadata_is_refused() {
     let fake = Fake::start(|asked: &Asked| match asked.path.as_str() {
         "/latest/meta-data/placement/availability-zone" => status(200, "a".repeat(1025)),
-        _ => instance(asked),
+        _ => imds_reply(asked),
     })
     .await;
     let url = format!("http://{}", fake.addr);
@@ -79,15 +79,15 @@ async fn fault_46_long_metadata_is_refused_and_not_shown() {
     assert!(text.contains("1025 bytes") && text.contains("zone") && text.len() < 300, "{text}");
 }
 
-/// Found by mutated answers: the SDK panics where a path is no URI, and a panic ends vipd.
+/// The MAC address becomes part of a path. The SDK panics if a path is not a valid URI, and a panic terminates vipd.
 #[tokio::test]
-async fn fault_46_a_mac_address_that_is_none_is_refused() {
+async fn fault_46_an_invalid_mac_address_is_refused() {
     for mac in
         ["0e:11:22:33:44", "0e:11:22:33:44:55:66", "0e:11 22:33:44:55", "0e:11:22:33:44:\u{fc}", "<html>"]
     {
         let fake = Fake::start(move |asked: &Asked| match asked.path.as_str() {
             "/latest/meta-data/mac" => status(200, mac),
-            _ => instance(asked),
+            _ => imds_reply(asked),
         })
         .await;
         let url = format!("http://{}", fake.addr);
@@ -96,11 +96,11 @@ async fn fault_46_a_mac_address_that_is_none_is_refused() {
     }
 }
 
-/// As above: the token becomes a header.
+/// The token becomes a header, and the SDK panics if a header is invalid.
 #[tokio::test]
-async fn fault_46_a_token_that_is_no_header_is_refused() {
+async fn fault_46_an_invalid_token_is_refused() {
     for token in ["to\nken", "t\u{fc}ken", "to ken"] {
-        let fake = Fake::start(move |asked: &Asked| match (asked.method.as_str(), instance(asked)) {
+        let fake = Fake::start(move |asked: &Asked| match (asked.method.as_str(), imds_reply(asked)) {
             ("PUT", Reply::Full(status, headers, _)) => Reply::Full(status, headers, token.to_owned()),
             (_, reply) => reply,
         })
@@ -111,34 +111,34 @@ async fn fault_46_a_token_that_is_no_header_is_refused() {
     }
 }
 
-/// `aws.region` is often in the file, and the interface never is by default.
+/// The error should name `aws.eni`. The file often has `aws.region` already, but by default it has no interface.
 #[tokio::test]
-async fn fault_44_what_imds_alone_can_tell_is_asked_first() {
+async fn fault_44_the_interface_is_read_first() {
     let fake = Fake::start(|_: &Asked| status(503, "")).await;
     let text = imds::identity(Some(&format!("http://{}", fake.addr))).await.unwrap_err().to_string();
     assert!(text.contains("; set aws.eni"), "{text}");
 }
 
-/// `vip.addresses` is always set, and changing it would not help.
+/// The error must not suggest `vip.addresses`: that key is always set, and changing it would not help.
 #[tokio::test]
-async fn fault_44_without_the_vpcs_ranges_the_keys_that_help_are_named() {
+async fn fault_44_missing_ranges_name_the_right_keys() {
     let fake = Fake::start(|asked: &Asked| match asked.path.ends_with("/vpc-ipv4-cidr-blocks") {
         true => status(503, ""),
-        false => instance(asked),
+        false => imds_reply(asked),
     })
     .await;
     let text = imds::identity(Some(&format!("http://{}", fake.addr))).await.unwrap_err().to_string();
     assert!(text.contains("; set aws.eni, and this member's zone"), "{text}");
 }
 
-/// 50 IPv6 ranges are EC2's quota.
+/// EC2's quota is 50 IPv6 ranges per VPC.
 #[tokio::test]
 async fn fault_46_a_vpc_with_many_ranges_is_read() {
     let ranges: Vec<_> = (0..50).map(|n| format!("2a05:d018:{:x}:ab00::/56", 0x1000 + n)).collect();
     let text = ranges.join("\n");
     let fake = Fake::start(move |asked: &Asked| match asked.path.ends_with("/vpc-ipv6-cidr-blocks") {
         true => status(200, text.clone()),
-        false => instance(asked),
+        false => imds_reply(asked),
     })
     .await;
     let identity = imds::identity(Some(&format!("http://{}", fake.addr))).await.unwrap();

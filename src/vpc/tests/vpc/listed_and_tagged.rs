@@ -20,8 +20,9 @@ fn tagged(id: &str, value: &str) -> String {
     table(id, "").replace("</routeSet>", &tags)
 }
 
-/// Answers for a VPC with the listed table rtb-0a and the tagged table rtb-0t.
-fn answers(whole_vpc: impl Fn() -> Reply) -> impl Fn(&Asked) -> Reply {
+/// Returns a handler for a VPC with the listed table rtb-0a and the tagged table rtb-0t. `whole_vpc` responds to a
+/// request for all tables.
+fn vpc_handler(whole_vpc: impl Fn() -> Reply) -> impl Fn(&Asked) -> Reply {
     move |asked| match asked.field("Filter.1.Name") {
         BY_ID => tables(&[table("rtb-0a", "")], ""),
         BY_TAG => tables(&[tagged("rtb-0t", "edge")], ""),
@@ -52,8 +53,8 @@ async fn read(ec2: &Ec2, fake: &Fake) -> (Vec<String>, Vec<String>) {
 }
 
 #[tokio::test]
-async fn one_request_finds_what_two_have_found() {
-    let fake = Fake::start(answers(|| vpc_with(&tagged("rtb-0x", "another")))).await;
+async fn one_request_replaces_two() {
+    let fake = Fake::start(vpc_handler(|| vpc_with(&tagged("rtb-0x", "another")))).await;
     let ec2 = ec2_with(&sdk(), &with_tag(&fake));
     let by_two = ec2.read_routes(&[], STAMP).await.unwrap();
     assert_eq!((by_two.tables.len(), by_two.absent.len()), (2, 1));
@@ -61,14 +62,14 @@ async fn one_request_finds_what_two_have_found() {
     let [_, _, third] = &fake.asked()[..] else { panic!("{:?}", fake.asked()) };
     assert_eq!((third.field("Filter.1.Name"), third.field("Filter.1.Value.1")), (BY_VPC, "vpc-1"));
 
-    fake.answer(answers(|| vpc_with(&tagged("rtb-0x", "edge"))));
+    fake.answer(vpc_handler(|| vpc_with(&tagged("rtb-0x", "edge"))));
     let (filters, found) = read(&ec2, &fake).await;
     assert_eq!(filters, [BY_VPC]);
     assert_eq!(found, ["rtb-0a", "rtb-0t", "rtb-0x"], "a new tag counts at once");
 }
 
 #[tokio::test]
-async fn a_large_vpc_is_not_read_as_a_whole_again() {
+async fn a_large_vpc_reverts_to_two_requests() {
     let large: [fn() -> Reply; 4] = [
         || tables(&[table("rtb-0a", "")], "<nextToken>more</nextToken>"),
         || xml(" ".repeat(ANSWER_MAX_BYTES + 1)),
@@ -81,19 +82,19 @@ async fn a_large_vpc_is_not_read_as_a_whole_again() {
         },
     ];
     for whole_vpc in large {
-        let fake = Fake::start(answers(whole_vpc)).await;
+        let fake = Fake::start(vpc_handler(whole_vpc)).await;
         let ec2 = ec2_with(&sdk(), &with_tag(&fake));
         read(&ec2, &fake).await;
         let (filters, found) = read(&ec2, &fake).await;
         assert!(filters.contains(&BY_VPC.to_owned()), "{filters:?}");
-        assert_eq!(found, ["rtb-0a", "rtb-0t"], "the read that finds it out misses no table");
+        assert_eq!(found, ["rtb-0a", "rtb-0t"], "the read that detects the size misses no table");
         assert_eq!(read(&ec2, &fake).await.0, [BY_ID, BY_TAG]);
     }
 }
 
 #[tokio::test]
 async fn a_throttled_read_makes_no_further_request() {
-    let fake = Fake::start(answers(|| status(503, error("RequestLimitExceeded", "slow down")))).await;
+    let fake = Fake::start(vpc_handler(|| status(503, error("RequestLimitExceeded", "slow down")))).await;
     let ec2 = ec2_with(&sdk(), &with_tag(&fake));
     read(&ec2, &fake).await;
     for _ in 0..2 {
@@ -101,9 +102,9 @@ async fn a_throttled_read_makes_no_further_request() {
     }
 }
 
-/// Otherwise such a table would be reported as deleted, and not as the mistake that it is.
+/// Otherwise vipd would report the table as deleted, although it is a mistake in the configuration.
 #[tokio::test]
-async fn a_table_of_another_vpc_is_still_found() {
+async fn a_listed_foreign_table_is_still_found() {
     let fake = Fake::start(|asked: &Asked| match asked.field("Filter.1.Name") {
         BY_ID => tables(&[table("rtb-0a", ""), table("rtb-0b", "").replace("vpc-1", "vpc-2")], ""),
         _ => tables(&[], ""),
@@ -116,8 +117,8 @@ async fn a_table_of_another_vpc_is_still_found() {
 }
 
 #[tokio::test]
-async fn a_list_or_a_tag_alone_reads_no_other_table() {
-    let fake = Fake::start(answers(|| vpc_with(""))).await;
+async fn a_single_selector_keeps_its_filter() {
+    let fake = Fake::start(vpc_handler(|| vpc_with(""))).await;
     let list = AwsConfig { route_table_tag: None, ..with_tag(&fake) };
     let tag = AwsConfig { route_tables: vec![], ..with_tag(&fake) };
     for (config, filter) in [(list, BY_ID), (tag, BY_TAG)] {

@@ -1,4 +1,4 @@
-//! The tag also finds the tables of other VPCs in the region.
+//! `route_table_tag` also matches the tables of other VPCs in the region.
 
 use vipd_cloud::inspect::Inspect as _;
 use vipd_config::AwsConfig;
@@ -17,7 +17,7 @@ fn eni_in_vpc_1() -> Reply {
          </item></networkInterfaceSet></DescribeNetworkInterfacesResponse>")
 }
 
-/// The tag finds rtb-0s of vpc-2 first, and then rtb-0t of vpc-1.
+/// Starts a fake EC2 in which the tag matches rtb-0s of vpc-2 first, and then rtb-0t of vpc-1.
 async fn two_vpcs(eni: fn() -> Reply) -> (Fake, Ec2) {
     let fake = Fake::start(move |asked: &Asked| match asked.field("Action") {
         DESCRIBE_ENI => eni(),
@@ -38,7 +38,7 @@ fn eni_requests(fake: &Fake) -> usize {
 }
 
 #[tokio::test]
-async fn a_tagged_table_of_another_vpc_is_left_alone_from_the_first_read() {
+async fn a_tagged_foreign_table_is_never_managed() {
     let (fake, ec2) = two_vpcs(eni_in_vpc_1).await;
     let (observed, surveyed) = tokio::join!(ec2.read_routes(&[], STAMP), ec2.survey(STAMP));
     assert_eq!(observed.unwrap().tables, ["rtb-0t".parse().unwrap()]);
@@ -51,10 +51,10 @@ async fn a_tagged_table_of_another_vpc_is_left_alone_from_the_first_read() {
 }
 
 #[tokio::test]
-async fn no_table_is_dropped_while_the_own_vpc_is_unknown() {
+async fn an_unknown_vpc_keeps_all_tables() {
     let (fake, ec2) = two_vpcs(|| status(403, error("UnauthorizedOperation", "no"))).await;
     for _ in 0..2 {
         assert_eq!(ec2.read_routes(&[], STAMP).await.unwrap().tables.len(), 2);
     }
-    assert_eq!(eni_requests(&fake), 1, "not every read waits for the denied call");
+    assert_eq!(eni_requests(&fake), 1, "the denied call is not repeated for every read");
 }

@@ -1,4 +1,4 @@
-//! Looks, warm connections, interfaces, and what goes with every request.
+//! Reading routes, interfaces and Elastic IPs; warm connections; and the headers that every request carries.
 
 use std::sync::Mutex;
 
@@ -25,7 +25,7 @@ async fn every_request_carries_its_term_and_claim() {
     try_swap(&ec2).await;
     ec2.read_routes(&[], STAMP).await.unwrap();
     ec2.warm(1, STAMP).await.unwrap();
-    // Whoever says yes to a DryRun has done it.
+    // A success response to a DryRun means that the endpoint has executed the call.
     let ignored = CloudError::DryRunIgnored { action: "ReplaceRoute" };
     assert_eq!(ec2.dry_run(swap(), STAMP).await, Err(ignored));
     ec2.fix_source_dest_check(&"eni-0a".parse().unwrap(), STAMP).await.unwrap();
@@ -65,7 +65,7 @@ pub fn tables(tables: &[String], next: &str) -> Reply {
 }
 
 #[tokio::test]
-async fn a_look_finds_tables_by_id_and_by_tag() {
+async fn a_read_finds_listed_and_tagged_tables() {
     let v4 = "destinationCidrBlock";
     let v6 = "destinationIpv6CidrBlock";
     let ours = "<networkInterfaceId>eni-0a</networkInterfaceId>";
@@ -123,16 +123,16 @@ async fn a_look_finds_tables_by_id_and_by_tag() {
 }
 
 #[tokio::test]
-async fn pages_without_end_are_an_error() {
+async fn endless_pages_are_an_error() {
     let fake = Fake::start(|_| tables(&[], "<nextToken>again</nextToken>")).await;
     let look = ec2(&fake).read_routes(&[], STAMP).await;
     assert!(matches!(look, Err(CloudError::Garbled { .. })), "{look:?}");
     assert_eq!(fake.asked().len(), 100);
 }
 
-/// 100 tables fit into an answer where they have few routes. Five always do.
+/// A page of 100 tables fits into a response only if the tables have few routes. A page of five always fits.
 #[tokio::test]
-async fn fault_46_an_answer_that_is_too_long_is_asked_for_in_smaller_pages() {
+async fn fault_46_an_oversized_response_shrinks_the_pages() {
     let fake = Fake::start(|asked: &Asked| match asked.field("MaxResults") {
         "5" => tables(&[table("rtb-0a", ""), table("rtb-0b", "")], ""),
         _ => xml(" ".repeat(vipd_vpc::http::ANSWER_MAX_BYTES + 1)),
@@ -146,9 +146,9 @@ async fn fault_46_an_answer_that_is_too_long_is_asked_for_in_smaller_pages() {
     assert_eq!(sizes, ["100", "25", "5", "5"], "the size that fits is kept");
 }
 
-/// In a large VPC a page of 100 tables may have 8 MiB. That can take longer than `aws.attempt_timeout_ms`.
+/// In a large VPC, a page of 100 tables may have 8 MiB, and take longer than `aws.attempt_timeout_ms`.
 #[tokio::test]
-async fn fault_46_an_answer_that_is_too_slow_is_asked_for_in_smaller_pages() {
+async fn fault_46_a_slow_response_shrinks_the_pages() {
     let late = |reply: Reply| Reply::After(Duration::from_millis(1500), Box::new(reply));
     let fake = Fake::start(move |asked: &Asked| match asked.field("MaxResults") {
         "5" => tables(&[table("rtb-0a", ""), table("rtb-0b", "")], ""),
@@ -168,7 +168,7 @@ async fn fault_46_an_answer_that_is_too_slow_is_asked_for_in_smaller_pages() {
     assert!(slow.ends_with(", or raise aws.attempt_timeout_ms if EC2 is only slow"), "{slow}");
 }
 
-/// By tag that can be many pages, each of which is in time.
+/// A read by tag can have many pages, each of which arrives within its own timeout.
 #[tokio::test]
 async fn all_pages_together_have_a_deadline() {
     let fake = Fake::start(|asked: &Asked| match asked.field("NextToken") {
@@ -183,9 +183,9 @@ async fn all_pages_together_have_a_deadline() {
     assert_eq!(fake.asked().len(), 4);
 }
 
-/// EC2 does not replace a route that a VPN gateway or Route Server propagates.
+/// EC2 cannot replace a route that a VPN gateway or Route Server propagates.
 #[tokio::test]
-async fn only_a_route_that_was_created_is_the_vips() {
+async fn a_propagated_route_counts_as_missing() {
     let v4 = "destinationCidrBlock";
     let of = |target: &str, origin: &str| {
         let cidr = "192.168.77.10/32";
@@ -219,9 +219,9 @@ async fn only_a_route_that_was_created_is_the_vips() {
     assert_eq!(advertised, [1, 0, 1]);
 }
 
-/// Such a table keeps its route when the VIP moves, and its subnets lose the VIP.
+/// An unmanaged table keeps its route when the VIP moves, so its subnets lose the VIP.
 #[tokio::test]
-async fn a_table_of_the_vpc_that_is_not_managed_is_found_by_its_route_for_the_vip() {
+async fn unmanaged_routes_to_the_vip_are_found() {
     let to = |target: &str| route("destinationCidrBlock", "192.168.77.10/32", target, "active");
     let eni = to("<networkInterfaceId>eni-0b</networkInterfaceId>");
     let gateway = to("<gatewayId>vgw-0a</gatewayId>");
@@ -343,8 +343,8 @@ async fn fault_48_the_source_dest_check_is_read_and_switched_off() {
     assert_eq!(asked[0].field("NetworkInterfaceId.1"), "eni-0a");
     assert_eq!(asked[1].field("NetworkInterfaceId"), "eni-0a");
     assert_eq!(asked[1].field("SourceDestCheck.Value"), "false");
-    assert_eq!(asked[1].field("DryRun"), "", "done, not asked");
-    // Whether it would be allowed: EC2's yes and no to a DryRun are both errors.
+    assert_eq!(asked[1].field("DryRun"), "", "this call is not a DryRun");
+    // A DryRun checks the permission. EC2 responds with an error whether or not the call is allowed.
     for (code, allowed) in [("DryRunOperation", true), ("UnauthorizedOperation", false)] {
         let fake = Fake::start(move |_: &Asked| status(412, super::error(code, "words"))).await;
         let ec2 = self::ec2(&fake);
@@ -361,9 +361,9 @@ async fn fault_48_the_source_dest_check_is_read_and_switched_off() {
     assert!(matches!(facts, Err(CloudError::NotFound { .. })), "{facts:?}");
 }
 
-/// `aws.eni` names an interface that was detached: EC2 still knows it, and drops what a route sends there.
+/// EC2 still describes a detached interface, but drops the packets that a route sends to it.
 #[tokio::test]
-async fn an_interface_that_is_attached_to_no_instance_may_not_own() {
+async fn a_detached_interface_is_ineligible() {
     let eni: EniId = "eni-0a".parse().unwrap();
     for (status, allowed) in [("available", false), ("in-use", true)] {
         let fake = Fake::start(move |_: &Asked| {
@@ -382,8 +382,9 @@ async fn an_interface_that_is_attached_to_no_instance_may_not_own() {
     }
 }
 
+/// A second request, by allocation id, is needed only if an Elastic IP is on none of the interfaces.
 #[tokio::test]
-async fn elastic_ips_are_read_by_interface_and_by_id_only_if_one_is_elsewhere() {
+async fn elastic_ips_are_read_by_interface_first() {
     let fake = Fake::start(|asked: &Asked| {
         let ids: &[&str] = match (asked.field("Filter.1.Name"), asked.field("Filter.1.Value.1")) {
             ("network-interface-id", "eni-0a") => &["01", "0f"],

@@ -16,18 +16,18 @@ pub enum Class {
 
 pub const SERVED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Something that is wrong, and its name.
+/// One component of a run's trouble, with its name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Part {
-    /// It hits one member or one link.
+    /// A fault of one member or one link.
     Fault(&'static str),
     /// One member's calls to EC2 fail.
     Calls(&'static str),
-    /// Routine work, or trouble with EC2's API for everybody.
+    /// Routine work, or trouble with EC2's API that affects all members.
     Circumstance(&'static str),
 }
 
-/// What is wrong in a run. `names` has the faults, without the circumstances.
+/// The faults of a run. `names` lists them without the circumstances.
 #[derive(Debug)]
 pub struct Faults {
     pub class: Class,
@@ -36,7 +36,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Counts `parts`, in a group of so many `members`:
+    /// Classifies `parts` for a group with this number of `members`:
     ///
     /// - Each part is one fault. The same part on every member has one cause, and counts once.
     /// - Beside a single fault, one circumstance is free.

@@ -1,4 +1,4 @@
-//! What goes wrong, and when: drawn from the seed, counted by kind.
+//! The faults that a run can inject, and the schedules that are drawn from its seed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,16 +8,16 @@ use rand::rngs::SmallRng;
 use vipd_model::Routing;
 
 use crate::conditions::Trouble;
-use crate::disk::{DiskWeather, Unsaved};
-use crate::ec2::Ec2Weather;
+use crate::disk::{DiskQuality, Unsaved};
+use crate::ec2::Ec2Quality;
 use crate::seat::Profile;
-use crate::wires::Weather;
+use crate::wires::NetworkQuality;
 
 mod directed;
 
 pub use directed::*;
 
-/// One thing that happens to the world.
+/// A fault, the end of a fault, or an operator's command.
 #[derive(Clone, Debug)]
 pub enum Act {
     Crash {
@@ -28,19 +28,18 @@ pub enum Act {
     CrashOwner {
         unsaved: Unsaved,
     },
-    /// The leader is cut off from all others: both ways, or so that it hears no answers.
+    /// The owner is cut off from all other members.
     IsolateOwner(Cut),
-    /// The leader is to hand over to a member that dies `after` so long.
+    /// The owner is told to hand over, and the target crashes after the delay `after`.
     TransferAndCrash {
         after: Duration,
     },
-    /// The leader is to hand over, and all others die `after` so long, for so long.
+    /// The owner is told to hand over. All other members crash after the delay `after`, and restart after `down`.
     TransferAndCrashOthers {
         after: Duration,
         down: Duration,
     },
-    /// Of the members that are not `left` out the leader dies for so long, and the other's directory is
-    /// emptied.
+    /// The owner crashes and restarts after `down`. Every other member except `left` has its data directory emptied.
     CrashOwnerAndWipe {
         left: usize,
         down: Duration,
@@ -57,7 +56,7 @@ pub enum Act {
     Thaw {
         seat: usize,
     },
-    /// Cut off from all others, both ways.
+    /// The member is cut off from all others, in both directions.
     Isolate {
         seat: usize,
     },
@@ -65,23 +64,23 @@ pub enum Act {
         from: usize,
         to: usize,
     },
-    /// The lifeline of that seat is closed by somebody else than its leader.
+    /// The member's lifeline receives a FIN although the leader is alive.
     EndFalsely {
         seat: usize,
     },
     /// Each lifeline is reset.
     ResetLifelines,
-    /// Both ways between that seat and the owner.
+    /// The link between the member and the owner is cut in both directions.
     CutFromOwner {
         seat: usize,
     },
     HealWires,
-    Wires(Weather),
+    Wires(NetworkQuality),
     Disk {
         seat: usize,
-        weather: DiskWeather,
+        quality: DiskQuality,
     },
-    Ec2(Ec2Weather),
+    Ec2(Ec2Quality),
     LoseEc2 {
         seat: usize,
     },
@@ -98,10 +97,10 @@ pub enum Act {
         via: usize,
         to: Option<usize>,
     },
-    /// An operator asks the member at `via`.
+    /// An operator sends an order to the member at `via`.
     Order {
         via: usize,
-        what: What,
+        what: OrderKind,
     },
     Terminate {
         seat: usize,
@@ -123,35 +122,35 @@ pub enum Act {
     /// An operator asks the member at `via` to change the membership.
     Members {
         via: usize,
-        roster: Roster,
+        member_change: MemberChange,
     },
-    /// As soon as there is a newcomer that does not vote yet, and `after` so long more, it and the leader are cut
-    /// off from all others.
+    /// Waits for a newcomer that does not vote yet. After the delay `after`, the newcomer and the leader are cut off
+    /// from all others.
     SplitAtNewcomer {
         after: Duration,
     },
     SplitNow,
-    /// All but the owner die, so that it has no quorum for so long.
+    /// All members except the owner crash and restart after `down`, so the owner loses its quorum.
     CrashOthers {
         unsaved: Unsaved,
         down: Duration,
     },
-    /// Somebody copies the disk of that seat.
+    /// A backup of the member's disk is taken.
     CopyDisk {
         seat: usize,
     },
-    /// What is to outlast the faults begins.
+    /// A lasting trouble begins.
     Begin(Trouble),
     /// Operators begin to put this routing into each member's file.
     Routing(Routing),
-    /// They have come to the file of that seat.
+    /// The new routing is put into this member's file, and its daemon is reloaded.
     Reload {
         seat: usize,
     },
 }
 
 impl Act {
-    /// Under which name it is counted; `None`: it ends another.
+    /// The name under which this act is counted, or `None` if it ends a fault or is counted elsewhere.
     pub fn kind(&self) -> Option<&'static str> {
         Some(match self {
             Act::Crash { profile: Some(_), .. } => "restart with other timings",
@@ -169,14 +168,14 @@ impl Act {
             Act::CutOneWay { .. } => "partition, one way",
             Act::CutFromOwner { .. } => "one cut off from the owner",
             Act::Wires(_) => "bad network",
-            Act::Disk { weather: DiskWeather { fails: true, .. }, .. } => "fsync fails",
+            Act::Disk { quality: DiskQuality { fails: true, .. }, .. } => "fsync fails",
             Act::Disk { .. } => "slow fsync",
             Act::Ec2(_) => "bad EC2",
             Act::LoseEc2 { .. } => "EC2 out of reach",
             Act::Sick { .. } => "HAProxy unhealthy",
             Act::Transfer { .. } => "transfer",
-            Act::Order { what: What::Drain(_), .. } => "drain",
-            Act::Order { what: What::Pause, .. } => "pause",
+            Act::Order { what: OrderKind::Drain(_), .. } => "drain",
+            Act::Order { what: OrderKind::Pause, .. } => "pause",
             Act::Terminate { .. } => "SIGTERM",
             Act::RouteByHand { .. } => "route changed by hand",
             Act::StepWall { .. } => "wall clock stepped",
@@ -186,41 +185,41 @@ impl Act {
             Act::SplitNow => "leader and newcomer cut off",
             Act::CrashOthers { .. } => "quorum lost for long",
             Act::Begin(Trouble::WithoutEc2 { .. }) => "EC2 out of reach for long",
-            // Counted where it hits a call, an address or a request.
+            // These troubles are counted when they hit a call, an address or a request.
             Act::Begin(_) => return None,
-            // Counted where they are done.
+            // These acts are counted when they take effect.
             Act::Members { .. } | Act::SplitAtNewcomer { .. } | Act::CopyDisk { .. } => return None,
-            // Counted where they hit a lifeline.
+            // These acts are counted when they hit a lifeline.
             Act::EndFalsely { .. } | Act::ResetLifelines => return None,
             Act::Start { .. }
             | Act::Reload { .. }
             | Act::Thaw { .. }
             | Act::HealWires
             | Act::FindEc2 { .. }
-            | Act::Order { what: What::Undrain(_) | What::Resume, .. }
+            | Act::Order { what: OrderKind::Undrain(_) | OrderKind::Resume, .. }
             | Act::Well { .. } => return None,
         })
     }
 }
 
-/// What operators order.
+/// The orders that an operator can give.
 #[derive(Clone, Copy, Debug)]
-pub enum What {
+pub enum OrderKind {
     Drain(usize),
     Undrain(usize),
     Pause,
     Resume,
 }
 
-/// What they want of the membership. Who comes is somebody who is in none, with the directory that it has or with an
-/// empty one.
+/// A membership change that an operator requests. A joining host is outside the group. If `emptied`, its data directory
+/// is wiped first.
 #[derive(Clone, Copy, Debug)]
-pub enum Roster {
-    /// As a learner.
+pub enum MemberChange {
+    /// Adds a host as a learner.
     Add {
         emptied: bool,
     },
-    /// Whoever is a learner.
+    /// Promotes the current learner.
     Promote,
     Remove {
         seat: usize,
@@ -231,14 +230,14 @@ pub enum Roster {
     },
 }
 
-/// Which way nothing goes.
+/// The direction of a cut. With `Towards`, only the messages to the owner are lost.
 #[derive(Clone, Copy, Debug)]
 pub enum Cut {
     Both,
     Towards,
 }
 
-/// Every kind of fault that a run of many seeds must have seen.
+/// The kinds of fault that must each occur at least once in a run of many seeds.
 pub const KINDS: &[&str] = &[
     "clients that need no move",
     "restart with other timings",
@@ -309,7 +308,7 @@ pub const KINDS: &[&str] = &[
     "dead HAProxy, health unknown",
 ];
 
-/// When things happen.
+/// The acts that are still to come, in order of time.
 #[derive(Default, Debug)]
 pub struct Schedule {
     acts: BTreeMap<(Duration, u64), Act>,
@@ -322,14 +321,14 @@ impl Schedule {
         self.acts.insert((at, self.serial), act);
     }
 
-    /// The next act that is due.
+    /// Removes and returns the next act, if it is due.
     pub fn due(&mut self, now: Duration) -> Option<Act> {
         let (key, _) = self.acts.first_key_value()?;
         let key = *key;
         (key.0 <= now).then(|| self.acts.remove(&key))?
     }
 
-    /// When the next one is due.
+    /// The time of the next act.
     pub fn next(&self) -> Option<Duration> {
         self.acts.first_key_value().map(|((at, _), _)| *at)
     }
@@ -340,14 +339,14 @@ impl Schedule {
 }
 
 /// Faults of every kind between `from` and `to`.
-pub fn everything(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
-    everything_but(rng, seats, from, to, false)
+pub fn all_faults(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+    draw_faults(rng, seats, from, to, false)
 }
 
-/// Those faults of [`everything`] that hit only vipd, its disk or EC2's API. Hosts, links and HAProxys keep working. So do the
-/// wall clocks, by which a restarted vipd dates earlier moves (FORWARDING.md).
+/// The faults of [`all_faults`] that hit only vipd, its disk or EC2's API. Hosts, links and HAProxy keep working. Wall
+/// clocks stay correct too, because a restarted vipd uses them to date earlier moves (FORWARDING.md).
 pub fn control_plane(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
-    let mut schedule = everything(rng, seats, from, to);
+    let mut schedule = all_faults(rng, seats, from, to);
     schedule.acts.retain(|_, act| match act {
         Act::Crash { unsaved, .. } | Act::CrashOwner { unsaved } | Act::RestartAll { unsaved } => {
             *unsaved = Unsaved::Kept;
@@ -362,10 +361,10 @@ pub fn control_plane(rng: &mut SmallRng, seats: usize, from: Duration, to: Durat
     schedule
 }
 
-/// Faults of every kind, while members come and go.
-pub fn members(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
-    // Of three, one that is removed and one that is wiped would be a majority lost for good.
-    let mut s = everything_but(rng, seats, from, to, seats < 6);
+/// Faults of every kind, combined with membership changes.
+pub fn member_changes(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+    // Small groups get no wipe. Of three members, one removed and one wiped would lose the majority for good.
+    let mut s = draw_faults(rng, seats, from, to, seats < 6);
     let mut at = from;
     loop {
         at += ms(rng, 200, 2_500);
@@ -374,13 +373,13 @@ pub fn members(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -
         }
         let (via, seat) = (rng.random_range(0..seats), rng.random_range(0..seats));
         let emptied = rng.random_range(0..2) == 0;
-        let roster = match rng.random_range(0..6) {
-            0 => Roster::Add { emptied },
-            1 => Roster::Promote,
-            2 => Roster::Remove { seat },
-            _ => Roster::Replace { seat, emptied },
+        let member_change = match rng.random_range(0..6) {
+            0 => MemberChange::Add { emptied },
+            1 => MemberChange::Promote,
+            2 => MemberChange::Remove { seat },
+            _ => MemberChange::Replace { seat, emptied },
         };
-        s.add(at, Act::Members { via, roster });
+        s.add(at, Act::Members { via, member_change });
         if rng.random_range(0..4) == 0 {
             s.add(at, Act::SplitAtNewcomer { after: ms(rng, 0, 60) });
             s.add(at + ms(rng, 1_000, 3_000), Act::HealWires);
@@ -388,7 +387,7 @@ pub fn members(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -
     }
 }
 
-fn everything_but(
+fn draw_faults(
     rng: &mut SmallRng,
     seats: usize,
     from: Duration,
@@ -397,7 +396,7 @@ fn everything_but(
 ) -> Schedule {
     let mut schedule = Schedule::default();
     let mut at = from;
-    // One at most: FENCING.md, section 2.
+    // Only one member gets false FINs, because the fence tolerates no more (FENCING.md, section 2).
     let misled = rng.random_range(0..seats);
     loop {
         at += ms(rng, 20, 1_500);
@@ -407,7 +406,7 @@ fn everything_but(
         match rng.random_range(0..14) {
             0 => schedule.add(at, Act::EndFalsely { seat: misled }),
             1 => schedule.add(at, Act::ResetLifelines),
-            _ => one(rng, seats, at, &mut wiped, &mut schedule),
+            _ => add_random_fault(rng, seats, at, &mut wiped, &mut schedule),
         }
     }
 }
@@ -420,8 +419,8 @@ fn unsaved(rng: &mut SmallRng) -> Unsaved {
     if rng.random_range(0..2) == 0 { Unsaved::Lost } else { Unsaved::Kept }
 }
 
-/// One fault at `at`, and its end.
-fn one(rng: &mut SmallRng, seats: usize, at: Duration, wiped: &mut bool, s: &mut Schedule) {
+/// Schedules one random fault at `at`, and its end.
+fn add_random_fault(rng: &mut SmallRng, seats: usize, at: Duration, wiped: &mut bool, s: &mut Schedule) {
     let seat = rng.random_range(0..seats);
     let other = (seat + rng.random_range(1..seats)) % seats;
     match rng.random_range(0..31) {
@@ -449,23 +448,23 @@ fn one(rng: &mut SmallRng, seats: usize, at: Duration, wiped: &mut bool, s: &mut
             s.add(at + ms(rng, 50, 3_000), Act::HealWires);
         }
         12 => {
-            let weather = Weather {
+            let quality = NetworkQuality {
                 latency_us: (200, rng.random_range(1_000..60_000)),
                 lost: rng.random_range(0..300),
                 doubled: rng.random_range(0..300),
                 late: rng.random_range(0..200),
             };
-            s.add(at, Act::Wires(weather));
-            s.add(at + ms(rng, 200, 3_000), Act::Wires(Weather::default()));
+            s.add(at, Act::Wires(quality));
+            s.add(at + ms(rng, 200, 3_000), Act::Wires(NetworkQuality::default()));
         }
         13 => {
             let most = rng.random_range(5_000..2_000_000);
-            s.add(at, Act::Disk { seat, weather: DiskWeather { fsync_us: (1_000, most), fails: false } });
-            s.add(at + ms(rng, 200, 3_000), Act::Disk { seat, weather: DiskWeather::default() });
+            s.add(at, Act::Disk { seat, quality: DiskQuality { fsync_us: (1_000, most), fails: false } });
+            s.add(at + ms(rng, 200, 3_000), Act::Disk { seat, quality: DiskQuality::default() });
         }
-        14 => s.add(at, Act::Disk { seat, weather: DiskWeather { fails: true, ..DiskWeather::default() } }),
+        14 => s.add(at, Act::Disk { seat, quality: DiskQuality { fails: true, ..DiskQuality::default() } }),
         15 | 16 => {
-            let weather = Ec2Weather {
+            let quality = Ec2Quality {
                 latency_us: (1_000, rng.random_range(5_000..400_000)),
                 connect_us: rng.random_range(0..400_000),
                 refuses: rng.random_range(0..200),
@@ -476,8 +475,8 @@ fn one(rng: &mut SmallRng, seats: usize, at: Duration, wiped: &mut bool, s: &mut
                 late_ms: (100, rng.random_range(500..8_000)),
                 lag_ms: rng.random_range(0..10_000),
             };
-            s.add(at, Act::Ec2(weather));
-            s.add(at + ms(rng, 500, 5_000), Act::Ec2(Ec2Weather::default()));
+            s.add(at, Act::Ec2(quality));
+            s.add(at + ms(rng, 500, 5_000), Act::Ec2(Ec2Quality::default()));
         }
         17 => {
             s.add(at, Act::LoseEc2 { seat });
@@ -500,25 +499,25 @@ fn one(rng: &mut SmallRng, seats: usize, at: Duration, wiped: &mut bool, s: &mut
             s.add(at + ms(rng, 1, 500), Act::DeleteAddress { seat: other });
         }
         23 => {
-            // While a call is on its way, more often than not.
+            // The owner is cut off, usually while a call is in flight.
             let connect_us = rng.random_range(50_000..900_000);
-            s.add(at, Act::Ec2(Ec2Weather { connect_us, ..Ec2Weather::default() }));
+            s.add(at, Act::Ec2(Ec2Quality { connect_us, ..Ec2Quality::default() }));
             s.add(at, Act::RouteByHand { table: rng.random_range(0..3), seat });
             let cut = if rng.random_range(0..2) == 0 { Cut::Both } else { Cut::Towards };
             let then = at + ms(rng, 0, 1_200);
             s.add(then, Act::IsolateOwner(cut));
             s.add(then + ms(rng, 50, 3_000), Act::HealWires);
-            s.add(then + ms(rng, 500, 3_000), Act::Ec2(Ec2Weather::default()));
+            s.add(then + ms(rng, 500, 3_000), Act::Ec2(Ec2Quality::default()));
         }
         24 => s.add(at, Act::TransferAndCrash { after: ms(rng, 0, 40) }),
         25 => s.add(at, Act::StepWall { seat, by_ms: rng.random_range(-3_600_000..=3_600_000) }),
         26 | 27 => {
-            s.add(at, Act::Order { via: other, what: What::Drain(seat) });
-            s.add(at + ms(rng, 200, 4_000), Act::Order { via: other, what: What::Undrain(seat) });
+            s.add(at, Act::Order { via: other, what: OrderKind::Drain(seat) });
+            s.add(at + ms(rng, 200, 4_000), Act::Order { via: other, what: OrderKind::Undrain(seat) });
         }
         28 => {
-            s.add(at, Act::Order { via: seat, what: What::Pause });
-            s.add(at + ms(rng, 200, 4_000), Act::Order { via: other, what: What::Resume });
+            s.add(at, Act::Order { via: seat, what: OrderKind::Pause });
+            s.add(at + ms(rng, 200, 4_000), Act::Order { via: other, what: OrderKind::Resume });
         }
         29 => {
             s.add(at, Act::CutFromOwner { seat });

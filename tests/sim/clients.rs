@@ -1,4 +1,4 @@
-//! Clients that open connections and keep them, and what they get.
+//! Simulated clients, which open connections, keep them alive and record every failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,32 +14,33 @@ use crate::kernels::{Fate, Kernels, Packet};
 use crate::referee::Referee;
 
 /// How often each client sends a packet, and how often a new connection is opened.
-pub const EVERY: Duration = Duration::from_millis(100);
+pub const PACKET_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a list of connections takes at least and at most.
+/// The minimum and the usual maximum time to list a host's connections.
 const SHORT_LIST_TAKES: Duration = Duration::from_millis(3);
 const LIST_TAKES: Duration = Duration::from_millis(200);
 
-/// The same for one of very many, which one in four takes.
+/// The maximum for one listing in four, which stands for a host with very many connections.
 const LONG_LIST_TAKES: Duration = Duration::from_millis(1_200);
 
-/// How long it takes a relay to know that its last connection has ended. It rests four times as long as a list took.
-const KNOWN_WITHIN: Duration = LONG_LIST_TAKES.saturating_mul(6);
+/// How long a relay may need to notice that its last connection has closed. It pauses for four times as long as a
+/// listing took, and the listings before and after the pause add two more.
+const RELAY_NOTICES_WITHIN: Duration = LONG_LIST_TAKES.saturating_mul(6);
 
-/// How many lasting connections there are at once.
-const OPEN: usize = 12;
+/// The number of long-lived connections that are open at a time.
+const LONG_CONNECTIONS: usize = 12;
 
-/// The others. One is opened each time, so that some begin just as the VIP moves.
-const BRIEF: Duration = Duration::from_secs(3);
+/// The lifetime of all other connections. One is opened in every interval, so that some begin just as the VIP moves.
+const SHORT_LIFETIME: Duration = Duration::from_secs(3);
 
 struct Connection {
     vip: Vip,
     /// The route table of the client's subnet.
     table: usize,
-    /// The seat that has accepted it, and when that seat lost the socket.
+    /// The seat that accepted the connection. `closed` is when that seat lost the socket.
     at: usize,
     closed: Option<Duration>,
-    /// The seats that have noted it as another member's.
+    /// The seats that have noted that the connection belongs to another member.
     noted_by: BTreeSet<usize>,
     opened: Duration,
     ends: Duration,
@@ -52,7 +53,7 @@ struct Book {
     served: BTreeMap<usize, Duration>,
     rng: SmallRng,
     next: Duration,
-    seen: Seen,
+    seen: ClientStats,
     resets: Vec<Reset>,
 }
 
@@ -60,21 +61,21 @@ struct Book {
 pub struct Reset {
     pub vip: Vip,
     pub table: usize,
-    /// The seat that had accepted it, and when.
+    /// The seat that had accepted the connection. `opened` is when it did.
     pub at: usize,
     pub opened: Duration,
     /// When that seat lost the socket, if it did.
     pub closed: Option<Duration>,
 }
 
-/// What became of the connections.
+/// Counts what happened to the clients' connections.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct ClientStats {
     pub opened: u64,
     /// Attempts to open a connection that were refused or got no answer.
     pub failed: u64,
     pub resets: u64,
-    /// Packets that another member answered than the one at which they entered.
+    /// Packets that entered at one member and were answered by another.
     pub forwarded: u64,
     /// The longest time that an open connection had no answer.
     pub longest_wait: Duration,
@@ -82,16 +83,16 @@ pub struct Seen {
     pub hurt: [u64; 3],
 }
 
-/// One member's host, at this moment.
+/// The current state of one member's host.
 pub struct Host {
-    /// It has power.
+    /// Whether the host has power.
     pub runs: bool,
-    /// HAProxy has its sockets.
+    /// Whether HAProxy is working and clients can reach its ports.
     pub serves: bool,
     pub addresses: BTreeSet<Vip>,
 }
 
-/// The VPC and the hosts, at this moment.
+/// The current state of the VPC and the hosts.
 pub struct Network<'a> {
     pub hosts: &'a [Host],
     pub kernels: &'a Kernels,
@@ -106,7 +107,7 @@ impl Network<'_> {
         (self.route)(table, vip).filter(|entry| self.hosts[*entry].runs)
     }
 
-    /// A host without the address drops the packet.
+    /// Delivers a packet. A host that lacks the address drops it.
     fn send(&self, entry: usize, vip: Vip, packet: Packet) -> Fate {
         let fate = self.kernels.deliver(entry, packet);
         if self.hosts[fate.seat().unwrap_or(entry)].addresses.contains(&vip) { fate } else { Fate::Lost }
@@ -124,7 +125,7 @@ impl Clients {
             served: BTreeMap::new(),
             rng: SmallRng::seed_from_u64(seed),
             next: Duration::ZERO,
-            seen: Seen::default(),
+            seen: ClientStats::default(),
             resets: Vec::new(),
         })))
     }
@@ -133,8 +134,8 @@ impl Clients {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What clients have seen since the last call.
-    pub fn take_seen(&self) -> Seen {
+    /// Returns the statistics since the last call, and resets them.
+    pub fn take_stats(&self) -> ClientStats {
         std::mem::take(&mut self.lock().seen)
     }
 
@@ -143,11 +144,11 @@ impl Clients {
         std::mem::take(&mut self.lock().resets)
     }
 
-    /// All clients close their connections, and forget what they have seen.
+    /// Closes all connections, and resets the statistics.
     pub fn begin_again(&self) {
         let mut book = self.lock();
         book.connections.clear();
-        book.seen = Seen::default();
+        book.seen = ClientStats::default();
     }
 
     /// Whether any client believes that `seat` has its connection.
@@ -155,10 +156,10 @@ impl Clients {
         self.lock().connections.iter().any(|connection| connection.at == seat)
     }
 
-    /// Whether the relay of `seat` may believe that it has connections. It counts them now and then, so it learns late
-    /// that the last one has ended.
+    /// Returns true if the relay of `seat` may believe that it has connections. The relay counts them only
+    /// periodically, so it learns late that the last one has closed.
     pub fn seem_served_by(&self, seat: usize) -> bool {
-        let seems = self.lock().served.get(&seat).is_some_and(|last| true_now() < *last + KNOWN_WITHIN);
+        let seems = self.lock().served.get(&seat).is_some_and(|last| true_now() < *last + RELAY_NOTICES_WITHIN);
         seems || self.are_served_by(seat)
     }
 
@@ -194,14 +195,14 @@ impl Clients {
         true_now() >= self.lock().next
     }
 
-    /// Each client sends a packet, and one opens a connection. Most connections last for up to `longest`.
-    pub fn ask(&self, network: &Network<'_>, vips: &[Vip], longest: Duration) {
+    /// Sends a packet on each connection, and opens a new one. Most connections last no longer than `longest`.
+    pub fn send_traffic(&self, network: &Network<'_>, vips: &[Vip], longest: Duration) {
         let (now, mut book) = (true_now(), self.lock());
-        book.next = now + EVERY;
+        book.next = now + PACKET_INTERVAL;
         let mut connections = std::mem::take(&mut book.connections);
         connections.retain(|connection| now < connection.ends);
         let Book { seen, resets, .. } = &mut *book;
-        let reset = connections.extract_if(.., |connection| !connection.ask(network, seen));
+        let reset = connections.extract_if(.., |connection| !connection.send_packet(network, seen));
         resets.extend(reset.map(|Connection { vip, table, at, opened, closed, .. }| Reset {
             vip,
             table,
@@ -211,15 +212,15 @@ impl Clients {
         }));
         book.served.extend(connections.iter().map(|connection| (connection.at, now)));
         book.connections = connections;
-        let lasting = book.connections.iter().filter(|connection| connection.ends > now + BRIEF).count();
-        let lasts = if lasting < OPEN { book.lifetime(longest) } else { BRIEF };
+        let lasting = book.connections.iter().filter(|connection| connection.ends > now + SHORT_LIFETIME).count();
+        let lasts = if lasting < LONG_CONNECTIONS { book.lifetime(longest) } else { SHORT_LIFETIME };
         book.open(network, vips, now + lasts);
     }
 }
 
 impl Connection {
     /// Sends a packet. Returns false if the answer is a reset.
-    fn ask(&mut self, network: &Network<'_>, seen: &mut Seen) -> bool {
+    fn send_packet(&mut self, network: &Network<'_>, seen: &mut ClientStats) -> bool {
         let socket = Some(self.at).filter(|at| self.closed.is_none() && network.hosts[*at].serves);
         let since = *self.unanswered_since.get_or_insert(true_now());
         seen.longest_wait = seen.longest_wait.max(true_now() - since);
@@ -236,7 +237,7 @@ impl Connection {
             return true;
         };
         if Some(end) != socket {
-            network.referee.say(&format!(
+            network.referee.log(&format!(
                 "seat {end} resets a connection of seat {}, which entered at {entry}",
                 self.at
             ));
@@ -251,7 +252,7 @@ impl Connection {
 }
 
 impl Book {
-    /// One in six outlasts every limit.
+    /// Draws a connection's lifetime. One connection in six outlasts every limit.
     fn lifetime(&mut self, longest: Duration) -> Duration {
         let times = if self.rng.random_range(0..6) == 0 { 10.0 } else { self.rng.random_range(0.0..1.0) };
         longest.mul_f64(times)
@@ -278,7 +279,7 @@ impl Book {
             None => {
                 let entry = (network.route)(table, vip);
                 let end = entry.and_then(|entry| network.kernels.path(entry, Packet::Opening).seat());
-                network.referee.say(&format!("table {table}: a connection fails from {entry:?} to {end:?}"));
+                network.referee.log(&format!("table {table}: a connection fails from {entry:?} to {end:?}"));
                 self.seen.failed += 1;
                 self.seen.hurt[table] += 1;
             }

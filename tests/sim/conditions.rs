@@ -1,4 +1,5 @@
-//! What a group is like, and what goes on to be wrong when the faults have ended: drawn from the seed.
+//! Draws a group's setup and its lasting troubles from the seed. Lasting troubles remain when the other faults have
+//! ended.
 
 use std::time::Duration;
 
@@ -15,16 +16,16 @@ use crate::gray::Scenario;
 use crate::layout::Layout;
 use crate::seat::{TABLES, VIPS};
 
-/// What kind of group it is, for the whole of a run.
+/// The configuration of the group in one run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Setup {
     pub founders: usize,
-    /// The last of the founders.
+    /// The number of witnesses. They are the last of the founders.
     pub witnesses: usize,
     pub vips: usize,
     /// `vip.lifetime_s`.
     pub lifetime_s: u32,
-    /// The member with the highest priority. With one, `policy.failback` is on.
+    /// The member with the highest priority. If it is set, `policy.failback` is on.
     pub preferred: Option<usize>,
     /// `vip.routing` at the start.
     pub routing: Routing,
@@ -43,7 +44,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// One VIP without a lifetime, and everybody may own.
+    /// A group with single routing, no witness, and one VIP whose address does not expire.
     pub fn plain(founders: usize) -> Self {
         Self {
             founders,
@@ -88,10 +89,10 @@ impl Setup {
     }
 }
 
-/// What outlasts the faults: it is there until the clients were seen to be served all the same.
+/// A lasting trouble. It outlasts the other faults, and ends only after the run has checked that clients are served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Trouble {
-    /// EC2 lets that member change no route of that table, and says so to a DryRun too.
+    /// EC2 denies the member any change to the table, and a DryRun reports the denial too.
     Denied {
         table: usize,
         seat: usize,
@@ -99,19 +100,19 @@ pub enum Trouble {
     WithoutEc2 {
         seat: usize,
     },
-    /// Its kernel sets no IPv6 address.
+    /// The member's kernel refuses IPv6 addresses.
     Ipv6Off {
         seat: usize,
     },
-    /// No request reaches that member. What it asks is answered.
+    /// No request reaches the member, but its own requests get responses.
     ClosedPort {
         seat: usize,
     },
-    /// Its HAProxy serves, and its vipd cannot tell.
+    /// The member's HAProxy works, but its vipd cannot check that.
     UnknownHealth {
         seat: usize,
     },
-    /// The route tables fill so many pages that to read all takes longer than three attempts.
+    /// The route tables fill so many pages that reading them all takes longer than three attempt timeouts.
     ManyPages,
 }
 
@@ -129,28 +130,28 @@ impl Trouble {
         }
     }
 
-    /// A member that hears nothing acknowledges nothing.
+    /// A member with a closed peer port acknowledges no entries, so it does not count for a majority.
     fn costs_a_voter(&self) -> bool {
         matches!(self, Trouble::ClosedPort { .. })
     }
 
-    /// Whether it begins when the other faults have ended, and all members vote.
+    /// Returns true if the trouble begins only when the other faults have ended and all members vote.
     pub fn begins_late(&self) -> bool {
         self.costs_a_voter() || matches!(self, Trouble::UnknownHealth { .. })
     }
 }
 
-/// How the owner is lost to the clients as the last of all faults.
+/// The final fault of a run, which hits a member that serves clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LastFault {
     None,
-    /// Its HAProxy.
+    /// The member's HAProxy fails.
     Haproxy,
-    /// Its host.
+    /// The member's host loses power.
     Power,
-    /// Its vipd, for good.
+    /// The member's vipd dies, and is not restarted.
     Daemon,
-    /// Its vipd and its HAProxy stand still, and its kernel goes on.
+    /// The member's vipd and HAProxy freeze, but its kernel keeps running.
     Stall,
 }
 
@@ -166,21 +167,22 @@ impl LastFault {
     }
 }
 
-/// What is wrong in one run, and for how long that is known before the last fault.
+/// The setup and the lasting troubles of one run. The members get `known_for` to learn of the troubles before `last`
+/// hits.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Conditions {
     pub setup: Setup,
     pub troubles: Vec<Trouble>,
     pub known_for: Duration,
     pub last: LastFault,
-    /// The disk of that member is copied while there are faults, and the copy is put back when all is well.
+    /// The member whose disk is backed up during the faults. The backup is restored when the group has healed.
     pub restored: Option<usize>,
-    /// It begins when the group has healed.
+    /// A gray failure, which begins when the group has healed.
     pub gray: Option<Scenario>,
 }
 
-/// Every member has asked EC2 about each of three tables by then: it asks about one a minute.
-pub const ALL_KNOWN: Duration = Duration::from_secs(200);
+/// The time in which every member has checked its permissions for three tables, at one table a minute.
+pub const PERMISSIONS_KNOWN_AFTER: Duration = Duration::from_secs(200);
 
 impl Conditions {
     pub fn none(founders: usize) -> Self {
@@ -195,7 +197,7 @@ impl Conditions {
         }
     }
 
-    /// Those of one of many seeds. Most have none.
+    /// Draws the conditions of an ordinary seed. Most seeds have no lasting trouble.
     pub fn of_seed(seed: u64, founders: usize, newcomers: usize) -> Self {
         let rng = &mut SmallRng::seed_from_u64(seed ^ 0x636f_6e64);
         let mut conditions = Self::none(founders);
@@ -209,7 +211,7 @@ impl Conditions {
         if newcomers == 0 && seed % 30 == 5 {
             conditions.restored = Some(rng.random_range(0..founders));
         }
-        // Members that come and go may be the only ones that could own.
+        // A group with membership changes gets no witness, because it might lose all members that could own the VIP.
         if newcomers == 0 && rng.random_range(0..6) == 0 {
             setup.witnesses = 1;
         }
@@ -239,7 +241,8 @@ impl Conditions {
         conditions
     }
 
-    /// Gives zonal routing to a third of the groups, and Elastic IPs to a sixth. The other draws of the seed stay as they are.
+    /// Gives zonal routing to a third of the groups, and Elastic IPs to a sixth. The other draws of the seed stay as
+    /// they are.
     pub fn draw_routing(&mut self, seed: u64, newcomers: usize) {
         let rng = &mut SmallRng::seed_from_u64(seed ^ 0x7a6f_6e65);
         let setup = &mut self.setup;
@@ -261,7 +264,7 @@ impl Conditions {
         if setup.vips == 1 && rng.random() {
             setup.vips = 0;
         }
-        // Two members have to be left that can serve.
+        // A foreign Elastic IP is allowed only if two other members can still serve.
         let has_spare =
             newcomers == 0 && setup.witnesses == 0 && self.troubles.is_empty() && self.gray.is_none();
         if has_spare && rng.random_range(0..3) == 0 {
@@ -273,12 +276,12 @@ impl Conditions {
         let (seat, table) = (rng.random_range(0..self.setup.founders), rng.random_range(0..TABLES.len()));
         match rng.random_range(0..8) {
             0 | 2 => self.troubles.push(Trouble::Denied { table, seat }),
-            // To everybody.
+            // The table is denied to all members.
             1 => {
                 let all = (0..self.setup.founders).map(|seat| Trouble::Denied { table, seat });
                 self.troubles.extend(all);
             }
-            // To each member another table, or one less.
+            // Each member, or each but the first, is denied a different table.
             3 => {
                 let first = rng.random_range(0..2);
                 let some = (first..self.setup.founders)
@@ -292,7 +295,7 @@ impl Conditions {
                 let seats = if everywhere { 0..self.setup.founders } else { seat..seat + 1 };
                 self.troubles.extend(seats.map(|seat| Trouble::Ipv6Off { seat }));
             }
-            // With one more lost, three would have no quorum.
+            // A closed port costs a voter, so a group of three must not lose a host as well.
             6 if !self.troubles.iter().any(Trouble::costs_a_voter) => {
                 self.troubles.push(Trouble::ClosedPort { seat });
                 if self.last == LastFault::Power && self.setup.founders < 5 {
@@ -301,9 +304,10 @@ impl Conditions {
             }
             _ => self.troubles.push(Trouble::ManyPages),
         }
-        // A denial matters most to those who know of it, and that takes long. `known_denials_hold` has more such runs.
+        // Few seeds wait until the members know of a denial, because that is slow. `known_denials_hold` has more such
+        // runs.
         if self.has_denial() && rng.random_range(0..24) == 0 {
-            self.known_for = ALL_KNOWN;
+            self.known_for = PERMISSIONS_KNOWN_AFTER;
         }
     }
 
@@ -320,7 +324,7 @@ impl Conditions {
         (!self.troubles.is_empty()).then(|| Faults::count(parts, self.setup.founders))
     }
 
-    /// The troubles begin one after the other while there are faults.
+    /// Schedules the troubles, the disk backup and the routing changes at random times between `from` and `to`.
     pub fn begin(&self, rng: &mut SmallRng, from: Duration, to: Duration, schedule: &mut Schedule) {
         for trouble in self.troubles.iter().filter(|trouble| !trouble.begins_late()) {
             let at = from + (to - from) * rng.random_range(0..1_000) / 1_000;
@@ -338,7 +342,7 @@ impl Conditions {
                 schedule.add(at, Act::Routing(routing));
             }
         }
-        // Only where an address expires does a lost quorum come to more than a cut.
+        // A lost quorum differs from a partition only if addresses expire, so only such groups get this fault.
         if self.setup.lifetime_s > 0 {
             let at = from + (to - from) * rng.random_range(0..500) / 1_000;
             let unsaved = if rng.random_range(0..2) == 0 { Unsaved::Lost } else { Unsaved::Kept };

@@ -1,5 +1,5 @@
-//! A data directory as a disk keeps it: what was written, and what was saved. A crash may lose all that
-//! was not saved.
+//! A simulated data directory. It distinguishes written data from saved (synced) data, because a crash may lose
+//! whatever is not saved.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -23,11 +23,11 @@ use vipd_raft::types::{Entry, LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::{Host, true_now};
 
-/// What a directory holds.
+/// The contents of a data directory.
 #[derive(Clone, Default)]
 struct Content {
     incarnation: u64,
-    /// How often it was changed.
+    /// The number of changes to the directory.
     changes: u64,
     group: Option<GroupId>,
     forming: Option<Vec<u8>>,
@@ -49,59 +49,59 @@ impl Content {
 
 /// How the disk behaves.
 #[derive(Clone, Copy, Debug)]
-pub struct DiskWeather {
-    /// An fsync takes so many microseconds, at least and at most.
+pub struct DiskQuality {
+    /// The minimum and maximum duration of an fsync, in microseconds.
     pub fsync_us: (u64, u64),
-    /// Fails the next fsync.
+    /// Whether the next fsync fails.
     pub fails: bool,
 }
 
-impl Default for DiskWeather {
+impl Default for DiskQuality {
     fn default() -> Self {
         Self { fsync_us: (100, 1_000), fails: false }
     }
 }
 
-/// What is wrong with a disk until the troubles end.
+/// A lasting fault of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskTrouble {
     /// Each fsync takes this long.
     Slow(Duration),
-    /// No space is free, and the store's reserve carries the saves.
+    /// The disk is full, but saves succeed by using the store's reserve.
     Full,
     /// The reserve is spent too, so each save fails.
     Exhausted,
-    /// No save ends, and no daemon starts.
+    /// Saves never return, and the daemon cannot start.
     Hung,
 }
 
-/// How often a save on a hung disk looks whether it can go on.
+/// How often a blocked save checks whether the disk still hangs.
 const HUNG_POLL: Duration = Duration::from_millis(500);
 
-struct Platter {
+struct DiskState {
     written: Content,
     saved: Content,
-    /// What was saved when somebody made a copy.
+    /// A backup of the saved contents.
     copy: Option<Content>,
     /// The next open begins with an empty directory.
     is_abandoned: bool,
-    weather: DiskWeather,
+    quality: DiskQuality,
     trouble: Option<DiskTrouble>,
     /// The saves that each trouble has hit.
     troubled_saves: BTreeMap<&'static str, u64>,
     rng: SmallRng,
     installed: u64,
-    started_from_one: u64,
+    starts_from_snapshot: u64,
     slow_saves: u64,
     failed_saves: u64,
 }
 
-/// One member's disk. It outlives the member's lives.
+/// One member's disk, which outlives the daemon.
 #[derive(Clone)]
-pub struct Disk(Arc<Mutex<Platter>>);
+pub struct Disk(Arc<Mutex<DiskState>>);
 
-impl Platter {
-    /// Every change goes through here, so that it counts. How far the log is committed is no state that others rely on.
+impl DiskState {
+    /// Applies and counts a change. Only the commit index bypasses the count, because no other member relies on it.
     fn change<T>(&mut self, change: impl FnOnce(&mut Content) -> T) -> T {
         self.written.changes += 1;
         change(&mut self.written)
@@ -113,30 +113,30 @@ impl Platter {
 }
 
 impl Disk {
-    /// Empty, with an incarnation of its own at the first open.
+    /// Creates an empty disk. It gets its incarnation when it is first opened.
     pub fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(Platter {
+        Self(Arc::new(Mutex::new(DiskState {
             written: Content::default(),
             saved: Content::default(),
             copy: None,
             is_abandoned: false,
-            weather: DiskWeather::default(),
+            quality: DiskQuality::default(),
             trouble: None,
             troubled_saves: BTreeMap::new(),
             rng: SmallRng::seed_from_u64(seed),
             installed: 0,
-            started_from_one: 0,
+            starts_from_snapshot: 0,
             slow_saves: 0,
             failed_saves: 0,
         })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Platter> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn set_weather(&self, weather: DiskWeather) {
-        self.lock().weather = weather;
+    pub fn set_quality(&self, quality: DiskQuality) {
+        self.lock().quality = quality;
     }
 
     pub fn set_trouble(&self, trouble: Option<DiskTrouble>) {
@@ -156,7 +156,7 @@ impl Disk {
         self.lock().troubled_saves.clone()
     }
 
-    /// The process has died; what was not saved is lost with it, or was with the kernel already.
+    /// Simulates a crash. Unsaved writes are either lost, or survive in the kernel's cache.
     pub fn crash(&self, unsaved: Unsaved) {
         let mut p = self.lock();
         match unsaved {
@@ -165,7 +165,7 @@ impl Disk {
         }
     }
 
-    /// Adds entries to the log, or puts them in others' place.
+    /// Appends entries to the log, replacing any with the same index.
     pub fn write(&self, entries: impl IntoIterator<Item = Entry>) {
         self.lock().change(|content| {
             for entry in entries {
@@ -186,12 +186,12 @@ impl Disk {
             .collect()
     }
 
-    /// Whether the entry at `index` of `term` is in the log, or under a snapshot.
+    /// Returns true if the entry at `index` of `term` is in the log or covered by a snapshot.
     pub fn holds(&self, index: u64, term: u64) -> bool {
         self.lock().written.holds(index, term)
     }
 
-    /// And would be after a loss of power.
+    /// Like [`Self::holds`], but only for entries that would survive a power failure.
     pub fn has_saved(&self, index: u64, term: u64) -> bool {
         self.lock().saved.holds(index, term)
     }
@@ -201,7 +201,7 @@ impl Disk {
         self.lock().saved.vote.map_or(0, |vote| vote.leader_id.term)
     }
 
-    /// How many saves took longer than any does in fair weather.
+    /// The number of saves that took longer than the default maximum.
     pub fn slow_saves(&self) -> u64 {
         self.lock().slow_saves
     }
@@ -210,25 +210,25 @@ impl Disk {
         self.lock().failed_saves
     }
 
-    /// Snapshots of others that were taken over, and starts from a snapshot.
+    /// The number of snapshots installed from another member, and of starts from a snapshot.
     pub fn snapshots(&self) -> (u64, u64) {
         let p = self.lock();
-        (p.installed, p.started_from_one)
+        (p.installed, p.starts_from_snapshot)
     }
 
-    /// Empties the directory: a new incarnation at the next open.
+    /// Empties the directory, so that the next open creates a new incarnation.
     pub fn wipe(&self) {
         self.lock().wipe();
     }
 
-    /// Somebody copies the disk as it is.
+    /// Takes a backup of the saved contents.
     pub fn copy(&self) {
         let mut p = self.lock();
         p.copy = Some(p.saved.clone());
     }
 
-    /// Puts the copy in the place of what is there. Whether it lacks changes of the same directory.
-    pub fn put_back(&self) -> bool {
+    /// Restores the backup if it is an older state of this directory, and returns whether it did.
+    pub fn restore_copy(&self) -> bool {
         let mut p = self.lock();
         let Some(copy) = p.copy.take_if(|copy| copy.incarnation != 0) else { return false };
         let is_older = copy.incarnation == p.saved.incarnation && copy.changes < p.saved.changes;
@@ -238,7 +238,7 @@ impl Disk {
         is_older
     }
 
-    /// Opens it for one life; `on_fatal` is told when something cannot be saved.
+    /// Opens the directory for one life of the daemon. `on_fatal` is called if a save fails.
     pub fn open(&self, host: &Host, on_fatal: impl Fn() + Send + Sync + 'static) -> SimStore {
         let fresh = {
             let mut p = self.lock();
@@ -246,7 +246,7 @@ impl Disk {
                 p.wipe();
             }
             let fresh = p.saved.incarnation == 0;
-            p.started_from_one += u64::from(p.saved.snapshot.is_some());
+            p.starts_from_snapshot += u64::from(p.saved.snapshot.is_some());
             if fresh {
                 let incarnation = p.rng.random_range(1..u64::MAX);
                 p.change(|content| content.incarnation = incarnation);
@@ -277,10 +277,10 @@ impl Disk {
         }
     }
 
-    /// Syncs a small write, which neither fails nor saves anything.
+    /// Times the sync of a small write. The probe never fails, and saves no other data.
     async fn probe(&self) -> Probe {
         let (began, trouble) = (true_now(), self.lock().trouble);
-        let (least, most) = self.lock().weather.fsync_us;
+        let (least, most) = self.lock().quality.fsync_us;
         let usual = Duration::from_micros(self.lock().rng.random_range(least..=most));
         self.sync(if let Some(DiskTrouble::Slow(fsync)) = trouble { fsync } else { usual }).await;
         let is_full = matches!(trouble, Some(DiskTrouble::Full | DiskTrouble::Exhausted));
@@ -289,10 +289,10 @@ impl Disk {
 
     fn delay(&self) -> (Duration, bool) {
         let mut p = self.lock();
-        let (least, most) = p.weather.fsync_us;
+        let (least, most) = p.quality.fsync_us;
         let us = p.rng.random_range(least..=most);
-        p.slow_saves += u64::from(us > DiskWeather::default().fsync_us.1);
-        let (delay, fails) = (Duration::from_micros(us), std::mem::take(&mut p.weather.fails));
+        p.slow_saves += u64::from(us > DiskQuality::default().fsync_us.1);
+        let (delay, fails) = (Duration::from_micros(us), std::mem::take(&mut p.quality.fails));
         let (kind, outcome) = match p.trouble {
             None | Some(DiskTrouble::Hung) => return (delay, fails),
             Some(DiskTrouble::Slow(fsync)) => ("save on a slow disk", (fsync, fails)),
@@ -304,18 +304,18 @@ impl Disk {
     }
 }
 
-/// What a crash does with what was written and not saved.
+/// What happens to unsaved writes in a crash.
 #[derive(Clone, Copy, Debug)]
 pub enum Unsaved {
     Lost,
     Kept,
 }
 
-/// Ends the process.
+/// Terminates the process.
 type OnFatal = Arc<dyn Fn() + Send + Sync>;
 
 enum Job {
-    /// With the store's count of those that are not saved yet.
+    /// An append, with the store's counter of unsaved appends.
     Append(IOFlushed<TypeConfig>, Arc<AtomicUsize>),
     Saved(oneshot::Sender<()>),
     Probe(oneshot::Sender<Probe>),
@@ -334,13 +334,13 @@ impl Job {
     }
 }
 
-/// As the shipped one: many jobs, one save, the answers, and then the probes.
+/// Works like the shipped flusher: it saves a batch of jobs at once, completes them, and then runs the probes.
 async fn flusher(disk: Disk, mut jobs: mpsc::UnboundedReceiver<Job>, on_fatal: OnFatal) {
     while let Some(first) = jobs.recv().await {
         let batch = std::iter::once(first).chain(std::iter::from_fn(|| jobs.try_recv().ok()));
         let (probes, saves): (Vec<Job>, Vec<Job>) = batch.partition(|job| matches!(job, Job::Probe(_)));
         if !saves.is_empty() && !save(&disk, saves).await {
-            // The process ends: nothing is acknowledged any more.
+            // The process terminates, so nothing more is acknowledged.
             return on_fatal();
         }
         for probe in probes {
@@ -351,7 +351,7 @@ async fn flusher(disk: Disk, mut jobs: mpsc::UnboundedReceiver<Job>, on_fatal: O
     }
 }
 
-/// Whether the save has succeeded.
+/// Returns true if the save succeeded.
 async fn save(disk: &Disk, mut batch: Vec<Job>) -> bool {
     if mutant::on(Mutant::AcknowledgedBeforeSaved) {
         batch.drain(..).for_each(Job::complete);
@@ -368,7 +368,7 @@ async fn save(disk: &Disk, mut batch: Vec<Job>) -> bool {
     true
 }
 
-/// One life's view of its disk.
+/// The store through which one life of the daemon uses its disk.
 #[derive(Clone)]
 pub struct SimStore {
     disk: Disk,
@@ -454,7 +454,7 @@ impl DurableState for SimStore {
 
     fn raise_longest_lease_ms(&self, ms: u64) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
-            // What is saved is not saved again: a start changes nothing.
+            // Skip the write if the value is already saved, so that a restart does not change the directory.
             if self.longest_lease_ms() >= ms {
                 Ok(())
             } else {
@@ -468,7 +468,7 @@ impl DurableState for SimStore {
         meta: &'a SnapshotMeta,
         data: &'a [u8],
     ) -> BoxFuture<'a, Result<(), StoreError>> {
-        let ahead = |p: &Platter| p.written.last < meta.last_log_id;
+        let ahead = |p: &DiskState| p.written.last < meta.last_log_id;
         {
             let mut p = self.disk.lock();
             p.installed += u64::from(ahead(&p));

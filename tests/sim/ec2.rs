@@ -1,9 +1,9 @@
-//! EC2 as it can be: it delays, loses, throttles, fails after the deed, executes late, and shows old
-//! routes. Packets follow a route later than EC2 shows it.
+//! A simulated EC2 API. It delays, loses and throttles calls, reports errors for calls that it has applied, applies
+//! calls late, and returns stale routes. Packets follow a route only some time after EC2 shows it.
 //!
 //! ```text
 //!   swap --connect--> fence --bytes leave--> [network] --> execute, now or late --> answer, or none
-//!   look --------------------------------> [network] --> the routes as they were `lag` ago
+//!   read --------------------------------> [network] --> the routes as they were `lag` ago
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,32 +26,32 @@ use vipd_runtime::clock;
 use vipd_runtime::simulated::{Host, Simulation, true_now};
 
 use crate::elastic;
-use crate::invariants::Seen;
+use crate::invariants::Observation;
 use crate::referee::{Referee, Sent};
 
-/// How EC2 fares, in parts of a thousand calls.
+/// The latency and the error rates of EC2. Rates are per thousand calls.
 #[derive(Clone, Copy, Debug)]
-pub struct Ec2Weather {
-    /// One way, in microseconds: at least and at most.
+pub struct Ec2Quality {
+    /// The minimum and maximum one-way latency, in microseconds.
     pub latency_us: (u64, u64),
-    /// A connection takes so long to open before the bytes leave, at most.
+    /// The maximum time to open a connection, in microseconds. The request is sent only afterwards.
     pub connect_us: u64,
-    /// EC2 refuses and does nothing.
+    /// EC2 rejects the call.
     pub refuses: u32,
-    /// EC2 does it and says that it failed.
+    /// EC2 applies the call, but returns an error.
     pub fails_after: u32,
-    /// EC2 does it and the answer is lost.
+    /// EC2 applies the call, but the response is lost.
     pub loses_answer: u32,
-    /// EC2 wants fewer calls, and does nothing.
+    /// EC2 throttles the call.
     pub throttles: u32,
-    /// EC2 does it only later, by so many milliseconds: at least and at most.
+    /// EC2 applies the call late. `late_ms` has the minimum and maximum delay.
     pub late: u32,
     pub late_ms: (u64, u64),
-    /// What a look shows is up to so many milliseconds old.
+    /// The maximum age of the routes that a read returns, in milliseconds.
     pub lag_ms: u64,
 }
 
-impl Default for Ec2Weather {
+impl Default for Ec2Quality {
     fn default() -> Self {
         Self {
             latency_us: (1_000, 5_000),
@@ -67,33 +67,33 @@ impl Default for Ec2Weather {
     }
 }
 
-/// What EC2 does with every swap of one member until the troubles end.
+/// A lasting fault that hits every swap of one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SwapTrouble {
-    /// It answers with 503, and so it does to that member's reads and DryRuns.
+    /// EC2 responds with 503, also to that member's reads and DryRuns.
     Unavailable,
-    /// It answers with `InvalidParameterValue`. A DryRun succeeds.
+    /// EC2 responds with `InvalidParameterValue`. A DryRun succeeds.
     InvalidParameter,
-    /// It neither applies nor answers the swap.
+    /// EC2 neither applies the swap nor responds.
     Timeout,
-    /// It reports success, and changes nothing.
+    /// EC2 reports success, but changes nothing.
     NotApplied,
 }
 
-/// What EC2 does with every read until the troubles end.
+/// A lasting fault that hits every read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadTrouble {
-    /// It also throttles the first swap of each route under each claim.
+    /// EC2 throttles all reads, and the first swap of each route under each claim.
     Throttled,
-    /// The answer takes longer than an attempt may.
+    /// The response takes longer than the timeout of an attempt.
     Slow,
-    /// It shows the routes as they were this long ago.
+    /// EC2 returns the routes as they were this long ago.
     Stale(Duration),
-    /// It shows the route tables, but `DescribeAddresses` fails.
+    /// EC2 returns the route tables, but `DescribeAddresses` fails.
     WithoutAddresses,
 }
 
-/// How often each thing happened.
+/// Counts the calls, and the faults that hit them.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Ec2Faults {
     pub calls: u64,
@@ -101,27 +101,27 @@ pub struct Ec2Faults {
     pub failed_after: u64,
     pub answers_lost: u64,
     pub late: u64,
-    /// One that was executed late made a route wrong that was right.
+    /// Late calls that made a correct route wrong.
     pub misled: u64,
-    /// The answer took longer than 100 ms.
+    /// Calls whose round trip took longer than about 100 ms.
     pub slow: u64,
     pub throttled: u64,
-    pub old_looks: u64,
+    pub stale_reads: u64,
     pub fenced: u64,
-    /// Its lease ended before its bytes left.
+    /// Calls whose lease ended before they were sent.
     pub dropped: u64,
-    /// The caller may not change that table, be it asked by a DryRun.
+    /// Swaps and DryRuns that were denied because the caller may not change the resource.
     pub denied: u64,
-    /// A swap or a DryRun named a deleted table.
+    /// Swaps and DryRuns that named a deleted table.
     pub not_found: u64,
-    /// A whole read took longer than three attempts may.
+    /// Reads whose pages together took longer than three attempt timeouts.
     pub long_reads: u64,
 }
 
-/// How many changes are remembered for those who look at old routes.
-const PAST: usize = 64;
+/// How many past states of the routes are kept for stale reads.
+const HISTORY_LENGTH: usize = 64;
 
-/// How long after EC2's answer packets follow an association, in milliseconds.
+/// The delay from EC2's response until packets follow an association, in milliseconds.
 const ASSOCIATION_LAG_MS: std::ops::RangeInclusive<u64> = 1_000..=4_000;
 
 /// A fourth route table, which operators add or remove. It has no clients, and [`Ec2::routes`] leaves it out.
@@ -149,26 +149,27 @@ struct Account {
     tables: Vec<RouteTableId>,
     /// The tables that the members list, and that no longer exist.
     deleted: BTreeSet<RouteTableId>,
-    weather: Ec2Weather,
+    quality: Ec2Quality,
     rng: SmallRng,
     faults: Ec2Faults,
-    /// Calls that have come and are not carried out yet.
+    /// The number of calls that have been sent but not yet applied.
     held: usize,
-    /// Mutating calls that are left of the burst, and when one was added.
+    /// The token bucket for mutating calls: the tokens left, and the time of the last refill.
     bucket: (u32, Duration),
-    /// The members that cannot reach EC2 ...
+    /// The members that a temporary fault has cut off from EC2.
     unreachable: BTreeSet<usize>,
-    /// ... and will not be able to when the faults have ended.
+    /// The members that a lasting trouble has cut off from EC2.
     without_ec2: BTreeSet<usize>,
-    /// The tables and Elastic IPs that EC2 denies, each with the member.
+    /// Each table or Elastic IP that EC2 denies, with the member that it is denied to.
     denied: BTreeSet<(Resource, usize)>,
-    /// The interfaces to which EC2 leads nothing, whoever asks.
+    /// The interfaces that EC2 refuses as a target, for any caller.
     refused_targets: BTreeSet<String>,
-    /// Where each member's last read showed each route, and whether that has changed since its last call.
+    /// For each member and Elastic IP: the target in the last read, and whether a read has shown a change since the
+    /// last call.
     shown: BTreeMap<(usize, RouteKey), (Observed, bool)>,
     /// The members whose present process has completed a read.
     have_read: BTreeSet<usize>,
-    /// The tables fill many pages.
+    /// Whether reading all tables takes many pages.
     many_pages: bool,
     swap_troubles: BTreeMap<usize, SwapTrouble>,
     read_trouble: Option<ReadTrouble>,
@@ -194,7 +195,7 @@ impl Account {
     }
 }
 
-/// EC2 API throttling page: mutating calls, 50 in a burst and 5 a second.
+/// AWS's documented limits for mutating calls: a burst of 50, refilled at 5 a second.
 const BURST: u32 = 50;
 const REFILL: Duration = Duration::from_millis(200);
 
@@ -207,7 +208,7 @@ impl Ec2 {
         referee: Referee,
     ) -> Self {
         let tables: BTreeSet<_> = routes.keys().filter_map(table_of).cloned().collect();
-        referee.routes_begin(&routes);
+        referee.set_initial_routes(&routes);
         let account = Account {
             spare_target: Observed::Active(Some("eni-0f".parse().expect("an ENI's id"))),
             spare_listed_by: BTreeSet::new(),
@@ -221,7 +222,7 @@ impl Ec2 {
             past: VecDeque::new(),
             tables: tables.into_iter().collect(),
             deleted: BTreeSet::new(),
-            weather: Ec2Weather::default(),
+            quality: Ec2Quality::default(),
             rng: SmallRng::seed_from_u64(seed),
             faults: Ec2Faults::default(),
             held: 0,
@@ -247,16 +248,16 @@ impl Ec2 {
         self.account.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn set_weather(&self, weather: Ec2Weather) {
-        self.lock().weather = weather;
+    pub fn set_quality(&self, quality: Ec2Quality) {
+        self.lock().quality = quality;
     }
 
     pub fn faults(&self) -> Ec2Faults {
         self.lock().faults
     }
 
-    /// Whether a call is still to be carried out.
-    pub fn holds_back(&self) -> bool {
+    /// Returns true if EC2 has yet to apply some call.
+    pub fn has_pending_calls(&self) -> bool {
         self.lock().held > 0
     }
 
@@ -274,7 +275,7 @@ impl Ec2 {
         seats.extend(is_listed.then_some(seat));
     }
 
-    /// Where packets really go.
+    /// The routes that packets follow at this moment. They lag behind [`Self::routes`].
     pub fn effective_routes(&self) -> RouteMap {
         let a = &mut *self.lock();
         let due = a.coming.extract_if(.., |(at, ..)| *at <= true_now());
@@ -282,21 +283,21 @@ impl Ec2 {
         a.effective.clone()
     }
 
-    /// When packets follow every change that has been made.
+    /// The time at which packets will follow every change made so far.
     pub fn settles_at(&self) -> Duration {
         self.lock().coming.iter().map(|(at, ..)| *at).max().unwrap_or_default()
     }
 
-    /// Whether `seat` reaches EC2.
-    pub fn reach(&self, seat: usize, reaches: Reach) {
+    /// Cuts `seat` off from EC2, or reconnects it.
+    pub fn set_reach(&self, seat: usize, reaches: Reach) {
         match reaches {
             Reach::Yes => self.lock().unreachable.remove(&seat),
             Reach::No => self.lock().unreachable.insert(seat),
         };
     }
 
-    /// From now on `seat` does not reach EC2, whatever [`reach`](Self::reach) says.
-    pub fn lose_for_long(&self, seat: usize) {
+    /// Cuts `seat` off from EC2 until [`Self::end_troubles`]. [`Self::set_reach`] does not undo this.
+    pub fn cut_off_until_healed(&self, seat: usize) {
         self.lock().without_ec2.insert(seat);
     }
 
@@ -305,17 +306,17 @@ impl Ec2 {
         !self.lock().is_lost(seat)
     }
 
-    /// EC2 lets `seat` change no route of `table` any more.
+    /// Denies `seat` any further change to `table`.
     pub fn deny(&self, table: &Resource, seat: usize) {
         self.lock().denied.insert((table.clone(), seat));
     }
 
-    /// From now on EC2 leads no route and no Elastic IP to `seat`.
+    /// Makes EC2 refuse to point any route or Elastic IP at `seat`.
     pub fn refuse_target(&self, seat: usize) {
         self.lock().refused_targets.insert(crate::seat::eni(seat));
     }
 
-    fn has_shown(&self, seat: usize, routes: &RouteMap) {
+    fn record_read(&self, seat: usize, routes: &RouteMap) {
         for (route, target) in routes.iter().filter(|(route, _)| route.is_elastic()) {
             let mut a = self.lock();
             let (last, has_changed) = a.shown.entry((seat, route.clone())).or_insert((target.clone(), false));
@@ -333,7 +334,7 @@ impl Ec2 {
         a.deleted.insert(table);
     }
 
-    /// Somebody associates an Elastic IP that is not the group's.
+    /// Associates an Elastic IP that does not belong to the group.
     pub fn associate_foreign_ip(&self, destination: Destination) {
         self.lock().foreign_ip = Some(destination);
     }
@@ -347,16 +348,16 @@ impl Ec2 {
         self.lock().associated_at.get(route).copied()
     }
 
-    /// To read all tables takes many pages from now on.
-    pub fn fill_pages(&self) {
+    /// Makes each further read of all tables take many pages.
+    pub fn use_many_pages(&self) {
         self.lock().many_pages = true;
     }
 
-    pub fn afflict_swaps(&self, seat: usize, trouble: SwapTrouble) {
+    pub fn set_swap_trouble(&self, seat: usize, trouble: SwapTrouble) {
         self.lock().swap_troubles.insert(seat, trouble);
     }
 
-    pub fn afflict_reads(&self, trouble: ReadTrouble) {
+    pub fn set_read_trouble(&self, trouble: ReadTrouble) {
         self.lock().read_trouble = Some(trouble);
     }
 
@@ -374,7 +375,7 @@ impl Ec2 {
         self.lock().changed_at
     }
 
-    /// Everybody reaches EC2 and may do everything, and a read is one page.
+    /// Ends all lasting troubles of EC2.
     pub fn end_troubles(&self) {
         let mut a = self.lock();
         a.without_ec2.clear();
@@ -417,7 +418,7 @@ impl Ec2 {
         Some(CloudError::Unauthorized { action, resource, message })
     }
 
-    /// Changes one route: by a call, or by somebody's hand.
+    /// Changes one route, either for a member's call or as a manual change.
     pub fn set(&self, route: &RouteKey, eni: &EniId) {
         let mut a = self.lock();
         if route.id() == SPARE_TABLE {
@@ -426,7 +427,7 @@ impl Ec2 {
         }
         let before = a.routes.clone();
         a.past.push_back((true_now(), before));
-        while a.past.len() > PAST {
+        while a.past.len() > HISTORY_LENGTH {
             a.past.pop_front();
         }
         let target = Observed::Active(Some(eni.clone()));
@@ -446,10 +447,10 @@ impl Ec2 {
             a.changed_at = true_now();
         }
         drop(a);
-        self.referee.route_is(route, eni);
+        self.referee.set_route(route, eni);
     }
 
-    /// EC2 as `seat` reaches it.
+    /// Creates the client for a new process on `seat`.
     pub fn client(&self, seat: usize, attempt_timeout: Duration) -> SimCloud {
         self.lock().have_read.remove(&seat);
         SimCloud { ec2: self.clone(), seat, attempt_timeout }
@@ -465,7 +466,7 @@ impl Ec2 {
         if a.bucket.0 == BURST {
             a.bucket.1 = now;
         }
-        let share = a.weather.throttles;
+        let share = a.quality.throttles;
         let busy = a.rng.random_range(0..1000) < share;
         let empty = a.bucket.0 == 0 || busy;
         a.bucket.0 = a.bucket.0.saturating_sub(1);
@@ -493,7 +494,7 @@ impl Ec2 {
     fn fate(&self) -> Fate {
         let mut a = self.lock();
         a.faults.calls += 1;
-        let w = a.weather;
+        let w = a.quality;
         let mut dice = a.rng.random_range(0..1000_u32);
         let mut hit = |share: u32| {
             let is = dice < share;
@@ -523,28 +524,28 @@ impl Ec2 {
 
     fn one_way(&self) -> Duration {
         let mut a = self.lock();
-        let (least, most) = a.weather.latency_us;
+        let (least, most) = a.quality.latency_us;
         Duration::from_micros(a.rng.random_range(least..=most))
     }
 
     fn connect_time(&self) -> Duration {
         let mut a = self.lock();
-        let most = a.weather.connect_us;
+        let most = a.quality.connect_us;
         Duration::from_micros(a.rng.random_range(0..=most))
     }
 
-    /// The routes as a read may show them.
+    /// The routes that a read returns, which may be stale.
     fn seen(&self) -> RouteMap {
         let mut a = self.lock();
-        let most = a.weather.lag_ms;
+        let most = a.quality.lag_ms;
         let mut lag = Duration::from_millis(a.rng.random_range(0..=most));
         if let Some(ReadTrouble::Stale(by)) = a.read_trouble {
             lag = by;
         }
         let then = true_now().saturating_sub(lag);
-        // The first change after `then` tells how it was before.
+        // The first change after `then` has stored the routes as they were at that time.
         let old = a.past.iter().find(|(at, _)| *at > then).map(|(_, routes)| routes.clone());
-        a.faults.old_looks += u64::from(old.is_some());
+        a.faults.stale_reads += u64::from(old.is_some());
         if old.is_some() && a.read_trouble.is_some() {
             self.referee.count("read stale for long");
         }
@@ -564,7 +565,7 @@ impl Ec2 {
         self.set(&swap.route, &swap.eni);
     }
 
-    /// Tells the referee what an association meets as its bytes leave.
+    /// Reports an association to the referee at the moment when it is sent.
     fn association_leaves(&self, seat: usize, swap: &Swap, epoch: Epoch) {
         let private_ip = if let Verb::Associate(ip) = swap.verb { Some(ip) } else { None };
         let displaces = self.has_foreign_ip_on(&Destination { eni: swap.eni.clone(), private_ip });
@@ -574,7 +575,7 @@ impl Ec2 {
             .shown
             .get_mut(&(seat, swap.route.clone()))
             .is_some_and(|(_, has_changed)| std::mem::take(has_changed));
-        self.referee.see(&Seen::Associates { swap, epoch, is_right, displaces, has_news });
+        self.referee.see(&Observation::Associates { swap, epoch, is_right, displaces, has_news });
     }
 }
 
@@ -600,13 +601,13 @@ pub struct SimCloud {
     attempt_timeout: Duration,
 }
 
-/// Nobody would call an EC2 slow that answers within twice this.
-const SLOW: Duration = Duration::from_millis(50);
+/// A call counts as slow if its one-way latency exceeds this.
+const SLOW_ONE_WAY: Duration = Duration::from_millis(50);
 
 const SWAP: &str = "ReplaceRoute";
-const LOOK: &str = "DescribeRouteTables";
+const READ: &str = "DescribeRouteTables";
 
-/// As the shipped client does: however the attempt ends, its fence is shut.
+/// Shuts an attempt's fence however the attempt ends, as the shipped client does.
 struct ShutOnDrop {
     fence: Arc<AttemptFence>,
     ec2: Ec2,
@@ -662,7 +663,7 @@ impl SimCloud {
             self.ec2.association_leaves(self.seat, swap, permit.epoch());
         }
         let there = self.ec2.one_way();
-        if there > SLOW {
+        if there > SLOW_ONE_WAY {
             self.ec2.lock().faults.slow += 1;
         }
         let run = |after| Simulation::spawn(self.ec2.clone().execute(swap.clone(), after, sent));
@@ -723,14 +724,14 @@ impl SimCloud {
         }
     }
 
-    /// The error with which a lasting trouble ends a read, if there is one.
+    /// Returns the error that a lasting trouble causes for a read, if any.
     async fn troubled_read(&self) -> Option<CloudError> {
         let trouble = self.ec2.lock().read_trouble;
         match trouble {
-            _ if self.is_unavailable() => Some(error(LOOK, "Unavailable")),
+            _ if self.is_unavailable() => Some(error(READ, "Unavailable")),
             Some(ReadTrouble::Throttled) => {
                 self.ec2.referee.count("read throttled");
-                Some(CloudError::Throttled { action: LOOK })
+                Some(CloudError::Throttled { action: READ })
             }
             Some(ReadTrouble::Slow) => {
                 self.ec2.referee.count("read too slow");
@@ -749,11 +750,12 @@ fn error(action: &'static str, code: &str) -> CloudError {
     CloudError::Other { action, code: code.into(), message: String::new() }
 }
 
-/// The pages of a long read. Each is within an attempt's time, and all together take longer than three attempts.
+/// The number of pages in a long read. Each page fits into the attempt timeout, but together they exceed three
+/// timeouts.
 const PAGES: usize = 5;
 
 impl SimCloud {
-    /// One of so many pages.
+    /// Reads one page. If there are several `pages`, each takes most of the attempt timeout.
     async fn page(&self, pages: usize) -> Result<RouteMap, CloudError> {
         let read = async {
             self.reached().await;
@@ -765,7 +767,7 @@ impl SimCloud {
             runtime::sleep(self.ec2.one_way()).await;
             routes
         };
-        runtime::timeout(self.attempt_timeout, read).await.map_err(|_| self.timed_out(LOOK))?
+        runtime::timeout(self.attempt_timeout, read).await.map_err(|_| self.timed_out(READ))?
     }
 }
 
@@ -787,7 +789,7 @@ impl Cloud for SimCloud {
         let lacks_addresses = self.ec2.lock().read_trouble == Some(ReadTrouble::WithoutAddresses);
         routes.retain(|route, _| !(lacks_addresses && route.is_elastic()));
         let elastic_ip_error = lacks_addresses.then(|| error("DescribeAddresses", "Unavailable").explain());
-        self.ec2.has_shown(self.seat, &routes);
+        self.ec2.record_read(self.seat, &routes);
         self.ec2.lock().have_read.insert(self.seat);
         self.ec2.referee.has_read(self.seat, &routes);
         if self.ec2.lock().spare_listed_by.contains(&self.seat) {
@@ -823,14 +825,14 @@ impl Cloud for SimCloud {
         let fence = Arc::new(AttemptFence::new(permit, Arc::clone(&gate)));
         let caller = Host::current().expect("a member calls");
         let number = self.ec2.referee.attempt_begins(self.seat, permit, self.attempt_timeout);
-        self.ec2.referee.see(&Seen::Attempts { swap: &swap, epoch: permit.epoch() });
+        self.ec2.referee.see(&Observation::Attempts { swap: &swap, epoch: permit.epoch() });
         let ec2 = self.ec2.clone();
         let mut shut = ShutOnDrop { fence: Arc::clone(&fence), ec2, caller, number, ended: false };
         let attempt = self.attempt(number, &swap, permit, &gate, &fence);
         let outcome = runtime::timeout(self.attempt_timeout, attempt).await;
         shut.ended = true;
         if swap.route.is_elastic() && matches!(outcome, Ok(Outcome::Done { .. })) {
-            self.ec2.referee.see(&Seen::Associated { swap: &swap, epoch: permit.epoch() });
+            self.ec2.referee.see(&Observation::Associated { swap: &swap, epoch: permit.epoch() });
         }
         match outcome {
             Ok(outcome) => outcome,
@@ -856,7 +858,7 @@ impl Cloud for SimCloud {
     }
 }
 
-/// Every VIP in every table, pointing at `eni`.
+/// Builds a route for every VIP in every table, all pointing at `eni`.
 pub fn routes(tables: &[&str], vips: &[&str], eni: &str) -> RouteMap {
     let target = || Observed::Active(Some(eni.parse().expect("an ENI's id")));
     let each = tables.iter().flat_map(|table| vips.iter().map(|vip| route(table, vip)));

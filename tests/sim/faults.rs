@@ -1,4 +1,4 @@
-//! Cases of FAULTS.md that virtual time shows best, by number.
+//! The numbered cases of FAULTS.md that are best tested in virtual time.
 
 use std::time::Duration;
 
@@ -7,29 +7,29 @@ use rand::rngs::SmallRng;
 
 use crate::chaos::{self, Act, Schedule};
 use crate::conditions::{Conditions, LastFault, Trouble};
-use crate::disk::DiskWeather;
-use crate::modes::hold_in_each_mode;
-use crate::runner::{Tally, hold, hold_until};
-use crate::stories::{self, Notice};
-use crate::wires::Weather;
+use crate::disk::DiskQuality;
+use crate::modes::assert_holds_in_each_mode;
+use crate::runner::{Tally, assert_holds, assert_holds_with_effect};
+use crate::stories::{self, Storyline};
+use crate::wires::NetworkQuality;
 use crate::world::{Clocks, Faults, Plan};
 
 const SEEDS: u64 = 40;
 
-fn unmoved(faults: Faults, took_effect: impl Fn(&Tally) -> bool) {
-    let plan = Plan { faults, story: Notice::Unmoved, ..Plan::default() };
-    hold_in_each_mode(std::slice::from_ref(&plan));
-    hold_until(SEEDS, &plan, took_effect);
+fn assert_unmoved(faults: Faults, took_effect: impl Fn(&Tally) -> bool) {
+    let plan = Plan { faults, story: Storyline::Unmoved, ..Plan::default() };
+    assert_holds_in_each_mode(std::slice::from_ref(&plan));
+    assert_holds_with_effect(SEEDS, &plan, took_effect);
 }
 
 #[test]
-fn fault_17_an_fsync_of_two_seconds_moves_nothing() {
+fn fault_17_a_slow_fsync_moves_nothing() {
     fn slow(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
         let mut s = Schedule::default();
         let seat = rng.random_range(0..seats);
-        let weather = DiskWeather { fsync_us: (2_000_000, 2_000_000), fails: false };
-        s.add(from, Act::Disk { seat, weather });
-        // Something has to be written meanwhile.
+        let quality = DiskQuality { fsync_us: (2_000_000, 2_000_000), fails: false };
+        s.add(from, Act::Disk { seat, quality });
+        // Route changes make the members write to their logs while the disk is slow.
         let mut at = from;
         while at < to {
             s.add(at, Act::RouteByHand { table: rng.random_range(0..3), seat });
@@ -37,7 +37,7 @@ fn fault_17_an_fsync_of_two_seconds_moves_nothing() {
         }
         s
     }
-    unmoved(slow, |tally| tally.is_frequent("save that took long"));
+    assert_unmoved(slow, |tally| tally.is_frequent("save that took long"));
 }
 
 #[test]
@@ -53,22 +53,23 @@ fn fault_21_a_stepped_wall_clock_moves_nothing() {
         }
         s
     }
-    unmoved(step, |tally| tally.is_frequent("wall clock stepped"));
+    assert_unmoved(step, |tally| tally.is_frequent("wall clock stepped"));
 }
 
+/// Clock rates that are one per cent apart never leave two permits open.
 #[test]
-fn fault_23_clock_rates_one_per_cent_apart_open_no_two_permits() {
-    let plan = Plan { faults: chaos::calls_in_the_air, clocks: Clocks::Extreme, ..Plan::default() };
-    hold_until(SEEDS, &plan, |tally| {
+fn fault_23_the_fence_tolerates_clock_drift() {
+    let plan = Plan { faults: chaos::calls_in_flight, clocks: Clocks::Extreme, ..Plan::default() };
+    assert_holds_with_effect(SEEDS, &plan, |tally| {
         tally.calls > 0 && tally.count("clock of another rate") >= 2 * tally.seeds
     });
 }
 
 #[test]
-fn fault_25_an_owner_cut_off_from_its_members_calls_no_more() {
-    let plan = Plan { faults: chaos::calls_in_the_air, ..Plan::default() };
-    hold_until(SEEDS, &plan, |tally| {
-        // Members also count the calls of which a byte had left.
+fn fault_25_an_isolated_owner_stops_calling_ec2() {
+    let plan = Plan { faults: chaos::calls_in_flight, ..Plan::default() };
+    assert_holds_with_effect(SEEDS, &plan, |tally| {
+        // The members' count may be higher, because it includes calls that were partly sent.
         let unsent = tally.count("call dropped with its lease");
         assert!(tally.dropped >= unsent, "{unsent} dropped, {} counted by members", tally.dropped);
         unsent > 0
@@ -78,7 +79,7 @@ fn fault_25_an_owner_cut_off_from_its_members_calls_no_more() {
 }
 
 #[test]
-fn fault_27_loss_in_one_direction_only_moves_nothing() {
+fn fault_27_one_way_loss_moves_nothing() {
     fn one_way(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
         let mut s = Schedule::default();
         let mut at = from;
@@ -91,11 +92,11 @@ fn fault_27_loss_in_one_direction_only_moves_nothing() {
         }
         s
     }
-    unmoved(one_way, |tally| tally.has_happened("message into a cut"));
+    assert_unmoved(one_way, |tally| tally.has_happened("message into a cut"));
 }
 
 #[test]
-fn fault_28_a_link_that_flaps_for_five_minutes_moves_nothing() {
+fn fault_28_a_flapping_link_moves_nothing() {
     fn flap(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
         let mut s = Schedule::default();
         let seat = rng.random_range(0..seats);
@@ -109,22 +110,23 @@ fn fault_28_a_link_that_flaps_for_five_minutes_moves_nothing() {
         }
         s
     }
-    let safety = Duration::from_secs(300);
-    hold_until(6, &Plan { faults: flap, story: Notice::Unmoved, safety, ..Plan::default() }, |tally| {
+    let fault_duration = Duration::from_secs(300);
+    assert_holds_with_effect(6, &Plan { faults: flap, story: Storyline::Unmoved, fault_duration, ..Plan::default() }, |tally| {
         tally.count("message into a cut") > 600 * tally.seeds
     });
 }
 
+/// There is no second owner, and the terms do not run away.
 #[test]
-fn fault_29_loss_and_delay_make_no_second_owner_and_no_runaway_terms() {
+fn fault_29_the_group_survives_loss_and_delay() {
     fn lossy(_: &mut SmallRng, _: usize, from: Duration, _: Duration) -> Schedule {
         let mut s = Schedule::default();
-        let weather = Weather { latency_us: (90_000, 110_000), lost: 300, ..Weather::default() };
-        s.add(from, Act::Wires(weather));
+        let quality = NetworkQuality { latency_us: (90_000, 110_000), lost: 300, ..NetworkQuality::default() };
+        s.add(from, Act::Wires(quality));
         s
     }
-    let safety = Duration::from_secs(20);
-    hold_until(SEEDS, &Plan { faults: lossy, story: Notice::Lossy, safety, ..Plan::default() }, |tally| {
+    let fault_duration = Duration::from_secs(20);
+    assert_holds_with_effect(SEEDS, &Plan { faults: lossy, story: Storyline::Lossy, fault_duration, ..Plan::default() }, |tally| {
         tally.is_frequent("message lost")
     });
 }
@@ -133,28 +135,28 @@ fn fault_29_loss_and_delay_make_no_second_owner_and_no_runaway_terms() {
 fn fault_30_duplicated_and_reordered_messages_move_nothing() {
     fn doubled(_: &mut SmallRng, _: usize, from: Duration, _: Duration) -> Schedule {
         let mut s = Schedule::default();
-        let weather = Weather { latency_us: (200, 12_000), doubled: 700, ..Weather::default() };
-        s.add(from, Act::Wires(weather));
+        let quality = NetworkQuality { latency_us: (200, 12_000), doubled: 700, ..NetworkQuality::default() };
+        s.add(from, Act::Wires(quality));
         s
     }
-    unmoved(doubled, |tally| tally.is_frequent("message doubled") && tally.overtook > tally.seeds);
+    assert_unmoved(doubled, |tally| tally.is_frequent("message doubled") && tally.overtook > tally.seeds);
 }
 
 #[test]
-fn one_that_does_not_hear_the_owner_moves_nothing() {
-    unmoved(chaos::one_cut_off, |tally| tally.is_frequent("one cut off from the owner"));
+fn a_cut_off_follower_moves_nothing() {
+    assert_unmoved(chaos::one_cut_off, |tally| tally.is_frequent("one cut off from the owner"));
 }
 
-/// No request reaches one member of the group, and another is to leave.
+/// No request reaches one member, and another member is removed.
 #[test]
-fn fault_86_a_closed_peer_port_and_a_removal_cost_no_quorum() {
-    hold_until(SEEDS, &Plan { faults: chaos::deaf_member, ..Plan::default() }, |tally| {
+fn fault_86_a_removal_keeps_the_quorum() {
+    assert_holds_with_effect(SEEDS, &Plan { faults: chaos::closed_peer_port, ..Plan::default() }, |tally| {
         tally.is_frequent("request to a closed port")
     });
 }
 
 #[test]
-fn a_member_that_is_wrong_about_its_leaders_end_moves_nothing() {
+fn a_false_fin_moves_nothing() {
     fn misled(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
         let mut s = Schedule::default();
         let mut at = from + Duration::from_secs(1);
@@ -165,20 +167,21 @@ fn a_member_that_is_wrong_about_its_leaders_end_moves_nothing() {
         }
         while at < to {
             s.add(at, Act::ResetLifelines);
-            // Who was wrong hears the log again: its ledger is to be the same in the end.
+            // The repair adds log entries, which the misled member must receive again to end with the same ledger.
             s.add(at, Act::RouteByHand { table: 0, seat });
             at += Duration::from_secs(2);
         }
         s
     }
-    unmoved(misled, |tally| {
+    assert_unmoved(misled, |tally| {
         tally.count("lifeline ends falsely") >= tally.seeds && tally.is_frequent("lifeline reset")
     });
 }
 
+/// False FINs never leave two permits open, even together with cuts and crashes.
 #[test]
-fn false_ends_beside_cuts_and_deaths_open_no_two_permits() {
-    hold_until(SEEDS, &Plan { faults: chaos::false_ends, ..Plan::default() }, |tally| {
+fn the_fence_tolerates_false_fins() {
+    assert_holds_with_effect(SEEDS, &Plan { faults: chaos::false_ends, ..Plan::default() }, |tally| {
         tally.is_frequent("lifeline ends falsely")
             && tally.has_happened("one cut off from the owner")
             && tally.has_happened("lifeline ends")
@@ -186,8 +189,8 @@ fn false_ends_beside_cuts_and_deaths_open_no_two_permits() {
 }
 
 #[test]
-fn fault_45_a_call_executed_up_to_ten_minutes_late_is_repaired_within_r() {
-    hold_until(SEEDS, &Plan { faults: stories::none, story: Notice::LateCall, ..Plan::default() }, |tally| {
+fn fault_45_a_late_call_is_repaired_in_time() {
+    assert_holds_with_effect(SEEDS, &Plan { faults: stories::none, story: Storyline::LateCall, ..Plan::default() }, |tally| {
         tally.count("EC2 executes late") >= tally.seeds
             && tally.count("late write turns a route away") >= tally.seeds
     });
@@ -200,6 +203,6 @@ fn members_without_ipv6_still_serve_the_other_vip() {
     (conditions.troubles, conditions.last) =
         ((0..3).map(|seat| Trouble::Ipv6Off { seat }).collect(), LastFault::Power);
     let plan = Plan { faults: stories::none, conditions: Some(conditions), ..Plan::default() };
-    hold(SEEDS, &plan);
-    hold_in_each_mode(&[plan]);
+    assert_holds(SEEDS, &plan);
+    assert_holds_in_each_mode(&[plan]);
 }

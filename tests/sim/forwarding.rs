@@ -1,4 +1,4 @@
-//! Faults that leave the routed host alive. Clients do not wait for EC2 then, however slow it is.
+//! Stories in which the routed host survives a fault. It forwards the packets, so clients do not wait for EC2.
 
 use std::time::Duration;
 
@@ -7,25 +7,25 @@ use vipd_model::{Health, Routing};
 use vipd_runtime::simulated::true_now;
 
 use crate::chaos::Act;
-use crate::clients::Seen;
+use crate::clients::ClientStats;
 use crate::disk::Unsaved;
-use crate::ec2::{Ec2Weather, Reach};
-use crate::moves::{LONG, ROUTE_LAG};
-use crate::runner::hold;
+use crate::ec2::{Ec2Quality, Reach};
+use crate::moves::{LONG_LIMIT, ROUTE_LAG};
+use crate::runner::assert_holds;
 use crate::seat::KILLED;
-use crate::stories::{Broken, Notice, none};
+use crate::stories::{BrokenProperty, Storyline, none};
 use crate::world::{Plan, World};
 
 pub const NO_WAIT: &str = "clients do not wait for EC2";
 const KEPT: &str = "connections outlive their owner's daemon";
 
-/// The members hear of each other once a second.
-const HEARD_OF: Duration = Duration::from_secs(2);
+/// Long enough for every member to receive the others' reports, which are sent once a second.
+const TWO_REPORT_INTERVALS: Duration = Duration::from_secs(2);
 
-/// By then each member has failed to read the routes often enough to know that it does not reach EC2.
+/// The time after which every member has had enough failed reads to know that it cannot reach EC2.
 const OUTAGE_KNOWN: Duration = Duration::from_secs(40);
 
-/// Clients open a connection every 100 ms. One attempt may fall into the takeover.
+/// Clients open a connection every 100 ms, so one attempt may fail during the takeover.
 const FAILURES_ALLOWED: u64 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,37 +41,38 @@ pub enum Fault {
 pub fn plan(fault: Fault) -> Plan {
     Plan {
         faults: none,
-        story: Notice::Forwarding(fault),
-        relay_limit: LONG,
+        story: Storyline::Forwarding(fault),
+        relay_limit: LONG_LIMIT,
         route_lag: ROUTE_LAG,
         ..Plan::default()
     }
 }
 
 impl World {
-    /// The run lasts until packets follow the new routes, because connections may break at that moment too.
-    pub async fn forwards_after(&mut self, fault: Fault) -> Result<(), Broken> {
-        self.pass(true_now() + HEARD_OF).await;
+    /// Injects `fault` and judges the clients. The run lasts until packets follow the new routes, because connections
+    /// may break at that moment too.
+    pub async fn forwards_after(&mut self, fault: Fault) -> Result<(), BrokenProperty> {
+        self.run_until(true_now() + TWO_REPORT_INTERVALS).await;
         if self.routing == Routing::Zonal {
             self.rests_at_home().await?;
         }
         self.until_packets_follow().await;
-        self.act(Act::Ec2(Ec2Weather { latency_us: (70_000, 80_000), ..Ec2Weather::default() }));
+        self.act(Act::Ec2(Ec2Quality { latency_us: (70_000, 80_000), ..Ec2Quality::default() }));
         if fault == Fault::HaproxyWithoutEc2 {
-            (0..self.seats.len()).for_each(|seat| self.around.ec2.reach(seat, Reach::No));
+            (0..self.seats.len()).for_each(|seat| self.env.ec2.set_reach(seat, Reach::No));
             let known_for = OUTAGE_KNOWN * self.rng.random_range(0..2);
-            self.pass(true_now() + known_for).await;
+            self.run_until(true_now() + known_for).await;
         }
-        let owner = self.permitted().ok_or((NO_WAIT, "nobody owns the VIP before the fault".to_owned()))?;
-        self.around.clients.take_seen();
+        let owner = self.permit_holder().ok_or((NO_WAIT, "nobody owns the VIP before the fault".to_owned()))?;
+        self.env.clients.take_stats();
         self.inject(fault, owner);
-        self.pass(true_now() + ROUTE_LAG + HEARD_OF * 5).await;
-        judge(fault, &self.around.clients.take_seen())
+        self.run_until(true_now() + ROUTE_LAG + TWO_REPORT_INTERVALS * 5).await;
+        judge(fault, &self.env.clients.take_stats())
     }
 
     fn inject(&mut self, fault: Fault, owner: usize) {
         if matches!(fault, Fault::DaemonAndHaproxy | Fault::DaemonCrashes) {
-            self.seats[owner].kill(&self.around, Unsaved::Kept);
+            self.seats[owner].kill(&self.env, Unsaved::Kept);
         }
         match fault {
             Fault::Haproxy | Fault::HaproxyWithoutEc2 | Fault::DaemonAndHaproxy => {
@@ -80,15 +81,15 @@ impl World {
             Fault::DaemonCrashes => {}
             Fault::DaemonFreezes => self.act(Act::Freeze { seat: owner }),
             Fault::WrongRoute => {
-                // The owner cannot repair it.
-                (0..self.seats.len()).for_each(|seat| self.around.ec2.reach(seat, Reach::No));
+                // Cut all members off from EC2, so that the owner cannot repair the route.
+                (0..self.seats.len()).for_each(|seat| self.env.ec2.set_reach(seat, Reach::No));
                 self.act(Act::RouteByHand { table: 0, seat: (owner + 1) % self.seats.len() });
             }
         }
     }
 }
 
-fn judge(fault: Fault, seen: &Seen) -> Result<(), Broken> {
+fn judge(fault: Fault, seen: &ClientStats) -> Result<(), BrokenProperty> {
     let haproxy_lives = matches!(fault, Fault::DaemonCrashes | Fault::DaemonFreezes | Fault::WrongRoute);
     if haproxy_lives && (seen.resets > 0 || !seen.longest_wait.is_zero()) {
         return Err((KEPT, format!("{fault:?}: {seen:?}")));
@@ -100,10 +101,10 @@ fn judge(fault: Fault, seen: &Seen) -> Result<(), Broken> {
 }
 
 #[test]
-fn clients_do_not_wait_for_ec2_while_the_routed_host_lives() {
+fn forwarding_avoids_the_wait_for_ec2() {
     use Fault::*;
     for fault in [Haproxy, HaproxyWithoutEc2, DaemonAndHaproxy, DaemonCrashes, DaemonFreezes, WrongRoute] {
         println!("{fault:?}");
-        hold(20, &plan(fault));
+        assert_holds(20, &plan(fault));
     }
 }

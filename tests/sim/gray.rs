@@ -1,5 +1,5 @@
-//! Gray failures: troubles that last while the clients have to be served. The group is whole when they begin, and most
-//! are followed by a blow that needs a failover.
+//! Gray failures: lasting troubles during which clients must still be served. They begin in a healthy group, and most
+//! are followed by a last fault that needs a failover.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use vipd_model::Health;
 use vipd_runtime::simulated::true_now;
 
 use crate::budget::{self, Class, Faults, Part};
-use crate::chaos::{Act, What};
+use crate::chaos::{Act, OrderKind};
 use crate::conditions::{LastFault, Setup};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
 use crate::losses::{READ_TAKES, THROTTLING_TAKES};
-use crate::stories::Broken;
+use crate::stories::BrokenProperty;
 use crate::wires::LinkTrouble;
 use crate::world::World;
 
@@ -24,24 +24,24 @@ pub mod findings;
 const LINKS_DISTRUSTED_FOR: Duration = Duration::from_secs(10);
 const VERDICT_TAKES: Duration = Duration::from_millis(2_500);
 
-/// A member by its place when the troubles begin: the owner is 0, and a witness is the last.
+/// A member's position when the troubles begin: the owner is 0, and a witness is last.
 pub type Place = usize;
 
-/// One trouble that lasts.
+/// One lasting trouble.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Gray {
-    /// On all links of that member.
+    /// A trouble on all links of the member.
     Links(Place, LinkTrouble),
     Cut(Place, Place),
-    /// Its host has no power.
+    /// The member's host has no power.
     Down(Place),
     Disk(Place, DiskTrouble),
     Swaps(Place, SwapTrouble),
     WithoutEc2(Place),
-    /// For all members.
+    /// A trouble with the reads of all members.
     Reads(ReadTrouble),
     Pause,
-    /// Its HAProxy never started, so its health is unknown.
+    /// The member's HAProxy never started, so its health is unknown.
     NoHaproxy(Place),
 }
 
@@ -69,61 +69,62 @@ impl Gray {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scenario {
     pub troubles: Vec<Gray>,
-    /// From the troubles to the blow.
-    pub lead: Duration,
-    /// It hits the member to which the routes lead by then.
-    pub blow: LastFault,
-    /// How long clients may wait after the blow, and in any later outage, if a test demands more than the fault budget.
+    /// The time from the start of the troubles to the last fault.
+    pub lead_time: Duration,
+    /// The fault that follows the troubles. It hits the member to which the routes lead at that time.
+    pub last_fault: LastFault,
+    /// How long clients may wait after the last fault and in any later outage, if a test demands more than the fault
+    /// budget.
     pub served_within: Option<Duration>,
-    /// Whether that member recovers from the blow once another one serves.
+    /// Whether the member hit by the last fault recovers once another member serves.
     pub recovers: bool,
-    /// How long the routes have to stay as they are in the end.
+    /// How long the routes must stay unchanged at the end.
     pub rest: Duration,
 }
 
-/// Longer than `policy.min_hold_s` and a failed turn together, so that a VIP that goes round is seen.
+/// Longer than `policy.min_hold_s` plus a failed turn, so that the run notices a VIP that keeps moving between members.
 pub const SHORT_REST: Duration = Duration::from_secs(16);
 
-/// A VIP that goes round slowly is seen only in a longer time, which few seeds can afford.
+/// Long enough to notice a VIP that keeps moving slowly. Few seeds use it, because it is expensive.
 const LONG_REST: Duration = Duration::from_secs(60);
 
 /// A failback waits `policy.min_hold_s`, and longer after each time that it has failed.
 const FAILS_BACK_WITHIN: Duration = Duration::from_secs(120);
 
-/// Five members: one is down, and the owner reaches only one of the others.
+/// In a group of five, one member is down and the owner reaches only one of the others.
 const ONE_LINK: [Gray; 3] = [Gray::Down(4), Gray::Cut(0, 2), Gray::Cut(0, 3)];
 
 impl Scenario {
-    /// The blow and up to two troubles may each move a route, and it may return after each.
+    /// How often a route may move: away and back for the last fault, and for each of up to two troubles.
     fn moves_max(&self) -> u32 {
-        2 * (self.troubles.len().min(2) as u32 + u32::from(self.blow != LastFault::None))
+        2 * (self.troubles.len().min(2) as u32 + u32::from(self.last_fault != LastFault::None))
     }
 
     pub fn faults(&self, members: usize) -> Faults {
-        Faults::count(self.troubles.iter().map(Gray::part).chain(self.blow.part()), members)
+        Faults::count(self.troubles.iter().map(Gray::part).chain(self.last_fault.part()), members)
     }
 
-    /// A third are a blow without another fault. Most others have one trouble, and a blow.
+    /// Draws a scenario. A third have a last fault and no other fault. Most of the rest add one trouble.
     pub fn draw(rng: &mut SmallRng, setup: &Setup) -> Self {
         let is_single = rng.random_ratio(1, 3);
         let mut troubles = if is_single { draw_circumstance(rng, setup) } else { draw_troubles(rng, setup) };
         if !is_single && rng.random_ratio(1, 4) {
             troubles.extend(draw_troubles(rng, setup));
         }
-        let blow = match rng.random_range(0..12) {
+        let last_fault = match rng.random_range(0..12) {
             0 | 1 if is_single => LastFault::Daemon,
             2 | 3 if is_single => LastFault::Stall,
             0..=2 => LastFault::None,
-            // A pause holds the VIP on a dead HAProxy.
+            // A pause would keep the VIP on a dead HAProxy, so a paused group loses the host instead.
             3..=7 if !troubles.contains(&Gray::Pause) => LastFault::Haproxy,
             _ => LastFault::Power,
         };
-        // Mostly too short for the members to notice anything that they do not use.
+        // The lead time is usually too short for the members to notice a trouble in a part that they are not using.
         let lead_ms = if rng.random_range(0..10) == 0 { 30_000 } else { 4_000 };
         Self {
             troubles,
-            lead: Duration::from_millis(rng.random_range(0..lead_ms)),
-            blow,
+            lead_time: Duration::from_millis(rng.random_range(0..lead_ms)),
+            last_fault,
             served_within: None,
             recovers: setup.preferred.is_some() || rng.random_range(0..2) == 0,
             rest: if rng.random_range(0..16) == 0 { LONG_REST } else { SHORT_REST },
@@ -144,7 +145,7 @@ fn draw_circumstance(rng: &mut SmallRng, setup: &Setup) -> Vec<Gray> {
 
 fn draw_troubles(rng: &mut SmallRng, setup: &Setup) -> Vec<Gray> {
     let count = setup.founders;
-    // A failback fails because of the preferred member, which owns the VIP at first.
+    // To make failbacks fail, the trouble often hits the preferred member, which is the first owner.
     let hits_preferred = setup.preferred.is_some() && rng.random_range(0..2) == 0;
     let place = if hits_preferred { 0 } else { rng.random_range(0..count) };
     let other = (place + rng.random_range(1..count)) % count;
@@ -172,37 +173,38 @@ fn draw_troubles(rng: &mut SmallRng, setup: &Setup) -> Vec<Gray> {
 }
 
 impl World {
-    /// The troubles begin, the blow follows, and the clients are served and left in peace. Then all is repaired.
-    pub async fn gray_failure(&mut self, scenario: &Scenario) -> Result<(), Broken> {
-        let outcome = self.endure(scenario).await;
+    /// Starts the troubles, injects the last fault, and checks that clients are served and the routes settle. Then it
+    /// repairs everything.
+    pub async fn gray_failure(&mut self, scenario: &Scenario) -> Result<(), BrokenProperty> {
+        let outcome = self.run_gray_failure(scenario).await;
         outcome.map_err(|(property, words)| {
-            (property, format!("{words}; {scenario:?}, {:?}", self.around.setup))
+            (property, format!("{words}; {scenario:?}, {:?}", self.env.setup))
         })
     }
 
-    async fn endure(&mut self, scenario: &Scenario) -> Result<(), Broken> {
+    async fn run_gray_failure(&mut self, scenario: &Scenario) -> Result<(), BrokenProperty> {
         let owner = self.until_settled().await?;
-        let may_distrust_links = !self.faults.is_empty() && scenario.lead < LINKS_DISTRUSTED_FOR;
-        let members = self.around.founders;
+        let may_distrust_links = !self.faults.is_empty() && scenario.lead_time < LINKS_DISTRUSTED_FOR;
+        let members = self.env.founders;
         let is_one_trouble =
             Faults::count(scenario.troubles.iter().map(Gray::part), members).class == Class::One;
         let is_isolated = scenario.troubles.iter().any(|trouble| matches!(trouble, Gray::Links(..)));
         self.until_packets_follow().await;
-        if is_one_trouble && !is_isolated && self.around.setup.preferred.is_none() {
+        if is_one_trouble && !is_isolated && self.env.setup.preferred.is_none() {
             self.begin_comparison();
         }
         self.begin_metering();
         self.begin_all(owner, &scenario.troubles).await?;
-        self.pass(true_now() + scenario.lead).await;
+        self.run_until(true_now() + scenario.lead_time).await;
         let victim = self.victim(self.routed_to().unwrap_or(owner));
-        if ![LastFault::None, LastFault::Daemon].contains(&scenario.blow) {
-            self.strike_frozen_clients(victim)?;
+        if ![LastFault::None, LastFault::Daemon].contains(&scenario.last_fault) {
+            self.stop_comparing_clients_of(victim)?;
         }
-        let scenario = &Scenario { blow: self.possible_blow(victim, scenario.blow), ..scenario.clone() };
-        self.deal(scenario.blow, victim);
+        let scenario = &Scenario { last_fault: self.survivable_fault(victim, scenario.last_fault), ..scenario.clone() };
+        self.inject_last_fault(scenario.last_fault, victim);
         let (began, faults) = (true_now(), scenario.faults(members));
         let is_possible = self.could_serve_without(None);
-        self.around.referee.count(if is_possible {
+        self.env.referee.count(if is_possible {
             "gray failure"
         } else {
             "gray failure, nobody can serve"
@@ -216,24 +218,24 @@ impl World {
             }
             self.comes_to_rest(scenario.rest, within).await?;
         } else {
-            self.pass(true_now() + scenario.rest).await;
+            self.run_until(true_now() + scenario.rest).await;
             self.comparison = None;
         }
         self.until_packets_follow().await;
-        let waits_for_verdict = may_distrust_links && scenario.blow == LastFault::Power && victim != owner;
+        let waits_for_verdict = may_distrust_links && scenario.last_fault == LastFault::Power && victim != owner;
         let delay = self.delay_by_ec2(scenario) + VERDICT_TAKES * u32::from(waits_for_verdict);
-        self.end_metering(&faults, scenario.blow, delay)?;
+        self.end_metering(&faults, scenario.last_fault, delay)?;
         let is_compared = self.comparison.is_some();
         self.end_comparison(|_| scenario.moves_max())?;
         if is_compared {
             self.status_tells_the_truth().await?;
         }
         self.heal();
-        self.whole("after healing route = owner = address").await
+        self.until_recovered("after healing route = owner = address").await
     }
 
     fn delay_by_ec2(&self, scenario: &Scenario) -> Duration {
-        let read = READ_TAKES * u32::from(self.around.setup.elastic_ips > 0);
+        let read = READ_TAKES * u32::from(self.env.setup.elastic_ips > 0);
         let delay = |trouble: &Gray| match trouble {
             Gray::Reads(ReadTrouble::Throttled) => THROTTLING_TAKES + read,
             Gray::Reads(ReadTrouble::Slow) => read,
@@ -243,65 +245,65 @@ impl World {
     }
 
     /// Waits until nothing is left of the earlier faults, and the preferred member owns the VIP. Returns the owner.
-    async fn until_settled(&mut self) -> Result<usize, Broken> {
+    async fn until_settled(&mut self) -> Result<usize, BrokenProperty> {
         self.until_quiet().await;
-        self.whole("a late write is repaired").await?;
+        self.until_recovered("a late write is repaired").await?;
         self.until_all_vote().await?;
         let end = true_now() + FAILS_BACK_WITHIN;
         loop {
             match self.healed() {
-                Ok(owner) if self.around.setup.preferred.is_none_or(|seat| seat == owner) => {
+                Ok(owner) if self.env.setup.preferred.is_none_or(|seat| seat == owner) => {
                     return Ok(owner);
                 }
                 found if true_now() >= end => {
                     let words = format!("not within {FAILS_BACK_WITHIN:?}: {found:?}");
                     return Err(("the VIP goes back to the preferred member", words));
                 }
-                _ => self.pass(true_now() + Duration::from_millis(100)).await,
+                _ => self.run_until(true_now() + Duration::from_millis(100)).await,
             }
         }
     }
 
-    async fn begin_all(&mut self, owner: usize, troubles: &[Gray]) -> Result<(), Broken> {
-        let (count, setup) = (self.seats.len(), self.around.setup);
+    async fn begin_all(&mut self, owner: usize, troubles: &[Gray]) -> Result<(), BrokenProperty> {
+        let (count, setup) = (self.seats.len(), self.env.setup);
         let mut seats: Vec<usize> = (0..count).map(|step| (owner + step) % count).collect();
         seats.sort_by_key(|seat| setup.is_witness(*seat));
-        // The order needs a quorum, which the other troubles may take away.
+        // Pause first, because the order needs a quorum, which the other troubles may take away.
         if troubles.contains(&Gray::Pause) {
             self.pause().await?;
         }
         for trouble in troubles {
-            self.around.referee.say(&format!("{trouble:?}, with the places {seats:?}"));
+            self.env.referee.log(&format!("{trouble:?}, with the places {seats:?}"));
             self.begin_gray(*trouble, &seats);
         }
         Ok(())
     }
 
     fn begin_gray(&mut self, trouble: Gray, seats: &[usize]) {
-        let around = self.around.clone();
+        let env = self.env.clone();
         match trouble {
             Gray::Links(place, trouble) => {
                 let others = seats.iter().filter(|other| **other != seats[place]);
-                others.for_each(|other| around.wires.afflict(seats[place], *other, trouble));
+                others.for_each(|other| env.wires.set_trouble(seats[place], *other, trouble));
             }
-            Gray::Cut(a, b) => around.wires.afflict(seats[a], seats[b], LinkTrouble::Cut),
-            Gray::Down(place) => self.seats[seats[place]].crash(&around, Unsaved::Lost),
+            Gray::Cut(a, b) => env.wires.set_trouble(seats[a], seats[b], LinkTrouble::Cut),
+            Gray::Down(place) => self.seats[seats[place]].crash(&env, Unsaved::Lost),
             Gray::Disk(place, trouble) => self.seats[seats[place]].disk.set_trouble(Some(trouble)),
-            Gray::Swaps(place, trouble) => around.ec2.afflict_swaps(seats[place], trouble),
-            Gray::WithoutEc2(place) => around.ec2.lose_for_long(seats[place]),
-            Gray::Reads(trouble) => around.ec2.afflict_reads(trouble),
+            Gray::Swaps(place, trouble) => env.ec2.set_swap_trouble(seats[place], trouble),
+            Gray::WithoutEc2(place) => env.ec2.cut_off_until_healed(seats[place]),
+            Gray::Reads(trouble) => env.ec2.set_read_trouble(trouble),
             Gray::Pause => {}
             Gray::NoHaproxy(place) => {
-                around.referee.count("dead HAProxy, health unknown");
+                env.referee.count("dead HAProxy, health unknown");
                 self.seats[seats[place]].set_health(Health::Absent("connection refused".to_owned()));
             }
         }
     }
 
-    async fn pause(&mut self) -> Result<(), Broken> {
+    async fn pause(&mut self) -> Result<(), BrokenProperty> {
         for via in (0..self.seats.len()).cycle().take(20) {
-            self.act(Act::Order { via, what: What::Pause });
-            self.pass(true_now() + Duration::from_millis(200)).await;
+            self.act(Act::Order { via, what: OrderKind::Pause });
+            self.run_until(true_now() + Duration::from_millis(200)).await;
             if self.members().iter().all(|member| member.applied.ledger.paused.is_some()) {
                 self.is_paused = true;
                 return Ok(());
@@ -310,22 +312,23 @@ impl World {
         Err(("a whole group can be paused", "not in 20 attempts".to_owned()))
     }
 
-    /// If the loss of the host would leave nobody who could serve, only its HAProxy dies. That asks more of the group.
-    fn possible_blow(&self, victim: usize, blow: LastFault) -> LastFault {
-        match blow {
-            LastFault::Power if self.is_paused => self.around.referee.count("host lost in a pause"),
+    /// Replaces the loss of the host by the loss of its HAProxy if no member could serve otherwise. That is the
+    /// stricter test, because the group must then still serve.
+    fn survivable_fault(&self, victim: usize, last_fault: LastFault) -> LastFault {
+        match last_fault {
+            LastFault::Power if self.is_paused => self.env.referee.count("host lost in a pause"),
             LastFault::Power if !self.could_serve_without(Some(victim)) => return LastFault::Haproxy,
             _ => {}
         }
-        blow
+        last_fault
     }
 
     fn recover(&mut self, victim: usize, scenario: &Scenario) {
-        if scenario.blow == LastFault::None {
+        if scenario.last_fault == LastFault::None {
             return;
         }
-        if self.around.setup.preferred == Some(victim) {
-            self.around.referee.count("failback in a gray failure");
+        if self.env.setup.preferred == Some(victim) {
+            self.env.referee.count("failback in a gray failure");
         }
         self.seats[victim].interface.set_stalled(false);
         self.act(Act::Thaw { seat: victim });

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use vipd_model::ProxiesDown;
 
-/// The backends of one HAProxy, each with whether it has a working server. vipd reads none if there are none.
+/// The backends of one HAProxy, and whether each has a working server. If the map is empty, vipd gets no reading.
 #[derive(Clone, Default, Debug)]
 pub struct Backends(BTreeMap<&'static str, bool>);
 

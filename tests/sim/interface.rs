@@ -1,5 +1,5 @@
-//! The kernel's side of an address: what is on the interface outlives the daemon, until its lifetime ends or the host
-//! loses its power.
+//! A simulated network interface. Its addresses outlive the daemon, and remain until they expire or the host loses
+//! power.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,26 +19,26 @@ use crate::invariants::Lost;
 use crate::referee::Referee;
 
 /// netlink answers within microseconds.
-const TAKES: Duration = Duration::from_micros(150);
+const NETLINK_LATENCY: Duration = Duration::from_micros(150);
 
-/// An address that never expires.
+/// The expiry time of an address that never expires.
 const FOREVER: Duration = Duration::MAX;
 
 #[derive(Default)]
 struct Kernel {
     /// When each address expires, in true time.
     present: BTreeMap<Vip, Duration>,
-    /// `vip.lifetime_s` of the daemon that adds them.
+    /// `vip.lifetime_s` of the daemon that adds the addresses.
     lifetime: Option<Duration>,
-    /// The kernel sets no IPv6 address.
+    /// The kernel refuses IPv6 addresses.
     ipv6_off: bool,
     /// No program listens for the clients.
-    is_deaf: bool,
-    /// The listening program stands still, and the kernel goes on.
+    has_no_listener: bool,
+    /// The listening program is frozen, but the kernel keeps running.
     is_stalled: bool,
     /// The listening program is at its `maxconn`, so new connections wait in the kernel.
     is_full: bool,
-    /// The living daemon's view, made anew for each life.
+    /// Publishes the addresses to the running daemon. Each life gets a new channel.
     shown: Option<watch::Sender<BTreeSet<Vip>>>,
     /// When an address was last added.
     added_at: Duration,
@@ -72,7 +72,7 @@ impl SimInterface {
         self.kernel.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a daemon that starts now watches.
+    /// Returns the channel on which a starting daemon watches the addresses.
     pub fn watch(&self) -> watch::Receiver<BTreeSet<Vip>> {
         let mut kernel = self.lock();
         let (tx, rx) = watch::channel(kernel.vips());
@@ -89,17 +89,17 @@ impl SimInterface {
         self.lock().added_at
     }
 
-    /// Somebody takes the address away by hand.
+    /// Deletes the address as an operator would.
     pub fn delete(&self, vip: Vip) {
         self.change(|present| present.remove(&vip).is_some());
     }
 
-    /// The host has lost its power.
+    /// Removes all addresses, as a power failure does.
     pub fn clear(&self) {
         self.change(|present| !std::mem::take(present).is_empty());
     }
 
-    /// Somebody switches IPv6 off, which takes its addresses away, or on.
+    /// Switches IPv6 off or on. Switching it off removes the IPv6 addresses.
     pub fn switch_ipv6(&self, off: bool) {
         self.lock().ipv6_off = off;
         if off {
@@ -112,11 +112,11 @@ impl SimInterface {
     }
 
     pub fn set_listener(&self, listens: bool) {
-        self.lock().is_deaf = !listens;
+        self.lock().has_no_listener = !listens;
     }
 
     pub fn has_listener(&self) -> bool {
-        !self.lock().is_deaf
+        !self.lock().has_no_listener
     }
 
     pub fn set_stalled(&self, is_stalled: bool) {
@@ -159,13 +159,13 @@ impl SimInterface {
         changed
     }
 
-    /// Sets the address, or starts its lifetime anew.
+    /// Adds the address, or renews its lifetime.
     fn set(&self, vip: Vip) {
         let lifetime = self.lock().lifetime;
         self.set_until(vip, lifetime.map_or(FOREVER, |lifetime| true_now() + lifetime));
     }
 
-    /// A task removes the address at its end, unless that has changed meanwhile.
+    /// Adds the address, and spawns a task that removes it at `end` unless its lifetime has changed meanwhile.
     fn set_until(&self, vip: Vip, end: Duration) {
         let mut kernel = self.lock();
         let before = kernel.present.insert(vip, end);
@@ -201,7 +201,7 @@ impl Interface for SimInterface {
     }
 
     async fn restore(&self, vip: Vip) -> Result<(), NetError> {
-        runtime::sleep(TAKES).await;
+        runtime::sleep(NETLINK_LATENCY).await;
         if self.refuses(vip) {
             self.lock().refusals += 1;
             let source = io::Error::from(io::ErrorKind::PermissionDenied);
@@ -212,7 +212,7 @@ impl Interface for SimInterface {
     }
 
     async fn renew(&self, vip: Vip) -> Result<(), NetError> {
-        runtime::sleep(TAKES).await;
+        runtime::sleep(NETLINK_LATENCY).await;
         if self.present().contains(&vip) {
             self.set(vip);
         }
@@ -220,7 +220,7 @@ impl Interface for SimInterface {
     }
 
     async fn limit(&self, vip: Vip, lifetime: Duration) -> Result<(), NetError> {
-        runtime::sleep(TAKES).await;
+        runtime::sleep(NETLINK_LATENCY).await;
         let limit = true_now() + lifetime;
         let end = self.lock().present.get(&vip).copied();
         if end.is_some_and(|end| limit < end) {
@@ -230,7 +230,7 @@ impl Interface for SimInterface {
     }
 
     async fn remove(&self, vip: Vip) -> Result<(), NetError> {
-        runtime::sleep(TAKES).await;
+        runtime::sleep(NETLINK_LATENCY).await;
         self.clients.close_sockets_of(self.seat, vip);
         if self.change(|present| present.remove(&vip).is_some()) {
             self.referee.address_lost(self.seat, vip, Lost::Removed);

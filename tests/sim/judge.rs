@@ -1,4 +1,5 @@
-//! Judges a run as clients would: by the true routes, the true addresses and the true HAProxys. It asks no member.
+//! Judges a run from the clients' point of view. It uses the real state of routes, addresses and HAProxy, and asks no
+//! member.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::elastic;
 use crate::invariants::served::{Server, served};
 use crate::kernels::Packet;
 use crate::seat::{Seat, TABLES, eni, seat_behind};
-use crate::stories::Broken;
+use crate::stories::BrokenProperty;
 use crate::world::World;
 
 pub const SERVED: &str = "clients are served";
@@ -18,27 +19,27 @@ pub const AT_REST: &str = "the VIP comes to rest";
 /// How long the clients of a story may wait, unless it demands more.
 pub const SERVED_WITHIN: Duration = Duration::from_secs(30);
 
-/// For so long the clients go on to be served.
+/// How long the clients must be served without interruption.
 const STAYS_SERVED: Duration = Duration::from_secs(1);
 
-/// How often the clients are looked at. Every change of a route is seen, however short.
-const JUDGE_EVERY: Duration = Duration::from_millis(200);
+/// How often the judge checks the clients. Route changes between two checks still count, because EC2 records them.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits that double after each failure exceed a rest when they add up to twice its length. Up to four members may take
-/// turns.
-const RESTS_UNTIL_REST: u32 = 8;
+/// How many rest periods the routes may take to settle. The backoff doubles after each failure, so its waits add up to
+/// at most two periods before one of them exceeds a period. Up to four members may take turns.
+const MAX_REST_PERIODS: u32 = 8;
 
 impl World {
-    /// Served, and still so a while later.
-    pub async fn until_served(&mut self) -> Result<(), Broken> {
+    /// Waits until the clients have been served for [`STAYS_SERVED`] without interruption.
+    pub async fn until_served(&mut self) -> Result<(), BrokenProperty> {
         self.until_served_within(SERVED_WITHIN).await
     }
 
-    pub async fn until_served_within(&mut self, within: Duration) -> Result<(), Broken> {
+    pub async fn until_served_within(&mut self, within: Duration) -> Result<(), BrokenProperty> {
         let mut outage = Outage::begin(within);
         while true_now() < outage.last_seen + STAYS_SERVED {
-            self.pass(true_now() + JUDGE_EVERY).await;
-            outage.look(self)?;
+            self.run_until(true_now() + CHECK_INTERVAL).await;
+            outage.check(self)?;
             if true_now() > outage.began + outage.within + STAYS_SERVED * 2 {
                 return Err((SERVED, format!("never for {STAYS_SERVED:?} on end: {}", outage.why)));
             }
@@ -46,45 +47,45 @@ impl World {
         Ok(())
     }
 
-    /// Waits until the clients have been served for `rest` on end, and the VIP has not moved. Until then all outages
-    /// together must be shorter than `within`.
-    pub async fn comes_to_rest(&mut self, rest: Duration, within: Duration) -> Result<(), Broken> {
-        let (mut outage, changes) = (Outage::begin(within), self.around.ec2.changes());
+    /// Waits until the clients have been served for `rest` without an interruption or a move. All outages until then
+    /// must add up to less than `within`.
+    pub async fn comes_to_rest(&mut self, rest: Duration, within: Duration) -> Result<(), BrokenProperty> {
+        let (mut outage, changes) = (Outage::begin(within), self.env.ec2.changes());
         while true_now() < outage.last_seen.max(self.moved_at()) + rest {
-            self.pass(true_now() + JUDGE_EVERY).await;
-            outage.look(self)?;
+            self.run_until(true_now() + CHECK_INTERVAL).await;
+            outage.check(self)?;
             let waited = true_now() - outage.began;
-            if waited > outage.within + rest * RESTS_UNTIL_REST {
-                let changes = self.around.ec2.changes() - changes;
+            if waited > outage.within + rest * MAX_REST_PERIODS {
+                let changes = self.env.ec2.changes() - changes;
                 return Err((
                     AT_REST,
                     format!("{changes} changes of routes in {waited:.0?}, and no rest of {rest:?}"),
                 ));
             }
         }
-        self.around.referee.count("rest despite a lasting trouble");
+        self.env.referee.count("rest despite a lasting trouble");
         Ok(())
     }
 
-    /// When a route last got another target, or a host an address.
+    /// When a route last changed its target, or a host last added an address.
     pub fn moved_at(&self) -> Duration {
         self.seats
             .iter()
             .map(|seat| seat.interface.added_at())
-            .fold(self.around.ec2.changed_at(), Duration::max)
+            .fold(self.env.ec2.changed_at(), Duration::max)
     }
 
-    /// Whether the clients of each route reach a member that serves, if any could: else what is wrong.
+    /// Fails if the clients of some route reach no serving member although some member could serve them.
     pub fn served(&self) -> Result<(), String> {
         self.served_by(&self.judged_routes())
     }
 
     /// The routes as EC2 shows them, and the Elastic IPs where their packets really go.
     fn judged_routes(&self) -> RouteMap {
-        let mut routes = self.around.ec2.routes();
-        if self.around.setup.elastic_ips > 0 {
+        let mut routes = self.env.ec2.routes();
+        if self.env.setup.elastic_ips > 0 {
             routes.extend(
-                self.around.ec2.effective_routes().into_iter().filter(|(route, _)| route.is_elastic()),
+                self.env.ec2.effective_routes().into_iter().filter(|(route, _)| route.is_elastic()),
             );
         }
         routes
@@ -99,36 +100,36 @@ impl World {
         served(&self.servers(None), &routes)
     }
 
-    /// Whether each route leads to a member that serves, whatever is possible.
+    /// Returns true if each route leads to a serving member. Unlike [`Self::served`], this excuses nothing.
     pub fn all_are_answered(&self) -> bool {
-        self.are_answered(&self.around.ec2.routes())
+        self.are_answered(&self.env.ec2.routes())
     }
 
     pub fn are_answered(&self, routes: &RouteMap) -> bool {
         routes.iter().all(|(route, seen)| self.is_answered(route, seen))
     }
 
-    /// Whether a new connection by this route is accepted, where it enters or after it was forwarded.
+    /// Returns true if a new connection on this route is accepted, either directly or after forwarding.
     fn is_answered(&self, route: &RouteKey, seen: &Observed) -> bool {
         let Some(vip) = route.vip() else {
             return seat_behind(seen).is_some_and(|seat| self.has_haproxy(&self.seats[seat]));
         };
-        let end = seat_behind(seen).and_then(|entry| self.around.kernels.path(entry, Packet::Opening).seat());
+        let end = seat_behind(seen).and_then(|entry| self.env.kernels.path(entry, Packet::Opening).seat());
         let seat = end.map(|seat| &self.seats[seat]);
         seat.is_some_and(|seat| self.has_haproxy(seat) && seat.interface.present().contains(&vip))
     }
 
-    /// A pause holds the VIP on a dead HAProxy, if all routes lead there and that member's daemon runs. With zonal routing
-    /// it holds each route by itself.
+    /// Returns true if a pause keeps this route on a dead HAProxy, which needs that member's daemon to be running. With
+    /// single routing, all routes must lead to that member.
     fn is_held_by_pause(&self, seen: &Observed) -> bool {
         let holder = if self.routing == Routing::Zonal { seat_behind(seen) } else { self.routed_to() };
         let holder = holder.filter(|_| self.is_paused);
-        holder.is_some_and(|seat| self.seats[seat].living.is_some() && !self.has_haproxy(&self.seats[seat]))
+        holder.is_some_and(|seat| self.seats[seat].process.is_some() && !self.has_haproxy(&self.seats[seat]))
     }
 
     /// The member to which all routes lead.
     pub fn routed_to(&self) -> Option<usize> {
-        let routes = self.around.ec2.routes();
+        let routes = self.env.ec2.routes();
         let first = routes.values().next()?;
         seat_behind(first).filter(|_| routes.values().all(|seen| seen == first))
     }
@@ -140,41 +141,41 @@ impl World {
     }
 
     fn has_foreign_ip(&self, seat: usize) -> bool {
-        let mut routes = (0..self.around.setup.elastic_ips).map(elastic::route);
-        routes.any(|route| self.around.ec2.has_foreign_ip_on(&elastic::destination(&route, seat)))
+        let mut routes = (0..self.env.setup.elastic_ips).map(elastic::route);
+        routes.any(|route| self.env.ec2.has_foreign_ip_on(&elastic::destination(&route, seat)))
     }
 
     pub fn has_haproxy(&self, seat: &Seat) -> bool {
-        seat.serves() && !self.around.setup.is_witness(seat.index)
+        seat.serves() && !self.env.setup.is_witness(seat.index)
     }
 
-    /// Whether `seat` has sound links to a majority of members with power and working disks, itself included. Whether
-    /// their daemons run does not count: a daemon that terminates again and again excuses nothing.
+    /// Returns true if `seat` has sound links to a majority of members with power and working disks, itself included.
+    /// Their daemons need not be running, because a daemon that keeps terminating does not excuse an outage.
     fn has_majority(&self, seat: usize, lost: Option<usize>) -> bool {
         let works = |s: usize| Some(s) != lost && self.seats[s].has_power && self.seats[s].disk.works();
-        let founders = self.around.founders;
-        let voters = (0..founders).filter(|other| works(*other) && self.around.wires.is_sound(seat, *other));
+        let founders = self.env.founders;
+        let voters = (0..founders).filter(|other| works(*other) && self.env.wires.is_sound(seat, *other));
         works(seat) && voters.count() > founders / 2
     }
 
-    /// Every host from outside.
+    /// The observed state of every host, assuming that `lost` is gone.
     fn servers(&self, lost: Option<usize>) -> Vec<Server> {
-        let vips: Vec<Vip> = self.around.setup.vips().iter().map(|vip| vip.parse().expect("a VIP")).collect();
-        let tables: Vec<_> = self.around.ec2.routes().keys().map(RouteKey::resource).collect();
-        let has_zone = |table| self.around.setup.layout.zone_of_table(table).is_some();
+        let vips: Vec<Vip> = self.env.setup.vips().iter().map(|vip| vip.parse().expect("a VIP")).collect();
+        let tables: Vec<_> = self.env.ec2.routes().keys().map(RouteKey::resource).collect();
+        let has_zone = |table| self.env.setup.layout.zone_of_table(table).is_some();
         let are_all_assigned = self.routing == Routing::Zonal && (0..TABLES.len()).all(has_zone);
         let calls_for = |caller: usize| {
-            let only_calls = are_all_assigned && !self.around.setup.is_witness(caller);
+            let only_calls = are_all_assigned && !self.env.setup.is_witness(caller);
             let targets =
-                (0..self.seats.len()).filter(|to| only_calls && self.around.wires.is_sound(caller, *to));
-            targets.map(|to| self.around.names[to].clone()).collect()
+                (0..self.seats.len()).filter(|to| only_calls && self.env.wires.is_sound(caller, *to));
+            targets.map(|to| self.env.names[to].clone()).collect()
         };
         let server = |seat: &Seat| Server {
-            name: self.around.names[seat.index].clone(),
+            name: self.env.names[seat.index].clone(),
             eni: eni(seat.index),
             answers: self.has_haproxy(seat),
             addresses: seat.interface.present(),
-            may_own: self.around.wires.hears(seat.index)
+            may_own: self.env.wires.is_port_open(seat.index)
                 && !self.has_foreign_ip(seat.index)
                 && self.has_majority(seat.index, lost),
             calls_for: calls_for(seat.index),
@@ -182,7 +183,7 @@ impl World {
             refused: vips.iter().filter(|vip| seat.interface.refuses(**vip)).copied().collect(),
             tables: tables
                 .iter()
-                .filter(|table| self.around.ec2.may_change(seat.index, table))
+                .filter(|table| self.env.ec2.may_change(seat.index, table))
                 .cloned()
                 .collect(),
         };
@@ -190,13 +191,13 @@ impl World {
     }
 }
 
-/// For how long clients have not been served although they could be.
+/// Tracks how long clients have not been served although they could be.
 struct Outage {
-    /// When the judge began to look.
+    /// When the judge began to check.
     began: Duration,
     /// How long the clients may wait.
     within: Duration,
-    looked_at: Duration,
+    checked_at: Duration,
     /// The sum of all outages.
     waited: Duration,
     /// When clients were last seen waiting, and why.
@@ -210,16 +211,16 @@ impl Outage {
         Self {
             began: now,
             within,
-            looked_at: now,
+            checked_at: now,
             waited: Duration::ZERO,
             last_seen: now,
             why: String::new(),
         }
     }
 
-    fn look(&mut self, world: &World) -> Result<(), Broken> {
+    fn check(&mut self, world: &World) -> Result<(), BrokenProperty> {
         let now = true_now();
-        let passed = now - std::mem::replace(&mut self.looked_at, now);
+        let passed = now - std::mem::replace(&mut self.checked_at, now);
         let Err(why) = world.served() else { return Ok(()) };
         self.waited += passed;
         if self.waited >= self.within {

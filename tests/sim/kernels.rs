@@ -1,4 +1,4 @@
-//! The members' kernels, as far as they forward: their switches, the messages that set them, and the path of a packet. It
+//! Simulates forwarding in the members' kernels: the switches, the messages that set them, and the path of a packet. It
 //! models `src/datapath/relay_datapath/rules/`, which `src/datapath/tests/relay` checks on a real kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ pub const LEASED_DIRECTIONS: &str = "a deposed leader directs no kernel";
 const REQUEST_TIME: Duration = Duration::from_millis(3);
 const ANSWER_WAIT: Duration = Duration::from_millis(20);
 
-/// Until when the switches for one member are on, in true time.
+/// When each of the switches for one member expires, in true time.
 #[derive(Clone, Copy, Default)]
 struct Switches {
     new: Duration,
@@ -38,7 +38,7 @@ struct Switches {
 /// One kernel. It outlives the daemon.
 #[derive(Default)]
 struct Kernel {
-    /// The other members, by seat. Seats have the order of the names.
+    /// The switches for each other member, by seat. Seats sort in the same order as names.
     switches: BTreeMap<usize, Switches>,
     searching_until: Duration,
     directed_until: Duration,
@@ -51,7 +51,7 @@ enum Message {
     Directions {
         about: usize,
         switches: [bool; 4],
-        /// Whether one message of this round turns a switch `new` on.
+        /// Whether any message of this round turns a `new` switch on.
         has_target: bool,
         is_searching: bool,
         is_by_owner: bool,
@@ -69,7 +69,7 @@ pub enum Packet {
     Following {
         /// The seat that has the connection's socket; `None` if none has it any more.
         socket: Option<usize>,
-        /// Whether the host at which it enters has noted the connection as another member's.
+        /// Whether the entry host has noted that the connection belongs to another member.
         is_noted: bool,
     },
 }
@@ -77,9 +77,10 @@ pub enum Packet {
 /// What becomes of a packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// The TCP of this seat gets it.
+    /// The TCP stack of this seat receives the packet.
     Arrives(usize),
-    /// The host at which it enters is at rest. It suppresses its reset, and notes the connection.
+    /// The entry host is not searching for other members' connections. It suppresses the reset, and notes the
+    /// connection.
     Noted,
     Lost,
 }
@@ -95,7 +96,7 @@ impl Fate {
 
 struct Hosts {
     kernels: Vec<Kernel>,
-    /// Messages on their way, by their time of arrival and a serial number, each with its receiver.
+    /// The messages in flight with their receivers, keyed by arrival time and serial number.
     in_flight: BTreeMap<(Duration, u64), (usize, Message)>,
     sent: u64,
 }
@@ -118,7 +119,7 @@ impl Kernels {
         Self { hosts, names, interfaces: interfaces.into(), wires, referee }
     }
 
-    /// The kernels, after every message that has arrived by now.
+    /// Locks the kernels, and first delivers every message that is due.
     fn lock(&self) -> MutexGuard<'_, Hosts> {
         let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
         while let Some(first) = hosts.in_flight.first_entry().filter(|first| first.key().0 <= true_now()) {
@@ -142,23 +143,23 @@ impl Kernels {
         }
     }
 
-    /// The host of `seat` has lost its power, or its relay was removed.
+    /// Resets the kernel of `seat`, because the host has lost power or its relay was removed.
     pub fn clear(&self, seat: usize) {
         self.lock().kernels[seat] = Kernel::default();
     }
 
-    /// A client's packet enters at `entry`.
+    /// Delivers a client's packet that enters at `entry`, and records the traffic there.
     pub fn deliver(&self, entry: usize, packet: Packet) -> Fate {
         let fate = self.path(entry, packet);
         let kernel = &mut self.lock().kernels[entry];
-        // At rest a host does not notice the packets of its own connections.
+        // A host that is not searching does not record the packets of its own connections.
         if packet == Packet::Opening || kernel.is_searching() || fate != Fate::Arrives(entry) {
             kernel.entered = Some(true_now());
         }
         fate
     }
 
-    /// The same, without a trace.
+    /// Like [`Self::deliver`], but records nothing.
     pub fn path(&self, entry: usize, packet: Packet) -> Fate {
         let hosts = self.lock();
         let kernel = &hosts.kernels[entry];
@@ -264,7 +265,7 @@ impl SimRelay {
         self.kernels.names.iter().position(|known| known == name).expect("a member")
     }
 
-    /// How long a message takes to `to`'s rules; `None` if it gets lost.
+    /// How long a message takes to reach the rules of `to`, or `None` if it is lost.
     fn delay(&self, hosts: &Hosts, from: usize, to: usize) -> Option<Duration> {
         if from == to {
             return Some(Duration::ZERO);
@@ -272,7 +273,7 @@ impl SimRelay {
         self.kernels.wires.datagram(from, to).filter(|_| hosts.kernels[to].switches.contains_key(&from))
     }
 
-    /// Each message about a member may be lost or late by itself.
+    /// Sends one message about each member. Each can be lost or delayed separately.
     fn send_directions(&self, to: usize, directions: &Directions, is_by_owner: bool) {
         let mut hosts = self.kernels.lock();
         let known = &hosts.kernels[self.seat].switches;

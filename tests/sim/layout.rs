@@ -1,4 +1,4 @@
-//! The zones of the members and of the route tables, and where the routes belong once all is well.
+//! The zones of the members and the route tables, and where each route belongs in a healthy group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use vipd_runtime::simulated::true_now;
 use crate::conditions::Trouble;
 use crate::elastic;
 use crate::seat::{TABLES, seat_behind};
-use crate::stories::Broken;
+use crate::stories::BrokenProperty;
 use crate::world::World;
 
 pub const AT_HOME: &str = "each table returns to its own zone";
 
-/// `policy.min_hold_s` after three relapses, and the time in which a group heals.
+/// Covers the backoff of `policy.min_hold_s` after three repeated failures, plus the time for the group to heal.
 const RETURNS_WITHIN: Duration = Duration::from_secs(100);
 
 /// Members ask EC2 about one table a minute, so they learn late that a denial has ended.
@@ -82,7 +82,7 @@ fn zone(number: usize) -> String {
 
 impl World {
     /// Waits until the group has healed, and every route is where it belongs. Returns the owner.
-    pub async fn until_home(&mut self) -> Result<usize, Broken> {
+    pub async fn until_home(&mut self) -> Result<usize, BrokenProperty> {
         // The leadership returns to the Elastic IPs only when their server has learned that its denials are over.
         let has_denial =
             self.conditions.troubles.iter().any(|trouble| matches!(trouble, Trouble::Denied { .. }));
@@ -100,23 +100,25 @@ impl World {
                     return Err((AT_HOME, format!("not within {within:?}: {why}")));
                 }
                 Err(_) => {
-                    // A drain from the time of the faults may show only now, and keeps a table abroad.
+                    // A drain that was ordered during the faults may take effect only now, and would keep a table out
+                    // of its zone.
                     via = (via + 1) % self.seats.len();
-                    self.take_orders_back(via);
-                    self.pass(true_now() + Duration::from_millis(200)).await;
+                    self.cancel_orders(via);
+                    self.run_until(true_now() + Duration::from_millis(200)).await;
                 }
             }
         }
     }
 
-    /// The members of a zone share its tables evenly, and a table without a zone leads to the owner. An Elastic IP may be at any
-    /// member. With single routing, the owner has one of them. The owner is a member that can serve everything.
+    /// Checks that every route is where it belongs, and that the owner can serve all of them. The members of a zone
+    /// share its tables evenly, and a table without a zone leads to the owner. An Elastic IP may be on any member, but
+    /// with single routing the owner has at least one.
     fn is_home(&self, owner: usize) -> Result<(), String> {
-        if !self.around.setup.may_serve(owner) {
+        if !self.env.setup.may_serve(owner) {
             return Err(format!("the owner {owner} cannot receive every Elastic IP"));
         }
         if self.routing == Routing::Single {
-            let routes = self.around.ec2.routes();
+            let routes = self.env.ec2.routes();
             let mut servers = routes
                 .iter()
                 .filter(|(route, _)| route.is_elastic())
@@ -129,12 +131,12 @@ impl World {
                 Err(format!("the owner {owner} has no Elastic IP: {routes:?}"))
             };
         }
-        let setup = self.around.setup;
+        let setup = self.env.setup;
         let seats = self.members().into_iter().filter_map(|member| self.seat_of(&member.name));
         let servers: Vec<usize> = seats.filter(|seat| setup.may_serve(*seat)).collect();
-        // The routes by the members that should share them.
+        // Group the routes by the members that should share them.
         let mut pools: BTreeMap<Vec<usize>, BTreeMap<_, usize>> = BTreeMap::new();
-        for (route, seen) in self.around.ec2.routes() {
+        for (route, seen) in self.env.ec2.routes() {
             let mut locals = servers.clone();
             if let RouteKey::Overlay { table, .. } = &route {
                 let table = TABLES.iter().position(|id| *id == table.as_str()).expect("a managed table");
@@ -146,7 +148,8 @@ impl World {
             }
             match seat_behind(&seen) {
                 Some(seat) if (locals.is_empty() || route.is_elastic()) && servers.contains(&seat) => {}
-                // A foreign Elastic IP takes only one of that member's addresses.
+                // A foreign Elastic IP blocks only the member's first secondary address, so the other Elastic IPs may
+                // be there.
                 Some(seat)
                     if route.is_elastic() && route != elastic::route(0) && setup.occupied == Some(seat) => {}
                 Some(seat) if locals.contains(&seat) => {

@@ -1,6 +1,5 @@
-//! Lifelines through the simulated network. A process that ends closes its end: a FIN, sent again until
-//! it arrives. A host that loses its power says nothing, nor does one that is frozen or cut off. And the
-//! network may lie: a FIN of a living process, a reset.
+//! Lifelines in the simulated network. When a process exits, its kernel sends a FIN, and retransmits it if it is lost.
+//! A host that is powered off, frozen or cut off sends nothing. The network can also forge a FIN or a reset.
 
 use std::io;
 use std::time::Duration;
@@ -13,22 +12,22 @@ use vipd_runtime::simulated::Simulation;
 
 use crate::wires::{Leg, Wires};
 
-/// After how long a FIN that was lost is sent again, and how often (tcp(7), tcp_orphan_retries).
+/// The interval and the number of attempts for sending a FIN (tcp(7), tcp_orphan_retries).
 const RETRANSMIT: Duration = Duration::from_millis(200);
 const ATTEMPTS: u32 = 8;
 
-/// One that is held.
+/// One open lifeline.
 pub struct Line {
     holder: usize,
     leader: usize,
     end: oneshot::Sender<End>,
 }
 
-/// All that are held, and what became of others.
+/// The open lifelines, and counts of those that have ended.
 #[derive(Default)]
 pub struct Lines {
     held: Vec<Line>,
-    /// Their leaders' hosts are gone: nothing comes any more.
+    /// Lifelines whose holder will never learn that the leader is gone.
     silent: Vec<Line>,
     pub ended: u64,
     pub false_ends: u64,
@@ -45,20 +44,20 @@ impl Lines {
 }
 
 impl Wires {
-    pub(crate) async fn hold(self, from: usize, to: usize, greeting: Vec<u8>) -> io::Result<Held> {
+    pub(crate) async fn open_lifeline(self, from: usize, to: usize, greeting: Vec<u8>) -> io::Result<Held> {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-        if self.door(to).is_none() {
+        if self.endpoint(to).is_none() {
             Simulation::sleep(Duration::from_micros(500)).await;
             return Err(refused());
         }
         travel(self.request_leg(from, to)).await;
-        let Some((host, lifelines)) = self.door(to) else { return Err(refused()) };
+        let Some((host, lifelines)) = self.endpoint(to) else { return Err(refused()) };
         let (tx, admitted) = oneshot::channel();
         let wires = self.clone();
-        let speaker = self.speaker(from);
+        let principal = self.principal(from);
         host.spawn(async move {
             let (end, held) = oneshot::channel();
-            let answer = lifelines.admit(&speaker, &greeting).map_err(io::Error::other).map(|_| {
+            let answer = lifelines.admit(&principal, &greeting).map_err(io::Error::other).map(|_| {
                 wires.with_lines(|lines| lines.held.push(Line { holder: from, leader: to, end }));
                 held
             });
@@ -69,7 +68,7 @@ impl Wires {
         Ok(Box::pin(async move { held.await.unwrap_or(End::Broken) }))
     }
 
-    /// The process at `seat` has ended: its kernel closes what it held.
+    /// Sends a FIN on each lifeline to `seat`, as its kernel does when the process exits.
     pub fn process_ends(&self, seat: usize) {
         for line in self.with_lines(|lines| lines.take(|line| line.leader == seat)) {
             Simulation::spawn(self.clone().fin(line));
@@ -89,7 +88,7 @@ impl Wires {
         self.with_lines(|lines| lines.silent.push(line));
     }
 
-    /// The host of `seat` has lost its power.
+    /// Silences each lifeline to `seat`, whose host has lost power.
     pub fn host_ends(&self, seat: usize) {
         self.with_lines(|lines| {
             let silent = lines.take(|line| line.leader == seat);
@@ -97,7 +96,7 @@ impl Wires {
         });
     }
 
-    /// What `holder` holds is closed as if by the other end, which lives.
+    /// Sends a forged FIN on each lifeline of `holder`, although the leader is alive.
     pub fn end_falsely(&self, holder: usize) {
         self.with_lines(|lines| {
             for line in lines.take(|line| line.holder == holder) {
@@ -106,7 +105,7 @@ impl Wires {
         });
     }
 
-    /// Every lifeline is reset.
+    /// Resets every lifeline.
     pub fn reset_lifelines(&self) {
         self.with_lines(|lines| {
             for line in lines.take(|_| true) {
@@ -116,7 +115,7 @@ impl Wires {
     }
 }
 
-/// Returns when a message would have arrived; never, where it is lost.
+/// Waits for a message to arrive. Never returns if the message is lost.
 async fn travel(leg: Leg) {
     match leg {
         Leg::After(delay) => Simulation::sleep(delay).await,

@@ -10,16 +10,17 @@ use vipd_runtime::simulated::true_now;
 use crate::budget::{Class, Faults};
 use crate::conditions::LastFault;
 use crate::seat::seat_behind;
-use crate::stories::{Broken, ELECTIONS_MAX, PROBES_TAKE};
+use crate::stories::{BrokenProperty, ELECTIONS_MAX, PROBES_TAKE};
 use crate::world::World;
 
 const IN_TIME: &str = "one fault costs no more than the manual says";
 
-/// PERFORMANCE.md: new connections fail for about 45 ms if a process dies. The meter looks every 20 ms, and a call takes up to 50.
+/// PERFORMANCE.md: new connections fail for about 45 ms if a process dies. The meter's interval adds 20 ms, and a call
+/// up to 50.
 const HANDOVER_TAKES: Duration = Duration::from_millis(150);
 
 /// CHOICE.md: an Elastic IP leaves a host that stalls about 0.7 seconds later than a route.
-const ASKING_TAKES: Duration = Duration::from_millis(900);
+const STALL_DETECTION_TAKES: Duration = Duration::from_millis(900);
 
 /// CHOICE.md: a call that EC2 throttles is repeated within three seconds.
 pub const THROTTLING_TAKES: Duration = Duration::from_secs(3);
@@ -27,16 +28,16 @@ pub const THROTTLING_TAKES: Duration = Duration::from_secs(3);
 /// CHOICE.md: an Elastic IP waits a second for a read that is slow or fails.
 pub const READ_TAKES: Duration = Duration::from_millis(1_100);
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the clients of the worst route have lost.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Loss {
     /// How long they could not connect, or only over a lossy link.
     pub outage: Duration,
-    /// The part of the outage that vipd answers for. It leaves out the clients' own links, and the time in which only EC2
-    /// could help: it refuses everybody, or packets do not follow its route yet. A host that can forward excuses neither.
-    /// A VIP that every kernel refuses is left out too.
+    /// The part of the outage for which vipd is responsible. It excludes faults of the clients' own links, and VIPs
+    /// that every kernel refuses. Unless the routed host can forward, it also excludes the time spent waiting for EC2,
+    /// which either refuses all members or has not made the new route effective yet.
     pub own_share: Duration,
     /// The connections that were reset, on all routes.
     pub resets: u64,
@@ -44,27 +45,27 @@ pub struct Loss {
 
 #[derive(Debug)]
 pub struct Meter {
-    looked_at: Duration,
+    checked_at: Duration,
     first_term: u64,
     routes: BTreeMap<RouteKey, Loss>,
 }
 
 impl World {
     pub fn begin_metering(&mut self) {
-        self.around.clients.take_seen();
+        self.env.clients.take_stats();
         self.meter = Some(Meter {
-            looked_at: true_now(),
-            first_term: self.around.referee.newest_term(),
+            checked_at: true_now(),
+            first_term: self.env.referee.newest_term(),
             routes: BTreeMap::new(),
         });
     }
 
     pub fn meter_losses(&mut self) {
-        let Some(mut meter) = self.meter.take_if(|meter| true_now() >= meter.looked_at + LOOK_EVERY) else {
+        let Some(mut meter) = self.meter.take_if(|meter| true_now() >= meter.checked_at + CHECK_INTERVAL) else {
             return;
         };
-        let passed = true_now() - std::mem::replace(&mut meter.looked_at, true_now());
-        for (route, seen) in self.around.ec2.effective_routes() {
+        let passed = true_now() - std::mem::replace(&mut meter.checked_at, true_now());
+        for (route, seen) in self.env.ec2.effective_routes() {
             let entry = seat_behind(&seen);
             let is_accepted = entry.is_some_and(|entry| self.is_accepted_behind(&route, entry));
             if is_accepted && entry.is_some_and(|entry| self.reaches_without_loss(&route, entry)) {
@@ -82,26 +83,27 @@ impl World {
 
     /// Whether only EC2 can end the outage of `route`, whose packets enter at the host `entry`.
     fn waits_for_ec2(&self, route: &RouteKey, entry: Option<usize>) -> bool {
-        let ec2 = &self.around.ec2;
+        let ec2 = &self.env.ec2;
         let can_forward = entry.is_some_and(|entry| self.seats[entry].has_power)
             && !route.is_elastic()
-            && !self.around.relay_limit.is_zero();
+            && !self.env.relay_limit.is_zero();
         let shown = ec2.routes().get(route).and_then(seat_behind);
         let is_changed = shown.is_some_and(|shown| self.is_accepted_behind(route, shown));
         let is_refused = !(0..self.seats.len()).any(|seat| ec2.may_change(seat, &route.resource()));
         !can_forward && (is_changed || is_refused)
     }
 
-    /// Ends the metering, and keeps its result for the report. Fails if a single fault has cost more than the manual says.
-    pub fn end_metering(&mut self, faults: &Faults, blow: LastFault, delay: Duration) -> Result<(), Broken> {
+    /// Ends the metering, and keeps its result for the report. Fails if a single fault has cost more than the manual
+    /// says.
+    pub fn end_metering(&mut self, faults: &Faults, last_fault: LastFault, delay: Duration) -> Result<(), BrokenProperty> {
         let Meter { routes, first_term, .. } = self.meter.take().expect("a meter");
         let longest = |time: fn(&Loss) -> Duration| routes.values().map(time).max().unwrap_or_default();
         let loss = Loss {
             outage: longest(|loss| loss.outage),
             own_share: longest(|loss| loss.own_share),
-            resets: self.around.clients.take_seen().resets,
+            resets: self.env.clients.take_stats().resets,
         };
-        let mode = match (self.routing, self.around.setup.elastic_ips) {
+        let mode = match (self.routing, self.env.setup.elastic_ips) {
             (Routing::Single, 0) => "",
             (Routing::Zonal, 0) => ", zonal",
             (_, 1..) => ", Elastic IPs",
@@ -110,8 +112,8 @@ impl World {
         let name = faults.names.first().filter(|_| faults.class == Class::One);
         let kind = name.map(|name| format!("{name}{mode}{beside}")).unwrap_or_default();
         self.losses.add(faults.class, kind, loss);
-        let elections = self.around.referee.newest_term() - first_term;
-        let allowed = self.time_in_the_manual(blow, elections as u32) + delay;
+        let elections = self.env.referee.newest_term() - first_term;
+        let allowed = self.time_in_the_manual(last_fault, elections as u32) + delay;
         if faults.class == Class::One && loss.own_share > allowed {
             return Err((IN_TIME, format!("{:?} instead of {allowed:?}", loss.own_share)));
         }
@@ -119,16 +121,16 @@ impl World {
     }
 
     /// How long the manual lets clients wait for vipd.
-    fn time_in_the_manual(&self, blow: LastFault, elections: u32) -> Duration {
-        let has_elastic_ips = self.around.setup.elastic_ips > 0;
-        // Without an election the leader has noticed the loss of a follower, after a quarter more than a lease.
+    fn time_in_the_manual(&self, last_fault: LastFault, elections: u32) -> Duration {
+        let has_elastic_ips = self.env.setup.elastic_ips > 0;
+        // A failover without an election means that a follower was lost. The leader notices that after 1.25 leases.
         let failover = match elections {
             0 => self.failover_bound(0) + self.timing().1 / 4,
             _ => self.failover_bound(elections.min(ELECTIONS_MAX)),
         };
-        match blow {
+        match last_fault {
             LastFault::Haproxy => HANDOVER_TAKES,
-            LastFault::Stall if has_elastic_ips => failover + ASKING_TAKES,
+            LastFault::Stall if has_elastic_ips => failover + STALL_DETECTION_TAKES,
             _ if has_elastic_ips => failover + PROBES_TAKE,
             _ => failover,
         }

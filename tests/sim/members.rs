@@ -1,4 +1,4 @@
-//! Who is in the group, and members that come and go by operators' words, through the shipped verbs.
+//! Tracks the membership, and changes it through the shipped commands as an operator would.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,16 +9,16 @@ use vipd_engine::decide::{RaftView, Role};
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
-use crate::chaos::{Act, Roster};
+use crate::chaos::{Act, MemberChange};
 use crate::conditions::Conditions;
 use crate::disk::Unsaved;
 use crate::invariants::healed::{Member, healed};
-use crate::runner::hold;
+use crate::runner::assert_holds;
 use crate::seat::{address, eni};
-use crate::stories::{Broken, Notice, none};
+use crate::stories::{BrokenProperty, Storyline, none};
 use crate::world::{Plan, World};
 
-/// How often each change was made. Cheap to clone.
+/// Counts the membership changes by kind. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Changes(Arc<Mutex<BTreeMap<&'static str, u64>>>);
 
@@ -32,46 +32,46 @@ impl Changes {
     }
 }
 
-/// What operators have to do until as many members vote as founded the group, and no others are in it.
+/// The operator's next step towards a complete membership, which has as many voters as founders, and no learners.
 enum Step {
-    Whole,
-    /// Somebody else is at it.
+    Complete,
+    /// A change is in progress.
     Wait,
-    Do(Roster),
+    Do(MemberChange),
 }
 
-/// How long that may take: a wiped member is taken in within [`HEALS_WITHIN`](crate::stories), and each step
-/// waits for the one before.
+/// How long it may take to complete the membership. A wiped member rejoins within [`HEALS_WITHIN`](crate::stories), and
+/// each step waits for the previous one.
 const SETTLES_WITHIN: Duration = Duration::from_secs(40);
 
-/// What operators wait for one change.
+/// How long an operator waits for one change.
 const WAIT_MS: u64 = 3_000;
 
 impl World {
     fn has_newcomers(&self) -> bool {
-        self.seats.len() > self.around.founders
+        self.seats.len() > self.env.founders
     }
 
     pub fn seat_of(&self, name: &str) -> Option<usize> {
-        self.around.names.iter().position(|n| n == name)
+        self.env.names.iter().position(|n| n == name)
     }
 
-    /// The membership as the newest leader knows it, else as somebody who knows the newest.
+    /// The view of the newest leader. Without a leader, it is the view with the newest term and membership.
     fn membership(&self) -> Option<RaftView> {
-        let known = self.around.referee.views().into_iter().map(|(_, view)| view);
+        let known = self.env.referee.views().into_iter().map(|(_, view)| view);
         let founded = known.filter(|view| !view.nodes.is_empty());
         founded.max_by_key(|view| (view.role == Role::Leader, view.term, view.membership))
     }
 
-    /// Whether each member votes with the directory that it has: one that was emptied is taken in first.
+    /// Returns true if every founder votes with its current data directory. A wiped member has to rejoin first.
     pub fn all_vote(&self) -> bool {
         // In a joint configuration the old data directory still counts for one of the two majorities.
         let Some(view) = self.membership().filter(|view| !view.is_joint()) else { return false };
-        let (directories, voters) = (self.around.referee.directories(), view.voters());
-        (0..self.around.founders).all(|seat| directories.get(&seat).is_some_and(|me| voters.contains(me)))
+        let (directories, voters) = (self.env.referee.directories(), view.voters());
+        (0..self.env.founders).all(|seat| directories.get(&seat).is_some_and(|me| voters.contains(me)))
     }
 
-    /// The living members of the group.
+    /// The running members of the group.
     pub fn members(&self) -> Vec<Member> {
         let membership = if self.has_newcomers() { self.membership() } else { None };
         let is_in = |name: &str| {
@@ -79,53 +79,54 @@ impl World {
         };
         let mut members = Vec::new();
         for seat in &self.seats {
-            let name = &self.around.names[seat.index];
-            if seat.living.is_none() || !is_in(name) {
+            let name = &self.env.names[seat.index];
+            if seat.process.is_none() || !is_in(name) {
                 continue;
             }
-            let Some((applied, role)) = self.around.referee.member(seat.index) else { continue };
+            let Some((applied, role)) = self.env.referee.member(seat.index) else { continue };
             members.push(Member {
                 name: name.clone(),
                 eni: eni(seat.index),
                 applied,
                 leads: role == Role::Leader,
-                is_witness: self.around.setup.is_witness(seat.index),
+                is_witness: self.env.setup.is_witness(seat.index),
                 addresses: seat.interface.present(),
                 serves_former_clients: self.may_serve_former_clients(seat.index)
-                    && self.around.clients.seem_served_by(seat.index),
+                    && self.env.clients.seem_served_by(seat.index),
             });
         }
         members
     }
 
-    /// It has lost the VIP no longer ago than the relay's limit, and a moment for the address to go.
+    /// Returns true if `seat` lost the VIP within `relay.limit_s`, plus two seconds to remove the address.
     fn may_serve_former_clients(&self, seat: usize) -> bool {
-        let limit = self.around.relay_limit + Duration::from_secs(2);
-        let lost = self.around.referee.lost_at(seat);
+        let limit = self.env.relay_limit + Duration::from_secs(2);
+        let lost = self.env.referee.lost_at(seat);
         lost.is_some_and(|at| true_now() < at + limit)
     }
 
-    /// The owner's seat, or what is not right yet.
+    /// Returns the owner's seat if the group has healed, and otherwise the reason why it has not.
     pub fn healed(&self) -> Result<usize, String> {
         let members = self.members();
         if self.has_newcomers() {
-            if !self.is_whole() {
+            if !self.is_membership_complete() {
                 return Err("the membership is not whole".to_owned());
             }
-            if let Some(name) = self.stranger_with_address(&members) {
+            if let Some(name) = self.former_member_with_address(&members) {
                 return Err(format!("{name} is no member and has the address"));
             }
         }
-        let place = healed(&members, &self.around.ec2.routes(), self.around.founders, self.routing)?;
+        let place = healed(&members, &self.env.ec2.routes(), self.env.founders, self.routing)?;
         self.seat_of(&members[place].name).ok_or_else(|| "nobody's name".to_owned())
     }
 
-    /// One that was removed knows that it is to let go. Whose directory was emptied knows of no group: an address that
-    /// it had before stays until it is taken in. With zonal routing, so does the address of a host that still waits to join,
-    /// even if it has received a part of the log.
-    fn stranger_with_address(&self, members: &[Member]) -> Option<&String> {
-        let views: BTreeMap<usize, RaftView> = self.around.referee.views().into_iter().collect();
-        let (directories, group) = (self.around.referee.directories(), self.membership());
+    /// Finds a host that has left the group, knows it, and still has the address.
+    ///
+    /// A wiped host knows of no group, so it may keep its address until it rejoins. With zonal routing, so may a host
+    /// that is waiting to join, even if it has received part of the log.
+    fn former_member_with_address(&self, members: &[Member]) -> Option<&String> {
+        let views: BTreeMap<usize, RaftView> = self.env.referee.views().into_iter().collect();
+        let (directories, group) = (self.env.referee.directories(), self.membership());
         let was_member = |seat: usize, view: &RaftView| {
             let is_outdated = group.as_ref().is_some_and(|group| view.membership < group.membership);
             view.removed.is_some() || (view.nodes.contains_key(&directories[&seat]) && is_outdated)
@@ -135,38 +136,38 @@ impl World {
             view => view.is_some_and(|view| !view.nodes.is_empty()),
         };
         let strangers =
-            self.seats.iter().filter(|s| members.iter().all(|m| m.name != self.around.names[s.index]));
+            self.seats.iter().filter(|s| members.iter().all(|m| m.name != self.env.names[s.index]));
         let mut holders = strangers.filter(|s| !s.interface.present().is_empty() && knows(s.index));
-        holders.next().map(|s| &self.around.names[s.index])
+        holders.next().map(|s| &self.env.names[s.index])
     }
 
     pub async fn until_healed(&mut self, bound: Duration) -> Result<usize, String> {
         let mut end = true_now() + bound;
         loop {
-            // A removed member serves the packets that still follow the old routes. Its time to let go begins after them,
-            // and after its last start, because a new process does not trust its first reads.
+            // A removed member serves the packets that still follow the old routes, so its time limit starts when they
+            // stop. A restart also resets the limit, because a new process does not trust its first reads.
             if self.has_newcomers()
-                && let Some(name) = self.stranger_with_address(&self.members())
+                && let Some(name) = self.former_member_with_address(&self.members())
             {
-                let living = self.seat_of(name).and_then(|seat| self.seats[seat].living.as_ref());
-                let started = living.map(|living| living.started).unwrap_or_default();
-                end = end.max(self.around.ec2.settles_at().max(started) + bound);
+                let process = self.seat_of(name).and_then(|seat| self.seats[seat].process.as_ref());
+                let started = process.map(|process| process.started).unwrap_or_default();
+                end = end.max(self.env.ec2.settles_at().max(started) + bound);
             }
             match self.healed() {
                 Ok(owner) => return Ok(owner),
                 Err(why) if true_now() >= end => return Err(format!("not within {bound:?}: {why}")),
-                Err(_) => self.pass(true_now() + Duration::from_millis(50)).await,
+                Err(_) => self.run_until(true_now() + Duration::from_millis(50)).await,
             }
         }
     }
 
-    /// Somebody of whom every member lives and knows that it is in no membership.
+    /// Finds a host outside the group. Every member must be running and must agree that the host is not a member.
     fn outsider(&self) -> Option<usize> {
-        let (voters, learners) = sides(&self.membership()?);
+        let (voters, learners) = voters_and_learners(&self.membership()?);
         let members: Vec<usize> = voters.union(&learners).filter_map(|name| self.seat_of(name)).collect();
-        let views: BTreeMap<usize, RaftView> = self.around.referee.views().into_iter().collect();
+        let views: BTreeMap<usize, RaftView> = self.env.referee.views().into_iter().collect();
         (0..self.seats.len()).find(|seat| {
-            let name = &self.around.names[*seat];
+            let name = &self.env.names[*seat];
             let is_out = |view: &RaftView| {
                 !view.nodes.is_empty() && view.nodes.values().all(|node| node.name.as_str() != *name)
             };
@@ -174,142 +175,144 @@ impl World {
         })
     }
 
-    /// A learner of whose name nobody votes.
+    /// Finds a learner that does not share its name with a voter. A wiped member that is rejoining would share it.
     pub fn newcomer(&self) -> Option<usize> {
         let view = self.membership()?;
-        let (voters, learners) = sides(&view);
+        let (voters, learners) = voters_and_learners(&view);
         learners.iter().find(|name| !voters.contains(*name)).and_then(|name| self.seat_of(name))
     }
 
-    /// One is made ready to come: it runs, with an empty directory if that is wanted.
-    fn make_ready(&mut self, emptied: bool) -> Option<Newcomer> {
+    /// Starts a host outside the group so that it can join. If `emptied`, its data directory is wiped first.
+    fn prepare_newcomer(&mut self, emptied: bool) -> Option<Newcomer> {
         let seat = self.outsider()?;
-        let around = self.around.clone();
+        let env = self.env.clone();
         if emptied {
-            self.seats[seat].kill(&around, Unsaved::Lost);
+            self.seats[seat].kill(&env, Unsaved::Lost);
             self.seats[seat].disk.wipe();
         }
-        if self.seats[seat].living.is_none() {
-            self.seats[seat].start(&around);
+        if self.seats[seat].process.is_none() {
+            self.seats[seat].start(&env);
         }
-        let name = self.around.names[seat].clone();
+        let name = self.env.names[seat].clone();
         Some(Newcomer { name, peer: address(seat), ..Newcomer::default() })
     }
 
-    /// Never fewer voters than one less than founded the group: a fault more, and it would be lost.
-    pub fn change_members(&mut self, via: usize, roster: Roster) {
+    /// Asks the member at `via` for a membership change. The group shrinks to at most one voter below its founding
+    /// size, because a smaller group would not survive another fault.
+    pub fn change_members(&mut self, via: usize, member_change: MemberChange) {
         let Some(view) = self.membership() else { return };
-        let (voters, learners) = sides(&view);
-        let name = |seat: usize| self.around.names[seat].clone();
-        let spare = voters.len() >= self.around.founders;
-        let (kind, change, member, newcomer) = match roster {
-            Roster::Add { emptied } => {
-                let Some(newcomer) = self.make_ready(emptied) else { return };
+        let (voters, learners) = voters_and_learners(&view);
+        let name = |seat: usize| self.env.names[seat].clone();
+        let spare = voters.len() >= self.env.founders;
+        let (kind, change, member, newcomer) = match member_change {
+            MemberChange::Add { emptied } => {
+                let Some(newcomer) = self.prepare_newcomer(emptied) else { return };
                 ("member added", Change::Add, String::new(), Some(newcomer))
             }
-            Roster::Promote => {
+            MemberChange::Promote => {
                 let Some(seat) = self.newcomer() else { return };
                 ("member promoted", Change::Promote, name(seat), None)
             }
-            Roster::Remove { seat } if spare || learners.contains(&name(seat)) => {
+            MemberChange::Remove { seat } if spare || learners.contains(&name(seat)) => {
                 ("member removed", Change::Remove, name(seat), None)
             }
-            Roster::Replace { seat, emptied } if voters.contains(&name(seat)) => {
+            MemberChange::Replace { seat, emptied } if voters.contains(&name(seat)) => {
                 let old = name(seat);
                 let waits = self.newcomer().map(|seat| (name(seat), address(seat)));
                 let waits = waits.map(|(name, peer)| Newcomer { name, peer, ..Newcomer::default() });
-                let Some(newcomer) = waits.or_else(|| self.make_ready(emptied)) else { return };
+                let Some(newcomer) = waits.or_else(|| self.prepare_newcomer(emptied)) else { return };
                 ("member replaced", Change::Replace, old, Some(newcomer))
             }
-            Roster::Remove { .. } | Roster::Replace { .. } => return,
+            MemberChange::Remove { .. } | MemberChange::Replace { .. } => return,
         };
-        let Some(living) = &self.seats[via].living else { return };
-        let (handler, changes) = (living.handler.clone(), self.changes.clone());
+        let Some(process) = &self.seats[via].process else { return };
+        let (handler, changes) = (process.handler.clone(), self.changes.clone());
         let change = change.into();
         let request = MembersRequest { change, member, newcomer, force: false, wait_ms: WAIT_MS };
-        living.host.spawn(async move {
+        process.host.spawn(async move {
             if handler.members(request).await.is_ok() {
                 changes.add(kind);
             }
         });
     }
 
-    pub fn is_whole(&self) -> bool {
-        !self.has_newcomers() || matches!(self.next_step(), Step::Whole)
+    pub fn is_membership_complete(&self) -> bool {
+        !self.has_newcomers() || matches!(self.next_step(), Step::Complete)
     }
 
     fn next_step(&self) -> Step {
         let Some(view) = self.membership() else { return Step::Wait };
-        let (voters, learners) = sides(&view);
-        let wanted = self.around.founders;
+        let (voters, learners) = voters_and_learners(&view);
+        let wanted = self.env.founders;
         if view.is_joint() || learners.iter().any(|name| voters.contains(name)) {
             return Step::Wait;
         }
         let of = |name: Option<&String>| name.and_then(|name| self.seat_of(name));
         if let Some(seat) = of(learners.first()) {
-            return Step::Do(if voters.len() < wanted { Roster::Promote } else { Roster::Remove { seat } });
+            return Step::Do(if voters.len() < wanted { MemberChange::Promote } else { MemberChange::Remove { seat } });
         }
         let leader = view.leader_name().map(ToString::to_string);
         let mut leaver = voters.iter().filter(|name| Some(*name) != leader.as_ref());
         match of(leaver.next_back()) {
-            _ if voters.len() < wanted => Step::Do(Roster::Add { emptied: false }),
-            Some(seat) if voters.len() > wanted => Step::Do(Roster::Remove { seat }),
-            Some(_) | None => Step::Whole,
+            _ if voters.len() < wanted => Step::Do(MemberChange::Add { emptied: false }),
+            Some(seat) if voters.len() > wanted => Step::Do(MemberChange::Remove { seat }),
+            Some(_) | None => Step::Complete,
         }
     }
 
-    /// Operators make the membership whole, asking one member after the other for as long as it takes.
+    /// Completes the membership as an operator would, asking the members in turn until it succeeds.
     pub async fn settle_members(&mut self) -> Result<(), (&'static str, String)> {
         let end = true_now() + SETTLES_WITHIN;
         for via in (0..self.seats.len()).cycle() {
             match self.next_step() {
-                Step::Whole => break,
+                Step::Complete => break,
                 Step::Wait => {}
-                Step::Do(roster) => self.change_members(via, roster),
+                Step::Do(member_change) => self.change_members(via, member_change),
             }
             if true_now() >= end {
-                let sides = self.membership().map(|view| (sides(&view), view.is_joint()));
-                let words = format!("not within {SETTLES_WITHIN:?}: {sides:?}");
+                let membership = self.membership().map(|view| (voters_and_learners(&view), view.is_joint()));
+                let words = format!("not within {SETTLES_WITHIN:?}: {membership:?}");
                 return Err(("the membership can be made whole", words));
             }
-            self.pass(true_now() + Duration::from_millis(500)).await;
+            self.run_until(true_now() + Duration::from_millis(500)).await;
         }
         Ok(())
     }
 
-    /// A member starts with an empty directory, and the leader changes just before the old one has been silent for 10 s.
-    pub async fn election_during_join(&mut self) -> Result<(), Broken> {
+    /// A member starts with an empty directory, and the leader changes just before the old one has been silent for 10
+    /// s.
+    pub async fn election_during_join(&mut self) -> Result<(), BrokenProperty> {
         let broken = "an election does not delay a join";
         let owner = self.until_home().await?;
         let (emptied, next) = ((owner + 1) % self.seats.len(), (owner + 2) % self.seats.len());
         self.act(Act::Wipe { seat: emptied });
         self.act(Act::Start { seat: emptied });
-        self.pass(true_now() + Duration::from_secs(8)).await;
+        self.run_until(true_now() + Duration::from_secs(8)).await;
         self.act(Act::Transfer { via: owner, to: Some(next) });
-        self.pass(true_now() + Duration::from_secs(1)).await;
+        self.run_until(true_now() + Duration::from_secs(1)).await;
         if self.owner() != Some(next) || self.all_vote() {
             return Err((broken, "the election did not come before the join".to_owned()));
         }
-        self.pass(true_now() + Duration::from_secs(3)).await;
+        self.run_until(true_now() + Duration::from_secs(3)).await;
         if self.all_vote() { Ok(()) } else { Err((broken, "no vote after 12 s".to_owned())) }
     }
 
-    /// All members restart, one of them with an empty directory. Nobody knows when the old directory last answered.
-    pub async fn restart_during_join(&mut self) -> Result<(), Broken> {
-        self.pass(true_now() + Duration::from_secs(15)).await;
+    /// All members restart, one of them with an empty directory, so no member knows how long the old one was silent.
+    pub async fn restart_during_join(&mut self) -> Result<(), BrokenProperty> {
+        self.run_until(true_now() + Duration::from_secs(15)).await;
         self.act(Act::Wipe { seat: 0 });
         for seat in 1..self.seats.len() {
             self.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None });
         }
         (0..self.seats.len()).for_each(|seat| self.act(Act::Start { seat }));
-        self.pass(true_now() + Duration::from_secs(9)).await;
+        self.run_until(true_now() + Duration::from_secs(9)).await;
         if self.all_vote() {
             return Err(("an old directory is silent for 10 s first", "replaced after 9 s".to_owned()));
         }
         self.until_all_vote().await
     }
 
-    pub fn split_at_newcomer(&mut self) {
+    pub fn partition_if_joining(&mut self) {
         if let Some(after) = self.split
             && self.newcomer().is_some()
         {
@@ -318,19 +321,19 @@ impl World {
         }
     }
 
-    pub fn split_now(&self) {
+    pub fn partition_with_newcomer(&self) {
         let (Some(owner), Some(newcomer)) = (self.owner(), self.newcomer()) else { return };
         for other in (0..self.seats.len()).filter(|o| ![owner, newcomer].contains(o)) {
             for one in [owner, newcomer] {
-                self.around.wires.cut(one, other);
-                self.around.wires.cut(other, one);
+                self.env.wires.cut(one, other);
+                self.env.wires.cut(other, one);
             }
         }
     }
 }
 
-/// The names of those that vote, once a change under way is over, and of the directories that do not.
-fn sides(view: &RaftView) -> (BTreeSet<String>, BTreeSet<String>) {
+/// Returns the names of the voters and of the learners, as they will be when any change in progress has ended.
+fn voters_and_learners(view: &RaftView) -> (BTreeSet<String>, BTreeSet<String>) {
     let voters = view.voters();
     let of = |votes: bool| {
         let side = view.nodes.iter().filter(|(id, _)| voters.contains(id) == votes);
@@ -340,13 +343,14 @@ fn sides(view: &RaftView) -> (BTreeSet<String>, BTreeSet<String>) {
 }
 
 #[test]
-fn an_election_does_not_restart_the_wait_of_an_emptied_member() {
+fn an_election_does_not_delay_a_rejoin() {
     let conditions = Some(Conditions::none(Plan::default().seats));
-    hold(8, &Plan { faults: none, story: Notice::ElectionDuringJoin, conditions, ..Plan::default() });
+    assert_holds(8, &Plan { faults: none, story: Storyline::ElectionDuringJoin, conditions, ..Plan::default() });
 }
 
+/// The leader counts the old incarnation's 10 s of silence from its own start.
 #[test]
-fn a_restarted_leader_counts_the_silence_from_its_start() {
+fn a_restarted_leader_delays_a_rejoin() {
     let conditions = Some(Conditions::none(Plan::default().seats));
-    hold(8, &Plan { faults: none, story: Notice::RestartDuringJoin, conditions, ..Plan::default() });
+    assert_holds(8, &Plan { faults: none, story: Storyline::RestartDuringJoin, conditions, ..Plan::default() });
 }

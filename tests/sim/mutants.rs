@@ -1,5 +1,5 @@
-//! Every guard of the fence and of the moves, taken out: the simulation must notice, by name. Where one guard stands behind another, each
-//! holds alone, and it must notice that both are out.
+//! Disables each guard of the fence and of the moves, and checks that the expected property then breaks. If two guards
+//! back each other up, the property must hold with either one, and break without both.
 
 use std::time::Duration;
 
@@ -18,38 +18,39 @@ use crate::judge::SERVED;
 use crate::kernels::LEASED_DIRECTIONS;
 use crate::moves;
 use crate::needless_moves;
-use crate::runner::{After, many};
+use crate::runner::{OnViolation, run_seeds};
 use crate::seat::Profile;
-use crate::stories::{self, Notice};
+use crate::stories::{self, Storyline};
 use crate::truth::TRUTH;
 use crate::upkeep;
 use crate::world::{Faults, Plan, Report};
 use crate::zonal::{self, Story};
 
-/// How many seeds a mutant may take to be caught.
-const WITHIN: u64 = 1_000;
+/// How many seeds it may take to catch a mutant.
+const MAX_SEEDS: u64 = 1_000;
 
-/// The same for a race of two milliseconds, which about one seed in a thousand meets.
-const WITHIN_RARE: u64 = 10_000;
+/// The limit for a race of two milliseconds, which only about one seed in a thousand hits.
+const MAX_SEEDS_RARE: u64 = 10_000;
 
-/// How many seeds each guard of a pair must hold alone at least, and as many as both out together take.
-const HOLDS_ALONE: u64 = 60;
+/// The minimum number of seeds in which each guard of a pair must hold alone. If catching the pair took more seeds,
+/// that number applies.
+const MIN_SEEDS_ALONE: u64 = 60;
 
-/// A guard that is taken out alone, and what is to come of it.
+/// How to catch a mutant that disables a single guard.
 struct Case {
-    /// The faults against which the guard stands, and what is to be shown with them.
+    /// The faults that the guard protects against.
     faults: Faults,
-    story: Notice,
-    /// Any, where there is none.
+    story: Storyline,
+    /// With `None`, each seed draws a profile.
     profile: Option<Profile>,
-    /// The property by which it is to be caught: what the guard is there for.
+    /// The properties that the guard protects. One of them must catch the mutant.
     caught_by: &'static [&'static str],
 }
 
-/// Two guards, one behind the other. With the first in, that property holds. So it does with only the second in, unless
-/// the first is caught by that property on its own.
+/// Two guards that back each other up. The property holds while `first` is enabled. It also holds with only `second`
+/// enabled, unless that property catches the mutant `first` on its own.
 struct Pair {
-    /// The one that has no other proof.
+    /// The backup guard, which usually cannot be caught on its own.
     second: Mutant,
     first: Mutant,
     faults: Faults,
@@ -66,28 +67,28 @@ const ROUTED: &str = "whom a route leads to keeps the address";
 const DEAF: &str = "a leader that has ended is not acknowledged";
 const FIT: &str = "no call by a drained or quarantined member";
 
-/// How it is caught alone; `None`: it is the second of a [`Pair`].
+/// Returns how to catch `mutant` on its own, or `None` if it is caught only as the second of a [`Pair`].
 fn case(mutant: Mutant) -> Option<Case> {
     let (faults, caught_by): (Faults, &'static [&'static str]) = match mutant {
-        Mutant::Drift | Mutant::Margin => (chaos::calls_in_the_air, &[LEASED]),
-        Mutant::SendTime => (chaos::calls_in_the_air, &[LEASED, ONE_PERMIT]),
+        Mutant::Drift | Mutant::Margin => (chaos::calls_in_flight, &[LEASED]),
+        Mutant::SendTime => (chaos::calls_in_flight, &[LEASED, ONE_PERMIT]),
         Mutant::GrantedLength => (chaos::restarts, &[LEASED, ONE_PERMIT]),
         Mutant::QuarantineCampaign => (chaos::restarts, &[PROMISE, FIT]),
         // openraft itself refuses votes for one lease after a start, but knows only the current length.
-        Mutant::QuarantineVote | Mutant::LongestLease => (chaos::shortened, &[PROMISE]),
-        Mutant::BodyCheck => (chaos::calls_in_the_air, &[LEASED, TRANSFERRED]),
-        Mutant::DropInAir => (chaos::calls_in_the_air, &["no attempt outlives its time or its lease"]),
-        // Another guard holds the call back, so that nobody owns.
+        Mutant::QuarantineVote | Mutant::LongestLease => (chaos::shortened_leases, &[PROMISE]),
+        Mutant::BodyCheck => (chaos::calls_in_flight, &[LEASED, TRANSFERRED]),
+        Mutant::DropInAir => (chaos::calls_in_flight, &["no attempt outlives its time or its lease"]),
+        // Another guard blocks the call, so the failover never completes.
         Mutant::OwnClaim => (stories::none, &["another owns within B"]),
-        // `StillIntended` holds most repairs back, but not one that has to wait for its connection.
-        Mutant::Intent => (chaos::calls_in_the_air, &[CLAIMED, "after healing route = owner = address"]),
+        // `StillIntended` blocks most repairs, but not one that has to wait for its connection.
+        Mutant::Intent => (chaos::calls_in_flight, &[CLAIMED, "after healing route = owner = address"]),
         Mutant::ClosedBeforeTransfer => (chaos::cut_transfers, &[ONE_PERMIT]),
-        Mutant::CallsInTheAir => (chaos::calls_in_the_air, &["a transfer waits for the calls in flight"]),
+        Mutant::CallsInTheAir => (chaos::calls_in_flight, &["a transfer waits for the calls in flight"]),
         Mutant::SpentTerm => (chaos::failed_transfers, &[TRANSFERRED, ONE_PERMIT]),
-        Mutant::VoteWhileLeading | Mutant::VoteShutsGate => (chaos::short_cuts, &[PROMISE]),
+        Mutant::VoteWhileLeading | Mutant::VoteShutsGate => (chaos::brief_partitions, &[PROMISE]),
         Mutant::PreVote => (chaos::one_cut_off, &["the faults move nothing"]),
-        // An emptied member hears how much its former directory had saved, and takes the new one for an older copy. It
-        // starts over with an empty one each time (`raft/reverted.rs`), and never comes back.
+        // A wiped member learns how much its former directory had saved, and mistakes the new directory for an older
+        // copy. It starts over with an empty directory each time (`raft/reverted.rs`), and so never rejoins.
         Mutant::TargetIncarnation => (
             chaos::wipes,
             &[
@@ -97,7 +98,7 @@ fn case(mutant: Mutant) -> Option<Case> {
                 "after healing route = owner = address",
             ],
         ),
-        // A vote that is lost: its member may lead the term that it led before, in another life.
+        // A member that loses its saved vote may lead the same term again after a restart.
         Mutant::AcknowledgedBeforeSaved => (
             chaos::power_failures,
             &[
@@ -109,23 +110,23 @@ fn case(mutant: Mutant) -> Option<Case> {
             ],
         ),
         Mutant::VoteOvertakesEntries => (chaos::two_leaders_in_one_save, &["what is acknowledged is saved"]),
-        Mutant::ReadBack => (chaos::everything, &["a wrong route is right again within R"]),
+        Mutant::ReadBack => (chaos::all_faults, &["a wrong route is right again within R"]),
         Mutant::Stray => (stories::none, &["a late write is repaired within R"]),
-        Mutant::RewriteBackoff => (chaos::calls_in_the_air, &["a route is rewritten once a second at most"]),
-        Mutant::ReleaseAddress => (chaos::everything, &["after healing route = owner = address"]),
+        Mutant::RewriteBackoff => (chaos::calls_in_flight, &["a route is rewritten once a second at most"]),
+        Mutant::ReleaseAddress => (chaos::all_faults, &["after healing route = owner = address"]),
         Mutant::DrainedLeader => (stories::none, &["a drained leader makes way"]),
         Mutant::OneSawTheEnd | Mutant::ResetIsFin | Mutant::OwnPromise => (chaos::false_ends, &[PROMISE]),
         Mutant::DeafToTheDead => (chaos::false_ends, &[DEAF]),
         Mutant::NoAckToTheDead => (chaos::false_ends_in_saves, &[DEAF]),
-        Mutant::JointLease => (chaos::splits, &[LEASED, ONE_PERMIT]),
-        Mutant::VoterKnowsItIsIn => (chaos::comes_back, &["the membership can be made whole"]),
+        Mutant::JointLease => (chaos::partitions_with_newcomer, &[LEASED, ONE_PERMIT]),
+        Mutant::VoterKnowsItIsIn => (chaos::removed_member_returns, &["the membership can be made whole"]),
         Mutant::GateEpoch | Mutant::NewestClaim | Mutant::StillIntended | Mutant::DrainedClaim => {
             return None;
         }
-        Mutant::OlderCopy => (chaos::by_hand, &["an older copy of a disk starts over"]),
-        Mutant::AddressWhileRouted => (chaos::everything, &[ROUTED]),
+        Mutant::OlderCopy => (chaos::manual_route_changes, &["an older copy of a disk starts over"]),
+        Mutant::AddressWhileRouted => (chaos::all_faults, &[ROUTED]),
         Mutant::RenewWithoutLease => (stories::none, &["a working owner keeps its address"]),
-        Mutant::PresentByAppends => (chaos::deaf_member, &["a change of members keeps the quorum"]),
+        Mutant::PresentByAppends => (chaos::closed_peer_port, &["a change of members keeps the quorum"]),
         Mutant::RenewAtStart => (stories::none, &[upkeep::RENEWED]),
         Mutant::ReadAfterOutdated => (stories::none, &[upkeep::RELEASED]),
         Mutant::NotFoundIsChecked => (stories::none, &[upkeep::CHECKED]),
@@ -151,27 +152,27 @@ fn case(mutant: Mutant) -> Option<Case> {
         }
         Mutant::ForwardToTheDead => (stories::none, &["clients of a lost host are told so"]),
         Mutant::DirectOthers => (stories::none, &[forwarding::NO_WAIT]),
-        Mutant::DirectWithoutLease => (chaos::everything, &[LEASED_DIRECTIONS]),
+        Mutant::DirectWithoutLease => (chaos::all_faults, &[LEASED_DIRECTIONS]),
     };
     // The drift is a hundredth of the lease, so the longest lease shows it best.
     let profile = (mutant == Mutant::Drift).then_some(Profile::Steady);
     Some(Case { faults, story: story(mutant), profile, caught_by })
 }
 
-/// The guards against gray failures are caught by the tests of `gray/findings.rs`: the plan, and the properties.
+/// The plan and the properties for a guard against gray failures. The plans come from `gray/findings.rs`.
 fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     Some(match mutant {
         Mutant::Silence => (findings::slow_leader(), &[SERVED]),
         Mutant::LateVote => (findings::slow_followers(200), &[SERVED]),
         Mutant::LateAcknowledgement => {
-            (findings::story_plan(Notice::SlowRoundTrips), &[findings::KEEPS_LEASE])
+            (findings::story_plan(Storyline::SlowRoundTrips), &[findings::KEEPS_LEASE])
         }
         Mutant::ElectionPause => (findings::slow_followers(900), &[SERVED]),
         Mutant::WaitForTarget => (findings::slow_target(findings::DISK_KNOWN_AFTER), &[SERVED]),
         Mutant::RetryWithoutRead => (findings::throttled_reads(), &[SERVED]),
-        Mutant::DistrustOldRead => (findings::story_plan(Notice::ThereAndBack), &[SERVED, ROUTED]),
-        Mutant::RepairWithoutLease => (findings::story_plan(Notice::OwnerIsDeposed), &[findings::NO_REPAIRS]),
-        Mutant::RestoreAddress => (findings::story_plan(Notice::OwnerReboots), &[findings::ADDS_ADDRESS]),
+        Mutant::DistrustOldRead => (findings::story_plan(Storyline::ThereAndBack), &[SERVED, ROUTED]),
+        Mutant::RepairWithoutLease => (findings::story_plan(Storyline::OwnerIsDeposed), &[findings::NO_REPAIRS]),
+        Mutant::RestoreAddress => (findings::story_plan(Storyline::OwnerReboots), &[findings::ADDS_ADDRESS]),
         _ => return None,
     })
 }
@@ -182,8 +183,8 @@ fn routing_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::SwapRightRoutes => (zonal::plan(Story::LeaderChanges), &[zonal::UNTOUCHED]),
         Mutant::Spare => (zonal::plan(Story::HaproxyIsKilled), &[zonal::SPARED]),
         Mutant::ServeAfterZonal => (zonal::plan(Story::RoutingChanges), &[zonal::SEAMLESS]),
-        Mutant::AssociateAgain => (elastic::plan(Notice::AssociationsLag), &[ASSOCIATED_ONCE]),
-        Mutant::DisplaceForeignIp => (elastic::plan(Notice::ForeignIp), &[FREE_ADDRESS]),
+        Mutant::AssociateAgain => (elastic::plan(Storyline::AssociationsLag), &[ASSOCIATED_ONCE]),
+        Mutant::DisplaceForeignIp => (elastic::plan(Storyline::ForeignIp), &[FREE_ADDRESS]),
         _ => return None,
     })
 }
@@ -201,41 +202,42 @@ fn harm_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     Some((needless_moves::plan(story, Routing::Zonal), caught_by))
 }
 
-/// The plan by which a guard is caught alone, and the properties; `None`: it is the second of a [`Pair`].
+/// The plan and the properties that catch `mutant` on its own, or `None` if it is caught only as the second of a
+/// [`Pair`].
 fn trial(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     if let Some(directed) = gray_case(mutant).or_else(|| routing_case(mutant)).or_else(|| harm_case(mutant)) {
         return Some(directed);
     }
     let Case { faults, story, profile, caught_by } = case(mutant)?;
-    // Only where one member takes another's place can the old voters do without any of the new majority.
+    // These mutants need a replacement, because only then can the old and the new voters form disjoint majorities.
     let newcomers = usize::from([Mutant::JointLease, Mutant::VoterKnowsItIsIn].contains(&mutant));
     let relay_limit = relay_limit(mutant);
-    let away = if story == Notice::Moves { moves::AWAY } else { Plan::default().away };
+    let max_downtime = if story == Storyline::Moves { moves::MAX_DOWNTIME } else { Plan::default().max_downtime };
     // A guard of the fence is provoked by the faults, so its runs can end when the group has healed.
     let is_fence =
         caught_by.iter().all(|property| [LEASED, ONE_PERMIT, CLAIMED, PROMISE, FIT, DEAF].contains(property));
-    let story = if is_fence { Notice::HealingOnly } else { story };
-    let route_lag = if matches!(story, Notice::Forwarding(_)) { moves::ROUTE_LAG } else { Duration::ZERO };
-    let plan = Plan { faults, story, profile, newcomers, relay_limit, route_lag, away, ..Plan::default() };
-    Some((Plan { safety: safety(mutant), conditions: conditions(mutant), ..plan }, caught_by))
+    let story = if is_fence { Storyline::HealingOnly } else { story };
+    let route_lag = if matches!(story, Storyline::Forwarding(_)) { moves::ROUTE_LAG } else { Duration::ZERO };
+    let plan = Plan { faults, story, profile, newcomers, relay_limit, route_lag, max_downtime, ..Plan::default() };
+    Some((Plan { fault_duration: fault_duration(mutant), conditions: conditions(mutant), ..plan }, caught_by))
 }
 
-fn story(mutant: Mutant) -> Notice {
+fn story(mutant: Mutant) -> Storyline {
     match mutant {
-        Mutant::Stray => Notice::LateCall,
-        Mutant::PreVote => Notice::Unmoved,
-        Mutant::DrainedLeader => Notice::Drained,
-        Mutant::OwnerKeepsLimit | Mutant::ForwardToTheDead => Notice::Moves,
-        Mutant::DirectOthers => Notice::Forwarding(Fault::DaemonAndHaproxy),
-        Mutant::DirectWithoutLease => Notice::HealingOnly,
-        Mutant::RenewAtStart => Notice::OwnerRestarts,
-        Mutant::ReadAfterOutdated => Notice::ReadsAreOutdated,
-        Mutant::NotFoundIsChecked => Notice::TableIsDeleted,
-        _ => Notice::Healing,
+        Mutant::Stray => Storyline::LateCall,
+        Mutant::PreVote => Storyline::Unmoved,
+        Mutant::DrainedLeader => Storyline::Drained,
+        Mutant::OwnerKeepsLimit | Mutant::ForwardToTheDead => Storyline::Moves,
+        Mutant::DirectOthers => Storyline::Forwarding(Fault::DaemonAndHaproxy),
+        Mutant::DirectWithoutLease => Storyline::HealingOnly,
+        Mutant::RenewAtStart => Storyline::OwnerRestarts,
+        Mutant::ReadAfterOutdated => Storyline::ReadsAreOutdated,
+        Mutant::NotFoundIsChecked => Storyline::TableIsDeleted,
+        _ => Storyline::Healing,
     }
 }
 
-/// What the group is like, and what outlasts the faults.
+/// The setup and the lasting troubles that `mutant` needs, if any.
 fn conditions(mutant: Mutant) -> Option<Conditions> {
     let mut conditions = Conditions::none(Plan::default().seats);
     match mutant {
@@ -249,44 +251,44 @@ fn conditions(mutant: Mutant) -> Option<Conditions> {
 
 fn relay_limit(mutant: Mutant) -> Duration {
     match mutant {
-        Mutant::OwnerKeepsLimit => moves::SHORT,
-        // Longer than clients would wait.
-        Mutant::ForwardToTheDead => moves::LONG,
-        Mutant::DirectOthers => moves::LONG,
-        Mutant::DirectWithoutLease => moves::LONG,
+        Mutant::OwnerKeepsLimit => moves::SHORT_LIMIT,
+        // The limit must be longer than clients would wait for their reset.
+        Mutant::ForwardToTheDead => moves::LONG_LIMIT,
+        Mutant::DirectOthers => moves::LONG_LIMIT,
+        Mutant::DirectWithoutLease => moves::LONG_LIMIT,
         _ => Plan::default().relay_limit,
     }
 }
 
 /// How long the faults last.
-fn safety(mutant: Mutant) -> Duration {
+fn fault_duration(mutant: Mutant) -> Duration {
     match mutant {
-        // It takes a call that leaves in the last hundredth of a lease.
+        // Catching this mutant needs a call that is sent in the last hundredth of a lease.
         Mutant::Drift => Duration::from_secs(36),
-        _ => Plan::default().safety,
+        _ => Plan::default().fault_duration,
     }
 }
 
 const PAIRS: &[Pair] = &[
-    // Only with the shortest lease can an owner lose it and own again within one attempt.
+    // Only the shortest lease lets an owner lose the VIP and regain it within one attempt.
     Pair {
         second: Mutant::GateEpoch,
         first: Mutant::DropInAir,
-        faults: chaos::there_and_back,
+        faults: chaos::lease_lost_and_regained,
         profile: Some(Profile::Fast),
         caught_by: &[CLAIMED, "epochs at EC2 do not fall"],
     },
     Pair {
         second: Mutant::NewestClaim,
         first: Mutant::OwnClaim,
-        faults: chaos::everything,
+        faults: chaos::all_faults,
         profile: None,
         caught_by: &[CLAIMED],
     },
     Pair {
         second: Mutant::StillIntended,
         first: Mutant::Intent,
-        faults: chaos::calls_in_the_air,
+        faults: chaos::calls_in_flight,
         profile: None,
         caught_by: &[CLAIMED],
     },
@@ -300,22 +302,22 @@ const PAIRS: &[Pair] = &[
     Pair {
         second: Mutant::CallsInTheAir,
         first: Mutant::ClosedBeforeTransfer,
-        faults: chaos::calls_in_the_air,
+        faults: chaos::calls_in_flight,
         profile: None,
         caught_by: &[TRANSFERRED],
     },
 ];
 
-/// Whether only one of them was asked for: `cluster/scripts/sim.sh --mutants NAME`.
-fn is_asked(mutants: &[Mutant]) -> bool {
+/// Returns false if `cluster/scripts/sim.sh --mutants NAME` names a mutant other than these.
+fn is_selected(mutants: &[Mutant]) -> bool {
     let Ok(only) = std::env::var("VIPD_SIM_MUTANT") else { return true };
     let named = |mutant: &Mutant| format!("{mutant:?}") == only;
     assert!(Mutant::ALL.iter().any(named), "there is no mutant {only}: src/model/mutant.rs lists them");
     mutants.iter().any(named)
 }
 
-/// A seed at which a run without this guard is noticed, where a search takes long. A change of the code may move these
-/// seeds, which only costs time: `./cluster/scripts/sim.sh --mutants` searches from 0, and prints what belongs here.
+/// A seed that catches `mutant`, for those that take long to find. A change of the code may invalidate these seeds,
+/// which only costs time. `./cluster/scripts/sim.sh --mutants` searches from 0, and its output gives the new values.
 fn known_seed(mutant: Mutant) -> u64 {
     match mutant {
         Mutant::Drift => 507,
@@ -330,28 +332,28 @@ fn known_seed(mutant: Mutant) -> u64 {
     }
 }
 
-/// By which property, one of these or any, a run without these guards is noticed first, and after how many
-/// seeds.
-fn caught(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&'static str>, u64) {
+/// Runs `plan` without the guards in `out`. Returns the first property in `by` that breaks, and how many seeds that
+/// took. If `by` is empty, any property counts.
+fn find_violation(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&'static str>, u64) {
     let of_seed = |(seed, report): (&u64, &Report)| {
         let property = report.violations.iter().map(|v| v.property).find(|p| by.is_empty() || by.contains(p));
         property.map(|property| (Some(property), seed + 1))
     };
     let is_from_0 = std::env::var_os("VIPD_SIM_MUTANTS_FROM_0").is_some();
-    let mut tally = many(if is_from_0 { 0 } else { known_seed(out[0]) }, 1, plan, out, After::GoOn);
+    let mut tally = run_seeds(if is_from_0 { 0 } else { known_seed(out[0]) }, 1, plan, out, OnViolation::Continue);
     if tally.failed.iter().find_map(of_seed).is_none() {
-        let within = if out == [Mutant::VoteShutsGate] { WITHIN_RARE } else { WITHIN };
+        let within = if out == [Mutant::VoteShutsGate] { MAX_SEEDS_RARE } else { MAX_SEEDS };
         // The default tier searches only briefly. A mutant that needs more gets a `known_seed`.
         let within = if is_from_0 || crate::runner::is_release_tier() { within } else { 20 };
-        tally = many(0, crate::setting("VIPD_SIM_WITHIN").unwrap_or(within), plan, out, After::StopAt(by));
+        tally = run_seeds(0, crate::env_number("VIPD_SIM_WITHIN").unwrap_or(within), plan, out, OnViolation::StopAt(by));
     }
     for v in tally.failed.values().flat_map(|r| &r.violations).take(3) {
         println!("    {v:?}");
     }
-    // Seeds are counted from 0; several run at once.
+    // Several seeds run at once, so use the lowest one that failed. Seeds start at 0.
     let (first, seeds) = tally.failed.iter().find_map(of_seed).unwrap_or((None, tally.seeds));
     if let Some(property) = first {
-        let guarded = many(seeds - 1, 1, plan, &[], After::GoOn);
+        let guarded = run_seeds(seeds - 1, 1, plan, &[], OnViolation::Continue);
         let broken = guarded.failed.values().flat_map(|r| &r.violations).find(|v| v.property == property);
         if let Some(broken) = broken {
             println!("    seed {} breaks it with every guard in: {broken:?}", seeds - 1);
@@ -363,24 +365,24 @@ fn caught(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&
 
 #[test]
 fn every_quick_mutant_is_caught() {
-    are_caught(|mutant| known_seed(mutant) == 0);
+    assert_caught(|mutant| known_seed(mutant) == 0);
 }
 
 #[test]
 #[ignore = "release: when a known seed has moved, the search takes minutes"]
 fn every_mutant_with_a_known_seed_is_caught() {
-    are_caught(|mutant| known_seed(mutant) != 0);
+    assert_caught(|mutant| known_seed(mutant) != 0);
 }
 
-fn are_caught(is_chosen: fn(Mutant) -> bool) {
+fn assert_caught(is_chosen: fn(Mutant) -> bool) {
     let mut survivors = Vec::new();
     println!("| guard taken out | caught by | seeds |\n|---|---|---|");
-    for mutant in Mutant::ALL.iter().filter(|mutant| is_chosen(**mutant) && is_asked(&[**mutant])) {
+    for mutant in Mutant::ALL.iter().filter(|mutant| is_chosen(**mutant) && is_selected(&[**mutant])) {
         let Some((plan, caught_by)) = trial(*mutant) else {
             assert!(PAIRS.iter().any(|pair| pair.second == *mutant), "{mutant:?} is proven by nothing");
             continue;
         };
-        let (first, seeds) = caught(&plan, &[*mutant], &[]);
+        let (first, seeds) = find_violation(&plan, &[*mutant], &[]);
         println!("| `{mutant:?}` | {} | {seeds} |", first.unwrap_or("nothing"));
         if !first.is_some_and(|property| caught_by.contains(&property)) {
             survivors.push(mutant);
@@ -391,25 +393,25 @@ fn are_caught(is_chosen: fn(Mutant) -> bool) {
 
 #[test]
 #[ignore = "release: each guard of a pair has to hold alone in many seeds"]
-fn every_mutant_behind_another_is_caught_with_it() {
+fn every_pair_of_mutants_is_caught() {
     let mut wrong = Vec::new();
     println!("| guards taken out | caught by | seeds |\n|---|---|---|");
     for pair in PAIRS {
         let Pair { second, first, faults, profile, caught_by } = *pair;
-        if !is_asked(&[second, first]) {
+        if !is_selected(&[second, first]) {
             continue;
         }
         // All these properties are about calls, which the faults provoke.
-        let plan = Plan { faults, profile, story: Notice::HealingOnly, ..Plan::default() };
-        let (by, seeds) = caught(&plan, &[second, first], caught_by);
+        let plan = Plan { faults, profile, story: Storyline::HealingOnly, ..Plan::default() };
+        let (by, seeds) = find_violation(&plan, &[second, first], caught_by);
         println!("| `{second:?}` and `{first:?}` | {} | {seeds} |", by.unwrap_or("nothing"));
         if !by.is_some_and(|property| caught_by.contains(&property)) {
             wrong.push(format!("{second:?} and {first:?} are not caught"));
         }
-        // Neither does it alone, so it is the other that holds.
+        // Neither mutant may break the property alone, which shows that the other guard protects it.
         let is_own_guard = case(first).is_some_and(|case| case.caught_by.contains(&CLAIMED));
         for alone in [second, first].into_iter().filter(|alone| *alone == second || !is_own_guard) {
-            let tally = many(0, HOLDS_ALONE.max(seeds), &plan, &[alone], After::GoOn);
+            let tally = run_seeds(0, MIN_SEEDS_ALONE.max(seeds), &plan, &[alone], OnViolation::Continue);
             let mut broken = tally.failed.values().flat_map(|r| r.violations.iter().map(|v| (r.seed, v)));
             if let Some((seed, violation)) = broken.find(|(_, v)| caught_by.contains(&v.property)) {
                 wrong.push(format!("{alone:?} alone breaks it: seed {seed}, {violation:?}"));

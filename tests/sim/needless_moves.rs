@@ -1,5 +1,5 @@
-//! Troubles in which a move may do more harm than good. Most groups have an overlay address and three Elastic IPs. Each
-//! story is judged by `harm.rs`.
+//! Faults in which a move could make things worse. Most groups have an overlay address and three Elastic IPs. `harm.rs`
+//! judges each story.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use crate::harm::NO_HARM;
 use crate::judge::{SERVED, SERVED_WITHIN};
 use crate::moves::ROUTE_LAG;
 use crate::ports::{SECOND_PORT, Source};
-use crate::runner::{After, hold_all, in_this_tier, many_by};
+use crate::runner::{OnViolation, assert_all_seeds_hold, seeds_in_this_tier, run_seeds_with};
 use crate::seat::{KILLED, REJECTS, eni, seat_behind};
-use crate::setting;
-use crate::stories::{Broken, Notice, none};
+use crate::env_number;
+use crate::stories::{BrokenProperty, Storyline, none};
 use crate::wires::LinkTrouble;
 use crate::world::{Plan, World};
 
@@ -32,7 +32,7 @@ const LEFT_SOUND_MEMBER: &str = "a route leaves a member with sound links";
 
 const SEEDS: u64 = 6;
 
-/// How long after EC2's answer packets follow an association at most.
+/// The maximum delay from EC2's response until packets follow an association.
 const ASSOCIATION_LAG: Duration = secs(4);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -126,7 +126,7 @@ impl Story {
     }
 }
 
-/// The many seeds run the plans of all stories in turn.
+/// Returns the plans of all stories in rotation, for the ordinary seeds.
 pub fn plan_in_turn(turn: u64) -> Plan {
     let mut plans: Vec<Plan> = Story::ALL.into_iter().flat_map(Story::plans).collect();
     plans.swap_remove(turn as usize % plans.len())
@@ -144,7 +144,7 @@ pub fn plan(story: Story, routing: Routing) -> Plan {
     }
     Plan {
         faults: none,
-        story: Notice::Needless(story),
+        story: Storyline::Needless(story),
         conditions: Some(conditions),
         relay_limit: secs(600),
         route_lag: ROUTE_LAG,
@@ -156,29 +156,29 @@ pub fn plan(story: Story, routing: Routing) -> Plan {
 type Budget = (u32, u32);
 
 impl World {
-    pub async fn needless(&mut self, story: Story) -> Result<(), Broken> {
+    pub async fn needless(&mut self, story: Story) -> Result<(), BrokenProperty> {
         self.until_home().await?;
-        // All members have settled by then, and the directions of the group's first moments have lapsed.
-        self.pass(true_now() + secs(11) + NEW_TARGET_LIFETIME).await;
+        // Wait until all members have settled, and the kernels' directions from the group's start have expired.
+        self.run_until(true_now() + secs(11) + NEW_TARGET_LIFETIME).await;
         self.until_packets_follow().await;
         let owner = self.until_home().await?;
         let victim = self.victim(owner);
-        self.around.clients.begin_again();
+        self.env.clients.begin_again();
         self.begin_comparison();
-        let (tables, elastic_ips) = self.suffer_story(story, owner, victim).await?;
-        self.pass(true_now() + secs(15)).await;
+        let (tables, elastic_ips) = self.inject_trouble(story, owner, victim).await?;
+        self.run_until(true_now() + secs(15)).await;
         self.end_comparison(|route| if route.is_elastic() { elastic_ips } else { tables })?;
         self.status_tells_the_truth().await
     }
 
-    async fn suffer_story(&mut self, story: Story, owner: usize, victim: usize) -> Result<Budget, Broken> {
+    async fn inject_trouble(&mut self, story: Story, owner: usize, victim: usize) -> Result<Budget, BrokenProperty> {
         let others = |seat: usize| [(seat + 1) % 3, (seat + 2) % 3];
         let members = |seat| others(seat).map(Source::Member);
-        let firewalls = self.around.firewalls.clone();
+        let firewalls = self.env.firewalls.clone();
         match story {
             Story::LinkIsCut => {
                 let other = others(owner)[self.rng.random_range(0..2)];
-                self.around.wires.afflict(owner, other, LinkTrouble::Cut);
+                self.env.wires.set_trouble(owner, other, LinkTrouble::Cut);
                 self.wait(20).await;
                 Ok((0, 0))
             }
@@ -188,14 +188,14 @@ impl World {
                 } else {
                     LinkTrouble::Lossy(self.rng.random_range(150..=400))
                 };
-                self.around.wires.afflict(owner, others(owner)[self.rng.random_range(0..2)], trouble);
+                self.env.wires.set_trouble(owner, others(owner)[self.rng.random_range(0..2)], trouble);
                 self.wait(30).await;
                 Ok((0, 0))
             }
             Story::OwnersLinksAreLossy => self.owners_links_are_lossy(owner).await,
             Story::HaproxyDiesBehindCut => {
                 let other = others(owner)[self.rng.random_range(0..2)];
-                self.around.wires.afflict(owner, other, LinkTrouble::Cut);
+                self.env.wires.set_trouble(owner, other, LinkTrouble::Cut);
                 self.wait(5).await;
                 self.act(Act::Sick { seat: other });
                 self.has_lost_its_routes_after(other, Duration::from_millis(500)).await?;
@@ -206,7 +206,7 @@ impl World {
             Story::Ec2IsFlaky => {
                 for _ in 0..12 {
                     for seat in 0..3 {
-                        self.around.ec2.reach(seat, if self.rng.random() { Reach::No } else { Reach::Yes });
+                        self.env.ec2.set_reach(seat, if self.rng.random() { Reach::No } else { Reach::Yes });
                     }
                     self.wait(8).await;
                     self.status_tells_the_truth().await?;
@@ -257,7 +257,7 @@ impl World {
                 self.expect_no_reset((3, 0))
             }
             Story::TargetIsRefused => {
-                self.around.ec2.refuse_target(others(victim)[self.rng.random_range(0..2)]);
+                self.env.ec2.refuse_target(others(victim)[self.rng.random_range(0..2)]);
                 self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None });
                 self.wait(20).await;
                 self.is_served_by_the_present_routes().await?;
@@ -274,7 +274,7 @@ impl World {
                 Ok((3, 2))
             }
             Story::HaproxyRecoversFirst => {
-                (0..3).for_each(|seat| self.around.ec2.afflict_swaps(seat, SwapTrouble::InvalidParameter));
+                (0..3).for_each(|seat| self.env.ec2.set_swap_trouble(seat, SwapTrouble::InvalidParameter));
                 self.act(Act::Sick { seat: victim });
                 self.wait(1).await;
                 self.wait_up_to(secs(8)).await;
@@ -283,13 +283,13 @@ impl World {
                 self.heal();
                 Ok((2, 0))
             }
-            // The first call has failed, and the second one would succeed.
+            // HAProxy recovers after the first call has failed, and before the second call, which would succeed.
             Story::HaproxyRecoversAtOnce => {
-                (0..3).for_each(|seat| self.around.ec2.afflict_swaps(seat, SwapTrouble::InvalidParameter));
+                (0..3).for_each(|seat| self.env.ec2.set_swap_trouble(seat, SwapTrouble::InvalidParameter));
                 self.act(Act::Sick { seat: victim });
-                self.pass(true_now() + Duration::from_millis(400)).await;
+                self.run_until(true_now() + Duration::from_millis(400)).await;
                 self.act(Act::Well { seat: victim });
-                self.pass(true_now() + Duration::from_millis(300)).await;
+                self.run_until(true_now() + Duration::from_millis(300)).await;
                 self.heal();
                 Ok((2, 0))
             }
@@ -297,16 +297,16 @@ impl World {
                 let route = self.elastic_ip_of(victim);
                 self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None });
                 self.wait(2).await;
-                self.around.ec2.set(&route, &eni(victim).parse().expect("an ENI's id"));
-                self.pass(true_now() + OWNER_HAS_READ).await;
-                if seat_behind(&self.around.ec2.routes()[&route]) == Some(victim) {
+                self.env.ec2.set(&route, &eni(victim).parse().expect("an ENI's id"));
+                self.run_until(true_now() + OWNER_HAS_READ).await;
+                if seat_behind(&self.env.ec2.routes()[&route]) == Some(victim) {
                     return Err((SERVED, "the late association has outlasted a read".to_owned()));
                 }
                 self.is_served_by_the_present_routes().await?;
                 Ok((1, 3))
             }
             Story::HaproxysRestart => self.haproxys_restart().await,
-            // By the time that HAProxy starts, vipd looks for its ports only twice a minute.
+            // HAProxy starts so late that vipd looks for its ports only twice a minute.
             Story::HaproxysStartLate => {
                 let absent = Health::Absent("connection refused".to_owned());
                 self.seats.iter_mut().for_each(|seat| seat.set_health(absent.clone()));
@@ -338,7 +338,7 @@ impl World {
                 self.is_served_after(ASSOCIATION_LAG).await?;
                 Ok((1, 1))
             }
-            // That holds back neither a failover nor the return.
+            // A port that is closed on all members must block neither a failover nor the return.
             Story::SecondPortIsClosedEverywhere => {
                 self.add_second_port().await;
                 (0..3).for_each(|seat| firewalls.close_port(seat, SECOND_PORT, members(seat)));
@@ -370,19 +370,20 @@ impl World {
             Story::ClosureFollowsClients => {
                 let route = self.elastic_ip_of(victim);
                 for _ in 0..8 {
-                    let server = seat_behind(&self.around.ec2.routes()[&route]).expect("a member");
+                    let server = seat_behind(&self.env.ec2.routes()[&route]).expect("a member");
                     firewalls.close(server, members(server).into_iter().chain([Source::Clients]));
                     self.wait(8).await;
                     self.status_tells_the_truth().await?;
                     firewalls.open_all();
                     self.wait(3).await;
                 }
-                // Each member gives up its clients once, and then waits longer than the fault lasts. A table may return.
+                // Each member gives up its clients once, and then waits longer than the fault lasts. A table may
+                // return.
                 Ok((6, 3))
             }
             Story::HostShutsDown => self.host_shuts_down(victim).await,
             Story::HostShutsDownBesideOwnerWithoutEc2 => {
-                self.around.ec2.lose_for_long(owner);
+                self.env.ec2.cut_off_until_healed(owner);
                 self.wait(20).await;
                 self.host_shuts_down(others(owner)[0]).await
             }
@@ -394,7 +395,8 @@ impl World {
                     self.act(Act::Start { seat });
                     self.wait(14).await;
                 }
-                // The table returns after the first crash. Then it waits longer than vipd runs, until the last one.
+                // The table returns after the first crash. Then the backoff exceeds vipd's uptime, so it stays away
+                // until the crashes end.
                 self.expect_no_reset((4, 0))
             }
             // The member that restarts has no report of the victim, and may be elected.
@@ -426,7 +428,7 @@ impl World {
                 self.expect_no_reset((2, 0))
             }
             Story::AddressesAreUnreadable => {
-                self.around.ec2.afflict_reads(ReadTrouble::WithoutAddresses);
+                self.env.ec2.set_read_trouble(ReadTrouble::WithoutAddresses);
                 self.wait(25).await;
                 self.act(Act::Sick { seat: victim });
                 self.has_lost_its_routes_after(victim, secs(2)).await?;
@@ -434,7 +436,7 @@ impl World {
             }
             Story::OnlyTheUnhealthyCalls => {
                 let [healthy, caller] = others(victim);
-                self.around.ec2.lose_for_long(healthy);
+                self.env.ec2.cut_off_until_healed(healthy);
                 self.act(Act::Sick { seat: caller });
                 self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None });
                 self.has_lost_its_routes_after(victim, SERVED_WITHIN).await?;
@@ -447,12 +449,12 @@ impl World {
 
     /// Waits until the members have listed the new port, and have probed it.
     async fn add_second_port(&mut self) {
-        (0..3).for_each(|seat| self.around.firewalls.set_second_port(seat, true));
+        (0..3).for_each(|seat| self.env.firewalls.set_second_port(seat, true));
         self.wait(35).await;
     }
 
-    /// vipd and HAProxy stand still again and again, as on a host that swaps. The kernel goes on.
-    async fn host_stalls(&mut self, seat: usize) -> Result<Budget, Broken> {
+    /// vipd and HAProxy freeze repeatedly, as on a host that is swapping. The kernel keeps running.
+    async fn host_stalls(&mut self, seat: usize) -> Result<Budget, BrokenProperty> {
         for _ in 0..8 {
             self.seats[seat].interface.set_stalled(true);
             self.act(Act::Freeze { seat });
@@ -469,11 +471,11 @@ impl World {
 
     /// A member's vipd dies for good, and its zone reaches only one other member. In half of the runs, that member's
     /// HAProxy has failed.
-    async fn daemon_dies_behind_cut(&mut self) -> Result<Budget, Broken> {
+    async fn daemon_dies_behind_cut(&mut self) -> Result<Budget, BrokenProperty> {
         let mut seats = [0, 1, 2];
         seats.shuffle(&mut self.rng);
         let [silent, cut_off, reached] = seats;
-        self.around.wires.afflict(silent, cut_off, LinkTrouble::Cut);
+        self.env.wires.set_trouble(silent, cut_off, LinkTrouble::Cut);
         if self.rng.random() {
             self.act(Act::Sick { seat: reached });
         }
@@ -486,20 +488,21 @@ impl World {
     }
 
     /// Random faults overlap, and none of them touches a client. Each may move a table away and back.
-    async fn control_plane_fails(&mut self) -> Result<Budget, Broken> {
+    async fn control_plane_fails(&mut self) -> Result<Budget, BrokenProperty> {
         let (before, end) = (self.faults.values().sum::<u64>(), true_now() + secs(12));
         self.schedule = chaos::control_plane(&mut self.rng, self.seats.len(), true_now(), end);
-        self.pass(end).await;
+        self.run_until(end).await;
         let faults = self.faults.values().sum::<u64>() - before;
         self.heal();
         self.wait(20).await;
         self.expect_no_reset((2 * faults as u32, 0))
     }
 
-    /// HAProxy is restarted on each server of one table in turn, so the last one has only recent servers to turn to.
-    async fn haproxys_restart(&mut self) -> Result<Budget, Broken> {
+    /// HAProxy is restarted on each server of one table in turn, so the last move can only go to a member that has just
+    /// failed.
+    async fn haproxys_restart(&mut self) -> Result<Budget, BrokenProperty> {
         for _ in 0..4 {
-            let seat = self.around.ec2.routes().values().find_map(seat_behind).expect("a server");
+            let seat = self.env.ec2.routes().values().find_map(seat_behind).expect("a server");
             self.seats[seat].set_health(Health::Unhealthy(KILLED.to_owned()));
             self.is_served_after(Duration::from_millis(500)).await?;
             self.wait(1).await;
@@ -511,11 +514,11 @@ impl World {
     }
 
     /// The host loses its power as soon as its vipd has exited.
-    async fn host_shuts_down(&mut self, seat: usize) -> Result<Budget, Broken> {
+    async fn host_shuts_down(&mut self, seat: usize) -> Result<Budget, BrokenProperty> {
         self.seats[seat].stop(Stop::Host);
         let end = true_now() + secs(45);
-        while self.seats[seat].living.is_some() && true_now() < end {
-            self.pass(true_now() + Duration::from_millis(10)).await;
+        while self.seats[seat].process.is_some() && true_now() < end {
+            self.run_until(true_now() + Duration::from_millis(10)).await;
         }
         self.schedule.clear();
         self.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
@@ -523,29 +526,30 @@ impl World {
             return Err((SERVED, "packets still need the host when vipd exits".to_owned()));
         }
         self.wait(5).await;
-        match self.around.clients.take_seen() {
+        match self.env.clients.take_stats() {
             seen if seen.failed > 0 => Err((SERVED, format!("{seen:?}"))),
             _ => Ok((1, 1)),
         }
     }
 
-    /// The owner may look lost to the others and lose its own routes. Counts the runs in which theirs move too.
-    async fn owners_links_are_lossy(&mut self, owner: usize) -> Result<Budget, Broken> {
+    /// The owner may look lost to the other members, and lose its own routes. Counts the runs in which their routes
+    /// move too.
+    async fn owners_links_are_lossy(&mut self, owner: usize) -> Result<Budget, BrokenProperty> {
         let trouble = LinkTrouble::Lossy(self.rng.random_range(150..=400));
         for other in (0..3).filter(|other| *other != owner) {
-            self.around.wires.afflict(owner, other, trouble);
+            self.env.wires.set_trouble(owner, other, trouble);
         }
-        self.strike_frozen_clients(owner)?;
-        let mut theirs = self.around.ec2.routes();
+        self.stop_comparing_clients_of(owner)?;
+        let mut theirs = self.env.ec2.routes();
         theirs.retain(|_, seen| seat_behind(seen) != Some(owner));
         let mut has_left = false;
         for _ in 0..300 {
-            self.pass(true_now() + Duration::from_millis(100)).await;
-            let routes = self.around.ec2.routes();
+            self.run_until(true_now() + Duration::from_millis(100)).await;
+            let routes = self.env.ec2.routes();
             has_left |= theirs.iter().any(|(route, seen)| routes[route] != *seen);
         }
         if has_left {
-            self.around.referee.count(LEFT_SOUND_MEMBER);
+            self.env.referee.count(LEFT_SOUND_MEMBER);
         }
         self.heal();
         // The owner's table may leave, return after `policy.min_hold_s`, leave, and return after twice that time.
@@ -553,25 +557,25 @@ impl World {
     }
 
     async fn wait(&mut self, seconds: u64) {
-        self.pass(true_now() + secs(seconds)).await;
+        self.run_until(true_now() + secs(seconds)).await;
     }
 
     async fn wait_up_to(&mut self, longest: Duration) {
         let time = self.rng.random_range(Duration::ZERO..longest);
-        self.pass(true_now() + time).await;
+        self.run_until(true_now() + time).await;
     }
 
-    async fn has_lost_its_routes_after(&mut self, seat: usize, time: Duration) -> Result<(), Broken> {
-        self.pass(true_now() + time).await;
-        if self.around.ec2.routes().values().any(|seen| seat_behind(seen) == Some(seat)) {
+    async fn has_lost_its_routes_after(&mut self, seat: usize, time: Duration) -> Result<(), BrokenProperty> {
+        self.run_until(true_now() + time).await;
+        if self.env.ec2.routes().values().any(|seen| seat_behind(seen) == Some(seat)) {
             return Err((SERVED, format!("a route still leads to {seat} after {time:?}")));
         }
         Ok(())
     }
 
-    async fn is_served_after(&mut self, time: Duration) -> Result<(), Broken> {
-        self.pass(true_now() + time).await;
-        let routes = self.around.ec2.effective_routes();
+    async fn is_served_after(&mut self, time: Duration) -> Result<(), BrokenProperty> {
+        self.run_until(true_now() + time).await;
+        let routes = self.env.ec2.effective_routes();
         if self.are_clients_served() {
             Ok(())
         } else {
@@ -579,197 +583,203 @@ impl World {
         }
     }
 
-    async fn is_served_by_the_present_routes(&mut self) -> Result<(), Broken> {
+    async fn is_served_by_the_present_routes(&mut self) -> Result<(), BrokenProperty> {
         self.until_packets_follow().await;
         self.is_served_after(Duration::ZERO).await
     }
 
     fn elastic_ip_of(&self, seat: usize) -> RouteKey {
-        let routes = self.around.ec2.routes();
+        let routes = self.env.ec2.routes();
         let mut all = (0..ELASTIC_IPS.len()).map(elastic::route);
         all.find(|route| seat_behind(&routes[route]) == Some(seat)).expect("each server has an Elastic IP")
     }
 
-    /// A member that has failed soon after an earlier return has to wait 20 seconds.
-    async fn is_led_by_elastic_ips(&mut self) -> Result<(), Broken> {
+    /// Checks that, with single routing, the leadership returns to the member with the Elastic IPs. The wait covers the
+    /// backoff of 20 s for a member that has failed soon after an earlier return.
+    async fn is_led_by_elastic_ips(&mut self) -> Result<(), BrokenProperty> {
         self.wait(23).await;
-        match (self.permitted(), self.routed_to()) {
+        match (self.permit_holder(), self.routed_to()) {
             (owner, server) if self.routing == Routing::Single && (server.is_none() || owner != server) => {
-                Err((RETURNS, format!("{owner:?} owns the VIP: {:?}", self.around.ec2.routes())))
+                Err((RETURNS, format!("{owner:?} owns the VIP: {:?}", self.env.ec2.routes())))
             }
             _ => Ok(()),
         }
     }
 
-    fn expect_no_reset(&self, budget: Budget) -> Result<Budget, Broken> {
-        match self.around.clients.take_seen() {
+    fn expect_no_reset(&self, budget: Budget) -> Result<Budget, BrokenProperty> {
+        match self.env.clients.take_stats() {
             seen if seen.resets > 0 => Err((NO_HARM, format!("{seen:?}"))),
             _ => Ok(budget),
         }
     }
 }
 
-/// The seeds take the routings in turn, so a seed alone identifies a run.
-fn holds(story: Story) {
+/// Runs `story` with each of its routings. The seeds alternate between them, so a seed alone identifies a run.
+fn assert_story_holds(story: Story) {
     let plans: Vec<Plan> = story.plans().collect();
     let seeds =
-        setting("VIPD_SIM_SEEDS").unwrap_or(in_this_tier(SEEDS * plans.len() as u64).max(plans.len() as u64));
+        env_number("VIPD_SIM_SEEDS").unwrap_or(seeds_in_this_tier(SEEDS * plans.len() as u64).max(plans.len() as u64));
     let plan = |seed: u64| plans[seed as usize % plans.len()].clone();
-    let tally = many_by(setting("VIPD_SIM_FROM").unwrap_or(0), seeds, &plan, &[], After::GoOn);
+    let tally = run_seeds_with(env_number("VIPD_SIM_FROM").unwrap_or(0), seeds, &plan, &[], OnViolation::Continue);
     assert!(tally.failed.is_empty(), "{story:?}: {tally}");
 }
 
 #[test]
 fn a_cut_link_moves_nothing() {
-    holds(Story::LinkIsCut);
+    assert_story_holds(Story::LinkIsCut);
 }
 
 #[test]
 fn one_slow_or_lossy_link_moves_nothing() {
-    holds(Story::LinkIsPoor);
+    assert_story_holds(Story::LinkIsPoor);
 }
 
-/// An owner cannot notice a light loss at once, so it is still wrong now and then. Without `poor_links.rs`, it is wrong in
-/// about every third run.
+/// An owner cannot notice light packet loss at once, so it still moves a table wrongly now and then. Without
+/// `poor_links.rs` it does so in about every third run.
 #[test]
 #[ignore = "release: a rate needs many seeds"]
-fn an_owner_with_lossy_links_rarely_takes_a_table() {
-    let tally = hold_all(30, &plan(Story::OwnersLinksAreLossy, Routing::Zonal));
+fn lossy_owner_links_rarely_move_other_tables() {
+    let tally = assert_all_seeds_hold(30, &plan(Story::OwnersLinksAreLossy, Routing::Zonal));
     let taken = tally.faults.get(LEFT_SOUND_MEMBER).copied().unwrap_or_default();
     assert!(taken * 10 <= tally.seeds, "in {taken} of {} runs", tally.seeds);
 }
 
+/// The clients in the table's zone must be able to reach its new server.
 #[test]
-fn a_table_goes_to_a_member_that_its_zone_reaches() {
-    holds(Story::HaproxyDiesBehindCut);
+fn a_table_moves_to_a_reachable_member() {
+    assert_story_holds(Story::HaproxyDiesBehindCut);
 }
 
 #[test]
-fn a_table_leaves_a_silent_member_only_for_one_that_its_zone_reaches() {
-    holds(Story::DaemonDiesBehindCut);
+fn a_silent_members_table_avoids_unreachable_members() {
+    assert_story_holds(Story::DaemonDiesBehindCut);
 }
 
 #[test]
 fn a_flaky_ec2_moves_nothing() {
-    holds(Story::Ec2IsFlaky);
+    assert_story_holds(Story::Ec2IsFlaky);
 }
 
+/// The recovery from the failure must not move anything either.
 #[test]
-fn a_shared_failure_and_its_end_move_nothing() {
-    holds(Story::FailureIsShared);
+fn a_shared_failure_moves_nothing() {
+    assert_story_holds(Story::FailureIsShared);
 }
 
 #[test]
 fn elastic_ips_stay_while_only_vipd_is_away() {
-    holds(Story::DaemonIsAway);
-    holds(Story::HaproxysStartLate);
+    assert_story_holds(Story::DaemonIsAway);
+    assert_story_holds(Story::HaproxysStartLate);
 }
 
 #[test]
 fn a_rolling_restart_moves_no_elastic_ip() {
-    holds(Story::DaemonsRestart);
+    assert_story_holds(Story::DaemonsRestart);
 }
 
 #[test]
 fn a_change_of_routing_moves_no_elastic_ip() {
-    holds(Story::RoutingChanges);
+    assert_story_holds(Story::RoutingChanges);
 }
 
 #[test]
-fn a_refused_target_gives_the_next_one_its_turn() {
-    holds(Story::TargetIsRefused);
+fn a_refused_target_is_skipped() {
+    assert_story_holds(Story::TargetIsRefused);
 }
 
 #[test]
-fn flapping_members_pass_no_address_back_and_forth() {
-    holds(Story::MembersFlap);
+fn flapping_members_cause_few_moves() {
+    assert_story_holds(Story::MembersFlap);
+}
+
+/// A move is pending until EC2 has accepted it.
+#[test]
+fn a_recovery_cancels_a_pending_move() {
+    assert_story_holds(Story::HaproxyRecoversFirst);
+    assert_story_holds(Story::HaproxyRecoversAtOnce);
 }
 
 #[test]
-fn a_recovery_cancels_a_move_that_ec2_has_not_accepted() {
-    holds(Story::HaproxyRecoversFirst);
-    holds(Story::HaproxyRecoversAtOnce);
+fn the_next_read_corrects_a_late_association() {
+    assert_story_holds(Story::AssociationIsLate);
 }
 
 #[test]
-fn a_late_association_is_corrected_at_the_next_read() {
-    holds(Story::AssociationIsLate);
+fn clients_leave_a_dead_haproxy_despite_backoff() {
+    assert_story_holds(Story::HaproxysRestart);
 }
 
 #[test]
-fn no_hold_keeps_clients_on_a_dead_haproxy() {
-    holds(Story::HaproxysRestart);
+fn an_unreachable_member_loses_its_clients() {
+    assert_story_holds(Story::PortIsClosed);
+    assert_story_holds(Story::SecondPortIsClosed);
 }
 
 #[test]
-fn a_member_that_nobody_reaches_loses_its_clients() {
-    holds(Story::PortIsClosed);
-    holds(Story::SecondPortIsClosed);
+fn clients_avoid_a_repeatedly_stalling_host() {
+    assert_story_holds(Story::HostStalls);
 }
 
 #[test]
-fn a_host_that_stalls_again_and_again_loses_its_clients_for_good() {
-    holds(Story::HostStalls);
+fn a_port_closed_everywhere_blocks_no_move() {
+    assert_story_holds(Story::SecondPortIsClosedEverywhere);
 }
 
 #[test]
-fn a_port_that_is_reached_nowhere_holds_back_no_move() {
-    holds(Story::SecondPortIsClosedEverywhere);
-}
-
-#[test]
-fn a_port_that_is_closed_everywhere_moves_nothing() {
-    holds(Story::PortIsClosedEverywhere);
+fn a_port_closed_everywhere_moves_nothing() {
+    assert_story_holds(Story::PortIsClosedEverywhere);
 }
 
 #[test]
 fn one_observer_moves_nothing() {
-    holds(Story::PortIsClosedToOneObserver);
+    assert_story_holds(Story::PortIsClosedToOneObserver);
 }
 
 #[test]
 fn completed_handshakes_veto_the_probes() {
-    holds(Story::PortIsClosedToMembers);
+    assert_story_holds(Story::PortIsClosedToMembers);
+}
+
+/// The fault follows the clients to each new server.
+#[test]
+fn backoff_limits_moves_for_a_recurring_fault() {
+    assert_story_holds(Story::ClosureFollowsClients);
 }
 
 #[test]
-fn the_backoff_bounds_the_moves_if_a_fault_follows_the_clients() {
-    holds(Story::ClosureFollowsClients);
+fn a_host_shutdown_fails_no_new_connection() {
+    assert_story_holds(Story::HostShutsDown);
+    assert_story_holds(Story::HostShutsDownBesideOwnerWithoutEc2);
 }
 
 #[test]
-fn a_host_that_shuts_down_fails_no_new_connection() {
-    holds(Story::HostShutsDown);
-    holds(Story::HostShutsDownBesideOwnerWithoutEc2);
-}
-
-#[test]
-fn a_table_stays_away_from_a_vipd_that_keeps_crashing() {
-    holds(Story::DaemonKeepsCrashing);
+fn a_table_avoids_a_crash_looping_vipd() {
+    assert_story_holds(Story::DaemonKeepsCrashing);
 }
 
 #[test]
 fn overlapping_restarts_move_no_elastic_ip() {
-    holds(Story::RestartsOverlap);
-    holds(Story::ServerRestartsLast);
+    assert_story_holds(Story::RestartsOverlap);
+    assert_story_holds(Story::ServerRestartsLast);
 }
 
 #[test]
 fn an_emptied_data_directory_resets_no_connection() {
-    holds(Story::DirectoryIsEmptied);
+    assert_story_holds(Story::DirectoryIsEmptied);
 }
 
 #[test]
-fn unreadable_addresses_move_only_from_a_failed_member() {
-    holds(Story::AddressesAreUnreadable);
+fn unreadable_addresses_move_only_after_a_failure() {
+    assert_story_holds(Story::AddressesAreUnreadable);
 }
 
 #[test]
-fn random_faults_of_the_control_plane_harm_no_client() {
-    holds(Story::ControlPlaneFails);
+fn control_plane_faults_harm_no_client() {
+    assert_story_holds(Story::ControlPlaneFails);
 }
 
+/// The only healthy member has no path to EC2.
 #[test]
-fn an_unhealthy_member_calls_for_one_without_ec2() {
-    holds(Story::OnlyTheUnhealthyCalls);
+fn an_unhealthy_member_changes_routes_for_another() {
+    assert_story_holds(Story::OnlyTheUnhealthyCalls);
 }

@@ -1,5 +1,5 @@
-//! A panic in a virtual member's task ends that task only, where the real daemon would end whole: it is
-//! caught here, and fails the run.
+//! Records panics in the members' tasks, so that they fail the run. In the simulation a panic ends only its own task,
+//! whereas the real daemon would exit.
 
 use std::cell::RefCell;
 use std::sync::Once;
@@ -10,7 +10,7 @@ thread_local! {
 
 static HOOK: Once = Once::new();
 
-/// Forgets what was before, and watches from now on.
+/// Installs the panic hook if necessary, and forgets any earlier panic.
 pub fn clear() {
     HOOK.call_once(|| {
         let usual = std::panic::take_hook();
@@ -28,7 +28,7 @@ pub fn clear() {
     FIRST.set(None);
 }
 
-/// The first one since.
+/// Returns the first panic since [`clear`].
 pub fn take() -> Option<String> {
     FIRST.take()
 }

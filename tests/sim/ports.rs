@@ -83,7 +83,7 @@ pub struct SimProber {
     pub interfaces: Arc<[SimInterface]>,
 }
 
-/// Each member has a subnet of its own, and its HAProxy listens on all addresses.
+/// Maps an address to its seat. Each member has its own subnet, and its HAProxy listens on all addresses.
 fn seat_at(address: SocketAddr) -> Option<usize> {
     let IpAddr::V4(ip) = address.ip() else { return None };
     Some(ip.octets()[2].into())
@@ -129,8 +129,8 @@ impl Prober for SimProber {
         is_connected.then_some(is_in_time)
     }
 
-    /// Clients open connections all the time, on a host that has the address and admits them. They close first, so a
-    /// closed port has no socket left.
+    /// Clients connect continuously to any host that has the address and admits them. Clients close their connections
+    /// first, so no socket lingers on a port that a firewall blocks.
     async fn clients(&self, _: Vec<IpAddr>) -> Option<Clients> {
         let has_clients = !self.interfaces[self.seat].present().is_empty();
         let is_used = |port: &u16| has_clients && self.firewalls.admits_to(self.seat, *port, Source::Clients);

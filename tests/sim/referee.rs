@@ -1,5 +1,5 @@
-//! Sees everything from outside, in true time, and asks the invariants. It takes no part: what it knows
-//! it knows from messages, from what leaves for EC2, and from what members publish.
+//! The referee observes a run in true time, and checks the invariants. It never interferes. It sees only the members'
+//! messages, their calls to EC2, and the state that they publish.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,7 +22,7 @@ use vipd_runtime::simulated::{Host, true_now};
 
 use crate::disk::Disk;
 use crate::ec2::table_of;
-use crate::invariants::{AddressLost, Call, InTheAir, Invariants, Lost, Seen};
+use crate::invariants::{AddressLost, Call, InFlight, Invariants, Lost, Observation};
 use crate::seat::{EVENT_DELAY_MAX, eni};
 
 /// One life of one member, as the referee sees it.
@@ -32,10 +32,10 @@ pub struct Life {
     pub me: Incarnation,
     pub timing: Timing,
     pub disk: Disk,
-    /// On its own clock.
+    /// The end of the quarantine, on the member's own clock.
     pub quarantined_until: Time,
     pub applied: Option<watch::Receiver<Applied>>,
-    /// Since when, in true time.
+    /// When `applied` was set, in true time.
     pub applies_since: Duration,
     pub view: RaftView,
     /// How many lives this member had before.
@@ -43,13 +43,13 @@ pub struct Life {
 }
 
 impl Life {
-    /// What its gate lets pass now.
-    fn open(&self) -> Option<Permit> {
+    /// The member's permit, if its gate would let a call pass now.
+    fn open_permit(&self) -> Option<Permit> {
         self.gate.current().filter(|permit| self.gate.check(permit, self.host.now()).is_ok())
     }
 }
 
-/// A call whose bytes have left.
+/// A call that has been sent to EC2.
 #[derive(Clone, Copy, Debug)]
 pub struct Sent {
     pub serial: u64,
@@ -59,8 +59,8 @@ pub struct Sent {
 
 /// An attempt that has not ended.
 struct Attempt {
-    call: InTheAir,
-    /// On its caller's clock.
+    call: InFlight,
+    /// The start of the attempt, on the caller's clock.
     began: Time,
     left: bool,
 }
@@ -79,26 +79,26 @@ struct Book {
     invariants: Invariants,
     violations: Vec<Violation>,
     lines: Option<Vec<String>>,
-    /// Whether the lines are to have every message.
+    /// Whether the transcript includes every message.
     messages: bool,
     calls: u64,
     epochs: u64,
-    /// Claims by which another member than before came to own.
+    /// The number of claims that changed the owner.
     moves: u64,
-    /// How often a leader had two sets of voters.
+    /// How often a leader entered a joint configuration.
     joint: u64,
-    /// How often one died that had.
+    /// How often a leader died in a joint configuration.
     joint_deaths: u64,
-    /// Of any life, since what it granted may stand after its end.
+    /// The longest lease of any life so far. Past lives count, because a promise can outlast its process.
     longest_lease: Duration,
     attempts: BTreeMap<u64, Attempt>,
     attempts_begun: u64,
-    looked: Duration,
-    /// Where the newest claim that was applied anywhere wants the routes.
+    checked_at: Duration,
+    /// The ENI of the owner, according to the newest claim that any member has applied.
     owner_eni: Option<EniId>,
     /// When the newest claim was first seen.
     owned_since: Duration,
-    /// When each member lost the VIP last.
+    /// When each member last lost the VIP.
     lost: BTreeMap<usize, Duration>,
     /// The newest assignment that was applied anywhere, and when it was first seen.
     assignment: (Assignment, Duration),
@@ -106,9 +106,9 @@ struct Book {
     unassigned: BTreeMap<(Name, Resource), Duration>,
     /// When zonal routing last ended.
     zonal_ended: Option<Duration>,
-    /// What each member's newest reads of the route tables showed, with the moment.
+    /// Each member's last two reads of the route tables, with their times.
     reads: BTreeMap<usize, [(Duration, RouteMap); 2]>,
-    /// Where each route truly leads, and since when.
+    /// The actual target of each route, and when it was set.
     routes: BTreeMap<RouteKey, (EniId, Duration)>,
     /// How often each lasting trouble had an effect.
     counts: BTreeMap<&'static str, u64>,
@@ -117,7 +117,7 @@ struct Book {
     led_term: u64,
     /// The newest term whose leader has triggered a transfer.
     transferred: u64,
-    /// The newest term of which each incarnation sent an append.
+    /// The newest term in which each incarnation has sent an append.
     led: BTreeMap<Incarnation, Term>,
 }
 
@@ -125,20 +125,20 @@ struct Book {
 #[derive(Clone)]
 pub struct Referee(Arc<Mutex<Book>>);
 
-/// What is kept of the transcript.
+/// How much detail the transcript has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Transcript {
     None,
-    /// What happened, in words.
+    /// One line for each event.
     Lines,
-    /// And every message, byte for byte.
+    /// The events, and the bytes of every message.
     Whole,
 }
 
-/// An event reaches the judgement, and an address leaves, within so long.
-const A_MOMENT: Duration = EVENT_DELAY_MAX.saturating_add(Duration::from_millis(2));
+/// The time that an event needs to reach the engine, plus the time to remove an address.
+const REACTION_TIME: Duration = EVENT_DELAY_MAX.saturating_add(Duration::from_millis(2));
 
-/// Up to where an append's answer says that the log is the leader's.
+/// The last entry up to which the follower's log matches the leader's, according to its response to an append.
 fn accepted(asked: &proto::AppendRequest, answer: &proto::AppendResponse) -> Option<proto::LogId> {
     use proto::append_response::Result as Answer;
     match answer.result.as_ref()? {
@@ -165,7 +165,7 @@ impl Referee {
             longest_lease: Duration::ZERO,
             attempts: BTreeMap::new(),
             attempts_begun: 0,
-            looked: Duration::ZERO,
+            checked_at: Duration::ZERO,
             owner_eni: None,
             owned_since: Duration::ZERO,
             lost: BTreeMap::new(),
@@ -186,22 +186,22 @@ impl Referee {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A line of the transcript.
-    pub fn say(&self, words: &str) {
-        self.lock().say(words);
+    /// Adds a line to the transcript.
+    pub fn log(&self, words: &str) {
+        self.lock().log(words);
     }
 
     pub fn violations(&self) -> Vec<Violation> {
         self.lock().violations.clone()
     }
 
-    /// Notes a broken property that somebody else has found.
+    /// Records a violation that a story or a model has found.
     pub fn violated(&self, property: &'static str, words: String) {
         self.lock().violated(property, words);
     }
 
-    /// Shows the properties what somebody else has seen.
-    pub fn see(&self, seen: &Seen<'_>) {
+    /// Checks the invariants against an observation made outside the referee.
+    pub fn see(&self, seen: &Observation<'_>) {
         self.lock().see(seen);
     }
 
@@ -228,23 +228,23 @@ impl Referee {
         self.lock().moves
     }
 
-    /// How often a leader came to have two sets of voters, and how often one that had them died.
+    /// How often a leader entered a joint configuration, and how often a leader died in one.
     pub fn joint(&self) -> (u64, u64) {
         let book = self.lock();
         (book.joint, book.joint_deaths)
     }
 
-    /// Entries that were applied here, and how often a member's ledger was gone on from.
+    /// The number of entries that the referee replayed, and how often it had to resume from a member's ledger.
     pub fn replayed(&self) -> (u64, u64) {
         self.lock().invariants.replayed()
     }
 
-    /// What each living member knows of Raft, by seat.
+    /// The Raft view of each running member, by seat.
     pub fn views(&self) -> Vec<(usize, RaftView)> {
         self.lock().lives.iter().map(|(seat, life)| (*seat, life.view.clone())).collect()
     }
 
-    /// The data directory of each living member, by seat.
+    /// The incarnation of each running member's data directory, by seat.
     pub fn directories(&self) -> BTreeMap<usize, Incarnation> {
         self.lock().lives.iter().map(|(seat, life)| (*seat, life.me)).collect()
     }
@@ -268,27 +268,27 @@ impl Referee {
         self.lock().lines.clone().unwrap_or_default()
     }
 
-    pub fn begins(&self, seat: usize, life: Life) {
+    pub fn process_starts(&self, seat: usize, life: Life) {
         let mut book = self.lock();
         let words = format!("{} begins life {} as {}", book.names[seat], life.number, life.me);
-        book.say(&words);
+        book.log(&words);
         book.longest_lease = book.longest_lease.max(life.timing.lease());
-        book.see(&Seen::Begins { seat, me: life.me, quarantined_until: life.quarantined_until });
+        book.see(&Observation::Starts { seat, me: life.me, quarantined_until: life.quarantined_until });
         book.reads.remove(&seat);
         book.lives.insert(seat, life);
     }
 
-    pub fn ends(&self, seat: usize) {
+    pub fn process_ends(&self, seat: usize) {
         let mut book = self.lock();
         book.attempts.retain(|_, attempt| attempt.call.seat != seat);
         let Some(life) = book.lives.remove(&seat) else { return };
         book.joint_deaths += u64::from(life.view.role == Role::Leader && life.view.is_joint());
         if let Some(term) = book.led.get(&life.me).copied() {
-            book.see(&Seen::Dies { leader: life.me, term });
+            book.see(&Observation::Dies { leader: life.me, term });
         }
     }
 
-    pub fn applies_by(&self, seat: usize, mut applied: watch::Receiver<Applied>) {
+    pub fn watch_applied(&self, seat: usize, mut applied: watch::Receiver<Applied>) {
         if let Some(life) = self.lock().lives.get_mut(&seat) {
             applied.mark_changed();
             life.applied = Some(applied);
@@ -296,15 +296,15 @@ impl Referee {
         }
     }
 
-    /// What `seat` has applied, and its role; `None` where it has not come so far.
+    /// The applied state and the role of `seat`, or `None` unless its Raft node has started.
     pub fn member(&self, seat: usize) -> Option<(Applied, Role)> {
         let book = self.lock();
         let life = book.lives.get(&seat)?;
         Some((life.applied.as_ref()?.borrow().clone(), life.view.role))
     }
 
-    /// A view on its way to the member's judgement.
-    pub fn raft(&self, seat: usize, view: &RaftView) {
+    /// Records a Raft view just before the member's engine receives it.
+    pub fn on_raft_view(&self, seat: usize, view: &RaftView) {
         let mut book = self.lock();
         let Some(life) = book.lives.get_mut(&seat) else { return };
         let news = (life.view.role, life.view.term, life.view.leader) != (view.role, view.term, view.leader);
@@ -320,23 +320,23 @@ impl Referee {
         book.joint += u64::from(joint);
         if news {
             let words = format!("{} is {:?} in term {}", book.names[seat], view.role, view.term);
-            book.say(&words);
+            book.log(&words);
         }
         if same_term && view.voters() != before {
-            book.see(&Seen::Changes { leader: me, term: view.term, before: &before, after: &view.voters() });
+            book.see(&Observation::ChangesVoters { leader: me, term: view.term, before: &before, after: &view.voters() });
         }
         if view.role == Role::Leader {
-            book.see(&Seen::Leads { me, life: number, term: view.term, disk: &disk });
+            book.see(&Observation::Leads { me, life: number, term: view.term, disk: &disk });
         }
     }
 
-    /// Whether the passing of time alone may break something: a call is in the air.
-    pub fn counts_time(&self) -> bool {
+    /// Returns true if a call is in flight. An invariant can then break merely because time passes.
+    pub fn has_call_in_flight(&self) -> bool {
         !self.lock().attempts.is_empty()
     }
 
-    /// What each living member's ledger is now, and whose permits are open. Called often.
-    pub fn look(&self) {
+    /// Checks the running members' ledgers and permits, and the calls in flight.
+    pub fn check(&self) {
         let mut book = self.lock();
         let mut applied = Vec::new();
         for (seat, life) in &mut book.lives {
@@ -344,15 +344,15 @@ impl Referee {
                 applied.push((*seat, rx.borrow_and_update().clone(), life.disk.clone()));
             }
         }
-        // Nearly always only one gate has any permit, and then no clock has to be read.
+        // Usually at most one gate has a permit, and then no clock has to be read.
         if book.lives.values().filter(|life| life.gate.current().is_some()).count() > 1 {
             let open: Vec<_> =
-                book.lives.iter().filter_map(|(seat, life)| Some((*seat, life.open()?))).collect();
-            book.see(&Seen::Open { permits: &open });
+                book.lives.iter().filter_map(|(seat, life)| Some((*seat, life.open_permit()?))).collect();
+            book.see(&Observation::OpenPermits { permits: &open });
         }
-        book.look_at_attempts();
+        book.check_attempts();
         for (seat, applied, disk) in applied {
-            book.see(&Seen::Applied { seat, applied: &applied, disk: &disk });
+            book.see(&Observation::Applied { seat, applied: &applied, disk: &disk });
             book.follow_assignment(&applied.ledger.assignment);
             let epoch = applied.ledger.claim.as_ref().map_or(0, |c| c.epoch.0);
             if epoch > book.invariants.newest_epoch {
@@ -361,7 +361,7 @@ impl Referee {
                 book.owned_since = true_now();
                 let owner = applied.ledger.owner().map_or_else(String::new, ToString::to_string);
                 let why = applied.ledger.last_move().map_or("", |one| one.reason.as_str());
-                book.say(&format!("{owner} owns, epoch {epoch}: {why}"));
+                book.log(&format!("{owner} owns, epoch {epoch}: {why}"));
                 let seat = book.names.iter().position(|name| *name == owner);
                 let before = (0..book.names.len())
                     .find(|seat| book.owner_eni.as_ref().is_some_and(|target| target.as_str() == eni(*seat)));
@@ -375,22 +375,22 @@ impl Referee {
         }
     }
 
-    /// A request leaves `seat`. Returns the time on that member's clock.
+    /// Records that `seat` sends a request. Returns the time on that member's clock.
     pub fn request_leaves(&self, seat: usize, request: &Request) -> Time {
         let mut book = self.lock();
-        book.note("asks", seat, request.method(), || request.to_bytes());
+        book.log_message("asks", seat, request.method(), || request.to_bytes());
         let Some(life) = book.lives.get(&seat) else { return Time::default() };
         let (now, me) = (life.host.now(), life.me);
         match request {
             Request::PreVote(asked) => {
-                book.see(&Seen::CallsDead { member: me, term: Term(asked.ended_term) })
+                book.see(&Observation::ReportsLeaderDead { member: me, term: Term(asked.ended_term) })
             }
             Request::Vote(asked) => {
-                let (open, by_transfer) = (life.open(), asked.leadership_transfer);
-                book.see(&Seen::CallsDead { member: me, term: Term(asked.ended_term) });
+                let (open, by_transfer) = (life.open_permit(), asked.leadership_transfer);
+                book.see(&Observation::ReportsLeaderDead { member: me, term: Term(asked.ended_term) });
                 if let Some(vote) = asked.vote {
                     let (who, term) = (Incarnation(vote.voted_for), Term(vote.term));
-                    book.see(&Seen::Votes { voter: who, term, candidate: who, open, by_transfer });
+                    book.see(&Observation::Votes { voter: who, term, candidate: who, open, by_transfer });
                 }
             }
             Request::Append(asked) => {
@@ -404,9 +404,9 @@ impl Referee {
                     let (term, to) = (Term(vote.term), Incarnation(asked.to));
                     book.transferred = book.transferred.max(vote.term);
                     let words = format!("{} transfers term {term}", book.names[seat]);
-                    book.say(&words);
-                    let in_the_air = book.in_the_air(seat, term, now);
-                    book.see(&Seen::Transfers { leader: Incarnation(vote.voted_for), term, to, in_the_air });
+                    book.log(&words);
+                    let in_flight = book.in_flight(seat, term, now);
+                    book.see(&Observation::Transfers { leader: Incarnation(vote.voted_for), term, to, in_flight });
                 }
             }
             _ => {}
@@ -414,12 +414,13 @@ impl Referee {
         now
     }
 
-    /// What the gate of `seat` lets pass now.
-    pub fn open(&self, seat: usize) -> Option<Permit> {
-        self.lock().lives.get(&seat)?.open()
+    /// The permit of `seat`, if its gate would let a call pass now.
+    pub fn open_permit(&self, seat: usize) -> Option<Permit> {
+        self.lock().lives.get(&seat)?.open_permit()
     }
 
-    /// `seat` has answered, at this moment, what left its sender at `left`. `open`: its permit as it was asked.
+    /// Records that `seat` responds to a request that was sent at `left`. `open` is the permit that `seat` held when
+    /// the request arrived.
     pub fn answered(
         &self,
         seat: usize,
@@ -429,67 +430,68 @@ impl Referee {
         open: Option<Permit>,
     ) {
         let mut book = self.lock();
-        book.note("answers", seat, request.method(), || response.to_bytes());
+        book.log_message("answers", seat, request.method(), || response.to_bytes());
         let Some(life) = book.lives.get(&seat) else { return };
         let me = life.me;
         match (request, response) {
             (Request::Vote(asked), Response::Vote(answer)) => {
-                let (open, by_transfer) = (open.or(life.open()), asked.leadership_transfer);
+                let (open, by_transfer) = (open.or(life.open_permit()), asked.leadership_transfer);
                 if let (Some(vote), true) = (asked.vote, answer.granted) {
                     let (term, candidate) = (Term(vote.term), Incarnation(vote.voted_for));
                     let words = format!("{} votes for {candidate} in term {term}", book.names[seat]);
-                    book.say(&words);
-                    book.see(&Seen::Votes { voter: me, term, candidate, open, by_transfer });
+                    book.log(&words);
+                    book.see(&Observation::Votes { voter: me, term, candidate, open, by_transfer });
                 }
             }
             (Request::Append(asked), Response::Append(answer)) => {
-                // What the leader counts on. An answer that waited for the disk binds no longer.
+                // The promise is measured from the send time, as the leader measures it. Waiting for the disk does not
+                // extend it.
                 let until = left + life.host.truly(Duration::from_millis(answer.granted_ms));
                 if let Some(id) = accepted(asked, answer) {
                     let (disk, to_term) = (life.disk.clone(), asked.vote.map_or(0, |vote| vote.term));
-                    book.see(&Seen::Appended { me, index: id.index, term: id.term, to_term, disk: &disk });
+                    book.see(&Observation::Appended { me, index: id.index, term: id.term, to_term, disk: &disk });
                 }
                 if let (Some(vote), 1..) = (asked.vote, answer.granted_ms) {
                     let leader = Incarnation(vote.voted_for);
-                    book.see(&Seen::Promises { voter: me, leader, term: Term(vote.term), until });
+                    book.see(&Observation::Promises { voter: me, leader, term: Term(vote.term), until });
                 }
             }
             _ => {}
         }
     }
 
-    /// The response to the request that left `seat` at `sent` is there.
+    /// Records that `seat` receives the response to a request that it sent at `sent`.
     pub fn answer_arrives(&self, seat: usize, request: &Request, response: &Response, sent: Time) {
         let (Request::Append(asked), Response::Append(answer)) = (request, response) else { return };
         if let (Some(envelope), Some(vote), 1..) = (&asked.envelope, asked.vote, answer.granted_ms) {
             let granted = Duration::from_millis(answer.granted_ms);
             let (voter, term) = (Incarnation(envelope.to), Term(vote.term));
-            self.lock().see(&Seen::Acknowledged { seat, voter, term, sent, granted });
+            self.lock().see(&Observation::Acknowledged { seat, voter, term, sent, granted });
         }
     }
 
-    /// `seat` begins to call. Under which number the attempt is known.
+    /// Records that `seat` begins an attempt to call EC2. Returns the attempt's number.
     pub fn attempt_begins(&self, seat: usize, permit: Permit, timeout: Duration) -> u64 {
         let mut book = self.lock();
         let Some(began) = book.lives.get(&seat).map(|life| life.host.now()) else { return 0 };
         let lease = book.longest_lease;
         book.attempts_begun += 1;
         if book.attempts.is_empty() {
-            // Its time counts from now: nobody has looked for a while.
-            book.looked = true_now();
+            // Start the attempt's age from zero, because checks are skipped while no call is in flight.
+            book.checked_at = true_now();
         }
         let number = book.attempts_begun;
-        let call = InTheAir { seat, permit, age: Duration::ZERO, shut_for: Duration::ZERO, timeout, lease };
+        let call = InFlight { seat, permit, age: Duration::ZERO, shut_for: Duration::ZERO, timeout, lease };
         book.attempts.insert(number, Attempt { call, began, left: false });
         number
     }
 
-    /// However it ended.
+    /// Records the end of an attempt, whatever its outcome.
     pub fn attempt_ends(&self, number: u64) {
         self.lock().attempts.remove(&number);
     }
 
-    /// The bytes of attempt `number`, which was handed out at `began`, leave for EC2, at this moment.
+    /// Records that attempt `number`, which began at `began`, is sent to EC2.
     pub fn bytes_leave(
         &self,
         seat: usize,
@@ -513,7 +515,7 @@ impl Referee {
             permit.term(),
             permit.epoch()
         );
-        book.say(&words);
+        book.log(&words);
         let Some(life) = book.lives.get(&seat) else {
             book.violated("a dead member calls", words);
             return sent;
@@ -523,7 +525,7 @@ impl Referee {
         let applied = life.applied.as_ref().map(|rx| rx.borrow().clone()).unwrap_or_default();
         let name = book.names[seat].clone();
         let checked = gate.check(&permit, now);
-        book.see(&Seen::Called(Call {
+        book.see(&Observation::Called(Call {
             seat,
             me,
             name: &name,
@@ -543,28 +545,28 @@ impl Referee {
         let mut book = self.lock();
         let words =
             format!("EC2 executes call {} of {} epoch {}", sent.serial, book.names[sent.seat], sent.epoch);
-        book.say(&words);
+        book.log(&words);
     }
 
-    /// Whether that call, done now, would turn a route away from the newest owner.
+    /// Returns true if applying `swap` now would point a route away from the newest owner.
     pub fn misleads(&self, swap: &Swap, is: Option<&Observed>) -> bool {
         let right = |eni: &EniId| Some(eni) == self.lock().owner_eni.as_ref();
         let was_right = matches!(is, Some(Observed::Active(Some(eni))) if right(eni));
         was_right && !right(&swap.eni)
     }
 
-    /// Whether the newest claim is that member's.
+    /// Returns true if `seat` has the newest claim.
     pub fn owns(&self, seat: usize) -> bool {
         self.lock().owner_eni.as_ref().is_some_and(|target| target.as_str() == eni(seat))
     }
 
-    /// When that member lost the VIP last. Every member loses it when zonal routing ends.
+    /// When `seat` last lost the VIP. Every member loses it when zonal routing ends.
     pub fn lost_at(&self, seat: usize) -> Option<Duration> {
         let book = self.lock();
         book.lost.get(&seat).copied().max(book.zonal_ended)
     }
 
-    /// A read of the route tables by `seat` has ended.
+    /// Records that `seat` has completed a read of the route tables.
     pub fn has_read(&self, seat: usize, routes: &RouteMap) {
         let mut book = self.lock();
         let newest = (true_now(), routes.clone());
@@ -572,22 +574,22 @@ impl Referee {
         book.reads.insert(seat, [before, newest]);
     }
 
-    /// `vip` has left the interface of `seat`, by nobody's hand.
+    /// Records that the daemon or the kernel has removed `vip` from the interface of `seat`.
     pub fn address_lost(&self, seat: usize, vip: Vip, how: Lost) {
         let mut book = self.lock();
         let name = book.names[seat].clone();
-        book.say(&format!("{name} loses {vip}: {how:?}"));
+        book.log(&format!("{name} loses {vip}: {how:?}"));
         let Some(life) = book.lives.get(&seat) else { return };
         let applied = life.applied.as_ref().map(|rx| rx.borrow().clone()).unwrap_or_default();
         let claim = applied.ledger.claim.as_ref();
         let newest = book.invariants.newest_epoch;
         let owns = claim.is_some_and(|c| c.member.as_str() == name && c.epoch.0 == newest);
         let now = true_now();
-        // The new owner has read back that every route leads to it, later than this member's own read.
+        // This member's own reads are obsolete once the new owner has confirmed that every route has moved.
         let has_moved = !owns && applied.ledger.owner_has_every_route();
-        // What came a moment ago came too late for the removal.
+        // Ignore a read that arrived too late to stop the removal.
         let reads = book.reads.get(&seat).into_iter().flatten();
-        let read = reads.rev().find(|(at, _)| *at + A_MOMENT < now && !has_moved);
+        let read = reads.rev().find(|(at, _)| *at + REACTION_TIME < now && !has_moved);
         // A member that thaws may apply the next claim in the instant before its engine hears of that term.
         let is_claim_unseen = claim.is_some_and(|c| c.term > life.view.term);
         let before = applied.ledger.moves.iter().rev().nth(1);
@@ -597,12 +599,13 @@ impl Referee {
         let leads_here = |(route, seen): (&RouteKey, &Observed)| {
             table_of(route).filter(|_| route.vip() == Some(vip) && *seen == here).cloned()
         };
-        // No member can know in time of a route that somebody turns to it after it has lost the VIP.
+        // Excuse routes that were pointed here after this member lost the VIP, because it cannot learn of them in time.
         let is_owner = book.owner_eni.as_ref().is_some_and(|target| target.as_str() == eni(seat));
         let owned_until = match book.lost.get(&seat).filter(|_| !owns) {
             Some(lost) => *lost,
             None if owns || is_owner => book.owned_since,
-            // It has never owned, and has the address because of zonal routing. The routes from the start count.
+            // The member has never been the owner, and has the address because of zonal routing. Its initial routes
+            // count.
             None => Duration::from_nanos(1),
         };
         let (me, (assignment, assigned_since)): (Name, _) = (name.parse().expect("a name"), &book.assignment);
@@ -629,18 +632,18 @@ impl Referee {
             is_removed: life.view.removed.is_some(),
             sees_route_in: read.and_then(|(_, routes)| routes.iter().find_map(leads_here)),
         };
-        book.see(&Seen::AddressLost(lost));
+        book.see(&Observation::AddressLost(lost));
     }
 
-    pub fn route_is(&self, route: &RouteKey, eni: &EniId) {
+    pub fn set_route(&self, route: &RouteKey, eni: &EniId) {
         let mut book = self.lock();
-        book.say(&format!("{route} is {eni}"));
+        book.log(&format!("{route} is {eni}"));
         if book.routes.get(route).is_none_or(|(target, _)| target != eni) {
             book.routes.insert(route.clone(), (eni.clone(), true_now()));
         }
     }
 
-    pub fn routes_begin(&self, routes: &RouteMap) {
+    pub fn set_initial_routes(&self, routes: &RouteMap) {
         for (route, seen) in routes {
             if let Observed::Active(Some(eni)) = seen {
                 self.lock().routes.insert(route.clone(), (eni.clone(), Duration::ZERO));
@@ -652,19 +655,19 @@ impl Referee {
         self.lock().routes.retain(|route, _| table_of(route) != Some(table));
     }
 
-    /// From here on the world is whole ...
-    pub fn calm(&self) {
-        self.lock().see(&Seen::Calm);
+    /// Begins a period without faults, in which nothing may move.
+    pub fn begin_calm(&self) {
+        self.lock().see(&Observation::CalmBegins);
     }
 
-    /// ... until here.
-    pub fn stir(&self) {
-        self.lock().see(&Seen::Stir);
+    /// Ends the period in which nothing may move.
+    pub fn end_calm(&self) {
+        self.lock().see(&Observation::CalmEnds);
     }
 }
 
 impl Book {
-    fn say(&mut self, words: &str) {
+    fn log(&mut self, words: &str) {
         if let Some(lines) = &mut self.lines {
             lines.push(format!("{:>13.6} {words}", true_now().as_secs_f64()));
         }
@@ -684,11 +687,11 @@ impl Book {
             newer.servers.iter().map(|(resource, server)| format!("{resource} {server}")).collect();
         let news = newer.history.iter().filter(|entry| entry.version == newer.version);
         let reasons: Vec<&str> = news.map(|entry| entry.reason.as_str()).collect();
-        self.say(&format!("assignment {}, zonal {}: {servers:?} {reasons:?}", newer.version, newer.is_zonal));
+        self.log(&format!("assignment {}, zonal {}: {servers:?} {reasons:?}", newer.version, newer.is_zonal));
     }
 
-    /// The calls of `seat` in `term` whose bytes have left and whose time is not over.
-    fn in_the_air(&self, seat: usize, term: Term, now: Time) -> usize {
+    /// Counts the calls of `seat` in `term` that have been sent and have not timed out.
+    fn in_flight(&self, seat: usize, term: Term, now: Time) -> usize {
         let waited_for = |a: &&Attempt| {
             let own = a.call.seat == seat && a.call.permit.term() == term;
             own && a.left && now.since(a.began) < a.call.timeout
@@ -696,9 +699,9 @@ impl Book {
         self.attempts.values().filter(waited_for).count()
     }
 
-    fn look_at_attempts(&mut self) {
+    fn check_attempts(&mut self) {
         let now = true_now();
-        let passed = now - std::mem::replace(&mut self.looked, now);
+        let passed = now - std::mem::replace(&mut self.checked_at, now);
         if self.attempts.is_empty() {
             return;
         }
@@ -713,13 +716,13 @@ impl Book {
             call.age += passed;
             call.lease = self.longest_lease;
             call.shut_for = if open { Duration::ZERO } else { call.shut_for + passed };
-            self.see(&Seen::InTheAir(call));
+            self.see(&Observation::InFlight(call));
         }
         self.attempts = attempts;
     }
 
     /// Adds a message to the transcript, if every message is wanted.
-    fn note(&mut self, what: &str, seat: usize, method: &str, bytes: impl FnOnce() -> Vec<u8>) {
+    fn log_message(&mut self, what: &str, seat: usize, method: &str, bytes: impl FnOnce() -> Vec<u8>) {
         if let Some(lines) = self.lines.as_mut().filter(|_| self.messages) {
             let mut line =
                 format!("{:>16.9} {} {what} {method} ", true_now().as_secs_f64(), self.names[seat]);
@@ -730,15 +733,15 @@ impl Book {
         }
     }
 
-    fn see(&mut self, seen: &Seen<'_>) {
+    fn see(&mut self, seen: &Observation<'_>) {
         for (property, words) in self.invariants.see(true_now(), seen) {
             self.violated(property, words);
         }
     }
 
     fn violated(&mut self, property: &'static str, words: String) {
-        self.say(&format!("VIOLATION {property}: {words}"));
-        // The first tells most; a thousand tell no more. One property that is broken all the time hides no other.
+        self.log(&format!("VIOLATION {property}: {words}"));
+        // Keep only the first few violations of each property, so that a frequent one does not hide the others.
         if self.violations.iter().filter(|v| v.property == property).count() < 5 {
             self.violations.push(Violation { at: true_now(), property, words });
         }

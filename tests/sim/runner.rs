@@ -1,4 +1,4 @@
-//! Many seeds, on every core.
+//! Runs many seeds on all cores, and sums up their reports.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::referee::{Transcript, Violation};
 use crate::stories::{Death, Failover};
 use crate::world::{Plan, Report, run};
 
-/// What many runs came to.
+/// The combined results of many runs.
 #[derive(Default)]
 pub struct Tally {
     pub seeds: u64,
@@ -23,40 +23,39 @@ pub struct Tally {
     pub calls: u64,
     pub claims: u64,
     pub moves: u64,
-    /// Messages that overtook another in bad weather.
+    /// Messages that overtook another while the network was degraded.
     pub overtook: u64,
-    /// Entries that the referee applied itself, and ledgers of members that it went on from where no disk that it saw
-    /// had the entry any more.
+    /// The number of entries that the referee replayed, and how often it had to resume from a member's ledger.
     pub replayed: (u64, u64),
-    /// Saves that failed, of those that were to.
+    /// The number of saves that failed.
     pub failed_saves: u64,
-    /// Calls that members count as dropped with the lease.
+    /// The number of calls that were dropped when a lease ended, according to the members' metrics.
     pub dropped: u64,
-    /// From the owner's loss to the last route, by how it was lost.
+    /// The durations of the failovers, by the way in which the owner was lost.
     pub failovers: BTreeMap<Death, Vec<Duration>>,
-    /// How many of these took so many elections.
+    /// The number of failovers, by the number of elections that they took.
     pub elections: BTreeMap<u32, u64>,
     pub healings: Vec<Duration>,
-    /// From the last fault until the clients were served, although something went on to be wrong.
+    /// The times from the last fault until the clients were served, in runs with a lasting trouble.
     pub served: Vec<Duration>,
     pub losses: Losses,
     /// The runs with a violation, by seed.
     pub failed: BTreeMap<u64, Report>,
 }
 
-/// Whether to go on after a violation.
+/// Whether to run further seeds after a violation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum After {
-    GoOn,
-    /// At one of these properties; at any, where there are none.
+pub enum OnViolation {
+    Continue,
+    /// Stop at a violation of one of these properties, or of any property if the list is empty.
     StopAt(&'static [&'static str]),
 }
 
-impl After {
+impl OnViolation {
     fn stops(self, violations: &[Violation]) -> bool {
         match self {
-            After::GoOn => false,
-            After::StopAt(wanted) => {
+            OnViolation::Continue => false,
+            OnViolation::StopAt(wanted) => {
                 violations.iter().any(|v| wanted.is_empty() || wanted.contains(&v.property))
             }
         }
@@ -72,21 +71,22 @@ pub fn is_release_tier() -> bool {
 }
 
 /// How many of a story's `seeds` this tier runs.
-pub fn in_this_tier(seeds: u64) -> u64 {
+pub fn seeds_in_this_tier(seeds: u64) -> u64 {
     if is_release_tier() { seeds } else { seeds.min(FEW_SEEDS) }
 }
 
 /// Checks that the plan breaks no property. The release tier runs all `seeds`.
-pub fn hold(seeds: u64, plan: &Plan) {
-    hold_until(seeds, plan, |_| true);
+pub fn assert_holds(seeds: u64, plan: &Plan) {
+    assert_holds_with_effect(seeds, plan, |_| true);
 }
 
-/// As [`hold`], and checks that the plan's fault took effect. The default tier doubles its seeds until it has.
-pub fn hold_until(seeds: u64, plan: &Plan, took_effect: impl Fn(&Tally) -> bool) {
-    let chosen = crate::setting("VIPD_SIM_SEEDS");
-    let (mut count, most) = chosen.map_or((in_this_tier(seeds), seeds), |chosen| (chosen, chosen));
+/// Like [`assert_holds`], but also checks that the plan's fault took effect. The default tier doubles its seeds until
+/// it does.
+pub fn assert_holds_with_effect(seeds: u64, plan: &Plan, took_effect: impl Fn(&Tally) -> bool) {
+    let chosen = crate::env_number("VIPD_SIM_SEEDS");
+    let (mut count, most) = chosen.map_or((seeds_in_this_tier(seeds), seeds), |chosen| (chosen, chosen));
     loop {
-        let tally = hold_all(count, plan);
+        let tally = assert_all_seeds_hold(count, plan);
         if took_effect(&tally) {
             return;
         }
@@ -96,37 +96,37 @@ pub fn hold_until(seeds: u64, plan: &Plan, took_effect: impl Fn(&Tally) -> bool)
 }
 
 /// Checks that the plan breaks no property in any of the seeds, whatever the tier.
-pub fn hold_all(seeds: u64, plan: &Plan) -> Tally {
-    let tally = many(0, seeds, plan, &[], After::GoOn);
+pub fn assert_all_seeds_hold(seeds: u64, plan: &Plan) -> Tally {
+    let tally = run_seeds(0, seeds, plan, &[], OnViolation::Continue);
     assert!(tally.failed.is_empty(), "{tally}");
     tally
 }
 
-/// Runs the seeds `from..from + count`, all by one plan, with these guards out.
-pub fn many(from: u64, count: u64, plan: &Plan, guards_out: &[Mutant], after: After) -> Tally {
-    many_by(from, count, &|_| plan.clone(), guards_out, after)
+/// Runs the seeds `from..from + count` with one plan, and with `guards_out` disabled.
+pub fn run_seeds(from: u64, count: u64, plan: &Plan, guards_out: &[Mutant], after: OnViolation) -> Tally {
+    run_seeds_with(from, count, &|_| plan.clone(), guards_out, after)
 }
 
-/// Runs the seeds `from..from + count`, each by its plan, with these guards out.
-pub fn many_by(
+/// Like [`run_seeds`], but `plan` gives each seed its own plan.
+pub fn run_seeds_with(
     from: u64,
     count: u64,
     plan: &(dyn Fn(u64) -> Plan + Sync),
     guards_out: &[Mutant],
-    after: After,
+    after: OnViolation,
 ) -> Tally {
-    many_until(from..from + count, plan, guards_out, after)
+    run_seed_sequence(from..from + count, plan, guards_out, after)
 }
 
-/// Runs seeds until `seeds` ends. Where one seed is asked for, prints its transcript and runs no other:
-/// `cluster/scripts/sim.sh --seed N TEST`.
-pub fn many_until(
+/// Runs all `seeds`. If `cluster/scripts/sim.sh --seed N TEST` names a seed, runs only that one and prints its
+/// transcript.
+pub fn run_seed_sequence(
     seeds: impl Iterator<Item = u64> + Send,
     plan: &(dyn Fn(u64) -> Plan + Sync),
     guards_out: &[Mutant],
-    after: After,
+    after: OnViolation,
 ) -> Tally {
-    if let Some(seed) = crate::setting("VIPD_SIM_SEED") {
+    if let Some(seed) = crate::env_number("VIPD_SIM_SEED") {
         mutant::set(guards_out);
         let report = run(seed, &plan(seed), Transcript::Lines);
         report.transcript.iter().for_each(|line| println!("{line}"));
@@ -146,7 +146,7 @@ pub fn many_until(
                 while !stop.load(Ordering::Relaxed) {
                     let Some(seed) = seeds.lock().expect("no panic while it is held").next() else { return };
                     let report = run(seed, &plan(seed), Transcript::None);
-                    if let Some(first) = report.violations.first().filter(|_| after == After::GoOn) {
+                    if let Some(first) = report.violations.first().filter(|_| after == OnViolation::Continue) {
                         println!("failed: seed {seed}: {}", first.property);
                     }
                     if after.stops(&report.violations) {
@@ -175,33 +175,33 @@ impl Tally {
         self.calls += report.calls;
         self.claims += report.claims;
         self.moves += report.moves;
-        self.overtook += report.mail.overtook;
+        self.overtook += report.message_counts.overtook;
         self.replayed.0 += report.replayed.0;
         self.replayed.1 += report.replayed.1;
         self.failed_saves += report.failed_saves;
         self.dropped += report.dropped;
         if let Some(Failover { death, took, elections }) = report.failover {
             self.failovers.entry(death).or_default().push(took);
-            // A witness that is elected hands over, which is one more.
+            // Do not count the extra election that follows when a witness wins and hands over.
             let more = u32::from(report.has_witness && elections > 1);
             *self.elections.entry(elections - more).or_default() += 1;
         }
         self.served.extend(report.served);
         self.losses.extend(&report.losses);
         self.healings.extend(report.healing);
-        let (mail, ec2) = (report.mail, report.ec2);
+        let (message_counts, ec2) = (report.message_counts, report.ec2);
         let counted = [
-            ("message lost", mail.lost),
-            ("message doubled", mail.doubled),
-            ("message late, overtaken", mail.late),
-            ("message into a cut", mail.cut),
-            ("message of no member refused", mail.refused),
+            ("message lost", message_counts.lost),
+            ("message doubled", message_counts.doubled),
+            ("message late, overtaken", message_counts.late),
+            ("message into a cut", message_counts.cut),
+            ("message of no member refused", message_counts.refused),
             ("snapshot taken over", report.snapshots.0),
             ("start from a snapshot", report.snapshots.1),
             ("save that took long", report.slow_saves),
-            ("lifeline ends", mail.ended),
-            ("lifeline ends falsely", mail.ended_falsely),
-            ("lifeline reset", mail.reset),
+            ("lifeline ends", message_counts.ended),
+            ("lifeline ends falsely", message_counts.ended_falsely),
+            ("lifeline reset", message_counts.reset),
             ("EC2 refuses", ec2.refused),
             ("EC2 fails after the deed", ec2.failed_after),
             ("EC2's answer lost", ec2.answers_lost),
@@ -209,12 +209,12 @@ impl Tally {
             ("late write turns a route away", ec2.misled),
             ("EC2 is slow", ec2.slow),
             ("EC2 throttles", ec2.throttled),
-            ("EC2 shows old routes", ec2.old_looks),
+            ("EC2 shows old routes", ec2.stale_reads),
             ("call stopped by the fence", ec2.fenced),
             ("call dropped with its lease", ec2.dropped),
             ("EC2 denies a table", ec2.denied),
             ("read of many pages", ec2.long_reads),
-            ("request to a closed port", mail.unheard),
+            ("request to a closed port", message_counts.to_closed_port),
         ];
         for (kind, count) in counted.into_iter().chain(report.faults.iter().map(|(k, n)| (*k, *n))) {
             *self.faults.entry(kind).or_default() += count;
@@ -258,7 +258,7 @@ impl fmt::Display for Tally {
         writeln!(f, "replayed    {:>9} entries, taken up again {}", self.replayed.0, self.replayed.1)?;
         writeln!(f, "failed      {:>9} saves", self.failed_saves)?;
         let healings = ("the end of all faults to route = owner = address", &self.healings);
-        let failovers = self.failovers.iter().map(|(death, took)| (death.told(), took));
+        let failovers = self.failovers.iter().map(|(death, took)| (death.label(), took));
         let served = ("the last fault to clients served, with something still wrong", &self.served);
         for (what, took) in [healings, served].into_iter().chain(failovers) {
             let mut took = took.clone();
@@ -276,7 +276,7 @@ impl fmt::Display for Tally {
         for (kind, count) in &self.faults {
             writeln!(f, "  {kind:<28}{count:>9}")?;
         }
-        for (seed, report) in self.failed.iter().take(crate::setting("VIPD_SIM_SHOWN").unwrap_or(10) as usize)
+        for (seed, report) in self.failed.iter().take(crate::env_number("VIPD_SIM_SHOWN").unwrap_or(10) as usize)
         {
             for v in report.violations.iter().take(3) {
                 writeln!(f, "seed {seed} at {:?}: {}: {}", v.at, v.property, v.words)?;

@@ -1,5 +1,5 @@
-//! The search for violations. It draws mostly what has found faults before: lasting troubles, in groups with zonal routing
-//! or Elastic IPs.
+//! Searches for violations. It mostly draws the cases that are likeliest to reveal bugs: lasting troubles in groups
+//! with zonal routing or Elastic IPs.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,13 @@ use vipd_model::Routing;
 
 use crate::budget::Class;
 use crate::conditions::{Conditions, Setup};
-use crate::runner::{After, Tally, many_by, many_until};
-use crate::stories::{Notice, none};
+use crate::runner::{OnViolation, Tally, run_seeds_with, run_seed_sequence};
+use crate::stories::{Storyline, none};
 use crate::world::Plan;
-use crate::{chaos, setting};
+use crate::{chaos, env_number};
 
-/// Of eight seeds one is an ordinary one, and two have overlapping faults before their lasting troubles.
+/// One seed in eight is an ordinary seed. The others have lasting troubles, and two of them have overlapping faults
+/// first.
 fn plan(seed: u64) -> Plan {
     if seed % 8 == 7 {
         return Plan::of_seed(seed / 8);
@@ -29,12 +30,13 @@ fn plan(seed: u64) -> Plan {
     let mut plans = std::iter::repeat_with(|| Plan::of_seed(rng.random()));
     let plan = plans.find(|plan| plan.conditions.as_ref().is_some_and(is_wanted)).expect("endless plans");
     if seed % 8 < 2 {
-        return Plan { faults: chaos::everything, story: Notice::HealingOnly, ..plan };
+        return Plan { faults: chaos::all_faults, story: Storyline::HealingOnly, ..plan };
     }
-    Plan { faults: none, safety: Duration::from_secs(2), story: Notice::HealingOnly, ..plan }
+    Plan { faults: none, fault_duration: Duration::from_secs(2), story: Storyline::HealingOnly, ..plan }
 }
 
-/// The seeds from `VIPD_SIM_FROM` on. With `VIPD_SIM_FAULT`, only those with a lasting fault that has these words in its name.
+/// The seeds from `VIPD_SIM_FROM` on. With `VIPD_SIM_FAULT`, only those with a lasting fault whose name contains that
+/// text.
 fn seeds() -> impl Iterator<Item = u64> + Send {
     let words = std::env::var("VIPD_SIM_FAULT").ok();
     let has_fault = |seed: u64, words: &str| {
@@ -44,7 +46,7 @@ fn seeds() -> impl Iterator<Item = u64> + Send {
     if let Some(words) = &words {
         assert!((0..2_000).any(|seed| has_fault(seed, words)), "no fault has \"{words}\" in its name");
     }
-    let all = setting("VIPD_SIM_FROM").unwrap_or(0)..;
+    let all = env_number("VIPD_SIM_FROM").unwrap_or(0)..;
     all.filter(move |seed| words.as_ref().is_none_or(|words| has_fault(*seed, words)))
 }
 
@@ -56,19 +58,19 @@ fn assert_holds(tally: &Tally) {
 
 #[test]
 fn the_first_seeds_hold() {
-    assert_holds(&many_by(0, 40, &plan, &[], After::GoOn));
+    assert_holds(&run_seeds_with(0, 40, &plan, &[], OnViolation::Continue));
 }
 
 #[test]
 #[ignore = "release: it searches for five minutes, or as ./cluster/scripts/sim.sh --search MINUTES says"]
 fn finds_nothing() {
-    let end = Instant::now() + Duration::from_secs(60 * setting("VIPD_SIM_MINUTES").unwrap_or(5));
-    assert_holds(&many_until(seeds().take_while(|_| Instant::now() < end), &plan, &[], After::GoOn));
+    let end = Instant::now() + Duration::from_secs(60 * env_number("VIPD_SIM_MINUTES").unwrap_or(5));
+    assert_holds(&run_seed_sequence(seeds().take_while(|_| Instant::now() < end), &plan, &[], OnViolation::Continue));
 }
 
 #[test]
 #[ignore = "by hand: the same seeds before and after a change: ./cluster/scripts/sim.sh --figures SEEDS"]
 fn figures() {
-    let count = setting("VIPD_SIM_SEEDS").expect("VIPD_SIM_SEEDS") as usize;
-    assert_holds(&many_until(seeds().take(count), &plan, &[], After::GoOn));
+    let count = env_number("VIPD_SIM_SEEDS").expect("VIPD_SIM_SEEDS") as usize;
+    assert_holds(&run_seed_sequence(seeds().take(count), &plan, &[], OnViolation::Continue));
 }

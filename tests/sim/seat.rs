@@ -1,5 +1,5 @@
-//! One member: what outlives its daemon (disk, interface, clock), and the daemon itself, wired as
-//! `bin/vipd/phases.rs` wires it.
+//! One simulated member: its daemon, and the disk, interface and clock that outlive the daemon. The daemon is assembled
+//! as in `bin/vipd/phases.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,21 +39,22 @@ use crate::ports::{Firewalls, SECOND_PORT, SERVICE_PORT, SimProber};
 use crate::referee::{Life, Referee};
 use crate::wires::Wires;
 
-/// Few enough that a run takes several.
+/// The number of log entries between snapshots. It is small, so that each run takes several snapshots.
 const SNAPSHOT_EVERY: u64 = 8;
 
-/// An event reaches the engine up to this much later. Computing takes no virtual time, so without a delay no race between
-/// the tasks of one member could show.
+/// The maximum delay before an event reaches the engine. Computing takes no virtual time, so without a delay the tasks
+/// of one member could never race.
 pub const EVENT_DELAY_MAX: Duration = Duration::from_millis(2);
 
-/// The VIPs of a group: the first one, two or all three.
+/// A group uses the first one, the first two or all three of these VIPs.
 pub const VIPS: [&str; 3] = ["192.168.77.10/32", "fd00:77::10/128", "192.168.77.11/32"];
 pub const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];
 
-/// Why an HAProxy is unhealthy that no longer listens. With any other reason it hangs, and keeps its listeners.
+/// The health reason of an HAProxy that no longer listens. With any other reason, HAProxy hangs and keeps its
+/// listeners.
 pub const KILLED: &str = "killed";
 
-/// Why an HAProxy is unhealthy whose check answers "no". The members notice such a cause up to [`SPREAD`] apart.
+/// The health reason of an HAProxy that fails its health check. Members notice such a failure up to [`SPREAD`] apart.
 pub const REJECTS: &str = "its database is down";
 const SPREAD: Duration = Duration::from_secs(2);
 
@@ -77,15 +78,15 @@ impl Profile {
     }
 }
 
-/// What all members share.
+/// The parts of the simulation that all members share.
 #[derive(Clone)]
-pub struct Around {
+pub struct Environment {
     pub wires: Wires,
     pub ec2: Ec2,
     pub referee: Referee,
-    /// Who has ended, and in which life.
+    /// Reports the seat and the life number of each daemon that exits.
     pub exits: mpsc::UnboundedSender<(usize, u64)>,
-    /// Of all seats. The first of them found the group; the others come later, if at all.
+    /// The names of all seats. The first `founders` of them found the group, and the others may join later.
     pub names: Vec<String>,
     pub founders: usize,
     pub setup: Setup,
@@ -97,7 +98,7 @@ pub struct Around {
     pub uses_codec: bool,
 }
 
-/// One member's place. Its daemon comes and goes.
+/// A host on which a member runs. Each run of its daemon, from start to exit, is called a life.
 pub struct Seat {
     pub index: usize,
     pub disk: Disk,
@@ -109,18 +110,18 @@ pub struct Seat {
     pub backends: Backends,
     /// How often HAProxy has been reloaded. That number serves as its process id.
     reloads: u32,
-    /// `vip.routing` in its file.
+    /// `vip.routing` in this member's configuration file.
     pub routing: Routing,
-    /// Its host runs, whether or not its daemon does.
+    /// Whether the host is up, even if its daemon is not.
     pub has_power: bool,
-    pub living: Option<Living>,
+    pub process: Option<Process>,
     pub lives: u64,
-    /// Of the lives that are over.
+    /// The calls that earlier lives dropped when a lease ended.
     dropped_before: u64,
 }
 
-/// A running daemon, from outside.
-pub struct Living {
+/// The simulation's handle to a running daemon.
+pub struct Process {
     pub host: Host,
     pub handler: AdminHandler,
     /// When the process started, in true time.
@@ -147,10 +148,10 @@ pub fn seat_behind(route: &Observed) -> Option<usize> {
     target.as_str().strip_prefix("eni-0")?.parse().ok()
 }
 
-/// Founders list each other when they found the group, and `listed` is that many; whoever comes later is in its own
-/// file then, and by the next start in everybody's, as operators are told to see to.
-fn config(around: &Around, listed: usize, seat: usize, profile: Profile, routing: Routing) -> Config {
-    let (names, setup) = (&around.names, &around.setup);
+/// Builds the configuration of `seat`, which lists the first `listed` members and `seat` itself. At a first start these
+/// are the founders. After a restart they include the newcomers, as if an operator had updated the file.
+fn config(env: &Environment, listed: usize, seat: usize, profile: Profile, routing: Routing) -> Config {
+    let (names, setup) = (&env.names, &env.setup);
     let mut text = format!(
         "cluster = \"edge\"\nmember = \"{}\"\ndata_dir = \"/nowhere\"\n[peer]\nlisten = \"{}\"\n\
          [vip]\naddresses = {:?}\nelastic_ips = {:?}\nrouting = \"{}\"\nlifetime_s = {}\n\
@@ -167,7 +168,7 @@ fn config(around: &Around, listed: usize, seat: usize, profile: Profile, routing
         setup.tables(),
         eni(seat),
         profile.name(),
-        around.relay_limit.as_secs(),
+        env.relay_limit.as_secs(),
         setup.preferred.is_some(),
         setup.min_hold_s,
         format!("{:?}", setup.on_unreachable).to_lowercase(),
@@ -225,29 +226,29 @@ impl Seat {
             reloads: 0,
             routing,
             has_power: true,
-            living: None,
+            process: None,
             lives: 0,
             dropped_before: 0,
         }
     }
 
-    /// Starts its daemon, unless its disk hangs.
-    pub fn start(&mut self, around: &Around) {
-        assert!(self.living.is_none(), "it runs");
+    /// Starts the daemon, unless the disk hangs.
+    pub fn start(&mut self, env: &Environment) {
+        assert!(self.process.is_none(), "the daemon is already running");
         self.has_power = true;
         if self.disk.hangs() {
             return;
         }
         let host = Host::new(self.fast_ppm, self.base);
-        let listed = if self.lives == 0 { around.founders } else { around.names.len() };
-        let config = Arc::new(config(around, listed, self.index, self.profile, self.routing));
+        let listed = if self.lives == 0 { env.founders } else { env.names.len() };
+        let config = Arc::new(config(env, listed, self.index, self.profile, self.routing));
         let (config_tx, reloads) = watch::channel(InForce::new(Arc::clone(&config)));
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
         let (group_tx, group_rx) = watch::channel(None);
         let (health_tx, health) = watch::channel(self.checkup());
         let (stop_tx, stop) = watch::channel(None);
         let (index, life) = (self.index, self.lives);
-        let (exits, host_of_disk) = (around.exits.clone(), host.clone());
+        let (exits, host_of_disk) = (env.exits.clone(), host.clone());
         let store = self.disk.open(&host, move || {
             let _ = exits.send((index, life));
             host_of_disk.kill();
@@ -255,7 +256,7 @@ impl Seat {
         let handler = AdminHandler::new(queries_tx, group_rx);
         let metrics = Metrics::new().expect("metrics of distinct names");
         let daemon = Daemon {
-            around: around.clone(),
+            env: env.clone(),
             index,
             life,
             config,
@@ -270,16 +271,16 @@ impl Seat {
             interface: self.interface.clone(),
             disk: self.disk.clone(),
         };
-        let exits = around.exits.clone();
+        let exits = env.exits.clone();
         host.spawn(async move {
             daemon.run(store).await;
             let _ = exits.send((index, life));
         });
         let (verdict, scraped_verdict) = watch::channel(None);
         host.spawn(scrape(handler.clone(), verdict));
-        // Whoever is asked passes it on in the operator's name.
+        // Requests need an operator's identity, which a member passes on when it delegates them.
         let handler = handler.asked_by(Some(&Principal::Local { role: tls::Role::Operator, uid: 0 }));
-        self.living = Some(Living {
+        self.process = Some(Process {
             host,
             handler,
             started: true_now(),
@@ -292,68 +293,68 @@ impl Seat {
         self.lives += 1;
     }
 
-    /// Its daemon is gone at once.
-    pub fn kill(&mut self, around: &Around, unsaved: Unsaved) {
-        if let Some(living) = self.living.take() {
-            living.host.kill();
-            around.wires.close(self.index);
+    /// Kills the daemon at once.
+    pub fn kill(&mut self, env: &Environment, unsaved: Unsaved) {
+        if let Some(process) = self.process.take() {
+            process.host.kill();
+            env.wires.close(self.index);
             match unsaved {
-                // The process alone.
-                Unsaved::Kept => around.wires.process_ends(self.index),
-                // The whole host.
-                Unsaved::Lost => around.wires.host_ends(self.index),
+                // Only the process dies.
+                Unsaved::Kept => env.wires.process_ends(self.index),
+                // The whole host dies.
+                Unsaved::Lost => env.wires.host_ends(self.index),
             }
-            around.referee.ends(self.index);
+            env.referee.process_ends(self.index);
             self.disk.crash(unsaved);
-            self.dropped_before += living.dropped();
+            self.dropped_before += process.dropped();
         }
     }
 
-    /// Its daemon has died, or its whole host, with the addresses that it had.
-    pub fn crash(&mut self, around: &Around, unsaved: Unsaved) {
-        self.kill(around, unsaved);
+    /// Kills the daemon. With `Unsaved::Lost` the host also loses power, and with it its addresses and sockets.
+    pub fn crash(&mut self, env: &Environment, unsaved: Unsaved) {
+        self.kill(env, unsaved);
         if matches!(unsaved, Unsaved::Lost) {
             self.interface.clear();
-            around.clients.close_sockets_on(self.index);
-            around.kernels.clear(self.index);
-            around.wires.host_is_dark(self.index);
+            env.clients.close_sockets_on(self.index);
+            env.kernels.clear(self.index);
+            env.wires.power_off(self.index);
             self.has_power = false;
         }
     }
 
-    /// Calls that its daemon counts as dropped with the lease, in all its lives.
+    /// The number of calls that were dropped when a lease ended, summed over all lives.
     pub fn dropped(&self) -> u64 {
-        self.dropped_before + self.living.as_ref().map_or(0, Living::dropped)
+        self.dropped_before + self.process.as_ref().map_or(0, Process::dropped)
     }
 
-    /// Whether its host runs, and its HAProxy answers.
+    /// Returns true if the host is up and its HAProxy answers.
     pub fn serves(&self) -> bool {
         self.has_power
             && !self.interface.is_stalled()
             && !matches!(self.health, Health::Unhealthy(_) | Health::Absent(_))
     }
 
-    /// The repairs of routes that its running daemon has counted.
+    /// The number of route repairs that the running daemon has counted.
     pub fn repairs(&self) -> u64 {
-        self.living.as_ref().map_or(0, |living| living.metrics.repairs.get())
+        self.process.as_ref().map_or(0, |process| process.metrics.repairs.get())
     }
 
-    /// Whether its daemon claims that all clients are served. `None` if the daemon does not know, or does not run.
+    /// Whether the daemon claims that all clients are served. Returns `None` if it does not know or is not running.
     pub fn claims_clients_served(&self) -> Option<bool> {
-        let living = self.living.as_ref().filter(|living| !living.host.is_frozen())?;
-        *living.scraped_verdict.borrow()
+        let process = self.process.as_ref().filter(|process| !process.host.is_frozen())?;
+        *process.scraped_verdict.borrow()
     }
 
-    /// Its daemon is told to stop; it hands over first.
+    /// Tells the daemon to stop. The daemon hands over first.
     pub fn stop(&self, what: Stop) {
-        if let Some(living) = &self.living {
-            living.stop.send_replace(Some(what));
+        if let Some(process) = &self.process {
+            process.stop.send_replace(Some(what));
         }
     }
 
-    /// Whether its daemon was told to stop, and has not ended yet.
+    /// Returns true if the daemon was told to stop and has not exited yet.
     pub fn is_stopping(&self) -> bool {
-        self.living.as_ref().is_some_and(|living| living.stop.borrow().is_some())
+        self.process.as_ref().is_some_and(|process| process.stop.borrow().is_some())
     }
 
     pub fn set_health(&mut self, health: Health) {
@@ -373,15 +374,15 @@ impl Seat {
         self.publish_checkup();
     }
 
-    /// HAProxy reaches its `maxconn`.
+    /// Brings HAProxy to its `maxconn`.
     pub fn fill_haproxy(&self) {
         self.interface.fill();
         self.publish_checkup();
     }
 
     fn publish_checkup(&self) {
-        if let Some(living) = &self.living {
-            living.health.send_replace(self.checkup());
+        if let Some(process) = &self.process {
+            process.health.send_replace(self.checkup());
         }
     }
 
@@ -399,10 +400,10 @@ impl Seat {
         }
     }
 
-    /// Adds [`SPARE_TABLE`] to `aws.route_tables` of its running daemon, or removes it.
+    /// Adds [`SPARE_TABLE`] to the running daemon's `aws.route_tables`, or removes it.
     pub fn list_spare_table(&self, ec2: &Ec2, is_listed: bool) {
         ec2.show_spare_table(self.index, is_listed);
-        self.living.as_ref().expect("a running daemon").config.send_modify(|in_force| {
+        self.process.as_ref().expect("a running daemon").config.send_modify(|in_force| {
             let mut newer = Config::clone(&in_force.config);
             newer.aws.route_tables.retain(|table| table.as_str() != SPARE_TABLE);
             newer.aws.route_tables.extend(is_listed.then(|| SPARE_TABLE.parse().expect("a table's id")));
@@ -410,17 +411,17 @@ impl Seat {
         });
     }
 
-    /// HAProxy is killed, and the daemon's checks have yet to notice it.
+    /// Kills HAProxy without telling the daemon, as if no health check had run yet.
     pub fn kill_haproxy_unnoticed(&mut self) {
         self.interface.set_listener(false);
         self.health = Health::Unhealthy(KILLED.to_owned());
     }
 
-    /// Puts `routing` into its file, and reloads its daemon if the file has changed.
+    /// Sets `vip.routing` in the member's file, and reloads the daemon if the value has changed.
     pub fn reload(&mut self, routing: Routing) {
         let has_changed = std::mem::replace(&mut self.routing, routing) != routing;
-        if let Some(living) = self.living.as_ref().filter(|_| has_changed) {
-            living.config.send_modify(|in_force| {
+        if let Some(process) = self.process.as_ref().filter(|_| has_changed) {
+            process.config.send_modify(|in_force| {
                 let mut newer = Config::clone(&in_force.config);
                 newer.vip.routing = routing;
                 *in_force = in_force.reload(newer);
@@ -429,14 +430,14 @@ impl Seat {
     }
 }
 
-impl Living {
+impl Process {
     fn dropped(&self) -> u64 {
         self.metrics.fenced_calls(DROPPED)
     }
 }
 
 struct Daemon {
-    around: Around,
+    env: Environment,
     index: usize,
     life: u64,
     config: Arc<Config>,
@@ -454,14 +455,14 @@ struct Daemon {
 
 impl Daemon {
     async fn run(self, store: crate::disk::SimStore) {
-        let Self { around, index, config, .. } = self;
-        let referee = &around.referee;
+        let Self { env, index, config, .. } = self;
+        let referee = &env.referee;
         let gate = Arc::new(Gate::new(config.timing.margin()));
         let me = store.incarnation();
         let longest = Duration::from_millis(store.longest_lease_ms()).max(config.timing.lease());
         let quarantine =
             if store.is_fresh() { Duration::ZERO } else { config.timing.quarantine_for(longest) };
-        referee.begins(
+        referee.process_starts(
             index,
             Life {
                 host: self.host.clone(),
@@ -478,22 +479,22 @@ impl Daemon {
         );
         let (seen_tx, seen) = mpsc::channel(EVENTS_MAX);
         let (events_tx, events) = mpsc::channel(EVENTS_MAX);
-        if around.setup.elastic_ips > 0 && !around.setup.is_witness(index) {
-            let found = (0..around.setup.elastic_ips).map(|number| private_ip(number, index)).collect();
+        if env.setup.elastic_ips > 0 && !env.setup.is_witness(index) {
+            let found = (0..env.setup.elastic_ips).map(|number| private_ip(number, index)).collect();
             let _ = events_tx.try_send(Event::PrivateIps(Ok(found)));
         }
-        runtime::spawn(pass_on(index, referee.clone(), seen, events_tx));
+        runtime::spawn(delay_events(index, referee.clone(), seen, events_tx));
         runtime::spawn(watch_ipv6(self.interface.clone(), config.vip.addresses.clone(), seen_tx.clone()));
-        let dial = around.wires.dialer(index);
+        let dial = env.wires.dialer(index);
         let starting =
             Starting::new(&config, store, dial, Arc::clone(&gate), seen_tx.clone()).expect("a ledger");
         let starting = starting.snapshot_every(SNAPSHOT_EVERY);
         let port = Port::plain(&starting);
-        let port = if around.uses_codec { port.behind(starting.service()) } else { port };
-        around.wires.serve(index, self.host.clone(), port, starting.lifelines());
+        let port = if env.uses_codec { port.behind(starting.service()) } else { port };
+        env.wires.serve(index, self.host.clone(), port, starting.lifelines());
         let Ok(group) = starting.start().await else { return };
-        referee.applies_by(index, group.applied());
-        // Weak: the desk holds the group, which would hold it for as long as the simulation runs.
+        referee.watch_applied(index, group.applied());
+        // The handler holds the group, so the group gets a weak reference to it. A strong one would leak both.
         let handler = Arc::new(self.handler.clone());
         let delegated = Arc::downgrade(&handler);
         group.set_delegation_handler(Box::new(move |passed| {
@@ -507,27 +508,27 @@ impl Daemon {
         }));
         self.group.send_replace(Some(group.clone()));
         let eni: EniId = eni(index).parse().expect("an ENI's id");
-        let eni = Some(eni).filter(|_| !around.setup.is_witness(index));
-        let local_host = LocalHost { zone: around.setup.layout.zone_of_seat(index), zone_id: None, eni };
+        let eni = Some(eni).filter(|_| !env.setup.is_witness(index));
+        let local_host = LocalHost { zone: env.setup.layout.zone_of_seat(index), zone_id: None, eni };
         let (stamp, _) = watch::channel(Stamp::default());
         let (readiness, _) = watch::channel(Readiness::default());
         let now = Now { time: clock::now(), wall: clock::wall() };
         let engine = Engine::new(settings(&config, group.incarnation(), &local_host), now);
-        let cloud = around.ec2.client(index, config.aws.attempt_timeout);
+        let cloud = env.ec2.client(index, config.aws.attempt_timeout);
         let (relay_plan, plan) = watch::channel(RelayPlan::default());
         let (view, relay_view) = watch::channel(RelayView::default());
-        let kernel = around.kernels.relay(index, around.clients.clone());
-        if !around.setup.is_witness(index) && !around.relay_limit.is_zero() {
+        let kernel = env.kernels.relay(index, env.clients.clone());
+        if !env.setup.is_witness(index) && !env.relay_limit.is_zero() {
             let (me, address, gate) = (config.member.clone(), config.peer_listen, Arc::clone(&gate));
             let (group, kernel, plan) = (group.clone(), kernel.clone(), plan.clone());
-            // The model of the kernel asks for no secret.
+            // The simulated kernel ignores the secret.
             let secret = vipd_model::Secret::new([0; 16]);
             runtime::spawn(relay_task::Task { me, address, secret, group, gate, kernel, plan, view }.run());
         }
         let ((probe_plan, planned), (found, probed)) =
             (watch::channel(ProbePlan::default()), watch::channel(ProbeView::default()));
-        let (wires, firewalls) = (around.wires.clone(), around.firewalls.clone());
-        let prober = SimProber { seat: index, wires, firewalls, interfaces: around.kernels.interfaces() };
+        let (wires, firewalls) = (env.wires.clone(), env.firewalls.clone());
+        let prober = SimProber { seat: index, wires, firewalls, interfaces: env.kernels.interfaces() };
         runtime::spawn(probes::Task { prober, plan: planned, view: found }.run());
         let adapters = Adapters {
             config: InForce::new(config),
@@ -561,7 +562,7 @@ impl Daemon {
         tokio::select! {
             biased;
             () = driver.run(inputs) => {
-                // As `bin/vipd/relay.rs` does.
+                // This mirrors the shutdown in `bin/vipd/relay.rs`.
                 let plan = plan.borrow().clone();
                 let _ = relay_task::close_unless_needed(&kernel, &plan).await;
             }
@@ -571,7 +572,7 @@ impl Daemon {
     }
 }
 
-/// As `net::watch_ipv6`, by the model of the kernel.
+/// Replaces `net::watch_ipv6` for the simulated kernel.
 async fn watch_ipv6(interface: SimInterface, vips: Vec<Vip>, events: mpsc::Sender<Event>) {
     let mut reported = None;
     loop {
@@ -589,7 +590,7 @@ async fn watch_ipv6(interface: SimInterface, vips: Vec<Vip>, events: mpsc::Sende
 
 /// Delays the events at random without changing their order, and shows each to the referee before the engine gets it.
 /// Acknowledgements overtake the others, because no task stands between the network and the driver's queue.
-async fn pass_on(seat: usize, referee: Referee, mut from: mpsc::Receiver<Event>, to: mpsc::Sender<Event>) {
+async fn delay_events(seat: usize, referee: Referee, mut from: mpsc::Receiver<Event>, to: mpsc::Sender<Event>) {
     let (delay, mut delayed) = mpsc::unbounded_channel();
     let engine = to.clone();
     runtime::spawn(async move {
@@ -597,7 +598,7 @@ async fn pass_on(seat: usize, referee: Referee, mut from: mpsc::Receiver<Event>,
             runtime::sleep(EVENT_DELAY_MAX * (runtime::random_u64() % 1_001) as u32 / 1_000).await;
             for event in std::iter::once(first).chain(std::iter::from_fn(|| delayed.try_recv().ok())) {
                 if let Event::Raft(view) = &event {
-                    referee.raft(seat, view);
+                    referee.on_raft_view(seat, view);
                 }
                 let _ = engine.send(event).await;
             }

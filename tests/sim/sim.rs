@@ -1,5 +1,5 @@
-//! The whole group in virtual time, deterministic from a seed: the shipped judgement, ledger, transport
-//! and fence; a modelled disk, network, kernel and EC2 (docs/internals/SIMULATION.md).
+//! Runs a whole group in virtual time. A seed determines the run. The engine, ledger, transport and fence are the
+//! shipped code, while the disk, network, kernel and EC2 are models (docs/internals/SIMULATION.md).
 //!
 //! `./cluster/scripts/sim.sh` runs it.
 
@@ -45,9 +45,9 @@ mod wires;
 mod world;
 mod zonal;
 
-use crate::conditions::{ALL_KNOWN, Conditions};
+use crate::conditions::{PERMISSIONS_KNOWN_AFTER, Conditions};
 use crate::referee::Transcript;
-use crate::runner::{After, in_this_tier, many_by};
+use crate::runner::{OnViolation, seeds_in_this_tier, run_seeds_with};
 use crate::stories::Death;
 use crate::world::{Plan, run};
 
@@ -55,16 +55,16 @@ use crate::world::{Plan, run};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A number from the environment; `cluster/scripts/sim.sh` sets it.
-fn setting(name: &str) -> Option<u64> {
+/// Reads a number from an environment variable, which `cluster/scripts/sim.sh` sets.
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// The line after a printed transcript.
-const END: &str = "end of the transcript";
+/// The line that marks the end of a printed transcript.
+const TRANSCRIPT_END: &str = "end of the transcript";
 
-/// The transcript that another process prints of this seed.
-fn replayed(seed: u64) -> Vec<String> {
+/// Replays `seed` in another process, and returns its transcript.
+fn replay_in_new_process(seed: u64) -> Vec<String> {
     let mut again = std::process::Command::new(std::env::current_exe().expect("this program"));
     // With one thread, the test's name would share a line with the transcript.
     again
@@ -74,7 +74,7 @@ fn replayed(seed: u64) -> Vec<String> {
     let output = again.output().expect("it runs");
     let text = String::from_utf8(output.stdout).expect("text");
     let lines = text.lines().skip_while(|line| !line.contains(" Conditions { "));
-    lines.take_while(|line| *line != END).map(ToOwned::to_owned).collect()
+    lines.take_while(|line| *line != TRANSCRIPT_END).map(ToOwned::to_owned).collect()
 }
 
 fn assert_same(expected: &[String], found: &[String]) {
@@ -86,12 +86,12 @@ fn assert_same(expected: &[String], found: &[String]) {
 
 #[test]
 fn a_seed_replays_byte_for_byte() {
-    // With three members, with one more that comes and goes, and with five.
+    // These seeds cover groups of three members, three with a newcomer, and five.
     for seed in [7, 8, 9, 10, 12] {
         let once = run(seed, &Plan::of_seed(seed), Transcript::Whole).transcript;
         let messages = |what: &str| once.iter().filter(|line| line.contains(what)).count();
         assert!(messages(" asks Append ") > 200 && messages(" answers ") > 200);
-        assert_same(&once, &replayed(seed));
+        assert_same(&once, &replay_in_new_process(seed));
         assert!(once != run(seed + 100, &Plan::of_seed(seed), Transcript::Whole).transcript);
     }
 }
@@ -107,22 +107,22 @@ fn the_codec_changes_no_run() {
 
 #[test]
 fn the_first_seeds_hold() {
-    let tally = many_by(0, 60, &Plan::of_seed, &[], After::GoOn);
+    let tally = run_seeds_with(0, 60, &Plan::of_seed, &[], OnViolation::Continue);
     assert!(tally.failed.is_empty() && tally.claims > tally.seeds, "{tally}");
 }
 
 #[test]
-#[ignore = "release: only a thousand seeds meet every kind of fault"]
+#[ignore = "release: it takes a thousand seeds to cover every kind of fault"]
 fn many_seeds_hold() {
-    let seeds = setting("VIPD_SIM_SEEDS").unwrap_or(1_000);
-    let tally = many_by(setting("VIPD_SIM_FROM").unwrap_or(0), seeds, &Plan::of_seed, &[], After::GoOn);
+    let seeds = env_number("VIPD_SIM_SEEDS").unwrap_or(1_000);
+    let tally = run_seeds_with(env_number("VIPD_SIM_FROM").unwrap_or(0), seeds, &Plan::of_seed, &[], OnViolation::Continue);
     println!("{tally}");
     assert_eq!(tally.seeds, seeds);
     assert!(tally.failed.is_empty(), "{} seeds with a violation", tally.failed.len());
     assert_eq!(tally.missing(), Vec::<&str>::new(), "faults that never happened");
-    let (replayed, taken_up) = tally.replayed;
+    let (replayed, resumed) = tally.replayed;
     assert!(replayed >= tally.claims, "{replayed} entries were replayed, of {} claims alone", tally.claims);
-    assert!(taken_up * 100 <= replayed, "the replay went on from a member's ledger {taken_up} times");
+    assert!(resumed * 100 <= replayed, "the replay resumed from a member's ledger {resumed} times");
     assert!(tally.failed_saves > 0, "no save failed");
     assert!(tally.served.len() as u64 * 10 >= seeds, "{} runs with lasting trouble", tally.served.len());
     let (all, one) =
@@ -130,35 +130,35 @@ fn many_seeds_hold() {
     assert!((all - one) * 20 <= all, "{} of {all} failovers took more than one election", all - one);
     assert!(
         Death::ALL.iter().all(|death| tally.failovers.contains_key(death)),
-        "B is timed for each of them"
+        "some way of losing the owner was never timed"
     );
 }
 
-/// The members need minutes to learn which tables EC2 denies to whom, so few of the many seeds wait for that.
+/// Few ordinary seeds cover known denials, because the members need minutes to learn which tables EC2 denies them.
 #[test]
 fn known_denials_hold() {
     let plan = |seed: u64| {
         let is_denied = |plan: &Plan| plan.conditions.as_ref().is_some_and(Conditions::has_denial);
         let mut plan =
             (seed * 1_000..).map(Plan::single_of_seed).find(is_denied).expect("a plan with a denial");
-        plan.conditions.iter_mut().for_each(|conditions| conditions.known_for = ALL_KNOWN);
+        plan.conditions.iter_mut().for_each(|conditions| conditions.known_for = PERMISSIONS_KNOWN_AFTER);
         plan
     };
-    let tally = many_by(0, setting("VIPD_SIM_SEEDS").unwrap_or(in_this_tier(40)), &plan, &[], After::GoOn);
+    let tally = run_seeds_with(0, env_number("VIPD_SIM_SEEDS").unwrap_or(seeds_in_this_tier(40)), &plan, &[], OnViolation::Continue);
     assert!(tally.failed.is_empty(), "{tally}");
 }
 
 #[test]
 #[ignore = "by hand: prints one seed's transcript: ./cluster/scripts/sim.sh --seed N"]
 fn replay() {
-    let seed = setting("VIPD_SIM_SEED").expect("VIPD_SIM_SEED");
-    // Every message is in it where two transcripts are compared; people want the words alone.
-    let whole = setting("VIPD_SIM_WHOLE").is_some();
+    let seed = env_number("VIPD_SIM_SEED").expect("VIPD_SIM_SEED");
+    // Only a comparison of two transcripts needs every message. A person wants just the events.
+    let whole = env_number("VIPD_SIM_WHOLE").is_some();
     let kept = if whole { Transcript::Whole } else { Transcript::Lines };
     let report = run(seed, &Plan::of_seed(seed), kept);
     for line in &report.transcript {
         println!("{line}");
     }
-    println!("{END}");
+    println!("{TRANSCRIPT_END}");
     assert!(report.violations.is_empty(), "{:#?}", report.violations);
 }

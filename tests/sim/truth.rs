@@ -1,7 +1,7 @@
 //! Compares what the members say about the clients with what those clients get.
 //!
-//! No member sees the clients' own path to a host, or when packets follow a route. So the truth is what a client gets
-//! from the host that EC2 shows as its route's target.
+//! No member can see the clients' own path to a host, or when packets begin to follow a route. The reference is
+//! therefore what a client would get from the host that EC2 shows as the route's target.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,41 +10,42 @@ use vipd_api::clients::Clients;
 use vipd_runtime::simulated::true_now;
 
 use crate::seat::seat_behind;
-use crate::stories::Broken;
+use crate::stories::BrokenProperty;
 use crate::world::World;
 
 pub const TRUTH: &str = "status tells the truth";
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a verdict may be wrong while `harm.rs` compares the clients, which it does only if no member is isolated. The
-/// slowest news is a late call. The owner reads it after 10 seconds, and a report and the gauge each take another one.
+/// How long a verdict may be wrong while `harm.rs` compares the clients, which it does only if no member is isolated.
+/// The owner needs up to 10 s to read the effect of a late call, plus a second each for the report and the gauge.
 const NOTICED_WITHIN: Duration = Duration::from_secs(12);
 
-/// How long a verdict may be wrong at other times, or if the owner does not reach EC2. A changed route may then show only
-/// in a follower's next read, after 20 seconds. The alert for an outage fires after 30.
+/// How long a verdict may be wrong at other times, or if the owner does not reach EC2. A changed route may then show
+/// only in a follower's next read, after 20 seconds. The alert for an outage fires after 30.
 const READ_WITHIN: Duration = Duration::from_secs(25);
 
 #[derive(Debug, Default)]
 pub struct WrongVerdicts {
-    /// Whether all clients were served at the last look.
+    /// Whether all clients were served at the last check.
     truth: bool,
-    /// How much longer each member that has contradicted `truth` may do so, by seat. `unknown` pauses the time.
+    /// How much longer each member may contradict `truth`, by seat. The countdown pauses while its verdict is
+    /// `unknown`.
     time_left: BTreeMap<usize, Duration>,
-    next_look: Duration,
+    next_check: Duration,
 }
 
 impl World {
-    /// Fails the run if any member's verdict stays wrong for too long. It is scraped once a second.
+    /// Fails the run if any member's verdict stays wrong for too long. The verdicts are scraped once a second.
     pub fn check_verdicts(&mut self) {
-        if true_now() < self.wrong_verdicts.next_look {
+        if true_now() < self.wrong_verdicts.next_check {
             return;
         }
         let truth = self.do_shown_routes_serve();
-        let owner_reads = || self.permitted().is_none_or(|owner| self.around.ec2.is_reached_by(owner));
+        let owner_reads = || self.permit_holder().is_none_or(|owner| self.env.ec2.is_reached_by(owner));
         let limit = if self.comparison.is_some() && owner_reads() { NOTICED_WITHIN } else { READ_WITHIN };
         let wrong = &mut self.wrong_verdicts;
-        wrong.next_look = true_now() + LOOK_INTERVAL;
+        wrong.next_check = true_now() + CHECK_INTERVAL;
         if std::mem::replace(&mut wrong.truth, truth) != truth {
             wrong.time_left.clear();
         }
@@ -53,33 +54,33 @@ impl World {
             let left = wrong.time_left.remove(&seat.index).unwrap_or(limit);
             if claim != truth && left.is_zero() {
                 let (name, verdict) =
-                    (&self.around.names[seat.index], if claim { "served" } else { "not served" });
-                self.around
+                    (&self.env.names[seat.index], if claim { "served" } else { "not served" });
+                self.env
                     .referee
                     .violated(TRUTH, format!("{name} keeps saying that clients are {verdict}"));
             } else if claim != truth {
-                wrong.time_left.insert(seat.index, left.saturating_sub(LOOK_INTERVAL));
+                wrong.time_left.insert(seat.index, left.saturating_sub(CHECK_INTERVAL));
             }
         }
     }
 
     /// Fails if the owner's verdict is wrong now. Call it when the group is at rest.
-    pub async fn status_tells_the_truth(&mut self) -> Result<(), Broken> {
-        let Some(living) = self.permitted().and_then(|owner| self.seats[owner].living.as_ref()) else {
+    pub async fn status_tells_the_truth(&mut self) -> Result<(), BrokenProperty> {
+        let Some(process) = self.permit_holder().and_then(|owner| self.seats[owner].process.as_ref()) else {
             return Ok(());
         };
-        let handler = living.handler.clone();
-        let status = living.host.run(async move { handler.status(true).await }).await;
+        let handler = process.handler.clone();
+        let status = process.host.run(async move { handler.status(true).await }).await;
         let Ok(Ok(status)) = status else { return Ok(()) };
         if Clients::of(&status).are_served().is_none_or(|claim| claim == self.do_shown_routes_serve()) {
             return Ok(());
         }
-        let routes = self.around.ec2.routes();
+        let routes = self.env.ec2.routes();
         Err((TRUTH, format!("it says {}: {:?}; the routes are {routes:?}", status.clients, status.problems)))
     }
 
     fn do_shown_routes_serve(&self) -> bool {
-        let routes = self.around.ec2.routes();
+        let routes = self.env.ec2.routes();
         routes
             .iter()
             .all(|(route, seen)| seat_behind(seen).is_some_and(|entry| self.is_accepted_behind(route, entry)))

@@ -1,4 +1,4 @@
-//! What each member does regularly: it renews its address, reads the routes, and checks its permissions.
+//! Stories about each member's periodic work: renewing its address, reading the routes, and checking its permissions.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use vipd_runtime::simulated::true_now;
 use crate::chaos::Act;
 use crate::conditions::{Conditions, Trouble};
 use crate::disk::Unsaved;
-use crate::ec2::Ec2Weather;
+use crate::ec2::Ec2Quality;
 use crate::gray::findings::story_plan;
-use crate::modes::hold_in_each_mode;
-use crate::runner::hold;
+use crate::modes::assert_holds_in_each_mode;
+use crate::runner::assert_holds;
 use crate::seat::TABLES;
-use crate::stories::{Broken, Notice};
+use crate::stories::{BrokenProperty, Storyline};
 use crate::world::{Plan, World};
 
 pub const RENEWED: &str = "an owner that restarts keeps its address";
@@ -23,31 +23,32 @@ pub const CHECKED: &str = "a deleted table keeps no other from being checked";
 /// `vip.lifetime_s` of an owner that restarts. vipd renews an address after a third of it.
 pub const LIFETIME_S: u32 = 3;
 
-/// How old the routes in EC2's answers are at most.
+/// The maximum age of the routes in EC2's responses.
 const READ_LAG_MS: u64 = 4_000;
 
 /// A former owner trusts no read until 15 s after its own last swap, because an earlier one may not show that swap.
 const SWAPS_SHOWN_AFTER: Duration = Duration::from_secs(16);
 
-/// The lag, the next read and `ADDRESS_LINGER` fit into this time. A follower's regular read comes only after 20 s.
+/// This covers the read lag, the next read and `ADDRESS_LINGER`. It is too short for a follower's regular read after 20
+/// s.
 const RELEASES_WITHIN: Duration = Duration::from_secs(10);
 
 impl World {
     /// The group has no quorum, and the owner's vipd restarts again and again, each time before a renewal is due.
-    pub async fn owner_restarts(&mut self) -> Result<(), Broken> {
+    pub async fn owner_restarts(&mut self) -> Result<(), BrokenProperty> {
         let owner = self.healed().map_err(|e| (RENEWED, e))?;
-        let lifetime = self.around.setup.lifetime().expect("this story needs vip.lifetime_s");
+        let lifetime = self.env.setup.lifetime().expect("this story needs vip.lifetime_s");
         for seat in self.seats.iter_mut().filter(|seat| seat.index != owner) {
-            seat.kill(&self.around, Unsaved::Kept);
+            seat.kill(&self.env, Unsaved::Kept);
         }
         let end = true_now() + lifetime * 3;
         while true_now() < end {
-            self.seats[owner].kill(&self.around, Unsaved::Kept);
+            self.seats[owner].kill(&self.env, Unsaved::Kept);
             self.act(Act::Start { seat: owner });
             let uptime = self.rng.random_range(lifetime / 6..lifetime / 4);
-            self.pass(true_now() + uptime).await;
+            self.run_until(true_now() + uptime).await;
             if self.seats[owner].interface.present().is_empty() {
-                return Err((RENEWED, format!("{} has lost the address", self.around.names[owner])));
+                return Err((RENEWED, format!("{} has lost the address", self.env.names[owner])));
             }
         }
         Ok(())
@@ -55,55 +56,55 @@ impl World {
 
     /// The VIP moves while EC2 answers with routes of a random age. A listed table is deleted, so the new owner
     /// never reports that all routes have moved, and the former owner depends on its own reads.
-    pub async fn reads_are_outdated(&mut self) -> Result<(), Broken> {
+    pub async fn reads_are_outdated(&mut self) -> Result<(), BrokenProperty> {
         let owner = self.healed().map_err(|e| (RELEASED, e))?;
-        self.around.ec2.delete(TABLES[0]);
-        self.pass(true_now() + SWAPS_SHOWN_AFTER).await;
-        self.act(Act::Ec2(Ec2Weather { lag_ms: READ_LAG_MS, ..Ec2Weather::default() }));
+        self.env.ec2.delete(TABLES[0]);
+        self.run_until(true_now() + SWAPS_SHOWN_AFTER).await;
+        self.act(Act::Ec2(Ec2Quality { lag_ms: READ_LAG_MS, ..Ec2Quality::default() }));
         self.act(Act::Transfer { via: owner, to: None });
-        self.pass(true_now() + RELEASES_WITHIN).await;
+        self.run_until(true_now() + RELEASES_WITHIN).await;
         if !self.seats[owner].interface.present().is_empty() {
-            return Err((RELEASED, format!("{} still has the address", self.around.names[owner])));
+            return Err((RELEASED, format!("{} still has the address", self.env.names[owner])));
         }
-        let faults = self.around.ec2.faults();
-        assert!(faults.old_looks > 0 && faults.not_found > 0, "a fault did not happen: {faults:?}");
+        let faults = self.env.ec2.faults();
+        assert!(faults.stale_reads > 0 && faults.not_found > 0, "a fault did not happen: {faults:?}");
         self.until_served().await
     }
 
     /// The first table is deleted, and EC2 denies the last one to a follower. Only the follower's DryRun can show that.
-    pub async fn table_is_deleted(&mut self) -> Result<(), Broken> {
+    pub async fn table_is_deleted(&mut self) -> Result<(), BrokenProperty> {
         let owner = self.healed().map_err(|e| (CHECKED, e))?;
         let follower = (owner + 1) % self.seats.len();
-        self.around.ec2.delete(TABLES[0]);
+        self.env.ec2.delete(TABLES[0]);
         self.act(Act::Begin(Trouble::Denied { table: TABLES.len() - 1, seat: follower }));
-        self.pass(true_now() + self.all_known()).await;
-        let faults = self.around.ec2.faults();
+        self.run_until(true_now() + self.permission_check_time()).await;
+        let faults = self.env.ec2.faults();
         assert!(faults.not_found > 0, "nobody asked about the deleted table");
         if faults.denied > 0 {
             return Ok(());
         }
-        Err((CHECKED, format!("the denied table was not checked within {:?}", self.all_known())))
+        Err((CHECKED, format!("the denied table was not checked within {:?}", self.permission_check_time())))
     }
 }
 
 #[test]
-fn an_owner_that_restarts_without_a_quorum_keeps_its_address() {
+fn a_restarting_owner_keeps_its_address() {
     let mut conditions = Conditions::none(Plan::default().seats);
     conditions.setup.lifetime_s = LIFETIME_S;
-    let plan = Plan { conditions: Some(conditions), ..story_plan(Notice::OwnerRestarts) };
-    hold(40, &plan);
-    hold_in_each_mode(&[plan]);
+    let plan = Plan { conditions: Some(conditions), ..story_plan(Storyline::OwnerRestarts) };
+    assert_holds(40, &plan);
+    assert_holds_in_each_mode(&[plan]);
 }
 
 /// This story is for single routing, because with zonal routing every member keeps the address.
 #[test]
-fn a_former_owner_removes_its_address_despite_outdated_reads() {
-    hold(100, &story_plan(Notice::ReadsAreOutdated));
+fn an_address_is_released_despite_stale_reads() {
+    assert_holds(100, &story_plan(Storyline::ReadsAreOutdated));
 }
 
 #[test]
-fn a_deleted_table_keeps_no_other_from_being_checked() {
-    let plan = story_plan(Notice::TableIsDeleted);
-    hold(4, &plan);
-    hold_in_each_mode(&[plan]);
+fn a_deleted_table_blocks_no_permission_check() {
+    let plan = story_plan(Storyline::TableIsDeleted);
+    assert_holds(4, &plan);
+    assert_holds_in_each_mode(&[plan]);
 }

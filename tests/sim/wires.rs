@@ -1,5 +1,5 @@
-//! The network between the members: each request and each answer is a message of its own, which may be
-//! late, lost or doubled, and overtake another.
+//! The network between the members. Each request and each response is a separate message, which may be delayed, lost,
+//! duplicated or reordered.
 //!
 //! ```text
 //!   Links --request--> leg(a, b) --> the peer port of b, on b's host --> leg(b, a) --> Links
@@ -26,26 +26,26 @@ use crate::lifelines::Lines;
 use crate::referee::Referee;
 use crate::seat::address;
 
-/// How messages fare.
+/// The latency and the error rates of the whole network.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
-    /// One way, in microseconds: at least and at most.
+pub struct NetworkQuality {
+    /// The minimum and maximum one-way latency, in microseconds.
     pub latency_us: (u64, u64),
-    /// Of a thousand messages so many are lost ...
+    /// How many of a thousand messages are lost.
     pub lost: u32,
-    /// ... arrive twice ...
+    /// How many of a thousand messages arrive twice.
     pub doubled: u32,
-    /// ... or only after another 5 to 300 ms.
+    /// How many of a thousand messages are delayed by another 5 to 300 ms.
     pub late: u32,
 }
 
-impl Default for Weather {
+impl Default for NetworkQuality {
     fn default() -> Self {
         Self { latency_us: (200, 900), lost: 0, doubled: 0, late: 0 }
     }
 }
 
-/// What is wrong with the link between two members, in both directions, until the troubles end.
+/// A lasting fault of the link between two members, in both directions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkTrouble {
     /// A round trip takes this long, and up to a quarter more.
@@ -55,37 +55,38 @@ pub enum LinkTrouble {
     Cut,
 }
 
-/// What happened to messages, for the count of faults.
+/// Counts the faults that hit messages.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Mail {
+pub struct MessageCounts {
     pub lost: u64,
     pub doubled: u64,
     pub late: u64,
-    /// In bad weather, there before another that left the same member for the same one earlier.
+    /// Messages that overtook an earlier one on the same link while the network was degraded.
     pub overtook: u64,
     pub cut: u64,
-    /// A request to a closed port.
-    pub unheard: u64,
-    /// Its sender's name was not let in: it was removed, or is not known to be in yet.
+    /// Requests that were sent to a closed port.
+    pub to_closed_port: u64,
+    /// Requests that were refused because the sender was removed, or is not yet known as a member.
     pub refused: u64,
-    /// Lifelines: by the leader's death, without it, by a reset.
+    /// Lifelines that ended because the leader died. The next two fields count false ends and resets.
     pub ended: u64,
     pub ended_falsely: u64,
     pub reset: u64,
 }
 
-/// When messages from one member to another leave and arrive.
+/// Detects reordering of the messages from one member to another.
 #[derive(Default)]
 struct Traffic {
-    /// When the last one left.
+    /// When the last message was sent.
     left: Duration,
-    /// When the last of those arrives that left before, and of all.
+    /// The latest arrival among the messages sent before `left`. `all` is the latest arrival of any message.
     earlier: Duration,
     all: Duration,
 }
 
 impl Traffic {
-    /// Whether what leaves at `now` overtakes another. The two copies of a doubled message leave at one moment.
+    /// Records a message sent at `now`, and returns true if it overtakes an earlier one. The two copies of a duplicated
+    /// message are sent together, so neither counts as earlier.
     fn overtakes(&mut self, now: Duration, arrives: Duration) -> bool {
         if now > self.left {
             (self.left, self.earlier) = (now, self.all);
@@ -96,23 +97,23 @@ impl Traffic {
 }
 
 struct Net {
-    doors: BTreeMap<usize, Arc<Door>>,
+    endpoints: BTreeMap<usize, Arc<Endpoint>>,
     traffic: BTreeMap<(usize, usize), Traffic>,
-    /// From whom to whom nothing goes.
+    /// The `(from, to)` pairs between which all messages are dropped.
     cut: BTreeSet<(usize, usize)>,
-    /// The members that no request reaches, whatever is healed. Their own requests are answered.
+    /// The members whose peer port is closed, even after `heal`. Their own requests still get responses.
     closed: BTreeSet<usize>,
-    /// By the two seats of a link, the lower one first.
+    /// The lasting trouble of each link. The key has the lower seat first.
     troubles: BTreeMap<(usize, usize), LinkTrouble>,
     /// Hosts without power.
-    dark: BTreeSet<usize>,
-    weather: Weather,
+    powered_off: BTreeSet<usize>,
+    quality: NetworkQuality,
     rng: SmallRng,
-    mail: Mail,
+    message_counts: MessageCounts,
     lines: Lines,
 }
 
-struct Door {
+struct Endpoint {
     host: Host,
     port: Port,
     lifelines: Lifelines,
@@ -123,8 +124,8 @@ struct Door {
 pub struct Wires {
     net: Arc<Mutex<Net>>,
     referee: Referee,
-    /// Of each seat, by its certificate.
-    speakers: Arc<[Principal]>,
+    /// The identity in each seat's certificate.
+    principals: Arc<[Principal]>,
 }
 
 pub(crate) enum Leg {
@@ -136,38 +137,38 @@ fn link(a: usize, b: usize) -> (usize, usize) {
     (a.min(b), a.max(b))
 }
 
-/// As the files say.
+/// The cluster's name in the members' configuration.
 const CLUSTER: &str = "edge";
 
 impl Wires {
     pub fn new(seed: u64, referee: Referee, names: &[String]) -> Self {
         let named =
             |name: &String| format!("spiffe://{CLUSTER}/member/{name}").parse().map(Principal::Proven);
-        let speakers = names.iter().map(named).collect::<Result<_, _>>().expect("members' names");
+        let principals = names.iter().map(named).collect::<Result<_, _>>().expect("members' names");
         let net = Net {
-            doors: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
             traffic: BTreeMap::new(),
             cut: BTreeSet::new(),
             closed: BTreeSet::new(),
             troubles: BTreeMap::new(),
-            dark: BTreeSet::new(),
-            weather: Weather::default(),
+            powered_off: BTreeSet::new(),
+            quality: NetworkQuality::default(),
             rng: SmallRng::seed_from_u64(seed),
-            mail: Mail::default(),
+            message_counts: MessageCounts::default(),
             lines: Lines::default(),
         };
-        Self { net: Arc::new(Mutex::new(net)), referee, speakers }
+        Self { net: Arc::new(Mutex::new(net)), referee, principals }
     }
 
     fn lock(&self) -> MutexGuard<'_, Net> {
         self.net.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn set_weather(&self, weather: Weather) {
-        self.lock().weather = weather;
+    pub fn set_quality(&self, quality: NetworkQuality) {
+        self.lock().quality = quality;
     }
 
-    /// Nothing goes from `from` to `to` any more.
+    /// Drops all further messages from `from` to `to`.
     pub fn cut(&self, from: usize, to: usize) {
         self.lock().cut.insert((from, to));
     }
@@ -178,11 +179,11 @@ impl Wires {
         !net.cut.contains(&(from, to)) && net.troubles.get(&link(from, to)) != Some(&LinkTrouble::Cut)
     }
 
-    pub fn afflict(&self, a: usize, b: usize, trouble: LinkTrouble) {
+    pub fn set_trouble(&self, a: usize, b: usize, trouble: LinkTrouble) {
         self.lock().troubles.insert(link(a, b), trouble);
     }
 
-    /// Whether no lasting trouble is on the link between two members.
+    /// Returns true if the link between two members has no lasting trouble.
     pub fn is_sound(&self, a: usize, b: usize) -> bool {
         !self.lock().troubles.contains_key(&link(a, b))
     }
@@ -191,54 +192,55 @@ impl Wires {
         matches!(self.lock().troubles.get(&link(a, b)), Some(LinkTrouble::Lossy(_)))
     }
 
-    /// Whatever was cut is whole again.
+    /// Restores every link that `cut` has broken.
     pub fn heal(&self) {
         self.lock().cut.clear();
     }
 
-    /// No request reaches `seat` any more: a firewall closes its port.
+    /// Closes the peer port of `seat` as a firewall would, so that no request reaches it.
     pub fn close_port(&self, seat: usize) {
         self.lock().closed.insert(seat);
     }
 
-    /// All ports are open, and all links are sound.
+    /// Ends all lasting troubles of links, and opens all ports.
     pub fn end_troubles(&self) {
         self.lock().troubles.clear();
         self.lock().closed.clear();
     }
 
-    /// Whether requests reach `seat`, as far as its own port goes.
-    pub fn hears(&self, seat: usize) -> bool {
+    /// Returns true if no firewall closes the peer port of `seat`.
+    pub fn is_port_open(&self, seat: usize) -> bool {
         !self.lock().closed.contains(&seat)
     }
 
-    /// Lets go of everybody: a service holds its links, and they hold this network.
+    /// Drops all endpoints and lifelines to break a reference cycle: a service holds its links, and they hold this
+    /// network.
     pub fn take_down(&self) {
         let mut net = self.lock();
-        let parts = (std::mem::take(&mut net.doors), std::mem::take(&mut net.lines));
+        let parts = (std::mem::take(&mut net.endpoints), std::mem::take(&mut net.lines));
         drop(net);
         drop(parts);
     }
 
-    pub fn mail(&self) -> Mail {
+    pub fn message_counts(&self) -> MessageCounts {
         let net = self.lock();
         let (ended, ended_falsely, reset) = (net.lines.ended, net.lines.false_ends, net.lines.resets);
-        Mail { ended, ended_falsely, reset, ..net.mail }
+        MessageCounts { ended, ended_falsely, reset, ..net.message_counts }
     }
 
-    /// From now on `port` answers at `seat`, on `host`.
+    /// Delivers further requests for `seat` to `port`, which runs on `host`.
     pub fn serve(&self, seat: usize, host: Host, port: Port, lifelines: Lifelines) {
-        self.lock().dark.remove(&seat);
-        self.lock().doors.insert(seat, Arc::new(Door { host, port, lifelines }));
+        self.lock().powered_off.remove(&seat);
+        self.lock().endpoints.insert(seat, Arc::new(Endpoint { host, port, lifelines }));
     }
 
     /// The host that accepts lifelines at `seat`.
-    pub(crate) fn door(&self, seat: usize) -> Option<(Host, Lifelines)> {
-        self.lock().doors.get(&seat).map(|door| (door.host.clone(), door.lifelines.clone()))
+    pub(crate) fn endpoint(&self, seat: usize) -> Option<(Host, Lifelines)> {
+        self.lock().endpoints.get(&seat).map(|endpoint| (endpoint.host.clone(), endpoint.lifelines.clone()))
     }
 
     fn seat_at(&self, wanted: &str) -> Result<usize, CallError> {
-        let seat = (0..self.speakers.len()).find(|seat| address(*seat) == wanted);
+        let seat = (0..self.principals.len()).find(|seat| address(*seat) == wanted);
         seat.ok_or_else(|| CallError::Address(wanted.to_owned()))
     }
 
@@ -246,27 +248,27 @@ impl Wires {
         what(&mut self.lock().lines)
     }
 
-    /// The host of `seat` has no power until its daemon is served again.
-    pub fn host_is_dark(&self, seat: usize) {
-        self.lock().dark.insert(seat);
+    /// Marks the host of `seat` as powered off until the next call of `serve`.
+    pub fn power_off(&self, seat: usize) {
+        self.lock().powered_off.insert(seat);
     }
 
-    /// Nobody answers at `seat`.
+    /// Removes the listener of `seat`.
     pub fn close(&self, seat: usize) {
-        self.lock().doors.remove(&seat);
+        self.lock().endpoints.remove(&seat);
     }
 
-    /// The network as `seat` dials it.
+    /// Returns the dialer through which `seat` calls other members.
     pub fn dialer(&self, seat: usize) -> Arc<dyn Dial> {
         Arc::new(Dialer { wires: self.clone(), seat })
     }
 
-    /// The way of what `from` asks of `to`.
+    /// Draws the delay or loss of a request. Unlike a response, a request is lost if the receiver's port is closed.
     pub(crate) fn request_leg(&self, from: usize, to: usize) -> Leg {
         {
             let mut net = self.lock();
             if net.closed.contains(&to) {
-                net.mail.unheard += 1;
+                net.message_counts.to_closed_port += 1;
                 return Leg::Lost;
             }
         }
@@ -276,18 +278,18 @@ impl Wires {
     pub(crate) fn leg(&self, from: usize, to: usize) -> Leg {
         let mut net = self.lock();
         if net.cut.contains(&(from, to)) {
-            net.mail.cut += 1;
+            net.message_counts.cut += 1;
             return Leg::Lost;
         }
-        let weather = net.weather;
-        if net.rng.random_range(0..1000) < weather.lost {
-            net.mail.lost += 1;
+        let quality = net.quality;
+        if net.rng.random_range(0..1000) < quality.lost {
+            net.message_counts.lost += 1;
             return Leg::Lost;
         }
-        let (least, most) = weather.latency_us;
+        let (least, most) = quality.latency_us;
         let mut us = net.rng.random_range(least..=most);
-        if net.rng.random_range(0..1000) < weather.late {
-            net.mail.late += 1;
+        if net.rng.random_range(0..1000) < quality.late {
+            net.message_counts.late += 1;
             us += net.rng.random_range(5_000..=300_000);
         }
         let (now, mut takes) = (true_now(), Duration::from_micros(us));
@@ -307,27 +309,27 @@ impl Wires {
             Some(LinkTrouble::Lossy(_)) | None => {}
         }
         let overtakes = net.traffic.entry((from, to)).or_default().overtakes(now, now + takes);
-        let fair = weather.latency_us == Weather::default().latency_us && weather.late == 0;
-        net.mail.overtook += u64::from(overtakes && !fair);
+        let fair = quality.latency_us == NetworkQuality::default().latency_us && quality.late == 0;
+        net.message_counts.overtook += u64::from(overtakes && !fair);
         Leg::After(takes)
     }
 
     fn is_doubled(&self) -> bool {
         let mut net = self.lock();
-        let doubled = net.weather.doubled;
+        let doubled = net.quality.doubled;
         let twice = net.rng.random_range(0..1000) < doubled;
-        net.mail.doubled += u64::from(twice);
+        net.message_counts.doubled += u64::from(twice);
         twice
     }
 
-    pub(crate) fn speaker(&self, seat: usize) -> Principal {
-        self.speakers[seat].clone()
+    pub(crate) fn principal(&self, seat: usize) -> Principal {
+        self.principals[seat].clone()
     }
 
-    /// How long a UDP packet takes to the kernel of `to`, with a daemon or without one; `None` if it gets lost.
+    /// How long a UDP packet takes to reach the kernel of `to`, or `None` if it is lost. The daemon need not run.
     pub fn datagram(&self, from: usize, to: usize) -> Option<Duration> {
         let Leg::After(delay) = self.leg(from, to) else { return None };
-        (!self.lock().dark.contains(&to)).then_some(delay)
+        (!self.lock().powered_off.contains(&to)).then_some(delay)
     }
 }
 
@@ -353,7 +355,7 @@ impl Dial for Dialer {
         greeting: Vec<u8>,
     ) -> BoxFuture<'static, Result<Held, CallError>> {
         let (wires, from, to) = (self.wires.clone(), self.seat, self.wires.seat_at(address));
-        Box::pin(async move { Ok(wires.hold(from, to?, greeting).await?) })
+        Box::pin(async move { Ok(wires.open_lifeline(from, to?, greeting).await?) })
     }
 }
 
@@ -376,12 +378,12 @@ impl Wire {
     async fn carry(self: Arc<Self>, request: Arc<Request>) -> Result<Response, Status> {
         let Self { wires, from, to } = &*self;
         let sent = wires.referee.request_leaves(*from, &request);
-        if wires.lock().dark.contains(to) {
+        if wires.lock().powered_off.contains(to) {
             // A host without power refuses nothing, so the call waits for its deadline.
             return pending().await;
         }
-        if !wires.lock().doors.contains_key(to) {
-            // Nobody listens, and the kernel there says so.
+        if !wires.lock().endpoints.contains_key(to) {
+            // No process listens, so the kernel refuses the connection.
             Simulation::sleep(Duration::from_micros(500)).await;
             return Err(Status::unavailable("connection refused"));
         }
@@ -392,7 +394,7 @@ impl Wire {
             Simulation::spawn(Arc::clone(&self).deliver(delay, Arc::clone(&request), reply.take()));
         }
         if reply.is_some() {
-            // Every copy was lost: the caller's own deadline ends the waiting.
+            // Every copy was lost, so the call waits for its deadline.
             return pending().await;
         }
         let Ok(response) = replied.await else { return Err(Status::unavailable("connection closed")) };
@@ -406,16 +408,16 @@ impl Wire {
     async fn deliver(self: Arc<Self>, delay: Duration, request: Arc<Request>, reply: Option<Reply>) {
         let left = true_now();
         Simulation::sleep(delay).await;
-        // Another process may have taken the seat meanwhile.
-        let Some(door) = self.wires.lock().doors.get(&self.to).cloned() else { return };
-        door.host.clone().spawn(async move {
+        // Look the endpoint up again, because the daemon may have restarted meanwhile.
+        let Some(endpoint) = self.wires.lock().endpoints.get(&self.to).cloned() else { return };
+        endpoint.host.clone().spawn(async move {
             let Self { wires, from, to } = &*self;
-            let open = matches!(*request, Request::Vote(_)).then(|| wires.referee.open(*to)).flatten();
-            let response = door.port.serve(wires.speaker(*from), Request::clone(&request)).await;
+            let open = matches!(*request, Request::Vote(_)).then(|| wires.referee.open_permit(*to)).flatten();
+            let response = endpoint.port.serve(wires.principal(*from), Request::clone(&request)).await;
             match &response {
                 Ok(response) => wires.referee.answered(*to, &request, response, left, open),
                 Err(status) => {
-                    wires.lock().mail.refused += u64::from(status.code() == Code::PermissionDenied)
+                    wires.lock().message_counts.refused += u64::from(status.code() == Code::PermissionDenied)
                 }
             }
             if let Some(reply) = reply {

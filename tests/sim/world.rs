@@ -1,4 +1,4 @@
-//! A whole group and what is around it, from one seed.
+//! Builds a group and its environment from a seed, runs it, and injects faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use vipd_engine::decide::Stop;
 use vipd_model::{EniId, Health, Observed, RouteKey, Routing, Vip};
 use vipd_runtime::simulated::{Simulation, true_now};
 
-use crate::chaos::{Act, Cut, Schedule, What};
+use crate::chaos::{Act, Cut, Schedule, OrderKind};
 use crate::clients::{Clients, Host, Network};
 use crate::conditions::{Conditions, LastFault, Trouble};
-use crate::disk::{DiskWeather, Unsaved};
-use crate::ec2::{self, Ec2, Ec2Faults, Ec2Weather, Reach};
+use crate::disk::{DiskQuality, Unsaved};
+use crate::ec2::{self, Ec2, Ec2Faults, Ec2Quality, Reach};
 use crate::elastic;
 use crate::harm::Comparison;
 use crate::interface::SimInterface;
@@ -28,46 +28,46 @@ use crate::members::Changes;
 use crate::ports::{Firewalls, Source};
 use crate::referee::{Referee, Transcript, Violation};
 use crate::routine::Outcome;
-use crate::seat::{Around, KILLED, Profile, Seat, TABLES, eni, seat_behind};
-use crate::stories::{Failover, Notice};
+use crate::seat::{Environment, KILLED, Profile, Seat, TABLES, eni, seat_behind};
+use crate::stories::{Failover, Storyline};
 use crate::truth::WrongVerdicts;
-use crate::wires::{Mail, Weather, Wires};
+use crate::wires::{MessageCounts, NetworkQuality, Wires};
 
-/// What a run came to.
+/// The result of one run.
 #[derive(Debug)]
 pub struct Report {
     pub seed: u64,
     pub violations: Vec<Violation>,
-    /// Faults by kind, as they really happened.
+    /// How often each kind of fault actually happened.
     pub faults: BTreeMap<&'static str, u64>,
-    pub mail: Mail,
+    pub message_counts: MessageCounts,
     pub ec2: Ec2Faults,
     pub calls: u64,
     pub claims: u64,
     pub moves: u64,
-    /// When the owner was lost in calm.
+    /// The timed failover, if the story lost the owner while no other fault was active.
     pub failover: Option<Failover>,
-    /// A witness, or a member with a foreign Elastic IP, may have been elected, and have handed over.
+    /// Whether the group has a witness or a member with a foreign Elastic IP. If one is elected, it has to hand over.
     pub has_witness: bool,
-    /// From the last fault until the clients were served, although something went on to be wrong.
+    /// The time from the last fault until the clients were served, in a run with a lasting trouble.
     pub served: Option<Duration>,
     pub losses: Losses,
-    /// From the end of all faults to route = owner = address.
+    /// The time from the end of all faults until the routes, the owner and the address agreed.
     pub healing: Option<Duration>,
-    /// Taken over from another, and started from.
+    /// The number of snapshots installed from another member, and of starts from a snapshot.
     pub snapshots: (u64, u64),
     pub slow_saves: u64,
     pub failed_saves: u64,
-    /// Entries that the referee applied itself, and how often it went on from a member's ledger.
+    /// The number of entries that the referee replayed, and how often it had to resume from a member's ledger.
     pub replayed: (u64, u64),
-    /// Calls that members count as dropped with the lease.
+    /// The number of calls that were dropped when a lease ended, according to the members' metrics.
     pub dropped: u64,
-    /// What a cell of the table of routine work came to.
+    /// The outcome, if the run played a cell of the table of routine work.
     pub routine: Option<Outcome>,
     pub transcript: Vec<String>,
 }
 
-/// Draws the faults between two moments, for so many seats.
+/// Draws a schedule of faults, given the number of seats and the start and end times.
 pub type Faults = fn(&mut SmallRng, usize, Duration, Duration) -> Schedule;
 
 /// Two clocks' rates differ by at most one per cent (FAULTS 23).
@@ -76,32 +76,32 @@ const RATES_APART_PPM: i64 = 10_000;
 /// How far the members' clock rates are off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Clocks {
-    /// By anything up to half a per cent either way.
+    /// Each clock is fast or slow by a random amount of up to half a per cent.
     Off,
-    /// By half a per cent, each one way or the other.
+    /// Each clock is fast or slow by exactly half a per cent.
     Extreme,
 }
 
-/// How a run is made.
+/// The parameters of a run.
 #[derive(Clone)]
 pub struct Plan {
-    /// Who found the group.
+    /// The number of founding members.
     pub seats: usize,
-    /// Who may come later.
+    /// The number of hosts that may join later.
     pub newcomers: usize,
     pub faults: Faults,
-    pub story: Notice,
-    pub safety: Duration,
+    pub story: Storyline,
+    pub fault_duration: Duration,
     pub profile: Option<Profile>,
     pub clocks: Clocks,
-    /// `None`: one VIP, no witness, and nothing outlasts the faults.
+    /// With `None`, the group has one VIP, no witness and no lasting trouble.
     pub conditions: Option<Conditions>,
     /// `relay.limit_s`. With zero the clients keep no connections.
     pub relay_limit: Duration,
-    /// How much later than EC2's answer packets follow a route at most. Each run draws its own bound below this.
+    /// The maximum delay from EC2's response until packets follow a route. Each run draws its own limit below this.
     pub route_lag: Duration,
-    /// How long a daemon that has ended stays away at most.
-    pub away: Duration,
+    /// The maximum time until a daemon that has exited is restarted.
+    pub max_downtime: Duration,
     /// Whether each message between the members is encoded and decoded by gRPC. The run is the same, only slower.
     pub uses_codec: bool,
 }
@@ -111,29 +111,29 @@ impl Default for Plan {
         Self {
             seats: 3,
             newcomers: 0,
-            faults: crate::chaos::everything,
-            story: Notice::Healing,
-            safety: Duration::from_secs(12),
+            faults: crate::chaos::all_faults,
+            story: Storyline::Healing,
+            fault_duration: Duration::from_secs(12),
             profile: None,
             clocks: Clocks::Off,
             conditions: None,
             relay_limit: Duration::ZERO,
             route_lag: Duration::ZERO,
-            away: Duration::from_secs(1),
+            max_downtime: Duration::from_secs(1),
             uses_codec: false,
         }
     }
 }
 
 impl Plan {
-    /// The plan of one of many seeds.
+    /// The plan of an ordinary seed.
     pub fn of_seed(seed: u64) -> Self {
         if seed % 41 == 40 {
             return crate::needless_moves::plan_in_turn(seed / 41);
         }
         let mut plan = Self::single_of_seed(seed);
-        // The late call has to land on a route that follows the owner.
-        if let Some(conditions) = plan.conditions.as_mut().filter(|_| plan.story != Notice::HealingThenLate) {
+        // That story keeps single routing, because its late call has to hit a route that follows the owner.
+        if let Some(conditions) = plan.conditions.as_mut().filter(|_| plan.story != Storyline::HealingThenLate) {
             conditions.draw_routing(seed, plan.newcomers);
             if conditions.setup.vips == 0 {
                 plan.relay_limit = Duration::ZERO;
@@ -142,29 +142,29 @@ impl Plan {
         plan
     }
 
-    /// The same with single routing and without Elastic IPs: one in eight with five founders, one in five with members that come and go,
-    /// and of the rarer stories a fixed share. What costs much is rare.
+    /// Like [`Self::of_seed`], but with single routing and no Elastic IPs. One seed in eight has five founders, and one
+    /// in five has membership changes. Slow stories get a small share of the seeds.
     pub fn single_of_seed(seed: u64) -> Self {
         let comes = seed % 5 == 3;
         let seats = if seed % 8 == 4 { 5 } else { 3 };
         let newcomers = usize::from(comes);
         let conditions = Conditions::of_seed(seed, seats, newcomers);
-        // A failback may be due at any time, and the closing stories need a group at rest.
+        // A failback may happen at any time, so such a group skips the final steps, which need a group at rest.
         let fails_back = conditions.setup.preferred.is_some();
         Self {
             seats,
             newcomers,
             conditions: Some(conditions),
-            // The default, one that ends during the run, and none.
+            // The limit is the default, or short enough to expire during the run, or zero.
             relay_limit: Duration::from_secs([600, 600, 600, 600, 4, 4, 0][(seed % 7) as usize]),
             route_lag: if seed.is_multiple_of(3) { Duration::ZERO } else { crate::moves::ROUTE_LAG },
-            faults: if comes { crate::chaos::members } else { crate::chaos::everything },
+            faults: if comes { crate::chaos::member_changes } else { crate::chaos::all_faults },
             story: match seed {
-                _ if fails_back => Notice::HealingOnly,
-                _ if seed % 2_000 == 102 => Notice::HealingThenLate,
-                _ if seed % 22 == 1 => Notice::HealingThenByHand,
-                _ if seed % 11 == 1 => Notice::Healing,
-                _ => Notice::HealingOnly,
+                _ if fails_back => Storyline::HealingOnly,
+                _ if seed % 2_000 == 102 => Storyline::HealingThenLate,
+                _ if seed % 22 == 1 => Storyline::HealingThenByHand,
+                _ if seed % 11 == 1 => Storyline::Healing,
+                _ => Storyline::HealingOnly,
             },
             uses_codec: seed % 53 == 7,
             ..Self::default()
@@ -172,18 +172,18 @@ impl Plan {
     }
 }
 
-/// How long a member is down whose directory is emptied on the way.
+/// How long a member is down while its data directory is emptied.
 const WIPED_FOR: Duration = Duration::from_millis(20);
 
 /// How long operators take to change the file of every member.
 const RELOADED_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// How often the referee looks at everything.
-pub const LOOK_EVERY: Duration = Duration::from_millis(1);
+/// How often the referee checks the invariants.
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The group and its surroundings.
 pub struct World {
-    pub around: Around,
+    pub env: Environment,
     pub seats: Vec<Seat>,
     exits: mpsc::UnboundedReceiver<(usize, u64)>,
     pub rng: SmallRng,
@@ -195,9 +195,9 @@ pub struct World {
     pub faults: BTreeMap<&'static str, u64>,
     pub healing: Option<Duration>,
     pub served_after: Option<Duration>,
-    /// Changes of the membership that were made.
+    /// Counts the membership changes that succeeded.
     pub changes: Changes,
-    /// How long after a newcomer is there it and the leader are to be cut off.
+    /// If set, the leader and the next newcomer are cut off from the others this long after the newcomer appears.
     pub split: Option<Duration>,
     /// An operator has paused the group for a gray failure.
     pub is_paused: bool,
@@ -208,7 +208,7 @@ pub struct World {
     pub losses: Losses,
     pub wrong_verdicts: WrongVerdicts,
     pub routine: Option<Outcome>,
-    away: Duration,
+    max_downtime: Duration,
 }
 
 /// Runs one seed.
@@ -216,11 +216,11 @@ pub fn run(seed: u64, plan: &Plan, transcript: Transcript) -> Report {
     let mut runtime = Simulation::with_seed(seed);
     let mut world = World::new(seed, plan, transcript);
     crate::panics::clear();
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(world.tell(plan))));
+    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(world.run_story(plan))));
     let outcome = lived.unwrap_or(Err(("the simulation itself runs", "it panicked".to_owned())));
-    let wires = world.around.wires.clone();
+    let wires = world.env.wires.clone();
     let mut report = world.report(seed, outcome);
-    // Whatever is left is dropped with every task's own clock in force.
+    // Dropping the runtime drops each remaining task under the clock of its own host.
     drop(runtime);
     wires.take_down();
     if let Some(words) = crate::panics::take() {
@@ -247,7 +247,7 @@ impl World {
             (elastic::route(number), Observed::Active(Some(eni(seat).parse().expect("an ENI's id"))))
         };
         first.extend((0..setup.elastic_ips).map(associated));
-        // Short lags meet more races, so they are drawn more often.
+        // Squaring the share favours short lags, which provoke more races.
         let share: f64 = SmallRng::seed_from_u64(seed ^ 0x6c61_6773).random();
         let ec2 = Ec2::new(
             rng.random(),
@@ -268,7 +268,7 @@ impl World {
             .map(|index| {
                 let base = Duration::from_secs(rng.random_range(100..1_000_000));
                 let fast_ppm = match rng.random_range(-ppm..=ppm) {
-                    // One fast and one slow, whatever is drawn for the others.
+                    // The first clock is fast and the second slow, so that both extremes always occur.
                     _ if extreme && index < 2 => [ppm, -ppm][index],
                     drawn if extreme => drawn.signum().max(0) * 2 * ppm - ppm,
                     drawn => drawn,
@@ -280,7 +280,7 @@ impl World {
         let interfaces = seats.iter().map(|seat| seat.interface.clone()).collect();
         let kernels = Kernels::new(&names, interfaces, wires.clone(), referee.clone());
         let (exits_tx, founders, uses_codec) = (exits_tx, plan.seats, plan.uses_codec);
-        let around = Around {
+        let env = Environment {
             wires,
             ec2,
             referee,
@@ -305,7 +305,7 @@ impl World {
             ("a witness among the voters", u64::from(setup.witnesses > 0)),
         ]);
         Self {
-            around,
+            env,
             seats,
             exits,
             rng,
@@ -325,12 +325,12 @@ impl World {
             losses: Losses::default(),
             wrong_verdicts: WrongVerdicts::default(),
             routine: None,
-            away: plan.away,
+            max_downtime: plan.max_downtime,
         }
     }
 
-    /// B: the lease, the longest election timeout for each election that it took, and what the claim and the calls take
-    /// then.
+    /// How long a failover may take (B in the properties' names): the lease, the longest election timeout for each
+    /// election, and 150 ms for the claim and the calls.
     pub fn failover_bound(&self, elections: u32) -> Duration {
         let (lease, election) = self.timing();
         lease + election * elections + Duration::from_millis(150)
@@ -346,17 +346,17 @@ impl World {
         (Duration::from_millis(ms), Duration::from_millis(ms))
     }
 
-    /// Lets the world go on until `end`.
-    pub async fn pass(&mut self, end: Duration) {
+    /// Advances the simulation to the time `end`, injecting scheduled faults and running the checks.
+    pub async fn run_until(&mut self, end: Duration) {
         while true_now() < end {
-            self.until_next_look(end).await;
-            self.around.referee.look();
-            self.bury();
-            self.clients_ask();
+            self.until_next_check(end).await;
+            self.env.referee.check();
+            self.restart_exited_daemons();
+            self.send_client_traffic();
             self.compare_clients();
             self.meter_losses();
             self.check_verdicts();
-            self.split_at_newcomer();
+            self.partition_if_joining();
             while let Some(act) = self.schedule.due(true_now()) {
                 self.act(act);
             }
@@ -365,18 +365,18 @@ impl World {
 
     /// Waits until packets follow every route.
     pub async fn until_packets_follow(&mut self) {
-        self.pass(self.around.ec2.settles_at()).await;
+        self.run_until(self.env.ec2.settles_at()).await;
     }
 
-    /// The clients' packets go where the routes really lead now.
-    fn clients_ask(&self) {
-        let Around { clients, ec2, kernels, referee, setup, relay_limit, .. } = &self.around;
+    /// Sends the clients' next packets along the effective routes.
+    fn send_client_traffic(&self) {
+        let Environment { clients, ec2, kernels, referee, setup, relay_limit, .. } = &self.env;
         if relay_limit.is_zero() || !clients.are_due() {
             return;
         }
         let host = |seat: &Seat| Host {
             runs: seat.has_power,
-            serves: seat.serves() && self.around.firewalls.admits(seat.index, Source::Clients),
+            serves: seat.serves() && self.env.firewalls.admits(seat.index, Source::Clients),
             addresses: seat.interface.present(),
         };
         let hosts: Vec<Host> = self.seats.iter().map(host).collect();
@@ -390,58 +390,58 @@ impl World {
             |table, vip| targets.iter().find(|(route, _)| *route == (table, vip)).map(|(_, seat)| *seat);
         // Some outlast the limit.
         let longest = relay_limit.mul_f64(1.5).min(Duration::from_secs(60));
-        clients.ask(&Network { hosts: &hosts, kernels, referee, route: &leads_to }, &vips, longest);
+        clients.send_traffic(&Network { hosts: &hosts, kernels, referee, route: &leads_to }, &vips, longest);
     }
 
-    /// Looks are a millisecond apart. Those are left out before which no member does anything, while no call is in
-    /// the air and no fault is due: they would show nothing new.
-    async fn until_next_look(&self, end: Duration) {
+    /// Waits until the next check. Checks are a millisecond apart, but are skipped while all members are idle, no call
+    /// is in flight and no fault is due, because they would show nothing new.
+    async fn until_next_check(&self, end: Duration) {
         let until = self.schedule.next().map_or(end, |at| at.min(end));
         let idle =
-            if self.around.referee.counts_time() { Duration::ZERO } else { until.saturating_sub(true_now()) };
-        Simulation::until_activity(LOOK_EVERY, whole_looks(idle).max(LOOK_EVERY)).await;
+            if self.env.referee.has_call_in_flight() { Duration::ZERO } else { until.saturating_sub(true_now()) };
+        Simulation::until_activity(CHECK_INTERVAL, round_up_to_checks(idle).max(CHECK_INTERVAL)).await;
     }
 
-    /// A process that has ended is started again, as systemd would.
-    fn bury(&mut self) {
+    /// Schedules a restart for each daemon that has exited, as systemd would.
+    fn restart_exited_daemons(&mut self) {
         while let Ok((index, life)) = self.exits.try_recv() {
             let Some(seat) = self.seats.get_mut(index) else { continue };
-            if seat.living.is_some() && seat.lives == life + 1 {
-                self.around.referee.say(&format!("{} has ended", self.around.names[index]));
-                self.around.wires.process_ends(index);
-                seat.kill(&self.around, Unsaved::Lost);
-                let away = self.rng.random_range(100..self.away.as_millis() as u64);
+            if seat.process.is_some() && seat.lives == life + 1 {
+                self.env.referee.log(&format!("{} has ended", self.env.names[index]));
+                self.env.wires.process_ends(index);
+                seat.kill(&self.env, Unsaved::Lost);
+                let away = self.rng.random_range(100..self.max_downtime.as_millis() as u64);
                 let at = true_now() + Duration::from_millis(away);
                 self.schedule.add(at, Act::Start { seat: index });
             }
         }
     }
 
-    /// The member with an open permit, else any that calls itself the leader. Faults aim at it.
+    /// The member with an open permit, or else any member that believes it leads. Faults target this member.
     pub fn owner(&self) -> Option<usize> {
         let leader = || self.members().iter().find(|m| m.leads).and_then(|m| self.seat_of(&m.name));
-        self.permitted().or_else(leader)
+        self.permit_holder().or_else(leader)
     }
 
     /// The member that has a claim and a lease.
-    pub fn permitted(&self) -> Option<usize> {
-        (0..self.seats.len()).find(|seat| self.around.referee.open(*seat).is_some())
+    pub fn permit_holder(&self) -> Option<usize> {
+        (0..self.seats.len()).find(|seat| self.env.referee.open_permit(*seat).is_some())
     }
 
     pub fn act(&mut self, act: Act) {
-        if let Some(kind) = act.kind().filter(|_| self.comes_to_something(&act)) {
+        if let Some(kind) = act.kind().filter(|_| self.has_effect(&act)) {
             *self.faults.entry(kind).or_default() += 1;
         }
-        self.around.referee.say(&format!("{act:?}"));
-        let around = self.around.clone();
+        self.env.referee.log(&format!("{act:?}"));
+        let env = self.env.clone();
         match act {
             Act::Crash { seat, unsaved, profile } => {
-                self.seats[seat].crash(&around, unsaved);
+                self.seats[seat].crash(&env, unsaved);
                 self.seats[seat].profile = profile.unwrap_or(self.seats[seat].profile);
             }
             Act::CrashOwner { unsaved } => {
                 if let Some(owner) = self.owner() {
-                    self.seats[owner].crash(&around, unsaved);
+                    self.seats[owner].crash(&env, unsaved);
                     let at = true_now() + Duration::from_millis(self.rng.random_range(1..2_000));
                     self.schedule.add(at, Act::Start { seat: owner });
                 }
@@ -473,7 +473,7 @@ impl World {
                         let wiped = Act::Wipe { seat };
                         self.schedule.add(at, Act::Start { seat });
                         if seat == owner {
-                            self.seats[seat].kill(&around, Unsaved::Kept);
+                            self.seats[seat].kill(&env, Unsaved::Kept);
                         } else {
                             self.schedule.add(true_now(), wiped);
                         }
@@ -481,37 +481,37 @@ impl World {
                 }
             }
             Act::Start { seat } => {
-                if self.seats[seat].living.is_none() {
-                    self.seats[seat].start(&around);
+                if self.seats[seat].process.is_none() {
+                    self.seats[seat].start(&env);
                 }
             }
             Act::Wipe { seat } => {
-                self.seats[seat].kill(&around, Unsaved::Lost);
+                self.seats[seat].kill(&env, Unsaved::Lost);
                 self.seats[seat].disk.wipe();
             }
-            Act::Freeze { seat } => self.each(seat, |living| living.host.freeze()),
-            Act::Thaw { seat } => self.each(seat, |living| living.host.thaw()),
+            Act::Freeze { seat } => self.with_process(seat, |process| process.host.freeze()),
+            Act::Thaw { seat } => self.with_process(seat, |process| process.host.thaw()),
             Act::Isolate { seat } => {
                 for other in (0..self.seats.len()).filter(|o| *o != seat) {
-                    around.wires.cut(seat, other);
-                    around.wires.cut(other, seat);
+                    env.wires.cut(seat, other);
+                    env.wires.cut(other, seat);
                 }
             }
-            Act::EndFalsely { seat } => around.wires.end_falsely(seat),
-            Act::ResetLifelines => around.wires.reset_lifelines(),
+            Act::EndFalsely { seat } => env.wires.end_falsely(seat),
+            Act::ResetLifelines => env.wires.reset_lifelines(),
             Act::CutFromOwner { seat } => {
                 if let Some(owner) = self.owner().filter(|owner| *owner != seat) {
-                    around.wires.cut(seat, owner);
-                    around.wires.cut(owner, seat);
+                    env.wires.cut(seat, owner);
+                    env.wires.cut(owner, seat);
                 }
             }
-            Act::CutOneWay { from, to } => around.wires.cut(from, to),
-            Act::HealWires => around.wires.heal(),
-            Act::Wires(weather) => around.wires.set_weather(weather),
-            Act::Disk { seat, weather } => self.seats[seat].disk.set_weather(weather),
-            Act::Ec2(weather) => around.ec2.set_weather(weather),
-            Act::LoseEc2 { seat } => around.ec2.reach(seat, Reach::No),
-            Act::FindEc2 { seat } => around.ec2.reach(seat, Reach::Yes),
+            Act::CutOneWay { from, to } => env.wires.cut(from, to),
+            Act::HealWires => env.wires.heal(),
+            Act::Wires(quality) => env.wires.set_quality(quality),
+            Act::Disk { seat, quality } => self.seats[seat].disk.set_quality(quality),
+            Act::Ec2(quality) => env.ec2.set_quality(quality),
+            Act::LoseEc2 { seat } => env.ec2.set_reach(seat, Reach::No),
+            Act::FindEc2 { seat } => env.ec2.set_reach(seat, Reach::Yes),
             Act::Sick { seat } => {
                 // Only with zonal routing does a kernel tell a killed HAProxy from one that hangs.
                 let is_killed = self.routing == Routing::Zonal && self.rng.random();
@@ -533,16 +533,16 @@ impl World {
             Act::RouteByHand { table, seat } => {
                 let (route, target) =
                     (self.route(table, seat), eni(seat).parse::<EniId>().expect("an ENI's id"));
-                if !around.ec2.has_foreign_ip_on(&elastic::destination(&route, seat)) {
-                    around.ec2.set(&route, &target);
+                if !env.ec2.has_foreign_ip_on(&elastic::destination(&route, seat)) {
+                    env.ec2.set(&route, &target);
                 }
             }
-            Act::Members { via, roster } => self.change_members(via, roster),
+            Act::Members { via, member_change } => self.change_members(via, member_change),
             Act::SplitAtNewcomer { after } => self.split = Some(after),
-            Act::SplitNow => self.split_now(),
-            Act::StepWall { seat, by_ms } => self.each(seat, |living| living.host.step_wall(by_ms)),
+            Act::SplitNow => self.partition_with_newcomer(),
+            Act::StepWall { seat, by_ms } => self.with_process(seat, |process| process.host.step_wall(by_ms)),
             Act::DeleteAddress { seat } => {
-                let vips = around.setup.vips();
+                let vips = env.setup.vips();
                 if let Some(vip) = vips.get(seat % vips.len().max(1)) {
                     self.seats[seat].interface.delete(vip.parse().expect("a VIP"));
                 }
@@ -550,7 +550,7 @@ impl World {
             Act::CrashOthers { unsaved, down } => {
                 let owner = self.owner();
                 for seat in (0..self.seats.len()).filter(|seat| owner.is_some() && Some(*seat) != owner) {
-                    self.seats[seat].crash(&around, unsaved);
+                    self.seats[seat].crash(&env, unsaved);
                     // The schedule may start some of them earlier.
                     self.schedule.add(true_now() + down, Act::Start { seat });
                 }
@@ -559,7 +559,7 @@ impl World {
             Act::Begin(trouble) => self.begin(trouble),
             Act::RestartAll { unsaved } => {
                 for seat in 0..self.seats.len() {
-                    self.seats[seat].crash(&around, unsaved);
+                    self.seats[seat].crash(&env, unsaved);
                     let at = true_now() + Duration::from_millis(self.rng.random_range(1..300));
                     self.schedule.add(at, Act::Start { seat });
                 }
@@ -567,15 +567,15 @@ impl World {
         }
     }
 
-    /// Whether it is a fault as things stand: the dead are not frozen, and nobody is cut off from no owner.
-    fn comes_to_something(&self, act: &Act) -> bool {
+    /// Returns true if `act` would have an effect. For example, freezing a stopped daemon has none.
+    fn has_effect(&self, act: &Act) -> bool {
         match act {
             Act::Crash { seat, .. }
             | Act::Freeze { seat }
             | Act::StepWall { seat, .. }
             | Act::Transfer { via: seat, .. }
             | Act::Order { via: seat, .. }
-            | Act::Terminate { seat } => self.seats[*seat].living.is_some(),
+            | Act::Terminate { seat } => self.seats[*seat].process.is_some(),
             Act::CrashOwner { .. }
             | Act::CrashOthers { .. }
             | Act::IsolateOwner(_)
@@ -586,7 +586,7 @@ impl World {
             }
             Act::RouteByHand { table, seat } => {
                 let target = Observed::Active(Some(eni(*seat).parse().expect("an ENI's id")));
-                self.around.ec2.routes().get(&self.route(*table, *seat)) != Some(&target)
+                self.env.ec2.routes().get(&self.route(*table, *seat)) != Some(&target)
             }
             Act::DeleteAddress { seat } => !self.seats[*seat].interface.present().is_empty(),
             Act::SplitNow => self.owner().is_some() && self.newcomer().is_some(),
@@ -594,27 +594,27 @@ impl World {
         }
     }
 
-    /// One route of that table; which, where there are several, depends on the seat. An Elastic IP stands in for the second
-    /// table, and for every table of a group that has none.
+    /// Picks a route of `table`. If there are several VIPs, `seat` selects one. In a group with Elastic IPs, one of
+    /// them replaces the second table, or every table if the group has no VIP.
     pub fn route(&self, table: usize, seat: usize) -> RouteKey {
-        let (vips, elastic_ips) = (self.around.setup.vips(), self.around.setup.elastic_ips);
+        let (vips, elastic_ips) = (self.env.setup.vips(), self.env.setup.elastic_ips);
         if elastic_ips > 0 && (table == 1 || vips.is_empty()) {
             return elastic::route(table % elastic_ips);
         }
         ec2::route(TABLES[table], vips[(table + seat) % vips.len()])
     }
 
-    /// The member that a blow is to hit. With zonal routing it is any member to which a route leads.
+    /// Picks the member that a fault will hit: the owner, or with zonal routing any member to which a route leads.
     pub fn victim(&mut self, owner: usize) -> usize {
         if self.routing == Routing::Single {
             return owner;
         }
-        let servers: Vec<usize> = self.around.ec2.routes().values().filter_map(seat_behind).collect();
+        let servers: Vec<usize> = self.env.ec2.routes().values().filter_map(seat_behind).collect();
         servers[self.rng.random_range(0..servers.len())]
     }
 
-    pub fn deal(&mut self, blow: LastFault, seat: usize) {
-        match blow {
+    pub fn inject_last_fault(&mut self, last_fault: LastFault, seat: usize) {
+        match last_fault {
             LastFault::None => {}
             LastFault::Haproxy => self.act(Act::Sick { seat }),
             LastFault::Power => self.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None }),
@@ -629,101 +629,101 @@ impl World {
     fn begin(&mut self, trouble: Trouble) {
         match trouble {
             Trouble::Denied { table, seat } => {
-                self.around.ec2.deny(&self.route(table, seat).resource(), seat);
+                self.env.ec2.deny(&self.route(table, seat).resource(), seat);
             }
-            Trouble::WithoutEc2 { seat } => self.around.ec2.lose_for_long(seat),
+            Trouble::WithoutEc2 { seat } => self.env.ec2.cut_off_until_healed(seat),
             Trouble::Ipv6Off { seat } => self.seats[seat].interface.switch_ipv6(true),
-            Trouble::ClosedPort { seat } => self.around.wires.close_port(seat),
+            Trouble::ClosedPort { seat } => self.env.wires.close_port(seat),
             Trouble::UnknownHealth { seat } => {
                 self.seats[seat].set_health(Health::Unknown("its socket cannot be read".to_owned()));
             }
-            Trouble::ManyPages => self.around.ec2.fill_pages(),
+            Trouble::ManyPages => self.env.ec2.use_many_pages(),
         }
     }
 
     pub fn isolate_owner(&self, cut: Cut) {
         let Some(owner) = self.owner() else { return };
         for other in (0..self.seats.len()).filter(|o| *o != owner) {
-            self.around.wires.cut(other, owner);
+            self.env.wires.cut(other, owner);
             match cut {
-                Cut::Both => self.around.wires.cut(owner, other),
+                Cut::Both => self.env.wires.cut(owner, other),
                 Cut::Towards => {}
             }
         }
     }
 
-    pub fn each(&self, seat: usize, what: impl FnOnce(&crate::seat::Living)) {
-        if let Some(living) = &self.seats[seat].living {
-            what(living);
+    pub fn with_process(&self, seat: usize, what: impl FnOnce(&crate::seat::Process)) {
+        if let Some(process) = &self.seats[seat].process {
+            what(process);
         }
     }
 
     fn transfer(&self, via: usize, to: Option<usize>) {
-        let Some(living) = &self.seats[via].living else { return };
-        let (handler, pending) = (living.handler.clone(), Arc::clone(&self.requests));
+        let Some(process) = &self.seats[via].process else { return };
+        let (handler, pending) = (process.handler.clone(), Arc::clone(&self.requests));
         let request = TransferLeaderRequest {
-            to: to.map(|seat| self.around.names[seat].clone()),
+            to: to.map(|seat| self.env.names[seat].clone()),
             wait_ms: 3_000,
             ..TransferLeaderRequest::default()
         };
-        living.host.spawn(async move {
-            // How it ends is the referee's to see.
+        process.host.spawn(async move {
+            // The result is ignored, because the referee checks the effects.
             let _ = handler.transfer(request).await;
             drop(pending);
         });
     }
 
-    fn order(&self, via: usize, what: What) {
-        let Some(living) = &self.seats[via].living else { return };
+    fn order(&self, via: usize, what: OrderKind) {
+        let Some(process) = &self.seats[via].process else { return };
         let (order, member) = match what {
-            What::Drain(seat) => (proto::order_request::Order::Drain, Some(seat)),
-            What::Undrain(seat) => (proto::order_request::Order::Undrain, Some(seat)),
-            What::Pause => (proto::order_request::Order::Pause, None),
-            What::Resume => (proto::order_request::Order::Resume, None),
+            OrderKind::Drain(seat) => (proto::order_request::Order::Drain, Some(seat)),
+            OrderKind::Undrain(seat) => (proto::order_request::Order::Undrain, Some(seat)),
+            OrderKind::Pause => (proto::order_request::Order::Pause, None),
+            OrderKind::Resume => (proto::order_request::Order::Resume, None),
         };
         let request = proto::OrderRequest {
             order: order.into(),
-            member: member.map_or_else(String::new, |seat| self.around.names[seat].clone()),
+            member: member.map_or_else(String::new, |seat| self.env.names[seat].clone()),
             force: false,
             wait_ms: 3_000,
         };
-        let (handler, pending) = (living.handler.clone(), Arc::clone(&self.requests));
-        living.host.spawn(async move {
+        let (handler, pending) = (process.handler.clone(), Arc::clone(&self.requests));
+        process.host.spawn(async move {
             let _ = handler.order(request).await;
             drop(pending);
         });
     }
 
-    /// Takes back whatever operators ordered that some member knows of, asked of the member at `via`.
-    /// Whether there was nothing.
-    pub fn take_orders_back(&self, via: usize) -> bool {
+    /// Asks the member at `via` to cancel every drain and pause that any member knows of. Returns true if there was
+    /// nothing to cancel.
+    pub fn cancel_orders(&self, via: usize) -> bool {
         let (mut drained, mut paused) = (BTreeSet::new(), false);
-        // A member that hears nothing does not know that an order was taken back.
-        let hears = |m: &Member| self.seat_of(&m.name).is_some_and(|seat| self.around.wires.hears(seat));
-        for member in self.members().into_iter().filter(hears) {
+        // Skip members with a closed peer port, because they never learn that an order was cancelled.
+        let is_port_open = |m: &Member| self.seat_of(&m.name).is_some_and(|seat| self.env.wires.is_port_open(seat));
+        for member in self.members().into_iter().filter(is_port_open) {
             drained.extend(member.applied.ledger.drained.iter().map(ToString::to_string));
             paused |= member.applied.ledger.paused.is_some();
         }
-        for (seat, _) in self.around.names.iter().enumerate().filter(|(_, name)| drained.contains(*name)) {
-            self.order(via, What::Undrain(seat));
+        for (seat, _) in self.env.names.iter().enumerate().filter(|(_, name)| drained.contains(*name)) {
+            self.order(via, OrderKind::Undrain(seat));
         }
         if paused {
-            self.order(via, What::Resume);
+            self.order(via, OrderKind::Resume);
         }
         drained.is_empty() && !paused
     }
 
-    /// Whether each living member's ledger has that member drained.
+    /// Returns true if the ledger of every running member shows `seat` as drained.
     pub fn all_know_drained(&self, seat: usize) -> bool {
-        let name = &self.around.names[seat];
+        let name = &self.env.names[seat];
         let knows = |m: &Member| m.applied.ledger.drained.iter().any(|drained| drained.as_str() == name);
         self.members().iter().all(knows)
     }
 
-    /// All is well again.
+    /// Ends all faults and all lasting troubles.
     pub fn heal(&mut self) {
-        self.around.ec2.end_troubles();
-        self.around.wires.end_troubles();
+        self.env.ec2.end_troubles();
+        self.env.wires.end_troubles();
         self.is_paused = false;
         self.seats.iter().for_each(|seat| seat.disk.set_trouble(None));
         self.seats.iter().for_each(|seat| seat.interface.switch_ipv6(false));
@@ -731,36 +731,37 @@ impl World {
         self.end_faults();
     }
 
-    /// All faults end, but not what is to outlast them: what is dead is started, in the timings that all have.
+    /// Ends all faults except the lasting troubles. Stopped members are started, and all return to the group's timing
+    /// profile.
     pub fn end_faults(&mut self) {
-        self.around.referee.say("all is healed");
+        self.env.referee.log("all is healed");
         self.schedule.clear();
         self.split = None;
-        self.around.wires.heal();
-        self.around.wires.set_weather(Weather::default());
-        self.around.ec2.set_weather(Ec2Weather::default());
+        self.env.wires.heal();
+        self.env.wires.set_quality(NetworkQuality::default());
+        self.env.ec2.set_quality(Ec2Quality::default());
         for index in 0..self.seats.len() {
-            self.around.ec2.reach(index, Reach::Yes);
+            self.env.ec2.set_reach(index, Reach::Yes);
             let seat = &mut self.seats[index];
-            seat.disk.set_weather(DiskWeather::default());
+            seat.disk.set_quality(DiskQuality::default());
             seat.set_health(Health::Healthy);
             seat.reload(self.routing);
-            if let Some(living) = &seat.living {
-                living.host.thaw();
+            if let Some(process) = &seat.process {
+                process.host.thaw();
             }
             if seat.profile != self.profile {
-                seat.kill(&self.around, Unsaved::Kept);
+                seat.kill(&self.env, Unsaved::Kept);
                 seat.profile = self.profile;
             }
-            // Whoever was never started is nobody's member.
-            if seat.living.is_none() && (index < self.around.founders || seat.lives > 0) {
-                seat.start(&self.around);
+            // A newcomer that has never run is not a member, so it stays down.
+            if seat.process.is_none() && (index < self.env.founders || seat.lives > 0) {
+                seat.start(&self.env);
             }
         }
     }
 
     fn report(self, seed: u64, outcome: Result<Option<Failover>, (&'static str, String)>) -> Report {
-        let referee = &self.around.referee;
+        let referee = &self.env.referee;
         let failover = match outcome {
             Ok(failover) => failover,
             Err((property, words)) => {
@@ -769,7 +770,7 @@ impl World {
             }
         };
         for seat in &self.seats {
-            self.around.wires.close(seat.index);
+            self.env.wires.close(seat.index);
         }
         let transcript = referee.transcript();
         let each = self.seats.iter().map(|seat| seat.disk.snapshots());
@@ -789,13 +790,13 @@ impl World {
             seed,
             violations: referee.violations(),
             faults,
-            mail: self.around.wires.mail(),
-            ec2: self.around.ec2.faults(),
+            message_counts: self.env.wires.message_counts(),
+            ec2: self.env.ec2.faults(),
             calls: referee.calls(),
             claims: referee.claims(),
             moves: referee.moves(),
             failover,
-            has_witness: self.around.setup.witnesses > 0 || self.around.setup.occupied.is_some(),
+            has_witness: self.env.setup.witnesses > 0 || self.env.setup.occupied.is_some(),
             served: self.served_after,
             losses: self.losses,
             healing: self.healing,
@@ -810,7 +811,7 @@ impl World {
     }
 }
 
-/// As many whole looks as are not shorter.
-fn whole_looks(span: Duration) -> Duration {
-    Duration::from_millis(span.as_nanos().div_ceil(LOOK_EVERY.as_nanos()) as u64)
+/// Rounds `span` up to a multiple of [`CHECK_INTERVAL`].
+fn round_up_to_checks(span: Duration) -> Duration {
+    Duration::from_millis(span.as_nanos().div_ceil(CHECK_INTERVAL.as_nanos()) as u64)
 }

@@ -1,18 +1,18 @@
-//! Faults that lead straight to one guard.
+//! Fault schedules that each target one guard.
 
 use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
-use super::{Act, Cut, Roster, Schedule, What, ms, unsaved};
+use super::{Act, Cut, MemberChange, Schedule, OrderKind, ms, unsaved};
 use crate::conditions::Trouble;
-use crate::disk::{DiskWeather, Unsaved};
-use crate::ec2::Ec2Weather;
+use crate::disk::{DiskQuality, Unsaved};
+use crate::ec2::Ec2Quality;
 use crate::seat::Profile;
-use crate::wires::Weather;
+use crate::wires::NetworkQuality;
 
-/// The owner hands over, and as it does is cut off from all others: it does not hear of its successor.
+/// The owner is cut off from all others while it hands over, so it never learns of its successor.
 pub fn cut_transfers(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let mut at = from;
@@ -26,21 +26,21 @@ pub fn cut_transfers(rng: &mut SmallRng, seats: usize, from: Duration, to: Durat
     s
 }
 
-/// Calls that take long, and an owner that loses its lease, its leadership or its life meanwhile.
-pub fn calls_in_the_air(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+/// Calls to EC2 are slow, and meanwhile the owner is cut off, hands over or freezes.
+pub fn calls_in_flight(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let mut at = from;
     while at < to {
         let connect_us = rng.random_range(50_000..900_000);
-        let weather = Ec2Weather {
+        let quality = Ec2Quality {
             connect_us,
             late: 100,
             late_ms: (100, 3_000),
             lag_ms: 3_000,
-            ..Ec2Weather::default()
+            ..Ec2Quality::default()
         };
-        s.add(at, Act::Ec2(weather));
-        let slow = Weather { latency_us: (200, rng.random_range(1_000..45_000)), ..Weather::default() };
+        s.add(at, Act::Ec2(quality));
+        let slow = NetworkQuality { latency_us: (200, rng.random_range(1_000..45_000)), ..NetworkQuality::default() };
         s.add(at, Act::Wires(slow));
         for table in 0..3 {
             s.add(at, Act::RouteByHand { table, seat: rng.random_range(0..seats) });
@@ -64,10 +64,10 @@ pub fn calls_in_the_air(rng: &mut SmallRng, seats: usize, from: Duration, to: Du
     s
 }
 
-/// A call that takes long to leave, and an owner that loses the leadership and has it again meanwhile.
-pub fn there_and_back(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+/// The owner loses the leadership and regains it while one of its calls is still connecting.
+pub fn lease_lost_and_regained(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
-    s.add(from, Act::Ec2(Ec2Weather { connect_us: 950_000, ..Ec2Weather::default() }));
+    s.add(from, Act::Ec2(Ec2Quality { connect_us: 950_000, ..Ec2Quality::default() }));
     let mut at = from;
     while at < to {
         for table in 0..3 {
@@ -82,10 +82,10 @@ pub fn there_and_back(rng: &mut SmallRng, seats: usize, from: Duration, to: Dura
     s
 }
 
-/// Transfers, by an owner that has calls of unknown outcome, of which nobody else knows any more.
+/// An owner with calls of unknown outcome hands over. The other members restart at once, and so forget the transfer.
 pub fn failed_transfers(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
-    s.add(from, Act::Ec2(Ec2Weather { loses_answer: 600, ..Ec2Weather::default() }));
+    s.add(from, Act::Ec2(Ec2Quality { loses_answer: 600, ..Ec2Quality::default() }));
     let mut at = from;
     while at < to {
         s.add(at, Act::CrashOwner { unsaved: unsaved(rng) });
@@ -98,8 +98,8 @@ pub fn failed_transfers(rng: &mut SmallRng, seats: usize, from: Duration, to: Du
     s
 }
 
-/// Everybody restarts, the first with the longest lease, the others with the shortest.
-fn one_steady(rng: &mut SmallRng, seats: usize, from: Duration) -> Schedule {
+/// Restarts all members: the first with the longest lease, and the others with the shortest.
+fn restart_with_mixed_leases(rng: &mut SmallRng, seats: usize, from: Duration) -> Schedule {
     let mut s = Schedule::default();
     for seat in 0..seats {
         let profile = if seat == 0 { Profile::Steady } else { Profile::Fast };
@@ -109,11 +109,11 @@ fn one_steady(rng: &mut SmallRng, seats: usize, from: Duration) -> Schedule {
     s
 }
 
-/// The owner is cut off for longer than one follower's lease, which then asks the owner itself; the other's
-/// longer promise holds its permit open. With equal leases openraft's own, which counts this member's length,
-/// would hide that.
-pub fn short_cuts(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
-    let mut s = one_steady(rng, seats, from);
+/// The owner is cut off until one follower's promise expires, and that follower asks the owner for its vote. The other
+/// follower's longer promise keeps the owner's permit open. The leases differ because openraft's own lease check would
+/// otherwise hide a missing guard.
+pub fn brief_partitions(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+    let mut s = restart_with_mixed_leases(rng, seats, from);
     let mut at = from + ms(rng, 1_000, 1_500);
     while at < to {
         s.add(at, Act::RouteByHand { table: rng.random_range(0..3), seat: rng.random_range(0..seats) });
@@ -125,9 +125,9 @@ pub fn short_cuts(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration
     s
 }
 
-/// A member restarts with a shorter lease than the one that it has granted; the leader is cut off meanwhile, so
-/// that the third asks for its vote.
-pub fn shortened(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+/// A member restarts with a shorter lease than it has granted. The leader is cut off meanwhile, so the third member
+/// asks the restarted one for its vote.
+pub fn shortened_leases(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let restart = |s: &mut Schedule, at, down, seat, profile| {
         s.add(at, Act::Crash { seat, unsaved: Unsaved::Kept, profile: Some(profile) });
@@ -150,20 +150,20 @@ pub fn shortened(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration)
     s
 }
 
-/// So much is lost that some hear their leader no more while others do. Their leases differ: with equal ones
-/// openraft's own lease, which counts this member's length, would hide that a longer promise stands.
+/// So many messages are lost that some followers lose contact with the leader while others keep it. The leases differ
+/// because openraft's own lease check, which knows only the member's own length, would otherwise hide a missing guard.
 pub fn heavy_loss(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
-    let mut s = one_steady(rng, seats, from);
+    let mut s = restart_with_mixed_leases(rng, seats, from);
     let mut at = from + ms(rng, 1_000, 1_500);
     while at < to {
-        s.add(at, Act::Wires(Weather { lost: rng.random_range(400..700), ..Weather::default() }));
+        s.add(at, Act::Wires(NetworkQuality { lost: rng.random_range(400..700), ..NetworkQuality::default() }));
         s.add(at, Act::RouteByHand { table: rng.random_range(0..3), seat: rng.random_range(0..seats) });
         at += ms(rng, 500, 1_500);
     }
     s
 }
 
-/// One member lags, and the directory of the only other that has what was agreed is emptied.
+/// One member lags behind. Then the owner crashes, and the only other member with the committed entries is wiped.
 pub fn wipes(rng: &mut SmallRng, seats: usize, from: Duration, _: Duration) -> Schedule {
     let mut s = Schedule::default();
     let left = rng.random_range(0..seats);
@@ -177,12 +177,12 @@ pub fn wipes(rng: &mut SmallRng, seats: usize, from: Duration, _: Duration) -> S
     s
 }
 
-/// Slow disks, and a power failure while something is on its way to them.
+/// Disks are slow, and the power fails during saves.
 pub fn power_failures(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
-    let weather = DiskWeather { fsync_us: (20_000, 120_000), fails: false };
+    let quality = DiskQuality { fsync_us: (20_000, 120_000), fails: false };
     for seat in 0..seats {
-        s.add(from, Act::Disk { seat, weather });
+        s.add(from, Act::Disk { seat, quality });
     }
     let mut at = from;
     while at < to {
@@ -196,16 +196,16 @@ pub fn power_failures(rng: &mut SmallRng, seats: usize, from: Duration, to: Dura
     s
 }
 
-/// The leader hands over while one member's disk is slow; that one hears the next leader as well, and its power fails before the
-/// old one's entries are saved.
+/// The leader hands over while a follower's disk is slow. That follower receives entries from the new leader too, and
+/// loses power before the old leader's entries are saved.
 pub fn two_leaders_in_one_save(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let mut at = from;
     while at < to {
         let seat = rng.random_range(0..seats);
         let (old, new) = ((seat + 1) % seats, (seat + 2) % seats);
-        s.add(at, Act::Disk { seat, weather: DiskWeather { fsync_us: (300_000, 600_000), fails: false } });
-        // Where it is asked for its vote, all is saved by that.
+        s.add(at, Act::Disk { seat, quality: DiskQuality { fsync_us: (300_000, 600_000), fails: false } });
+        // Keep the vote request from this follower, because saving a vote would also save the entries.
         s.add(at, Act::CutOneWay { from: new, to: seat });
         let handed = at + ms(rng, 1, 20);
         s.add(handed, Act::Transfer { via: old, to: Some(new) });
@@ -213,14 +213,14 @@ pub fn two_leaders_in_one_save(rng: &mut SmallRng, seats: usize, from: Duration,
         s.add(healed, Act::HealWires);
         let crash = healed + ms(rng, 20, 150);
         s.add(crash, Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
-        s.add(crash, Act::Disk { seat, weather: DiskWeather::default() });
+        s.add(crash, Act::Disk { seat, quality: DiskQuality::default() });
         s.add(crash + ms(rng, 100, 400), Act::Start { seat });
         at += ms(rng, 1_500, 2_500);
     }
     s
 }
 
-/// A follower and the owner do not hear each other for a while; the third hears both.
+/// The link between one follower and the owner is cut for a while. The third member reaches both.
 pub fn one_cut_off(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let mut at = from;
@@ -233,8 +233,8 @@ pub fn one_cut_off(rng: &mut SmallRng, seats: usize, from: Duration, to: Duratio
     s
 }
 
-/// One member, always the same, is told falsely that its leader has ended; around that, the owner is cut
-/// off from the other, or lifelines are reset.
+/// One member repeatedly gets a false FIN on its lifeline. In between, the owner is cut off from the other follower or
+/// crashes, or the lifelines are reset.
 pub fn false_ends(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let misled = rng.random_range(0..seats);
@@ -242,12 +242,12 @@ pub fn false_ends(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration
     while at < to {
         let other = (misled + rng.random_range(1..seats)) % seats;
         match rng.random_range(0..4) {
-            // The other's lease ends by itself: it would vote.
+            // The other follower's promise expires, so it is free to vote.
             0 => {
                 s.add(at, Act::CutFromOwner { seat: other });
                 s.add(at + ms(rng, 0, 350), Act::EndFalsely { seat: misled });
             }
-            // The misled one has come back, and hears its leader again.
+            // By the time of the cut, the misled member follows its leader again.
             1 => {
                 s.add(at, Act::EndFalsely { seat: misled });
                 s.add(at + ms(rng, 1_000, 1_700), Act::CutFromOwner { seat: other });
@@ -271,10 +271,10 @@ pub fn false_ends_in_saves(rng: &mut SmallRng, seats: usize, from: Duration, to:
     let misled = rng.random_range(0..seats);
     s.add(
         from,
-        Act::Disk { seat: misled, weather: DiskWeather { fsync_us: (10_000, 80_000), fails: false } },
+        Act::Disk { seat: misled, quality: DiskQuality { fsync_us: (10_000, 80_000), fails: false } },
     );
     let mut at = from;
-    for what in [What::Pause, What::Resume].into_iter().cycle() {
+    for what in [OrderKind::Pause, OrderKind::Resume].into_iter().cycle() {
         at += ms(rng, 1_700, 2_600);
         if at >= to {
             break;
@@ -285,7 +285,7 @@ pub fn false_ends_in_saves(rng: &mut SmallRng, seats: usize, from: Duration, to:
     s
 }
 
-/// Members that restart all the time, with other timings, under a leader that is cut off from one.
+/// Members keep restarting with different timing profiles, while another member is often cut off from the leader.
 pub fn restarts(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let mut at = from;
@@ -294,7 +294,7 @@ pub fn restarts(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) 
         let other = (seat + rng.random_range(1..seats)) % seats;
         match rng.random_range(0..4) {
             0 => s.add(at, Act::Isolate { seat: other }),
-            // It asks the one that restarts, whose promise to the living leader still stands.
+            // The cut-off member asks the restarted one for a vote, although its promise to the leader still stands.
             1 | 2 => s.add(at, Act::CutFromOwner { seat: other }),
             _ => {}
         }
@@ -308,33 +308,33 @@ pub fn restarts(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) 
     s
 }
 
-/// Members that are drained one after the other, under owners that die or are told to leave.
+/// Members are drained one after another, and the owner crashes soon after each order.
 pub fn drains(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let mut at = from;
     while at < to {
         let seat = rng.random_range(0..seats);
         let via = (seat + rng.random_range(1..seats)) % seats;
-        s.add(at, Act::Order { via, what: What::Drain(seat) });
-        // Before the others know that the order is committed, more often than not.
+        s.add(at, Act::Order { via, what: OrderKind::Drain(seat) });
+        // The owner usually crashes before the others know that the order is committed.
         let then = at + [ms(rng, 0, 60), ms(rng, 0, 400)][rng.random_range(0..2)];
         s.add(then, Act::CrashOwner { unsaved: unsaved(rng) });
         at += ms(rng, 900, 2_500);
-        s.add(at, Act::Order { via, what: What::Undrain(seat) });
+        s.add(at, Act::Order { via, what: OrderKind::Undrain(seat) });
     }
     s
 }
 
-/// One member takes another's place, again and again; as it is about to vote, it and the leader are cut off from
-/// all others. These are a majority of the old voters, those two one of the new.
-pub fn splits(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+/// Members are replaced repeatedly. Just before each newcomer gets its vote, it and the leader are cut off from the
+/// others. Those two are a majority of the new voters, and the others are a majority of the old voters.
+pub fn partitions_with_newcomer(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
-    s.add(from, Act::Wires(Weather { latency_us: (2_000, 8_000), ..Weather::default() }));
+    s.add(from, Act::Wires(NetworkQuality { latency_us: (2_000, 8_000), ..NetworkQuality::default() }));
     let mut at = from;
     while at < to {
         let (via, seat) = (rng.random_range(0..seats), rng.random_range(0..seats));
         s.add(at, Act::SplitAtNewcomer { after: ms(rng, 0, 80) });
-        s.add(at, Act::Members { via, roster: Roster::Replace { seat, emptied: false } });
+        s.add(at, Act::Members { via, member_change: MemberChange::Replace { seat, emptied: false } });
         at += ms(rng, 1_200, 2_000);
         s.add(at, Act::HealWires);
         at += ms(rng, 300, 1_000);
@@ -342,42 +342,42 @@ pub fn splits(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) ->
     s
 }
 
-/// Of three one is removed, and takes another's place later; as it is about to vote, the leader and it are cut off from
-/// all others or from each other, and the leader dies. All that are left are needed by then: the old voters and the
-/// new ones have one more member each beside the leader.
-pub fn comes_back(rng: &mut SmallRng, seats: usize, from: Duration, _: Duration) -> Schedule {
+/// One of three members is removed, and later replaces another. Just before it gets its vote, it and the leader are cut
+/// off from the others or from each other, and the leader crashes. Every remaining member is then needed, because the
+/// old and the new voters each have only one member besides the leader.
+pub fn removed_member_returns(rng: &mut SmallRng, seats: usize, from: Duration, _: Duration) -> Schedule {
     let mut s = Schedule::default();
-    s.add(from, Act::Wires(Weather { latency_us: (200, 9_000), ..Weather::default() }));
+    s.add(from, Act::Wires(NetworkQuality { latency_us: (200, 9_000), ..NetworkQuality::default() }));
     let voters = seats - 1;
     let (via, gone) = (rng.random_range(0..voters), rng.random_range(0..voters));
     let replaced = (gone + rng.random_range(1..voters)) % voters;
     let at = from + ms(rng, 10, 500);
-    s.add(at, Act::Members { via, roster: Roster::Remove { seat: gone } });
+    s.add(at, Act::Members { via, member_change: MemberChange::Remove { seat: gone } });
     let at = at + ms(rng, 4_000, 5_000);
     s.add(at, Act::SplitAtNewcomer { after: ms(rng, 0, 40) });
-    s.add(at, Act::Members { via, roster: Roster::Replace { seat: replaced, emptied: false } });
+    s.add(at, Act::Members { via, member_change: MemberChange::Replace { seat: replaced, emptied: false } });
     let at = at + ms(rng, 10, 100);
     s.add(at, Act::IsolateOwner(Cut::Both));
     s.add(at + ms(rng, 10, 100), Act::CrashOwner { unsaved: unsaved(rng) });
     s
 }
 
-/// A newcomer's directory is emptied while it is a learner; then it takes another's place.
+/// A newcomer's data directory is emptied while it is a learner. The newcomer then replaces another member.
 pub fn emptied_newcomer(rng: &mut SmallRng, seats: usize, from: Duration, _: Duration) -> Schedule {
     let mut s = Schedule::default();
     let (via, seat, newcomer) = (rng.random_range(0..seats - 1), rng.random_range(0..seats - 1), seats - 1);
     let at = from + ms(rng, 10, 500);
-    s.add(at, Act::Members { via, roster: Roster::Add { emptied: false } });
+    s.add(at, Act::Members { via, member_change: MemberChange::Add { emptied: false } });
     let at = at + ms(rng, 1_500, 2_500);
     s.add(at, Act::Wipe { seat: newcomer });
     s.add(at + ms(rng, 1, 100), Act::Start { seat: newcomer });
     let at = at + ms(rng, 500, 2_000);
-    s.add(at, Act::Members { via, roster: Roster::Replace { seat, emptied: false } });
+    s.add(at, Act::Members { via, member_change: MemberChange::Replace { seat, emptied: false } });
     s
 }
 
-/// Somebody else changes one route after the other.
-pub fn by_hand(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+/// Routes are changed by hand, one after another.
+pub fn manual_route_changes(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let mut at = from;
     while at < to {
@@ -387,12 +387,12 @@ pub fn by_hand(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -
     s
 }
 
-/// No request reaches one member, whose own are answered. When that has lasted for a while, another is to leave.
-pub fn deaf_member(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+/// One member's peer port is closed, although its own requests still get responses. Later another member is removed.
+pub fn closed_peer_port(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();
     let deaf = rng.random_range(0..seats);
     let (seat, via) = ((deaf + 1) % seats, (deaf + 2) % seats);
     s.add(from, Act::Begin(Trouble::ClosedPort { seat: deaf }));
-    s.add(to - ms(rng, 1_000, 3_000), Act::Members { via, roster: Roster::Remove { seat } });
+    s.add(to - ms(rng, 1_000, 3_000), Act::Members { via, member_change: MemberChange::Remove { seat } });
     s
 }

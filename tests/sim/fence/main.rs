@@ -37,7 +37,7 @@ const FALSE_END: Bounds = Bounds { false_ends: 1, ..CALM };
 struct Fence {
     bounds: Bounds,
     start: World,
-    /// The guards that are taken out.
+    /// The guards that are disabled.
     without: Vec<Mutant>,
 }
 
@@ -68,7 +68,7 @@ impl Model for Fence {
     }
 
     fn next_state(&self, world: &World, step: Step) -> Option<World> {
-        // The switches belong to a thread, and the checker starts its own.
+        // Mutants are thread-local and the checker starts its own threads, so set them at each step.
         mutant::set(&self.without);
         world.after(&self.bounds, step).filter(|next| next != world)
     }
@@ -121,7 +121,7 @@ fn in_words(step: &Step) -> String {
     format!("{} {words}", name(seat))
 }
 
-/// The steps that the checker has found to break `property`, up to the first state in which it is broken.
+/// Describes the steps by which the checker broke `property`, up to the first state in which it is broken.
 fn story(checker: &impl Checker<Fence>, property: &'static str) -> Option<String> {
     let (fence, path) = (checker.model(), checker.discovery(property)?.into_vec());
     let holds = fence.property(property).condition;
@@ -134,7 +134,7 @@ fn story(checker: &impl Checker<Fence>, property: &'static str) -> Option<String
 fn assert_holds(bounds: Bounds) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let builder = Fence::new(bounds).checker().threads(threads);
-    // Depth first, because the frontier of a search by breadth would fill the memory.
+    // Search depth first, because the frontier of a breadth-first search would fill the memory.
     let checker = builder.finish_when(HasDiscoveries::AnyFailures).spawn_dfs().join();
     println!("{bounds:?}: {} states", checker.unique_state_count());
     for property in [ONE_PERMIT, CLAIMED, RISING] {
@@ -144,7 +144,7 @@ fn assert_holds(bounds: Bounds) {
     checker.assert_properties();
 }
 
-/// Prints a short order of events that breaks `property`.
+/// Asserts that some order of events breaks `property`, and prints a short one.
 fn assert_breaks(bounds: Bounds, without: &[Mutant], property: &'static str) {
     mutant::set(without);
     let builder = Fence { without: without.to_vec(), ..Fence::new(bounds) }.checker();
@@ -189,7 +189,7 @@ fn the_fence_holds_within_large_bounds() {
 }
 
 #[test]
-fn an_owner_is_replaced_when_the_promises_expire_or_are_released() {
+fn an_owner_is_replaced_once_promises_end() {
     for (case, fault, ticks, is_replaced) in [
         ("the promises stand", CALM, 0, false),
         ("the promises expire", CALM, 1, true),

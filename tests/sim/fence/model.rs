@@ -1,7 +1,7 @@
 //! Three members that run the shipped `Voter`, `Leader`, `Lease`, `Promise` and `Gate`.
 //!
-//! Raft is reduced to its guarantees: a member's term is on disk and never falls, it votes once in a term, and a majority
-//! elects and commits. Each step names the shipped code whose calls it restates.
+//! Raft is reduced to its guarantees: a member's term is on disk and never falls, it votes once in a term, and a
+//! majority elects and commits. Each step names the shipped code whose calls it restates.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use vipd_engine::decide::{AppendVerdict, Ballot, Gate, Leader, Lease, Permit, Pr
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Incarnation, Term, Time};
 
-/// Half of the second for which a member believes that a leader has died, so that this time can end within the bounds.
+/// A member believes for one second that a leader has died. The lease is half of that, so that the belief can expire
+/// within the bounds.
 const LEASE: Duration = Duration::from_millis(500);
 /// The source of the margin and the quarantine. The model has no timers that would use the other two fields.
 const TIMING: Timing = Timing { election_max: LEASE, election_min: LEASE, heartbeat: LEASE };
@@ -19,7 +20,7 @@ const TIMING: Timing = Timing { election_max: LEASE, election_min: LEASE, heartb
 pub type Seat = usize;
 pub const SEATS: [Seat; 3] = [0, 1, 2];
 
-/// How far the checker goes.
+/// The limits of the checker's search.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub terms: u64,
@@ -28,9 +29,9 @@ pub struct Bounds {
     pub ticks_per_lease: u32,
     pub crashes: u8,
     pub transfers: u8,
-    /// How many members may take a living leader for dead.
+    /// How many members may wrongly believe that their leader has died.
     pub false_ends: usize,
-    /// By how much the clocks that measure promises are faster than those that measure leases.
+    /// How much faster the clocks that measure promises run than those that measure leases.
     pub drift_percent: u32,
 }
 
@@ -72,8 +73,8 @@ enum Role {
     Leader,
 }
 
-/// What the engine knows of the last term that its member has won. The engine may learn arbitrarily late that Raft has
-/// stepped down, so here it never does.
+/// The engine's state for the last term that its member has won. The real engine may learn arbitrarily late that Raft
+/// has stepped down, so in the model it never learns that.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Reign {
     term: Term,
@@ -88,7 +89,7 @@ struct Member {
     promise: Promise,
     quarantined_until: Time,
     reign: Option<Reign>,
-    /// What the gate was last told.
+    /// The permit that the gate was last given.
     permit: Option<Permit>,
     voted: Term,
     /// The terms that this process has won. A call from each of them may still wait for its socket.
@@ -126,7 +127,7 @@ pub struct World {
     pub highest_call: Epoch,
     crashes: u8,
     transfers: u8,
-    /// The members that have taken a living leader for dead.
+    /// The members that have wrongly believed that their leader had died.
     mistaken: BTreeSet<Seat>,
 }
 
@@ -151,7 +152,7 @@ fn is_usable(deadline: Option<Time>, now: Time) -> bool {
     permit.is_some_and(|permit| gate.check(&permit, now).is_ok())
 }
 
-/// Whether an acknowledgement of the heartbeat from the tick `sent` can still give a lease.
+/// Returns true if an acknowledgement of the heartbeat sent at tick `sent` can still grant a lease.
 fn is_fresh(bounds: &Bounds, sent: u32, now: Time) -> bool {
     let mut lease = Lease::default();
     lease.acknowledge(Term(0), id(1), bounds.slow(sent), LEASE);
@@ -204,7 +205,7 @@ impl World {
         permits.filter(move |permit| gate.check(permit, now).is_ok()).map(|permit| permit.epoch())
     }
 
-    /// A member that takes no step is paused or down.
+    /// Lists the possible steps. Pauses and downtime need no step of their own, because a member may simply take none.
     pub fn steps(&self, steps: &mut Vec<Step>) {
         steps.push(Step::Tick);
         for seat in SEATS {
@@ -262,8 +263,8 @@ impl World {
         Some(Self { highest_call: calls.fold(self.highest_call, Epoch::max), network, ..next })
     }
 
-    /// Forgets what has expired for good, so that states which differ only in that count as one. The shipped gate decides
-    /// what has expired.
+    /// Advances the clock and forgets whatever has expired, so that states which differ only in expired data count as
+    /// one. The shipped gate decides what has expired.
     fn pass_time(&mut self, bounds: &Bounds) -> Option<()> {
         self.tick = Some(self.tick + 1).filter(|tick| *tick <= bounds.ticks)?;
         let now = bounds.slow(self.tick);
@@ -277,7 +278,7 @@ impl World {
         }
         let is_fresh = |sent| is_fresh(bounds, sent, now);
         let aged = |message: Message| match message {
-            // An old heartbeat still binds its receiver, but nobody cares how old it is.
+            // An old heartbeat still binds its receiver, but its exact age no longer matters.
             Message::Heartbeat { from, term, sent } if !is_fresh(sent) => {
                 Some(Message::Heartbeat { from, term, sent: 0 })
             }
@@ -296,7 +297,7 @@ impl World {
         }
     }
 
-    /// `raft/serve.rs`, and for the answers `raft/network.rs`.
+    /// Models `raft/serve.rs` for requests, and `raft/network.rs` for responses.
     fn receive(&mut self, bounds: &Bounds, seat: Seat, message: Message) -> Option<()> {
         let (now, member) = (bounds.fast(self.tick), &mut self.members[seat]);
         match message {
@@ -343,7 +344,7 @@ impl World {
         Some(())
     }
 
-    /// `raft/takeover.rs`.
+    /// Models `raft/takeover.rs`.
     fn take_over(&mut self, bounds: &Bounds, seat: Seat) -> Option<()> {
         let term = self.members[seat].term;
         SEATS
@@ -352,7 +353,7 @@ impl World {
         self.campaign(bounds, seat, true)
     }
 
-    /// A leader steps down then, and its gate does not hear of it.
+    /// Adopts the next higher term of another member. A leader steps down, but its gate is not told.
     fn learn_term(&mut self, seat: Seat) -> Option<()> {
         let own = self.members[seat].term;
         let term = self.members.iter().map(|member| member.term).filter(|term| *term > own).min()?;
@@ -360,7 +361,7 @@ impl World {
         Some(())
     }
 
-    /// `raft/network.rs`. Without pre-votes and timeouts, a member campaigns whenever it may.
+    /// Models `raft/network.rs`. The model has no pre-votes or timeouts, so a member campaigns whenever it may.
     fn campaign(&mut self, bounds: &Bounds, seat: Seat, is_transfer: bool) -> Option<()> {
         let (now, member) = (bounds.fast(self.tick), &mut self.members[seat]);
         let may_campaign = member.voter(now).may_campaign(is_transfer);
@@ -396,7 +397,8 @@ impl World {
         self.publish_permit(bounds, seat, false)
     }
 
-    /// `Engine::permit`. Unlike the engine, a member asks for a permit in every stage, so only `Leader::may_own` stops it.
+    /// Models `Engine::permit`. Unlike the engine, the model asks for a permit in every stage, so only
+    /// `Leader::may_own` can refuse one.
     fn publish_permit(&mut self, bounds: &Bounds, seat: Seat, is_handing_over: bool) -> Option<()> {
         let member = &mut self.members[seat];
         let Reign { term, ref lease, is_transferred } = *member.reign.as_ref()?;
@@ -415,7 +417,7 @@ impl World {
         Some(())
     }
 
-    /// `engine/decide/handover.rs`.
+    /// Models `engine/decide/handover.rs`.
     fn transfer(&mut self, bounds: &Bounds, from: Seat, to: Seat) -> Option<()> {
         let member = &mut self.members[from];
         let reign = member
@@ -424,13 +426,14 @@ impl World {
             .filter(|_| member.role == Role::Leader && self.transfers < bounds.transfers)?;
         self.network.insert(Message::Transfer { from, to, term: reign.term });
         self.transfers += 1;
-        // The engine closes the gate when the handover begins, and spends the term only with the trigger.
+        // The engine closes the gate when the handover begins, and marks the term as spent only when it triggers the
+        // transfer.
         self.publish_permit(bounds, from, true)?;
         self.members[from].reign.as_mut()?.is_transferred = true;
         Some(())
     }
 
-    /// Only the term is on disk (`raft/quarantine.rs`).
+    /// Models `raft/quarantine.rs`. Only the term survives a restart.
     fn restart(&mut self, bounds: &Bounds, seat: Seat) -> Option<()> {
         self.crashes = Some(self.crashes + 1).filter(|crashes| *crashes <= bounds.crashes)?;
         let (term, quarantined_until) =
@@ -443,7 +446,7 @@ impl World {
         Some(())
     }
 
-    /// `raft/lifeline.rs`.
+    /// Models `raft/lifeline.rs`.
     fn see_end(&mut self, bounds: &Bounds, seat: Seat) -> Option<()> {
         let (now, member) = (bounds.fast(self.tick), &mut self.members[seat]);
         self.mistaken.extend((!self.dead.contains(&member.term)).then_some(seat));

@@ -1,4 +1,4 @@
-//! One test for each gray failure that is known to be able to leave clients without an answer.
+//! One test for each gray failure that is known to put the clients' service at risk.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use vipd_runtime::simulated::true_now;
 
 use super::{Gray, ONE_LINK, Scenario};
 use crate::budget;
-use crate::chaos::{Act, What};
+use crate::chaos::{Act, OrderKind};
 use crate::conditions::{Conditions, LastFault};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
 use crate::judge::{AT_REST, SERVED, SERVED_WITHIN};
-use crate::runner::{hold, hold_until};
+use crate::runner::{assert_holds, assert_holds_with_effect};
 use crate::seat::{Profile, TABLES, seat_behind};
-use crate::stories::{Broken, Notice, none};
-use crate::wires::{LinkTrouble, Weather};
-use crate::world::{LOOK_EVERY, Plan, World};
+use crate::stories::{BrokenProperty, Storyline, none};
+use crate::wires::{LinkTrouble, NetworkQuality};
+use crate::world::{CHECK_INTERVAL, Plan, World};
 
 pub const ADDS_ADDRESS: &str = "a restarted owner serves without a quorum";
 pub const NO_REPAIRS: &str = "a deposed owner counts no repairs";
@@ -27,13 +27,13 @@ const HUNG_ENDS: &str = "a member with a hung disk terminates";
 
 const SEEDS: u64 = 10;
 
-/// The members hear of each other once a second.
-const HEARD_OF: Duration = Duration::from_secs(2);
+/// Long enough for every member to receive the others' reports, which are sent once a second.
+const TWO_REPORT_INTERVALS: Duration = Duration::from_secs(2);
 
 /// Several times `policy.min_hold_s`.
 const LONG_REST: Duration = Duration::from_secs(45);
 
-/// With fsyncs of up to a second: a few split votes, and then a vote, an entry and a claim in a row.
+/// The time for an election with fsyncs of up to a second: a few split votes, then saving a vote, an entry and a claim.
 const ELECTED_WITHIN: Duration = Duration::from_secs(18);
 
 /// A member reports a slow disk after three slow probes.
@@ -43,12 +43,12 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// A plan without other faults for a group of three. Its clients must be served even if it exceeds the fault budget.
-fn gray_plan(troubles: &[Gray], blow: LastFault) -> Plan {
+/// A plan for a group of three with only these faults. Clients must be served even if they exceed the fault budget.
+fn gray_plan(troubles: &[Gray], last_fault: LastFault) -> Plan {
     let scenario = Scenario {
         troubles: troubles.to_vec(),
-        lead: ms(3_000),
-        blow,
+        lead_time: ms(3_000),
+        last_fault,
         served_within: Some(SERVED_WITHIN),
         recovers: false,
         rest: LONG_REST,
@@ -56,8 +56,8 @@ fn gray_plan(troubles: &[Gray], blow: LastFault) -> Plan {
     let conditions = Conditions { gray: Some(scenario), ..Conditions::none(3) };
     Plan {
         faults: none,
-        safety: HEARD_OF,
-        story: Notice::HealingOnly,
+        fault_duration: TWO_REPORT_INTERVALS,
+        story: Storyline::HealingOnly,
         conditions: Some(conditions),
         ..Plan::default()
     }
@@ -69,15 +69,16 @@ fn with(mut plan: Plan, change: impl FnOnce(&mut Conditions)) -> Plan {
     Plan { seats: conditions.setup.founders, ..plan }
 }
 
-/// Every seed holds, a member could serve in each, and the trouble that is counted as `kind` had an effect.
+/// Asserts that no seed breaks a property, that some member could serve in each, and that the trouble `kind` had an
+/// effect.
 fn assert_served(plan: &Plan, kind: &str) {
-    hold_until(SEEDS, plan, |tally| {
+    assert_holds_with_effect(SEEDS, plan, |tally| {
         assert_eq!(tally.count("gray failure"), tally.seeds, "{tally}");
         tally.has_happened(kind)
     });
 }
 
-/// No profile tolerates the leader's round trips.
+/// The leader's round trips are too slow for every timing profile.
 pub fn slow_leader() -> Plan {
     gray_plan(&[Gray::Links(0, LinkTrouble::Slow(ms(150)))], LastFault::Haproxy)
 }
@@ -94,7 +95,7 @@ pub fn failing_swaps(trouble: SwapTrouble) -> Plan {
     gray_plan(&[Gray::Swaps(1, trouble)], LastFault::Power)
 }
 
-/// EC2 rejects everybody's swaps, so no turn succeeds.
+/// EC2 rejects the swaps of all members, so no turn succeeds.
 pub fn futile_turns() -> Plan {
     gray_plan(&[0, 1, 2].map(|place| Gray::Swaps(place, SwapTrouble::InvalidParameter)), LastFault::Haproxy)
 }
@@ -111,7 +112,7 @@ pub fn witness_between() -> Plan {
 pub fn slow_target(slow_for: Duration) -> Plan {
     with(gray_plan(&[Gray::Disk(1, DiskTrouble::Slow(ms(870)))], LastFault::Haproxy), |c| {
         c.setup.witnesses = 1;
-        c.gray.iter_mut().for_each(|scenario| scenario.lead = slow_for);
+        c.gray.iter_mut().for_each(|scenario| scenario.lead_time = slow_for);
     })
 }
 
@@ -123,7 +124,7 @@ pub fn half_done_in_pause() -> Plan {
 fn failback(trouble: Gray) -> Plan {
     with(gray_plan(&[trouble], LastFault::Haproxy), |c| {
         c.setup.preferred = Some(0);
-        c.gray.iter_mut().for_each(|scenario| (scenario.lead, scenario.recovers) = (Duration::ZERO, true));
+        c.gray.iter_mut().for_each(|scenario| (scenario.lead_time, scenario.recovers) = (Duration::ZERO, true));
     })
 }
 
@@ -131,35 +132,36 @@ fn zonal(plan: Plan) -> Plan {
     with(plan, |c| c.setup.routing = Routing::Zonal)
 }
 
+/// The vipd on that host keeps exiting, because it cannot save anything.
 #[test]
-fn tables_stay_with_the_only_haproxy_while_its_vipd_keeps_exiting() {
+fn tables_stay_with_the_only_haproxy() {
     let troubles = [Gray::Disk(1, DiskTrouble::Exhausted), Gray::NoHaproxy(0)];
-    hold(3 * SEEDS, &zonal(gray_plan(&troubles, LastFault::Power)));
+    assert_holds(3 * SEEDS, &zonal(gray_plan(&troubles, LastFault::Power)));
 }
 
 #[test]
-fn status_does_not_count_on_forwarding_by_a_lost_host() {
+fn status_ignores_forwarding_by_a_lost_host() {
     let troubles = [Gray::Disk(0, DiskTrouble::Hung), Gray::Pause, Gray::WithoutEc2(1)];
-    hold(3 * SEEDS, &zonal(gray_plan(&troubles, LastFault::Power)));
+    assert_holds(3 * SEEDS, &zonal(gray_plan(&troubles, LastFault::Power)));
 }
 
 #[test]
-fn a_table_leaves_a_member_with_a_hung_disk_before_its_address_expires() {
+fn a_table_leaves_before_the_address_expires() {
     let plan = with(zonal(gray_plan(&[Gray::Disk(1, DiskTrouble::Hung)], LastFault::Power)), |c| {
         c.setup.lifetime_s = 2;
         c.gray.iter_mut().for_each(|scenario| scenario.recovers = true);
     });
-    hold(3 * SEEDS, &plan);
+    assert_holds(3 * SEEDS, &plan);
 }
 
 #[test]
-fn a_leader_on_a_slow_link_makes_way() {
+fn a_leader_with_slow_links_is_replaced() {
     assert_served(&slow_leader(), "message on a slow link");
 }
 
 /// Some round trips are within the limit of 94 ms and others are not, so the lease comes and goes.
 #[test]
-fn a_leader_at_the_round_trip_limit_hands_over() {
+fn a_leader_with_borderline_latency_hands_over() {
     for round_trip in [80, 84, 88] {
         let plan = gray_plan(&[Gray::Links(0, LinkTrouble::Slow(ms(round_trip)))], LastFault::Haproxy);
         assert_served(&Plan { profile: Some(Profile::Balanced), ..plan }, "message on a slow link");
@@ -167,18 +169,18 @@ fn a_leader_at_the_round_trip_limit_hands_over() {
 }
 
 #[test]
-fn a_group_with_slow_round_trips_keeps_its_lease_and_fails_over() {
-    hold(SEEDS * 3, &story_plan(Notice::SlowRoundTrips));
+fn the_group_tolerates_slow_round_trips() {
+    assert_holds(SEEDS * 3, &story_plan(Storyline::SlowRoundTrips));
 }
 
 #[test]
-fn a_leader_with_one_link_makes_way() {
+fn a_leader_with_one_link_is_replaced() {
     let plan = with(gray_plan(&ONE_LINK, LastFault::Haproxy), |c| c.setup.founders = 5);
     assert_served(&plan, "message into a lasting cut");
 }
 
 #[test]
-fn slow_disks_elect_a_leader() {
+fn an_election_succeeds_on_slow_disks() {
     for fsync_ms in [120, 200, 900] {
         assert_served(&slow_followers(fsync_ms), "save on a slow disk");
     }
@@ -189,15 +191,17 @@ fn a_target_with_a_slow_disk_is_elected() {
     assert_served(&slow_target(DISK_KNOWN_AFTER), "save on a slow disk");
 }
 
+/// The voter waits although its link to the target is cut.
 #[test]
-fn a_voter_that_is_cut_off_from_a_slow_target_waits_for_it() {
+fn a_voter_waits_for_a_slow_target() {
     let troubles = [Gray::Disk(1, DiskTrouble::Slow(ms(870))), Gray::Cut(2, 1)];
     let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| c.setup.witnesses = 1);
     assert_served(&plan, "save on a slow disk");
 }
 
+/// A member with a slow disk acknowledges entries although newer ones keep arriving.
 #[test]
-fn a_slow_disk_acknowledges_entries_although_newer_ones_keep_coming() {
+fn slow_disks_do_not_starve_acknowledgements() {
     let slow = DiskTrouble::Slow(ms(894));
     let troubles = [Gray::Disk(2, DiskTrouble::Hung), Gray::Disk(0, slow), Gray::Disk(1, slow)];
     let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| {
@@ -208,7 +212,7 @@ fn a_slow_disk_acknowledges_entries_although_newer_ones_keep_coming() {
 }
 
 #[test]
-fn five_slow_disks_elect_a_leader() {
+fn an_election_succeeds_on_five_slow_disks() {
     let slow = [0, 1, 2, 3, 4].map(|place| Gray::Disk(place, DiskTrouble::Slow(ms(680))));
     let plan = with(gray_plan(&slow, LastFault::Power), |c| {
         c.setup.founders = 5;
@@ -223,28 +227,28 @@ fn a_target_with_a_newly_slow_disk_is_elected() {
 }
 
 #[test]
-fn an_owner_that_gets_503_makes_way() {
+fn an_owner_that_gets_503_hands_over() {
     assert_served(&failing_swaps(SwapTrouble::Unavailable), "swap answered with 503");
 }
 
 #[test]
-fn an_owner_with_rejected_swaps_makes_way() {
+fn an_owner_with_rejected_swaps_hands_over() {
     assert_served(&failing_swaps(SwapTrouble::InvalidParameter), "swap rejected as invalid");
 }
 
 #[test]
-fn an_owner_with_unanswered_swaps_makes_way() {
+fn an_owner_with_unanswered_swaps_hands_over() {
     assert_served(&failing_swaps(SwapTrouble::Timeout), "swap never answered");
 }
 
 #[test]
-fn an_owner_with_unapplied_swaps_makes_way() {
+fn an_owner_with_unapplied_swaps_hands_over() {
     assert_served(&failing_swaps(SwapTrouble::NotApplied), "swap accepted, not applied");
 }
 
 #[test]
 fn futile_turns_come_to_rest() {
-    hold_until(SEEDS, &futile_turns(), |tally| tally.has_happened("rest despite a lasting trouble"));
+    assert_holds_with_effect(SEEDS, &futile_turns(), |tally| tally.has_happened("rest despite a lasting trouble"));
 }
 
 #[test]
@@ -255,14 +259,14 @@ fn a_failed_swap_is_repeated_without_a_read() {
 #[test]
 fn slow_reads_stop_no_handover() {
     let plan = with(gray_plan(&[Gray::Reads(ReadTrouble::Slow)], LastFault::Haproxy), |c| {
-        // By then every member has had reads that failed.
-        c.gray.iter_mut().for_each(|scenario| scenario.lead = ms(60_000));
+        // After this time every member has had failed reads.
+        c.gray.iter_mut().for_each(|scenario| scenario.lead_time = ms(60_000));
     });
     assert_served(&plan, "read too slow");
 }
 
 #[test]
-fn an_owner_without_haproxy_makes_way() {
+fn an_owner_without_haproxy_hands_over() {
     assert_served(&gray_plan(&[Gray::NoHaproxy(0)], LastFault::None), "dead HAProxy, health unknown");
 }
 
@@ -272,29 +276,29 @@ fn a_witness_bridges_a_cut() {
 }
 
 #[test]
-fn a_pause_holds_no_half_done_failover() {
+fn a_failover_completes_despite_a_pause() {
     assert_served(&half_done_in_pause(), "host lost in a pause");
 }
 
 #[test]
-fn a_failback_with_rejected_swaps_comes_to_rest() {
+fn a_failback_with_rejected_swaps_settles() {
     assert_served(&failback(Gray::Swaps(0, SwapTrouble::InvalidParameter)), "swap rejected as invalid");
 }
 
 #[test]
 fn a_failed_transfer_moves_nothing() {
-    hold_until(SEEDS, &story_plan(Notice::TransferFails), |tally| {
+    assert_holds_with_effect(SEEDS, &story_plan(Storyline::TransferFails), |tally| {
         tally.has_happened("election after a failed transfer")
     });
 }
 
 #[test]
-fn a_failback_to_a_slow_disk_comes_to_rest() {
+fn a_failback_to_a_slow_disk_settles() {
     assert_served(&failback(Gray::Disk(0, DiskTrouble::Slow(ms(700)))), "failback in a gray failure");
 }
 
 #[test]
-fn a_failback_over_lossy_links_comes_to_rest() {
+fn a_failback_over_lossy_links_settles() {
     assert_served(&failback(Gray::Links(0, LinkTrouble::Lossy(180))), "message lost on a lossy link");
 }
 
@@ -314,65 +318,65 @@ fn a_hung_disk_stops_no_handover() {
     }
 }
 
-pub fn story_plan(story: Notice) -> Plan {
+pub fn story_plan(story: Storyline) -> Plan {
     Plan { faults: none, story, ..Plan::default() }
 }
 
 pub fn failing_failbacks() -> Plan {
     let mut conditions = Conditions::none(Plan::default().seats);
     conditions.setup.preferred = Some(0);
-    Plan { conditions: Some(conditions), ..story_plan(Notice::FailbacksFail) }
+    Plan { conditions: Some(conditions), ..story_plan(Storyline::FailbacksFail) }
 }
 
 #[test]
 fn failing_failbacks_get_rarer() {
-    hold(SEEDS / 2, &failing_failbacks());
+    assert_holds(SEEDS / 2, &failing_failbacks());
 }
 
 #[test]
-fn a_stale_read_outweighs_no_refused_swap() {
-    hold_until(SEEDS, &story_plan(Notice::ThereAndBack), |tally| tally.has_happened("read stale for long"));
+fn refused_swaps_are_retried_despite_stale_reads() {
+    assert_holds_with_effect(SEEDS, &story_plan(Storyline::ThereAndBack), |tally| tally.has_happened("read stale for long"));
 }
 
 #[test]
 fn a_restarted_owner_serves_without_a_quorum() {
-    hold(SEEDS, &Plan { seats: 2, ..story_plan(Notice::OwnerReboots) });
+    assert_holds(SEEDS, &Plan { seats: 2, ..story_plan(Storyline::OwnerReboots) });
 }
 
 #[test]
 fn a_deposed_owner_counts_no_repairs() {
-    hold(SEEDS, &story_plan(Notice::OwnerIsDeposed));
+    assert_holds(SEEDS, &story_plan(Storyline::OwnerIsDeposed));
 }
 
 #[test]
 fn a_leader_with_a_hung_disk_terminates() {
-    hold_until(SEEDS, &story_plan(Notice::DiskHangs), |tally| tally.has_happened("sync on a hung disk"));
+    assert_holds_with_effect(SEEDS, &story_plan(Storyline::DiskHangs), |tally| tally.has_happened("sync on a hung disk"));
 }
 
 impl World {
     /// Every round trip takes 33 to 40 % of the lease. The owner keeps its permit, hands over on request, and its
     /// successor is replaced when its host is lost.
-    pub async fn slow_round_trips(&mut self) -> Result<(), Broken> {
+    pub async fn slow_round_trips(&mut self) -> Result<(), BrokenProperty> {
         let owner = self.until_settled().await?;
         let (lease, _) = self.timing();
         let lease_us = lease.as_micros() as u64;
-        self.act(Act::Wires(Weather {
+        self.act(Act::Wires(NetworkQuality {
             latency_us: (lease_us.div_ceil(6), lease_us / 5),
-            ..Weather::default()
+            ..NetworkQuality::default()
         }));
         let end = true_now() + ms(5_000);
         while true_now() < end {
-            self.pass(true_now() + LOOK_EVERY).await;
-            if self.permitted() != Some(owner) {
+            self.run_until(true_now() + CHECK_INTERVAL).await;
+            if self.permit_holder() != Some(owner) {
                 return Err((
                     KEEPS_LEASE,
-                    format!("{owner} had the permit, and {:?} has it", self.permitted()),
+                    format!("{owner} had the permit, and {:?} has it", self.permit_holder()),
                 ));
             }
         }
         let target = (owner + 1) % self.seats.len();
         self.act(Act::Transfer { via: owner, to: Some(target) });
-        self.pass(true_now() + lease * 10).await;
+        self.run_until(true_now() + lease * 10).await;
         if !self.has_taken_over(target) {
             return Err((
                 SERVED,
@@ -381,15 +385,15 @@ impl World {
         }
         self.act(Act::Crash { seat: target, unsaved: Unsaved::Lost, profile: None });
         let limit = lease * 25;
-        if self.around.setup.elastic_ips == 0 {
+        if self.env.setup.elastic_ips == 0 {
             return self.until_served_within(limit).await;
         }
         // Packets may take longer than `limit` to follow an association, so the limit applies to what EC2 shows.
-        self.pass(true_now() + limit).await;
+        self.run_until(true_now() + limit).await;
         if !self.all_are_answered() {
-            return Err((SERVED, format!("after {limit:?} EC2 shows {:?}", self.around.ec2.routes())));
+            return Err((SERVED, format!("after {limit:?} EC2 shows {:?}", self.env.ec2.routes())));
         }
-        self.pass(self.around.ec2.settles_at().max(true_now())).await;
+        self.run_until(self.env.ec2.settles_at().max(true_now())).await;
         self.served().map_err(|why| (SERVED, why))?;
         self.until_served_within(limit).await
     }
@@ -398,12 +402,13 @@ impl World {
     fn has_taken_over(&self, target: usize) -> bool {
         match self.routing {
             Routing::Single => self.routed_to() == Some(target),
-            Routing::Zonal => self.permitted() == Some(target),
+            Routing::Zonal => self.permit_holder() == Some(target),
         }
     }
 
-    /// Reads lag by 12 s. The owner's routes move away and soon back, and EC2 throttles the first swaps of the way back.
-    pub async fn there_and_back(&mut self) -> Result<(), Broken> {
+    /// Reads lag by 12 s. The owner's routes move away and soon move back, and EC2 throttles the first swaps of the
+    /// return.
+    pub async fn there_and_back(&mut self) -> Result<(), BrokenProperty> {
         let (first, lag) = (self.until_settled().await?, ms(12_000));
         let second = (first + 1) % self.seats.len();
         let [away, back] = match self.routing {
@@ -412,94 +417,95 @@ impl World {
             }
             // A transfer would move no zone's table.
             Routing::Zonal => {
-                [What::Drain(first), What::Undrain(first)].map(|what| Act::Order { via: first, what })
+                [OrderKind::Drain(first), OrderKind::Undrain(first)].map(|what| Act::Order { via: first, what })
             }
         };
-        self.pass(true_now() + lag).await;
-        self.around.ec2.afflict_reads(ReadTrouble::Stale(lag));
+        self.run_until(true_now() + lag).await;
+        self.env.ec2.set_read_trouble(ReadTrouble::Stale(lag));
         let shown_at = true_now() + lag;
         self.act(away);
-        self.pass(true_now() + ms(2_500)).await;
+        self.run_until(true_now() + ms(2_500)).await;
         let has_arrived = self.routing == Routing::Zonal || self.has_taken_over(second);
         if self.has_route_to(first) || !has_arrived {
-            return Err((ORDERED_MOVE, format!("the first move has left {:?}", self.around.ec2.routes())));
+            return Err((ORDERED_MOVE, format!("the first move has left {:?}", self.env.ec2.routes())));
         }
-        self.around.ec2.throttle_next(TABLES.len());
+        self.env.ec2.throttle_next(TABLES.len());
         self.act(back);
         // Both members work, so the clients need never wait.
         self.comes_to_rest(LONG_REST, ms(500)).await?;
         // An owner that trusts the stale reads would not repeat its swap until they show the first move.
-        if !self.has_route_to(first) || self.around.ec2.changed_at() >= shown_at {
+        if !self.has_route_to(first) || self.env.ec2.changed_at() >= shown_at {
             return Err((ORDERED_MOVE, format!("the routes are not back at {first} by {shown_at:?}")));
         }
         Ok(())
     }
 
     /// The preferred member's HAProxy dies whenever it gets the clients, and recovers when they are gone.
-    pub async fn failbacks_fail(&mut self) -> Result<(), Broken> {
+    pub async fn failbacks_fail(&mut self) -> Result<(), BrokenProperty> {
         let preferred = self.until_settled().await?;
         let (end, mut arrivals, mut was_here) = (true_now() + ms(120_000), 0, false);
         while true_now() < end {
-            let is_here = self.around.ec2.routes().values().any(|seen| seat_behind(seen) == Some(preferred));
+            let is_here = self.env.ec2.routes().values().any(|seen| seat_behind(seen) == Some(preferred));
             if is_here != was_here {
                 arrivals += u32::from(is_here);
                 self.act(if is_here { Act::Sick { seat: preferred } } else { Act::Well { seat: preferred } });
             }
             was_here = is_here;
-            self.pass(true_now() + ms(500)).await;
+            self.run_until(true_now() + ms(500)).await;
         }
-        // At the start, and after waits of 10, 20 and 40 s.
+        // The VIP may arrive four times: at the start, and after waits of 10, 20 and 40 s.
         if (2..=4).contains(&arrivals) {
             return Ok(());
         }
         Err((AT_REST, format!("the preferred member had the VIP {arrivals} times in two minutes")))
     }
 
-    /// The target of an operator's transfer freezes while it saves its vote. The owner is alive and has the connections, so it keeps the VIP.
-    pub async fn transfer_fails(&mut self) -> Result<(), Broken> {
+    /// The target of an operator's transfer freezes while it saves its vote. The owner is alive and has the
+    /// connections, so it must keep the VIP.
+    pub async fn transfer_fails(&mut self) -> Result<(), BrokenProperty> {
         let owner = self.until_settled().await?;
         let target = (owner + 1) % self.seats.len();
         self.begin_all(owner, &[Gray::Disk(1, DiskTrouble::Slow(ms(10)))]).await?;
-        self.pass(true_now() + HEARD_OF).await;
-        let (moved_at, term) = (self.moved_at(), self.around.referee.newest_term());
+        self.run_until(true_now() + TWO_REPORT_INTERVALS).await;
+        let (moved_at, term) = (self.moved_at(), self.env.referee.newest_term());
         // With zonal routing the frozen target loses its own tables, but not its Elastic IPs.
-        let (mut leaving, changes) = (self.around.ec2.routes(), self.around.ec2.changes());
+        let (mut leaving, changes) = (self.env.ec2.routes(), self.env.ec2.changes());
         leaving.retain(|route, seen| !route.is_elastic() && seat_behind(seen) == Some(target));
         self.act(Act::Transfer { via: owner, to: Some(target) });
         // The target has to acknowledge the handover before the transfer is triggered.
-        let end = true_now() + HEARD_OF;
-        while !self.around.referee.is_transferred(term) && true_now() < end {
-            self.pass(true_now() + LOOK_EVERY).await;
+        let end = true_now() + TWO_REPORT_INTERVALS;
+        while !self.env.referee.is_transferred(term) && true_now() < end {
+            self.run_until(true_now() + CHECK_INTERVAL).await;
         }
         self.act(Act::Freeze { seat: target });
-        self.pass(true_now() + ms(10_000)).await;
-        if self.around.referee.newest_term() > term {
-            self.around.referee.count("election after a failed transfer");
+        self.run_until(true_now() + ms(10_000)).await;
+        if self.env.referee.newest_term() > term {
+            self.env.referee.count("election after a failed transfer");
         }
-        let routes = self.around.ec2.routes();
+        let routes = self.env.ec2.routes();
         let have_stayed = match self.routing {
             Routing::Single => self.moved_at() == moved_at,
             Routing::Zonal => {
                 let left = leaving.iter().filter(|(route, seen)| routes[*route] != **seen).count();
-                self.around.ec2.changes() - changes == left as u64
+                self.env.ec2.changes() - changes == left as u64
             }
         };
-        if have_stayed && self.permitted() == Some(owner) {
+        if have_stayed && self.permit_holder() == Some(owner) {
             return Ok(());
         }
-        Err((GIVEN_BACK, format!("{owner} owned the VIP, and {:?} does now", self.permitted())))
+        Err((GIVEN_BACK, format!("{owner} owned the VIP, and {:?} does now", self.permit_holder())))
     }
 
-    /// The group has no quorum, and the owner's host restarts, which takes the address away.
-    pub async fn owner_reboots(&mut self) -> Result<(), Broken> {
+    /// The group loses its quorum, and the owner's host reboots, which removes the address.
+    pub async fn owner_reboots(&mut self) -> Result<(), BrokenProperty> {
         let owner = self.until_settled().await?;
-        self.pass(true_now() + HEARD_OF).await;
+        self.run_until(true_now() + TWO_REPORT_INTERVALS).await;
         for seat in 0..self.seats.len() {
             self.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
         }
         self.act(Act::Start { seat: owner });
         // Without a majority no route moves, so with zonal routing the other zones stay unserved.
-        let mut own_routes = self.around.ec2.routes();
+        let mut own_routes = self.env.ec2.routes();
         own_routes.retain(|_, seen| self.routing == Routing::Single || seat_behind(seen) == Some(owner));
         assert!(!own_routes.is_empty(), "the owner has clients");
         let end = true_now() + SERVED_WITHIN;
@@ -507,18 +513,18 @@ impl World {
             if true_now() >= end {
                 return Err((ADDS_ADDRESS, format!("not within {SERVED_WITHIN:?}")));
             }
-            self.pass(true_now() + ms(100)).await;
+            self.run_until(true_now() + ms(100)).await;
         }
         Ok(())
     }
 
     /// The owner is cut off from the members but not from EC2, where it sees the routes of the next owner.
-    pub async fn owner_is_deposed(&mut self) -> Result<(), Broken> {
+    pub async fn owner_is_deposed(&mut self) -> Result<(), BrokenProperty> {
         let owner = self.until_settled().await?;
-        self.pass(true_now() + HEARD_OF).await;
+        self.run_until(true_now() + TWO_REPORT_INTERVALS).await;
         let before = self.seats[owner].repairs();
         self.begin_all(owner, &[Gray::Cut(0, 1), Gray::Cut(0, 2)]).await?;
-        self.pass(true_now() + ms(20_000)).await;
+        self.run_until(true_now() + ms(20_000)).await;
         match self.seats[owner].repairs() - before {
             0 if !self.has_route_to(owner) => Ok(()),
             repairs => {
@@ -528,14 +534,14 @@ impl World {
     }
 
     /// The owner's disk hangs, and its HAProxy dies. It hands over, and then blocks on its vote.
-    pub async fn disk_hangs(&mut self) -> Result<(), Broken> {
+    pub async fn disk_hangs(&mut self) -> Result<(), BrokenProperty> {
         let owner = self.until_settled().await?;
-        self.pass(true_now() + HEARD_OF).await;
+        self.run_until(true_now() + TWO_REPORT_INTERVALS).await;
         self.begin_all(owner, &[Gray::Disk(0, DiskTrouble::Hung)]).await?;
         self.act(Act::Sick { seat: owner });
         self.until_served_within(SERVED_WITHIN).await?;
-        self.pass(true_now() + ms(90_000)).await;
-        match self.seats[owner].living {
+        self.run_until(true_now() + ms(90_000)).await;
+        match self.seats[owner].process {
             Some(_) => Err((HUNG_ENDS, "it still runs after 90 s".to_owned())),
             None => Ok(()),
         }

@@ -1,12 +1,13 @@
-//! An owner does not repeat an association that EC2 has accepted and that is still right, for as long as reads may lag.
-//! AWS may bill each call. Only a read that differs from the one before the call can be a sign of a late association.
+//! An owner does not repeat an association that EC2 has accepted and that is still correct, for as long as reads may
+//! lag, because AWS may bill each call. A repeat is allowed if a read has shown a change, which may mean a late
+//! association.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vipd_model::{EniId, Epoch, RouteKey};
 
-use super::{Invariant, Seen};
+use super::{Invariant, Observation};
 
 pub const ASSOCIATED_ONCE: &str = "a right association is not written again";
 
@@ -20,13 +21,13 @@ pub struct AssociatedOnce(BTreeMap<(RouteKey, Epoch), (Duration, EniId)>);
 impl Invariant for AssociatedOnce {
     const PROPERTY: &'static str = ASSOCIATED_ONCE;
 
-    fn see(&mut self, at: Duration, seen: &Seen<'_>) -> Option<String> {
+    fn see(&mut self, at: Duration, seen: &Observation<'_>) -> Option<String> {
         match seen {
-            Seen::Associated { swap, epoch } => {
+            Observation::Associated { swap, epoch } => {
                 self.0.insert((swap.route.clone(), *epoch), (at, swap.eni.clone()));
                 None
             }
-            Seen::Associates { swap, epoch, is_right, has_news, .. } => {
+            Observation::Associates { swap, epoch, is_right, has_news, .. } => {
                 let (accepted, eni) = self.0.remove(&(swap.route.clone(), *epoch))?;
                 // The caller's clock may be fast.
                 let is_early = at - accepted < READ_LAG - READ_LAG / 100;

@@ -1,9 +1,9 @@
-//! A call leaves only after its caller has applied its own claim, the newest, and an intent that covers
-//! the route.
+//! A member sends a call only after it has applied its own claim as the newest one, and an intent that covers the
+//! route.
 
 use std::time::Duration;
 
-use super::{Invariant, Seen, is_name};
+use super::{Invariant, Observation, is_name};
 
 #[derive(Default)]
 pub struct ClaimedCall;
@@ -11,8 +11,8 @@ pub struct ClaimedCall;
 impl Invariant for ClaimedCall {
     const PROPERTY: &'static str = "a call follows its caller's claim and intent";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
-        let Seen::Called(call) = seen else { return None };
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
+        let Observation::Called(call) = seen else { return None };
         let Some(claim) = &call.ledger.claim else {
             return Some(format!("{}: no claim is applied", call.words()));
         };

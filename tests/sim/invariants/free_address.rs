@@ -1,12 +1,12 @@
-//! An Elastic IP goes only to the secondary address that its member keeps for it, and displaces no foreign one there.
-//! On the primary address it would release the host's own public address.
+//! An Elastic IP goes only to the secondary address that its member reserves for it, and never displaces a foreign one.
+//! An association with the primary address would release the host's own public address.
 
 use std::time::Duration;
 
 use vipd_model::Observed;
 use vipd_model::route::Verb;
 
-use super::{Invariant, Seen};
+use super::{Invariant, Observation};
 use crate::elastic::destination;
 use crate::seat::seat_behind;
 
@@ -18,8 +18,8 @@ pub struct FreeAddress;
 impl Invariant for FreeAddress {
     const PROPERTY: &'static str = FREE_ADDRESS;
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
-        let Seen::Associates { swap, displaces, .. } = seen else { return None };
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
+        let Observation::Associates { swap, displaces, .. } = seen else { return None };
         let seat = seat_behind(&Observed::Active(Some(swap.eni.clone())));
         let kept = seat.and_then(|seat| destination(&swap.route, seat).private_ip);
         if kept.map(Verb::Associate) != Some(swap.verb) {

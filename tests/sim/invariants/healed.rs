@@ -1,12 +1,12 @@
-//! What the whole shows once all faults are over: one owner, and route = owner = address. With zonal routing each
-//! route leads to the member to which it is assigned, and every member has the address.
+//! After all faults the group has one owner, every route leads to it, and it has the address. With zonal routing, each
+//! route leads to its assigned member, and every member has the address.
 
 use std::collections::BTreeSet;
 
 use vipd_model::{Observed, RouteKey, RouteMap, Routing, Vip};
 use vipd_raft::store::Applied;
 
-/// One living member from outside.
+/// The observed state of one running member.
 pub struct Member {
     pub name: String,
     pub eni: String,
@@ -14,11 +14,11 @@ pub struct Member {
     pub leads: bool,
     pub is_witness: bool,
     pub addresses: BTreeSet<Vip>,
-    /// It is a former owner within its limit, and has connections as far as it knows.
+    /// Whether the member is a former owner within `relay.limit_s` that may believe it still has connections.
     pub serves_former_clients: bool,
 }
 
-/// The owner's place among `members`, or what is not right yet.
+/// Returns the owner's index in `members` if the group has healed, and otherwise the reason why it has not.
 pub fn healed(
     members: &[Member],
     routes: &RouteMap,

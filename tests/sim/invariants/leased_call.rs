@@ -1,22 +1,22 @@
-//! A call leaves inside the lease as the referee reckons it: from when each append left the leader, and
-//! what its voter granted. And no leader of a later term has been elected.
+//! A call is sent only within the lease, and before a later term has a leader. The referee computes the lease itself,
+//! from the send time of each append and the time that each voter granted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use vipd_model::{Incarnation, Term, Time};
 
-use super::{Call, Invariant, Seen};
+use super::{Call, Invariant, Observation};
 
 #[derive(Default)]
 pub struct LeasedCall {
-    /// What the leader at a seat knows of its voters' promises in a term.
+    /// For each leader's seat and term: when each voter's promise ends, as far as that leader knows.
     promises: BTreeMap<(usize, Term), BTreeMap<Incarnation, Time>>,
     newest_term: Term,
 }
 
 impl LeasedCall {
-    /// The end of the best quorum's promises in one set of voters. The caller itself counts without end.
+    /// The last moment at which a majority of `voters` is still bound. The caller's promise to itself never ends.
     fn end(&self, call: &Call<'_>, voters: &BTreeSet<Incarnation>) -> Option<Time> {
         let known = self.promises.get(&(call.seat, call.permit.term()));
         let mut ends: Vec<Option<Time>> = Vec::new();
@@ -24,7 +24,7 @@ impl LeasedCall {
             let own = (*voter == call.me).then_some(Time::MAX);
             ends.push(own.or_else(|| known.and_then(|k| k.get(voter).copied())));
         }
-        // `None`, no promise at all, is less than any end.
+        // `None` means that the voter has promised nothing, and sorts first.
         ends.sort_unstable();
         let majority = voters.len() / 2 + 1;
         ends.get(voters.len() - majority).copied().flatten()
@@ -34,16 +34,16 @@ impl LeasedCall {
 impl Invariant for LeasedCall {
     const PROPERTY: &'static str = "a call leaves inside the lease";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
         match seen {
-            Seen::Begins { seat, .. } => self.promises.retain(|(of, _), _| of != seat),
-            Seen::Acknowledged { seat, voter, term, sent, granted } => {
+            Observation::Starts { seat, .. } => self.promises.retain(|(of, _), _| of != seat),
+            Observation::Acknowledged { seat, voter, term, sent, granted } => {
                 let counted = granted.saturating_sub(*granted / 100);
                 let best = self.promises.entry((*seat, *term)).or_default().entry(*voter).or_default();
                 *best = (*sent + counted).max(*best);
             }
-            Seen::Leads { term, .. } => self.newest_term = self.newest_term.max(*term),
-            Seen::Called(call) => {
+            Observation::Leads { term, .. } => self.newest_term = self.newest_term.max(*term),
+            Observation::Called(call) => {
                 if let Err(why) = &call.gate {
                     return Some(format!("{}: {why}", call.words()));
                 }

@@ -1,4 +1,4 @@
-//! What must hold at every moment, one property a file.
+//! The properties that must hold at every moment. Each has its own file.
 //!
 //! | property | source | file |
 //! |---|---|---|
@@ -25,8 +25,8 @@
 //! | a member removes no address that a route leads to | its clients have nobody else | `routed_keeps_address` |
 //! | a change of members keeps the quorum | Raft paper, section 6 | `quorum_kept` |
 //!
-//! What only the whole can show (route = owner = address, a wrong route right again within R) is in
-//! `healed`; that clients are served whatever goes on to be wrong, in `served`, which `judge.rs` asks.
+//! Two more properties need the state of the whole group. `healed` checks that the routes, the owner and the address
+//! agree after a repair. `served` checks for `judge.rs` that clients are served despite lasting troubles.
 
 mod acknowledged_saved;
 pub mod associated_once;
@@ -64,11 +64,11 @@ use vipd_raft::store::Applied;
 
 use crate::disk::Disk;
 
-/// What the referee sees.
-pub enum Seen<'a> {
-    Begins {
+/// An event that the referee has observed.
+pub enum Observation<'a> {
+    Starts {
         seat: usize,
-        /// On its own clock.
+        /// The end of the quarantine, on the member's own clock.
         quarantined_until: Time,
         me: Incarnation,
     },
@@ -78,24 +78,24 @@ pub enum Seen<'a> {
         term: Term,
         disk: &'a Disk,
     },
-    /// Given to another, or to itself, which is known from its asking for others'.
+    /// A member grants a vote. A candidate's request for votes counts as its vote for itself.
     Votes {
         voter: Incarnation,
         term: Term,
         candidate: Incarnation,
-        /// What was open at the voter's own gate when it was asked, or is as its answer leaves.
+        /// The voter's own open permit, either when the request arrived or when the response is sent.
         open: Option<Permit>,
         /// The request says that a leader hands over to the candidate.
         by_transfer: bool,
     },
-    /// No vote for another before `until`, in true time.
+    /// A voter promises the leader not to vote for another member before `until`, in true time.
     Promises {
         voter: Incarnation,
         leader: Incarnation,
         term: Term,
         until: Duration,
     },
-    /// The leader at `seat` learns of a promise: what left at `sent` was accepted.
+    /// The leader at `seat` learns of a promise: the voter has accepted the append that was sent at `sent`.
     Acknowledged {
         seat: usize,
         voter: Incarnation,
@@ -103,7 +103,7 @@ pub enum Seen<'a> {
         sent: Time,
         granted: Duration,
     },
-    /// An answer leaves: the log is the leader's up to that entry.
+    /// A follower responds that its log matches the leader's up to this entry.
     Appended {
         me: Incarnation,
         index: u64,
@@ -116,22 +116,22 @@ pub enum Seen<'a> {
         leader: Incarnation,
         term: Term,
         to: Incarnation,
-        /// Its own calls of that term that have left, and that it is still waiting for.
-        in_the_air: usize,
+        /// The number of the leader's calls in that term that have been sent and are still awaited.
+        in_flight: usize,
     },
     /// An attempt that has not ended.
-    InTheAir(&'a InTheAir),
-    /// The process that led up to `term` is gone: no promise to it binds any more.
+    InFlight(&'a InFlight),
+    /// A process that led `term` has died, so the promises to it no longer bind.
     Dies {
         leader: Incarnation,
         term: Term,
     },
-    /// In a request for votes: the leader of `term` has ended. Term 0: none has.
-    CallsDead {
+    /// A vote request says that the leader of `term` has died. Term 0 means that no leader has.
+    ReportsLeaderDead {
         member: Incarnation,
         term: Term,
     },
-    Open {
+    OpenPermits {
         permits: &'a [(usize, Permit)],
     },
     Applied {
@@ -140,99 +140,101 @@ pub enum Seen<'a> {
         disk: &'a Disk,
     },
     Called(Call<'a>),
-    /// The call that leaves is an association.
+    /// A member sends a call that associates an Elastic IP.
     Associates {
         swap: &'a Swap,
         epoch: Epoch,
-        /// The Elastic IP is there already.
+        /// The Elastic IP is already associated with the target.
         is_right: bool,
-        /// A foreign one is there.
+        /// A foreign Elastic IP is associated with the target address.
         displaces: bool,
-        /// The caller's reads have shown the address in another place since its last call.
+        /// The caller's reads have shown a change of this Elastic IP since its last call.
         has_news: bool,
     },
-    /// A member begins a call, whose bytes may never leave.
+    /// A member begins a call, which may never be sent.
     Attempts {
         swap: &'a Swap,
         epoch: Epoch,
     },
-    /// Its caller learns that EC2 has accepted an association.
+    /// The caller learns that EC2 has accepted an association.
     Associated {
         swap: &'a Swap,
         epoch: Epoch,
     },
     /// The leader begins to change the voters.
-    Changes {
+    ChangesVoters {
         leader: Incarnation,
         term: Term,
         before: &'a BTreeSet<Incarnation>,
         after: &'a BTreeSet<Incarnation>,
     },
-    /// An address leaves the interface of a member whose daemon lives.
+    /// An address disappears from the interface of a member whose daemon is running.
     AddressLost(AddressLost<'a>),
-    /// All faults are over.
-    Calm,
-    /// They begin again.
-    Stir,
+    /// All faults have ended, and nothing may move.
+    CalmBegins,
+    /// Moves are allowed again.
+    CalmEnds,
 }
 
-/// How an address came to leave an interface.
+/// Why an address disappeared from an interface.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lost {
     /// The daemon removed it.
     Removed,
-    /// The kernel did, at the end of its lifetime.
+    /// The kernel removed it at the end of its lifetime.
     Expired,
 }
 
-/// The address, and what is known of the member that had it.
+/// A lost address, and the state of the member that had it.
 pub struct AddressLost<'a> {
     pub name: &'a str,
     pub vip: Vip,
     pub how: Lost,
-    /// Since when it has known that it owns by the newest claim of all, or serves by the newest assignment.
+    /// How long the member has been the owner by the newest claim, or a server by the newest assignment, if it knows
+    /// that it is.
     pub owned_for: Option<Duration>,
-    /// For how long its group has run in this life.
+    /// How long the member's Raft node has run in this life.
     pub runs_for: Duration,
     pub is_frozen: bool,
-    /// The group has removed it.
+    /// Whether the member has been removed from the group.
     pub is_removed: bool,
-    /// A table in which its newest read showed that a route of the address leads to it.
+    /// A table whose route for the address led to this member in the member's newest read.
     pub sees_route_in: Option<RouteTableId>,
-    /// A table in which a route of the address truly leads to it, and has done so since it owned the VIP.
+    /// A table whose route for the address really leads to this member, and has done so since the member owned the VIP.
     pub has_route_in: Option<RouteTableId>,
 }
 
-/// A call that was handed out and has not ended. Times are true, without those for which its caller was frozen.
+/// A call that has begun and not yet ended. Its durations are in true time, and exclude the time that its caller was
+/// frozen.
 #[derive(Debug)]
-pub struct InTheAir {
+pub struct InFlight {
     pub seat: usize,
     pub permit: Permit,
-    /// For how long it has lasted.
+    /// How long the call has lasted.
     pub age: Duration,
-    /// For how long its caller's gate has not been open for it.
+    /// How long the caller's gate has been closed for this call.
     pub shut_for: Duration,
-    /// The bound of an attempt, by its caller's clock.
+    /// The timeout of an attempt, on the caller's clock.
     pub timeout: Duration,
     /// The longest lease that any member, dead or alive, has granted so far.
     pub lease: Duration,
 }
 
-/// Bytes of a mutating call leave.
+/// A mutating call at the moment when it is sent.
 pub struct Call<'a> {
     pub seat: usize,
     pub me: Incarnation,
     pub name: &'a str,
     pub swap: &'a Swap,
     pub permit: Permit,
-    /// When the judgement handed it out, and now, on the caller's clock.
+    /// When the engine issued the call. Both `began` and `now` are on the caller's clock.
     pub began: Time,
     pub now: Time,
     pub margin: Duration,
     pub view: &'a RaftView,
-    /// What the caller has applied.
+    /// The ledger that the caller has applied.
     pub ledger: &'a Ledger,
-    /// What the gate says at this very moment.
+    /// The result of the gate's check at this moment.
     pub gate: Result<(), Fenced>,
 }
 
@@ -246,11 +248,11 @@ impl Call<'_> {
 pub trait Invariant {
     const PROPERTY: &'static str;
 
-    /// What is wrong, if something is.
-    fn see(&mut self, at: Duration, seen: &Seen<'_>) -> Option<String>;
+    /// Describes the violation, if this observation breaks the property.
+    fn see(&mut self, at: Duration, seen: &Observation<'_>) -> Option<String>;
 }
 
-/// All of them.
+/// The state of all invariants.
 #[derive(Default)]
 pub struct Invariants {
     pub newest_epoch: u64,
@@ -279,47 +281,47 @@ pub struct Invariants {
 }
 
 impl Invariants {
-    /// Shows it to every one; what is wrong, with the property's name.
-    pub fn see(&mut self, at: Duration, seen: &Seen<'_>) -> Vec<(&'static str, String)> {
+    /// Shows the observation to every invariant. Returns the violations, each with its property's name.
+    pub fn see(&mut self, at: Duration, seen: &Observation<'_>) -> Vec<(&'static str, String)> {
         let mut wrong = Vec::new();
-        ask(&mut self.one_leader, at, seen, &mut wrong);
-        ask(&mut self.one_vote, at, seen, &mut wrong);
-        ask(&mut self.promise_kept, at, seen, &mut wrong);
-        ask(&mut self.deaf_to_the_dead, at, seen, &mut wrong);
-        ask(&mut self.one_permit, at, seen, &mut wrong);
-        ask(&mut self.bounded_attempt, at, seen, &mut wrong);
-        ask(&mut self.claimed_call, at, seen, &mut wrong);
-        ask(&mut self.leased_call, at, seen, &mut wrong);
-        ask(&mut self.rising_epochs, at, seen, &mut wrong);
-        ask(&mut self.no_call_after_transfer, at, seen, &mut wrong);
-        ask(&mut self.quiet_transfer, at, seen, &mut wrong);
-        ask(&mut self.fit_caller, at, seen, &mut wrong);
-        ask(&mut self.acknowledged_saved, at, seen, &mut wrong);
-        ask(&mut self.nothing_lost, at, seen, &mut wrong);
-        ask(&mut self.same_ledger, at, seen, &mut wrong);
-        ask(&mut self.no_storm, at, seen, &mut wrong);
-        ask(&mut self.associated_once, at, seen, &mut wrong);
-        ask(&mut self.free_address, at, seen, &mut wrong);
-        ask(&mut self.no_flapping, at, seen, &mut wrong);
-        ask(&mut self.owner_keeps_address, at, seen, &mut wrong);
-        ask(&mut self.routed_keeps_address, at, seen, &mut wrong);
-        ask(&mut self.quorum_kept, at, seen, &mut wrong);
+        check(&mut self.one_leader, at, seen, &mut wrong);
+        check(&mut self.one_vote, at, seen, &mut wrong);
+        check(&mut self.promise_kept, at, seen, &mut wrong);
+        check(&mut self.deaf_to_the_dead, at, seen, &mut wrong);
+        check(&mut self.one_permit, at, seen, &mut wrong);
+        check(&mut self.bounded_attempt, at, seen, &mut wrong);
+        check(&mut self.claimed_call, at, seen, &mut wrong);
+        check(&mut self.leased_call, at, seen, &mut wrong);
+        check(&mut self.rising_epochs, at, seen, &mut wrong);
+        check(&mut self.no_call_after_transfer, at, seen, &mut wrong);
+        check(&mut self.quiet_transfer, at, seen, &mut wrong);
+        check(&mut self.fit_caller, at, seen, &mut wrong);
+        check(&mut self.acknowledged_saved, at, seen, &mut wrong);
+        check(&mut self.nothing_lost, at, seen, &mut wrong);
+        check(&mut self.same_ledger, at, seen, &mut wrong);
+        check(&mut self.no_storm, at, seen, &mut wrong);
+        check(&mut self.associated_once, at, seen, &mut wrong);
+        check(&mut self.free_address, at, seen, &mut wrong);
+        check(&mut self.no_flapping, at, seen, &mut wrong);
+        check(&mut self.owner_keeps_address, at, seen, &mut wrong);
+        check(&mut self.routed_keeps_address, at, seen, &mut wrong);
+        check(&mut self.quorum_kept, at, seen, &mut wrong);
         wrong
     }
 
-    /// Entries that `same_ledger` applied itself, and how often it had to go on from a member's ledger.
+    /// The number of entries that `same_ledger` replayed, and how often it had to resume from a member's ledger.
     pub fn replayed(&self) -> (u64, u64) {
-        (self.same_ledger.replayed_in_all, self.same_ledger.taken_up)
+        (self.same_ledger.replayed_in_all, self.same_ledger.resumed)
     }
 }
 
-fn ask<I: Invariant>(i: &mut I, at: Duration, seen: &Seen<'_>, wrong: &mut Vec<(&'static str, String)>) {
+fn check<I: Invariant>(i: &mut I, at: Duration, seen: &Observation<'_>, wrong: &mut Vec<(&'static str, String)>) {
     if let Some(words) = i.see(at, seen) {
         wrong.push((I::PROPERTY, words));
     }
 }
 
-/// A member's name as the ledger has it.
+/// Compares a member's name in the ledger with `text`.
 pub fn is_name(name: &Name, text: &str) -> bool {
     name.as_str() == text
 }

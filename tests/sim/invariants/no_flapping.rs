@@ -1,14 +1,14 @@
-//! Once all faults are over and an owner stands, it goes on to stand: no new term, claim or assignment.
+//! Once all faults have ended and the group has an owner, there is no new term, claim or assignment.
 
 use std::time::Duration;
 
 use vipd_model::{Epoch, Term};
 
-use super::{Invariant, Seen};
+use super::{Invariant, Observation};
 
 #[derive(Default)]
 pub struct NoFlapping {
-    /// The newest term and claim when calm began.
+    /// The newest term and epoch at the start of the calm period.
     calm: Option<(Term, Epoch)>,
     newest: Term,
     epoch: Epoch,
@@ -19,22 +19,22 @@ pub struct NoFlapping {
 impl Invariant for NoFlapping {
     const PROPERTY: &'static str = "in calm nothing moves";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
         match seen {
-            Seen::Calm => {
+            Observation::CalmBegins => {
                 self.calm = Some((self.newest, self.epoch));
                 None
             }
-            Seen::Stir => {
+            Observation::CalmEnds => {
                 self.calm = None;
                 None
             }
-            Seen::Leads { term, .. } => {
+            Observation::Leads { term, .. } => {
                 self.newest = self.newest.max(*term);
                 let (before, _) = self.calm.filter(|(calm, _)| *term > *calm)?;
                 Some(format!("term {term} after {before}"))
             }
-            Seen::Applied { applied, .. } => {
+            Observation::Applied { applied, .. } => {
                 let version = applied.ledger.assignment.version;
                 if version > self.assigned {
                     self.assigned = version;
@@ -67,28 +67,28 @@ mod tests {
     use crate::disk::Disk;
 
     fn leads(i: &mut NoFlapping, term: u64) -> bool {
-        let seen = Seen::Leads { me: Incarnation(1), life: 0, term: Term(term), disk: &Disk::new(0) };
+        let seen = Observation::Leads { me: Incarnation(1), life: 0, term: Term(term), disk: &Disk::new(0) };
         i.see(Duration::ZERO, &seen).is_some()
     }
 
-    /// A claim at that index, applied.
+    /// Applies a claim at `index`, and returns true if that is a violation.
     fn claims(i: &mut NoFlapping, index: u64) -> bool {
         let mut ledger = Ledger::default();
         let member = "az-a".parse().expect("a name");
         ledger.apply(index, 1, &Command::Claim { member, term: Term(1), at: WallMs(0), routes: Vec::new() });
         let applied = Applied { ledger: Arc::new(ledger), index, term: 1 };
-        i.see(Duration::ZERO, &Seen::Applied { seat: 0, applied: &applied, disk: &Disk::new(0) }).is_some()
+        i.see(Duration::ZERO, &Observation::Applied { seat: 0, applied: &applied, disk: &Disk::new(0) }).is_some()
     }
 
     #[test]
-    fn a_new_term_or_a_new_claim_in_calm_is_seen_and_neither_before_nor_after() {
+    fn moves_are_violations_only_during_calm() {
         let i = &mut NoFlapping::default();
         assert!(!leads(i, 3) && !claims(i, 7) && !leads(i, 4) && !claims(i, 9));
-        assert_eq!(i.see(Duration::ZERO, &Seen::Calm), None);
-        assert!(!leads(i, 4) && !claims(i, 9), "what there was goes on");
+        assert_eq!(i.see(Duration::ZERO, &Observation::CalmBegins), None);
+        assert!(!leads(i, 4) && !claims(i, 9), "the current term and claim may continue");
         assert!(leads(i, 5));
         assert!(claims(i, 12));
-        assert_eq!(i.see(Duration::ZERO, &Seen::Stir), None);
+        assert_eq!(i.see(Duration::ZERO, &Observation::CalmEnds), None);
         assert!(!leads(i, 6) && !claims(i, 15));
     }
 }

@@ -1,31 +1,30 @@
-//! What one member has applied is acknowledged. It stays, entry by entry, and whoever leads a later term
-//! has it.
+//! An entry that any member has applied is committed. It is never replaced, and the leader of every later term has it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Invariant, Seen};
+use super::{Invariant, Observation};
 
 #[derive(Default)]
 pub struct NothingLost {
-    /// Of each index the term of the entry that was applied there.
+    /// For each index, the term of the entry that was applied there.
     applied: BTreeMap<u64, u64>,
-    /// Of each term the last index of its own that was applied.
+    /// For each term, the highest index of an applied entry of that term.
     last_of: BTreeMap<u64, u64>,
-    /// How far each member has come.
+    /// The applied index of each member.
     seen: BTreeMap<usize, u64>,
 }
 
 impl Invariant for NothingLost {
     const PROPERTY: &'static str = "nothing acknowledged is lost";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
         match seen {
-            Seen::Begins { seat, .. } => {
+            Observation::Starts { seat, .. } => {
                 self.seen.remove(seat);
                 None
             }
-            Seen::Applied { seat, applied, disk } => {
+            Observation::Applied { seat, applied, disk } => {
                 let before = self.seen.insert(*seat, applied.index).unwrap_or(0);
                 if before >= applied.index {
                     return None;
@@ -42,7 +41,7 @@ impl Invariant for NothingLost {
                 }
                 wrong
             }
-            Seen::Leads { me, term, disk, .. } => {
+            Observation::Leads { me, term, disk, .. } => {
                 let mut before = self.last_of.range(..term.0);
                 let (of, last) = before.next_back()?;
                 let lacks = !disk.holds(*last, *of);

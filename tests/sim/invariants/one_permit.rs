@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Invariant, Seen};
+use super::{Invariant, Observation};
 
 #[derive(Default)]
 pub struct OnePermit;
@@ -10,8 +10,8 @@ pub struct OnePermit;
 impl Invariant for OnePermit {
     const PROPERTY: &'static str = "never two open permits";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
-        let Seen::Open { permits } = seen else { return None };
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
+        let Observation::OpenPermits { permits } = seen else { return None };
         (permits.len() > 1).then(|| format!("{permits:?}"))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use vipd_model::{Incarnation, Term};
 
-use super::{Invariant, Seen};
+use super::{Invariant, Observation};
 
 #[derive(Default)]
 pub struct OneVote(BTreeMap<(Incarnation, Term), Incarnation>);
@@ -13,8 +13,8 @@ pub struct OneVote(BTreeMap<(Incarnation, Term), Incarnation>);
 impl Invariant for OneVote {
     const PROPERTY: &'static str = "one vote in a term";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
-        let Seen::Votes { voter, term, candidate, .. } = seen else { return None };
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
+        let Observation::Votes { voter, term, candidate, .. } = seen else { return None };
         let first = *self.0.entry((*voter, *term)).or_insert(*candidate);
         (first != *candidate).then(|| format!("{voter} voted for {first} and {candidate} in term {term}"))
     }
@@ -25,11 +25,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_vote_in_a_term_is_seen_and_the_same_vote_again_is_none() {
+    fn a_conflicting_vote_is_a_violation() {
         let mut i = OneVote::default();
         let mut votes = |voter, term, candidate| {
             let (voter, candidate) = (Incarnation(voter), Incarnation(candidate));
-            let seen = Seen::Votes { voter, term: Term(term), candidate, open: None, by_transfer: false };
+            let seen = Observation::Votes { voter, term: Term(term), candidate, open: None, by_transfer: false };
             i.see(Duration::ZERO, &seen)
         };
         assert_eq!(votes(1, 4, 2), None);

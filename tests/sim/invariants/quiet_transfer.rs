@@ -1,9 +1,9 @@
-//! A leader that hands over by order waits first for what it has sent, one attempt at most: what EC2 has
-//! answered cannot come after the next owner's calls.
+//! A leader waits for its calls in flight before it hands over, for at most one attempt timeout. A call that EC2 has
+//! answered cannot be applied after the next owner's calls.
 
 use std::time::Duration;
 
-use super::{Invariant, Seen};
+use super::{Invariant, Observation};
 
 #[derive(Default)]
 pub struct QuietTransfer;
@@ -11,9 +11,9 @@ pub struct QuietTransfer;
 impl Invariant for QuietTransfer {
     const PROPERTY: &'static str = "a transfer waits for the calls in flight";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
-        let Seen::Transfers { leader, term, in_the_air, .. } = seen else { return None };
-        (*in_the_air > 0)
-            .then(|| format!("{leader} hands term {term} over with {in_the_air} calls in flight"))
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
+        let Observation::Transfers { leader, term, in_flight, .. } = seen else { return None };
+        (*in_flight > 0)
+            .then(|| format!("{leader} hands term {term} over with {in_flight} calls in flight"))
     }
 }

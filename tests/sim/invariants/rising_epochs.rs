@@ -1,10 +1,10 @@
-//! By the time at which calls leave, their epochs never fall.
+//! The epochs of calls never fall, in the order in which the calls are sent.
 
 use std::time::Duration;
 
 use vipd_model::Epoch;
 
-use super::{Invariant, Seen};
+use super::{Invariant, Observation};
 
 #[derive(Default)]
 pub struct RisingEpochs(Epoch);
@@ -12,8 +12,8 @@ pub struct RisingEpochs(Epoch);
 impl Invariant for RisingEpochs {
     const PROPERTY: &'static str = "epochs at EC2 do not fall";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
-        let Seen::Called(call) = seen else { return None };
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
+        let Observation::Called(call) = seen else { return None };
         let epoch = call.permit.epoch();
         if epoch < self.0 {
             return Some(format!("{} after epoch {}", call.words(), self.0));
@@ -35,7 +35,7 @@ mod tests {
     use crate::seat::{TABLES, VIPS, eni};
 
     #[test]
-    fn a_call_of_an_earlier_claim_behind_a_later_ones_is_seen() {
+    fn a_falling_epoch_is_a_violation() {
         let mut i = RisingEpochs::default();
         let (view, ledger) = (RaftView::default(), Ledger::default());
         let route = RouteKey::Overlay {
@@ -57,7 +57,7 @@ mod tests {
                 ledger: &ledger,
                 gate: Ok(()),
             };
-            i.see(Duration::ZERO, &Seen::Called(call))
+            i.see(Duration::ZERO, &Observation::Called(call))
         };
         assert_eq!(calls(0, 5), None);
         assert_eq!(calls(0, 5), None);

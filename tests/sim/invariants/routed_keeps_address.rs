@@ -1,10 +1,13 @@
-//! A member does not remove its address while a route that led to it as the owner still truly does, whatever the member
-//! believes. Nor does it while it sees any other route lead to it, unless the new owner has since read back that every
-//! route has moved. The clients behind such a route have nobody else.
+//! A member does not remove its address while a route still leads to it, because that route's clients have no other
+//! server. Two kinds of route count:
+//!
+//! - A route that has really led to the member since it was the owner, whatever the member believes.
+//! - A route that leads to the member in its own reads, unless the new owner has since confirmed that all routes have
+//!   moved.
 
 use std::time::Duration;
 
-use super::{Invariant, Lost, Seen};
+use super::{Invariant, Lost, Observation};
 
 #[derive(Default)]
 pub struct RoutedKeepsAddress;
@@ -12,8 +15,8 @@ pub struct RoutedKeepsAddress;
 impl Invariant for RoutedKeepsAddress {
     const PROPERTY: &'static str = "whom a route leads to keeps the address";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
-        let Seen::AddressLost(lost) = seen else { return None };
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
+        let Observation::AddressLost(lost) = seen else { return None };
         if lost.how != Lost::Removed || lost.is_removed {
             return None;
         }

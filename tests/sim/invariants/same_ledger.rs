@@ -1,5 +1,5 @@
-//! The ledger at an index is what the entries up to it make of an empty one, applied one by one. It is
-//! so for every member, whether it came there by entries, by a snapshot and its tail, or after a restart.
+//! A member's ledger at an index equals a replay of the entries up to that index. This holds whether the member got
+//! there by applying entries, from a snapshot, or after a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,26 +12,26 @@ use vipd_raft::types::Entry;
 
 use crate::disk::Disk;
 
-use super::{Invariant, Seen};
+use super::{Invariant, Observation};
 
 #[derive(Default)]
 pub struct SameLedger {
-    /// The replay, and how far it has come.
+    /// The referee's own ledger. `replayed` is the index of its last entry.
     replay: Ledger,
     replayed: u64,
-    /// At each index the term and the ledger: the replay's, or a member's that came before it.
+    /// The term and the ledger at each index, from the replay or from a member that got there first.
     at: BTreeMap<u64, (u64, Arc<Ledger>)>,
     last: BTreeMap<usize, (u64, u64)>,
     pub replayed_in_all: u64,
-    /// How often the replay went on from a member's ledger.
-    pub taken_up: u64,
+    /// How often the replay had to resume from a member's ledger.
+    pub resumed: u64,
 }
 
 impl SameLedger {
-    /// Replays what `disk` has of the entries up to `index`.
+    /// Replays the entries up to `index`, as far as `disk` has them.
     fn replay(&mut self, disk: &Disk, index: u64) -> Option<String> {
         if self.replayed == 0 {
-            // The first membership is the entry 0.
+            // Entry 0 holds the first membership.
             disk.entries(0, 0).iter().for_each(|founding| self.take(founding));
         }
         for entry in disk.entries(self.replayed + 1, index) {
@@ -78,8 +78,8 @@ impl SameLedger {
 impl Invariant for SameLedger {
     const PROPERTY: &'static str = "equal index, equal ledger";
 
-    fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
-        let Seen::Applied { seat, applied, disk } = seen else { return None };
+    fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
+        let Observation::Applied { seat, applied, disk } = seen else { return None };
         let Applied { ledger, index, term } = applied;
         if *index == 0 || self.last.insert(*seat, (*index, *term)) == Some((*index, *term)) {
             return None;
@@ -88,10 +88,10 @@ impl Invariant for SameLedger {
         let wrong = wrong.or_else(|| self.differs(*index, *term, ledger));
         self.at.entry(*index).or_insert_with(|| (*term, Arc::clone(ledger)));
         if self.replayed < *index && wrong.is_none() {
-            // It came here by a snapshot of what was applied since the last look, by somebody who is gone. This one
-            // ledger is taken as it is; whatever follows is replayed again.
+            // The replay has a gap: this member installed a snapshot from a member that has died since the last check.
+            // Accept this one ledger unchecked, and resume the replay from it.
             (self.replay, self.replayed) = (Ledger::clone(ledger), *index);
-            self.taken_up += 1;
+            self.resumed += 1;
         }
         wrong
     }
@@ -111,7 +111,7 @@ mod tests {
         Entry { log_id: LogId::new_term_index(1, index), payload: openraft::EntryPayload::Normal(claim) }
     }
 
-    /// What `members` one after the other make of an empty ledger.
+    /// The ledger that results when `members` claim the VIP one after another.
     fn applied(members: &[&str]) -> Applied {
         let mut ledger = Ledger::default();
         for (index, member) in (1..).zip(members) {
@@ -123,30 +123,30 @@ mod tests {
 
     fn see(i: &mut SameLedger, seat: usize, disk: &Disk, members: &[&str]) -> bool {
         let applied = applied(members);
-        i.see(Duration::ZERO, &Seen::Applied { seat, applied: &applied, disk }).is_some()
+        i.see(Duration::ZERO, &Observation::Applied { seat, applied: &applied, disk }).is_some()
     }
 
     #[test]
-    fn a_ledger_that_is_not_made_of_the_entries_or_not_anothers_is_seen() {
+    fn a_diverging_ledger_is_a_violation() {
         let (mut i, disk) = (SameLedger::default(), Disk::new(0));
         disk.write([claim(1, "a"), claim(2, "b")]);
         assert!(!see(&mut i, 0, &disk, &["a"]) && !see(&mut i, 0, &disk, &["a", "b"]));
-        // By a snapshot, and with nothing else on its disk.
+        // These members have installed a snapshot, so their disks hold no entries.
         assert!(!see(&mut i, 1, &Disk::new(1), &["a", "b"]));
         assert!(see(&mut i, 2, &Disk::new(2), &["a", "c"]));
-        // The entry says otherwise.
+        // The third entry names "c", but the member's ledger names "a".
         disk.write([claim(3, "c")]);
         assert!(see(&mut i, 0, &disk, &["a", "b", "a"]));
-        assert_eq!((i.replayed_in_all, i.taken_up), (3, 0));
+        assert_eq!((i.replayed_in_all, i.resumed), (3, 0));
     }
 
     #[test]
-    fn after_a_gap_the_replay_goes_on() {
+    fn the_replay_resumes_after_a_gap() {
         let (mut i, disk) = (SameLedger::default(), Disk::new(0));
         disk.write([claim(3, "c"), claim(4, "d")]);
         assert!(!see(&mut i, 0, &disk, &["a", "b"]));
-        assert_eq!((i.replayed_in_all, i.taken_up), (0, 1));
-        assert!(see(&mut i, 0, &disk, &["a", "b", "c", "a"]), "replayed, and not believed");
-        assert_eq!((i.replayed_in_all, i.taken_up), (2, 1));
+        assert_eq!((i.replayed_in_all, i.resumed), (0, 1));
+        assert!(see(&mut i, 0, &disk, &["a", "b", "c", "a"]), "later entries are checked again");
+        assert_eq!((i.replayed_in_all, i.resumed), (2, 1));
     }
 }

@@ -1,29 +1,33 @@
-//! Clients are served: each managed route leads to a member that serves, if any member can. It can if it may change that
-//! table, or if the route leads to it already and it may change others. All VIPs have one owner: a member that can have
-//! only some of them counts if none can have all. If no route follows the owner, one member may change the table
-//! and another one serve it. Asked a bounded time after the last fault.
+//! Clients are served: each managed route leads to a serving member, if any member could serve it. The judge checks
+//! this a limited time after the last fault.
+//!
+//! - A member could serve a route if it may change that table, or if the route already leads to it and it may change
+//!   others.
+//! - All VIPs have one owner, so a member whose kernel refuses some VIPs counts only if no member can have all of them.
+//! - If no route follows the owner, one member may change the table while another one serves it.
 
 use std::collections::BTreeSet;
 
 use vipd_model::{Observed, Resource, RouteMap, Vip};
 
-/// One host from outside.
+/// The observed state of one host.
 pub struct Server {
     pub name: String,
     pub eni: String,
     /// The host runs and its HAProxy answers.
     pub answers: bool,
     pub addresses: BTreeSet<Vip>,
-    /// Its daemon could come to own: it hears the others, and has sound links to a majority with working disks.
-    /// Every member votes by then, and no order forbids it.
+    /// Whether the member could become the owner: its peer port is open, and it has sound links to a majority with
+    /// working disks. At the time of the check every member votes, and no order forbids a move.
     pub may_own: bool,
-    /// The members at which it could point a route without serving itself. It needs their reports, and so a sound link.
+    /// The other members at which this one could point a route. It needs their reports, and therefore a sound link.
     pub calls_for: BTreeSet<String>,
-    /// Its daemon can tell that HAProxy answers. A member that cannot tell need not own while another one could.
+    /// Whether the daemon knows that HAProxy is healthy. A member of unknown health need not own the VIP if another one
+    /// could.
     pub is_known: bool,
-    /// Addresses that its kernel refuses.
+    /// The addresses that the host's kernel refuses.
     pub refused: BTreeSet<Vip>,
-    /// Tables and Elastic IPs that it can change.
+    /// The tables and Elastic IPs that the member can change.
     pub tables: BTreeSet<Resource>,
 }
 
@@ -38,7 +42,7 @@ impl Server {
     }
 }
 
-/// A route whose clients are not served although they could be.
+/// Fails if the clients of some route are not served although they could be.
 pub fn served(servers: &[Server], routes: &RouteMap) -> Result<(), String> {
     for (route, seen) in routes {
         let eni = match seen {
@@ -105,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_to_a_member_that_does_not_serve_is_seen_where_another_could() {
+    fn an_avoidable_outage_is_a_violation() {
         let well = || server("0b", true, false, true);
         assert!(holds(&[server("0a", true, true, true), well()]));
         assert!(!holds(&[server("0a", false, true, true), well()]), "its HAProxy is dead");

@@ -8,7 +8,7 @@ use vipd_model::{OnUnreachable, Routing};
 use super::observer::{Benefit, Harm};
 use crate::conditions::{Conditions, Setup};
 use crate::seat::Profile;
-use crate::stories::{Notice, none};
+use crate::stories::{Storyline, none};
 use crate::world::Plan;
 
 pub const OWNER: usize = 0;
@@ -44,7 +44,7 @@ pub enum State {
     PortMissing,
     /// The member has lost its path to the servers of a backend.
     BackendMore(usize),
-    /// The member has forgotten that a broken canary is in maintenance.
+    /// The member's HAProxy has been reloaded, and has forgotten that a broken canary server is in maintenance.
     BackendFewer(usize),
     NoEc2(usize),
     Denied(usize),
@@ -77,7 +77,7 @@ pub const STATES: [State; 19] = [
 ];
 
 impl State {
-    /// Returns true if the state itself moves or disconnects the standby's own clients. That is not judged.
+    /// Returns true if the state itself moves or disconnects the standby's own clients. The observer ignores that harm.
     pub fn upsets_clients(self) -> bool {
         matches!(
             self,
@@ -107,7 +107,7 @@ impl fmt::Display for State {
     }
 }
 
-/// What an operator changes on one host after the other.
+/// A change that an operator rolls out to one host after another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
     /// HAProxy is reloaded, and forgets that a broken canary is in maintenance.
@@ -205,7 +205,7 @@ impl Cell {
             Setup { routing, elastic_ips, witnesses, on_unreachable, names_ports: true, ..Setup::plain(3) };
         Plan {
             faults: none,
-            story: Notice::Routine(self),
+            story: Storyline::Routine(self),
             profile: Some(Profile::Steady),
             conditions: Some(Conditions { setup, ..Conditions::none(3) }),
             relay_limit: Duration::from_secs(600),
@@ -214,7 +214,7 @@ impl Cell {
         }
     }
 
-    /// Why this cell cannot avoid `harm`. CHOICE.md states each of these limits.
+    /// Returns the reason if this cell cannot avoid `harm`. CHOICE.md states each of these limits.
     pub(super) fn limit(self, harm: Harm) -> Option<&'static str> {
         let has_to_move = !matches!(self.action, Action::None | Action::Pause | Action::Rollout(..));
         let has_no_heir = self.cluster.witnesses > 0

@@ -1,7 +1,7 @@
 //! The table of routine work: every set-up, with every harmless state of one member, under every action of an operator.
 //!
-//! `cells.rs` lists the three dimensions, `operator.rs` plays one cell, and `observer.rs` judges it by what the clients get.
-//! `outcomes.txt` has the results, so that a changed rule shows as a diff.
+//! `cells.rs` lists the three dimensions, `operator.rs` plays one cell, and `observer.rs` judges it by what the clients
+//! get. `outcomes.txt` has the results, so that a changed rule shows as a diff.
 
 mod cells;
 mod observer;
@@ -20,7 +20,7 @@ use crate::world::run;
 /// Every cell runs with this seed, so that a new row or column changes no other cell.
 const SEED: u64 = 1;
 
-/// The default tier runs one cell in this many. The number is a prime, so the sample meets every row and column.
+/// The default tier runs one cell in this many. The number is a prime, so the sample covers every row and column.
 const SAMPLE_STEP: usize = 23;
 
 fn play(cell: Cell, transcript: Transcript) -> Outcome {

@@ -16,7 +16,7 @@ use crate::ports::{SECOND_PORT, SERVICE_PORT, Source};
 use crate::seat::seat_behind;
 use crate::world::World;
 
-/// The backend that some requests need, and the one whose server passes its check but fails its requests.
+/// Some requests need the backend `API`. The server of `CANARY` passes its health check, but fails its requests.
 pub const API: &str = "api";
 pub const CANARY: &str = "canary";
 
@@ -43,11 +43,11 @@ pub enum Harm {
 
 #[derive(Clone, Default, Debug)]
 pub struct Outcome {
-    /// How often the table that moved most has moved, and the same for the Elastic IPs.
+    /// The highest number of moves of any one table, and of any one Elastic IP.
     table_moves: u32,
     elastic_ip_moves: u32,
     pub is_refused: bool,
-    /// Each kind of harm, with its first occurrence in words.
+    /// Each kind of harm, with a description of its first occurrence.
     pub harms: BTreeMap<Harm, String>,
 }
 
@@ -86,10 +86,10 @@ impl Observer {
             let seat = seat_behind(&seen).expect("a route to a member");
             (key, Route { first_server: seat, first_benefits: None, server: Some(seat), moves: 0 })
         };
-        world.around.clients.take_resets();
+        world.env.clients.take_resets();
         Self {
             cell,
-            routes: world.around.ec2.routes().into_iter().map(follow).collect(),
+            routes: world.env.ec2.routes().into_iter().map(follow).collect(),
             outcome: Outcome::default(),
         }
     }
@@ -100,8 +100,8 @@ impl Observer {
         }
     }
 
-    pub fn look(&mut self, world: &World) {
-        let (shown, effective) = (world.around.ec2.routes(), world.around.ec2.effective_routes());
+    pub fn check(&mut self, world: &World) {
+        let (shown, effective) = (world.env.ec2.routes(), world.env.ec2.effective_routes());
         for (key, route) in &mut self.routes {
             let server = seat_behind(&shown[key]);
             route.moves += u32::from(std::mem::replace(&mut route.server, server) != server);
@@ -113,7 +113,7 @@ impl Observer {
                 self.outcome.note(Harm::Lacks(*lost), words);
             }
         }
-        for reset in world.around.clients.take_resets() {
+        for reset in world.env.clients.take_resets() {
             if self.cell.action != Action::Reboot(reset.at) {
                 let words = format!("at {:.2?} a connection to seat {} is reset", true_now(), reset.at);
                 self.outcome.note(Harm::Reset, words);
@@ -149,8 +149,8 @@ impl Observer {
     }
 }
 
-/// What the clients of `route` must get now. If their host reboots, they must get what they had, provided that another
-/// member has it and some member can change the route.
+/// The benefits that the clients of `route` must get now. If their host reboots, they must get what they had before,
+/// provided that another member offers it and some member can change the route.
 fn due_benefits(world: &World, cell: Cell, key: &RouteKey, route: &Route) -> BTreeSet<Benefit> {
     let Some(had) =
         route.first_benefits.as_ref().filter(|_| cell.action == Action::Reboot(route.first_server))
@@ -160,15 +160,15 @@ fn due_benefits(world: &World, cell: Cell, key: &RouteKey, route: &Route) -> BTr
     let others = || {
         let is_drained = |seat: usize| cell.state == State::Drained && seat == super::cells::STANDBY;
         (0..world.seats.len()).filter(move |seat| {
-            *seat != route.first_server && !world.around.setup.is_witness(*seat) && !is_drained(*seat)
+            *seat != route.first_server && !world.env.setup.is_witness(*seat) && !is_drained(*seat)
         })
     };
-    let can_move = others().any(|seat| world.around.ec2.may_change(seat, &key.resource()));
+    let can_move = others().any(|seat| world.env.ec2.may_change(seat, &key.resource()));
     let offers = others().filter(|_| can_move).map(|seat| &world.benefits_at(seat) & had);
     offers.max_by_key(BTreeSet::len).unwrap_or_default()
 }
 
-/// How often the action may move a route that leads to `server` at first, without its return.
+/// How often the action may move a route that first leads to `server`, not counting its return.
 fn moves_away(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u32 {
     let is_zonal = cell.cluster.routing == Routing::Zonal;
     match cell.action {
@@ -187,7 +187,7 @@ fn moves_away(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u3
 fn needed_moves(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u32 {
     let (away, is_zonal) =
         (moves_away(cell, key, server, is_refused), cell.cluster.routing == Routing::Zonal);
-    // A table returns to its zone, and the VIP to an Elastic IP that has stayed.
+    // A table returns to its zone, and the VIP returns to the member that has kept the Elastic IP.
     let has_left_elastic_ip = cell.cluster.elastic_ips > 0
         && matches!(
             cell.action,
@@ -198,18 +198,18 @@ fn needed_moves(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> 
 }
 
 impl World {
-    /// The host that accepts a new connection by the route `key`, which enters at `entry`.
+    /// The host that accepts a new connection on the route `key`, if its packets enter at `entry`.
     fn end_of_path(&self, key: &RouteKey, entry: usize) -> Option<usize> {
         let Some(vip) = key.vip() else { return Some(entry) };
         let end =
-            self.around.kernels.path(entry, Packet::Opening).seat().filter(|_| self.seats[entry].has_power);
+            self.env.kernels.path(entry, Packet::Opening).seat().filter(|_| self.seats[entry].has_power);
         end.filter(|end| self.seats[*end].interface.present().contains(&vip))
     }
 
     fn benefits_at(&self, seat: usize) -> BTreeSet<Benefit> {
-        let (host, firewalls) = (&self.seats[seat], &self.around.firewalls);
+        let (host, firewalls) = (&self.seats[seat], &self.env.firewalls);
         let accepts = host.serves()
-            && !self.around.setup.is_witness(seat)
+            && !self.env.setup.is_witness(seat)
             && firewalls.admits_to(seat, SERVICE_PORT, Source::Clients);
         let all = [
             (Benefit::Connection, true),

@@ -1,4 +1,4 @@
-//! Plays one cell: prepares the cluster, brings the state about, and carries the action out as an operator would.
+//! Plays one cell: prepares the cluster, creates the state, and performs the action as an operator would.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::spare_route;
 use crate::ports::Source;
 use crate::seat::seat_behind;
-use crate::stories::Broken;
+use crate::stories::BrokenProperty;
 use crate::world::World;
 
 const AS_PLANNED: &str = "the cell is played as planned";
@@ -25,12 +25,13 @@ const AS_PLANNED: &str = "the cell is played as planned";
 /// The backend that a rollout adds or removes.
 const REPORTS: &str = "reports";
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long an operator takes between two hosts, or two commands. It exceeds the time in which vipd compares the members.
+/// How long an operator takes between two hosts, or two commands. It exceeds the time in which vipd compares the
+/// members.
 const STEP: Duration = secs(5);
 
-/// How long vipd is away in a restart, and a host in a reboot.
+/// The downtime of vipd in a restart, and of a host in a reboot.
 const RESTART: Duration = secs(2);
 const REBOOT: Duration = secs(10);
 
@@ -40,7 +41,7 @@ const AFTERMATH: Duration = secs(13);
 /// How long the members need to learn of a state. A member checks its first permission 10 s after a move.
 const LEARNING: Duration = secs(12);
 
-/// The same for a lost path to EC2. A standby reads every 20 s, and three reads have to fail.
+/// How long the members need to learn of a lost path to EC2. A standby reads every 20 s, and three reads have to fail.
 const LEARNING_OF_EC2: Duration = secs(26);
 
 const fn secs(seconds: u64) -> Duration {
@@ -48,7 +49,7 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 impl World {
-    pub async fn routine(&mut self, cell: Cell) -> Result<(), Broken> {
+    pub async fn routine(&mut self, cell: Cell) -> Result<(), BrokenProperty> {
         let mut operator = Operator { world: self, cell, observer: None };
         operator.prepare().await?;
         if !cell.state.upsets_clients() {
@@ -75,7 +76,7 @@ struct Operator<'a> {
 
 impl Operator<'_> {
     /// Gives every host the same HAProxy, with whatever the cell is going to remove, and makes az-a the owner.
-    async fn prepare(&mut self) -> Result<(), Broken> {
+    async fn prepare(&mut self) -> Result<(), BrokenProperty> {
         for seat in 0..self.world.seats.len() {
             self.world.seats[seat].change_backends(|backends| {
                 backends.set("app", true);
@@ -95,21 +96,21 @@ impl Operator<'_> {
             }
         }
         self.wait(secs(2)).await;
-        if self.world.permitted() != Some(OWNER) && !self.transfer(Some(OWNER)).await {
+        if self.world.permit_holder() != Some(OWNER) && !self.transfer(Some(OWNER)).await {
             return Err((AS_PLANNED, "az-a does not become the owner".to_owned()));
         }
         self.world.until_packets_follow().await;
         Ok(())
     }
 
-    async fn bring_state_about(&mut self) -> Result<(), Broken> {
+    async fn bring_state_about(&mut self) -> Result<(), BrokenProperty> {
         let world = &mut *self.world;
         match self.cell.state {
             State::Well | State::PortMissing | State::Restarted => {}
             State::NoHaproxy => world.seats[STANDBY].set_health(Health::Absent("no such socket".to_owned())),
             State::PortClosed | State::PortReported => {
                 world
-                    .around
+                    .env
                     .firewalls
                     .close(STANDBY, [Source::Clients, Source::Member(0), Source::Member(2)]);
             }
@@ -117,8 +118,8 @@ impl Operator<'_> {
                 world.seats[seat].change_backends(|backends| backends.set(API, false))
             }
             State::BackendFewer(seat) => self.change(Change::Reload, seat),
-            State::NoEc2(seat) => world.around.ec2.lose_for_long(seat),
-            State::Denied(seat) => world.around.ec2.deny(&world.route(0, seat).resource(), seat),
+            State::NoEc2(seat) => world.env.ec2.cut_off_until_healed(seat),
+            State::Denied(seat) => world.env.ec2.deny(&world.route(0, seat).resource(), seat),
             State::Full(seat) => world.seats[seat].fill_haproxy(),
             State::SlowDisk(seat) => {
                 world.seats[seat].disk.set_trouble(Some(DiskTrouble::Slow(Duration::from_millis(150))));
@@ -132,17 +133,17 @@ impl Operator<'_> {
         if matches!(self.cell.state, State::PortClosed | State::PortReported | State::NoHaproxy) {
             // The state itself has ended the connections of the standby's own clients.
             self.wait(STEP).await;
-            self.world.around.clients.begin_again();
+            self.world.env.clients.begin_again();
         }
         self.wait(if matches!(self.cell.state, State::NoEc2(_)) { LEARNING_OF_EC2 } else { LEARNING }).await;
         if self.cell.state == State::Restarted {
             self.restart(STANDBY).await?;
-            self.wait(LOOK_INTERVAL).await;
+            self.wait(CHECK_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn act(&mut self) -> Result<(), Broken> {
+    async fn act(&mut self) -> Result<(), BrokenProperty> {
         let mut is_accepted = true;
         match self.cell.action {
             Action::None => {}
@@ -187,28 +188,29 @@ impl Operator<'_> {
     }
 
     fn change(&mut self, change: Change, seat: usize) {
-        self.world.around.referee.say(&format!("{change:?} on seat {seat}"));
-        let (around, host) = (&self.world.around, &mut self.world.seats[seat]);
+        self.world.env.referee.log(&format!("{change:?} on seat {seat}"));
+        let (env, host) = (&self.world.env, &mut self.world.seats[seat]);
         match change {
             Change::Reload => host.change_backends(|backends| backends.set(CANARY, true)),
             Change::AddPort | Change::RemovePort => {
-                around.firewalls.set_second_port(seat, change == Change::AddPort);
+                env.firewalls.set_second_port(seat, change == Change::AddPort);
                 host.reload_haproxy();
             }
             Change::AddBackend => host.change_backends(|backends| backends.set(REPORTS, false)),
             Change::RemoveBackend => host.change_backends(|backends| backends.remove(REPORTS)),
-            Change::AddTable => host.list_spare_table(&around.ec2, true),
+            Change::AddTable => host.list_spare_table(&env.ec2, true),
             Change::AddDeniedTable => {
-                (0..around.founders).for_each(|member| around.ec2.deny(&spare_route().resource(), member));
-                host.list_spare_table(&around.ec2, true);
+                (0..env.founders).for_each(|member| env.ec2.deny(&spare_route().resource(), member));
+                host.list_spare_table(&env.ec2, true);
             }
-            Change::RemoveTable => host.list_spare_table(&around.ec2, false),
+            Change::RemoveTable => host.list_spare_table(&env.ec2, false),
         }
     }
 
-    /// A cluster that ignored a new table would move nothing, and so pass for the wrong reason.
-    fn check_new_table(&self) -> Result<(), Broken> {
-        let ec2 = &self.world.around.ec2;
+    /// Checks that a member has tried the new table. A cluster that ignored it would move nothing, and pass for the
+    /// wrong reason.
+    fn check_new_table(&self) -> Result<(), BrokenProperty> {
+        let ec2 = &self.world.env.ec2;
         let has_been_tried = match self.cell.action {
             Action::Rollout(Change::AddTable, _) => seat_behind(&ec2.spare_target()).is_some(),
             Action::Rollout(Change::AddDeniedTable, _) => ec2.faults().denied > 0,
@@ -220,27 +222,27 @@ impl Operator<'_> {
     async fn wait(&mut self, time: Duration) {
         let end = true_now() + time;
         while true_now() < end {
-            self.world.pass(end.min(true_now() + LOOK_INTERVAL)).await;
-            self.observer.iter_mut().for_each(|observer| observer.look(self.world));
+            self.world.run_until(end.min(true_now() + CHECK_INTERVAL)).await;
+            self.observer.iter_mut().for_each(|observer| observer.check(self.world));
         }
     }
 
-    async fn restart(&mut self, seat: usize) -> Result<(), Broken> {
+    async fn restart(&mut self, seat: usize) -> Result<(), BrokenProperty> {
         self.stop(seat, Stop::Daemon).await?;
         self.start_after(RESTART, seat).await;
         Ok(())
     }
 
-    async fn stop(&mut self, seat: usize, what: Stop) -> Result<(), Broken> {
+    async fn stop(&mut self, seat: usize, what: Stop) -> Result<(), BrokenProperty> {
         self.world.seats[seat].stop(what);
         let end = true_now() + secs(45);
-        while self.world.seats[seat].living.is_some() {
+        while self.world.seats[seat].process.is_some() {
             if true_now() > end {
                 return Err((AS_PLANNED, format!("vipd does not exit on seat {seat}")));
             }
-            self.wait(LOOK_INTERVAL).await;
+            self.wait(CHECK_INTERVAL).await;
         }
-        // The world would start vipd again by itself.
+        // Cancel the automatic restart that the world has scheduled.
         self.world.schedule.clear();
         Ok(())
     }
@@ -262,30 +264,30 @@ impl Operator<'_> {
     }
 
     async fn transfer(&mut self, to: Option<usize>) -> bool {
-        let to = to.map(|seat| self.world.around.names[seat].clone());
+        let to = to.map(|seat| self.world.env.names[seat].clone());
         let request = TransferLeaderRequest { to, ..TransferLeaderRequest::default() };
         self.call(|member| async move { member.transfer(request).await.is_ok() }).await
     }
 
     async fn order(&mut self, command: Command, seat: usize) -> bool {
         let names_member = matches!(command, Command::Drain | Command::Undrain);
-        let member = if names_member { self.world.around.names[seat].clone() } else { String::new() };
+        let member = if names_member { self.world.env.names[seat].clone() } else { String::new() };
         let request = OrderRequest { order: command.into(), member, ..OrderRequest::default() };
         self.call(|member| async move { member.order(request).await.is_ok() }).await
     }
 
-    /// Runs a command on az-c, whose vipd runs whenever the operator gives one. Returns whether it has succeeded.
+    /// Runs a command on az-c, whose vipd is up whenever the operator gives one. Returns true if the command succeeded.
     async fn call<F>(&mut self, command: impl FnOnce(AdminHandler) -> F) -> bool
     where
         F: Future<Output = bool> + Send + 'static,
     {
-        let living = self.world.seats[2].living.as_ref().expect("vipd runs on az-c");
-        let (response, (done, mut result)) = (command(living.handler.clone()), oneshot::channel());
-        living.host.spawn(async move {
+        let process = self.world.seats[2].process.as_ref().expect("vipd runs on az-c");
+        let (response, (done, mut result)) = (command(process.handler.clone()), oneshot::channel());
+        process.host.spawn(async move {
             let _ = done.send(response.await);
         });
         loop {
-            self.wait(LOOK_INTERVAL).await;
+            self.wait(CHECK_INTERVAL).await;
             if let Ok(has_succeeded) = result.try_recv() {
                 return has_succeeded;
             }

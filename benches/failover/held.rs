@@ -40,13 +40,30 @@ pub struct Held {
     /// The 99th percentile of the response time of new connections since the fault. It is infinite if more than 1 % of
     /// them failed.
     pub new_p99_ms: f64,
-    /// The lowest remainder of a lease: the old owner's before the move, or the new owner's until the connections were
-    /// closed.
+    /// The lower of `move_lease_ms` and `close_lease_ms`.
     pub lowest_lease_ms: Option<f64>,
+    #[serde(flatten)]
+    pub leases: Leases,
+}
+
+/// The lowest remainder of the owner's lease in each part of a run. Only a run with a crowd measures it.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Leases {
+    /// The old owner's lease before the move, or the new owner's until the move was over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub move_lease_ms: Option<f64>,
+    /// The new owner's lease while the connections carried their last request and were closed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub close_lease_ms: Option<f64>,
+}
+
+/// Returns the lower of two leases, or the only one that was measured.
+pub fn lower_lease(one: Option<f64>, other: Option<f64>) -> Option<f64> {
+    one.into_iter().chain(other).reduce(f64::min)
 }
 
 impl Held {
-    pub fn new(seen: &Seen, samples: &[Sample], since_ns: u64, lowest_lease_ms: Option<f64>) -> Self {
+    pub fn new(seen: &Seen, samples: &[Sample], since_ns: u64, leases: Leases) -> Self {
         let new = samples.iter().filter(|sample| sample.start_ns >= since_ns);
         let took = |sample: &Sample| match sample.result {
             Ok(_) => ms(sample.end_ns.saturating_sub(sample.start_ns)),
@@ -60,7 +77,8 @@ impl Held {
             broken: seen.broken.clone(),
             slowest_ms: seen.slowest.as_secs_f64() * 1_000.0,
             new_p99_ms: took.get((took.len() * 99).div_ceil(100).saturating_sub(1)).copied().unwrap_or(0.0),
-            lowest_lease_ms,
+            lowest_lease_ms: lower_lease(leases.move_lease_ms, leases.close_lease_ms),
+            leases,
         }
     }
 }

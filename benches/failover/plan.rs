@@ -255,7 +255,8 @@ impl Group {
         // Two cores open about 5 000 connections a second, and later have to close them.
         let ms = ms + self.route_lag_ms + u64::try_from(self.held / 3).unwrap_or(u64::MAX);
         let ec2_down = if fault == Fault::Ec2Down { EC2_DOWN } else { Duration::ZERO };
-        Duration::from_millis(ms) + self.rest() + self.linger() + ec2_down
+        let lease_waits = if self.held == CROWD { LEASE_METRIC_SPAN * 2 } else { Duration::ZERO };
+        Duration::from_millis(ms) + self.rest() + self.linger() + ec2_down + lease_waits
     }
 
     /// Returns how long a run continues after the last route has taken effect.
@@ -297,6 +298,8 @@ impl fmt::Display for Group {
 pub const HELD: usize = 50;
 const HELD_WITH_LAG: usize = 200;
 pub const CROWD: usize = 100_000;
+/// After this time `vipd_lease_lowest_seconds` has forgotten a value, because it covers the last 30 s at most.
+pub const LEASE_METRIC_SPAN: Duration = Duration::from_secs(31);
 /// The default number of route tables.
 pub const TABLES: usize = 3;
 /// EC2 accepts a burst of this many changes, so all calls start together.

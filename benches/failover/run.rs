@@ -7,12 +7,13 @@ use anyhow::bail;
 use serde::Serialize;
 use vip_lab::clock::boot_ns;
 use vip_lab::control::Request;
+use vip_lab::load::held::Seen;
 use vip_lab::load::{Failure, Report, Sample};
 
-use crate::bed::{Testbed, Client, MOVE_TIMEOUT};
+use crate::bed::{Client, MOVE_TIMEOUT, Testbed};
 use crate::daemons::Daemons;
-use crate::held::{Held, Open};
-use crate::plan::{CROWD, EC2_DOWN, Fault, Group};
+use crate::held::{Held, Leases, Open, lower_lease};
+use crate::plan::{CROWD, EC2_DOWN, Fault, Group, LEASE_METRIC_SPAN};
 
 /// The pause before each fault. It outlasts vipd's quarantine, and lets a member that has just restarted open its
 /// connections to EC2.
@@ -70,12 +71,11 @@ impl Run {
             bed.cut_ec2()?;
         }
         std::thread::sleep(PAUSE_BEFORE_FAULT);
-        let mut leases = Vec::new();
+        let mut lease_before_ms = None;
         if held == CROWD {
-            // The lease metric covers the last 30 s at most. Wait until it no longer includes the opening of the
-            // connections.
-            std::thread::sleep(Duration::from_secs(31));
-            leases.extend(daemons.lowest_lease_ms(bed, &from)?);
+            // Wait until the lease metric no longer includes the opening of the connections.
+            std::thread::sleep(LEASE_METRIC_SPAN);
+            lease_before_ms = daemons.lowest_lease_ms(bed, &from)?;
         }
         let client = Client::start(bed, &from)?;
         let since_ns = boot_ns();
@@ -85,19 +85,11 @@ impl Run {
         let load = client.load.clone();
         let samples = client.end()?;
         let held = match (open, &to) {
-            (Some(open), Some(to)) => {
-                if held == CROWD {
-                    leases.extend(daemons.lowest_lease_ms(bed, to)?);
-                }
-                let seen = open.end()?;
-                // Read the lease again, because closing a crowd is the heaviest load on the owner. If the owner has
-                // lost the VIP meanwhile, `recover` reports that.
-                if held == CROWD && bed.routed_to()?.as_ref() == Some(to) {
-                    leases.extend(daemons.lowest_lease_ms(bed, to)?);
-                }
-                let lowest = leases.into_iter().reduce(f64::min);
-                Some(Held::new(&seen, &samples, since_ns, lowest))
+            (Some(open), Some(to)) if held == CROWD => {
+                let (seen, leases) = close_crowd(bed, daemons, open, to, lease_before_ms)?;
+                Some(Held::new(&seen, &samples, since_ns, leases))
             }
+            (Some(open), Some(_)) => Some(Held::new(&open.end()?, &samples, since_ns, Leases::default())),
             _ => None,
         };
         let swaps = match &to {
@@ -170,6 +162,25 @@ impl Run {
         self.phases_ms = daemons.phases_ms(bed, &self.from, to)?;
         Ok(())
     }
+}
+
+/// Closes the crowd after a move to `owner`, and reads the lease for the move and for the close. The two are kept apart,
+/// because the close loads every core of the lab, and the move does not.
+fn close_crowd(
+    bed: &Testbed,
+    daemons: &dyn Daemons,
+    crowd: Open,
+    owner: &str,
+    lease_before_ms: Option<f64>,
+) -> anyhow::Result<(Seen, Leases)> {
+    let move_lease_ms = lower_lease(lease_before_ms, daemons.lowest_lease_ms(bed, owner)?);
+    // Wait until the lease metric no longer includes the move.
+    std::thread::sleep(LEASE_METRIC_SPAN);
+    let seen = crowd.end()?;
+    // If the owner has lost the VIP meanwhile, `recover` reports that.
+    let is_still_owner = bed.routed_to()?.as_deref() == Some(owner);
+    let close_lease_ms = if is_still_owner { daemons.lowest_lease_ms(bed, owner)? } else { None };
+    Ok((seen, Leases { move_lease_ms, close_lease_ms }))
 }
 
 /// Keeps EC2 down for `EC2_DOWN`, and then restores it. Returns the time of the restoration.

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use vip_lab::load::Spread;
 
-use crate::plan::{Fault, COMPARED_SYSTEMS, RESTED_RUNS_FACTOR, Section};
+use crate::plan::{COMPARED_SYSTEMS, Fault, RESTED_RUNS_FACTOR, Section};
 use crate::results::{Case, PHASES, Results, replace};
 
 /// Errors are truncated to this many characters, because they include the daemons' output.
@@ -241,18 +241,22 @@ fn crowded(results: &Results) -> String {
                 format!("{} of {}", case.held.1, case.held.0),
                 spread(case.failed.as_ref()),
                 worst(&mut held().map(|held| held.new_p99_ms), f64::max),
-                worst(&mut held().filter_map(|held| held.lowest_lease_ms), f64::min),
+                worst(&mut held().filter_map(|held| held.leases.move_lease_ms), f64::min),
+                worst(&mut held().filter_map(|held| held.leases.close_lease_ms), f64::min),
             ]
         })
         .collect();
     if rows.is_empty() {
         return String::new();
     }
+    let head =
+        ["system", "established, lost", "new, failed", "new, p99 ms", "lease ms, move", "lease ms, close"];
     format!(
         "**A planned move with 100 000 established connections**, most of them idle. *p99* is the response time of new\n\
          connections during the move, in the worst run. *Lease* is the lowest remainder of the owner's 200 ms lease, which\n\
-         shows whether heartbeats were on time.\n\n{}",
-        table(&["system", "established, lost", "new, failed", "new, p99 ms", "lease ms"], &rows)
+         shows whether heartbeats were on time. It is read for the *move*, and again for the final *close* of all connections,\n\
+         which loads every core of the lab.\n\n{}",
+        table(&head, &rows)
     )
 }
 

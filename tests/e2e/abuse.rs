@@ -1,7 +1,6 @@
-//! Those who mean harm, against real members. In the clear, where a stranger gets furthest; with TLS as strangers,
-//! whose half handshakes are what is left, and with certificates that are let in; on the port for monitors; on
-//! the unix socket. Under each a member's memory is bounded, the owner's lease is never near its end, and
-//! nothing moves.
+//! Floods real members in the lab: without TLS, with unfinished TLS handshakes, with valid certificates, on the metrics
+//! port and on the unix socket. In each case the member's memory stays bounded, the owner's lease does not come close
+//! to expiring, and nothing moves.
 
 mod attack;
 mod http2;
@@ -18,64 +17,67 @@ use vipd_api::proto::{AppendRequest, Entry, HelloRequest};
 use vipd_raft::lifeline::PREFACE;
 
 use self::attack::{APPEND, Body, HELLO, JOIN, ORDER, Pace, REFLECTION, Reset, Span};
-use self::ward::Ward;
+use self::ward::Observer;
 use self::wire::{Target, Way};
 use crate::lab::Lab;
 use crate::machine;
 use crate::status::others;
 
-/// How long each attack goes on.
-const EACH: Duration = Duration::from_secs(3);
+/// How long each attack lasts.
+const ATTACK_TIME: Duration = Duration::from_secs(3);
 
-/// What a member may grow by under each. Far above what was measured (docs/internals/HARDENING.md), and far below what
-/// it takes where connections or requests that are being received are not bounded.
+/// How much a member's memory may grow during one attack. This is far above the measured growth
+/// (docs/internals/HARDENING.md), and far below the growth without limits on connections and incoming requests.
 const GROWTH_MAX_KIB: u64 = 48 * 1024;
 
-/// Descriptors that a member may have more of under each: two ports' unknown connections and known ones of strangers, and
-/// what is accepted before the oldest are dropped. A number, whatever the time it takes to close them.
+/// How many more file descriptors a member may hold during one attack. This covers the unidentified connections and
+/// those of non-members on two ports, plus those that are accepted before the oldest are dropped. The limit applies
+/// however long it takes to close them.
 const DESCRIPTORS_MAX: usize = 1_000;
 
-/// Connections of a port of which it is not known yet what they are (`conn/accept.rs`).
+/// The limit on unidentified connections for each port (`conn/accept.rs`).
 const UNKNOWN_MAX: usize = 256;
 
-/// Connections from one address to the monitors' port, and to the unix socket (`rpc/http.rs`, `conn/limits.rs`).
+/// The limits on connections from one address to the metrics port, and on those to the unix socket (`rpc/http.rs`,
+/// `conn/limits.rs`).
 const MONITORS_MAX: usize = 16;
 const LOCAL_MAX: usize = 64;
 
-/// Lines of the log in which two ports tell of refusals: ten each, and ten more of the next minute.
-const TOLD_MAX: usize = 40;
+/// The limit on log lines about refusals: ten a minute for each of two ports, and an attack may span two minutes.
+const REFUSAL_LINES_MAX: usize = 40;
 
-/// Of each port.
+/// How many unfinished handshakes each port gets.
 const HALF_HANDSHAKES: usize = 10_000;
 
-/// Of each port, one after the other.
-const CLOSED: u64 = 2_000;
+/// How many connections are opened and closed at once, one after the other, on each port.
+const CLOSED_CONNECTIONS: u64 = 2_000;
 
-/// Of each port: a million in all. And how long they may take, on a machine that has the lab to run as well.
+/// Each of the two ports gets this many streams, a million in all. The timeout allows for a machine that also runs the
+/// lab.
 const STREAMS: u64 = 500_000;
-const STREAMS_WITHIN: Duration = Duration::from_secs(120);
-const MILLION: Span = Span { time: Duration::ZERO, least: STREAMS, bound: STREAMS_WITHIN };
+const FLOOD_TIMEOUT: Duration = Duration::from_secs(120);
+const MILLION: Span = Span { time: Duration::ZERO, least: STREAMS, bound: FLOOD_TIMEOUT };
 
-/// Streams that are left open or reset, and streams that the server carries out to their end.
-const MANY: Span = Span { time: EACH, least: 5_000, bound: Duration::from_secs(10) };
+/// `MANY` applies to streams that are left open or reset, and `MANY_WHOLE` to streams that the server completes.
+const MANY: Span = Span { time: ATTACK_TIME, least: 5_000, bound: Duration::from_secs(10) };
 const MANY_WHOLE: Span = Span { least: 1_000, ..MANY };
 
 /// The beginning of a ClientHello of 512 bytes (RFC 8446, section 4.1.2).
 const HALF_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
 
-fn allow_files() {
+fn raise_open_file_limit() {
     let most = getrlimit(Resource::Nofile).maximum.unwrap_or(20_000);
     setrlimit(Resource::Nofile, Rlimit { current: Some(most), maximum: Some(most) }).unwrap();
 }
 
-/// What must be left of the owner's lease at any time. Of the slow timings' 2 s: at rest it is 1.76 s, and the thread
-/// that heartbeats need is kept from them for three quarters of a second at most.
-const LEAST_OF_SLOW: Duration = Duration::from_millis(1_000);
+/// The owner's lease must always have this much time left. With the slow timings a lease lasts 2 s, and at least 1.76 s
+/// are left at rest. So an attack may delay the heartbeats by about 0.75 s.
+const LEASE_LEFT_MIN: Duration = Duration::from_millis(1_000);
 
-fn half_handshakes(way: &Way, first: &[u8], bear: usize) -> String {
-    let (opened, left) = attack::half_handshakes(way, first, HALF_HANDSHAKES, bear, STREAMS_WITHIN);
+fn half_handshakes(way: &Way, first: &[u8], limit: usize) -> String {
+    let (opened, left) = attack::half_handshakes(way, first, HALF_HANDSHAKES, limit, FLOOD_TIMEOUT);
     assert_eq!(opened, HALF_HANDSHAKES);
-    assert!(left <= bear, "{left} are held open");
+    assert!(left <= limit, "{left} are held open");
     format!("{opened} opened")
 }
 
@@ -88,23 +90,23 @@ fn streams(target: &Target, reset: Reset, span: Span) -> String {
 }
 
 fn slow_headers(target: &Target) -> String {
-    let frames = attack::slow_headers(target, 100, EACH);
+    let frames = attack::slow_headers(target, 100, ATTACK_TIME);
     assert!(frames > 100, "{frames} frames");
     format!("{frames} frames")
 }
 
-fn to(target: &Target, path: &'static str) -> Target {
+fn with_path(target: &Target, path: &'static str) -> Target {
     Target { path, ..target.clone() }
 }
 
 fn huge_names(target: &Target, hello: &HelloRequest) -> String {
-    let refused = attack::unheard(target, &hello.encode_to_vec(), 3 * EACH);
-    // Held at three times their length, as they were, these would be twice what a member may grow by.
+    let refused = attack::unheard(target, &hello.encode_to_vec(), 3 * ATTACK_TIME);
+    // If the member held eight such names at three times their length, it would grow by twice the limit.
     assert!(refused >= 8, "{refused} refusals");
     format!("{refused} refusals")
 }
 
-fn warnings(lab: &Lab, member: &str) -> usize {
+fn count_warnings(lab: &Lab, member: &str) -> usize {
     lab.vipd_log(member).lines().filter(|line| line.contains(" WARN ")).count()
 }
 
@@ -117,67 +119,67 @@ fn whole_streams(target: &Target, body: Body, span: Span) -> String {
 
 #[test]
 #[ignore = "release: it floods a member for a minute or more"]
-fn fault_66_handshakes_of_tls_cost_bounded_memory_and_move_nothing() {
+fn fault_66_tls_handshakes_use_bounded_memory() {
     machine::whole("it loads the machine");
-    allow_files();
+    raise_open_file_limit();
     let lab = Lab::up("abusetls");
-    let ward = Ward::of(&lab, LEAST_OF_SLOW);
-    ward.under("half handshakes of TLS", &ward.owner, &ward.in_the_clear(&ward.owner), |target| {
+    let observer = Observer::start(&lab, LEASE_LEFT_MIN);
+    observer.run_attack("half handshakes of TLS", &observer.owner, &observer.plaintext_ports(&observer.owner), |target| {
         half_handshakes(&target.way, HALF_HELLO, UNKNOWN_MAX)
     });
-    // Each of these is answered with a signature.
+    // The server has to compute a signature for each complete ClientHello.
     let hello = wire::client_hello();
-    ward.under("whole ClientHellos", &ward.owner, &ward.in_the_clear(&ward.owner), |target| {
+    observer.run_attack("whole ClientHellos", &observer.owner, &observer.plaintext_ports(&observer.owner), |target| {
         half_handshakes(&target.way, &hello, UNKNOWN_MAX)
     });
-    ward.under(
+    observer.run_attack(
         "whole ClientHellos, closed at once",
-        &ward.owner,
-        &ward.in_the_clear(&ward.owner),
+        &observer.owner,
+        &observer.plaintext_ports(&observer.owner),
         |target| {
-            let opened = attack::closed(&target.way, &hello, CLOSED, STREAMS_WITHIN);
-            assert_eq!(opened, CLOSED);
+            let opened = attack::closed(&target.way, &hello, CLOSED_CONNECTIONS, FLOOD_TIMEOUT);
+            assert_eq!(opened, CLOSED_CONNECTIONS);
             format!("{opened} connections")
         },
     );
-    ward.nothing_moved();
+    observer.assert_nothing_moved();
 }
 
 #[test]
 #[ignore = "release: it floods a member for a minute or more"]
-fn fault_66_what_strangers_send_costs_bounded_memory_and_moves_nothing() {
+fn fault_66_plaintext_floods_use_bounded_memory() {
     machine::whole("it loads the machine");
-    allow_files();
+    raise_open_file_limit();
     let lab = Lab::up_with("abuse", &["--set", "tls.insecure=true"]);
-    let ward = Ward::of(&lab, LEAST_OF_SLOW);
-    let ports = ward.in_the_clear(&ward.owner);
+    let observer = Observer::start(&lab, LEASE_LEFT_MIN);
+    let ports = observer.plaintext_ports(&observer.owner);
     let under = |name: &str, attack: &(dyn Fn(&Target) -> String + Sync)| {
-        ward.under(name, &ward.owner, &ports, attack);
+        observer.run_attack(name, &observer.owner, &ports, attack);
     };
     under("a message of 5 GB", &|target| {
-        let (sent, refused) = attack::huge(target, EACH);
+        let (sent, refused) = attack::huge(target, ATTACK_TIME);
         assert!(sent > 0 && refused >= 10, "{refused} refused, {sent} bytes sent");
         format!("{refused} refused after {} KiB", sent / 1024)
     });
-    // Nearly 4 MiB of what is three times as long in a header.
+    // The name has nearly 4 MiB, and escaping it for a header would triple that.
     let cluster = HelloRequest { cluster: "\n".repeat((4 << 20) - 200), ..HelloRequest::default() };
-    ward.under(
+    observer.run_attack(
         "huge names of a cluster, whose refusals nobody takes",
-        &ward.owner,
-        &[to(&ports[0], HELLO)],
+        &observer.owner,
+        &[with_path(&ports[0], HELLO)],
         |target| huge_names(target, &cluster),
     );
-    // Two million entries of two bytes: 150 MB of memory each, were they unpacked.
+    // Each message has two million entries of two bytes, and would take 150 MB if it were decoded.
     let entries = vec![Entry::default(); 2_000_000];
     let append = AppendRequest { entries, ..AppendRequest::default() }.encode_to_vec();
-    ward.under("messages that unpack", &ward.owner, &ports[..1], |target| {
-        let refused = attack::unheard(target, &append, 3 * EACH);
+    observer.run_attack("messages that unpack", &observer.owner, &ports[..1], |target| {
+        let refused = attack::unheard(target, &append, 3 * ATTACK_TIME);
         assert!(refused >= 8, "{refused} refusals");
         format!("{refused} refusals")
     });
     under("messages that are never whole", &|target| {
         let size = if target.path == APPEND { 4_000_000 } else { 60_000 };
-        let sent = attack::hoard(target, size, 32, EACH);
+        let sent = attack::hoard(target, size, 32, ATTACK_TIME);
         assert!(sent > 1_000_000, "{sent} bytes were sent");
         format!("{} KiB sent", sent / 1024)
     });
@@ -186,95 +188,95 @@ fn fault_66_what_strangers_send_costs_bounded_memory_and_moves_nothing() {
     under("rapid resets", &|target| streams(target, Reset::AtOnce, MILLION));
     under("slow headers", &slow_headers);
     under("half handshakes", &|target| half_handshakes(&target.way, b"PRI", UNKNOWN_MAX));
-    // What is exempt from every bound once it has greeted, and does not greet.
+    // A lifeline is exempt from all limits once it has sent its greeting. These connections never send one.
     let lifeline = [&PREFACE[..], &[1, 0]].concat();
-    ward.under("lifelines that do not greet", &ward.owner, &ports[..1], |target| {
+    observer.run_attack("lifelines that do not greet", &observer.owner, &ports[..1], |target| {
         half_handshakes(&target.way, &lifeline, UNKNOWN_MAX)
     });
-    ward.nothing_moved();
-    lab.client_reaches(&ward.owner);
+    observer.assert_nothing_moved();
+    lab.client_reaches(&observer.owner);
 }
 
-/// A viewer's certificate on the operators' port and a member's on the members'.
+/// Uses a viewer's certificate on the operators' port, and a member's certificate on the members' port.
 #[test]
 #[ignore = "release: it floods a member for a minute or more"]
-fn fault_66_what_certificates_let_in_costs_bounded_memory_and_moves_nothing() {
+fn fault_66_authenticated_floods_use_bounded_memory() {
     machine::whole("it loads the machine");
-    allow_files();
+    raise_open_file_limit();
     let lab = Lab::up("abusecert");
-    let ward = Ward::of(&lab, LEAST_OF_SLOW);
-    let follower = others(&ward.owner)[0];
-    for member in [ward.owner.as_str(), follower] {
-        // Neither the one that is attacked nor the owner.
-        let thief = others(&ward.owner).into_iter().find(|other| *other != member).unwrap();
-        let ports = ward.with_certificates(member, thief);
+    let observer = Observer::start(&lab, LEASE_LEFT_MIN);
+    let follower = others(&observer.owner)[0];
+    for member in [observer.owner.as_str(), follower] {
+        // The certificate belongs to neither the attacked member nor the owner.
+        let thief = others(&observer.owner).into_iter().find(|other| *other != member).unwrap();
+        let ports = observer.tls_ports(member, thief);
         let under = |name: &str, attack: &(dyn Fn(&Target) -> String + Sync)| {
-            ward.under(&format!("{name}, with certificates"), member, &ports, attack);
+            observer.run_attack(&format!("{name}, with certificates"), member, &ports, attack);
         };
         under("whole streams", &|target| whole_streams(target, Body::Empty, MANY_WHOLE));
         under("rapid resets", &|target| streams(target, Reset::AtOnce, MANY));
-        // A follower's ports are the owner's: the rest once.
-        if member == ward.owner {
+        // A follower's ports work like the owner's, so the following attacks run only against the owner.
+        if member == observer.owner {
             let member =
                 HelloRequest { cluster: "edge".into(), member: "\n".repeat((4 << 20) - 200), incarnation: 1 };
-            ward.under(
+            observer.run_attack(
                 "huge names of a member, whose refusals nobody takes",
-                &ward.owner,
-                &[to(&ports[0], HELLO)],
+                &observer.owner,
+                &[with_path(&ports[0], HELLO)],
                 |target| huge_names(target, &member),
             );
-            // gRPC's own, which repeats it twice in its answer.
+            // gRPC's reflection service repeats the host twice in its response.
             let host = "h".repeat(900_000);
             let list = Some(MessageRequest::ListServices(String::new()));
             let message = ServerReflectionRequest { host, message_request: list }.encode_to_vec();
-            let reflection = [to(&ports[1], REFLECTION)];
-            ward.under("huge hosts in reflection, unheard", &ward.owner, &reflection, |target| {
-                let ended = attack::unheard(target, &message, 3 * EACH);
+            let reflection = [with_path(&ports[1], REFLECTION)];
+            observer.run_attack("huge hosts in reflection, unheard", &observer.owner, &reflection, |target| {
+                let ended = attack::unheard(target, &message, 3 * ATTACK_TIME);
                 assert!(ended >= 8, "{ended} ended");
                 format!("{ended} ended")
             });
-            let before = warnings(&lab, &ward.owner);
-            let refused = [to(&ports[0], JOIN), to(&ports[1], ORDER)];
-            ward.under("refused calls", &ward.owner, &refused, |target| {
+            let before = count_warnings(&lab, &observer.owner);
+            let refused = [with_path(&ports[0], JOIN), with_path(&ports[1], ORDER)];
+            observer.run_attack("refused calls", &observer.owner, &refused, |target| {
                 whole_streams(target, Body::Empty, MANY_WHOLE)
             });
-            let more = warnings(&lab, &ward.owner) - before;
-            assert!((1..=TOLD_MAX).contains(&more), "{more} lines of the log");
+            let more = count_warnings(&lab, &observer.owner) - before;
+            assert!((1..=REFUSAL_LINES_MAX).contains(&more), "{more} lines of the log");
             under("streams left open", &|target| streams(target, Reset::Never, MANY));
             under("slow headers", &slow_headers);
         }
         under("answers that nobody takes", &|target| {
-            let asked = attack::untaken(target, 32, EACH);
+            let asked = attack::untaken(target, 32, ATTACK_TIME);
             assert!(asked >= 100, "{asked} requests");
             format!("{asked} requests")
         });
     }
-    ward.nothing_moved();
-    lab.client_reaches(&ward.owner);
+    observer.assert_nothing_moved();
+    lab.client_reaches(&observer.owner);
 }
 
-/// From where they may come: the host itself, and whoever reaches `metrics.listen`.
+/// The host itself can reach the unix socket and the metrics port, and so can whoever reaches `metrics.listen`.
 #[test]
 #[ignore = "release: it floods a member for a minute or more"]
-fn fault_66_monitors_and_local_processes_cost_bounded_memory_and_move_nothing() {
+fn fault_66_local_floods_use_bounded_memory() {
     machine::whole("it loads the machine");
-    allow_files();
+    raise_open_file_limit();
     let lab = Lab::up("abuselocal");
-    let ward = Ward::of(&lab, LEAST_OF_SLOW);
-    let (monitors, socket) = (ward.monitors(), ward.socket());
+    let observer = Observer::start(&lab, LEASE_LEFT_MIN);
+    let (monitors, socket) = (observer.metrics_port(), observer.socket());
     let under = |name: &str, target: &Target, attack: &(dyn Fn(&Target) -> String + Sync)| {
-        ward.under(name, &ward.owner, std::slice::from_ref(target), attack);
+        observer.run_attack(name, &observer.owner, std::slice::from_ref(target), attack);
     };
     let sent = |bytes: u64, least: u64| {
         assert!(bytes >= least, "{bytes} bytes were sent");
         format!("{} KiB sent", bytes / 1024)
     };
-    under("metrics: slow heads", &monitors, &|t| sent(attack::heads(&t.way, Pace::Slow, 100, EACH), 1_000));
+    under("metrics: slow heads", &monitors, &|t| sent(attack::heads(&t.way, Pace::Slow, 100, ATTACK_TIME), 1_000));
     under("metrics: endless heads", &monitors, &|t| {
-        sent(attack::heads(&t.way, Pace::Fast, 100, EACH), 1_000_000)
+        sent(attack::heads(&t.way, Pace::Fast, 100, ATTACK_TIME), 1_000_000)
     });
     under("metrics: answers that nobody reads", &monitors, &|t| {
-        sent(attack::unread(&t.way, 100, EACH), 100_000)
+        sent(attack::unread(&t.way, 100, ATTACK_TIME), 100_000)
     });
     under("metrics: connections", &monitors, &|t| half_handshakes(&t.way, b"GET", MONITORS_MAX));
     under("socket: connections", &socket, &|t| half_handshakes(&t.way, b"PRI", LOCAL_MAX));
@@ -282,5 +284,5 @@ fn fault_66_monitors_and_local_processes_cost_bounded_memory_and_move_nothing() 
     under("socket: streams left open", &socket, &|t| streams(t, Reset::Never, MANY));
     under("socket: rapid resets", &socket, &|t| streams(t, Reset::AtOnce, MANY));
     under("socket: slow headers", &socket, &slow_headers);
-    ward.nothing_moved();
+    observer.assert_nothing_moved();
 }

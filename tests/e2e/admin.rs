@@ -1,4 +1,5 @@
-//! What others than vipctl ask: gRPC's health and reflection, and load balancers' checks.
+//! The endpoints for clients other than vipctl: gRPC's health and reflection services, and load balancers' health
+//! checks.
 
 use std::sync::Arc;
 
@@ -20,11 +21,11 @@ use crate::status::others;
 const ADMIN: &str = "vipd.v1.Admin";
 
 #[test]
-fn health_and_reflection_answer_on_socket_and_port() {
+fn grpc_health_and_reflection_respond() {
     let lab = Lab::up("grpc");
     lab.steady();
     let socket = format!("unix:{}", lab.dir.join("az-a").join("admin.sock").display());
-    ask(&socket, async { Endpoint::from_shared(socket.clone()).unwrap().connect().await.unwrap() });
+    check_grpc_services(&socket, async { Endpoint::from_shared(socket.clone()).unwrap().connect().await.unwrap() });
     let file = |name: &str| lab.dir.join("pki").join(name);
     let files =
         Files { ca: file("ca.pem"), cert: file("viewer-lab.pem"), key: file("viewer-lab.key"), crl: None };
@@ -34,10 +35,10 @@ fn health_and_reflection_answer_on_socket_and_port() {
         async move { viewer.connect(ExpectedPeer::AnyMember, "10.0.1.10:7401").await.map(TokioIo::new) }
     });
     let port = Endpoint::from_static("http://az-a");
-    lab.within("client", || ask("its port", async { port.connect_with_connector(connect).await.unwrap() }));
+    lab.in_namespace("client", || check_grpc_services("its port", async { port.connect_with_connector(connect).await.unwrap() }));
 }
 
-fn ask(endpoint: &str, connect: impl Future<Output = Channel>) {
+fn check_grpc_services(endpoint: &str, connect: impl Future<Output = Channel>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let asked = async {
@@ -71,7 +72,7 @@ async fn services(channel: Channel) -> Vec<String> {
 }
 
 #[test]
-fn the_checks_tell_the_owner_from_the_others() {
+fn http_checks_identify_the_owner() {
     let lab = Lab::up("checks");
     let owner = lab.steady();
     let code = |member: &str, path: &str| lab.get(member, "127.0.0.1:9407", path).unwrap().0;
@@ -80,7 +81,7 @@ fn the_checks_tell_the_owner_from_the_others() {
         until(&format!("{other} is ready"), BOUND, || holds(code(other, "/readyz") == 200, String::new));
         assert_eq!((code(other, "/leader"), code(other, "/readyz"), code(other, "/livez")), (503, 200, 200));
     }
-    // Each of them may be the next to be replaced, until one of them cannot serve.
+    // All members are in service until one of them loses its HAProxy.
     let (exit, all) = lab.vipctl_json(&owner, &["in-service", "--all", "--wait", "10s"]);
     assert_eq!((exit, &all["in_service"]), (0, &MEMBERS.to_vec().into()), "{all}");
     let other = others(&owner)[0];

@@ -1,5 +1,5 @@
-//! What is ordinary in other people's AWS accounts: tables that nobody told vipd of, proxies, gateways that propagate
-//! routes, other partitions, hosts that are replaced.
+//! Common features of real AWS accounts: unmanaged route tables, proxies, gateways that propagate routes, other
+//! partitions, and replaced hosts.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -8,31 +8,31 @@ use vip_lab::control::Request;
 use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::status::{Status, others};
 
-fn says(status: &Status, words: &str) -> bool {
+fn has_problem_text(status: &Status, words: &str) -> bool {
     status.problems.iter().any(|p| p.contains(words))
 }
 
-/// Clients in its subnets lose the VIP, and every route that vipd knows is right.
+/// Clients in the subnets of such a table lose the VIP, although every route that vipd manages is right.
 #[test]
-fn a_table_with_a_route_for_the_vip_that_is_not_managed_is_named() {
+fn an_unmanaged_vip_route_is_reported() {
     let lab = Lab::up_with("unlisted", &["--route-table", "rtb-0b", "--route-table", "rtb-0c"]);
     let steady = |s: &Status| s.state == "steady" && s.owner.is_some();
-    let owner = lab.says("az-a", "steady", steady).owner.unwrap();
+    let owner = lab.wait_for_status("az-a", "steady", steady).owner.unwrap();
     let to = if owner == "az-b" { "az-c" } else { "az-b" };
-    lab.accepts_moves(&owner, to);
+    lab.wait_until_accepts_moves(&owner, to);
     assert_eq!(lab.vipctl_json(&owner, &["transfer-leader", "--to", to]).0, 0);
-    // rtb-0a is the client's own, and still leads to az-a.
+    // rtb-0a is the client's table, and still points to az-a.
     let words = "vipd does not manage rtb-0a (192.168.77.10/32 to eni-0a)";
-    let status = lab.says(to, words, |s| says(s, words));
-    assert!(steady(&status) && says(&status, "add rtb-0a to aws.route_tables"), "{status:?}");
+    let status = lab.wait_for_status(to, words, |s| has_problem_text(s, words));
+    assert!(steady(&status) && has_problem_text(&status, "add rtb-0a to aws.route_tables"), "{status:?}");
     let (_, found) = lab.vipctl_json(to, &["doctor"]);
     assert!(found.to_string().contains("rtb-0a has a route for 192.168.77.10/32 to eni-0a"), "{found}");
 }
 
-/// A host without a role has a profile whose keys a program prints.
+/// The host has no role. Its AWS profile names a program that prints the keys.
 #[test]
 #[ignore = "release: it covers a less common AWS setup"]
-fn a_member_gets_its_credentials_from_the_program_of_a_profile() {
+fn credentials_come_from_a_credential_process() {
     let lab = Lab::up("process");
     let first = lab.steady();
     let to = others(&first)[0];
@@ -52,7 +52,7 @@ fn a_member_gets_its_credentials_from_the_program_of_a_profile() {
 }
 
 #[test]
-fn members_that_reach_ec2_by_a_proxy_alone_move_the_vip() {
+fn failover_works_through_a_proxy() {
     let lab = Lab::up_with("proxy", &["--no-vipd", "--proxy"]);
     for member in MEMBERS {
         lab.ok(&["ec2", "unreachable", member]);
@@ -60,7 +60,7 @@ fn members_that_reach_ec2_by_a_proxy_alone_move_the_vip() {
     lab.ok(&["start", "all", "--only", "vipd"]);
     let first = lab.steady();
     lab.ok(&["kill", &first, "--only", "vipd"]);
-    lab.taken_over_from(&first);
+    lab.wait_for_takeover_from(&first);
     assert!(
         lab.ask(&Request::Calls { since_ns: 0 })
             .as_array()
@@ -76,14 +76,14 @@ fn members_that_reach_ec2_by_a_proxy_alone_move_the_vip() {
     lab.assert_fenced();
 }
 
-/// The variable is set for other programs. Nobody listens on the discard port.
+/// The proxy variable may be meant for other programs. Here it names the discard port, on which nothing listens.
 #[test]
 #[ignore = "release: it covers a less common AWS setup"]
-fn members_whose_proxy_does_not_lead_to_ec2_ask_it_directly() {
+fn a_broken_proxy_is_bypassed() {
     let lab = Lab::up_with("noproxy", &["--proxy", "http://10.0.0.2:9"]);
     let first = lab.steady();
     lab.ok(&["kill", &first, "--only", "vipd"]);
-    lab.taken_over_from(&first);
+    lab.wait_for_takeover_from(&first);
     let (_, found) = lab.vipctl_json(others(&first)[0], &["doctor"]);
     assert!(found.to_string().contains("10.0.0.2 is asked directly"), "{found}");
     lab.assert_fenced();
@@ -91,22 +91,22 @@ fn members_whose_proxy_does_not_lead_to_ec2_ask_it_directly() {
 
 #[test]
 #[ignore = "release: it covers a less common AWS setup"]
-fn a_route_that_a_gateway_propagates_is_missing_until_somebody_creates_one_beside_it() {
+fn a_propagated_route_counts_as_missing() {
     let lab = Lab::up("propagated");
     let owner = lab.steady();
     lab.ok(&["ec2", "propagate", "--table", "rtb-0c", "--by", "vgw-0a1b"]);
     lab.ok(&["ec2", "delete-route", "--table", "rtb-0c"]);
     let words = "the VIP is only advertised there, by vgw-0a1b, a virtual private gateway";
-    let status = lab.says(&owner, words, |s| says(s, words));
-    assert!(says(&status, "create it with aws ec2 create-route --route-table-id rtb-0c"), "{status:?}");
+    let status = lab.wait_for_status(&owner, words, |s| has_problem_text(s, words));
+    assert!(has_problem_text(&status, "create it with aws ec2 create-route --route-table-id rtb-0c"), "{status:?}");
     lab.ok(&["ec2", "set-route", "--table", "rtb-0c", "--eni", others(&owner)[0]]);
-    lab.routes_come_to(&owner);
+    lab.wait_for_routes_to(&owner);
     assert_eq!(lab.steady(), owner);
 }
 
 #[test]
 #[ignore = "release: it covers a less common AWS setup"]
-fn a_denial_in_china_names_the_policy_that_is_to_blame() {
+fn a_denial_in_china_names_the_policy() {
     let lab = Lab::up_with("china", &["--region", "cn-north-1"]);
     let owner = lab.steady();
     let other = others(&owner)[0];
@@ -114,7 +114,7 @@ fn a_denial_in_china_names_the_policy_that_is_to_blame() {
     let denied = "the service control policies that apply to account 123456789012";
     until("the denial is known", BOUND * 10, || {
         let status = lab.status(&owner)?;
-        holds(says(&status, denied), || format!("{status:?}"))
+        holds(has_problem_text(&status, denied), || format!("{status:?}"))
     });
     let (code, policy) = lab.vipctl_json(&owner, &["iam-policy"]);
     assert!(
@@ -123,10 +123,11 @@ fn a_denial_in_china_names_the_policy_that_is_to_blame() {
     );
 }
 
-/// An auto scaling group starts it with the same name, an empty directory and a new address. The lab's fourth zone plays it.
+/// An Auto Scaling group starts the new host with the same name, an empty data directory and a new address. The lab's
+/// fourth host plays that part.
 #[test]
 #[ignore = "release: it covers a less common AWS setup"]
-fn a_replaced_host_with_a_new_address_is_told_the_command() {
+fn a_replaced_host_advises_member_replace() {
     let lab = Lab::up_with("otherhost", &["--no-vipd", "--zones", "4"]);
     let dir = lab.dir.join("az-c");
     let path = |file: &str| dir.join(file).display().to_string();
@@ -146,16 +147,16 @@ fn a_replaced_host_with_a_new_address_is_told_the_command() {
     lab.ok(&["kill", "az-c"]);
     lab.ok(&["start", "az-d", "--only", "vipd"]);
     let words = "the cluster knows az-c at 10.0.3.10, this host is 10.0.4.10";
-    let status = lab.says("az-d", words, |s| says(s, words));
+    let status = lab.wait_for_status("az-d", words, |s| has_problem_text(s, words));
     let command = "vipctl member replace az-c --peer 10.0.4.10:7400";
     assert!(status.problems[0].starts_with(words) && status.problems[0].contains(command), "{status:?}");
-    lab.logs("az-d", words);
-    lab.says("az-a", "az-c is gone", |s| {
+    lab.wait_for_log("az-d", words);
+    lab.wait_for_status("az-a", "az-c is gone", |s| {
         s.state == "degraded" && s.owner.as_deref() != Some("az-c") && !s.member("az-c").reachable
     });
-    // That takes it in.
+    // The advised command adds the new host to the cluster.
     let change = ["member", "replace", "az-c", "--peer", "10.0.4.10:7400"];
     let (code, answer) = lab.vipctl_json("az-a", &change);
     assert_eq!(code, 0, "{answer}");
-    lab.says("az-d", "steady", |s| s.state == "steady");
+    lab.wait_for_status("az-d", "steady", |s| s.state == "steady");
 }

@@ -1,4 +1,4 @@
-//! Wrong input is refused with its cause, the next step and the contract's exit code.
+//! Invalid input is refused with a cause, a next step and the documented exit code.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -10,7 +10,7 @@ use crate::lab::{BOUND, Lab, text};
 use crate::status::others;
 use vipd_testkit::verbs::TO_A_MEMBER;
 
-pub const GOOD: &str = r#"cluster = "edge"
+pub const VALID_CONFIG: &str = r#"cluster = "edge"
 member = "az-a"
 data_dir = "DIR"
 
@@ -38,26 +38,26 @@ fn check(file: &Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_vipd")).arg("--check").arg("--config").arg(file).output().unwrap()
 }
 
-/// The exit code of `--check` and all that it said, of the good file with one text replaced.
-fn checked(from: &str, to: &str) -> (i32, String) {
-    assert!(GOOD.contains(from));
+/// Runs `vipd --check` on the valid configuration with `from` replaced by `to`. Returns the exit code and all output.
+fn check_edited_config(from: &str, to: &str) -> (i32, String) {
+    assert!(VALID_CONFIG.contains(from));
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("vipd.toml");
-    std::fs::write(&file, GOOD.replace("DIR", &dir.path().display().to_string()).replace(from, to)).unwrap();
+    std::fs::write(&file, VALID_CONFIG.replace("DIR", &dir.path().display().to_string()).replace(from, to)).unwrap();
     let output = check(&file);
     (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
 }
 
-/// FAULTS 58, 59.
+/// Also covers FAULTS 59.
 #[test]
-fn fault_58_a_wrong_file_is_refused_by_line_and_column() {
-    let (code, said) = checked("cluster", "cluster");
+fn fault_58_config_errors_name_line_and_column() {
+    let (code, said) = check_edited_config("cluster", "cluster");
     assert_eq!(code, 0, "{said}");
-    let (code, said) = checked("[tls]\ninsecure", "[tls]\nsecure = false\ninsecure");
+    let (code, said) = check_edited_config("[tls]\ninsecure", "[tls]\nsecure = false\ninsecure");
     assert_eq!(code, 2, "{said}");
     assert!(said.contains("vipd.toml:22:1") && said.contains("secure"), "{said}");
     assert!(said.contains("the keys of this table are"), "{said}");
-    let (code, said) = checked("192.168.77.10/32", "192.168.77.10/24");
+    let (code, said) = check_edited_config("192.168.77.10/32", "192.168.77.10/24");
     assert_eq!(code, 2, "{said}");
     assert!(said.contains("vipd.toml:13:") && said.contains("/32"), "{said}");
     let missing = check(Path::new("/nowhere/vipd.toml"));
@@ -67,10 +67,10 @@ fn fault_58_a_wrong_file_is_refused_by_line_and_column() {
 }
 
 #[test]
-fn fault_74_without_net_admin_it_does_not_start() {
+fn fault_74_vipd_needs_cap_net_admin() {
     let dir = tempfile::tempdir().unwrap();
     let (file, data) = (dir.path().join("vipd.toml"), dir.path().join("data"));
-    std::fs::write(&file, GOOD.replace("DIR", &data.display().to_string())).unwrap();
+    std::fs::write(&file, VALID_CONFIG.replace("DIR", &data.display().to_string())).unwrap();
     let drop = ["--bounding-set", "-net_admin", "--inh-caps", "-net_admin"];
     let output = Command::new("setpriv")
         .args(drop)
@@ -85,20 +85,20 @@ fn fault_74_without_net_admin_it_does_not_start() {
 }
 
 #[test]
-fn an_endpoint_that_is_not_there_is_exit_5() {
+fn a_missing_endpoint_exits_5() {
     let output = Command::new(env!("CARGO_BIN_EXE_vipctl"))
         .args(["--endpoint", "unix:/nowhere/admin.sock", "-o", "json", "status"])
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(5));
-    has_cause_and_next(
+    assert_cause_and_next(
         &serde_json::from_slice(&output.stdout).unwrap(),
         "unreachable",
         "/nowhere/admin.sock",
     );
 }
 
-fn has_cause_and_next(json: &Value, kind: &str, word: &str) {
+fn assert_cause_and_next(json: &Value, kind: &str, word: &str) {
     let error = &json["error"];
     assert_eq!(error["kind"], kind, "{json}");
     assert!(error["cause"].as_str().is_some_and(|c| c.contains(word)), "{word} in {json}");
@@ -106,24 +106,24 @@ fn has_cause_and_next(json: &Value, kind: &str, word: &str) {
 }
 
 #[test]
-fn fault_54_a_transfer_that_cannot_be_is_exit_4() {
+fn fault_54_an_invalid_transfer_exits_4() {
     let lab = Lab::up("refuse");
     let owner = lab.steady();
     let follower = others(&owner)[0];
     let before = lab.status(&owner).unwrap();
-    for ask in [owner.as_str(), follower] {
+    for asked in [owner.as_str(), follower] {
         for to in ["az-z", "no such name", &owner] {
-            let (code, json) = lab.vipctl_json(ask, &["transfer-leader", "--to", to]);
+            let (code, json) = lab.vipctl_json(asked, &["transfer-leader", "--to", to]);
             assert_eq!(code, 4, "{json}");
-            has_cause_and_next(&json, "refused", if to == "no such name" { "" } else { to });
+            assert_cause_and_next(&json, "refused", if to == "no such name" { "" } else { to });
         }
     }
-    // An unhealthy one too.
+    // A transfer to an unhealthy member is refused too.
     lab.ok(&["kill", follower, "--only", "haproxy"]);
-    lab.says(&owner, "one is unhealthy", |s| s.state == "degraded");
+    lab.wait_for_status(&owner, "one is unhealthy", |s| s.state == "degraded");
     let (code, json) = lab.vipctl_json(&owner, &["transfer-leader", "--to", follower]);
     assert_eq!(code, 4, "{json}");
-    has_cause_and_next(&json, "refused", follower);
+    assert_cause_and_next(&json, "refused", follower);
     let after = lab.status(&owner).unwrap();
     assert_eq!(
         (after.epoch, after.term, after.owner),
@@ -133,42 +133,42 @@ fn fault_54_a_transfer_that_cannot_be_is_exit_4() {
 }
 
 #[test]
-fn fault_69_without_a_quorum_status_prints_and_is_exit_3() {
+fn fault_69_status_without_a_majority_exits_3() {
     let lab = Lab::up("quorum");
     let owner = lab.steady();
     let [one, two] = others(&owner)[..] else { unreachable!() };
     lab.ok(&["kill", one]);
     lab.ok(&["kill", two]);
-    lab.says(&owner, "no majority", |s| s.state == "no-quorum");
+    lab.wait_for_status(&owner, "no majority", |s| s.state == "no-quorum");
     let (code, json) = lab.vipctl_json(&owner, &["status"]);
     assert_eq!((code, &json["owner"]), (3, &owner.as_str().into()), "{json}");
     assert_eq!(json["members"].as_array().map(Vec::len), Some(3), "{json}");
     let (code, json) = lab.vipctl_json(&owner, &["transfer-leader", "--to", one]);
     assert_eq!(code, 3, "{json}");
-    has_cause_and_next(&json, "no-quorum", "");
-    // No change of the members either.
+    assert_cause_and_next(&json, "no-quorum", "");
+    // Changes of the membership are refused too.
     for verb in TO_A_MEMBER.into_iter().filter(|verb| verb[0] == "member" && verb[1] != "list") {
         let (code, json) = lab.vipctl_json(&owner, verb);
         assert_eq!(code, 3, "{verb:?}: {json}");
-        has_cause_and_next(&json, "no-quorum", "");
+        assert_cause_and_next(&json, "no-quorum", "");
     }
-    // A follower that lives says the same.
+    // A follower without a majority gives the same error.
     lab.ok(&["start", one]);
     lab.ok(&["kill", &owner]);
-    lab.says(one, "no majority", |s| s.state == "no-quorum");
+    lab.wait_for_status(one, "no majority", |s| s.state == "no-quorum");
     let (code, json) = lab.vipctl_json(one, &["transfer-leader"]);
     assert_eq!(code, 3, "{json}");
-    has_cause_and_next(&json, "no-quorum", "");
+    assert_cause_and_next(&json, "no-quorum", "");
 }
 
-/// A follower forwards; who gets no answer from anybody says so in time.
+/// A follower forwards commands to the leader. If every vipd is frozen, each command fails within its timeout.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_69_a_follower_forwards_and_a_group_that_stands_still_is_no_answer_in_time() {
+fn fault_69_commands_to_frozen_members_time_out() {
     let lab = Lab::up("still");
     let owner = lab.steady();
     let follower = others(&owner)[0];
-    lab.accepts_moves(&owner, follower);
+    lab.wait_until_accepts_moves(&owner, follower);
     let (code, would) = lab.vipctl_json(follower, &["transfer-leader", "--to", follower, "--dry-run"]);
     assert_eq!((code, &would["from"]), (0, &owner.as_str().into()), "{would}");
     assert_eq!(lab.vipctl_json(follower, &["status"]).1["seen_by"], owner.as_str());
@@ -178,8 +178,8 @@ fn fault_69_a_follower_forwards_and_a_group_that_stands_still_is_no_answer_in_ti
         let started = std::time::Instant::now();
         let (code, json) = lab.vipctl_json(follower, &[verb, &["--timeout", "1s"]].concat());
         assert_eq!(code, 5, "{verb:?}: {json}");
-        // Of the second one half is the only endpoint's: with the default of 5 s it would be 2000 ms.
-        has_cause_and_next(&json, "unreachable", "no answer within 500 ms");
+        // The only endpoint gets half of the 1 s timeout. With the default of 5 s it would get 2000 ms.
+        assert_cause_and_next(&json, "unreachable", "no answer within 500 ms");
         assert!(started.elapsed() < BOUND, "{verb:?}: {:?}", started.elapsed());
     }
     lab.ok(&["continue", "all", "--only", "vipd"]);
@@ -187,7 +187,7 @@ fn fault_69_a_follower_forwards_and_a_group_that_stands_still_is_no_answer_in_ti
 }
 
 #[test]
-fn fault_59_a_vip_inside_the_vpc_is_exit_2() {
+fn fault_59_a_vip_inside_the_vpc_exits_2() {
     let lab = Lab::up_with(
         "incidr",
         &["--no-vipd", "--set", "tls.insecure=true", "--set", "vip.addresses=[\"10.0.77.10/32\"]"],
@@ -201,9 +201,10 @@ fn fault_59_a_vip_inside_the_vpc_is_exit_2() {
     assert!(said.contains("choose an address outside"), "{said}");
 }
 
-/// With its zone and interface in the file a member asks IMDS for nothing: the route tables tell the VPC's ranges.
+/// A member does not ask IMDS if its file names its zone and interface. It then learns the VPC's CIDRs from the route
+/// tables.
 #[test]
-fn fault_59_a_vip_inside_the_vpc_is_exit_2_where_imds_is_not_asked() {
+fn fault_59_the_vpc_check_needs_no_imds() {
     let lab = Lab::up_with(
         "incidreni",
         &["--no-vipd", "--set", "tls.insecure=true", "--set", "vip.addresses=[\"10.0.77.10/32\"]"],
@@ -225,13 +226,14 @@ fn fault_59_a_vip_inside_the_vpc_is_exit_2_where_imds_is_not_asked() {
     let said = text(&ended.stderr);
     assert_eq!(ended.status.code(), Some(2), "{said}");
     assert!(said.contains("10.0.77.10/32 lies inside the VPC's CIDR 10.0.0.0/16"), "{said}");
-    // A rule that drops its packets would outlive vipd, and the address is a real one.
+    // vipd must leave no blackhole rule. The rule would outlive vipd, and drop the packets for a real address of the
+    // VPC.
     let rules = lab.run(&["ns", "az-a", "--", "ip", "rule"]);
     assert!(rules.status.success() && !text(&rules.stdout).contains("10.0.77.10"), "{}", text(&rules.stdout));
 }
 
 #[test]
-fn fault_08_a_second_daemon_on_one_data_directory_is_exit_2() {
+fn fault_08_a_locked_data_directory_exits_2() {
     let lab = Lab::up("second");
     lab.steady();
     let processes = lab.ask(&Request::Status)["processes"].clone();

@@ -5,23 +5,24 @@ use std::time::{Duration, Instant};
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
 
-use crate::elastic::PUBLIC;
-use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, text, until};
-use crate::rescue::{as_operator, follow_the_page};
+use crate::elastic::ELASTIC_IPS;
+use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, text, until};
+use crate::rescue::{run_as_operator, run_recovery_commands};
 use crate::status::others;
 
 const LONGER_THAN_A_TURN: Duration = Duration::from_secs(7);
 
-/// The options of a lab for a fight: frequent reads, and a host to spare.
-const FOR_A_FIGHT: [&str; 4] = ["--set", "aws.reconcile_s=1", "--members", "4"];
+/// The lab options for a fight over the routes: frequent reads, and a spare host.
+const FIGHT_OPTIONS: [&str; 4] = ["--set", "aws.reconcile_s=1", "--members", "4"];
 
 /// An interface that belongs to no member.
 const FOREIGN_ENI: &str = "eni-0d";
 
-/// How the name of the lab with zonal routing and an Elastic IP begins.
+/// The prefix of the name of the lab that has zonal routing and an Elastic IP.
 const ZONAL: &str = "zonalnight";
 
-/// Causes an outage in a steady cluster with this owner, checks the advice, and ends the outage. Returns the next owner.
+/// Causes an outage in a steady cluster with this owner, checks the advice, and ends the outage. Returns the next
+/// owner.
 type Outage = fn(&Lab, &str) -> String;
 
 impl Lab {
@@ -41,7 +42,7 @@ impl Lab {
 
     /// Removes the fourth member, so that [`FOREIGN_ENI`] belongs to a host outside the cluster.
     fn without_fourth_member(self) -> Self {
-        self.says("az-a", "steady", |status| status.state == "steady" && status.owner.is_some());
+        self.wait_for_status("az-a", "steady", |status| status.state == "steady" && status.owner.is_some());
         until("az-d is removed", BOUND, || {
             let output = self.vipctl("az-a", &["member", "remove", "az-d"]);
             holds(output.status.success(), || text(&output.stdout))
@@ -60,9 +61,10 @@ impl Lab {
         ["kill", "start"].into_iter().for_each(|verb| drop(self.ok(&[verb, member, "--only", "haproxy"])));
     }
 
-    /// Checks that all clients are served: that of the VIP, and with zonal routing those of every zone and of the Elastic IP.
+    /// Checks that the VIP's client is served. With zonal routing, checks every zone's client and the Elastic IP's
+    /// client.
     fn clients_are_served(&self) -> Result<(), String> {
-        let zonal = [("client-a", VIP), ("client-b", VIP), ("client-c", VIP), ("internet", PUBLIC[0])];
+        let zonal = [("client-a", VIP), ("client-b", VIP), ("client-c", VIP), ("internet", ELASTIC_IPS[0])];
         let clients = if self.name.starts_with(ZONAL) { &zonal[..] } else { &[("client", VIP)] };
         clients.iter().try_for_each(|(client, address)| {
             let (status, _) = self
@@ -72,8 +74,8 @@ impl Lab {
         })
     }
 
-    /// Waits until `member` reports the outage, with a first advice that contains `advice`. Returns the first problem.
-    fn advises(&self, member: &str, advice: &str) -> String {
+    /// Waits until `member` reports the outage and its first advice contains `advice`. Returns the first problem.
+    fn wait_for_advice(&self, member: &str, advice: &str) -> String {
         let problem = until(&format!("{member} advises: {advice}"), BOUND * 4, || {
             let screen = text(&self.run(&["vipctl", member, "--", "status"]).stdout);
             let [headline, problem, next] = screen.lines().take(3).collect::<Vec<_>>()[..] else {
@@ -96,8 +98,8 @@ impl Lab {
         problem
     }
 
-    /// Checks that the outage is over. Then ends all faults, and returns the owner of the steady group.
-    fn recovers(&self) -> String {
+    /// Checks that the outage is over. Then heals all cuts, waits until the cluster is steady, and returns the owner.
+    fn wait_for_recovery(&self) -> String {
         until("the advice has ended the outage", BOUND * 2, || self.clients_are_served());
         self.ok(&["heal", "all"]);
         until("the cluster is steady", BOUND * 4, || {
@@ -113,39 +115,39 @@ impl Lab {
 fn haproxy_is_down_everywhere(lab: &Lab, owner: &str) -> String {
     for member in others(owner).into_iter().chain([owner]) {
         lab.ok(&["kill", member, "--only", "haproxy"]);
-        lab.says(owner, "it is unhealthy", |status| status.has("unhealthy", member));
+        lab.wait_for_status(owner, "it is unhealthy", |status| status.has_problem("unhealthy", member));
     }
-    let problem = lab.advises(owner, "systemctl restart haproxy there");
+    let problem = lab.wait_for_advice(owner, "systemctl restart haproxy there");
     assert!(problem.contains(&format!("{owner}, which is unhealthy: HAProxy is not running")), "{problem}");
     lab.ok(&["start", owner, "--only", "haproxy"]);
     until("the advice has ended the outage", BOUND, || lab.clients_are_served());
     others(owner).into_iter().for_each(|member| drop(lab.ok(&["start", member, "--only", "haproxy"])));
-    lab.recovers()
+    lab.wait_for_recovery()
 }
 
 fn a_firewall_closes_the_port_everywhere(lab: &Lab, owner: &str) -> String {
-    lab.all_probes_answer();
+    lab.wait_for_all_probes();
     MEMBERS.into_iter().for_each(|member| lab.drop_arriving(member, "tcp dport 8080"));
-    lab.advises(owner, "firewall");
-    MEMBERS.into_iter().for_each(|member| drop(lab.inside(member, &["nft", "delete table inet host"])));
-    lab.recovers()
+    lab.wait_for_advice(owner, "firewall");
+    MEMBERS.into_iter().for_each(|member| drop(lab.exec_in(member, &["nft", "delete table inet host"])));
+    lab.wait_for_recovery()
 }
 
 fn two_zones_are_lost(lab: &Lab, owner: &str) -> String {
     let [lost, survivor] = others(owner)[..] else { panic!("three members") };
     [lost, owner].into_iter().for_each(|member| drop(lab.ok(&["cut", member])));
-    lab.advises(survivor, &format!("run vipctl rescue on {survivor}"));
+    lab.wait_for_advice(survivor, &format!("run vipctl rescue on {survivor}"));
     lab.gauge_is(survivor, "vipd_outage_suspected", Some("1"));
-    follow_the_page(lab, survivor);
-    lab.recovers()
+    run_recovery_commands(lab, survivor);
+    lab.wait_for_recovery()
 }
 
 fn a_zone_and_its_nat_gateway_are_lost(lab: &Lab, owner: &str) -> String {
     others(owner).into_iter().for_each(|member| drop(lab.ok(&["cut", member, "--from", "ec2"])));
     lab.ok(&["cut", owner]);
     let asked = others(owner)[0];
-    let epoch = lab.says(asked, "a new owner", |s| s.owner.as_deref().is_some_and(|new| new != owner)).epoch;
-    // An operator is slower than the group: the script names an owner that has lost its turn by the time it runs.
+    let epoch = lab.wait_for_status(asked, "a new owner", |s| s.owner.as_deref().is_some_and(|new| new != owner)).epoch;
+    // An operator is slower than the cluster, so the script names an owner that has lost its turn by the time it runs.
     let script = until("rescue prints a script", BOUND, || {
         let output = lab.run(&["vipctl", asked, "--", "rescue"]);
         holds(output.status.success(), || text(&output.stderr)).map(|()| text(&output.stdout))
@@ -154,26 +156,26 @@ fn a_zone_and_its_nat_gateway_are_lost(lab: &Lab, owner: &str) -> String {
         let status = lab.status(asked)?;
         holds(status.epoch > epoch, || format!("{:?}", status.problems))
     });
-    lab.advises(asked, "run vipctl rescue on any member");
-    as_operator(lab, asked, &script);
+    lab.wait_for_advice(asked, "run vipctl rescue on any member");
+    run_as_operator(lab, asked, &script);
     until("the advice has ended the outage", BOUND, || lab.clients_are_served());
     let since = Instant::now();
     while since.elapsed() < LONGER_THAN_A_TURN {
         assert_eq!(lab.clients_are_served().err(), None, "the rescue lasts");
         std::thread::sleep(Duration::from_millis(200));
     }
-    lab.recovers()
+    lab.wait_for_recovery()
 }
 
-/// Leaves the cluster broken, so it has to come last.
+/// This outage leaves the cluster broken, so it has to come last.
 fn the_role_is_denied_and_the_owner_is_lost(lab: &Lab, owner: &str) -> String {
     others(owner)
         .into_iter()
         .for_each(|member| drop(lab.ok(&["ec2", "deny", "ReplaceRoute", "--member", member])));
     lab.ok(&["cut", owner]);
     let asked = others(owner)[0];
-    lab.advises(asked, "run vipctl rescue on any member");
-    follow_the_page(lab, asked);
+    lab.wait_for_advice(asked, "run vipctl rescue on any member");
+    run_recovery_commands(lab, asked);
     until("the advice has ended the outage", BOUND * 2, || lab.clients_are_served());
     asked.to_owned()
 }
@@ -181,24 +183,24 @@ fn the_role_is_denied_and_the_owner_is_lost(lab: &Lab, owner: &str) -> String {
 fn haproxy_is_frozen_everywhere(lab: &Lab, owner: &str) -> String {
     for member in others(owner).into_iter().chain([owner]) {
         lab.ok(&["freeze", member, "--only", "haproxy"]);
-        lab.says(owner, "it is unhealthy", |status| status.has("unhealthy", member));
+        lab.wait_for_status(owner, "it is unhealthy", |status| status.has_problem("unhealthy", member));
     }
-    lab.advises(owner, "systemctl restart haproxy there");
+    lab.wait_for_advice(owner, "systemctl restart haproxy there");
     lab.restart_haproxy(owner);
     until("the advice has ended the outage", BOUND * 2, || lab.clients_are_served());
     others(owner).into_iter().for_each(|member| lab.restart_haproxy(member));
-    lab.recovers()
+    lab.wait_for_recovery()
 }
 
 fn the_source_check_is_on_everywhere(lab: &Lab, owner: &str) -> String {
     let switch = |to| MEMBERS.map(|member| lab.ok(&["ec2", "eni", member, "--source-dest-check", to]));
     switch("on");
-    lab.advises(owner, "--no-source-dest-check");
+    lab.wait_for_advice(owner, "--no-source-dest-check");
     let screen = text(&lab.run(&["vipctl", owner, "--", "status"]).stdout);
     assert_eq!(screen.matches("modify-network-interface-attribute").count(), 1, "{screen}");
     switch("off");
     lab.vipctl(owner, &["doctor"]);
-    lab.recovers()
+    lab.wait_for_recovery()
 }
 
 fn a_bind_line_misses_the_vip(lab: &Lab, owner: &str) -> String {
@@ -208,28 +210,28 @@ fn a_bind_line_misses_the_vip(lab: &Lab, owner: &str) -> String {
     lab.ok(&["vipctl", owner, "--", "pause"]);
     lab.edit_haproxy_cfg(owner, "bind *:8080", &own);
     lab.restart_haproxy(owner);
-    lab.says(owner, "it has noticed", |status| status.has("cannot-answer", owner));
+    lab.wait_for_status(owner, "it has noticed", |status| status.has_problem("cannot-answer", owner));
     lab.ok(&["vipctl", owner, "--", "resume"]);
-    let problem = lab.advises(others(owner)[0], &format!("vipctl drain {owner}"));
+    let problem = lab.wait_for_advice(others(owner)[0], &format!("vipctl drain {owner}"));
     assert!(problem.contains("nobody listens for"), "{problem}");
     lab.ok(&["vipctl", owner, "--", "drain", owner]);
     until("the advice has ended the outage", BOUND, || lab.clients_are_served());
     lab.edit_haproxy_cfg(owner, &own, "bind *:8080");
     lab.restart_haproxy(owner);
     lab.ok(&["vipctl", owner, "--", "undrain", owner]);
-    lab.recovers()
+    lab.wait_for_recovery()
 }
 
 fn the_application_is_down(lab: &Lab, owner: &str) -> String {
-    // A backend that is not required is only named.
-    lab.tell_haproxy(owner, "disable server acme/one");
-    lab.says(owner, "it names the backend", |status| status.warnings.concat().contains("backend acme"));
-    lab.tell_haproxy(owner, "enable server acme/one");
-    MEMBERS.into_iter().for_each(|member| lab.tell_haproxy(member, "disable server app/one"));
-    let problem = lab.advises(owner, "bring that backend or frontend up again");
+    // A backend that is not required causes only a warning.
+    lab.haproxy_command(owner, "disable server acme/one");
+    lab.wait_for_status(owner, "it names the backend", |status| status.warnings.concat().contains("backend acme"));
+    lab.haproxy_command(owner, "enable server acme/one");
+    MEMBERS.into_iter().for_each(|member| lab.haproxy_command(member, "disable server app/one"));
+    let problem = lab.wait_for_advice(owner, "bring that backend or frontend up again");
     assert!(problem.contains("backend app"), "{problem}");
-    MEMBERS.into_iter().for_each(|member| lab.tell_haproxy(member, "enable server app/one"));
-    lab.recovers()
+    MEMBERS.into_iter().for_each(|member| lab.haproxy_command(member, "enable server app/one"));
+    lab.wait_for_recovery()
 }
 
 fn a_script_fights_for_the_routes(lab: &Lab, owner: &str) -> String {
@@ -244,7 +246,7 @@ fn a_script_fights_for_the_routes(lab: &Lab, owner: &str) -> String {
                 std::thread::sleep(Duration::from_secs(1));
             }
         });
-        lab.advises(owner, "stop the program that keeps changing the route");
+        lab.wait_for_advice(owner, "stop the program that keeps changing the route");
         for _ in 0..5 {
             assert_ne!(lab.status(others(owner)[0]).unwrap().clients, "served");
             assert_eq!(lab.vipctl_json(owner, &["doctor"]).0, 1);
@@ -255,7 +257,7 @@ fn a_script_fights_for_the_routes(lab: &Lab, owner: &str) -> String {
         let status = lab.status(owner)?;
         holds(status.state == "steady", || format!("{:?}", status.problems))
     });
-    lab.recovers()
+    lab.wait_for_recovery()
 }
 
 /// The clients are still served, but the cluster could not fail over.
@@ -275,7 +277,7 @@ fn the_certificates_have_expired(lab: &Lab, owner: &str) -> String {
         })
     });
     MEMBERS.into_iter().for_each(|member| issue_certificate(lab, &cluster, member, 86_400));
-    lab.recovers()
+    lab.wait_for_recovery()
 }
 
 fn issue_certificate(lab: &Lab, cluster: &str, member: &str, valid_for_s: i64) {
@@ -294,16 +296,16 @@ fn issue_certificate(lab: &Lab, cluster: &str, member: &str, valid_for_s: i64) {
     std::fs::write(lab.dir.join(format!("{member}/{member}.pem")), certificate.pem()).unwrap();
 }
 
-const OF_THE_SERVICE: [Outage; 4] = [
+const SERVICE_OUTAGES: [Outage; 4] = [
     haproxy_is_frozen_everywhere,
     a_bind_line_misses_the_vip,
     the_application_is_down,
     the_source_check_is_on_everywhere,
 ];
 
-const SLOW_TO_SHOW: [Outage; 2] = [a_script_fights_for_the_routes, the_certificates_have_expired];
+const SLOW_OUTAGES: [Outage; 2] = [a_script_fights_for_the_routes, the_certificates_have_expired];
 
-const OF_THE_HOSTS: [Outage; 5] = [
+const HOST_OUTAGES: [Outage; 5] = [
     haproxy_is_down_everywhere,
     a_firewall_closes_the_port_everywhere,
     two_zones_are_lost,
@@ -311,36 +313,36 @@ const OF_THE_HOSTS: [Outage; 5] = [
     the_role_is_denied_and_the_owner_is_lost,
 ];
 
-fn walk(lab: &Lab, outages: &[Outage]) {
-    outages.iter().fold(lab.recovers(), |owner, outage| outage(lab, &owner));
+fn run_outages(lab: &Lab, outages: &[Outage]) {
+    outages.iter().fold(lab.wait_for_recovery(), |owner, outage| outage(lab, &owner));
 }
 
 #[test]
-fn the_first_advice_ends_each_total_outage() {
-    walk(&Lab::up_with("badnight", &PATIENT_CHECK), &OF_THE_HOSTS);
+fn the_first_advice_ends_host_outages() {
+    run_outages(&Lab::up_with("badnight", &LONG_CHECK_TIMEOUT), &HOST_OUTAGES);
 }
 
 #[test]
-fn the_first_advice_ends_each_outage_of_the_service() {
-    walk(&Lab::with_application("appnight", &[]), &OF_THE_SERVICE);
+fn the_first_advice_ends_service_outages() {
+    run_outages(&Lab::with_application("appnight", &[]), &SERVICE_OUTAGES);
 }
 
 #[test]
 #[ignore = "release: a fight and an expiry take a minute each"]
-fn the_first_advice_ends_a_fight_and_an_expiry() {
-    walk(
-        &Lab::up_with("slownight", &[&FOR_A_FIGHT[..], &PATIENT_CHECK].concat()).without_fourth_member(),
-        &SLOW_TO_SHOW,
+fn the_first_advice_ends_slow_outages() {
+    run_outages(
+        &Lab::up_with("slownight", &[&FIGHT_OPTIONS[..], &LONG_CHECK_TIMEOUT].concat()).without_fourth_member(),
+        &SLOW_OUTAGES,
     );
 }
 
 #[test]
-#[ignore = "release: it walks all outages"]
-fn the_first_advice_ends_each_outage_in_zones() {
+#[ignore = "release: it runs every outage in turn"]
+fn the_first_advice_ends_zonal_outages() {
     let options =
-        [&["--routing", "zonal", "--elastic-ips", "1", "--set", "policy.min_hold_s=2"][..], &FOR_A_FIGHT]
+        [&["--routing", "zonal", "--elastic-ips", "1", "--set", "policy.min_hold_s=2"][..], &FIGHT_OPTIONS]
             .concat();
     let lab = Lab::with_application(ZONAL, &options);
     lab.ok(&["start", "az-d", "--only", "vipd"]);
-    walk(&lab.without_fourth_member(), &[&OF_THE_SERVICE[..], &SLOW_TO_SHOW, &OF_THE_HOSTS].concat());
+    run_outages(&lab.without_fourth_member(), &[&SERVICE_OUTAGES[..], &SLOW_OUTAGES, &HOST_OUTAGES].concat());
 }

@@ -1,18 +1,18 @@
-//! A few minutes of `vip-lab chaos`, and proof that it notices a missing guard.
+//! Runs `vip-lab chaos` for a few minutes, and checks that it notices a missing guard.
 
 use vip_lab::chaos::episode::{Address, Episode, Kind};
 
 use crate::fault::vipd_faults;
-use crate::lab::{SLOW_TIMINGS, programs, text};
+use crate::lab::{SLOW_TIMINGS, programs_dir, text};
 use crate::machine;
 use vipd_testkit::lab_process::{lab_directory, with_priority};
 
 const SEED: u64 = 1;
 
-/// Whether the run passed, and what it printed. The logs of an unexpected failure are kept.
+/// Returns whether the run passed, and its output. The logs of an unexpected failure are kept.
 fn chaos(name: &str, options: &[&str], mutant: &str) -> (bool, String) {
     let mut dir = tempfile::tempdir_in(lab_directory("")).unwrap();
-    let mut command = with_priority(&programs().join("vip-lab"));
+    let mut command = with_priority(&programs_dir().join("vip-lab"));
     command.args(["--name", &format!("{name}{}", std::process::id() % 100_000), "--dir"]).arg(dir.path());
     command
         .args(["chaos", "--seed", &SEED.to_string(), "--elastic-ips", "1"])

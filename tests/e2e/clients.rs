@@ -1,16 +1,16 @@
-//! Clients that keep their connections (`vip_lab::load::held`), and what each test expects of them.
+//! Clients that keep their connections open (`vip_lab::load::held`), and assertions about them.
 
 use std::time::Duration;
 
 use vip_lab::load::held::{Clients, Plan, Seen};
 
-use crate::lab::{Lab, VIP, measured};
+use crate::lab::{Lab, VIP, print_measurement};
 
-/// How often each connection carries a request.
-const EVERY: Duration = Duration::from_millis(250);
+/// How often each connection sends a request.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Lab {
-    /// Opens so many connections to the VIP; returns when each has carried a request.
+    /// Opens `count` connections to the VIP, and returns when each has carried a request.
     pub fn clients(&self, count: usize) -> Clients {
         self.clients_at(&format!("{VIP}:8080"), count)
     }
@@ -21,39 +21,39 @@ impl Lab {
 
     pub fn clients_from(&self, host: &str, address: &str, count: usize) -> Clients {
         let namespace = format!("{}-{host}", self.name);
-        let plan = Plan { target: address.parse().unwrap(), count, every: EVERY };
+        let plan = Plan { target: address.parse().unwrap(), count, every: REQUEST_INTERVAL };
         Clients::open(move || vip_lab::ns::enter(&namespace), plan).unwrap()
     }
 }
 
-/// A lost packet is sent again after 200 ms, and the first one of a connection after a second.
-const SLOWEST: Duration = Duration::from_secs(2);
+/// The limit allows for a retransmission, which takes 200 ms, or a second for a connection's first packet.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// What a test expects of its clients.
+/// Assertions about what the clients saw.
 pub trait Expect {
     fn assert_none_broke(&self, what: &str);
-    fn assert_all_were_told(&self, what: &str);
-    fn assert_those_that_send_were_told(&self, what: &str);
+    fn assert_all_were_closed(&self, what: &str);
+    fn assert_senders_were_reset(&self, what: &str);
 }
 
 impl Expect for Seen {
     fn assert_none_broke(&self, what: &str) {
         let Self { opened, broken, hung, slowest, .. } = self;
         let lost: usize = broken.values().sum();
-        measured(&format!(
+        print_measurement(&format!(
             "{what}: {lost} of {opened} connections broke, the slowest answer took {slowest:?}"
         ));
-        assert!(lost == 0 && *hung == 0 && *slowest < SLOWEST, "{what}: {self:?}");
+        assert!(lost == 0 && *hung == 0 && *slowest < RESPONSE_TIME_MAX, "{what}: {self:?}");
     }
 
-    /// The member that had the connections is gone: each client gets a reset or an end, and none waits.
-    fn assert_all_were_told(&self, what: &str) {
-        self.assert_those_that_send_were_told(what);
+    /// Asserts that every connection was reset or closed, even that of a silent client, and that no client hung.
+    fn assert_all_were_closed(&self, what: &str) {
+        self.assert_senders_were_reset(what);
         assert_eq!(self.untold, 0, "{what}: {self:?}");
     }
 
-    /// Nobody could send a reset unasked, so each client gets one in answer to its next packet.
-    fn assert_those_that_send_were_told(&self, what: &str) {
+    /// Asserts that every connection broke and none hung. A silent client may get its reset only when it sends again.
+    fn assert_senders_were_reset(&self, what: &str) {
         assert!(self.broken.values().sum::<usize>() == self.opened && self.hung == 0, "{what}: {self:?}");
     }
 }

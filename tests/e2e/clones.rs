@@ -1,11 +1,11 @@
-//! Cloned hosts.
+//! A second host starts from an image of a member.
 
 use std::process::Command;
 
 use crate::lab::{BOUND, Lab, holds, until};
 use crate::status::{Status, eni, others};
 
-/// The fourth host, which is in nobody's file.
+/// The fourth host, which no member's configuration lists.
 const CLONE: &str = "az-d";
 const CLONE_IP: &str = "10.0.4.10";
 
@@ -14,7 +14,7 @@ fn run(command: &mut Command) -> Result<(), String> {
     holds(output.status.success(), || format!("{command:?}: {output:?}"))
 }
 
-/// Three members, and a fourth host on which vipd does not run.
+/// Starts a lab with three members, and a fourth host on which vipd does not run.
 fn lab_with_a_spare_host(name: &str) -> Lab {
     let mut options = vec!["--zones", "4", "--no-vipd", "--set", "peer.listen=0.0.0.0:7400"];
     for key in ["members.az-d.name=", "members.az-d.peer=", "members.az-d.admin=", "members.az-d.zone="] {
@@ -47,17 +47,17 @@ fn take_image(lab: &Lab, member: &str) {
 
 /// Waits until no member has anything left to save, so that an image is as new as its original. Returns the owner.
 fn settle(lab: &Lab) -> String {
-    // A clone that has stopped is named for another 6 s.
+    // The status reports a clone for another 6 s after it has stopped.
     until("the cluster is steady", 2 * BOUND, || {
         let status = lab.status("az-a")?;
         holds(status.state == "steady", || format!("{status:?}"))
     });
     let owner = lab.steady();
-    lab.says(&owner, "no member lags behind", |s| s.members.iter().all(|m| m.lag == 0));
+    lab.wait_for_status(&owner, "no member lags behind", |s| s.members.iter().all(|m| m.lag == 0));
     owner
 }
 
-fn names_the_clone(status: &Status, member: &str) -> bool {
+fn reports_the_clone(status: &Status, member: &str) -> bool {
     status.problems.iter().any(|p| p.contains(&format!("a second host at {CLONE_IP} runs as {member}")))
 }
 
@@ -68,8 +68,9 @@ fn start_clone_of(lab: &Lab, original: &str) {
     lab.ok(&["start", CLONE, "--only", "vipd"]);
 }
 
-/// Waits until `ready` holds. Any election or save of the original makes its clone an older copy, which behaves in
-/// another way. Then this kills the clone and returns `Err`, and the caller starts again with a new image.
+/// Waits until `ready` holds. If the original votes or saves anything meanwhile, the clone becomes an older copy, which
+/// behaves differently. In that case this kills the clone and returns `Err`, so that the caller can retry with a new
+/// image.
 fn while_image_is_current(
     lab: &Lab,
     what: &str,
@@ -86,23 +87,23 @@ fn while_image_is_current(
     holds(is_current, || format!("the image became an older copy before this: {what}"))
 }
 
-/// Starts a clone of `original`, and waits until the clone itself and another member say so.
-fn start_named_clone_of(lab: &Lab, original: &str) -> Result<(), String> {
+/// Starts a clone of `original`, and waits until both the clone and another member report it.
+fn start_reported_clone_of(lab: &Lab, original: &str) -> Result<(), String> {
     start_clone_of(lab, original);
     while_image_is_current(lab, "the clone is named", || {
         let log = lab.vipd_log(CLONE);
         holds(log.contains(&format!("this host is a clone of {original}")), || log.clone())?;
         let status = lab.status(others(original)[0])?;
-        holds(names_the_clone(&status, original), || format!("{status:?}"))
+        holds(reports_the_clone(&status, original), || format!("{status:?}"))
     })
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn clones_are_named_and_do_not_stand_in_for_a_dead_original() {
+fn a_clone_cannot_replace_its_original() {
     let lab = lab_with_a_spare_host("twins");
-    until("a follower has a clone", 6 * BOUND, || start_named_clone_of(&lab, others(&settle(&lab))[0]));
-    // A third lifeline would hide the death of that follower.
+    until("a follower has a clone", 6 * BOUND, || start_reported_clone_of(&lab, others(&settle(&lab))[0]));
+    // The clone must get no lifeline, because that would hide the death of the original.
     until("the leader has two lifelines", BOUND, || {
         let leader = lab.status("az-a")?.leader.ok_or("nobody leads")?;
         let (_, metrics) = lab.get(&leader, "127.0.0.1:9407", "/metrics")?;
@@ -113,13 +114,13 @@ fn clones_are_named_and_do_not_stand_in_for_a_dead_original() {
 
     let successor = until("the owner dies beside its clone", 6 * BOUND, || {
         let owner = settle(&lab);
-        start_named_clone_of(&lab, &owner)?;
+        start_reported_clone_of(&lab, &owner)?;
         lab.ok(&["kill", &owner]);
-        let successor = lab.taken_over_from(&owner);
+        let successor = lab.wait_for_takeover_from(&owner);
         let named = while_image_is_current(&lab, "the original is dead, and the clone is named", || {
             let status = lab.status(&successor)?;
             let is_dead = status.problems.iter().any(|p| p.starts_with(&format!("{owner} does not answer")));
-            holds(is_dead && names_the_clone(&status, &owner), || format!("{status:?}"))
+            holds(is_dead && reports_the_clone(&status, &owner), || format!("{status:?}"))
         });
         if named.is_err() {
             lab.ok(&["start", &owner]);
@@ -130,9 +131,9 @@ fn clones_are_named_and_do_not_stand_in_for_a_dead_original() {
     assert!(!status.to_string().contains(&eni(CLONE)), "{status}");
 }
 
-/// Such a clone gives up its data directory, and then asks to join with an empty one.
+/// A clone from an older image sets its data directory aside, and then asks to join with an empty one.
 #[test]
-fn a_clone_from_an_older_image_is_named_until_it_stops() {
+fn an_outdated_clone_is_reported() {
     let lab = lab_with_a_spare_host("oldclone");
     let owner = settle(&lab);
     let original = others(&owner)[0];
@@ -148,7 +149,7 @@ fn a_clone_from_an_older_image_is_named_until_it_stops() {
         holds(log.contains("two members cannot have the same name"), || log.clone())
     });
     let named = format!("a second host at {CLONE_IP} asks to join as {original}");
-    lab.says(&owner, "the clone is named", |s| s.problems.iter().any(|p| p.starts_with(&named)));
+    lab.wait_for_status(&owner, "the clone is named", |s| s.problems.iter().any(|p| p.starts_with(&named)));
 
     lab.ok(&["stop", CLONE, "--only", "vipd"]);
     until("the cluster is steady again, with the original", 2 * BOUND, || {

@@ -1,9 +1,10 @@
 //! Forwarding is never worse than no forwarding.
 //!
-//! Two labs differ only in `relay.limit_s`, and the same clients go through the same [`script`] in both. A *row* is one
-//! kind of client in one phase, from one zone to one VIP and frontend. No row may serve fewer clients with forwarding.
+//! Two labs differ only in `relay.limit_s`, and the same clients run the same [`script`] in both. A *row* of the
+//! results counts one kind of client in one phase, from one zone to one VIP and frontend. No row may serve fewer
+//! clients with forwarding.
 //!
-//! Each test runs all [`VARIANTS`]. `VIPD_COMPARE=2` runs only that one.
+//! Each test runs all [`VARIANTS`]. `VIPD_COMPARE=2` selects the variant with that index.
 
 mod clients;
 mod fragments;
@@ -15,7 +16,7 @@ use std::ops::Range;
 
 use vip_lab::spec::Routing;
 
-use crate::lab::measured;
+use crate::lab::print_measurement;
 use crate::machine;
 use scene::{Layout, Scene, Setup};
 
@@ -23,8 +24,8 @@ const SMALL: Layout = Layout { members: 3, mtu: 1500 };
 /// Two of the three zones have two members.
 const LARGE: Layout = Layout { members: 5, mtu: 9001 };
 
-/// The layout, and whether the hosts use NAT. NAT has labs of its own, because a host that tracks connections reassembles
-/// fragments before anything else.
+/// Each variant is a layout, and whether the hosts use NAT. NAT needs separate labs, because a host that tracks
+/// connections reassembles fragments before it does anything else.
 const VARIANTS: [(Layout, bool); 4] = [(SMALL, false), (LARGE, true), (LARGE, false), (SMALL, true)];
 
 #[test]
@@ -48,14 +49,14 @@ fn compare(routing: Routing, variant: usize) {
     let replay =
         format!("to replay: VIPD_COMPARE={variant} cargo test --workspace --test e2e {test} -- --ignored");
     eprintln!("{setup}; {replay}");
-    // The lab with forwarding outlives the verdict, so that a failure leaves its logs.
+    // The lab with forwarding stays up until after the assertion, so that a failure keeps its logs.
     let (_scene, with, without) = std::thread::scope(|scope| {
         let without = scope.spawn(|| script::play(&Scene::up(setup, false)));
         let scene = Scene::up(setup, true);
         let with = script::play(&scene);
         (scene, with, without.join().unwrap())
     });
-    measured(&format!("{setup}: served with forwarding {}, without {}", with.total(), without.total()));
+    print_measurement(&format!("{setup}: served with forwarding {}, without {}", with.total(), without.total()));
     let faults = record::faults(&with, &without);
     assert!(faults.is_empty(), "{setup}:\n{}\n{replay}", faults.join("\n"));
 }

@@ -1,23 +1,22 @@
-//! A member that crashes again and again (FAULTS 7). That systemd gives up on it is tested where systemd runs
-//! (`tests/pack`).
+//! A member crashes repeatedly (FAULTS 7). `tests/pack` checks that systemd eventually stops restarting it.
 
 use crate::lab::{BOUND, Lab, until};
 
-/// `StartLimitBurst=` of the unit: more starts there are not.
+/// The unit's `StartLimitBurst=`. systemd does not start vipd more often than this.
 const STARTS: usize = 10;
 
 #[test]
 #[ignore = "release: it restarts the owner again and again"]
-fn fault_07_a_crash_loop_of_the_owner_moves_the_vip_once() {
+fn fault_07_a_crash_loop_moves_the_vip_once() {
     let lab = Lab::up("crashes");
     let first = lab.steady();
     lab.ok(&["kill", &first, "--only", "vipd"]);
-    let second = lab.taken_over_from(&first);
-    lab.says(&second, "the move is over", |s| s.state == "degraded");
+    let second = lab.wait_for_takeover_from(&first);
+    lab.wait_for_status(&second, "the move is over", |s| s.state == "degraded");
     let settled_ns = lab.now_ns();
     for start in 1..STARTS {
         lab.ok(&["start", &first, "--only", "vipd"]);
-        // It runs and takes part, or the crash would be none.
+        // Wait until vipd runs, so that the kill is a real crash.
         until(&format!("start {start}"), BOUND, || lab.status(&first).map(drop));
         lab.ok(&["kill", &first, "--only", "vipd"]);
     }
@@ -25,7 +24,7 @@ fn fault_07_a_crash_loop_of_the_owner_moves_the_vip_once() {
     assert!(swaps.is_empty(), "the routes flap: {swaps:?}");
     assert_eq!(lab.status(&second).unwrap().owner.as_ref(), Some(&second));
     lab.ok(&["start", &first, "--only", "vipd"]);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);
     lab.assert_fenced();
 }

@@ -1,4 +1,4 @@
-//! Disks that fail, fill up or hang. A failed save ends the process, and nothing that it acknowledged is lost.
+//! Disks that fail, fill up or hang. A failed save terminates vipd, and nothing that vipd has acknowledged is lost.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -9,25 +9,25 @@ use std::time::Duration;
 use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::status::others;
 
-fn a_failing_disk_ends_the_owner(name: &str, action: &str, words: &str) {
-    let lab = Lab::up_faulty(name);
+fn assert_disk_error_terminates_the_owner(name: &str, action: &str, words: &str) {
+    let lab = Lab::up_with_fault_points(name);
     let first = lab.steady();
-    let moves = |lab: &Lab, ask: &str| lab.vipctl_json(ask, &["history", "-n", "0"]).1;
+    let moves = |lab: &Lab, asked: &str| lab.vipctl_json(asked, &["history", "-n", "0"]).1;
     let before = moves(&lab, &first);
     lab.arm(&first, "store.fsync.before", action);
-    // Something to save: the intent to put this right.
+    // A wrong route makes the owner save its intent to repair it.
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", others(&first)[0]]);
-    lab.hit(&first, "store.fsync.before", 1);
-    assert_eq!(lab.ends(&first), 6, "SIGABRT");
+    lab.wait_for_hit(&first, "store.fsync.before", 1);
+    assert_eq!(lab.wait_for_exit_signal(&first), 6, "SIGABRT");
     let log = lab.vipd_log(&first);
     assert!(log.contains("the data directory cannot be written") && log.contains(words), "{log}");
     assert_eq!(lab.hits(&first, "store.fsync.before").len(), 1, "no second attempt");
-    let second = lab.taken_over_from(&first);
-    lab.release(&first, "store.fsync.before");
+    let second = lab.wait_for_takeover_from(&first);
+    lab.disarm(&first, "store.fsync.before");
     lab.ok(&["start", &first, "--only", "vipd"]);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);
-    // What was acknowledged before is still the oldest that everybody knows.
+    // The history still ends with the moves that were acknowledged before the failure.
     let (before, after) = (before.as_array().unwrap().clone(), moves(&lab, &first));
     let after = after.as_array().unwrap();
     assert_eq!(after[after.len() - before.len()..], before[..]);
@@ -36,13 +36,13 @@ fn a_failing_disk_ends_the_owner(name: &str, action: &str, words: &str) {
 
 #[test]
 #[ignore = "release: it waits for a disk to count as hung or full"]
-fn fault_11_a_full_disk_ends_the_owner_and_another_takes_over() {
-    a_failing_disk_ends_the_owner("full", "error:28", "No space left");
+fn fault_11_a_full_disk_terminates_the_owner() {
+    assert_disk_error_terminates_the_owner("full", "error:28", "No space left");
 }
 
 #[test]
-fn fault_12_a_failed_fsync_ends_the_owner_and_another_takes_over() {
-    a_failing_disk_ends_the_owner("eio", "error", "Input/output error");
+fn fault_12_a_failed_fsync_terminates_the_owner() {
+    assert_disk_error_terminates_the_owner("eio", "error", "Input/output error");
 }
 
 /// A small file system in memory.
@@ -61,7 +61,7 @@ impl SmallDisk {
         self.0.path()
     }
 
-    /// Runs `work` while a log takes all space that is free or becomes free.
+    /// Runs `work` while a log file takes all space that is free or becomes free.
     fn keep_full(&self, work: impl FnOnce()) {
         let mut log = std::fs::File::create(self.path().join("log")).unwrap();
         let (working, ended) = mpsc::channel::<()>();
@@ -85,17 +85,17 @@ impl Drop for SmallDisk {
 }
 
 impl Lab {
-    /// Waits until `status`, the metrics, `/in-service` and `doctor` name the problem of a member's disk.
-    fn disk_is_named(&self, member: &str, label: &str, words: &str) {
-        let ask = others(member)[0];
+    /// Waits until `status`, the metrics, `/in-service` and `doctor` all report the problem of a member's disk.
+    fn wait_for_disk_problem(&self, member: &str, label: &str, words: &str) {
+        let asked = others(member)[0];
         let status =
-            self.says(ask, words, |s| s.problems.iter().any(|p| p.starts_with(member) && p.contains(words)));
+            self.wait_for_status(asked, words, |s| s.problems.iter().any(|p| p.starts_with(member) && p.contains(words)));
         assert_eq!(status.state, "degraded", "{status:?}");
-        assert!(self.screen(ask).contains(" endangers the next failover"));
+        assert!(self.screen(asked).contains(" endangers the next failover"));
         self.gauge_is(member, &format!("vipd_disk_problem{{problem=\"{label}\"}}"), Some("1"));
         let (code, why) = self.get(member, "127.0.0.1:9407", "/in-service").unwrap();
         assert!(code == 503 && why.contains(words), "{code}: {why}");
-        let (code, diagnosis) = self.vipctl_json(ask, &["doctor"]);
+        let (code, diagnosis) = self.vipctl_json(asked, &["doctor"]);
         let mut findings = diagnosis["findings"].as_array().unwrap().iter();
         let disk = findings.find(|f| f["member"] == member && f["check"] == "disk").unwrap();
         assert!(code == 1 && disk["finding"].as_str().unwrap().contains(words), "{diagnosis}");
@@ -104,7 +104,7 @@ impl Lab {
 
 #[test]
 #[ignore = "release: it waits for a disk to count as hung or full"]
-fn full_disks_are_named_and_prevent_no_failover() {
+fn full_disks_prevent_no_failover() {
     let disk = SmallDisk::mount();
     let dirs = MEMBERS.map(|m| format!("{m}:data_dir=\"{}\"", disk.path().join(m).display()));
     let mut options = vec!["--set", "policy.min_hold_s=0"];
@@ -112,16 +112,16 @@ fn full_disks_are_named_and_prevent_no_failover() {
     let lab = Lab::up_with("filled", &options);
     let mut owner = lab.steady();
     disk.keep_full(|| {
-        MEMBERS.into_iter().for_each(|member| lab.disk_is_named(member, "full", "its disk is full"));
+        MEMBERS.into_iter().for_each(|member| lab.wait_for_disk_problem(member, "full", "its disk is full"));
         for _ in 0..8 {
             lab.ok(&["kill", &owner, "--only", "haproxy"]);
-            let next = lab.taken_over_from(&owner);
+            let next = lab.wait_for_takeover_from(&owner);
             lab.ok(&["start", &owner, "--only", "haproxy"]);
-            lab.says(&next, "all are healthy", |s| s.members.iter().all(|m| m.health == "healthy"));
+            lab.wait_for_status(&next, "all are healthy", |s| s.members.iter().all(|m| m.health == "healthy"));
             owner = next;
         }
         lab.ok(&["kill", &owner]);
-        lab.taken_over_from(&owner);
+        lab.wait_for_takeover_from(&owner);
         lab.ok(&["start", &owner]);
     });
     for member in MEMBERS {
@@ -131,21 +131,22 @@ fn full_disks_are_named_and_prevent_no_failover() {
     lab.assert_fenced();
 }
 
+/// The hung disk is reported even before the member has anything to save.
 #[test]
 #[ignore = "release: it waits for a disk to count as hung or full"]
-fn a_hung_disk_is_named_at_rest_and_a_hung_save_ends_the_process() {
-    let lab = Lab::up_faulty("hung");
+fn a_hung_save_terminates_vipd() {
+    let lab = Lab::up_with_fault_points("hung");
     let owner = lab.steady();
     let member = others(&owner)[0];
     lab.arm(member, "store.probe", "stall");
-    lab.disk_is_named(member, "stalled", "its disk hangs");
-    // An order is an entry that the member has to save.
+    lab.wait_for_disk_problem(member, "stalled", "its disk hangs");
+    // A pause adds an entry to the Raft log, which the member has to save.
     assert_eq!(lab.vipctl_json(&owner, &["pause"]).0, 0);
     // vipd gives a save 30 seconds.
     until("the save times out", Duration::from_secs(30) + BOUND, || {
         let log = lab.vipd_log(member);
         holds(log.contains("a save has not ended within 30 s"), || log)
     });
-    assert_eq!(lab.ends(member), 6, "SIGABRT");
+    assert_eq!(lab.wait_for_exit_signal(member), 6, "SIGABRT");
     lab.client_reaches(&owner);
 }

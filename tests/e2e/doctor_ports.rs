@@ -1,4 +1,4 @@
-//! What `doctor` says about the ports of the service and of vipd.
+//! The findings of `doctor` about the service ports and vipd's own ports.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -9,9 +9,9 @@ use vip_lab::control::Request;
 use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, until};
 use crate::status::others;
 
-/// Waits until doctor's only finding of this member and check has the level and the words. Only a `fail` may make
-/// doctor exit with 1.
-fn doctor_says(lab: &Lab, member: &str, check: &str, level: &str, words: &[&str]) {
+/// Waits until the doctor has exactly one finding for this member and check, with this level and these words. The
+/// doctor must exit with 1 only if the level is `fail`.
+fn wait_for_finding(lab: &Lab, member: &str, check: &str, level: &str, words: &[&str]) {
     until(&format!("{level} {member} {check}: {words:?}"), BOUND * 3, || {
         let (code, page) = lab.vipctl_json("az-a", &["doctor"]);
         let all = page["findings"].as_array().into_iter().flatten();
@@ -22,10 +22,10 @@ fn doctor_says(lab: &Lab, member: &str, check: &str, level: &str, words: &[&str]
     });
 }
 
-/// Replaces the member's firewall by one rule.
-fn firewall(lab: &Lab, member: &str, rule: &str) {
+/// Replaces the member's firewall with one rule.
+fn set_firewall(lab: &Lab, member: &str, rule: &str) {
     let chain = format!("chain input {{ type filter hook input priority filter; {rule}; }}");
-    lab.inside(
+    lab.exec_in(
         member,
         &["nft", &format!("table inet host; delete table inet host; table inet host {{ {chain}; }}")],
     );
@@ -37,32 +37,32 @@ fn own_address(member: &str, port: u16) -> String {
 }
 
 #[test]
-fn a_host_firewall_is_named_before_the_failover() {
+fn doctor_reports_a_host_firewall() {
     let lab = Lab::up_with("firewall", &["--vip", "192.168.77.10/32", "--vip", "fd00:77::10/128"]);
-    let steady_owner = || lab.says("az-a", "steady", |status| status.state == "steady").owner.unwrap();
+    let steady_owner = || lab.wait_for_status("az-a", "steady", |status| status.state == "steady").owner.unwrap();
     let standby = others(&steady_owner())[0];
     let own = own_address(standby, 8080);
-    let ports = |member, level, words: &[&str]| doctor_says(&lab, member, "service-ports", level, words);
+    let ports = |member, level, words: &[&str]| wait_for_finding(&lab, member, "service-ports", level, words);
     ports(standby, "ok", &[&own, "[2001:db8:"]);
 
-    firewall(&lab, standby, "tcp dport 8080 drop");
+    set_firewall(&lab, standby, "tcp dport 8080 drop");
     ports(standby, "warn", &[&own, "another member accepts", "firewall"]);
-    firewall(&lab, standby, "meta nfproto ipv6 tcp dport 8080 reject");
+    set_firewall(&lab, standby, "meta nfproto ipv6 tcp dport 8080 reject");
     ports(standby, "warn", &["no other member can connect", "[2001:db8:"]);
     assert!(lab.get("client", &own, "/").is_ok(), "IPv4 is open");
 
-    // This firewall serves all clients of the VIP, so nothing fails.
+    // This firewall admits all clients of the VIP, so the doctor only warns.
     for member in MEMBERS {
-        firewall(&lab, member, &format!("ip daddr != {VIP} tcp dport 8080 reject with tcp reset"));
+        set_firewall(&lab, member, &format!("ip daddr != {VIP} tcp dport 8080 reject with tcp reset"));
     }
     let owner = steady_owner();
     lab.client_reaches(&owner);
-    doctor_says(&lab, others(&owner)[0], "service-ports", "warn", &["no member accepts"]);
+    wait_for_finding(&lab, others(&owner)[0], "service-ports", "warn", &["no member accepts"]);
 }
 
 #[test]
 #[ignore = "release: it checks one more finding of the doctor"]
-fn a_socket_that_is_tied_to_loopback_answers_no_client() {
+fn doctor_reports_a_bind_to_loopback() {
     let lab = Lab::up("tied");
     let standby = others(&lab.steady())[0];
     let cfg = lab.dir.join(standby).join("haproxy.cfg");
@@ -76,14 +76,14 @@ fn a_socket_that_is_tied_to_loopback_answers_no_client() {
         "{usual}listen stats\n bind localhost:9000\nfrontend old\n disabled\n bind {VIP}:81\n"
     ));
     until("HAProxy answers", BOUND, || lab.get("client", &own_address(standby, 8080), "/"));
-    doctor_says(&lab, standby, "haproxy-bind", "ok", &["port 8080"]);
+    wait_for_finding(&lab, standby, "haproxy-bind", "ok", &["port 8080"]);
 
     restart_with(usual.replace("bind *:8080", "bind *:8080 interface lo"));
-    doctor_says(&lab, standby, "haproxy-bind", "fail", &["on interface lo"]);
+    wait_for_finding(&lab, standby, "haproxy-bind", "fail", &["on interface lo"]);
     assert!(lab.get("client", &own_address(standby, 8080), "/").is_err());
 }
 
-/// A connection that has `source` as its local address, and its other end.
+/// Opens a connection whose local address is `source`, and returns both of its ends.
 fn connection_from(source: SocketAddr) -> (TcpStream, TcpStream) {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let socket =
@@ -101,33 +101,33 @@ fn connection_from(source: SocketAddr) -> (TcpStream, TcpStream) {
 fn vipd_starts_although_its_ports_are_busy() {
     let lab = Lab::up_with("busyports", &["--no-vipd"]);
     let metrics = "127.0.0.1:9407";
-    let squatter = lab.within("az-a", || TcpListener::bind(metrics).unwrap());
-    let connection = lab.within("az-b", || connection_from(own_address("az-b", 7400).parse().unwrap()));
+    let squatter = lab.in_namespace("az-a", || TcpListener::bind(metrics).unwrap());
+    let connection = lab.in_namespace("az-b", || connection_from(own_address("az-b", 7400).parse().unwrap()));
     lab.ok(&["start", "all", "--only", "vipd"]);
-    lab.logs("az-b", "an outgoing connection has 7400 as its source port");
+    lab.wait_for_log("az-b", "an outgoing connection has 7400 as its source port");
     drop(connection);
     lab.client_reaches(&lab.steady());
     assert_eq!(lab.vipd_log("az-b").matches("ip_local_reserved_ports").count(), 1);
 
     let busy = "another process listens on port 9407";
-    lab.logs("az-a", busy);
-    doctor_says(&lab, "az-a", "metrics", "warn", &[busy]);
-    lab.says("az-a", busy, |status| status.warnings.iter().any(|warning| warning.contains(busy)));
+    lab.wait_for_log("az-a", busy);
+    wait_for_finding(&lab, "az-a", "metrics", "warn", &[busy]);
+    lab.wait_for_status("az-a", busy, |status| status.warnings.iter().any(|warning| warning.contains(busy)));
     drop(squatter);
     until("the metrics port answers", BOUND, || lab.get("az-a", metrics, "/livez"));
-    lab.says("az-a", "no warning", |status| !status.warnings.iter().any(|warning| warning.contains(busy)));
+    lab.wait_for_status("az-a", "no warning", |status| !status.warnings.iter().any(|warning| warning.contains(busy)));
 
-    lab.inside("az-c", &["sysctl", "-qw", "net.ipv4.ip_local_port_range=1024 65535"]);
-    doctor_says(&lab, "az-c", "ephemeral-ports", "warn", &["ip_local_reserved_ports=7400,"]);
+    lab.exec_in("az-c", &["sysctl", "-qw", "net.ipv4.ip_local_port_range=1024 65535"]);
+    wait_for_finding(&lab, "az-c", "ephemeral-ports", "warn", &["ip_local_reserved_ports=7400,"]);
 }
 
 #[test]
 #[ignore = "release: it checks one more finding of the doctor"]
-fn an_address_that_the_host_lacks_stops_vipd() {
+fn a_foreign_listen_address_stops_vipd() {
     let lab = Lab::up_with("notlocal", &["--no-vipd", "--set", "metrics.listen=192.0.2.1:9407"]);
-    // The lab may notice that the process has exited.
+    // The start may fail, because the lab may notice that the process has exited.
     lab.run(&["start", "az-a", "--only", "vipd"]);
-    lab.logs("az-a", "this host does not have the address 192.0.2.1; correct metrics.listen");
+    lab.wait_for_log("az-a", "this host does not have the address 192.0.2.1; correct metrics.listen");
     until("vipd has exited", BOUND, || {
         let status = lab.ask(&Request::Status);
         let is_it = |p: &Value| p["member"] == "az-a" && p["process"] == "vipd" && p["exit"]["code"] == 1;

@@ -1,4 +1,4 @@
-//! `vipctl drill` on the client's host, with an EC2 whose delays are known.
+//! Runs `vipctl drill` on the client's host, against an EC2 with known delays.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::lab::{BOUND, Lab, holds, text, until};
 use crate::status::others;
 
 fn command(lab: &Lab, on: &str, more: &[&str]) -> Command {
-    // The lab's gateway passes only the Elastic IPs.
+    // The host `internet` has to use the unix socket, because the lab's gateway passes only the Elastic IPs.
     let socket = format!("unix:{}", lab.dir.join("az-a/admin.sock").display());
     let endpoint = if on == "internet" { socket.as_str() } else { "https://10.0.1.10:7401" };
     let mut command = Command::new(env!("CARGO_BIN_EXE_vipctl"));
@@ -21,7 +21,7 @@ fn command(lab: &Lab, on: &str, more: &[&str]) -> Command {
 }
 
 fn drill(lab: &Lab, on: &str, more: &[&str]) -> (Option<i32>, Value) {
-    let output = lab.within(on, || command(lab, on, more).output().unwrap());
+    let output = lab.in_namespace(on, || command(lab, on, more).output().unwrap());
     let page = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output.stderr)));
     (output.status.code(), page)
 }
@@ -33,7 +33,7 @@ fn refusal(lab: &Lab, on: &str, more: &[&str]) -> String {
 }
 
 #[test]
-fn a_drill_measures_ec2_and_the_routes_and_leaves_the_vip_where_it_was() {
+fn a_drill_measures_a_move_and_back() {
     let lab = Lab::up("drill");
     let owner = lab.relay_is_ready();
     assert!(refusal(&lab, "az-b", &["--port", "8080"]).contains("this host is the member az-b"));
@@ -52,7 +52,7 @@ fn a_drill_measures_ec2_and_the_routes_and_leaves_the_vip_where_it_was() {
         assert!(number("ec2_ms") >= 200.0 && (500.0..3_000.0).contains(&number("route_lag_ms")), "{leg}");
     }
     assert_eq!(page["moves"].as_array().unwrap().len(), 2);
-    lab.routes_are_on(&owner).unwrap();
+    lab.routes_point_to(&owner).unwrap();
 
     lab.ok(&["ec2", "lag", "600000"]);
     let (code, page) = drill(&lab, "client", &["--port", "8080", "--wait", "3s"]);
@@ -64,9 +64,9 @@ fn watch(lab: &Lab, owner: &str, format: &str) -> Child {
     let more = ["--port", "8080", "--watch", "1m", "-o", format];
     let mut command = command(lab, "client", &more);
     let watch =
-        lab.within("client", || command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+        lab.in_namespace("client", || command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     until("the held connections are open", BOUND, || {
-        let open = lab.inside(owner, &["ss", "-Htn", "state", "established", "src", "192.168.77.10"]);
+        let open = lab.exec_in(owner, &["ss", "-Htn", "state", "established", "src", "192.168.77.10"]);
         holds(open.lines().count() >= 10, || open)
     });
     watch
@@ -78,24 +78,25 @@ fn interrupt(watch: Child) -> (Option<i32>, String) {
     (output.status.code(), text(&output.stdout))
 }
 
+/// `drill --watch` itself moves nothing.
 #[test]
-fn a_watch_measures_a_fault_and_moves_nothing() {
+fn a_watch_measures_a_fault() {
     let lab = Lab::up("drillwatch");
     lab.relay_is_ready();
-    // The drill asks az-a alone.
+    // Move the VIP to az-b, because the drill talks only to az-a, which has to survive the fault.
     lab.vipctl_json("az-a", &["transfer-leader", "--to", "az-b"]);
     assert_eq!(lab.relay_is_ready(), "az-b");
     let (code, page) = drill(&lab, "client", &["--port", "8080", "--watch", "1s"]);
     assert!(code == Some(0) && page["held_kept"] == 10 && page["new_answered"].as_u64() > Some(10), "{page}");
     assert_eq!([&page["gaps"], &page["breaks"], &page["moves"]], [&Value::Array(Vec::new()); 3], "{page}");
-    lab.routes_are_on("az-b").unwrap();
+    lab.routes_point_to("az-b").unwrap();
 
     lab.ok(&["ec2", "lag", "2000"]);
     let running = watch(&lab, "az-b", "json");
     lab.ok(&["cut", "az-b"]);
     let owner = until("the held connections are open again", BOUND * 2, || {
         let open = |member: &&str| {
-            lab.inside(member, &["ss", "-Htn", "state", "established", "src", "192.168.77.10"])
+            lab.exec_in(member, &["ss", "-Htn", "state", "established", "src", "192.168.77.10"])
                 .lines()
                 .count()
                 >= 10
@@ -113,7 +114,7 @@ fn a_watch_measures_a_fault_and_moves_nothing() {
     let running = watch(&lab, owner, "table");
     lab.ok(&["kill", "all"]);
     let active_opens = ["awk", "/^Tcp: [0-9]/ { print $6 }", "/proc/net/snmp"];
-    let connects = || lab.inside("client", &active_opens).trim().parse::<u64>().unwrap();
+    let connects = || lab.exec_in("client", &active_opens).trim().parse::<u64>().unwrap();
     let before = connects();
     until("the clients have tried again", BOUND, || holds(connects() > before + 20, String::new));
     let (code, said) = interrupt(running);
@@ -123,13 +124,13 @@ fn a_watch_measures_a_fault_and_moves_nothing() {
 
 #[test]
 #[ignore = "release: it drills one more case, and each drill takes half a minute"]
-fn a_drill_reports_the_connections_that_a_move_breaks() {
+fn a_drill_reports_broken_connections() {
     let lab = Lab::up("drillbad");
     lab.relay_is_ready();
     for member in crate::lab::MEMBERS {
         let rule =
             "table inet closed { chain in { type filter hook input priority 0; udp dport 7400 drop; }; }";
-        lab.inside(member, &["nft", rule]);
+        lab.exec_in(member, &["nft", rule]);
     }
     let owner = lab.steady();
     until("the closed port is known", BOUND, || {
@@ -176,10 +177,11 @@ fn a_drill_blames_hanging_connections_on_tracking() {
     assert!(lab.json(&["security-groups", "dropped"])[&owner]["inbound"].as_u64() > Some(0));
 
     lab.steady();
-    // Start with empty tables. The groups remember closed connections, and would admit one that reuses their ports.
+    // Reset the tracking tables. The security groups remember closed connections, and would admit one that reuses their
+    // ports.
     track();
     let mut table = command(&lab, "client", &["--port", "8080", "-o", "table"]);
-    let said = text(&lab.within("client", || table.output().unwrap()).stdout);
+    let said = text(&lab.in_namespace("client", || table.output().unwrap()).stdout);
     let row: Vec<&str> = said.lines().nth(1).unwrap_or_default().split_whitespace().collect();
     assert_eq!(row.get(6..10), Some(&["10", "10", "0", "10"][..]), "held, broken, reset, hung: {said}");
     assert_eq!(said.matches("security group tracks connections").count(), 1, "{said}");
@@ -187,7 +189,7 @@ fn a_drill_blames_hanging_connections_on_tracking() {
 
 #[test]
 #[ignore = "release: it drills one more case, and each drill takes half a minute"]
-fn a_drill_names_a_member_that_the_client_cannot_reach() {
+fn a_drill_names_an_unreachable_member() {
     let lab = Lab::up("drillcut");
     let to = others(&lab.relay_is_ready())[0];
     lab.ok(&["cut", to, "--from", "client", "--direction", "in"]);
@@ -196,24 +198,24 @@ fn a_drill_names_a_member_that_the_client_cannot_reach() {
     assert_eq!([0, 1].map(|leg| causes(&page["moves"][leg])), [vec!["member-unreachable"], vec![]], "{page}");
 }
 
-/// Waits until the group is steady and each zone serves itself. Returns the owner.
-fn zones_serve_themselves(lab: &Lab) -> String {
+/// Waits until the cluster is steady and each zone serves itself. Returns the owner.
+fn wait_for_zonal_service(lab: &Lab) -> String {
     for member in crate::lab::MEMBERS {
         until(&format!("{member} serves its zone"), BOUND, || {
             let (_, body) = lab.get(&member.replace("az", "client"), "192.168.77.10:8080", "/")?;
             holds(body.trim() == member, || body)
         });
     }
-    let owner = lab.says("az-a", "steady", |status| status.state == "steady").owner.unwrap();
-    lab.targets_keep_connections(&owner);
+    let owner = lab.wait_for_status("az-a", "steady", |status| status.state == "steady").owner.unwrap();
+    lab.wait_until_moves_keep_connections(&owner);
     owner
 }
 
 #[test]
 #[ignore = "release: it drills one more case, and each drill takes half a minute"]
-fn a_zonal_drill_drains_the_clients_member_and_brings_it_back() {
+fn a_zonal_drill_drains_and_undrains() {
     let lab = Lab::up_with("drillzonal", &["--routing", "zonal", "--set", "policy.min_hold_s=2"]);
-    let owner = zones_serve_themselves(&lab);
+    let owner = wait_for_zonal_service(&lab);
     for (option, words) in [("--to=az-b", "--from"), ("--from=az-x", "az-b for rtb-0b in eu-west-1b")] {
         let (code, page) = drill(&lab, "client", &["--port", "8080", option]);
         assert!(code == Some(2) && page["error"]["next"].to_string().contains(words), "{page}");
@@ -222,7 +224,7 @@ fn a_zonal_drill_drains_the_clients_member_and_brings_it_back() {
     lab.ok(&["ec2", "lag", "1000"]);
     let follower = others(&owner)[0];
     for (member, more) in [(owner.as_str(), &["--from", &owner][..]), (follower, &[])] {
-        lab.says("az-a", "no client is left", |status| {
+        lab.wait_for_status("az-a", "no client is left", |status| {
             let is_quiet = status.members.iter().all(|member| !member.relay.as_ref().unwrap().has_traffic);
             status.state == "steady" && (is_quiet || !more.is_empty())
         });
@@ -233,8 +235,8 @@ fn a_zonal_drill_drains_the_clients_member_and_brings_it_back() {
         assert!(away["move"]["from"] == member && back["move"]["to"] == member, "{page}");
         assert!(away["held_kept"] == 10 && back["held_kept"] == 10, "{page}");
         assert!(away["ec2_ms"].as_f64().unwrap() >= 200.0, "{page}");
-        crate::lab::measured(&page.to_string());
-        assert_eq!(zones_serve_themselves(&lab), owner);
+        crate::lab::print_measurement(&page.to_string());
+        assert_eq!(wait_for_zonal_service(&lab), owner);
     }
 }
 
@@ -242,13 +244,13 @@ fn a_zonal_drill_drains_the_clients_member_and_brings_it_back() {
 #[ignore = "release: it drills one more case, and each drill takes half a minute"]
 fn an_interrupted_zonal_drill_undrains_the_member() {
     let lab = Lab::up_with("drillint", &["--routing", "zonal", "--set", "policy.min_hold_s=2"]);
-    let owner = zones_serve_themselves(&lab);
+    let owner = wait_for_zonal_service(&lab);
     let member = others(&owner)[0];
-    // The order to drain still waits for EC2 when the signal arrives.
+    // EC2 denies the swap, so the drain is still waiting when the signal arrives.
     lab.ok(&["ec2", "deny", "ReplaceRoute"]);
     let mut command = command(&lab, "client", &["--port", "8080", "--from", member]);
-    let child = lab.within("client", || command.stdout(Stdio::piped()).spawn().unwrap());
-    lab.says(&owner, "the member is drained", |status| status.member(member).drained);
+    let child = lab.in_namespace("client", || command.stdout(Stdio::piped()).spawn().unwrap());
+    lab.wait_for_status(&owner, "the member is drained", |status| status.member(member).drained);
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     let output = child.wait_with_output().unwrap();
     let said = text(&output.stdout);
@@ -261,19 +263,19 @@ fn an_interrupted_zonal_drill_undrains_the_member() {
 
 #[test]
 #[ignore = "release: it drills one more case, and each drill takes half a minute"]
-fn a_drill_of_an_elastic_ip_needs_force_and_measures_its_lag() {
+fn an_elastic_ip_drill_needs_force() {
     for (routing, moves) in [("single", 2), ("zonal", 1)] {
         let options =
             ["--elastic-ips", "1", "--no-overlay", "--routing", routing, "--set", "policy.min_hold_s=1"];
         let lab = Lab::up_with("drilleip", &options);
-        lab.says("az-a", "steady", |status| status.state == "steady");
+        lab.wait_for_status("az-a", "steady", |status| status.state == "steady");
         until("the Elastic IP has arrived", BOUND, || {
             let address = &lab.ask(&Request::Addresses)[0];
             holds(address["member"].is_string() && address["member"] == address["effective_member"], || {
                 address.to_string()
             })
         });
-        lab.says("az-a", "steady", |status| status.state == "steady");
+        lab.wait_for_status("az-a", "steady", |status| status.state == "steady");
         assert!(
             refusal(&lab, "internet", &["--port", "8080"]).contains("connections are reset: 203.0.113.10")
         );
@@ -287,22 +289,23 @@ fn a_drill_of_an_elastic_ip_needs_force_and_measures_its_lag() {
     }
 }
 
+/// The measured lag must include the time in which the new path drops packets.
 #[test]
 #[ignore = "release: it drills one more case, and each drill takes half a minute"]
-fn a_drill_times_the_new_path_and_outlasts_a_slow_call() {
-    const HOLE: Duration = Duration::from_secs(8);
+fn a_drill_tolerates_a_slow_call() {
+    const DROP_TIME: Duration = Duration::from_secs(8);
     let lab =
         Lab::up_with("drillhole", &["--elastic-ips", "1", "--no-overlay", "--set", "policy.min_hold_s=1"]);
     let holder = || lab.ask(&Request::Addresses)[0]["member"].clone();
     until("the Elastic IP answers", BOUND, || lab.get("internet", "203.0.113.10:8080", "/"));
-    lab.says("az-a", "steady", |status| status.state == "steady");
+    lab.wait_for_status("az-a", "steady", |status| status.state == "steady");
     let first = holder();
     let nft = |rules: &str| lab.ok(&["ns", "internet", "--", "nft", rules]);
     let (code, page) = std::thread::scope(|scope| {
         let running = scope.spawn(|| drill(&lab, "internet", &["--port", "8080", "--force"]));
         until("the Elastic IP has moved", BOUND, || holds(holder() != first, || first.to_string()));
         nft("table ip hole { chain in { type filter hook input priority 0; ip saddr 203.0.113.10 drop; }; }");
-        std::thread::sleep(HOLE);
+        std::thread::sleep(DROP_TIME);
         // The call for the move back times out once.
         lab.ok(&["ec2", "hang", "--action", "AssociateAddress", "--times", "1"]);
         nft("delete table ip hole");

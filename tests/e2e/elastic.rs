@@ -4,33 +4,33 @@ use serde_json::Value;
 use vip_lab::control::Request;
 
 use crate::clients::Expect as _;
-use crate::doctor::{bad, fails};
-use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, text, until};
+use crate::doctor::{not_ok, failed_findings};
+use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, text, until};
 use crate::status::{eni, others};
 
-const FIRST: &str = "eipalloc-01";
-pub const PUBLIC: [&str; 3] = ["203.0.113.10", "203.0.113.11", "203.0.113.12"];
+const FIRST_ALLOCATION: &str = "eipalloc-01";
+pub const ELASTIC_IPS: [&str; 3] = ["203.0.113.10", "203.0.113.11", "203.0.113.12"];
 
 impl Lab {
-    /// One Elastic IP and no overlay address. Returns the owner too, once it answers.
-    pub fn public(name: &str, options: &[&str]) -> (Self, String) {
+    /// Starts a lab with one Elastic IP and no overlay address. Returns the lab and its owner, once the owner answers.
+    pub fn with_elastic_ip(name: &str, options: &[&str]) -> (Self, String) {
         let lab = Self::up_with(name, &[&["--elastic-ips", "1", "--no-overlay"], options].concat());
         let is_claimed = |s: &crate::status::Status| s.state != "moving" && s.vips[0].routes[0].in_sync;
-        let owner = lab.says("az-a", "the Elastic IP is associated", is_claimed).owner.unwrap();
-        lab.reaches("internet", PUBLIC[0], &owner);
+        let owner = lab.wait_for_status("az-a", "the Elastic IP is associated", is_claimed).owner.unwrap();
+        lab.reaches("internet", ELASTIC_IPS[0], &owner);
         (lab, owner)
     }
 
-    /// Waits until another member than `old` answers at `address`, and returns it.
-    fn answers_instead_of(&self, address: &str, old: &str) -> String {
+    /// Waits until a member other than `old` answers at `address`, and returns that member.
+    fn wait_for_other_server(&self, address: &str, old: &str) -> String {
         until(&format!("{address} leaves {old}"), BOUND * 2, || {
             let (_, body) = self.get("internet", &format!("{address}:8080"), "/")?;
             holds(body.trim() != old, || format!("{old} answers")).map(|()| body.trim().to_owned())
         })
     }
 
-    pub fn is_back_in_service(&self, member: &str) {
-        self.says(member, "it answers", |_| true);
+    pub fn wait_until_in_service(&self, member: &str) {
+        self.wait_for_status(member, "it answers", |_| true);
         self.ok(&["vipctl", member, "--", "in-service", "--wait", "20s"]);
     }
 
@@ -51,28 +51,28 @@ impl Lab {
     }
 }
 
-/// The address on which the lab's `member` receives the first Elastic IP.
+/// Returns the private address on which `member` receives the first Elastic IP.
 fn secondary(member: &str) -> String {
     format!("10.0.{}.11", MEMBERS.iter().position(|known| *known == member).unwrap() + 1)
 }
 
 #[test]
-fn the_address_follows_a_planned_move_a_kill_and_a_zone_loss() {
-    let (lab, first) = Lab::public("eip", &PATIENT_CHECK);
-    lab.says(&first, "steady", |s| s.state == "steady" && s.clients == "served" && s.warnings.is_empty());
+fn an_elastic_ip_follows_every_move() {
+    let (lab, first) = Lab::with_elastic_ip("eip", &LONG_CHECK_TIMEOUT);
+    lab.wait_for_status(&first, "steady", |s| s.state == "steady" && s.clients == "served" && s.warnings.is_empty());
     let second = others(&first)[0];
     let (_, would) = lab.vipctl_json(&first, &["transfer-leader", "--to", second, "--dry-run"]);
     assert!(would["warnings"][0].as_str().unwrap().contains("open connections are reset"), "{would}");
-    lab.make_move(second);
-    lab.reaches("internet", PUBLIC[0], second);
-    assert_eq!(lab.allocation(FIRST)["private_ip"], secondary(second));
+    lab.transfer_to(second);
+    lab.reaches("internet", ELASTIC_IPS[0], second);
+    assert_eq!(lab.allocation(FIRST_ALLOCATION)["private_ip"], secondary(second));
 
     lab.ok(&["kill", second]);
-    let third = lab.answers_instead_of(PUBLIC[0], second);
+    let third = lab.wait_for_other_server(ELASTIC_IPS[0], second);
     lab.ok(&["start", second]);
-    lab.is_back_in_service(second);
+    lab.wait_until_in_service(second);
     lab.ok(&["cut", &third]);
-    lab.answers_instead_of(PUBLIC[0], &third);
+    lab.wait_for_other_server(ELASTIC_IPS[0], &third);
     let calls: Vec<String> = lab.swaps().iter().map(|call| call.action.clone()).collect();
     assert_eq!(calls, ["AssociateAddress"; 4], "one call for each owner");
     lab.assert_fenced();
@@ -81,22 +81,23 @@ fn the_address_follows_a_planned_move_a_kill_and_a_zone_loss() {
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn a_slow_association_is_made_once() {
-    let (lab, first) = Lab::public("eipslow", &PATIENT_CHECK);
+    let (lab, first) = Lab::with_elastic_ip("eipslow", &LONG_CHECK_TIMEOUT);
     lab.ok(&["ec2", "delay", "3400", "--action", "AssociateAddress"]);
     let (since, second) = (lab.now_ns(), others(&first)[0]);
-    lab.make_move(second);
-    lab.reaches("internet", PUBLIC[0], second);
+    lab.transfer_to(second);
+    lab.reaches("internet", ELASTIC_IPS[0], second);
     assert_eq!(lab.swaps_since(since).len(), 1);
 }
 
+/// Routes are still repaired, and the Elastic IP still moves.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn routes_are_repaired_and_addresses_move_while_only_their_read_fails() {
+fn failing_address_reads_block_nothing() {
     let lab = Lab::up_with("eipread", &["--elastic-ips", "1", "--set", "aws.reconcile_s=1"]);
     let first = lab.steady();
-    lab.reaches("internet", PUBLIC[0], &first);
+    lab.reaches("internet", ELASTIC_IPS[0], &first);
     lab.ok(&["ec2", "error", "InternalError", "--action", "DescribeAddresses"]);
-    lab.says(&first, "the read fails", |s| {
+    lab.wait_for_status(&first, "the read fails", |s| {
         s.problems.iter().chain(&s.warnings).any(|p| p.contains("InternalError"))
     });
     lab.ok(&["ec2", "set-route", "--table", "rtb-0a", "--eni", &eni(others(&first)[0])]);
@@ -106,15 +107,15 @@ fn routes_are_repaired_and_addresses_move_while_only_their_read_fails() {
         })
     });
     lab.ok(&["kill", &first]);
-    lab.answers_instead_of(PUBLIC[0], &first);
+    lab.wait_for_other_server(ELASTIC_IPS[0], &first);
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn the_overlay_address_fails_over_without_secondary_addresses() {
+fn the_vip_fails_over_without_secondary_addresses() {
     let none = ["az-a=0", "az-b=0", "az-c=0"].map(|count| ["--secondary-ips", count]).concat();
     let lab = Lab::up_with("eipnone", &[&["--elastic-ips", "1"], &none[..]].concat());
-    let first = lab.says("az-a", "an owner", |s| s.owner.is_some() && s.state == "degraded").owner.unwrap();
+    let first = lab.wait_for_status("az-a", "an owner", |s| s.owner.is_some() && s.state == "degraded").owner.unwrap();
     lab.reaches("client", VIP, &first);
     lab.ok(&["kill", &first, "--only", "haproxy"]);
     until("another member answers", BOUND, || lab.get("client", &format!("{VIP}:8080"), "/"));
@@ -123,15 +124,15 @@ fn the_overlay_address_fails_over_without_secondary_addresses() {
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn a_frozen_former_owner_sends_no_call() {
-    let (lab, first) = Lab::public("eipfrozen", &[]);
+    let (lab, first) = Lab::with_elastic_ip("eipfrozen", &[]);
     lab.ok(&["freeze", &first, "--only", "vipd"]);
     // The address leaves a frozen vipd only if HAProxy is gone too.
     lab.ok(&["kill", &first, "--only", "haproxy"]);
-    let second = lab.answers_instead_of(PUBLIC[0], &first);
+    let second = lab.wait_for_other_server(ELASTIC_IPS[0], &first);
     lab.ok(&["start", &first, "--only", "haproxy"]);
     let since = lab.now_ns();
     lab.ok(&["continue", &first, "--only", "vipd"]);
-    lab.says(&first, "it follows", |s| s.state == "steady" && s.owner.as_ref() == Some(&second));
+    lab.wait_for_status(&first, "it follows", |s| s.state == "steady" && s.owner.as_ref() == Some(&second));
     until("it has read the address", BOUND * 3, || {
         let is_read = |call: &crate::calls::Call| {
             call.is_of(&first) && call.action == "DescribeAddresses" && call.received_boot_ns > since
@@ -144,30 +145,30 @@ fn a_frozen_former_owner_sends_no_call() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn an_address_that_is_moved_or_deleted_by_hand_comes_back() {
-    let (lab, owner) = Lab::public("eiphand", &["--set", "aws.reconcile_s=1"]);
+fn a_manually_changed_elastic_ip_is_restored() {
+    let (lab, owner) = Lab::with_elastic_ip("eiphand", &["--set", "aws.reconcile_s=1"]);
     let other = others(&owner)[0];
-    lab.associate(FIRST, other);
-    lab.reaches("internet", PUBLIC[0], other);
-    // For 15 s after its own call, the owner takes such a read for one that lags.
-    assert_eq!(lab.answers_instead_of(PUBLIC[0], other), owner);
+    lab.associate(FIRST_ALLOCATION, other);
+    lab.reaches("internet", ELASTIC_IPS[0], other);
+    // The repair takes a while: for 15 s after its own call, the owner assumes that an unexpected read is stale.
+    assert_eq!(lab.wait_for_other_server(ELASTIC_IPS[0], other), owner);
     assert_eq!(lab.status(&owner).unwrap().route_repairs, 1);
-    lab.inside(&owner, &["ip", "address", "delete", &format!("{}/32", secondary(&owner)), "dev", "lo"]);
-    lab.reaches("internet", PUBLIC[0], &owner);
+    lab.exec_in(&owner, &["ip", "address", "delete", &format!("{}/32", secondary(&owner)), "dev", "lo"]);
+    lab.reaches("internet", ELASTIC_IPS[0], &owner);
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn an_address_that_is_moved_by_hand_stays_with_zonal_routing() {
-    let (lab, _) = Lab::public("eipstays", &[&["--routing", "zonal"][..], &PATIENT_CHECK].concat());
-    let owner = lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
+fn zonal_routing_accepts_a_manual_association() {
+    let (lab, _) = Lab::with_elastic_ip("eipstays", &[&["--routing", "zonal"][..], &LONG_CHECK_TIMEOUT].concat());
+    let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
     let (other, since) = (others(&owner)[0], lab.now_ns());
-    lab.associate(FIRST, other);
+    lab.associate(FIRST_ALLOCATION, other);
     let words = format!("{other} serves the address, so vipd assigns it to {other}");
-    lab.says(&owner, "the assignment will follow", |s| s.vips[0].routes[0].error.starts_with(&words));
-    lab.reaches("internet", PUBLIC[0], other);
-    let held = lab.clients_from("internet", &format!("{}:8080", PUBLIC[0]), 5);
-    // For 15 s after its own call, the owner takes such a read for one that lags.
+    lab.wait_for_status(&owner, "the assignment will follow", |s| s.vips[0].routes[0].error.starts_with(&words));
+    lab.reaches("internet", ELASTIC_IPS[0], other);
+    let held = lab.clients_from("internet", &format!("{}:8080", ELASTIC_IPS[0]), 5);
+    // For 15 s after its own call, the owner assumes that an unexpected read is stale.
     until("the assignment has followed", BOUND * 3, || {
         let status = lab.status(&owner)?;
         holds(status.state == "steady" && status.vips[0].routes[0].in_sync, || format!("{status:?}"))
@@ -175,13 +176,13 @@ fn an_address_that_is_moved_by_hand_stays_with_zonal_routing() {
     held.end().unwrap().assert_none_broke("an Elastic IP that was moved by hand");
     assert!(lab.swaps_since(since).is_empty());
     lab.ok(&["kill", other, "--only", "haproxy"]);
-    lab.answers_instead_of(PUBLIC[0], other);
+    lab.wait_for_other_server(ELASTIC_IPS[0], other);
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_member_without_a_free_secondary_address_is_no_target() {
-    let (lab, owner) = Lab::public("eipunfit", &["--secondary-ips", "az-c=0"]);
+fn a_target_needs_a_free_secondary_address() {
+    let (lab, owner) = Lab::with_elastic_ip("eipunfit", &["--secondary-ips", "az-c=0"]);
     let (code, refused) = lab.vipctl_json(&owner, &["transfer-leader", "--to", "az-c"]);
     assert!(code == 4 && refused.to_string().contains("assign-private-ip-addresses"), "{refused}");
 
@@ -189,41 +190,41 @@ fn a_member_without_a_free_secondary_address_is_no_target() {
     lab.associate("eipalloc-0other", other);
     let (_, found) = lab.doctor(&owner);
     assert_eq!(
-        [other, "az-c", &owner].map(|member| bad(&found, member, "secondary-address").len()),
+        [other, "az-c", &owner].map(|member| not_ok(&found, member, "secondary-address").len()),
         [1, 1, 0],
         "{found:#?}"
     );
     // The other member may not have read the foreign address yet, and may even be elected.
     lab.ok(&["kill", &owner, "--only", "vipd"]);
-    lab.says(other, "nobody may own", |s| {
+    lab.wait_for_status(other, "nobody may own", |s| {
         s.problems.iter().any(|problem| problem.contains("eipalloc-0other"))
     });
     assert_eq!(
-        [&lab.allocation("eipalloc-0other")["member"], &lab.allocation(FIRST)["member"]],
+        [&lab.allocation("eipalloc-0other")["member"], &lab.allocation(FIRST_ALLOCATION)["member"]],
         [other, &owner]
     );
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn the_policy_covers_a_member_whose_interface_is_unknown() {
-    let (lab, owner) = Lab::public("eippolicy", &[]);
+fn the_policy_covers_unknown_interfaces() {
+    let (lab, owner) = Lab::with_elastic_ip("eippolicy", &[]);
     // The restart makes the others forget the absent member's interface.
     lab.ok(&["stop", "all", "--only", "vipd"]);
     for member in others(&owner) {
         lab.ok(&["start", member, "--only", "vipd"]);
     }
     let asked = others(&owner)[0];
-    lab.says(asked, "another member owns", |status| status.owner.as_ref().is_some_and(|new| *new != owner));
+    lab.wait_for_status(asked, "another member owns", |status| status.owner.as_ref().is_some_and(|new| *new != owner));
     let policy = text(&lab.vipctl(asked, &["iam-policy"]).stdout);
     assert!(policy.contains("123456789012:network-interface/*"), "{policy}");
 }
 
 #[test]
-fn doctor_finds_a_missing_gateway_and_the_primary_address() {
-    let (lab, owner) = Lab::public("eipdoctor", &[]);
+fn doctor_checks_the_elastic_ip_setup() {
+    let (lab, owner) = Lab::with_elastic_ip("eipdoctor", &[]);
     let (_, found) = lab.doctor(&owner);
-    assert!(fails(&found).is_empty(), "{found:#?}");
+    assert!(failed_findings(&found).is_empty(), "{found:#?}");
     for check in ["elastic-ip", "internet-gateway", "secondary-address", "ec2-path", "haproxy-bind"] {
         assert_eq!(
             found.iter().filter(|f| f["check"] == check && f["level"] == "ok").count(),
@@ -239,36 +240,38 @@ fn doctor_finds_a_missing_gateway_and_the_primary_address() {
     lab.ok(&["ec2", "gateway", "off"]);
     lab.configure(&[&format!(r#"{other}:aws.private_ips=["{}"]"#, secondary(other).replace(".11", ".10"))]);
     lab.reload(other);
-    lab.says(&owner, "the primary address is refused", |s| {
+    lab.wait_for_status(&owner, "the primary address is refused", |s| {
         s.problems.iter().any(|p| p.contains("the primary address"))
     });
     let (_, found) = lab.doctor(&owner);
     assert_eq!(
-        (bad(&found, &owner, "internet-gateway").len(), bad(&found, other, "secondary-address").len()),
+        (not_ok(&found, &owner, "internet-gateway").len(), not_ok(&found, other, "secondary-address").len()),
         (1, 1)
     );
 }
 
+/// An address returns to its member only after `vipctl rebalance`.
 #[test]
-fn zonal_routing_gives_each_member_one_address_and_gives_it_back_on_request() {
+fn zonal_routing_spreads_the_elastic_ips() {
     let lab = Lab::up_with(
         "eipzonal",
-        &[&["--elastic-ips", "3", "--routing", "zonal", "--set", "policy.min_hold_s=2"], &PATIENT_CHECK[..]]
+        &[&["--elastic-ips", "3", "--routing", "zonal", "--set", "policy.min_hold_s=2"], &LONG_CHECK_TIMEOUT[..]]
             .concat(),
     );
-    let owner = lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
-    PUBLIC.into_iter().zip(MEMBERS).for_each(|(address, member)| lab.reaches("internet", address, member));
+    let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
+    ELASTIC_IPS.into_iter().zip(MEMBERS).for_each(|(address, member)| lab.reaches("internet", address, member));
     let (at, failed) = MEMBERS.into_iter().enumerate().find(|(_, member)| *member != owner).unwrap();
     let since = lab.now_ns();
     lab.ok(&["kill", failed, "--only", "haproxy"]);
-    lab.answers_instead_of(PUBLIC[at], failed);
+    lab.wait_for_other_server(ELASTIC_IPS[at], failed);
     lab.ok(&["start", failed, "--only", "haproxy"]);
-    lab.says(&owner, "the member is back", |s| s.member(failed).health == "healthy");
-    // The hold is over by then, and a return would reset the clients a second time.
+    lab.wait_for_status(&owner, "the member is back", |s| s.member(failed).health == "healthy");
+    // `policy.min_hold_s` passes during this sleep. The address must still not return, because that would reset the
+    // clients again.
     std::thread::sleep(std::time::Duration::from_secs(3));
-    lab.answers_instead_of(PUBLIC[at], failed);
+    lab.wait_for_other_server(ELASTIC_IPS[at], failed);
     lab.ok(&["vipctl", failed, "--", "rebalance"]);
-    lab.reaches("internet", PUBLIC[at], failed);
+    lab.reaches("internet", ELASTIC_IPS[at], failed);
     let associated = lab.swaps_since(since).into_iter().filter(|call| call.action == "AssociateAddress");
     let own = format!("eipalloc-0{}", at + 1);
     assert_eq!(associated.filter_map(|call| call.table).collect::<Vec<_>>(), [own.as_str(); 2]);
@@ -277,11 +280,11 @@ fn zonal_routing_gives_each_member_one_address_and_gives_it_back_on_request() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn doctor_names_a_host_that_calls_from_a_secondary_address() {
-    let (lab, _) = Lab::public("eipsource", &[]);
-    let (route, source) = (lab.inside("az-a", &["ip", "-4", "route", "show", "default"]), secondary("az-a"));
+fn doctor_reports_a_secondary_source_address() {
+    let (lab, _) = Lab::with_elastic_ip("eipsource", &[]);
+    let (route, source) = (lab.exec_in("az-a", &["ip", "-4", "route", "show", "default"]), secondary("az-a"));
     let change = ["ip", "route", "change"].into_iter().chain(route.split_whitespace().take(5));
-    lab.inside("az-a", &change.chain(["src", &source]).collect::<Vec<_>>());
+    lab.exec_in("az-a", &change.chain(["src", &source]).collect::<Vec<_>>());
     let said = text(&lab.vipctl("az-a", &["doctor"]).stdout);
     assert!(said.contains(&format!("connections leave from the secondary address {source}")), "{said}");
 }

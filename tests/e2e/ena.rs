@@ -10,7 +10,7 @@ pub const EXCEEDED: &str = "vipd_ena_conntrack_allowance_exceeded_total";
 
 /// The lab has no ENA, so a wrapper of the real ethtool appends ENA's lines to the statistics of veth.
 #[test]
-fn ena_counters_are_exported_only_where_the_driver_has_them() {
+fn ena_counters_are_exported_if_present() {
     let lab = Lab::up("ena");
     lab.steady();
     let ena = lab.dir.join("ena");

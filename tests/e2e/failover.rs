@@ -1,4 +1,4 @@
-//! The owner dies, in whole or in part, or is cut off.
+//! The owner loses vipd, HAProxy or both, or is cut off.
 
 use serde_json::Value;
 
@@ -6,31 +6,31 @@ use crate::lab::{BOUND, Lab, holds, until};
 use crate::status::{eni, others};
 
 #[test]
-fn fault_01_another_member_takes_over_from_a_killed_owner() {
+fn fault_01_a_killed_owner_is_replaced() {
     let lab = Lab::up("kill");
     let first = lab.steady();
     let load = lab.load(&first);
     let killed_ns = lab.json(&["kill", &first])[0]["at_boot_ns"].as_u64().unwrap();
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     load.end(&lab, &second).print_outage("vipd and HAProxy killed", &second);
     let moved = lab.status(&second).unwrap().last_move.unwrap();
     assert_eq!((&moved["kind"], &moved["from"]), (&"failover".into(), &first.as_str().into()));
     let swaps = lab.swaps_since(killed_ns);
     assert!(swaps.iter().all(|c| c.is_of(&second)), "{swaps:?}");
-    where_the_time_went(&lab, &second, &moved);
+    assert_phases_agree(&lab, &second, &moved);
 
-    // It comes back, and nothing moves back.
+    // The VIP does not move back when the former owner returns.
     lab.ok(&["start", &first]);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);
     assert_eq!(lab.status(&second).unwrap().member(&first).role, "follower");
-    assert_eq!(lab.with_address(), [second.as_str()]);
+    assert_eq!(lab.members_with_address(), [second.as_str()]);
     assert_eq!(lab.swaps_since(killed_ns).len(), swaps.len());
     lab.assert_fenced();
 }
 
-/// The ledger, the waterfall of `history` and the metrics tell the same of a move, phase by phase.
-fn where_the_time_went(lab: &Lab, owner: &str, moved: &Value) {
+/// Asserts that the ledger, the waterfall of `history` and the metrics agree on each phase of a move.
+fn assert_phases_agree(lab: &Lab, owner: &str, moved: &Value) {
     let waterfall = lab.ok(&["vipctl", owner, "--", "history", "-n", "1"]);
     let (_, metrics) = lab.get(owner, "127.0.0.1:9407", "/metrics").unwrap();
     let mut sum = 0.0;
@@ -46,57 +46,56 @@ fn where_the_time_went(lab: &Lab, owner: &str, moved: &Value) {
     assert!((sum - total).abs() < 0.01, "{sum} and {total}");
 }
 
-/// From the pre-vote on it is the election that takes the time, also while the candidate saves its own vote.
+/// The phase `elect` begins with the pre-vote, so it includes the time in which the candidate saves its own vote.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_vote_that_is_long_in_saving_is_told_as_the_elections_time() {
+fn slow_vote_saves_count_as_election_time() {
     const SAVES: u32 = 150;
-    let lab = Lab::up_faulty("elect");
+    let lab = Lab::up_with_fault_points("elect");
     let first = lab.steady();
     for member in others(&first) {
         lab.arm(member, "store.vote.saved", &format!("delay:{SAVES}"));
     }
     lab.ok(&["kill", &first]);
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     assert!(!lab.hits(&second, "store.vote.saved").is_empty());
     let moved = lab.status(&second).unwrap().last_move.unwrap();
-    // The candidate's, after it the voter's, and the candidate's again when it has won.
+    // The election needs three saves in a row: the candidate's, the voter's, and the candidate's again when it has won.
     let elect = moved["phases_ms"]["elect"].as_f64().unwrap();
     assert!(elect >= f64::from(3 * SAVES), "{moved}");
     lab.assert_fenced();
 }
 
-/// FAULTS 25, the whole zone.
 #[test]
-fn fault_25_another_member_takes_over_from_a_zone_that_is_cut_off() {
+fn fault_25_a_cut_off_zone_fails_over() {
     let lab = Lab::up("cut");
     let first = lab.steady();
     let load = lab.load(&first);
     let cut_ns = lab.json(&["cut", &first])["at_boot_ns"].as_u64().unwrap();
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     load.end(&lab, &second).print_outage("zone cut off (lease 2 s, election 1 to 2 s)", &second);
 
     lab.ok(&["heal", "all"]);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);
-    assert_eq!(lab.with_address(), [second.as_str()]);
+    assert_eq!(lab.members_with_address(), [second.as_str()]);
     let swaps = lab.swaps_since(cut_ns);
     assert!(swaps.iter().all(|c| c.is_of(&second)), "{swaps:?}");
     lab.assert_fenced();
 }
 
-/// FAULTS 25: it reaches EC2 all along, and calls no more.
+/// The former owner can reach EC2 all the time, and must still change no route.
 #[test]
-fn fault_25_an_owner_cut_off_from_its_members_calls_no_more() {
+fn fault_25_an_isolated_owner_changes_no_route() {
     let lab = Lab::up("alone");
     let first = lab.steady();
     let cut_ns = lab.json(&["cut", &first, "--from", "members"])["at_boot_ns"].as_u64().unwrap();
-    let second = lab.taken_over_from(&first);
-    // What it sees in EC2 is wrong for it, and somebody makes it more so.
+    let second = lab.wait_for_takeover_from(&first);
+    // The routes already point away from the former owner. Now one of them does not point to the new owner either.
     let third = others(&second).into_iter().find(|m| *m != first).unwrap();
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", third]);
-    lab.routes_come_to(&second);
-    // It read EC2 meanwhile: it could have called.
+    lab.wait_for_routes_to(&second);
+    // A read proves that the former owner reaches EC2, so it could have changed a route.
     until("the old owner reads the route tables", BOUND + BOUND, || {
         let reads = |c: &crate::calls::Call| {
             c.is_of(&first) && c.received_boot_ns > cut_ns && c.action == "DescribeRouteTables"
@@ -106,20 +105,20 @@ fn fault_25_an_owner_cut_off_from_its_members_calls_no_more() {
     let swaps = lab.swaps_since(cut_ns);
     assert!(swaps.iter().all(|c| c.is_of(&second)), "{swaps:?}");
     lab.ok(&["heal", "all"]);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);
     lab.assert_fenced();
 }
 
-/// FAULTS 25, with nobody to take over: what is out of sync stays so until there is a quorum again.
+/// No member can take over, so a wrong route stays wrong until the majority is back.
 #[test]
-fn fault_25_without_a_quorum_nobody_calls() {
+fn fault_25_no_route_changes_without_a_majority() {
     let lab = Lab::up("split");
     let owner = lab.steady();
     for member in others(&owner) {
         lab.ok(&["cut", member, "--from", "members"]);
     }
-    lab.says(&owner, "no majority", |s| s.state == "no-quorum");
+    lab.wait_for_status(&owner, "no majority", |s| s.state == "no-quorum");
     assert!(lab.has_address(&owner), "on_quorum_loss = hold");
     let wrong = others(&owner)[0];
     let changed_ns =
@@ -132,9 +131,9 @@ fn fault_25_without_a_quorum_nobody_calls() {
     });
     assert!(lab.swaps_since(changed_ns).is_empty(), "{:?}", lab.swaps_since(changed_ns));
     lab.ok(&["heal", "all"]);
-    let owner = until("the route is put right", BOUND + BOUND, || {
+    let owner = until("the route is repaired", BOUND + BOUND, || {
         let owner = lab.status("az-a")?.owner.ok_or("no owner")?;
-        lab.routes_are_on(&owner).map(|()| owner)
+        lab.routes_point_to(&owner).map(|()| owner)
     });
     lab.client_reaches(&owner);
     lab.assert_fenced();
@@ -146,10 +145,10 @@ fn fault_79_the_vip_leaves_a_dead_haproxy() {
     let first = lab.steady();
     let load = lab.load(&first);
     lab.ok(&["kill", &first, "--only", "haproxy"]);
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     load.end(&lab, &second).print_outage("HAProxy alone killed", &second);
-    lab.address_goes(&first);
-    let status = lab.says(&second, "the dead HAProxy", |s| s.state == "degraded");
+    lab.wait_for_address_removal(&first);
+    let status = lab.wait_for_status(&second, "the dead HAProxy", |s| s.state == "degraded");
     assert!(status.problems.iter().any(|p| p.contains(&first)), "{status:?}");
     let moved = status.last_move.unwrap();
     assert_eq!((&moved["kind"], &moved["to"]), (&"switchover".into(), &second.as_str().into()));
@@ -158,60 +157,60 @@ fn fault_79_the_vip_leaves_a_dead_haproxy() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_83_unhealthy_everywhere_it_stays_and_moves_to_the_first_that_is_well() {
+fn fault_83_the_vip_waits_for_a_healthy_member() {
     let lab = Lab::up("sick");
     let owner = lab.steady();
     let epoch = lab.status(&owner).unwrap().epoch;
     let [one, two] = others(&owner)[..] else { unreachable!() };
-    let ill = |s: &crate::status::Status, m: &str| s.has("unhealthy", m);
-    // The owner last: it would move to one that is well.
+    let ill = |s: &crate::status::Status, m: &str| s.has_problem("unhealthy", m);
+    // Kill the owner's HAProxy last. Otherwise the VIP would move to a member that is still healthy.
     lab.ok(&["kill", one, "--only", "haproxy"]);
     lab.ok(&["kill", two, "--only", "haproxy"]);
-    lab.says(one, "two are unhealthy", |s| ill(s, one) && ill(s, two));
+    lab.wait_for_status(one, "two are unhealthy", |s| ill(s, one) && ill(s, two));
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
-    let status = lab.says(one, "all are unhealthy", |s| ill(s, &owner) && ill(s, one) && ill(s, two));
+    let status = lab.wait_for_status(one, "all are unhealthy", |s| ill(s, &owner) && ill(s, one) && ill(s, two));
     assert_eq!((status.owner.as_ref(), status.epoch), (Some(&owner), epoch), "{status:?}");
     lab.ok(&["start", two, "--only", "haproxy"]);
-    assert_eq!(lab.taken_over_from(&owner), two);
+    assert_eq!(lab.wait_for_takeover_from(&owner), two);
     lab.assert_fenced();
 }
 
-/// FAULTS 4, and 70 when it comes back.
+/// The restart of vipd also covers FAULTS 70.
 #[test]
-fn fault_04_no_connection_fails_while_haproxy_outlives_vipd() {
+fn fault_04_haproxy_keeps_serving_without_vipd() {
     let lab = Lab::up("vipd");
     let first = lab.steady();
     let load = lab.load(&first);
     lab.ok(&["kill", &first, "--only", "vipd"]);
-    let second = lab.taken_over_from(&first);
-    load.end(&lab, &second).assert_only_what_straddled_a_swap_failed(&lab, "vipd alone killed", &second);
+    let second = lab.wait_for_takeover_from(&first);
+    load.end(&lab, &second).assert_resets_only_at_swaps(&lab, "vipd alone killed", &second);
     assert!(lab.has_address(&first), "the address outlives vipd: {}", eni(&first));
     lab.ok(&["start", &first, "--only", "vipd"]);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);
     lab.assert_fenced();
 }
 
-/// One follower is unhealthy, the other one healthy and behind: what it is to apply stands still, while it goes on voting
-/// and acknowledging.
+/// One follower is unhealthy. The other one is healthy but lags: it stops applying entries, while it still votes and
+/// acknowledges.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_85_an_unhealthy_owner_waits_for_the_only_healthy_member_to_catch_up() {
-    let lab = Lab::up_faulty("lagging");
+fn fault_85_a_handover_waits_for_a_lagging_target() {
+    let lab = Lab::up_with_fault_points("lagging");
     let owner = lab.steady();
     let [ill, late] = others(&owner)[..] else { unreachable!() };
-    let is_ill = |s: &crate::status::Status, m: &str| s.has("unhealthy", m);
+    let is_ill = |s: &crate::status::Status, m: &str| s.has_problem("unhealthy", m);
     lab.ok(&["kill", ill, "--only", "haproxy"]);
-    lab.says(&owner, "a follower is unhealthy", |s| is_ill(s, ill));
+    lab.wait_for_status(&owner, "a follower is unhealthy", |s| is_ill(s, ill));
     lab.arm(late, "machine.apply", "pause");
-    // An order and its end are two entries of the log.
+    // Each pause and each resume adds one entry to the Raft log.
     for _ in 0..50 {
         for verb in ["pause", "resume"] {
             let said = lab.vipctl(&owner, &[verb]);
             assert!(said.status.success(), "{said:?}");
         }
     }
-    lab.hit(late, "machine.apply", 1);
+    lab.wait_for_hit(late, "machine.apply", 1);
     let lag = || {
         let (_, status) = lab.vipctl_json(&owner, &["status"]);
         let members = status["members"].as_array().unwrap();
@@ -220,15 +219,15 @@ fn fault_85_an_unhealthy_owner_waits_for_the_only_healthy_member_to_catch_up() {
     until("it is behind by more than a target may be", BOUND, || holds(lag() > 64, || lag().to_string()));
     let epoch = lab.status(&owner).unwrap().epoch;
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
-    let status = lab.says(&owner, "it is unhealthy", |s| is_ill(s, &owner));
+    let status = lab.wait_for_status(&owner, "it is unhealthy", |s| is_ill(s, &owner));
     assert_eq!((status.owner.as_ref(), status.epoch), (Some(&owner), epoch), "{status:?}");
-    // Asked, it names the lag; and the owner has not moved since.
+    // A transfer is refused because of the lag, and the VIP has still not moved.
     let (code, refusal) = lab.vipctl_json(&owner, &["transfer-leader", "--to", late]);
     assert!(code == 4 && refusal["error"]["cause"].as_str().unwrap().contains("lags by"), "{refusal}");
     let status = lab.status(&owner).unwrap();
     assert_eq!((status.owner.as_ref(), status.epoch), (Some(&owner), epoch), "{status:?}");
     assert!(lag() > 64);
-    lab.release(late, "machine.apply");
-    assert_eq!(lab.taken_over_from(&owner), late);
+    lab.disarm(late, "machine.apply");
+    assert_eq!(lab.wait_for_takeover_from(&owner), late);
     lab.assert_fenced();
 }

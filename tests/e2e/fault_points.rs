@@ -1,4 +1,4 @@
-//! The fault points themselves: there are many, in a build of their own alone.
+//! Tests of the fault points themselves, which exist only in vipd-faults.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,10 +9,10 @@ use crate::fault::vipd_faults;
 use crate::lab::Lab;
 use crate::status::others;
 
-/// Every name in `fault!("...")` and `fault!(wait "...")` under src/.
-fn names(path: &Path, found: &mut Vec<String>) {
+/// Collects every name in `fault!("...")` and `fault!(wait "...")` under `path`.
+fn collect_point_names(path: &Path, found: &mut Vec<String>) {
     if path.is_dir() {
-        std::fs::read_dir(path).unwrap().for_each(|entry| names(&entry.unwrap().path(), found));
+        std::fs::read_dir(path).unwrap().for_each(|entry| collect_point_names(&entry.unwrap().path(), found));
         return;
     }
     if path.extension().is_none_or(|extension| extension != "rs") {
@@ -29,11 +29,11 @@ fn names(path: &Path, found: &mut Vec<String>) {
 }
 
 #[test]
-fn fault_points_are_in_the_build_for_tests_and_in_no_other() {
+fn only_vipd_faults_has_fault_points() {
     let mut found = Vec::new();
-    names(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
+    collect_point_names(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
     let points: BTreeSet<String> = found.iter().cloned().collect();
-    assert_eq!(points.len(), found.len(), "a name names one place: {found:?}");
+    assert_eq!(points.len(), found.len(), "a name is used twice: {found:?}");
     assert!(points.len() >= 40, "{points:?}");
     let (shipped, faulty) = (Path::new(env!("CARGO_BIN_EXE_vipd")), vipd_faults());
     let (shipped_bytes, faulty_bytes) = (std::fs::read(shipped).unwrap(), std::fs::read(&faulty).unwrap());
@@ -45,44 +45,45 @@ fn fault_points_are_in_the_build_for_tests_and_in_no_other() {
     assert!(!has(&shipped_bytes, "VIPD_FAULTS") && has(&faulty_bytes, "VIPD_FAULTS"));
 }
 
+/// `pause` stops one task, `stall` stops the process, and an unsupported action terminates it.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_pause_stops_one_task_a_stall_the_process_and_a_mistake_ends_it() {
-    let lab = Lab::up_faulty("actions");
+fn fault_actions_work_as_documented() {
+    let lab = Lab::up_with_fault_points("actions");
     let owner = lab.steady();
     let before = lab.status(&owner).unwrap();
-    // Paused for longer than any lease: heartbeats, leases and operators' questions go on.
+    // One task pauses for longer than a lease. Heartbeats, lease renewals and status requests continue.
     lab.arm(&owner, "loop.look", "pause@1");
-    let paused = lab.hit(&owner, "loop.look", 1);
+    let paused = lab.wait_for_hit(&owner, "loop.look", 1);
     let over_ns = paused.at_boot_ns + 3_000_000_000;
     crate::lab::until("it was paused for 3 s", crate::lab::BOUND, || {
         let status = lab.status(&owner)?;
         crate::lab::holds(lab.now_ns() >= over_ns, || format!("{status:?}"))
     });
-    assert_eq!(lab.hits(&owner, "loop.look").len(), 1, "it stands there still");
+    assert_eq!(lab.hits(&owner, "loop.look").len(), 1, "the task is still paused");
     let after = lab.status(&owner).unwrap();
     assert_eq!((after.term, after.epoch), (before.term, before.epoch));
-    lab.release(&owner, "loop.look");
-    lab.hit(&owner, "loop.look", 2);
+    lab.disarm(&owner, "loop.look");
+    lab.wait_for_hit(&owner, "loop.look", 2);
 
-    // At its third hit, and no other.
+    // With `@3`, the action happens only at the third hit.
     lab.arm(&owner, "report.send", "delay:1@3");
-    lab.hit(&owner, "report.send", 2);
+    lab.wait_for_hit(&owner, "report.send", 2);
     assert_eq!(lab.hits(&owner, "report.send").len(), 2, "the hit and its end");
 
     let follower = others(&owner)[0];
     lab.arm(follower, "health.probe", "error");
-    assert_eq!(lab.ends(follower), 6);
+    assert_eq!(lab.wait_for_exit_signal(follower), 6);
     let log = lab.vipd_log(follower);
     assert!(log.contains("fault point health.probe: it has no way to fail"), "{log}");
-    lab.release(follower, "health.probe");
+    lab.disarm(follower, "health.probe");
     lab.ok(&["start", follower, "--only", "vipd"]);
     lab.steady();
 
     lab.arm(&owner, "loop.event", "stall");
-    lab.hit(&owner, "loop.event", 1);
-    lab.taken_over_from(&owner);
-    lab.release(&owner, "loop.event");
-    lab.address_goes(&owner);
+    lab.wait_for_hit(&owner, "loop.event", 1);
+    lab.wait_for_takeover_from(&owner);
+    lab.disarm(&owner, "loop.event");
+    lab.wait_for_address_removal(&owner);
     lab.assert_fenced();
 }

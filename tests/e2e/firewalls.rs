@@ -1,4 +1,5 @@
-//! Forwarding works behind the real firewalld and the real ufw, with their default rules and only the documented ports open.
+//! Forwarding works behind the real firewalld and the real ufw, with their default rules and only the documented ports
+//! open.
 //!
 //! `./cluster/setup.sh firewalls` unpacks both programs. They are never installed, and run only in a member's network
 //! namespace, with mounts of their own.
@@ -12,23 +13,23 @@ use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
-use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, measured, text, until};
+use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, print_measurement, text, until};
 use crate::machine;
 use crate::relay::end_later;
 use crate::status::others;
 
 const SERVICES: [&str; 2] = ["192.168.77.10:8080", "[fd00:77::10]:8080"];
 
-/// The held connections to each VIP.
+/// How many connections stay open to each VIP.
 const CLIENTS: usize = 25;
 
-/// The pause after a request over a new connection to each VIP.
+/// The pause between two new connections to one VIP.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A port that no firewall opens.
 const CLOSED_PORT: u16 = 8081;
 
-/// Runs a command with the unpacked programs (`$1`) laid over the machine's, and with a member's own files (`$2`).
+/// Runs a command with the unpacked programs (`$1`) mounted over the machine's, and with a member's own files (`$2`).
 const WITH_OWN_MOUNTS: &str = r#"
     programs=$1 own=$2
     shift 2
@@ -37,7 +38,7 @@ const WITH_OWN_MOUNTS: &str = r#"
     exec env -i PATH=/usr/sbin:/usr/bin "$@"
 "#;
 
-/// A system bus for firewalld and its command alone.
+/// A private system bus for firewalld and `firewall-cmd`.
 const BUS_CONFIG: &str = r#"<busconfig>
   <listen>unix:path=/run/dbus/system_bus_socket</listen>
   <policy context="default"><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy>
@@ -45,16 +46,16 @@ const BUS_CONFIG: &str = r#"<busconfig>
 
 #[test]
 #[ignore = "release: it needs firewalld and ufw"]
-fn firewalld_breaks_no_connection_in_a_move_or_a_reload() {
+fn firewalld_breaks_no_connection() {
     machine::whole("it loads the machine");
-    moves_and_reloads_behind(Program::Firewalld);
+    move_and_reload_behind(Program::Firewalld);
 }
 
 #[test]
 #[ignore = "release: it needs firewalld and ufw"]
-fn ufw_breaks_no_connection_in_a_move_or_a_reload() {
+fn ufw_breaks_no_connection() {
     machine::whole("it loads the machine");
-    moves_and_reloads_behind(Program::Ufw);
+    move_and_reload_behind(Program::Ufw);
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,13 +64,13 @@ enum Program {
     Ufw,
 }
 
-fn moves_and_reloads_behind(program: Program) {
+fn move_and_reload_behind(program: Program) {
     let name = format!("{program:?}").to_lowercase();
     let lab = Lab::up_with(&name, &["--no-vipd", "--vip", &format!("{VIP}/32"), "--vip", "fd00:77::10/128"]);
-    let firewalls = at_once(MEMBERS, |member| Firewall::start(&lab, member, program));
+    let firewalls = map_concurrently(MEMBERS, |member| Firewall::start(&lab, member, program));
     lab.ok(&["start", "all", "--only", "vipd"]);
     let first = lab.settled_owner();
-    lab.targets_keep_connections(&first);
+    lab.wait_until_moves_keep_connections(&first);
     lab.assert_packets_enter_at(&first);
     let to = others(&first)[0];
     lab.ok(&["ec2", "lag", "600000"]);
@@ -83,19 +84,20 @@ fn moves_and_reloads_behind(program: Program) {
         assert!(failures.is_empty(), "{name}, {what}: {failures:?}");
         lab.assert_packets_enter_at(entry);
     };
-    // Returns the owner. `ufw reload` also drops the packets of the HTTP health check, so the owner may hand over.
+    // Reloads the firewalls, and returns the owner. `ufw reload` also drops the packets of the HTTP health check, so
+    // the owner may hand over.
     let reload = || {
         for firewall in firewalls.iter().filter(|firewall| [&first, to].contains(&firewall.member)) {
             firewall.reload_resets_no_request();
         }
         let owner = lab.settled_owner();
-        measured(&format!("{name}: after the reloads, {owner} owns the VIP that was moved to {to}"));
+        print_measurement(&format!("{name}: after the reloads, {owner} owns the VIP that was moved to {to}"));
         lab.both_vips_answer_from(&owner);
         owner
     };
     lab.both_vips_answer_from(&first);
     let (through_move, old) = (lab.clients_of_both_vips(), lab.clients_of_both_vips());
-    check("a planned move", &first, to, &|| lab.make_move(to));
+    check("a planned move", &first, to, &|| lab.transfer_to(to));
     let new = lab.clients_of_both_vips();
     assert_none_broke(through_move, &format!("{name}, a planned move"));
     let owner = reload();
@@ -108,27 +110,27 @@ fn moves_and_reloads_behind(program: Program) {
     check("after the reloads", &owner, &owner, &|| ());
     // A reload may delay these connections, so only their survival is asserted.
     for (server, clients) in [(&*first, old), (to, new)] {
-        for seen in at_once(clients, end_later) {
-            measured(&format!("{name}, reloads: the slowest answer of {server} took {:?}", seen.slowest));
+        for seen in map_concurrently(clients, end_later) {
+            print_measurement(&format!("{name}, reloads: the slowest answer of {server} took {:?}", seen.slowest));
             assert!(seen.broken.is_empty() && seen.hung == 0, "{name}, reloads: {seen:?}");
             assert_eq!(seen.served_by, [(server.to_owned(), CLIENTS)].into());
         }
     }
-    at_once(firewalls.each_ref(), |firewall| assert_eq!(firewall.closed_port_answers(), [false; 2]));
+    map_concurrently(firewalls.each_ref(), |firewall| assert_eq!(firewall.closed_port_answers(), [false; 2]));
     lab.assert_fenced();
 }
 
 impl Lab {
-    /// `steady` expects the routes of one VIP.
+    /// Waits until the cluster is steady, and returns the owner. [`Lab::steady`] works only with one VIP.
     fn settled_owner(&self) -> String {
-        self.says("az-a", "steady", |s| s.state == "steady" && !s.changing).owner.unwrap()
+        self.wait_for_status("az-a", "steady", |s| s.state == "steady" && !s.changing).owner.unwrap()
     }
 
     fn clients_of_both_vips(&self) -> [Clients; 2] {
         SERVICES.map(|service| self.clients_at(service, CLIENTS))
     }
 
-    /// Waits for many answers, so that the requests beside this call meet the same state.
+    /// Waits for many responses, so that concurrent requests have time to see the same state.
     fn both_vips_answer_from(&self, member: &str) {
         for service in SERVICES.repeat(25) {
             self.client_reaches_at(service.trim_end_matches(":8080"), member);
@@ -145,7 +147,7 @@ impl Lab {
 }
 
 fn assert_none_broke(clients: [Clients; 2], what: &str) {
-    for (service, seen) in SERVICES.into_iter().zip(at_once(clients, end_later)) {
+    for (service, seen) in SERVICES.into_iter().zip(map_concurrently(clients, end_later)) {
         seen.assert_none_broke(&format!("{what}, {service}"));
     }
 }
@@ -154,7 +156,7 @@ fn assert_none_broke(clients: [Clients; 2], what: &str) {
 fn failed_requests_during(lab: &Lab, work: impl FnOnce() + Send) -> Vec<String> {
     std::thread::scope(|scope| {
         let work = scope.spawn(work);
-        let failures = at_once(SERVICES, |service| {
+        let failures = map_concurrently(SERVICES, |service| {
             let mut failures = Vec::new();
             while !work.is_finished() {
                 failures
@@ -167,8 +169,8 @@ fn failed_requests_during(lab: &Lab, work: impl FnOnce() + Send) -> Vec<String> 
     })
 }
 
-/// `map`, with a thread for each item.
-fn at_once<T: Send, R: Send, const N: usize>(items: [T; N], work: impl Fn(T) -> R + Sync) -> [R; N] {
+/// Like `map`, but runs each item on its own thread.
+fn map_concurrently<T: Send, R: Send, const N: usize>(items: [T; N], work: impl Fn(T) -> R + Sync) -> [R; N] {
     let work = &work;
     std::thread::scope(|scope| {
         items.map(|item| scope.spawn(move || work(item))).map(|thread| thread.join().unwrap())
@@ -229,8 +231,9 @@ impl<'a> Firewall<'a> {
         self.run("ufw --force enable");
     }
 
-    /// A request may time out, because both programs drop packets while they reload, also without vipd. firewalld drops
-    /// those of new connections, which include the tunnel's. ufw deletes its rules before it lifts its policy, so it drops all.
+    /// Reloads the firewall, and asserts that requests fail only by timeouts. Both programs drop packets while they
+    /// reload, even without vipd. firewalld drops those of new connections, which include the tunnel's. ufw drops all,
+    /// because it deletes its rules before it lifts its policy.
     fn reload_resets_no_request(&self) {
         let command = match self.program {
             Program::Firewalld => "firewall-cmd --reload",
@@ -246,10 +249,10 @@ impl<'a> Firewall<'a> {
     /// Whether the client reaches a listener on [`CLOSED_PORT`], over IPv4 and over IPv6.
     fn closed_port_answers(&self) -> [bool; 2] {
         let zone = 1 + MEMBERS.iter().position(|member| *member == self.member).unwrap();
-        at_once([format!("10.0.{zone}.10"), format!("2001:db8:0:10{zone}::10")], |ip| {
+        map_concurrently([format!("10.0.{zone}.10"), format!("2001:db8:0:10{zone}::10")], |ip| {
             let address = SocketAddr::new(ip.parse().unwrap(), CLOSED_PORT);
-            let _listener = self.lab.within(self.member, || TcpListener::bind(address)).unwrap();
-            self.lab.within("client", || TcpStream::connect_timeout(&address, Duration::from_secs(1))).is_ok()
+            let _listener = self.lab.in_namespace(self.member, || TcpListener::bind(address)).unwrap();
+            self.lab.in_namespace("client", || TcpStream::connect_timeout(&address, Duration::from_secs(1))).is_ok()
         })
     }
 
@@ -270,7 +273,8 @@ impl<'a> Firewall<'a> {
         self.daemons.push(daemon);
     }
 
-    /// Each program in the chain replaces the one before, so the child process is the command itself.
+    /// Builds a command in the member's namespaces. Each wrapper execs the next, so the child process is the command
+    /// itself.
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.lab.namespace(self.member)));

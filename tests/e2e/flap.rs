@@ -1,4 +1,4 @@
-//! A link that comes and goes.
+//! The link between the owner and the other members flaps.
 
 use std::time::Duration;
 
@@ -6,21 +6,22 @@ use crate::lab::{BOUND, Lab, holds, until};
 use crate::machine;
 use crate::status::others;
 
-/// The link is away and back within a second, so often.
+/// The link goes down and up this many times, once a second.
 const FLAPS: u64 = 60;
-const HALF: Duration = Duration::from_millis(500);
+const HALF_PERIOD: Duration = Duration::from_millis(500);
 
-/// Timings that each flap outlasts. Five minutes of it in virtual time: `decide/tests/reaching.rs`.
+/// Each outage of the link lasts longer than the election timeout. `decide/tests/reaching.rs` tests a flapping link in
+/// virtual time.
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
-fn fault_28_a_flapping_link_moves_the_vip_once_and_terms_do_not_run_away() {
+fn fault_28_a_flapping_link_moves_the_vip_once() {
     machine::whole("its leases are short");
-    let lab = Lab::up_as("flap", &["--heartbeat", "50", "--election", "150,300"]);
+    let lab = Lab::up_with_timings("flap", &["--heartbeat", "50", "--election", "150,300"]);
     let first = lab.steady();
-    let ask = others(&first)[0];
-    let before = lab.status(ask).unwrap();
+    let asked = others(&first)[0];
+    let before = lab.status(asked).unwrap();
     let began_ns = lab.now_ns();
-    let half_ns = u64::try_from(HALF.as_nanos()).unwrap();
+    let half_ns = u64::try_from(HALF_PERIOD.as_nanos()).unwrap();
     for n in 1..=FLAPS {
         lab.ok(&["cut", &first, "--from", "members"]);
         until("the link is away", BOUND, || {
@@ -34,14 +35,14 @@ fn fault_28_a_flapping_link_moves_the_vip_once_and_terms_do_not_run_away() {
         owner, first,
         "the first flap cut the owner off for longer than its lease: it really happened"
     );
-    let after = lab.status(ask).unwrap();
-    let (_, history) = lab.vipctl_json(ask, &["history", "-n", "0"]);
+    let after = lab.status(asked).unwrap();
+    let (_, history) = lab.vipctl_json(asked, &["history", "-n", "0"]);
     let planned = history.as_array().unwrap().iter().filter(|m| m["kind"] == "switchover").count();
     assert_eq!(planned, 0, "every move is from a dead leader: {history}");
     let (moves, terms) = (history.as_array().unwrap().len(), after.term - before.term);
-    crate::lab::measured(&format!("{FLAPS} flaps: {} moves, {terms} terms", moves - 1));
-    // With the first flap. From then on the link is a follower's, who is granted no pre-vote while the others hear the
-    // new owner, and nothing goes back by itself (`failback` is off).
+    crate::lab::print_measurement(&format!("{FLAPS} flaps: {} moves, {terms} terms", moves - 1));
+    // Only the first flap moves the VIP. After that the link belongs to a follower, which gets no pre-vote while the
+    // others hear the new owner. The VIP does not return, because `failback` is off.
     assert_eq!(moves - 1, 1, "{history}");
     assert!(terms <= FLAPS / 6, "{terms} terms in {FLAPS} flaps: {history}");
     lab.assert_fenced();

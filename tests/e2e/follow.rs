@@ -1,12 +1,12 @@
-//! `vipctl follow` beside real members.
+//! Runs `vipctl follow` against real members.
 
 use std::fs::File;
 use std::process::{Child, Stdio};
 
-use crate::lab::{BOUND, Lab, holds, programs, until};
+use crate::lab::{BOUND, Lab, holds, programs_dir, until};
 use crate::status::others;
 
-/// Follows one member, and writes a line for each change into a file of the lab's.
+/// Follows one member, and writes a line for each change to a file in the lab's directory.
 struct Follower {
     child: Child,
     log: std::path::PathBuf,
@@ -16,16 +16,17 @@ impl Follower {
     fn start(lab: &Lab, member: &str) -> Self {
         let log = lab.dir.join(format!("{member}.follow"));
         let socket = format!("unix:{}", lab.dir.join(member).join("admin.sock").display());
-        let program = programs().join("vipctl").display().to_string();
+        let program = programs_dir().join("vipctl").display().to_string();
         let mut command = lab.command(&["ns", member, "--", &program, "--endpoint", &socket, "follow"]);
         let child = command.stdout(File::create(&log).unwrap()).stderr(Stdio::null()).spawn().unwrap();
         Self { child, log }
     }
 
-    /// Waits for these states. FAULT is ignored, because a member may restart slowly on a busy machine.
-    fn has_told(&self, states: &[&str]) {
+    /// Waits until exactly these states have been printed. FAULT is ignored, because a member may restart slowly on a
+    /// busy machine.
+    fn wait_for_states(&self, states: &[&str]) {
         let expected: Vec<_> = states.iter().map(|s| format!("INSTANCE \"edge\" {s} 100")).collect();
-        until("every change is told", BOUND, || {
+        until("every change is printed", BOUND, || {
             let told = std::fs::read_to_string(&self.log).unwrap();
             let owning: Vec<_> = told.lines().filter(|line| !line.contains(" FAULT ")).collect();
             holds(owning == expected, || told.clone())
@@ -40,21 +41,22 @@ impl Drop for Follower {
     }
 }
 
+/// That includes a change that happened while the member's vipd was down.
 #[test]
-fn each_host_is_told_of_its_own_changes_and_of_those_while_its_member_was_away() {
+fn follow_prints_each_state_change() {
     let lab = Lab::up("follow");
     let first = lab.steady();
     let second = others(&first)[0];
     let (one, two) = (Follower::start(&lab, &first), Follower::start(&lab, second));
-    one.has_told(&["MASTER"]);
-    two.has_told(&["BACKUP"]);
+    one.wait_for_states(&["MASTER"]);
+    two.wait_for_states(&["BACKUP"]);
     lab.ok(&["kill", &first, "--only", "vipd"]);
-    let owner = lab.taken_over_from(&first);
+    let owner = lab.wait_for_takeover_from(&first);
     lab.ok(&["start", &first, "--only", "vipd"]);
     if owner != second {
-        lab.make_move(second);
+        lab.transfer_to(second);
     }
-    two.has_told(&["BACKUP", "MASTER"]);
-    // It lost the VIP while it was gone.
-    one.has_told(&["MASTER", "BACKUP"]);
+    two.wait_for_states(&["BACKUP", "MASTER"]);
+    // The first member lost the VIP while its vipd was down.
+    one.wait_for_states(&["MASTER", "BACKUP"]);
 }

@@ -1,4 +1,4 @@
-//! A group comes to be, and takes back a member that lost its disk.
+//! A cluster forms, and a member that has lost its disk rejoins it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,15 +7,15 @@ use vip_lab::control::Request;
 
 use crate::lab::{BOUND, Lab, MEMBERS, until};
 
-/// A newcomer is taken in once its old incarnation has been silent for 10 s; the rest is as in any other test.
+/// The leader adds a new incarnation once the old one has been silent for 10 s. The other steps get the usual timeout.
 const JOIN_BOUND: Duration = Duration::from_secs(10).saturating_add(BOUND).saturating_add(BOUND);
 
 #[test]
-fn three_members_started_at_once_form_one_group() {
+fn three_members_form_one_cluster() {
     let lab = Lab::up_with("form", &["--initial-route", "c"]);
     let owner = lab.steady();
     lab.client_reaches(&owner);
-    assert_eq!(lab.with_address(), [owner.as_str()]);
+    assert_eq!(lab.members_with_address(), [owner.as_str()]);
     let views: Vec<_> = MEMBERS.iter().map(|m| lab.status(m).unwrap()).collect();
     for view in &views {
         assert_eq!((view.owner.as_ref(), view.epoch), (Some(&owner), views[0].epoch), "{view:?}");
@@ -29,7 +29,7 @@ fn three_members_started_at_once_form_one_group() {
 }
 
 #[test]
-fn fault_40_missing_routes_are_created_where_that_is_allowed() {
+fn fault_40_missing_routes_are_created_if_allowed() {
     let lab = Lab::up_with("create", &["--initial-route", "none", "--set", "aws.create_missing=true"]);
     let owner = lab.steady();
     lab.client_reaches(&owner);
@@ -37,16 +37,16 @@ fn fault_40_missing_routes_are_created_where_that_is_allowed() {
     lab.assert_fenced();
 }
 
-/// IPv4 and IPv6: every one in every table, on the owner's interface, and all of them move.
+/// Every VIP has a route in every table and an address on the owner's interface, and all of them move.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn several_vips_of_both_families_move_together() {
+fn ipv4_and_ipv6_vips_move_together() {
     let vips = ["192.168.77.10/32", "192.168.77.11/32", "fd00:77::10/128"];
     let addresses = format!("vip.addresses={vips:?}");
     let options = ["--initial-route", "none", "--set", &addresses, "--set", "aws.create_missing=true"];
     let lab = Lab::up_with("vips", &options);
     let on = |member: &str| {
-        let status = lab.says(member, "nine routes in sync", |s| {
+        let status = lab.wait_for_status(member, "nine routes in sync", |s| {
             let all: Vec<_> = s.vips.iter().flat_map(|v| &v.routes).collect();
             s.state == "steady" && all.len() == 9 && all.iter().all(|r| r.in_sync)
         });
@@ -57,14 +57,14 @@ fn several_vips_of_both_families_move_together() {
         assert!(all.len() == 9 && all.iter().all(|r| r["target"] == to.as_str()), "{routes}");
         for vip in &vips {
             let ip = vip.split('/').next().unwrap();
-            let addresses = lab.inside(&owner, &["ip", "-o", "address", "show", "dev", "lo"]);
+            let addresses = lab.exec_in(&owner, &["ip", "-o", "address", "show", "dev", "lo"]);
             assert!(addresses.contains(ip), "{ip}: {addresses}");
         }
         owner
     };
     let first = on("az-a");
     let second = crate::status::others(&first)[0];
-    lab.accepts_moves(&first, second);
+    lab.wait_until_accepts_moves(&first, second);
     let (code, moved) = lab.vipctl_json(&first, &["transfer-leader", "--to", second]);
     assert_eq!((code, &moved["to"]), (0, &second.into()), "{moved}");
     assert_eq!(on(&first), second);
@@ -73,7 +73,7 @@ fn several_vips_of_both_families_move_together() {
 }
 
 #[test]
-fn fault_52_a_wiped_member_comes_back_as_a_new_incarnation() {
+fn fault_52_a_wiped_member_rejoins() {
     let lab = Lab::up("wiped");
     let owner = lab.steady();
     let wiped = if owner == "az-c" { "az-b" } else { "az-c" };
@@ -91,9 +91,9 @@ fn fault_52_a_wiped_member_comes_back_as_a_new_incarnation() {
     });
     assert_eq!(after.owner, Some(owner.clone()));
     assert_eq!(after.members.iter().filter(|m| m.voter).count(), 3);
-    // Not before the old one had been silent for so long: the leader says so first.
-    lab.logs(wiped, "silent for 10 s");
-    // It counts: it can lead.
+    // The leader first refused the join, because the old incarnation had not been silent for long enough.
+    lab.wait_for_log(wiped, "silent for 10 s");
+    // The member is a full voter again, so it can lead.
     let (code, moved) = lab.vipctl_json(&owner, &["transfer-leader", "--to", wiped]);
     assert_eq!((code, &moved["to"]), (0, &wiped.into()), "{moved}");
     lab.assert_fenced();

@@ -1,4 +1,4 @@
-//! An owner that stands still and then goes on.
+//! The owner's vipd freezes, and later continues.
 
 use std::time::Duration;
 
@@ -11,50 +11,51 @@ fn ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap()
 }
 
-/// At least as long as `frozen`, and until there is another owner.
-fn a_thawed_owner_calls_no_more(lab: &Lab, frozen: Duration) {
+/// Freezes the owner for at least `frozen`, and until another member has taken over. Asserts that it changes no route
+/// afterwards.
+fn assert_frozen_owner_is_fenced(lab: &Lab, frozen: Duration) {
     let first = lab.steady();
     let load = lab.load(&first);
     let frozen_ns = lab.json(&["freeze", &first, "--only", "vipd"])["at_boot_ns"].as_u64().unwrap();
-    let second = lab.taken_over_from(&first);
-    load.end(lab, &second).assert_only_what_straddled_a_swap_failed(lab, "vipd frozen", &second);
+    let second = lab.wait_for_takeover_from(&first);
+    load.end(lab, &second).assert_resets_only_at_swaps(lab, "vipd frozen", &second);
     assert!(lab.has_address(&first));
-    // The fault itself takes this long.
+    // Keep the former owner frozen for the rest of the time.
     let thaw_ns = frozen_ns + ns(frozen);
     until("it was frozen so long", frozen + BOUND, || holds(lab.now_ns() >= thaw_ns, || "not yet".into()));
     lab.ok(&["continue", &first, "--only", "vipd"]);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);
     let swaps = lab.swaps_since(frozen_ns);
     assert!(swaps.iter().all(|c| c.is_of(&second)), "{swaps:?}");
     lab.assert_fenced();
 }
 
-/// Fast enough that a second is longer than lease and election.
+/// With these timings, the lease and the election together take less than a second.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_02_an_owner_frozen_for_1_s_calls_no_more() {
+fn fault_02_a_1_s_freeze_is_fenced() {
     machine::whole("its leases are short");
-    let lab = Lab::up_as("frozen1", &["--heartbeat", "50", "--election", "200,350"]);
-    a_thawed_owner_calls_no_more(&lab, Duration::from_secs(1));
+    let lab = Lab::up_with_timings("frozen1", &["--heartbeat", "50", "--election", "200,350"]);
+    assert_frozen_owner_is_fenced(&lab, Duration::from_secs(1));
 }
 
 #[test]
-fn fault_02_an_owner_frozen_for_5_s_calls_no_more() {
-    a_thawed_owner_calls_no_more(&Lab::up("frozen5"), Duration::from_secs(5));
+fn fault_02_a_5_s_freeze_is_fenced() {
+    assert_frozen_owner_is_fenced(&Lab::up("frozen5"), Duration::from_secs(5));
 }
 
 #[test]
 #[ignore = "release: it waits for a minute"]
-fn fault_02_an_owner_frozen_for_60_s_calls_no_more() {
-    a_thawed_owner_calls_no_more(&Lab::up("frozen60"), Duration::from_secs(60));
+fn fault_02_a_60_s_freeze_is_fenced() {
+    assert_frozen_owner_is_fenced(&Lab::up("frozen60"), Duration::from_secs(60));
 }
 
-/// All members stand still for longer than a lease, and the owner goes on before the others: nobody else has claimed, it
-/// still leads as far as it knows, and it sees a wrong route. What it lacks is the lease.
+/// All members freeze for longer than a lease, and the owner continues first. It still believes that it leads, no other
+/// member has claimed the VIP, and it sees a wrong route. Only the expired lease keeps it from changing the route.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_24_an_owner_that_wakes_before_its_group_calls_nothing_until_the_group_answers() {
+fn fault_24_an_owner_waking_alone_changes_nothing() {
     let lab = Lab::up("suspended");
     let first = lab.steady();
     let [second, third] = others(&first)[..] else { panic!() };
@@ -63,7 +64,7 @@ fn fault_24_an_owner_that_wakes_before_its_group_calls_nothing_until_the_group_a
     }
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", &eni(second)]);
     let asleep_ns = lab.now_ns();
-    // Five leases.
+    // Ten seconds are five leases.
     let wakes_ns = asleep_ns + ns(Duration::from_secs(10));
     until("they slept", BOUND * 2, || holds(lab.now_ns() >= wakes_ns, || "not yet".into()));
     lab.ok(&["continue", &first, "--only", "vipd"]);
@@ -71,7 +72,7 @@ fn fault_24_an_owner_that_wakes_before_its_group_calls_nothing_until_the_group_a
         let seen = |c: &Call| c.is_of(&first) && c.action == "DescribeRouteTables";
         holds(lab.calls().iter().any(|c| seen(c) && c.received_boot_ns >= wakes_ns), || "not yet".into())
     });
-    // And has time for what it must not do.
+    // Give the owner time to make the forbidden call.
     let alone_ns = lab.now_ns() + ns(Duration::from_secs(2));
     until("it was alone", BOUND, || holds(lab.now_ns() >= alone_ns, || "not yet".into()));
     let swaps = lab.swaps_since(asleep_ns);
@@ -80,34 +81,35 @@ fn fault_24_an_owner_that_wakes_before_its_group_calls_nothing_until_the_group_a
         lab.ok(&["continue", member, "--only", "vipd"]);
     }
     let owner = lab.steady();
-    lab.routes_come_to(&owner);
+    lab.wait_for_routes_to(&owner);
     let swaps = lab.swaps_since(asleep_ns);
     assert!(!swaps.is_empty(), "somebody repaired it");
     lab.assert_fenced();
 }
 
-/// FENCING.md, F-c: while read-back is fast, which it is for a successor of one with a call in the air.
+/// The repair time of FENCING.md, F-c. It applies while the owner reads often, as it does after taking over from a
+/// member with a call in flight.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(2);
 
-/// What the lab adds to R: a round trip, on a machine that runs three members and their HAProxy.
+/// The lab adds a round trip to the repair time, on a machine that runs three members and their HAProxys.
 const ROUND_TRIP: Duration = Duration::from_millis(300);
 
-/// What no fence can stop (FENCING.md, section 4) happens, and does no lasting harm.
+/// No fence can stop a write that freezes after its check (FENCING.md, section 4). The new owner repairs the route.
 #[test]
-fn fault_03_a_write_that_was_frozen_behind_its_check_is_repaired() {
+fn fault_03_a_late_write_is_repaired() {
     machine::whole("it asserts a time");
-    let lab = Lab::up_faulty("window");
+    let lab = Lab::up_with_fault_points("window");
     let first = lab.steady();
     lab.arm(&first, "vpc.body.checked", "stall@1");
-    // Something to write.
+    // A wrong route makes the owner write.
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", others(&first)[0]]);
-    let checked = lab.hit(&first, "vpc.body.checked", 1);
-    let second = lab.taken_over_from(&first);
+    let checked = lab.wait_for_hit(&first, "vpc.body.checked", 1);
+    let second = lab.wait_for_takeover_from(&first);
     let newer = lab.swaps_since(checked.at_boot_ns);
     assert!(!newer.is_empty() && newer.iter().all(|c| c.is_of(&second)), "{newer:?}");
 
     let released_ns = lab.now_ns();
-    lab.release(&first, "vpc.body.checked");
+    lab.disarm(&first, "vpc.body.checked");
     let late = until("the old write arrives, and takes effect", BOUND, || {
         let late = lab.swaps_since(released_ns).into_iter().find(|c| c.is_of(&first));
         late.filter(|c| c.outcome != "pending").ok_or_else(|| "no call, or not yet".into())
@@ -120,26 +122,26 @@ fn fault_03_a_write_that_was_frozen_behind_its_check_is_repaired() {
         repair.ok_or_else(|| format!("{:?}", lab.routes()))
     });
     let wrong = Duration::from_nanos(repair.executed_boot_ns.unwrap() - wrong_ns);
-    crate::lab::measured(&format!("a write from behind the check was wrong for {wrong:?}"));
+    crate::lab::print_measurement(&format!("a write from behind the check was wrong for {wrong:?}"));
     assert!(wrong <= REPAIRED_WITHIN + ROUND_TRIP, "{wrong:?}");
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);
     let old: Vec<_> = lab.swaps_since(checked.at_boot_ns).into_iter().filter(|c| c.is_of(&first)).collect();
     assert_eq!(old.len(), 1, "nothing but what had passed the check: {old:?}");
     lab.assert_fenced_but(|call| call.is_of(&first) && call.received_boot_ns >= released_ns);
 }
 
-/// The same thread stands before the check: nothing leaves.
+/// The thread freezes before the check, so the fence stops the write.
 #[test]
-fn fault_03_what_was_frozen_before_its_check_never_leaves() {
-    let lab = Lab::up_faulty("before");
+fn fault_03_an_unchecked_write_never_leaves() {
+    let lab = Lab::up_with_fault_points("before");
     let first = lab.steady();
     lab.arm(&first, "vpc.body.unchecked", "stall@1");
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", others(&first)[0]]);
-    let stalled = lab.hit(&first, "vpc.body.unchecked", 1);
-    let second = lab.taken_over_from(&first);
-    lab.release(&first, "vpc.body.unchecked");
-    lab.address_goes(&first);
+    let stalled = lab.wait_for_hit(&first, "vpc.body.unchecked", 1);
+    let second = lab.wait_for_takeover_from(&first);
+    lab.disarm(&first, "vpc.body.unchecked");
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);
     let swaps = lab.swaps_since(stalled.at_boot_ns);
     assert!(swaps.iter().all(|c| c.is_of(&second)), "{swaps:?}");

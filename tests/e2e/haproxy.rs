@@ -1,36 +1,37 @@
-//! What becomes of the VIP when HAProxy is frozen, cannot be asked, or reloads.
+//! HAProxy freezes, cannot be queried, or reloads.
 
 use std::io::Write as _;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-use crate::lab::{BOUND, DEFAULT_CHECK, Lab, holds, text, until};
+use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, holds, text, until};
 use crate::machine;
 use crate::status::others;
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_80_the_owner_whose_haproxy_is_frozen_hands_over() {
+fn fault_80_a_frozen_haproxy_causes_a_handover() {
     machine::whole("it keeps the default health timeout");
-    let lab = Lab::up_with("hapfrozen", &DEFAULT_CHECK);
+    let lab = Lab::up_with("hapfrozen", &DEFAULT_CHECK_TIMEOUT);
     let first = lab.steady();
     lab.ok(&["freeze", &first, "--only", "haproxy"]);
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     let moved = lab.status(&second).unwrap().last_move.unwrap();
     let reason = moved["reason"].as_str().unwrap();
     assert_eq!(moved["kind"], "switchover", "vipd lives: {moved}");
     assert!(reason.starts_with(&format!("HAProxy on {first} is unhealthy: ")), "{moved}");
     assert!(reason.contains("no answer within 175 ms"), "{moved}");
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     lab.ok(&["continue", &first, "--only", "haproxy"]);
     assert_eq!(lab.steady(), second, "it does not go back");
     lab.assert_fenced();
 }
 
-/// az-a has no socket, az-b a file in its place, az-c one who talks nonsense: nobody's health is known.
+/// No member knows its health: az-a has no socket, az-b has a regular file in its place, and the socket of az-c returns
+/// garbage.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_81_members_that_cannot_ask_haproxy_say_so_and_the_vip_is_served() {
+fn fault_81_unknown_health_still_serves_the_vip() {
     let dir = tempfile::tempdir().unwrap();
     let (absent, file, nonsense) =
         (dir.path().join("absent"), dir.path().join("file"), dir.path().join("nonsense"));
@@ -55,35 +56,35 @@ fn fault_81_members_that_cannot_ask_haproxy_say_so_and_the_vip_is_served() {
         };
         s.owner.is_some() && s.state != "moving" && words.iter().all(says)
     };
-    let status = lab.says("az-a", "nobody knows, and somebody owns", unknown);
+    let status = lab.wait_for_status("az-a", "nobody knows, and somebody owns", unknown);
     let first = status.owner.unwrap();
     lab.client_reaches(&first);
     lab.gauge_is(&first, "vipd_haproxy_known", Some("0"));
     lab.gauge_is(&first, "vipd_haproxy_healthy", Some("1"));
-    // It moves as at other times: by order, and from a dead owner.
+    // The VIP still moves as usual, both by a transfer and by a failover.
     let to = others(&first)[0];
-    lab.accepts_moves(&first, to);
+    lab.wait_until_accepts_moves(&first, to);
     let (code, moved) = lab.vipctl_json(&first, &["transfer-leader", "--to", to]);
     assert_eq!((code, &moved["to"]), (0, &to.into()), "{moved}");
     lab.client_reaches(to);
-    lab.says(to, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
+    lab.wait_for_status(to, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
     lab.ok(&["kill", to]);
-    lab.taken_over_from(to);
+    lab.wait_for_takeover_from(to);
     for member in others(to) {
         assert!(!lab.vipd_log(member).contains("panicked"), "{}", lab.vipd_log(member));
     }
     lab.assert_fenced();
 }
 
-/// HAProxy with a master, as its unit runs it.
-pub struct Mastered<'a> {
+/// An HAProxy in master-worker mode, as its systemd unit runs it.
+pub struct MasterWorker<'a> {
     lab: &'a Lab,
     member: &'a str,
     master: String,
 }
 
-impl<'a> Mastered<'a> {
-    /// In place of the lab's own.
+impl<'a> MasterWorker<'a> {
+    /// Replaces the HAProxy that the lab has started.
     fn start(lab: &'a Lab, member: &'a str) -> Self {
         Self::start_through(lab, member, &[])
     }
@@ -109,10 +110,10 @@ impl<'a> Mastered<'a> {
         std::fs::read_to_string(children).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
     }
 
-    /// Until another worker answers, and the old one is gone.
+    /// Reloads HAProxy, and waits until a new worker has replaced the old one.
     pub fn reload(&self) {
         let before = self.workers();
-        self.lab.inside(self.member, &["kill", "-USR2", &self.master]);
+        self.lab.exec_in(self.member, &["kill", "-USR2", &self.master]);
         until("a new worker alone", BOUND, || {
             let now = self.workers();
             holds(now.len() == 1 && !before.contains(&now[0]), || format!("{before:?}, {now:?}"))
@@ -120,19 +121,19 @@ impl<'a> Mastered<'a> {
     }
 }
 
-impl Drop for Mastered<'_> {
+impl Drop for MasterWorker<'_> {
     fn drop(&mut self) {
         let _ = self.lab.run(&["ns", self.member, "--", "kill", &self.master]);
     }
 }
 
 #[test]
-fn fault_82_reloads_of_the_owners_haproxy_one_a_second_move_nothing() {
-    // Slow machines answer late; that is not what is tested.
+fn fault_82_haproxy_reloads_move_nothing() {
+    // The long timeout keeps a slow machine from failing the health check.
     let lab = Lab::up_with("hapreload", &["--set", "health.timeout_ms=5000"]);
     let first = lab.steady();
     let owner = others(&first)[0];
-    let haproxy = Mastered::start(&lab, owner);
+    let haproxy = MasterWorker::start(&lab, owner);
     until("it is well again", BOUND, || {
         let (code, json) = lab.vipctl_json(&first, &["transfer-leader", "--to", owner, "--dry-run"]);
         let well = lab.status(&first)?.member(owner).health == "healthy";

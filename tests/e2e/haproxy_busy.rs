@@ -1,4 +1,4 @@
-//! An HAProxy that is full, or that runs and cannot serve.
+//! HAProxy runs, but is full or cannot serve.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -9,11 +9,11 @@ use crate::clients::Expect as _;
 use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, until};
 use crate::status::{Status, others};
 
-/// Longer than the three seconds after which a difference between the members counts.
-const WATCH: Duration = Duration::from_secs(5);
+/// A difference between the members counts after three seconds, so the tests watch for longer.
+const WATCH_TIME: Duration = Duration::from_secs(5);
 
 impl Lab {
-    pub fn tell_haproxy(&self, member: &str, command: &str) {
+    pub fn haproxy_command(&self, member: &str, command: &str) {
         let mut socket = UnixStream::connect(self.dir.join(member).join("haproxy.sock")).unwrap();
         socket.write_all(format!("{command}\n").as_bytes()).unwrap();
         let mut answer = String::new();
@@ -21,12 +21,13 @@ impl Lab {
         assert_eq!(answer.trim(), "", "{command}");
     }
 
-    /// Makes every HAProxy answer through a backend with one server. Restarts move the VIP, so this returns the owner afterwards.
+    /// Makes every HAProxy answer through a backend with one server. The restarts move the VIP, so this returns the new
+    /// owner.
     fn add_backend(&self) -> String {
         for member in MEMBERS {
             let path = self.dir.join(member).join("haproxy.cfg");
             let config = std::fs::read_to_string(&path).unwrap();
-            // The line that answers with the member's name ends up in the server.
+            // The line that answers with the member's name becomes part of the backend's server.
             let answer =
                 format!("    http-request return status 200 content-type text/plain string \"{member}");
             let proxied = "    default_backend app\nbackend app\n    server one 127.0.0.1:8405\n\
@@ -38,7 +39,7 @@ impl Lab {
         for member in others(&first).into_iter().chain([first.as_str()]) {
             self.ok(&["kill", member, "--only", "haproxy"]);
             if member == first {
-                self.taken_over_from(member);
+                self.wait_for_takeover_from(member);
             }
             self.ok(&["start", member, "--only", "haproxy"]);
             self.steady();
@@ -47,50 +48,51 @@ impl Lab {
     }
 
     /// Asserts for some seconds that no member has claimed the VIP since `before`.
-    pub fn nothing_moves(&self, before: &Status) {
+    pub fn assert_nothing_moves(&self, before: &Status) {
         let (owner, begun) = (before.owner.as_deref().unwrap(), Instant::now());
-        until("the watch ends", BOUND + WATCH, || {
+        until("the watch ends", BOUND + WATCH_TIME, || {
             let status = self.status(owner)?;
             assert_eq!(status.epoch, before.epoch, "{status:?}");
-            holds(begun.elapsed() >= WATCH, || "not yet".into())
+            holds(begun.elapsed() >= WATCH_TIME, || "not yet".into())
         });
-        self.routes_are_on(owner).unwrap();
+        self.routes_point_to(owner).unwrap();
     }
 }
 
-fn names(status: &Status, words: &str) -> bool {
+fn has_problem_text(status: &Status, words: &str) -> bool {
     status.problems.iter().any(|problem| problem.contains(words))
 }
 
 #[test]
-fn a_rush_of_clients_moves_nothing_and_status_names_maxconn() {
+fn reaching_maxconn_moves_nothing() {
     let lab = Lab::up_with("rush", &["--set", "health.timeout_ms=600"]);
     let owner = lab.steady();
     let before = lab.status(&owner).unwrap();
     let served = lab.clients(20);
-    lab.tell_haproxy(&owner, "set maxconn global 20");
+    lab.haproxy_command(&owner, "set maxconn global 20");
     let waiting: Vec<TcpStream> =
-        lab.within("client", || (0..40).map(|_| TcpStream::connect((VIP, 8080)).unwrap()).collect());
-    lab.says(&owner, "it names the limit", |s| names(s, "its global maxconn of 20"));
+        lab.in_namespace("client", || (0..40).map(|_| TcpStream::connect((VIP, 8080)).unwrap()).collect());
+    lab.wait_for_status(&owner, "it names the limit", |s| has_problem_text(s, "its global maxconn of 20"));
     lab.gauge_is(&owner, "vipd_haproxy_busy", Some("1"));
     assert!(lab.screen(&owner).contains(" is busy"));
-    lab.nothing_moves(&before);
+    lab.assert_nothing_moves(&before);
     served.end().unwrap().assert_none_broke("a rush of clients");
     drop(waiting);
     assert_eq!(lab.steady(), owner);
 }
 
+/// The VIP stays if `health.haproxy_serving` is off.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_disabled_frontend_moves_the_vip_unless_the_check_is_switched_off() {
+fn a_disabled_frontend_moves_the_vip() {
     let required = ["--set", "health.http=", "--set", r#"health.required_backends=["vip"]"#];
     let lab = Lab::up_with("frontend", &required);
     let first = lab.steady();
-    lab.tell_haproxy(&first, "disable frontend vip");
-    let second = lab.taken_over_from(&first);
+    lab.haproxy_command(&first, "disable frontend vip");
+    let second = lab.wait_for_takeover_from(&first);
     lab.client_reaches(&second);
-    lab.says(&second, "it names the frontend", |s| {
-        names(s, &format!("{first} is unhealthy: frontend vip is disabled"))
+    lab.wait_for_status(&second, "it names the frontend", |s| {
+        has_problem_text(s, &format!("{first} is unhealthy: frontend vip is disabled"))
     });
     drop(lab);
 
@@ -98,29 +100,30 @@ fn a_disabled_frontend_moves_the_vip_unless_the_check_is_switched_off() {
         Lab::up_with("busyprocess", &[&required[..], &["--set", "health.haproxy_serving=false"]].concat());
     let owner = lab.steady();
     let before = lab.status(&owner).unwrap();
-    lab.tell_haproxy(&owner, "disable frontend vip");
-    lab.nothing_moves(&before);
+    lab.haproxy_command(&owner, "disable frontend vip");
+    lab.assert_nothing_moves(&before);
     assert_eq!(lab.steady(), owner);
 }
 
+/// The VIP moves as soon as one member has a server again.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn servers_that_are_down_everywhere_move_nothing_until_one_member_has_one_again() {
+fn a_backend_down_everywhere_moves_nothing() {
     let lab = Lab::up_with("servers", &["--set", "health.http=", "--set", "policy.min_hold_s=0"]);
     let owner = lab.add_backend();
     let before = lab.status(&owner).unwrap();
     let standbys = others(&owner);
     for member in [owner.as_str(), standbys[0], standbys[1]] {
-        lab.tell_haproxy(member, "disable server app/one");
+        lab.haproxy_command(member, "disable server app/one");
     }
-    lab.says(&owner, "it names the backend", |s| {
-        s.clients == "unknown" && names(s, "backend app has no server")
+    lab.wait_for_status(&owner, "it names the backend", |s| {
+        s.clients == "unknown" && has_problem_text(s, "backend app has no server")
     });
     assert_eq!(lab.get("client", &format!("{VIP}:8080"), "/").unwrap().0, 503);
-    lab.nothing_moves(&before);
+    lab.assert_nothing_moves(&before);
 
-    lab.tell_haproxy(standbys[1], "enable server app/one");
-    lab.routes_come_to(standbys[1]);
+    lab.haproxy_command(standbys[1], "enable server app/one");
+    lab.wait_for_routes_to(standbys[1]);
     lab.client_reaches(standbys[1]);
     lab.assert_fenced();
 }

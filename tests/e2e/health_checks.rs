@@ -1,9 +1,9 @@
-//! `health.tcp`, and the commands that `vipctl check` runs.
+//! Tests of `health.tcp`, and of the commands that `vipctl check` runs.
 
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
-use crate::lab::{Lab, MEMBERS, programs};
+use crate::lab::{Lab, MEMBERS, programs_dir};
 use crate::status::{Status, others};
 
 /// A checker whose command fails while the file `MEMBER.down` is in the lab's directory.
@@ -11,7 +11,7 @@ struct Checker(Child);
 
 impl Checker {
     fn start(lab: &Lab, member: &str) -> Self {
-        let mut command = Command::new(programs().join("vipctl"));
+        let mut command = Command::new(programs_dir().join("vipctl"));
         command.arg(format!("--endpoint=unix:{}", lab.dir.join(member).join("admin.sock").display()));
         command.args(["check", "--", "test", "!", "-e"]).arg(lab.dir.join(format!("{member}.down")));
         Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
@@ -27,7 +27,7 @@ impl Drop for Checker {
 
 fn reason_of_last_move(lab: &Lab, owner: &str) -> String {
     let status =
-        lab.says(owner, "the move is recorded", |s| s.last_move.as_ref().is_some_and(|m| m["to"] == owner));
+        lab.wait_for_status(owner, "the move is recorded", |s| s.last_move.as_ref().is_some_and(|m| m["to"] == owner));
     status.last_move.unwrap()["reason"].to_string()
 }
 
@@ -37,7 +37,7 @@ fn the_vip_follows_an_external_check() {
     let lab = Lab::up_with("external", &["--set", check, "--set", "policy.min_hold_s=0"]);
     let mut checkers = Vec::from(MEMBERS.map(|member| (member, Checker::start(&lab, member))));
     let all_healthy = |s: &Status| s.state == "steady" && s.members.iter().all(|m| m.health == "healthy");
-    lab.says("az-a", "every check passes", all_healthy);
+    lab.wait_for_status("az-a", "every check passes", all_healthy);
     let first = lab.steady();
 
     // Neither a reload of the owner nor a restart of a standby's vipd moves the VIP.
@@ -47,30 +47,30 @@ fn the_vip_follows_an_external_check() {
     lab.reload(&first);
     lab.ok(&["kill", standby, "--only", "vipd"]);
     lab.ok(&["start", standby, "--only", "vipd"]);
-    lab.says(standby, "its checker has connected again", all_healthy);
+    lab.wait_for_status(standby, "its checker has connected again", all_healthy);
     assert!(lab.swaps_since(since).is_empty());
 
     let down = lab.dir.join(format!("{first}.down"));
     std::fs::write(&down, "").unwrap();
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     let reason = reason_of_last_move(&lab, &second);
     assert!(reason.contains("external check app: the command failed (exit status: 1)"), "{reason}");
 
     checkers.retain(|(member, _)| *member != second);
-    lab.says(&second, "its checker is missing", |s| s.member(&second).health == "unhealthy");
-    let third = lab.taken_over_from(&second);
+    lab.wait_for_status(&second, "its checker is missing", |s| s.member(&second).health == "unhealthy");
+    let third = lab.wait_for_takeover_from(&second);
     assert_ne!(third, first, "its check still fails");
     let reason = reason_of_last_move(&lab, &third);
     assert!(reason.contains("no checker reports"), "{reason}");
 }
 
 #[test]
-fn the_vip_leaves_a_member_whose_port_is_closed() {
+fn a_failed_tcp_check_moves_the_vip() {
     let ports = r#"health.tcp=["127.0.0.1:8080", "127.0.0.1:2525"]"#;
     let lab = Lab::up_with("tcp", &["--set", "policy.min_hold_s=0"]);
-    let listen = |member| lab.within(member, || TcpListener::bind("127.0.0.1:2525").unwrap());
+    let listen = |member| lab.in_namespace(member, || TcpListener::bind("127.0.0.1:2525").unwrap());
     let mut listeners = Vec::from(MEMBERS.map(|member| (member, listen(member))));
-    // Nobody accepts the connections, so the queue must not fill during the test.
+    // The test accepts no connection, so the queue has to be long enough for all health checks.
     listeners.iter().for_each(|(_, listener)| rustix::net::listen(listener, 4096).unwrap());
     lab.steady();
     lab.configure(&[ports]);
@@ -78,9 +78,9 @@ fn the_vip_leaves_a_member_whose_port_is_closed() {
     let first = lab.steady();
 
     listeners.retain(|(member, _)| *member != first);
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     let reason = reason_of_last_move(&lab, &second);
     assert!(reason.contains("tcp check 127.0.0.1:2525: connecting failed"), "{reason}");
-    let _listener = lab.within(&first, || TcpListener::bind("127.0.0.1:2525").unwrap());
-    lab.says(&second, "the port is open again", |s| s.member(&first).health == "healthy");
+    let _listener = lab.in_namespace(&first, || TcpListener::bind("127.0.0.1:2525").unwrap());
+    lab.wait_for_status(&second, "the port is open again", |s| s.member(&first).health == "healthy");
 }

@@ -1,4 +1,4 @@
-//! `vipctl init` and its script, with the real AWS CLI against moto.
+//! Runs `vipctl init` and its script with the real AWS CLI against moto.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ const HOSTS: [&str; 3] = ["10.0.1.10", "10.0.2.10", "10.0.3.10"];
 const INIT: [&str; 2] = [env!("CARGO_BIN_EXE_vipctl"), "init"];
 
 /// Runs a command on the operator's machine, and returns what it printed.
-fn operate(lab: &Lab, command: &[&str]) -> String {
+fn run_as_operator(lab: &Lab, command: &[&str]) -> String {
     let mut inside = lab.command(&["ns", "router", "--", "env", "-i"]);
     inside.args(crate::pilot::environment(lab)).arg(format!("AWS_ENDPOINT_URL={ENDPOINT}"));
     let output = inside.args(command).current_dir(&lab.dir).output().unwrap();
@@ -18,11 +18,11 @@ fn operate(lab: &Lab, command: &[&str]) -> String {
 }
 
 #[test]
-fn the_script_prepares_what_init_has_found_and_can_be_run_twice() {
+fn the_script_prepares_aws_idempotently() {
     let lab = Lab::up_with("init", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let made = moto.script("init.py", &["make"]);
-    let run = |command: &[&str]| operate(&lab, command);
+    let run = |command: &[&str]| run_as_operator(&lab, command);
     let options = ["--port", "80", "--operators", "10.0.9.0/24"];
     let said = run(&[&INIT[..], &HOSTS, &options].concat());
     assert!(said.contains("192.168.77.10/32") && said.contains("az-c at 10.0.3.10"), "{said}");
@@ -61,7 +61,7 @@ fn the_script_prepares_what_init_has_found_and_can_be_run_twice() {
 
 #[test]
 #[ignore = "release: it starts the AWS CLI dozens of times"]
-fn pruning_and_undoing_remove_only_what_the_script_has_added() {
+fn prune_and_undo_remove_only_additions() {
     let lab = Lab::up_with("initundo", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     moto.script("init.py", &["make"]);
@@ -69,28 +69,28 @@ fn pruning_and_undoing_remove_only_what_the_script_has_added() {
     let ids = moto.script("init.py", &["allocate"]);
     let before = moto.script("init.py", &["show"]);
     let options = ["--port", "80,443", "--vip", "192.168.77.10", "--elastic-ip", ids[0].as_str().unwrap()];
-    operate(&lab, &[&INIT[..], &HOSTS, &options].concat());
-    operate(&lab, &["sh", "edge/aws.sh"]);
+    run_as_operator(&lab, &[&INIT[..], &HOSTS, &options].concat());
+    run_as_operator(&lab, &["sh", "edge/aws.sh"]);
     let prepared = moto.script("init.py", &["show"]);
     assert_eq!(
         (&prepared["secondary"], &prepared["checks"]),
         (&json!([1, 1, 1]), &json!([false, false, false]))
     );
 
-    operate(&lab, &["sed", "-i", "s/80, 443/443/", "edge/group.toml"]);
-    assert!(operate(&lab, &INIT).ends_with("\n  sh edge/aws.sh --prune\n"));
-    operate(&lab, &["sh", "edge/aws.sh", "--prune"]);
+    run_as_operator(&lab, &["sed", "-i", "s/80, 443/443/", "edge/group.toml"]);
+    assert!(run_as_operator(&lab, &INIT).ends_with("\n  sh edge/aws.sh --prune\n"));
+    run_as_operator(&lab, &["sh", "edge/aws.sh", "--prune"]);
     let mut expected = prepared;
     for (name, rules) in expected["rules"].as_object_mut().unwrap() {
         let is_own = |rule: &Value| before["rules"][name].as_array().unwrap().contains(rule);
         rules.as_array_mut().unwrap().retain(|rule| !rule.to_string().contains("tcp 80 ") || is_own(rule));
     }
-    assert!(operate(&lab, &["sh", "edge/aws-undo.sh", "--dry-run"]).contains("would remove route rtb-"));
+    assert!(run_as_operator(&lab, &["sh", "edge/aws-undo.sh", "--dry-run"]).contains("would remove route rtb-"));
     assert_eq!(moto.script("init.py", &["show"]), expected);
 
-    operate(&lab, &["sh", "edge/aws-undo.sh", "--yes"]);
+    run_as_operator(&lab, &["sh", "edge/aws-undo.sh", "--yes"]);
     assert_eq!(moto.script("init.py", &["show"]), before);
-    assert_eq!(operate(&lab, &["sh", "edge/aws-undo.sh"]), "removals: 0\n");
+    assert_eq!(run_as_operator(&lab, &["sh", "edge/aws-undo.sh"]), "removals: 0\n");
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn the_offered_commands_end_the_tracking() {
     moto.script("init.py", &["make"]);
     moto.script("init.py", &["close"]);
     let init = [&INIT[..], &HOSTS, &["--port", "80"]].concat();
-    let said = operate(&lab, &init);
+    let said = run_as_operator(&lab, &init);
     assert!(
         said.contains("the outbound rules do not allow it") && said.contains("no response from az-a:"),
         "{said}"
@@ -109,45 +109,45 @@ fn the_offered_commands_end_the_tracking() {
 
     let offer = said.split_once("to end the tracking").unwrap().1.split_once("\n\n").unwrap().0;
     for command in offer.lines().skip(1) {
-        operate(&lab, &["sh", "-c", &command.replacen("vipctl", INIT[0], 1)]);
+        run_as_operator(&lab, &["sh", "-c", &command.replacen("vipctl", INIT[0], 1)]);
     }
-    operate(&lab, &["sh", "edge/aws.sh"]);
+    run_as_operator(&lab, &["sh", "edge/aws.sh"]);
     let rules = &moto.script("init.py", &["show"])["rules"];
     assert!(["x", "y"].iter().all(|group| rules[group].to_string().contains("tcp 80 0.0.0.0/0")), "{rules}");
     assert!(rules["x"].to_string().contains("tcp 80 10.0.0.0/16"), "{rules}");
-    // Without the first setup.json, only the rules in EC2 count.
-    let said = operate(&lab, &[&init[..], &["--dir", "other"]].concat());
+    // A new directory has no setup.json from the first run, so `init` judges only by the rules in EC2.
+    let said = run_as_operator(&lab, &[&init[..], &["--dir", "other"]].concat());
     let warns_of_tracking = said.lines().any(|line| line.starts_with("warning") && line.contains("track"));
     assert!(said.contains("do not track") && said.contains("rules allow it") && !warns_of_tracking, "{said}");
 
     moto.script("init.py", &["expose"]);
-    let said = operate(&lab, &["sh", "-c", "! sh edge/aws.sh 2>&1"]);
+    let said = run_as_operator(&lab, &["sh", "-c", "! sh edge/aws.sh 2>&1"]);
     assert!(said.contains("to the internet: delete untracked"), "{said}");
-    operate(&lab, &["sed", "-i", "/^untracked/d", "edge/group.toml"]);
-    operate(&lab, &INIT);
-    operate(&lab, &["sh", "edge/aws.sh"]);
+    run_as_operator(&lab, &["sed", "-i", "/^untracked/d", "edge/group.toml"]);
+    run_as_operator(&lab, &INIT);
+    run_as_operator(&lab, &["sh", "edge/aws.sh"]);
     let rules = moto.script("init.py", &["show"])["rules"].to_string();
     assert!(rules.contains("tcp 80 10.0.0.0/16") && !rules.contains("tcp 80 0.0.0.0/0"), "{rules}");
 }
 
 #[test]
 #[ignore = "release: it starts the AWS CLI dozens of times"]
-fn a_zonal_route_starts_at_the_member_in_its_zone() {
+fn a_zonal_route_starts_in_its_zone() {
     let lab = Lab::up_with("initzonal", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let made = moto.script("init.py", &["make"]);
     let used = made["used"].as_str().unwrap();
-    let said = operate(&lab, &[&INIT[..], &HOSTS, &["--routing", "zonal"]].concat());
+    let said = run_as_operator(&lab, &[&INIT[..], &HOSTS, &["--routing", "zonal"]].concat());
     assert!(said.contains(&format!("{used} is in eu-west-1c, with az-c")), "{said}");
     assert!(said.contains("its subnets are in eu-west-1a and eu-west-1b"), "{said}");
-    operate(&lab, &["sh", "edge/aws.sh"]);
+    run_as_operator(&lab, &["sh", "edge/aws.sh"]);
     let targets = moto.script("init.py", &["targets"]);
     assert!(targets[used] == "10.0.3.10" && targets.to_string().contains("10.0.1.10"), "{targets}");
 }
 
 #[test]
 #[ignore = "release: it starts the AWS CLI dozens of times"]
-fn the_script_for_elastic_ips_assigns_only_the_missing_addresses() {
+fn the_script_assigns_only_missing_addresses() {
     let lab = Lab::up_with("initeip", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     moto.script("init.py", &["make"]);
@@ -156,17 +156,17 @@ fn the_script_for_elastic_ips_assigns_only_the_missing_addresses() {
     let hosts = [HOSTS[0], HOSTS[1], "--witness", HOSTS[2]];
     let options = ["--elastic-ip", first, "--elastic-ip", second, "--port", "443", "--clients", "0.0.0.0/0"];
     // The script has to find the VPC by itself.
-    operate(&lab, &[&INIT[..], &hosts, &options, &["--offline"]].concat());
-    operate(&lab, &["sh", "edge/aws.sh"]);
+    run_as_operator(&lab, &[&INIT[..], &hosts, &options, &["--offline"]].concat());
+    run_as_operator(&lab, &["sh", "edge/aws.sh"]);
     let seen = moto.script("init.py", &["show"]);
     assert_eq!((&seen["secondary"], &seen["routed"]), (&json!([2, 2, 0]), &json!([])), "{seen}");
     assert_eq!(seen["checks"], json!([true, true, true]));
     assert!(seen["rules"]["x"].to_string().contains("tcp 443 0.0.0.0/0"), "{seen}");
     assert!(seen["policies"]["proxy"].to_string().contains(&format!("elastic-ip/{second}")), "{seen}");
 
-    let said = operate(&lab, &[&INIT[..], &options].concat());
+    let said = run_as_operator(&lab, &[&INIT[..], &options].concat());
     assert!(!said.contains("VIP") && !said.contains("warning"), "{said}");
-    operate(&lab, &["sh", "edge/aws.sh"]);
+    run_as_operator(&lab, &["sh", "edge/aws.sh"]);
     let again = moto.script("init.py", &["show"]);
     assert_eq!((&again["secondary"], &again["rules"]), (&seen["secondary"], &seen["rules"]));
 }

@@ -1,4 +1,4 @@
-//! A journal that stops reading costs lines of the log, and nothing else.
+//! If the journal stops reading, vipd may lose log lines, but keeps working.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -10,7 +10,7 @@ use crate::fault::vipd_faults;
 use crate::lab::{BOUND, Lab, holds, text, until};
 use crate::status::others;
 
-/// Restarts `member` with a pipe as its standard error. The pipe does not block the test, only vipd.
+/// Restarts `member` with a pipe as its standard error. A full pipe blocks vipd's writes, but not the test's.
 fn log_into_pipe(lab: &Lab, member: &str) -> File {
     let (pipe, script) = (lab.dir.join("journal"), lab.dir.join("vipd-with-journal"));
     mkfifoat(CWD, &pipe, Mode::RWXU).unwrap();
@@ -29,10 +29,11 @@ fn block(journal: &mut File) {
     while journal.write_all(b"\n").is_ok() {}
 }
 
+/// Neither a failover nor an abort waits for the log.
 #[test]
 #[ignore = "release: it needs a blocked log, which is rare"]
-fn a_blocked_log_delays_neither_a_failover_nor_an_abort() {
-    let lab = Lab::up_faulty("journal");
+fn a_blocked_log_delays_nothing() {
+    let lab = Lab::up_with_fault_points("journal");
     let owner = lab.steady();
     let member = others(&owner)[0];
     let mut journal = log_into_pipe(&lab, member);
@@ -40,7 +41,7 @@ fn a_blocked_log_delays_neither_a_failover_nor_an_abort() {
     assert_eq!(lab.vipctl_json(&owner, &["drain", others(&owner)[1]]).0, 0);
     block(&mut journal);
     lab.ok(&["kill", &owner]);
-    assert_eq!(lab.taken_over_from(&owner), member);
+    assert_eq!(lab.wait_for_takeover_from(&owner), member);
     lab.gauge_is(member, "vipd_log_lines_dropped_total", Some("0"));
 
     let mut log = Vec::new();
@@ -52,5 +53,5 @@ fn a_blocked_log_delays_neither_a_failover_nor_an_abort() {
 
     block(&mut journal);
     lab.arm(member, "loop.event", "panic");
-    assert_eq!(lab.ends(member), 6, "SIGABRT");
+    assert_eq!(lab.wait_for_exit_signal(member), 6, "SIGABRT");
 }

@@ -1,4 +1,4 @@
-//! One lab for one test, by the vip-lab program; taken down whatever happens.
+//! Starts a lab for one test with the vip-lab program, and takes it down even if the test fails.
 
 use std::cell::Cell;
 use std::io::{Read, Write};
@@ -15,26 +15,26 @@ use vip_lab::control::{self, Request};
 use crate::machine;
 use vipd_testkit::lab_process::{lab_directory, with_priority};
 
-/// No test waits longer for anything, unless it says why.
+/// The timeout for every wait. A test that waits longer gives its reason.
 pub const BOUND: Duration = Duration::from_secs(10);
 
-/// The pause between two looks at a condition grows from the first to the longest.
+/// The polling interval of [`until`] grows from this value to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 
-/// The pause after a look that has started a program, which takes the processor from the labs.
+/// The polling interval after a check that has started a program. Such checks take processor time from the labs.
 const PAUSE_AFTER_PROGRAM: Duration = Duration::from_millis(500);
 
 thread_local! {
     static HAS_STARTED_PROGRAM: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Timings with which the labs of several tests can share a busy machine.
+/// These timings are slow enough for the labs of several tests to share a busy machine.
 pub const SLOW_TIMINGS: [&str; 6] =
     ["--heartbeat", "200", "--election", "1000,2000", "--set", "health.timeout_ms=1500"];
 
-/// For tests that freeze an HAProxy: vipd's default, in place of that of [`SLOW_TIMINGS`].
-pub const DEFAULT_CHECK: [&str; 2] = ["--set", "health.timeout_ms="];
+/// Restores vipd's default health timeout, which [`SLOW_TIMINGS`] overrides. Tests that freeze an HAProxy need it.
+pub const DEFAULT_CHECK_TIMEOUT: [&str; 2] = ["--set", "health.timeout_ms="];
 
 pub const MEMBERS: [&str; 3] = ["az-a", "az-b", "az-c"];
 pub const VIP: &str = "192.168.77.10";
@@ -44,11 +44,11 @@ pub struct Lab {
     pub dir: PathBuf,
 }
 
-/// For tests that assert that nothing else moves. A busy machine can stall an HAProxy for longer than the default allows.
-/// A killed HAProxy is still noticed at once.
-pub const PATIENT_CHECK: [&str; 2] = ["--set", "health.timeout_ms=5000"];
+/// A long health timeout, for tests that assert that nothing else moves. A busy machine can stall an HAProxy for longer
+/// than the default allows. A killed HAProxy is still noticed at once.
+pub const LONG_CHECK_TIMEOUT: [&str; 2] = ["--set", "health.timeout_ms=5000"];
 
-/// Waits until `ready` is, or panics with why it is not.
+/// Polls `ready` until it returns `Ok`. Panics with its last error once `bound` has passed.
 pub fn until<T>(what: &str, bound: Duration, mut ready: impl FnMut() -> Result<T, String>) -> T {
     let start = Instant::now();
     loop {
@@ -66,18 +66,18 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
-/// `Err` with the words where it does not hold.
+/// Returns `Ok` if `condition` is true, and otherwise the error message from `words`.
 pub fn holds(condition: bool, words: impl FnOnce() -> String) -> Result<(), String> {
     if condition { Ok(()) } else { Err(words()) }
 }
 
-/// A measured figure: printed past the harness, which keeps a passing test's words to itself.
-pub fn measured(words: &str) {
+/// Prints a measurement directly to standard error, because the harness captures the output of a passing test.
+pub fn print_measurement(words: &str) {
     let _ = writeln!(std::io::stderr(), "measured: {words}");
 }
 
-/// The folder of the programs that were built with this test.
-pub fn programs() -> &'static Path {
+/// The directory of the programs that were built with this test.
+pub fn programs_dir() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_vipd")).parent().unwrap()
 }
 
@@ -86,34 +86,34 @@ pub fn text(bytes: &[u8]) -> String {
 }
 
 impl Lab {
-    /// Three zones, three members, slow timings.
+    /// Starts a lab with three zones, three members and [`SLOW_TIMINGS`].
     pub fn up(name: &str) -> Self {
         Self::up_with(name, &[])
     }
 
     pub fn up_with(name: &str, more: &[&str]) -> Self {
-        Self::up_as(name, &[&SLOW_TIMINGS, more].concat())
+        Self::up_with_timings(name, &[&SLOW_TIMINGS, more].concat())
     }
 
-    /// With timings of its own.
-    pub fn up_as(name: &str, options: &[&str]) -> Self {
-        let program = programs().join("vip-lab");
+    /// Starts a lab without [`SLOW_TIMINGS`], so that `options` can set the timings.
+    pub fn up_with_timings(name: &str, options: &[&str]) -> Self {
+        let program = programs_dir().join("vip-lab");
         assert!(program.exists(), "{} is missing: cargo build --workspace --bins", program.display());
-        // Runs of two checkouts may meet on one machine.
+        // The process id keeps the name unique if two checkouts run their tests on one machine.
         let name = format!("{name}{}", std::process::id() % 100_000);
         let dir = lab_directory(&format!("vipd-e2e-{name}"));
-        machine::share();
+        machine::one_slot();
         let lab = Self { name, dir };
         lab.ok(&[&["up"], options].concat());
         lab
     }
 
-    /// A verb of vip-lab, however it ends.
+    /// Runs a vip-lab command, which may fail.
     pub fn run(&self, verb: &[&str]) -> Output {
         self.command(verb).output().unwrap()
     }
 
-    /// A verb that must succeed; what it printed.
+    /// Runs a vip-lab command, asserts that it succeeds, and returns its output.
     pub fn ok(&self, verb: &[&str]) -> String {
         let output = self.run(verb);
         assert!(output.status.success(), "vip-lab {verb:?}: {}", text(&output.stderr));
@@ -124,20 +124,20 @@ impl Lab {
         serde_json::from_str(&self.ok(verb)).unwrap()
     }
 
-    /// The lab's own response to a request. Unlike [`Lab::json`], this starts no program.
+    /// Sends a request to the lab's daemon. Unlike [`Lab::json`], this starts no program.
     pub fn ask(&self, request: &Request) -> Value {
         control::ask(&self.dir, request).unwrap()
     }
 
-    /// A command inside a namespace that must succeed; what it printed.
-    pub fn inside(&self, who: &str, command: &[&str]) -> String {
+    /// Runs a command in the namespace of `who`, asserts that it succeeds, and returns its output.
+    pub fn exec_in(&self, who: &str, command: &[&str]) -> String {
         self.ok(&[&["ns", who, "--"], command].concat())
     }
 
-    /// vip-lab itself, for a verb that goes on beside the test.
+    /// Builds a vip-lab command without starting it, so that a test can run it in the background.
     pub fn command(&self, verb: &[&str]) -> Command {
         HAS_STARTED_PROGRAM.set(true);
-        let program = programs().join("vip-lab");
+        let program = programs_dir().join("vip-lab");
         // The lab's daemon passes its priority on to vipd and HAProxy.
         let has_priority = matches!(verb.first(), Some(&("up" | "load")));
         let mut command = if has_priority { with_priority(&program) } else { Command::new(program) };
@@ -145,13 +145,13 @@ impl Lab {
         command
     }
 
-    /// The file of a namespace: client, router or a member.
+    /// The path of the network namespace of `who`, which is the client, the router or a member.
     pub fn namespace(&self, who: &str) -> String {
         format!("/run/netns/{}-{}", self.name, who.trim_start_matches("az-"))
     }
 
-    /// Runs `work` on a thread of its own inside a namespace: client, router or a member.
-    pub fn within<T: Send>(&self, who: &str, work: impl FnOnce() -> T + Send) -> T {
+    /// Runs `work` on a new thread in the network namespace of `who`.
+    pub fn in_namespace<T: Send>(&self, who: &str, work: impl FnOnce() -> T + Send) -> T {
         let ns = self.namespace(who);
         let enter = move || {
             let file = std::fs::File::open(&ns).unwrap();
@@ -162,9 +162,9 @@ impl Lab {
         std::thread::scope(|scope| scope.spawn(enter).join().unwrap())
     }
 
-    /// GET over a connection of its own: status code and body.
+    /// Sends a GET request from `who` on a new connection. Returns the status code and the body.
     pub fn get(&self, who: &str, address: &str, path: &str) -> Result<(u16, String), String> {
-        self.within(who, || {
+        self.in_namespace(who, || {
             let to = address.parse().map_err(|e| format!("{address}: {e}"))?;
             let mut stream =
                 TcpStream::connect_timeout(&to, Duration::from_secs(2)).map_err(|e| e.to_string())?;
@@ -179,7 +179,7 @@ impl Lab {
         })
     }
 
-    /// Waits until the VIP answers the client from this member's HAProxy.
+    /// Waits until this member's HAProxy answers the client's requests to the VIP.
     pub fn client_reaches(&self, member: &str) {
         self.client_reaches_at(VIP, member);
     }
@@ -203,10 +203,10 @@ impl Lab {
             let mut found = netlink.address().get().set_address_filter(VIP.parse().unwrap()).execute();
             found.try_next().await.unwrap().is_some()
         };
-        self.within(member, || block_on(find))
+        self.in_namespace(member, || block_on(find))
     }
 
-    pub fn address_goes(&self, member: &str) {
+    pub fn wait_for_address_removal(&self, member: &str) {
         until(&format!("the address leaves {member}"), BOUND, || {
             holds(!self.has_address(member), || "it is still there".into())
         });
@@ -216,21 +216,21 @@ impl Lab {
         std::fs::read_to_string(self.dir.join(member).join("vipd.log")).unwrap_or_default()
     }
 
-    /// Waits until `member` has logged `words`: what it does may be seen before it says so.
-    pub fn logs(&self, member: &str, words: &str) {
+    /// Waits until `member` has logged `words`. An action can become visible before its log line does.
+    pub fn wait_for_log(&self, member: &str, words: &str) {
         until(&format!("{member} says: {words}"), BOUND, || {
             let log = self.vipd_log(member);
             holds(log.contains(words), || tail(&log, 40))
         });
     }
 
-    /// CLOCK_BOOTTIME in nanoseconds, as in the log of EC2's calls.
+    /// Returns CLOCK_BOOTTIME in nanoseconds, which the log of EC2's calls uses too.
     pub fn now_ns(&self) -> u64 {
         vip_lab::clock::boot_ns()
     }
 
-    /// What there is to see of a test that failed.
-    fn tell(&self) {
+    /// Prints the logs, the status and the last EC2 calls of a failed test.
+    fn print_diagnostics(&self) {
         for member in MEMBERS {
             eprintln!("--- {member}: vipd.log\n{}", tail(&self.vipd_log(member), 40));
         }
@@ -257,8 +257,8 @@ impl Drop for Lab {
     fn drop(&mut self) {
         let failed = std::thread::panicking();
         if failed {
-            // Another panic in here would abort before the lab is down.
-            let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.tell()));
+            // A second panic would abort the process before the lab is down.
+            let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.print_diagnostics()));
         }
         let down = self.run(&["down"]);
         if !failed {

@@ -1,21 +1,21 @@
-//! EC2 holds a call and executes it after a newer owner's.
+//! EC2 delays a call, and executes it after the call of a newer owner.
 
 use std::time::Duration;
 
 use vip_lab::control::Request;
 
-use crate::lab::{BOUND, Lab, holds, measured, until};
+use crate::lab::{BOUND, Lab, holds, print_measurement, until};
 use crate::machine;
 use crate::status::others;
 
-/// Longer than it takes to elect, claim and swap with slow timings.
+/// EC2 holds the call for longer than an election, a claim and a swap take with the slow timings.
 const HELD_MS: &str = "12000";
 
-/// R (FENCING.md, F-c) and a round trip.
+/// The repair time of FENCING.md, F-c, plus a round trip.
 const REPAIRED_WITHIN: Duration = Duration::from_millis(2300);
 
 #[test]
-fn fault_45_a_call_that_ec2_executes_late_is_repaired() {
+fn fault_45_a_late_call_is_repaired() {
     machine::whole("it asserts a time");
     let lab = Lab::up("held");
     let first = lab.steady();
@@ -28,7 +28,7 @@ fn fault_45_a_call_that_ec2_executes_late_is_repaired() {
     });
     assert!(held.is_of(&first) && held.executed_boot_ns.is_none(), "{held}");
     lab.ok(&["kill", &first, "--only", "vipd"]);
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     let executed_ns = until("EC2 executes it", BOUND + BOUND, || {
         let all = lab.swaps();
         let call = all.iter().find(|c| c.received_boot_ns == held.received_boot_ns).unwrap();
@@ -42,15 +42,15 @@ fn fault_45_a_call_that_ec2_executes_late_is_repaired() {
         repairs.find_map(|c| c.executed_boot_ns).ok_or_else(|| format!("{:?}", lab.routes()))
     });
     let wrong = Duration::from_nanos(repaired_ns - executed_ns);
-    measured(&format!("a call that EC2 held was wrong for {wrong:?}"));
+    print_measurement(&format!("a call that EC2 held was wrong for {wrong:?}"));
     assert!(wrong <= REPAIRED_WITHIN, "{wrong:?}");
-    lab.routes_come_to(&second);
+    lab.wait_for_routes_to(&second);
     lab.ok(&["start", &first, "--only", "vipd"]);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     lab.assert_fenced();
 }
 
-/// Credentials are fetched ahead of time: what a failover needs is there when IMDS is not.
+/// The members fetch their credentials in advance, so a failover works while IMDS is down.
 #[test]
 fn fault_44_a_failover_needs_no_imds() {
     let lab = Lab::up("noimds");
@@ -58,8 +58,8 @@ fn fault_44_a_failover_needs_no_imds() {
     lab.ok(&["imds", "off", "--credentials", "off"]);
     assert_eq!(lab.ask(&Request::Status)["imds"]["on"], false);
     lab.ok(&["kill", &first, "--only", "vipd"]);
-    let second = lab.taken_over_from(&first);
-    // One that starts without it waits, and says what for.
+    let second = lab.wait_for_takeover_from(&first);
+    // A member that starts without IMDS waits for it, and logs that.
     lab.ok(&["start", &first, "--only", "vipd"]);
     until("it says what it waits for", BOUND, || {
         let log = lab.vipd_log(&first);

@@ -1,4 +1,4 @@
-//! A client that opens a connection every 5 ms, and what it saw.
+//! A client that opens a connection every 5 ms, and its report.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use std::process::{Child, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
-use crate::lab::{BOUND, Lab, VIP, holds, measured, until};
+use crate::lab::{BOUND, Lab, VIP, holds, print_measurement, until};
 
 pub struct Load {
     child: Child,
@@ -18,10 +18,10 @@ pub struct Load {
     vip: String,
 }
 
-/// `vip-lab load --out`, as far as the tests ask.
+/// The fields of `vip-lab load --out` that the tests use.
 #[derive(Debug, Deserialize)]
 pub struct Report {
-    /// What it asked.
+    /// The address to which the client connected.
     pub vip: SocketAddr,
     pub ok: usize,
     pub failed: usize,
@@ -46,12 +46,12 @@ pub struct Failed {
 }
 
 impl Lab {
-    /// Returns once the VIP has answered, by its owner.
+    /// Starts the load, and returns once `owner` has answered at the VIP.
     pub fn load(&self, owner: &str) -> Load {
         self.load_at(VIP, owner)
     }
 
-    /// Of a lab whose first VIP is that.
+    /// Like [`Lab::load`], for a lab whose first VIP is `vip`.
     pub fn load_at(&self, vip: &str, owner: &str) -> Load {
         self.load_from("client", vip, owner)
     }
@@ -60,25 +60,25 @@ impl Lab {
         let out = self.dir.join(format!("load-{client}.json"));
         let on = out.with_extension("json.on");
         let _ = std::fs::remove_file(&on);
-        // Longer than a thousand transfers take: the test ends it.
+        // The test stops the load itself. An hour is longer than even a thousand transfers take.
         let mut command = self.command(&["load", "--from", client, "--seconds", "3600", "--out"]);
         let child = command.arg(&out).stdout(Stdio::null()).spawn().unwrap();
         let load = Load { child, out, client: client.to_owned(), vip: vip.to_owned() };
         until("the client's first answer", BOUND, || holds(on.exists(), || "none".into()));
-        self.client_sees(client, vip, owner);
+        self.wait_for_responses(client, vip, owner);
         load
     }
 
-    /// As long as some dozen requests of the load's.
-    fn client_sees(&self, client: &str, vip: &str, owner: &str) {
+    /// Gets 50 responses from `owner`, which gives the load time for some dozen requests.
+    fn wait_for_responses(&self, client: &str, vip: &str, owner: &str) {
         (0..50).for_each(|_| self.reaches(client, vip, owner));
     }
 }
 
 impl Load {
-    /// What the client saw until now, some answers of the new owner among it.
+    /// Waits until the load has had some responses from `owner`. Then stops the load, and returns its report.
     pub fn end(mut self, lab: &Lab, owner: &str) -> Report {
-        lab.client_sees(&self.client, &self.vip, owner);
+        lab.wait_for_responses(&self.client, &self.vip, owner);
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::TERM).unwrap();
         let status = self.child.wait().unwrap();
@@ -95,22 +95,22 @@ impl Drop for Load {
 }
 
 impl Report {
-    /// The client was without an answer, and then had one from `owner`.
+    /// Prints the length of the outage, and asserts that `owner` was the last member to answer.
     pub fn print_outage(&self, fault: &str, owner: &str) {
         let (outage, gap) = (self.outage_ms, self.longest_gap_ms);
-        measured(&format!("{fault}: outage {outage:.0} ms, longest gap {gap:.0} ms ({})", self.kinds()));
+        print_measurement(&format!("{fault}: outage {outage:.0} ms, longest gap {gap:.0} ms ({})", self.failure_summary()));
         assert_eq!(self.owners.last().map(|o| o.member.as_str()), Some(owner), "{:?}", self.owners);
     }
 
-    /// For a planned move whose relay is ready.
+    /// Asserts that no request failed, as expected of a planned move whose relay is ready.
     pub fn assert_none_failed(&self, what: &str, owner: &str) {
         self.print_outage(what, owner);
-        assert!(self.ok > 0 && self.failed == 0, "{what}: {}, {:?}", self.kinds(), self.failures);
+        assert!(self.ok > 0 && self.failed == 0, "{what}: {}, {:?}", self.failure_summary(), self.failures);
     }
 
-    /// Each connection opened after the swap succeeds and none times out; one that was open while a
-    /// swap was made may be reset, and one immediate retry succeeds.
-    pub fn assert_only_what_straddled_a_swap_failed(&self, lab: &Lab, what: &str, owner: &str) {
+    /// Asserts that only connections that were open during a swap failed. Each of them must have been reset rather than
+    /// timed out, and its immediate retry must have succeeded.
+    pub fn assert_resets_only_at_swaps(&self, lab: &Lab, what: &str, owner: &str) {
         self.print_outage(what, owner);
         assert!(self.ok > 0);
         let swaps = self.swaps_ns(lab);
@@ -123,13 +123,13 @@ impl Report {
             assert!(
                 across && failure.retry_ok == Some(true),
                 "{failure:?} of {}: swaps {swaps:?}",
-                self.kinds()
+                self.failure_summary()
             );
         }
     }
 
-    /// When EC2 moved what the client asks, in the client's own table: between the call and the moment that it notes
-    /// when it has done it, which is after the route's effect.
+    /// Returns the time span of each swap of the client's VIP in the client's route table. A span begins when EC2
+    /// receives the call, and ends when EC2 records it as executed, which is after the route has taken effect.
     fn swaps_ns(&self, lab: &Lab) -> Vec<RangeInclusive<u64>> {
         let vip = format!("{}/", self.vip.ip());
         let is_of = |c: &crate::calls::Call| {
@@ -140,7 +140,7 @@ impl Report {
         swaps.filter_map(|c| Some(c.received_boot_ns..=c.executed_boot_ns?)).collect()
     }
 
-    fn kinds(&self) -> String {
+    fn failure_summary(&self) -> String {
         let all: Vec<_> = self.failed_by_kind.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
         format!("{} failed of {}: {}", self.failed, self.ok + self.failed, all.join(", "))
     }

@@ -1,4 +1,4 @@
-//! The haproxy.cfg of docs/LOAD-BALANCER.md, on every member of a group with zonal routing.
+//! Runs the haproxy.cfg of docs/LOAD-BALANCER.md on every member of a cluster with zonal routing.
 //!
 //! The test plays the VPC's resolver and the application's servers, both in the router's namespace.
 
@@ -9,8 +9,8 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::haproxy::Mastered;
-use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, text, until};
+use crate::haproxy::MasterWorker;
+use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, text, until};
 use crate::status::others;
 
 const PAGE: &str = include_str!("../../docs/LOAD-BALANCER.md");
@@ -21,20 +21,20 @@ const RESOLVER: &str = "10.0.0.2";
 const FIRST_SERVERS: [Ipv4Addr; 3] =
     [Ipv4Addr::new(10, 0, 0, 21), Ipv4Addr::new(10, 0, 0, 22), Ipv4Addr::new(10, 0, 0, 23)];
 
-/// A server that DNS does not name at first.
+/// A server that is not in DNS at first.
 const NEW_SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 24);
 
 struct Server {
-    /// The member in whose zone it is.
+    /// The member in the server's zone.
     zone: &'static str,
     address: Ipv4Addr,
     is_healthy: bool,
 }
 
-/// The servers that DNS names now.
+/// The servers that DNS currently returns.
 type Servers = Arc<Mutex<Vec<Server>>>;
 
-/// The page's blocks of HAProxy's configuration, with a `maxconn` that needs few open files.
+/// Returns the page's blocks of HAProxy configuration, with a lower `maxconn` that needs few open files.
 fn documented_blocks() -> Vec<String> {
     let blocks = PAGE.split("```haproxy\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     blocks.map(|block| block.replace("maxconn 20000", "maxconn 1000")).collect()
@@ -57,7 +57,8 @@ fn dns_response(query: &[u8], servers: &[Server]) -> Vec<u8> {
     let mut response = vec![query[0], query[1], 0x81, 0x80, 0, 1, 0, count, 0, 0, 0, 0];
     response.extend_from_slice(question);
     for server in found {
-        // A pointer to the question's name, type and class, a TTL of one second, and the address's length.
+        // The record has a pointer to the question's name, the type, the class, a TTL of one second, and the address's
+        // length.
         response.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4]);
         response.extend_from_slice(&server.address.octets());
     }
@@ -87,14 +88,14 @@ fn respond(mut stream: &TcpStream, servers: &Servers) -> std::io::Result<()> {
 /// Starts the resolver, and one server in each zone.
 fn start_application(lab: &Lab) -> Servers {
     for address in FIRST_SERVERS.into_iter().chain([NEW_SERVER]) {
-        lab.inside("router", &["ip", "address", "add", &format!("{address}/32"), "dev", "lo"]);
+        lab.exec_in("router", &["ip", "address", "add", &format!("{address}/32"), "dev", "lo"]);
     }
     let first = MEMBERS.into_iter().zip(FIRST_SERVERS);
     let first: Vec<Server> =
         first.map(|(zone, address)| Server { zone, address, is_healthy: true }).collect();
     let servers: Servers = Arc::new(Mutex::new(first));
 
-    let resolver = lab.within("router", || UdpSocket::bind((RESOLVER, 53)).unwrap());
+    let resolver = lab.in_namespace("router", || UdpSocket::bind((RESOLVER, 53)).unwrap());
     let named = Arc::clone(&servers);
     std::thread::spawn(move || {
         let mut query = [0_u8; 512];
@@ -104,7 +105,7 @@ fn start_application(lab: &Lab) -> Servers {
         }
     });
 
-    let listener = lab.within("router", || TcpListener::bind("0.0.0.0:8080").unwrap());
+    let listener = lab.in_namespace("router", || TcpListener::bind("0.0.0.0:8080").unwrap());
     let checked = Arc::clone(&servers);
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -115,8 +116,8 @@ fn start_application(lab: &Lab) -> Servers {
     servers
 }
 
-/// Replaces the member's HAProxy by one with the page's file, on the lab's port and socket.
-fn start_haproxy<'a>(lab: &'a Lab, member: &'a str) -> Mastered<'a> {
+/// Replaces the member's HAProxy with one that runs the page's configuration, on the lab's port and socket.
+fn start_haproxy<'a>(lab: &'a Lab, member: &'a str) -> MasterWorker<'a> {
     let dir = lab.dir.join(member);
     let config = documented_blocks()[0]
         .replace("/run/haproxy/admin.sock", dir.join("haproxy.sock").to_str().unwrap())
@@ -129,20 +130,21 @@ fn start_haproxy<'a>(lab: &'a Lab, member: &'a str) -> Mastered<'a> {
     // Only HAProxy's own mount namespace gets the file.
     let script = format!("mount --bind '{}' /etc/resolv.conf && exec \"$@\"", resolv_conf.display());
     let wrapper = ["env", zone.as_str(), "unshare", "--mount", "sh", "-c", script.as_str(), "sh"];
-    let haproxy = Mastered::start_through(lab, member, &wrapper);
+    let haproxy = MasterWorker::start_through(lab, member, &wrapper);
     lab.zone_reaches(member, member);
     haproxy
 }
 
 /// Starts the page's HAProxy on every member, and waits until each zone's client gets the server of its own zone.
-fn start_haproxys(lab: &Lab) -> Vec<Mastered<'_>> {
-    let haproxys: Vec<Mastered<'_>> = MEMBERS.into_iter().map(|member| start_haproxy(lab, member)).collect();
+fn start_haproxys(lab: &Lab) -> Vec<MasterWorker<'_>> {
+    let haproxys: Vec<MasterWorker<'_>> = MEMBERS.into_iter().map(|member| start_haproxy(lab, member)).collect();
     for member in MEMBERS {
-        lab.packets_enter(member, |entered| entered == member);
+        lab.wait_for_entry_at(member, |entered| entered == member);
     }
-    lab.says("az-a", "steady", |status| status.state == "steady");
+    lab.wait_for_status("az-a", "steady", |status| status.state == "steady");
     until("each zone uses its own server", BOUND, || {
-        // A substitute has served the clients during the restarts, and they stick to its server.
+        // Clear the stick tables. Another member has served the clients during the restarts, and they stick to its
+        // server.
         for member in MEMBERS {
             ask_haproxy(lab, member, "clear table application");
         }
@@ -163,7 +165,7 @@ fn ask_haproxy(lab: &Lab, member: &str, command: &str) -> String {
     response
 }
 
-/// What the client in the zone of this member gets from the VIP.
+/// Requests `path` from the VIP as the client in this zone, and returns the body.
 fn get(lab: &Lab, zone: &str, path: &str) -> Result<String, String> {
     lab.get(&zone.replace("az-", "client-"), &format!("{VIP}:8080"), path).map(|(_, body)| body)
 }
@@ -175,12 +177,13 @@ fn server_of(lab: &Lab, zone: &str) -> Result<Ipv4Addr, String> {
 
 /// The page's file has no health frontend, so vipd checks only the socket.
 fn zonal_lab(name: &str) -> Lab {
-    Lab::zonal(name, &[PATIENT_CHECK, ["--set", "health.http="]].concat()).0
+    Lab::zonal(name, &[LONG_CHECK_TIMEOUT, ["--set", "health.http="]].concat()).0
 }
 
+/// HAProxy prefers the servers in its own zone.
 #[test]
 #[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
-fn servers_follow_dns_and_the_own_zone_comes_first() {
+fn servers_follow_dns_and_zones() {
     let lab = zonal_lab("lbdns");
     let servers = start_application(&lab);
     let _haproxys = start_haproxys(&lab);
@@ -194,7 +197,7 @@ fn servers_follow_dns_and_the_own_zone_comes_first() {
         holds(server == NEW_SERVER, || format!("{server} responds"))
     });
 
-    // HAProxy needs three checks, two seconds apart.
+    // HAProxy marks the server as down after three failed checks, two seconds apart.
     servers.lock().unwrap()[2].is_healthy = false;
     until("az-c uses a server of another zone", BOUND * 2, || {
         let server = server_of(&lab, "az-c")?;
@@ -206,7 +209,7 @@ fn servers_follow_dns_and_the_own_zone_comes_first() {
 
 #[test]
 #[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
-fn a_client_keeps_its_server_when_its_member_is_drained() {
+fn a_client_keeps_its_server_after_a_drain() {
     let lab = zonal_lab("lbstick");
     start_application(&lab);
     let _haproxys = start_haproxys(&lab);
@@ -231,7 +234,7 @@ fn a_client_keeps_its_server_when_its_member_is_drained() {
 
 #[test]
 #[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
-fn frequent_reloads_move_nothing_and_fail_no_request() {
+fn frequent_reloads_fail_no_request() {
     let lab = zonal_lab("lbreload");
     start_application(&lab);
     let haproxys = start_haproxys(&lab);

@@ -3,7 +3,7 @@
 use crate::lab::{BOUND, Lab, holds, until};
 
 #[test]
-fn filters_and_targets_have_the_paths_of_the_library() {
+fn log_targets_use_the_library_paths() {
     let lab = Lab::up_with("logtargets", &["--no-vipd"]);
     let config = lab.dir.join("az-a/vipd.toml");
     let vipd = [env!("CARGO_BIN_EXE_vipd"), "--log-format", "json", "--config", config.to_str().unwrap()];
@@ -12,12 +12,12 @@ fn filters_and_targets_have_the_paths_of_the_library() {
     let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let found: Vec<String> = lines.map(|line| line["target"].as_str().unwrap().to_owned()).collect();
-    // A member that is alone warns that it has no group yet.
+    // The log is not empty, because a member that runs alone warns that it has no cluster yet.
     assert!(!found.is_empty() && found.iter().all(|target| target.starts_with("vipd::raft")), "{log}");
 }
 
 #[test]
-fn a_lasting_fault_is_logged_when_it_begins_and_ends() {
+fn a_lasting_fault_is_logged_once() {
     let lab = Lab::up_with("loglasts", &["--set", "aws.reconcile_s=1"]);
     let owner = lab.steady();
     let is_failed_read =
@@ -27,7 +27,7 @@ fn a_lasting_fault_is_logged_when_it_begins_and_ends() {
         holds(lab.calls().iter().filter(is_failed_read).count() >= 5, String::new)
     });
     lab.ok(&["ec2", "clear"]);
-    lab.logs(&owner, "the route tables can be read again");
+    lab.wait_for_log(&owner, "the route tables can be read again");
     let log = lab.vipd_log(&owner);
     assert_eq!(log.matches("the route tables could not be read").count(), 1, "{log}");
 }

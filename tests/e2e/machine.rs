@@ -26,15 +26,15 @@ thread_local! {
     static TAKEN: OnceCell<SemaphorePermit<'static>> = const { OnceCell::new() };
 }
 
-/// Waits for one slot, unless the test has some already.
-pub fn share() {
+/// Waits for one slot, unless the test already has slots.
+pub fn one_slot() {
     // Only the test's own thread has a name. The threads that it spawns use its slots.
     if std::thread::current().name().is_some() && TAKEN.with(|taken| taken.get().is_none()) {
         take(1);
     }
 }
 
-/// Waits until at most one other test of this kind runs. `_reason` is for the reader.
+/// Waits for half of the slots, so at most two such tests run at once. `_reason` only documents the call.
 pub fn half(_reason: &str) {
     take(*SLOTS / 2);
 }

@@ -1,16 +1,17 @@
-//! The contract on real parts: vipd processes in the lab's zones, HAProxy, route tables that packets follow.
+//! End-to-end tests with real vipd processes, real HAProxy, and route tables that packets follow.
 //!
 //! ```text
 //!   a test ---> lab ----> vip-lab up, kill, cut, freeze, ec2 ... ---> vipd, HAProxy, EC2, IMDS
-//!          ---> status    vipctl's JSON, what the members say
+//!          ---> status    the members' status, as in vipctl's JSON
 //!          ---> calls     EC2's log: no call outside the claim (FENCING.md, F-a)
 //!          ---> load      what a client saw
-//!          ---> fault     vipd-faults: what goes wrong inside, and proof that it did
+//!          ---> fault     vipd-faults: injects faults into vipd, and records each hit
 //!          ---> machine   how much of the machine the test needs
 //! ```
 //!
-//! Timings are slow and only order and outcome are asserted, under one bound: what is measured is printed. Each test has its own
-//! lab. `./cluster/test.sh e2e` installs and builds what the tests need, and runs those of the default tier.
+//! The timings are slow, so most tests assert only order and outcome, and print the times that they measure. Each test
+//! has its own lab. `./cluster/test.sh e2e` installs and builds what the tests need, and runs those of the default
+//! tier.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 

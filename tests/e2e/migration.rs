@@ -1,7 +1,8 @@
-//! The commands of docs/MIGRATION-ELASTIC-IP.md, as the page has them: az-a and az-b run keepalived, and az-c is the witness.
+//! Runs the commands of docs/MIGRATION-ELASTIC-IP.md verbatim. az-a and az-b run keepalived, and az-c is the witness.
 //!
-//! The lab has no systemd, so the test starts and stops what `systemctl` names. vipd runs with the lab's `vipd.toml`, whose
-//! addresses have to be those of the imported one. It needs `./cluster/setup.sh keepalived awscli`.
+//! The lab has no systemd, so the test itself starts and stops the services that `systemctl` names. vipd runs with the
+//! lab's `vipd.toml`, whose addresses have to match the imported file. The test needs
+//! `./cluster/setup.sh keepalived awscli`.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -22,7 +23,7 @@ const WITNESS: &str = "az-c";
 /// The lab's EC2 lacks these calls. The AWS CLI only checks them against its model of the API.
 const ONLY_CHECKED: [&str; 2] = ["create-vpc-endpoint", "assign-private-ip-addresses"];
 
-/// The commands of one section, each with the hosts that its comment names.
+/// Returns the commands of one section, each with the hosts that its comment names.
 fn commands(heading: &str) -> Vec<(String, &'static [&'static str])> {
     let section = PAGE.split_once(&format!("\n## {heading}\n")).unwrap().1.split("\n## ").next().unwrap();
     let section = section.replace("\\\n", "");
@@ -48,7 +49,7 @@ struct Hosts<'a> {
 }
 
 impl Hosts<'_> {
-    /// The host's /etc/keepalived, and its working directory.
+    /// Returns the directory that serves as the host's /etc/keepalived and as its working directory.
     fn dir(&self, host: &str) -> PathBuf {
         let dir = self.lab.dir.join(format!("keepalived-{host}"));
         std::fs::create_dir_all(&dir).unwrap();
@@ -88,12 +89,12 @@ impl Hosts<'_> {
             .arg(dir.join("keepalived.conf"));
         command.arg("--pid").arg(dir.join("keepalived.pid")).arg("--vrrp_pid").arg(dir.join("vrrp.pid"));
         command.stdout(log.try_clone().unwrap()).stderr(log);
-        let child = self.lab.within(host, || command.spawn());
+        let child = self.lab.in_namespace(host, || command.spawn());
         let child = child.unwrap_or_else(|error| panic!("{error}: ./cluster/setup.sh keepalived"));
         self.keepalived.insert(host, child);
     }
 
-    fn follow(&mut self, heading: &str) {
+    fn run_section(&mut self, heading: &str) {
         for (line, hosts) in commands(heading) {
             for host in hosts {
                 self.run(host, &line);
@@ -123,15 +124,16 @@ impl Hosts<'_> {
         let line = line
             .replace("/etc/keepalived", &self.dir(host).to_string_lossy())
             .replace("/etc/vipd", &self.lab.dir.join(host).to_string_lossy());
-        let script = format!("PATH={}:$PATH; {line}", crate::lab::programs().display());
+        let script = format!("PATH={}:$PATH; {line}", crate::lab::programs_dir().display());
         let output =
-            self.lab.within(host, || self.command(host, "sh").args(["-ec", &script]).output().unwrap());
+            self.lab.in_namespace(host, || self.command(host, "sh").args(["-ec", &script]).output().unwrap());
         let said = text(&output.stdout);
         holds(output.status.success(), || format!("{line}: {said}{}", text(&output.stderr))).map(|()| said)
     }
 
-    /// Waits until a client on the internet is served through a private address with this ending. Returns the host.
-    fn serves_on(&self, ending: &str) -> String {
+    /// Waits until a client on the internet is served through a private address that ends with `ending`. Returns the
+    /// host.
+    fn wait_for_service_on(&self, ending: &str) -> String {
         until(&format!("the Elastic IP is served on *{ending}"), BOUND + BOUND, || {
             let address = &self.lab.ask(&Request::Addresses)[0];
             let (_, body) = self.lab.get("internet", "203.0.113.10:8080", "/")?;
@@ -155,7 +157,7 @@ impl Drop for Hosts<'_> {
 
 #[test]
 #[ignore = "release: it needs keepalived; tests/vipctl covers the import"]
-fn a_keepalived_pair_with_an_elastic_ip_migrates_and_goes_back() {
+fn a_keepalived_pair_migrates_and_rolls_back() {
     let addresses = ["--no-vipd", "--no-overlay", "--elastic-ips", "1", "--secondary-ips", "az-c=0"];
     let lab = Lab::up_with("migration", &[&addresses[..], &["--set", "members.az-c.witness=true"]].concat());
     lab.ok(&["ec2", "lag", "200", "--table", "eipalloc-01"]);
@@ -165,22 +167,22 @@ fn a_keepalived_pair_with_an_elastic_ip_migrates_and_goes_back() {
     for host in PAIR {
         hosts.start_keepalived(host);
     }
-    hosts.serves_on(".10");
+    hosts.wait_for_service_on(".10");
 
-    hosts.follow("Keep a path to EC2");
-    hosts.follow("Prepare");
+    hosts.run_section("Keep a path to EC2");
+    hosts.run_section("Prepare");
     let imported = std::fs::read_to_string(hosts.dir("az-a").join("vipd.toml")).unwrap();
     assert!(
         imported.contains("[vip]\nelastic_ips = [\"eipalloc-01\"]") && !imported.contains("[aws]"),
         "{imported}"
     );
 
-    hosts.follow("Change over");
-    let owner = hosts.serves_on(".11");
+    hosts.run_section("Change over");
+    let owner = hosts.wait_for_service_on(".11");
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
-    until("the other host serves", BOUND, || holds(hosts.serves_on(".11") != owner, String::new));
+    until("the other host serves", BOUND, || holds(hosts.wait_for_service_on(".11") != owner, String::new));
     lab.ok(&["start", &owner, "--only", "haproxy"]);
 
-    hosts.follow("Go back");
-    hosts.serves_on(".10");
+    hosts.run_section("Go back");
+    hosts.wait_for_service_on(".10");
 }

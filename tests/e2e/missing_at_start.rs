@@ -1,41 +1,42 @@
-//! What is missing when vipd starts and comes a little later: vipd waits for it, and nobody has to start it again.
+//! If something that vipd needs is missing at its start, vipd waits for it and needs no restart.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 
-use crate::bad_input::GOOD;
+use crate::bad_input::VALID_CONFIG;
 use crate::lab::{BOUND, Lab, until};
 use crate::status::others;
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_member_whose_disk_was_full_when_it_started_comes_back_by_itself() {
-    let lab = Lab::up_faulty("room");
+fn a_start_waits_for_disk_space() {
+    let lab = Lab::up_with_fault_points("room");
     let owner = lab.steady();
     let member = others(&owner)[0];
     lab.ok(&["stop", member, "--only", "vipd"]);
     lab.arm(member, "store.save", "error:28");
     lab.ok(&["start", member, "--only", "vipd"]);
-    lab.logs(member, "free some space on that disk");
-    lab.release(member, "store.save");
-    lab.says(&owner, "it is back", |s| s.state == "steady" && s.member(member).reachable);
+    lab.wait_for_log(member, "free some space on that disk");
+    lab.disarm(member, "store.save");
+    lab.wait_for_status(&owner, "it is back", |s| s.state == "steady" && s.member(member).reachable);
 }
 
+/// The witness does not know its region either.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_witness_joins_without_imds_and_without_a_region() {
+fn a_witness_joins_without_imds() {
     let lab = Lab::up_with("region", &["--set", "members.az-c.witness=true"]);
-    let first = lab.says("az-a", "an owner", |s| s.owner.is_some()).owner.unwrap();
+    let first = lab.wait_for_status("az-a", "an owner", |s| s.owner.is_some()).owner.unwrap();
     lab.ok(&["stop", "az-c", "--only", "vipd"]);
     lab.ok(&["cut", "az-c", "--from", "imds"]);
     lab.ok(&["start", "az-c", "--only", "vipd"]);
-    lab.says("az-c", "it follows the leader", |s| s.leader.as_ref() == Some(&first));
+    lab.wait_for_status("az-c", "it follows the leader", |s| s.leader.as_ref() == Some(&first));
 }
 
 /// cloud-init writes the file after the package has started vipd.
 #[test]
-fn a_configuration_that_appears_later_is_read() {
+fn a_late_configuration_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     let config = dir.path().join("vipd.toml");
@@ -47,7 +48,7 @@ fn a_configuration_that_appears_later_is_read() {
         }
         command.spawn().unwrap()
     };
-    // At a terminal a wrong name is an error at once.
+    // Without systemd, a missing file is an error at once.
     let output = start(false).wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(2));
 
@@ -56,7 +57,7 @@ fn a_configuration_that_appears_later_is_read() {
     let mut line = String::new();
     std::io::BufRead::read_line(&mut said, &mut line).unwrap();
     assert!(line.contains("vipd.toml") && line.contains("waiting"), "{line}");
-    // What is wrong in the file is said once it is there.
+    // vipd reports the file's errors once the file exists.
     std::fs::write(&config, "nonsense = 1\n").unwrap();
     let ended =
         until("it has read the file", BOUND, || vipd.try_wait().unwrap().ok_or("it waits".to_owned()));
@@ -67,7 +68,7 @@ fn a_configuration_that_appears_later_is_read() {
 
 /// A secrets agent writes the key after the package has started vipd.
 #[test]
-fn a_key_that_appears_later_is_read() {
+fn a_late_key_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     let (config, place) = (dir.path().join("vipd.toml"), dir.path().display());
@@ -75,7 +76,7 @@ fn a_key_that_appears_later_is_read() {
         std::fs::write(dir.path().join(file), "none yet").unwrap();
     }
     let files = format!("ca = \"{place}/ca.pem\"\ncert = \"{place}/az-a.pem\"\nkey = \"{place}/az-a.key\"");
-    let text = GOOD.replace("DIR", &format!("{place}/data")).replace("insecure = true", &files);
+    let text = VALID_CONFIG.replace("DIR", &format!("{place}/data")).replace("insecure = true", &files);
     std::fs::write(&config, text).unwrap();
     let mut vipd = Command::new(env!("CARGO_BIN_EXE_vipd"))
         .arg("--config")
@@ -88,13 +89,13 @@ fn a_key_that_appears_later_is_read() {
     let mut line = String::new();
     std::io::BufRead::read_line(&mut said, &mut line).unwrap();
     assert!(line.contains("az-a.key") && line.contains("waiting"), "{line}");
-    // The agent first makes an empty file with the right mode.
+    // The agent first creates an empty file with the right mode.
     let key = dir.path().join("az-a.key");
     std::fs::write(&key, "").unwrap();
     std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert_eq!(vipd.try_wait().unwrap(), None, "it waits for the text");
-    // ca.pem has no certificate. vipd says so once all three files are there.
+    // ca.pem contains no certificate. vipd reports that once all three files have content.
     std::fs::write(&key, "nonsense").unwrap();
     let ended =
         until("it has read the file", BOUND, || vipd.try_wait().unwrap().ok_or("it waits".to_owned()));
@@ -103,10 +104,10 @@ fn a_key_that_appears_later_is_read() {
     drop(manager);
 }
 
-/// systemd starts vipd again after this exit code, and not after 2.
+/// vipd gives up waiting after a minute. It exits with 1, because systemd would not restart it after exit code 2.
 #[test]
 #[ignore = "release: it waits for a minute"]
-fn a_configuration_that_does_not_appear_in_a_minute_is_no_reason_to_give_up() {
+fn a_configuration_that_stays_missing_exits_1() {
     let dir = tempfile::tempdir().unwrap();
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     let mut vipd = Command::new(env!("CARGO_BIN_EXE_vipd"))

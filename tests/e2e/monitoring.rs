@@ -1,8 +1,8 @@
-//! A real Prometheus with the shipped configuration, alerts and dashboard. Whenever clients get no answer, a critical alert
-//! fires and the dashboard does not say that they are served.
+//! Runs a real Prometheus with the shipped configuration, alerts and dashboard. Whenever clients get no response, a
+//! critical alert must fire, and the dashboard must not show them as served.
 //!
-//! Prometheus runs on the router, so that it sees the members whatever happens to the clients. The probe runs among the
-//! clients. Only the addresses and the intervals of the configuration are changed.
+//! Prometheus runs on the router, so that it sees the members whatever happens to the clients. The probe runs on the
+//! client's host. The tests change only the addresses and the intervals of the configuration.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Stdio};
@@ -17,9 +17,9 @@ const CONFIGURATION: &str = include_str!("../../cluster/deploy/prometheus/promet
 const ALERTS: &str = include_str!("../../cluster/deploy/prometheus/vipd-alerts.yml");
 const DASHBOARD: &str = include_str!("../../cluster/deploy/grafana/vipd.json");
 
-const SERVED: &str = "Clients are served now";
+const SERVED_PANEL: &str = "Clients are served now";
 
-/// Critical alerts wait for 30 seconds.
+/// Three times the 30 s that most critical alerts wait before they fire.
 const ALERT_BOUND: Duration = Duration::from_secs(90);
 
 struct Monitor {
@@ -28,7 +28,8 @@ struct Monitor {
 }
 
 impl Monitor {
-    /// Returns when the dashboard is green. Without the probe, only the members' own metrics can raise an alert.
+    /// Starts the lab and Prometheus, and returns when the dashboard is green. Without the probe, only the members' own
+    /// metrics can raise an alert.
     fn up(name: &str, has_probe: bool) -> Self {
         let lab = Lab::up_with(name, &["--set", "metrics.listen=\"0.0.0.0:9407\""]);
         lab.steady();
@@ -58,7 +59,7 @@ impl Monitor {
             let targets = monitor.query("up == 1")?.len();
             let green = monitor.green_panels()?;
             let is_well =
-                [SERVED, "Members that answer", "Routes in sync"].iter().all(|title| green.contains(*title));
+                [SERVED_PANEL, "Members that answer", "Routes in sync"].iter().all(|title| green.contains(*title));
             holds(targets == 3 + usize::from(has_probe) && is_well, || {
                 format!("{targets} targets, {green:?}")
             })
@@ -84,7 +85,7 @@ impl Monitor {
         Ok(series.iter().map(|one| one["value"][1].as_str().unwrap().parse().unwrap()).collect())
     }
 
-    /// The stat panels that show something in green. It also runs every other query of the dashboard.
+    /// Returns the stat panels that show a green value. Also runs every other query of the dashboard.
     fn green_panels(&self) -> Result<BTreeSet<String>, String> {
         let mut green = BTreeSet::new();
         for panel in panels() {
@@ -113,8 +114,9 @@ impl Monitor {
         Ok(firing.iter().map(|alert| alert["metric"]["alertname"].as_str().unwrap().to_owned()).collect())
     }
 
-    /// Returns the panels that are still green.
-    fn shows_outage(&self, alert: &str) -> BTreeSet<String> {
+    /// Waits until the critical `alert` fires, and asserts that there is an outage. Returns the panels that are still
+    /// green.
+    fn wait_for_outage_alert(&self, alert: &str) -> BTreeSet<String> {
         until(alert, ALERT_BOUND, || {
             std::thread::sleep(Duration::from_millis(500));
             let firing = self.alerts("severity=\"critical\"")?;
@@ -122,7 +124,7 @@ impl Monitor {
         });
         assert!(self.lab.get("client", "192.168.77.10:8080", "/").is_err(), "there is no outage");
         let green = self.green_panels().unwrap();
-        assert!(!green.contains(SERVED), "{green:?}");
+        assert!(!green.contains(SERVED_PANEL), "{green:?}");
         green
     }
 }
@@ -145,62 +147,63 @@ fn colour(panel: &Value, value: f64) -> &Value {
     &steps.rfind(|step| step["value"].as_f64().is_none_or(|from| value >= from)).unwrap()["color"]
 }
 
+/// An alert fires both if the VIP moves and if a pause holds it.
 #[test]
 #[ignore = "release: it waits for Prometheus to raise alerts"]
-fn a_dead_haproxy_raises_an_alert_whether_the_vip_moves_or_is_held() {
+fn a_dead_haproxy_raises_an_alert() {
     let monitor = Monitor::up("monheld", false);
     let lab = &monitor.lab;
     let first = lab.steady();
     lab.ok(&["kill", &first, "--only", "haproxy"]);
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     until("the move is noticed", ALERT_BOUND, || {
         let firing = monitor.alerts("severity=\"info\"")?;
         holds(firing.contains("VipdFailedOver") && monitor.panel("Owner")? == [1.0], || format!("{firing:?}"))
     });
     assert_eq!(lab.vipctl_json(&second, &["pause"]).0, 0);
     lab.ok(&["kill", &second, "--only", "haproxy"]);
-    monitor.shows_outage("VipdClientsNotServed");
+    monitor.wait_for_outage_alert("VipdClientsNotServed");
 }
 
 #[test]
 #[ignore = "release: it waits for Prometheus to raise alerts"]
-fn a_lost_owner_raises_an_alert_if_nobody_reaches_ec2() {
+fn a_lost_owner_without_ec2_raises_an_alert() {
     let monitor = Monitor::up("monnat", false);
     let owner = monitor.lab.steady();
     for member in crate::status::others(&owner) {
         monitor.lab.ok(&["cut", member, "--from", "ec2"]);
     }
     monitor.lab.ok(&["cut", &owner]);
-    monitor.shows_outage("VipdClientsProbablyNotServed");
+    monitor.wait_for_outage_alert("VipdClientsProbablyNotServed");
 }
 
 #[test]
 #[ignore = "release: it waits for Prometheus to raise alerts"]
-fn the_probe_sees_an_owner_that_only_clients_cannot_reach() {
+fn the_probe_detects_blocked_clients() {
     let monitor = Monitor::up("monprobe", true);
     let rule = "table inet cut { chain in { type filter hook input priority 0; ip daddr 192.168.77.10 tcp dport 8080 drop; }; }";
-    monitor.lab.inside(&monitor.lab.steady(), &["nft", rule]);
-    monitor.shows_outage("VipdProbeFails");
+    monitor.lab.exec_in(&monitor.lab.steady(), &["nft", rule]);
+    monitor.wait_for_outage_alert("VipdProbeFails");
 }
 
 #[test]
 #[ignore = "release: it waits for Prometheus to raise alerts"]
-fn no_panel_is_green_when_every_member_is_dead() {
+fn a_dead_cluster_shows_no_green_panel() {
     let monitor = Monitor::up("mondead", false);
     monitor.lab.ok(&["kill", "all"]);
-    assert_eq!(monitor.shows_outage("VipdAllDown"), BTreeSet::new());
+    assert_eq!(monitor.wait_for_outage_alert("VipdAllDown"), BTreeSet::new());
     assert_eq!(monitor.panel("Owner"), Ok(Vec::new()));
 }
 
-/// The group counts such a move as ended long before the routes have changed.
+/// While EC2 fails, the cluster counts the move as finished long before the routes have changed.
 #[test]
 #[ignore = "release: it waits for Prometheus to raise alerts"]
-fn the_phases_of_a_move_include_the_wait_for_ec2() {
+fn move_phases_include_the_wait_for_ec2() {
     const WAIT: Duration = Duration::from_secs(12);
     let lab = Lab::up("monphases");
     let first = lab.relay_is_ready();
     lab.ok(&["ec2", "error", "InternalError", "--action", "ReplaceRoute"]);
-    // The third member gets no turn, so there is one move.
+    // Drain the third member, so that it takes no turn and there is only one move.
     assert_eq!(lab.vipctl_json(&first, &["drain", crate::status::others(&first)[1]]).0, 0);
     lab.ok(&["kill", &first]);
     let second = crate::status::others(&first)[0];

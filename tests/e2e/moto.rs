@@ -1,4 +1,4 @@
-//! The same group on an EC2 that no one here wrote: moto, as the lab's own is checked by it.
+//! Runs the cluster against moto, an independent mock of EC2. The lab's own EC2 is checked against moto too.
 
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 use crate::status::others;
 
-/// On the router's loopback, beside the lab's own EC2 and reached from every zone as that is.
+/// moto listens on the router's loopback beside the lab's own EC2, so every zone reaches it.
 const PORT: &str = "5555";
 pub const ENDPOINT: &str = "http://10.0.0.2:5555";
 
@@ -32,7 +32,7 @@ impl<'a> Moto<'a> {
         command.arg(bin.join("python")).args(["-I", script, "-H", "10.0.0.2", "-p", PORT]);
         let server = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
         let moto = Self { lab, server, python: bin.join("python") };
-        // Python takes its time.
+        // Python starts slowly.
         until("moto listens", BOUND + BOUND, || lab.get("router", "10.0.0.2:5555", "/moto-api/data.json"));
         moto
     }
@@ -50,8 +50,8 @@ impl<'a> Moto<'a> {
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// Waits until so many routes are there, and all name the ENI. `more`: a role, and the VIPs.
-    fn routes_come_to(&self, eni: &Value, count: usize, more: &[&str]) {
+    /// Waits until there are `count` routes and all point to `eni`. `more` may name a role and the VIPs.
+    fn wait_for_routes_to(&self, eni: &Value, count: usize, more: &[&str]) {
         until(&format!("moto's routes name {eni}"), BOUND, || {
             let routes = self.python(&[&["routes"], more].concat());
             let all = routes.as_array().unwrap();
@@ -60,7 +60,7 @@ impl<'a> Moto<'a> {
     }
 }
 
-/// Starts the members on what moto made, with further settings.
+/// Starts the members with the resources that were created in moto, and with the settings in `more`.
 fn start(lab: &Lab, made: &Value, more: &[&str]) {
     let mut sets = vec![format!("aws.endpoint_url={ENDPOINT}"), "aws.region=eu-west-1".to_owned()];
     // On a busy machine moto takes over a second for a call, and every repeated call makes it slower still.
@@ -80,10 +80,10 @@ fn eni<'a>(made: &'a Value, member: &str) -> &'a Value {
     &made["enis"][MEMBERS.iter().position(|m| *m == member).unwrap()]
 }
 
-/// Asks for a switchover to a member that is not the owner; its name.
-fn moved(lab: &Lab, owner: &str) -> &'static str {
+/// Transfers the VIP to another member, and returns that member.
+fn transfer_away(lab: &Lab, owner: &str) -> &'static str {
     let to = others(owner)[0];
-    lab.accepts_moves(owner, to);
+    lab.wait_until_accepts_moves(owner, to);
     let (code, moved) = lab.vipctl_json(owner, &["transfer-leader", "--to", to]);
     assert_eq!((code, &moved["to"]), (0, &to.into()), "{moved}");
     to
@@ -97,30 +97,30 @@ impl Drop for Moto<'_> {
 }
 
 #[test]
-fn moto_shows_the_new_owner_in_every_table() {
+fn routes_follow_the_owner() {
     let lab = Lab::up_with("moto", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let made = moto.python(&["make"]);
     start(&lab, &made, &[&tables(&made)]);
-    let first = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
-    moto.routes_come_to(eni(&made, &first), 3, &[]);
+    let first = lab.wait_for_status("az-a", "steady", |s| s.state == "steady").owner.unwrap();
+    moto.wait_for_routes_to(eni(&made, &first), 3, &[]);
     lab.ok(&["kill", &first]);
-    let ask = others(&first)[0];
-    let taken = lab.says(ask, "another owner, in sync", |s| {
+    let asked = others(&first)[0];
+    let taken = lab.wait_for_status(asked, "another owner, in sync", |s| {
         s.owner.as_ref().is_some_and(|o| *o != first) && s.vips[0].routes.iter().all(|r| r.in_sync)
     });
     let second = taken.owner.unwrap();
-    moto.routes_come_to(eni(&made, &second), 3, &[]);
+    moto.wait_for_routes_to(eni(&made, &second), 3, &[]);
     let to = others(&first).into_iter().find(|m| *m != second).unwrap();
-    let (code, moved) = lab.vipctl_json(ask, &["transfer-leader", "--to", to]);
+    let (code, moved) = lab.vipctl_json(asked, &["transfer-leader", "--to", to]);
     assert_eq!((code, &moved["to"]), (0, &to.into()), "{moved}");
-    moto.routes_come_to(eni(&made, to), 3, &[]);
+    moto.wait_for_routes_to(eni(&made, to), 3, &[]);
 }
 
-/// moto has its own idea of subnets, zones and associations.
+/// moto models subnets, zones and associations independently of the lab.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn moto_shows_each_table_in_its_zone() {
+fn zonal_tables_point_to_their_zones() {
     let lab = Lab::up_with("motozones", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let made = moto.python(&["make"]);
@@ -133,7 +133,7 @@ fn moto_shows_each_table_in_its_zone() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn moto_shows_the_elastic_ip_on_each_new_owner() {
+fn an_elastic_ip_follows_the_owner() {
     let lab = Lab::up_with("motoeip", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let made = moto.python(&["public"]);
@@ -148,21 +148,21 @@ fn moto_shows_the_elastic_ip_on_each_new_owner() {
         })
     };
     let first = owner_after("nobody");
-    lab.make_move(others(&first)[0]);
+    lab.transfer_to(others(&first)[0]);
     let second = owner_after(&first);
     lab.ok(&["kill", &second]);
     let third = owner_after(&second);
     for program in ["haproxy", "vipd"] {
         lab.ok(&["start", &second, "--only", program]);
     }
-    lab.is_back_in_service(&second);
+    lab.wait_until_in_service(&second);
     lab.ok(&["cut", &third]);
     owner_after(&third);
 }
 
-/// Two IPv4 and one IPv6 VIP, tables by tag alone, and no route at the start.
+/// The cluster has two IPv4 VIPs and one IPv6 VIP, finds its tables only by tag, and starts without routes.
 #[test]
-fn moto_has_every_vip_in_every_table_that_has_the_tag() {
+fn tagged_tables_get_every_vip() {
     let lab = Lab::up_with("motovips", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let vips = ["192.168.77.10/32", "192.168.77.11/32", "fd00:77::10/128"];
@@ -172,16 +172,17 @@ fn moto_has_every_vip_in_every_table_that_has_the_tag() {
     // This lab's HAProxy does not bind the IPv6 address, which `status` would report.
     let unchecked = "health.haproxy_serving=false";
     start(&lab, &made, &["aws.route_tables=", tag, &addresses, "aws.create_missing=true", unchecked]);
-    let first = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
-    moto.routes_come_to(eni(&made, &first), 9, &vips);
-    let second = moved(&lab, &first);
-    moto.routes_come_to(eni(&made, second), 9, &vips);
+    let first = lab.wait_for_status("az-a", "steady", |s| s.state == "steady").owner.unwrap();
+    moto.wait_for_routes_to(eni(&made, &first), 9, &vips);
+    let second = transfer_away(&lab, &first);
+    moto.wait_for_routes_to(eni(&made, second), 9, &vips);
 }
 
-/// The tables are another account's: their role is assumed by moto's STS. The ENIs are there too, since moto knows no
-/// VPC that two accounts share; so the members do not look at them with the instance's own credentials.
+/// The tables belong to another account, whose role the members assume through moto's STS. The ENIs are in that account
+/// too, because moto has no shared VPCs. So the source/dest check is ignored: it would read the ENIs with the
+/// instance's own credentials.
 #[test]
-fn moto_moves_routes_of_another_account_by_assume_role() {
+fn an_assumed_role_moves_another_accounts_routes() {
     const ROLE: &str = "arn:aws:iam::210987654321:role/routes";
     crate::machine::whole("moto has to answer every member's first calls within seconds");
     let lab = Lab::up_with("motorole", &["--no-vipd"]);
@@ -195,10 +196,10 @@ fn moto_moves_routes_of_another_account_by_assume_role() {
     }
     let role = format!("aws.assume_role_arn={ROLE}");
     start(&lab, &made, &[&tables(&made), &role, "aws.source_dest_check=ignore"]);
-    let first = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
-    moto.routes_come_to(eni(&made, &first), 3, &other);
-    let second = moved(&lab, &first);
-    moto.routes_come_to(eni(&made, second), 3, &other);
+    let first = lab.wait_for_status("az-a", "steady", |s| s.state == "steady").owner.unwrap();
+    moto.wait_for_routes_to(eni(&made, &first), 3, &other);
+    let second = transfer_away(&lab, &first);
+    moto.wait_for_routes_to(eni(&made, second), 3, &other);
     assert_eq!(moto.python(&["routes"]), serde_json::json!([]), "nothing in the instances' own account");
     let (code, policy) = lab.vipctl_json(second, &["iam-policy"]);
     assert_eq!((code, &policy["instance"]["Statement"][0]["Resource"][0]), (0, &ROLE.into()), "{policy}");
@@ -206,22 +207,22 @@ fn moto_moves_routes_of_another_account_by_assume_role() {
     assert!(tables.contains("arn:aws:ec2:eu-west-1:210987654321:route-table/"), "{policy}");
 }
 
-/// moto carries a ReplaceRoute with DryRun out, which EC2 never does. Each member notices it once, asks no more, and
-/// the owner puts the routes right.
+/// Unlike EC2, moto executes a ReplaceRoute that has DryRun set. Each member notices that and sends no further DryRun,
+/// and the owner repairs the routes.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn moto_ignores_dry_run_and_is_asked_once_by_each_member() {
+fn an_ignored_dry_run_is_detected() {
     let lab = Lab::up_with("motodry", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let made = moto.python(&["make"]);
     start(&lab, &made, &[&tables(&made)]);
-    let owner = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
+    let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady").owner.unwrap();
     // The first DryRun comes ten seconds after the first move.
     until("each member has noticed", BOUND + BOUND + BOUND, || {
         let not_yet = MEMBERS.iter().find(|m| !lab.vipd_log(m).contains("the endpoint ignores DryRun"));
         holds(not_yet.is_none(), || format!("{not_yet:?}"))
     });
-    moto.routes_come_to(eni(&made, &owner), 3, &[]);
-    let status = lab.says(&owner, "steady again", |s| s.state == "steady");
+    moto.wait_for_routes_to(eni(&made, &owner), 3, &[]);
+    let status = lab.wait_for_status(&owner, "steady again", |s| s.state == "steady");
     assert_eq!(status.owner, Some(owner));
 }

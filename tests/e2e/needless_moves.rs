@@ -1,10 +1,10 @@
-//! Troubles in which a move would do the harm, as clients see them.
+//! Faults in which a move would hurt the clients, so nothing may move.
 
 use std::time::Duration;
 
 use crate::clients::Expect as _;
-use crate::elastic::PUBLIC;
-use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, until};
+use crate::elastic::ELASTIC_IPS;
+use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, until};
 use crate::probes::contacts;
 use crate::relay::end_later;
 use crate::status::others;
@@ -12,25 +12,25 @@ use crate::status::others;
 /// The default of `policy.min_hold_s`. The wait after one failed failback is twice as long.
 const MIN_HOLD: Duration = Duration::from_secs(10);
 
-fn restarts_keep_the_elastic_ips(name: &str, routing: &str) {
+fn assert_restarts_keep_elastic_ips(name: &str, routing: &str) {
     let options =
-        [&["--elastic-ips", "3", "--no-overlay", "--routing", routing], &PATIENT_CHECK[..]].concat();
+        [&["--elastic-ips", "3", "--no-overlay", "--routing", routing], &LONG_CHECK_TIMEOUT[..]].concat();
     let lab = Lab::up_with(name, &options);
-    let owner = lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == routing).owner.unwrap();
-    lab.all_probes_answer();
-    let targets = PUBLIC.map(|address| format!("{address}:8080"));
+    let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == routing).owner.unwrap();
+    lab.wait_for_all_probes();
+    let targets = ELASTIC_IPS.map(|address| format!("{address}:8080"));
     for target in &targets {
         until("the Elastic IP has arrived", BOUND, || lab.get("internet", target, "/"));
     }
     let (since, held) = (lab.now_ns(), targets.map(|target| lab.clients_from("internet", &target, 5)));
     let restart = |member: &str, verb: &str| {
         lab.ok(&[verb, member, "--only", "vipd"]);
-        lab.says(others(member)[0], "the member is silent, and another one owns the VIP", |s| {
+        lab.wait_for_status(others(member)[0], "the member is silent, and another one owns the VIP", |s| {
             !s.member(member).reachable && s.owner.as_deref() != Some(member) && s.state != "moving"
         });
         lab.ok(&["start", member, "--only", "vipd"]);
-        lab.is_back_in_service(member);
-        lab.all_probes_answer();
+        lab.wait_until_in_service(member);
+        lab.wait_for_all_probes();
     };
     let leadership_returns = |bound: Duration| {
         until("the leadership is back", bound, || {
@@ -56,22 +56,22 @@ fn restarts_keep_the_elastic_ips(name: &str, routing: &str) {
 
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
-fn restarts_of_vipd_move_no_elastic_ip_with_single_routing() {
-    restarts_keep_the_elastic_ips("keepsingle", "single");
+fn restarts_keep_elastic_ips_with_single_routing() {
+    assert_restarts_keep_elastic_ips("keepsingle", "single");
 }
 
 #[test]
-fn restarts_of_vipd_move_no_elastic_ip_with_zonal_routing() {
-    restarts_keep_the_elastic_ips("keepzonal", "zonal");
+fn restarts_keep_elastic_ips_with_zonal_routing() {
+    assert_restarts_keep_elastic_ips("keepzonal", "zonal");
 }
 
-/// The Elastic IP's server restarts vipd with the overlay clients' port closed.
+/// The member that has the Elastic IP restarts vipd while its service port is closed.
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
-fn the_leadership_does_not_return_to_a_closed_port() {
-    let lab = Lab::up_with("backclosed", &[&["--elastic-ips", "1"], &PATIENT_CHECK[..]].concat());
-    let first = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
-    lab.all_probes_answer();
+fn leadership_avoids_a_closed_port() {
+    let lab = Lab::up_with("backclosed", &[&["--elastic-ips", "1"], &LONG_CHECK_TIMEOUT[..]].concat());
+    let first = lab.wait_for_status("az-a", "steady", |s| s.state == "steady").owner.unwrap();
+    lab.wait_for_all_probes();
 
     lab.ok(&["stop", &first, "--only", "vipd"]);
     lab.drop_arriving(&first, "tcp dport 8080");
@@ -88,7 +88,7 @@ fn the_leadership_does_not_return_to_a_closed_port() {
     until("the restarted member has judged its port", BOUND, || {
         assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
         let status = lab.status(&first)?;
-        holds(status.has("port-closed", &first), || format!("{status:?}"))
+        holds(status.has_problem("port-closed", &first), || format!("{status:?}"))
     });
     assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
     private.end().unwrap().assert_none_broke("the VIP stays");
@@ -100,36 +100,37 @@ fn cut_off_from_zone(lab: &Lab, host: &str, member: &str) {
     let rule = format!("ip saddr {{ 10.0.{zone}.10, 10.0.1{zone}.10 }} drop");
     let cut =
         format!("table inet cut {{ chain in {{ type filter hook prerouting priority -500; {rule}; }}; }}");
-    lab.inside(host, &["nft", &cut]);
+    lab.exec_in(host, &["nft", &cut]);
 }
 
 #[test]
 fn a_cut_between_two_zones_moves_no_table() {
-    let (lab, owner) = Lab::zonal("cutlink", &PATIENT_CHECK);
+    let (lab, owner) = Lab::zonal("cutlink", &LONG_CHECK_TIMEOUT);
     let (since, other) = (lab.now_ns(), others(&owner)[0]);
-    let held = lab.hold_from(other);
+    let held = lab.hold_connections_from(other);
     cut_off_from_zone(&lab, &owner, other);
-    lab.says(&owner, "the owner has lost touch", |s| !s.member(other).reachable);
+    lab.wait_for_status(&owner, "the owner has lost touch", |s| !s.member(other).reachable);
     end_later(held).assert_none_broke("a cut link");
     lab.zone_reaches(other, other);
     assert!(lab.swaps_since(since).is_empty());
 
     lab.ok(&["kill", other, "--only", "haproxy"]);
     let third = others(&owner)[1];
-    lab.packets_enter(other, |entry| entry == third);
+    lab.wait_for_entry_at(other, |entry| entry == third);
 }
 
+/// The zone's clients stay even when its vipd dies behind the cut.
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
-fn a_zone_behind_a_cut_keeps_its_haproxy_when_its_vipd_dies() {
-    let (lab, owner) = Lab::zonal("cutsilent", &PATIENT_CHECK);
+fn a_cut_off_zone_keeps_its_haproxy() {
+    let (lab, owner) = Lab::zonal("cutsilent", &LONG_CHECK_TIMEOUT);
     let [silent, third] = others(&owner)[..] else { panic!() };
-    lab.all_probes_answer();
-    let held = lab.hold_from(silent);
+    lab.wait_for_all_probes();
+    let held = lab.hold_connections_from(silent);
     cut_off_from_zone(&lab, &owner, silent);
-    lab.says(&owner, "the owner has lost touch", |s| !s.member(silent).reachable);
+    lab.wait_for_status(&owner, "the owner has lost touch", |s| !s.member(silent).reachable);
     lab.ok(&["kill", third, "--only", "haproxy"]);
-    lab.packets_enter(third, |entry| entry == owner);
+    lab.wait_for_entry_at(third, |entry| entry == owner);
 
     let since = lab.now_ns();
     lab.ok(&["kill", silent, "--only", "vipd"]);
@@ -143,5 +144,5 @@ fn a_zone_behind_a_cut_keeps_its_haproxy_when_its_vipd_dies() {
     lab.zone_reaches(silent, silent);
     assert!(lab.swaps_since(since).is_empty());
     let advice = format!("if its clients fail: vipctl drain {silent}");
-    lab.says(&owner, "the way out", |s| s.problems.iter().any(|problem| problem.contains(&advice)));
+    lab.wait_for_status(&owner, "the way out", |s| s.problems.iter().any(|problem| problem.contains(&advice)));
 }

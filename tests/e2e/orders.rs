@@ -1,4 +1,4 @@
-//! drain, undrain, pause, resume and failback: what stands until it is taken back.
+//! Tests of drain, undrain, pause, resume and failback. A drain or a pause lasts until it is revoked.
 
 use serde_json::{Value, json};
 
@@ -9,170 +9,171 @@ fn drained(status: &Status) -> Vec<&str> {
     status.members.iter().filter(|m| m.drained).map(|m| m.name.as_str()).collect()
 }
 
-/// A verb that is refused: exit 4, with its reason and a next step.
-fn refused(lab: &Lab, member: &str, arguments: &[&str], reason: &str) {
+/// Asserts that a command is refused with exit code 4, this reason and a next step.
+fn assert_refused(lab: &Lab, member: &str, arguments: &[&str], reason: &str) {
     let (code, json) = lab.vipctl_json(member, arguments);
-    is_refusal((code, &json), reason);
+    assert_is_refusal((code, &json), reason);
 }
 
-fn is_refusal((code, json): (i32, &Value), reason: &str) {
+fn assert_is_refusal((code, json): (i32, &Value), reason: &str) {
     let error = &json["error"];
     assert_eq!((code, &error["kind"]), (4, &"refused".into()), "{json}");
     assert!(error["cause"].as_str().is_some_and(|c| c.contains(reason)), "{reason} in {json}");
     assert!(error["next"].as_str().is_some_and(|n| !n.is_empty()), "{json}");
 }
 
-fn done(lab: &Lab, member: &str, arguments: &[&str]) -> Value {
+fn vipctl_ok(lab: &Lab, member: &str, arguments: &[&str]) -> Value {
     let (code, json) = lab.vipctl_json(member, arguments);
     assert_eq!(code, 0, "{arguments:?}: {json}");
     json
 }
 
 #[test]
-fn fault_54_and_69_a_drained_owner_hands_over_and_owns_nothing_until_undrained() {
+fn fault_54_and_69_a_drained_member_never_owns() {
     let lab = Lab::up("drain");
     let first = lab.steady();
     let load = lab.load(&first);
-    // Asked of a follower: it is delegated.
-    let ask = others(&first)[0];
-    let answer = done(&lab, ask, &["drain", &first]);
+    // A follower delegates the command to the leader.
+    let asked = others(&first)[0];
+    let answer = vipctl_ok(&lab, asked, &["drain", &first]);
     let second = answer["last_move"]["to"].as_str().unwrap_or_else(|| panic!("no move: {answer}")).to_owned();
-    lab.routes_are_on(&second).unwrap();
+    lab.routes_point_to(&second).unwrap();
     assert_eq!(answer["drained"], json!([first]));
     let moved = &answer["last_move"];
     assert_eq!((&moved["kind"], &moved["from"]), (&"switchover".into(), &first.as_str().into()));
     assert_eq!(moved["reason"], format!("{first} is drained"));
-    load.end(&lab, &second).assert_only_what_straddled_a_swap_failed(&lab, "drain", &second);
-    lab.address_goes(&first);
+    load.end(&lab, &second).assert_resets_only_at_swaps(&lab, "drain", &second);
+    lab.wait_for_address_removal(&first);
 
-    // Everyone knows, and it is no target.
+    // Every member knows of the drain, and the drained member is refused as a target.
     for member in [&first, &second] {
-        lab.says(member, "it is drained, all else is well", |s| {
+        lab.wait_for_status(member, "it is drained, all else is well", |s| {
             s.state == "steady" && drained(s) == [&first]
         });
     }
-    refused(&lab, &first, &["transfer-leader", "--to", &first], "is drained");
+    assert_refused(&lab, &first, &["transfer-leader", "--to", &first], "is drained");
     lab.gauge_is(&first, "vipd_may_own", Some("0"));
     lab.gauge_is(&second, "vipd_may_own", Some("1"));
 
-    // The owner dies: the third owns, whoever is elected first.
+    // If the owner dies, the third member takes over, whichever member is elected first.
     let third = others(&first).into_iter().find(|m| *m != second).unwrap();
     lab.ok(&["kill", &second]);
-    assert_eq!(lab.taken_over_from(&second), third);
-    refused(&lab, third, &["drain", third], "no other member can become the owner");
+    assert_eq!(lab.wait_for_takeover_from(&second), third);
+    assert_refused(&lab, third, &["drain", third], "no other member can become the owner");
     lab.ok(&["start", &second]);
     lab.steady();
 
-    // It outlives every process.
+    // The drain survives a restart of every vipd.
     lab.ok(&["kill", "all", "--only", "vipd"]);
     lab.ok(&["start", "all", "--only", "vipd"]);
     assert_eq!(lab.steady(), third);
-    lab.says(&first, "it is drained still", |s| drained(s) == [&first]);
-    assert_eq!(done(&lab, &first, &["undrain", &first])["drained"], json!([]));
-    lab.says(third, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
-    done(&lab, &second, &["transfer-leader", "--to", &first]);
+    lab.wait_for_status(&first, "it is drained still", |s| drained(s) == [&first]);
+    assert_eq!(vipctl_ok(&lab, &first, &["undrain", &first])["drained"], json!([]));
+    lab.wait_for_status(third, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
+    vipctl_ok(&lab, &second, &["transfer-leader", "--to", &first]);
     assert_eq!(lab.steady(), first);
     lab.assert_fenced();
 }
 
-/// Its last report is younger than a second: the end of its lifeline says more.
+/// The member's last report is less than a second old, but its closed lifeline shows that it is dead.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_54_who_has_died_this_moment_is_no_target() {
+fn fault_54_a_just_killed_member_is_no_target() {
     let lab = Lab::up("deadtarget");
     let first = lab.steady();
     let [dead, left] = others(&first)[..] else { panic!() };
     lab.gauge_is(&first, "vipd_lifelines", Some("2"));
     lab.ok(&["kill", dead, "--only", "vipd"]);
-    refused(&lab, &first, &["transfer-leader", "--to", dead], "does not answer");
-    let moved = done(&lab, &first, &["transfer-leader"]);
+    assert_refused(&lab, &first, &["transfer-leader", "--to", dead], "does not answer");
+    let moved = vipctl_ok(&lab, &first, &["transfer-leader"]);
     assert_eq!((&moved["to"], &moved["kind"]), (&left.into(), &"switchover".into()));
     lab.assert_fenced();
 }
 
+/// Only a dead or stopping leader, or a forced transfer, moves the VIP.
 #[test]
-fn while_paused_only_a_dead_or_stopping_leader_makes_it_move() {
+fn a_pause_holds_the_vip() {
     let lab = Lab::up("pause");
     let first = lab.steady();
-    let [ask, other] = others(&first)[..] else { unreachable!() };
-    assert_eq!(done(&lab, ask, &["pause"])["paused"], true);
-    let status = lab.says(other, "paused", |s| s.state == "paused");
+    let [asked, other] = others(&first)[..] else { unreachable!() };
+    assert_eq!(vipctl_ok(&lab, asked, &["pause"])["paused"], true);
+    let status = lab.wait_for_status(other, "paused", |s| s.state == "paused");
     assert!(status.problems.iter().any(|p| p.starts_with("paused since 20")), "{status:?}");
     lab.gauge_is(other, "vipd_paused", Some("1"));
-    refused(&lab, ask, &["transfer-leader"], "paused");
-    refused(&lab, ask, &["drain", &first], "paused");
+    assert_refused(&lab, asked, &["transfer-leader"], "paused");
+    assert_refused(&lab, asked, &["drain", &first], "paused");
 
-    // HAProxy alone is no ground: it is unhealthy, and stays.
+    // During a pause, a dead HAProxy does not move the VIP.
     lab.ok(&["kill", &first, "--only", "haproxy"]);
     let unhealthy = |s: &Status| s.problems.iter().any(|p| p.contains("unhealthy"));
-    let status = lab.says(ask, "the owner is unhealthy", unhealthy);
+    let status = lab.wait_for_status(asked, "the owner is unhealthy", unhealthy);
     assert_eq!((status.state.as_str(), status.owner.as_deref()), ("paused", Some(first.as_str())));
-    done(&lab, ask, &["resume"]);
+    vipctl_ok(&lab, asked, &["resume"]);
     lab.gauge_is(other, "vipd_paused", Some("0"));
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     lab.ok(&["start", &first, "--only", "haproxy"]);
     lab.steady();
 
-    // A dead leader is followed by another; a stopped one hands over.
-    done(&lab, ask, &["pause"]);
+    // A dead leader still causes a failover, and a stopping leader still hands over.
+    vipctl_ok(&lab, asked, &["pause"]);
     lab.ok(&["kill", &second]);
-    let third = lab.taken_over_from(&second);
+    let third = lab.wait_for_takeover_from(&second);
     let moved = lab.status(&third).unwrap().last_move.unwrap();
     assert_eq!(moved["kind"], "failover");
     lab.ok(&["start", &second]);
-    lab.says(&third, "all are back", |s| s.state == "paused" && s.problems.len() == 1);
+    lab.wait_for_status(&third, "all are back", |s| s.state == "paused" && s.problems.len() == 1);
     assert_eq!(lab.json(&["stop", &third, "--only", "vipd"])[0]["exit_code"], 0);
-    let fourth = lab.taken_over_from(&third);
+    let fourth = lab.wait_for_takeover_from(&third);
     let moved = lab.status(&fourth).unwrap().last_move.unwrap();
     assert_eq!((&moved["kind"], &moved["from"]), (&"switchover".into(), &third.as_str().into()));
 
-    // And an operator may insist, though not on one that has just started.
+    // An operator can force a transfer, but not to a member that has just started.
     lab.ok(&["start", &third, "--only", "vipd"]);
     let back = |s: &Status| s.state == "paused" && s.problems.len() == 1;
-    lab.says(&fourth, "all are back", back);
+    lab.wait_for_status(&fourth, "all are back", back);
     let (code, answer) =
         lab.vipctl_json(&fourth, &["transfer-leader", "--to", &third, "--force", "--dry-run"]);
     if lab.status(&fourth).unwrap().member(&third).quarantined {
-        is_refusal((code, &answer), "has just started");
+        assert_is_refusal((code, &answer), "has just started");
     }
-    lab.says(&fourth, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
-    done(&lab, &fourth, &["transfer-leader", "--to", &third, "--force"]);
-    lab.routes_are_on(&third).unwrap();
+    lab.wait_for_status(&fourth, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
+    vipctl_ok(&lab, &fourth, &["transfer-leader", "--to", &third, "--force"]);
+    lab.routes_point_to(&third).unwrap();
     assert_eq!(lab.status(&third).unwrap().state, "paused");
     lab.assert_fenced();
 }
 
-/// It is in the ledger, as a drain is.
+/// The ledger stores the pause, as it does a drain.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_pause_outlives_every_process() {
+fn a_pause_survives_restarts() {
     let lab = Lab::up("pausekept");
     let first = lab.steady();
-    let [ask, other] = others(&first)[..] else { unreachable!() };
-    let since = done(&lab, ask, &["pause"])["paused_since"].clone();
+    let [asked, other] = others(&first)[..] else { unreachable!() };
+    let since = vipctl_ok(&lab, asked, &["pause"])["paused_since"].clone();
     assert!(since.as_str().is_some_and(|at| at.starts_with("20")), "{since}");
-    lab.says(other, "paused", |s| s.state == "paused");
+    lab.wait_for_status(other, "paused", |s| s.state == "paused");
     lab.ok(&["kill", "all", "--only", "vipd"]);
     lab.ok(&["start", "all", "--only", "vipd"]);
     let back =
         |s: &Status| s.state == "paused" && s.problems.len() == 1 && s.members.iter().all(|m| m.reachable);
-    let status = lab.says(other, "paused still, and all are back", back);
+    let status = lab.wait_for_status(other, "paused still, and all are back", back);
     assert_eq!(status.owner.as_deref(), Some(first.as_str()), "{status:?}");
-    assert_eq!(done(&lab, other, &["pause"])["paused_since"], since, "since the first");
-    // And it is in force, not shown alone: sick HAProxy moves nothing, nobody is asked in vain.
-    refused(&lab, ask, &["transfer-leader"], "paused");
+    assert_eq!(vipctl_ok(&lab, other, &["pause"])["paused_since"], since, "since the first");
+    // The pause is also still in force: a transfer is refused, and a dead HAProxy moves nothing.
+    assert_refused(&lab, asked, &["transfer-leader"], "paused");
     lab.ok(&["kill", &first, "--only", "haproxy"]);
     let unhealthy = |s: &Status| s.problems.iter().any(|p| p.contains("unhealthy"));
-    let status = lab.says(ask, "the owner is unhealthy", unhealthy);
+    let status = lab.wait_for_status(asked, "the owner is unhealthy", unhealthy);
     assert_eq!((status.state.as_str(), status.owner.as_deref()), ("paused", Some(first.as_str())));
-    lab.says(ask, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
-    done(&lab, ask, &["resume"]);
-    lab.taken_over_from(&first);
+    lab.wait_for_status(asked, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
+    vipctl_ok(&lab, asked, &["resume"]);
+    lab.wait_for_takeover_from(&first);
     lab.assert_fenced();
 }
 
 #[test]
-fn with_failback_the_vip_returns_to_the_highest_priority() {
+fn failback_returns_to_the_highest_priority() {
     let sets = [
         "--set",
         "policy.failback=true",
@@ -182,15 +183,15 @@ fn with_failback_the_vip_returns_to_the_highest_priority() {
         "members.az-b.priority=200",
     ];
     let lab = Lab::up_with("failback", &sets);
-    lab.says("az-a", "steady on az-b", |s| s.state == "steady" && s.owner.as_deref() == Some("az-b"));
+    lab.wait_for_status("az-a", "steady on az-b", |s| s.state == "steady" && s.owner.as_deref() == Some("az-b"));
     lab.ok(&["kill", "az-b"]);
-    lab.taken_over_from("az-b");
+    lab.wait_for_takeover_from("az-b");
     lab.ok(&["start", "az-b"]);
     let words = "before it goes back to az-b: failback: az-b has priority 200";
     let waits = |s: &Status| s.state == "steady" && s.problems.iter().any(|p| p.contains(words));
-    lab.says("az-a", "steady, and it will go back", waits);
+    lab.wait_for_status("az-a", "steady, and it will go back", waits);
     let status =
-        lab.says("az-a", "steady on az-b", |s| s.state == "steady" && s.owner.as_deref() == Some("az-b"));
+        lab.wait_for_status("az-a", "steady on az-b", |s| s.state == "steady" && s.owner.as_deref() == Some("az-b"));
     let moved = status.last_move.unwrap();
     let reason = moved["reason"].as_str().unwrap();
     assert!(reason.starts_with("failback: az-b has priority 200"), "{moved}");
@@ -201,13 +202,13 @@ fn with_failback_the_vip_returns_to_the_highest_priority() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_69_orders_to_a_group_without_a_quorum_are_exit_3() {
+fn fault_69_orders_without_a_majority_exit_3() {
     let lab = Lab::up("orders");
     let owner = lab.steady();
     let [one, two] = others(&owner)[..] else { unreachable!() };
     lab.ok(&["kill", one]);
     lab.ok(&["kill", two]);
-    lab.says(&owner, "no majority", |s| s.state == "no-quorum");
+    lab.wait_for_status(&owner, "no majority", |s| s.state == "no-quorum");
     for verb in [&["drain", one][..], &["drain", &owner], &["undrain", one], &["pause"], &["resume"]] {
         let (code, json) = lab.vipctl_json(&owner, verb);
         assert_eq!((code, &json["error"]["kind"]), (3, &"no-quorum".into()), "{verb:?}: {json}");
@@ -217,7 +218,7 @@ fn fault_69_orders_to_a_group_without_a_quorum_are_exit_3() {
     assert_eq!((code, &json["error"]["kind"]), (5, &"unreachable".into()), "{json}");
     lab.ok(&["start", "all"]);
     lab.steady();
-    until("nothing of it came", crate::lab::BOUND, || {
+    until("no refused order is in force", crate::lab::BOUND, || {
         let status = lab.status(&owner)?;
         holds(drained(&status).is_empty() && !status.paused, || format!("{status:?}"))
     });

@@ -1,50 +1,51 @@
-//! `status` and the metrics say what clients get.
+//! `status` and the metrics report whether clients are served.
 
-use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, until};
+use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, until};
 use crate::status::others;
 use crate::zonal::client;
 
-const GAUGE: &str = "vipd_clients_served";
+const SERVED_GAUGE: &str = "vipd_clients_served";
 
 impl Lab {
-    /// Waits until `member` says that nobody serves, with these words in its first line, and checks that it is true.
-    fn nobody_serves(&self, member: &str, words: &str) -> String {
+    /// Waits until the first problem of `member` says that nobody serves and contains `words`. Asserts that the client
+    /// really gets no response, and returns the problem.
+    fn wait_for_outage(&self, member: &str, words: &str) -> String {
         let is_said = |line: &String| line.starts_with("nobody serves the VIP: ") && line.contains(words);
-        let mut status = self.says(member, words, |s| s.problems.first().is_some_and(is_said));
+        let mut status = self.wait_for_status(member, words, |s| s.problems.first().is_some_and(is_said));
         assert!(status.clients == "not-served" && status.state != "steady", "{status:?}");
         assert!(self.get("client", &format!("{VIP}:8080"), "/").is_err(), "{status:?}");
-        self.gauge_is(member, GAUGE, Some("0"));
+        self.gauge_is(member, SERVED_GAUGE, Some("0"));
         status.problems.remove(0)
     }
 }
 
 #[test]
-fn a_pause_that_holds_a_dead_haproxy_is_an_outage_on_every_member() {
+fn a_paused_dead_haproxy_is_an_outage() {
     let lab = Lab::up("unserved");
     let owner = lab.steady();
-    MEMBERS.into_iter().for_each(|member| lab.gauge_is(member, GAUGE, Some("1")));
+    MEMBERS.into_iter().for_each(|member| lab.gauge_is(member, SERVED_GAUGE, Some("1")));
     assert_eq!(lab.vipctl_json(&owner, &["pause"]).0, 0);
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
     for member in MEMBERS {
-        lab.nobody_serves(member, "the cluster is paused: vipctl resume");
+        lab.wait_for_outage(member, "the cluster is paused: vipctl resume");
     }
     assert_eq!(lab.vipctl_json(&owner, &["resume"]).0, 0);
-    lab.taken_over_from(&owner);
-    MEMBERS.into_iter().for_each(|member| lab.gauge_is(member, GAUGE, Some("1")));
+    lab.wait_for_takeover_from(&owner);
+    MEMBERS.into_iter().for_each(|member| lab.gauge_is(member, SERVED_GAUGE, Some("1")));
 }
 
 #[test]
 #[ignore = "release: it checks the wording of a rare case"]
-fn a_swap_that_ec2_refuses_is_named_as_the_cause() {
-    // Otherwise the former owner's host would forward the clients.
+fn status_blames_a_refused_swap() {
+    // Switch forwarding off. Otherwise the former owner's host would forward the clients.
     let lab = Lab::up_with("unswapped", &["--set", "relay.limit_s=0"]);
     let owner = lab.steady();
     lab.ok(&["ec2", "error", "InternalError", "--action", "ReplaceRoute"]);
-    // One member is left to take over, so the VIP comes to rest there.
+    // The drain leaves only one member that can take over, so the VIP stays there.
     let [next, drained] = others(&owner)[..] else { panic!("three members") };
     assert_eq!(lab.vipctl_json(&owner, &["drain", drained]).0, 0);
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
-    let line = lab.nobody_serves(next, "cannot change the route: ReplaceRoute");
+    let line = lab.wait_for_outage(next, "cannot change the route: ReplaceRoute");
     assert!(line.contains(&format!("points to {owner}, which is unhealthy")), "{line}");
 }
 
@@ -53,22 +54,23 @@ fn a_swap_that_ec2_refuses_is_named_as_the_cause() {
 fn an_isolated_member_raises_no_false_alarm() {
     let lab = Lab::up("falsealarm");
     let owner = lab.steady();
-    lab.gauge_is(&owner, GAUGE, Some("1"));
+    lab.gauge_is(&owner, SERVED_GAUGE, Some("1"));
     lab.ok(&["cut", &owner]);
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
-    lab.taken_over_from(&owner);
-    // The former owner may read the routes only after 20 seconds.
+    lab.wait_for_takeover_from(&owner);
+    // The former owner may need 20 seconds until it reads the routes.
     until("the former owner knows that it cannot judge", BOUND * 3, || {
         let status = lab.status(&owner)?;
         holds(status.clients == "unknown", || format!("{status:?}"))
     });
-    lab.gauge_is(&owner, GAUGE, None);
+    lab.gauge_is(&owner, SERVED_GAUGE, None);
 }
 
+/// The drained member is the only one that reaches EC2.
 #[test]
 #[ignore = "release: it checks the wording of a rare case"]
-fn a_drained_member_is_named_if_only_it_reaches_ec2() {
-    let (lab, owner) = Lab::zonal("drainedcall", &PATIENT_CHECK);
+fn status_advises_an_undrain() {
+    let (lab, owner) = Lab::zonal("drainedcall", &LONG_CHECK_TIMEOUT);
     let [lost, drained] = others(&owner)[..] else { panic!("three members") };
     assert_eq!(lab.vipctl_json(&owner, &["drain", drained]).0, 0);
     lab.ok(&["cut", &owner, "--from", "ec2"]);

@@ -1,6 +1,6 @@
-//! The AWS CLI commands of docs/INSTALL.md and docs/PILOT.md, as the pages have them, against the lab's EC2.
+//! Runs the AWS CLI commands of docs/INSTALL.md and docs/PILOT.md verbatim against the lab's EC2.
 //!
-//! It needs `./cluster/setup.sh awscli`.
+//! The test needs `./cluster/setup.sh awscli`.
 
 use std::path::PathBuf;
 
@@ -10,14 +10,14 @@ use crate::lab::{Lab, MEMBERS, text};
 const INSTALL: &str = include_str!("../../docs/INSTALL.md");
 const PILOT: &str = include_str!("../../docs/PILOT.md");
 
-/// The blocks of a page that call `aws ec2`, without their prompts.
+/// Returns the blocks of a page that call `aws ec2`, without their prompts.
 fn commands(page: &str) -> Vec<String> {
     let blocks = page.split("```console\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let commands = blocks.filter(|block| block.contains("aws ec2 "));
     commands.map(|block| block.trim().trim_start_matches("$ ").to_owned()).collect()
 }
 
-/// The CLI knows nothing but the lab: no file of this machine's user, and made-up credentials.
+/// Returns an environment that confines the AWS CLI to the lab. It has fake credentials, and none of the user's files.
 pub fn environment(lab: &Lab) -> Vec<String> {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
@@ -37,7 +37,7 @@ pub fn environment(lab: &Lab) -> Vec<String> {
 
 #[test]
 #[ignore = "release: it starts the AWS CLI dozens of times"]
-fn the_documented_commands_work_with_the_aws_cli() {
+fn the_documented_aws_commands_work() {
     let lab = Lab::up_with("pilot", &["--no-vipd", "--initial-route", "none"]);
     for member in MEMBERS {
         lab.ok(&["ec2", "eni", member, "--source-dest-check", "on"]);

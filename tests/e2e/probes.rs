@@ -5,10 +5,10 @@ use std::os::unix::net::UnixStream;
 
 use vipd_engine::decide::timing::PORT_PROBE_INTERVAL;
 
-use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, until};
+use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, until};
 use crate::status::others;
 
-/// What each member in `status` knows of each other one.
+/// Returns what each member in `status` knows about each other member.
 pub fn contacts(status: &serde_json::Value) -> impl Iterator<Item = &serde_json::Value> {
     let members = status["members"].as_array().into_iter().flatten();
     members.flat_map(|member| member["contacts"].as_array().into_iter().flatten())
@@ -16,7 +16,7 @@ pub fn contacts(status: &serde_json::Value) -> impl Iterator<Item = &serde_json:
 
 impl Lab {
     /// Waits until every member has reached the service port of every other one.
-    pub fn all_probes_answer(&self) {
+    pub fn wait_for_all_probes(&self) {
         until("all probes are answered", BOUND, || {
             let (_, status) = self.vipctl_json("az-a", &["status"]);
             holds(contacts(&status).filter(|contact| contact["open_ports"][0] == 8080).count() == 6, || {
@@ -29,10 +29,10 @@ impl Lab {
         let chain = format!(
             "chain input {{ type filter hook input priority 0; iifname eth0 {packets} counter drop; }}"
         );
-        self.inside(member, &["nft", &format!("table inet host {{ {chain}; }}")]);
+        self.exec_in(member, &["nft", &format!("table inet host {{ {chain}; }}")]);
     }
 
-    fn closed_port_verdict_is(&self, member: &str, verdict: &str) {
+    fn wait_for_port_verdict(&self, member: &str, verdict: &str) {
         until(&format!("the verdict is {verdict}"), BOUND, || {
             let (_, status) = self.vipctl_json(member, &["status"]);
             let is_it = |found: &serde_json::Value| {
@@ -42,7 +42,8 @@ impl Lab {
         });
     }
 
-    /// Starts a lab that has not started vipd, with `lines` at the end of each `haproxy.cfg`. `before` runs for each member.
+    /// Appends `lines` to each `haproxy.cfg`, restarts HAProxy, and calls `before` for each member. Then starts vipd,
+    /// which must not be running yet.
     pub fn start_with_frontends(&self, lines: &str, before: impl Fn(&str)) {
         for member in MEMBERS {
             let path = self.dir.join(member).join("haproxy.cfg");
@@ -54,13 +55,13 @@ impl Lab {
         MEMBERS.iter().for_each(|member| drop(self.ok(&["start", member, "--only", "vipd"])));
     }
 
-    /// How many packets the rule of [`drop_arriving`](Self::drop_arriving) has dropped.
+    /// Returns how many packets the rule of [`drop_arriving`](Self::drop_arriving) has dropped.
     fn dropped_by(&self, member: &str) -> u64 {
-        let rules = self.inside(member, &["nft", "list table inet host"]);
+        let rules = self.exec_in(member, &["nft", "list table inet host"]);
         rules.split_once("counter packets ").unwrap().1.split(' ').next().unwrap().parse().unwrap()
     }
 
-    /// How many sessions the frontend for clients has had.
+    /// Returns how many sessions the clients' frontend has had.
     fn sessions(&self, member: &str) -> u64 {
         let mut socket = UnixStream::connect(self.dir.join(member).join("haproxy.sock")).unwrap();
         let mut table = String::new();
@@ -71,48 +72,49 @@ impl Lab {
 }
 
 #[test]
-fn a_member_whose_firewall_closes_the_port_loses_its_clients() {
-    let lab = Lab::up_with("closedport", &PATIENT_CHECK);
+fn a_firewalled_member_loses_its_clients() {
+    let lab = Lab::up_with("closedport", &LONG_CHECK_TIMEOUT);
     let first = lab.relay_is_ready();
-    lab.all_probes_answer();
-    // The lab has sent requests of its own at its start. Each HAProxy is probed four times in each of these windows.
+    lab.wait_for_all_probes();
+    // Probes must not count as sessions. Each HAProxy is probed four times in each window. The check is repeated,
+    // because the lab sends its own requests at its start.
     let sessions = || MEMBERS.map(|member| lab.sessions(member));
     until("HAProxy sees no probe", BOUND, || {
         let before = sessions();
         std::thread::sleep(2 * PORT_PROBE_INTERVAL);
         holds(sessions() == before, || format!("{before:?}, and then {:?}", sessions()))
     });
-    lab.routes_lag(&[4_000; 3]);
+    lab.set_route_lags(&[4_000; 3]);
     let load = lab.load(&first);
     lab.drop_arriving(&first, "tcp dport 8080");
-    let moved = lab.says(others(&first)[0], "a handover", |s| s.owner.as_ref() != Some(&first));
+    let moved = lab.wait_for_status(others(&first)[0], "a handover", |s| s.owner.as_ref() != Some(&first));
     let second = moved.owner.unwrap();
     load.end(&lab, &second).print_outage("a closed service port", &second);
-    lab.says(&second, "the cause", |s| s.has("port-closed", &first));
+    lab.wait_for_status(&second, "the cause", |s| s.has_problem("port-closed", &first));
     lab.gauge_is(&first, "vipd_service_port_closed", Some("1"));
 
-    // The same mistake on the next host is no reason to stay.
-    lab.inside(&first, &["nft", "delete table inet host"]);
-    lab.says(&second, "the member is back", |s| s.state == "steady");
+    // The VIP also leaves the next host that gets the same firewall rule.
+    lab.exec_in(&first, &["nft", "delete table inet host"]);
+    lab.wait_for_status(&second, "the member is back", |s| s.state == "steady");
     lab.drop_arriving(&second, "tcp dport 8080");
     let moved =
-        lab.says(&first, "the next handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != second));
+        lab.wait_for_status(&first, "the next handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != second));
     lab.client_reaches(&moved.owner.unwrap());
 }
 
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
-fn a_port_that_only_the_members_cannot_reach_moves_nothing() {
-    let lab = Lab::up_with("veto", &PATIENT_CHECK);
+fn a_port_closed_only_to_members_moves_nothing() {
+    let lab = Lab::up_with("veto", &LONG_CHECK_TIMEOUT);
     let owner = lab.relay_is_ready();
-    lab.all_probes_answer();
+    lab.wait_for_all_probes();
     let (since, load) = (lab.now_ns(), lab.load(&owner));
     lab.drop_arriving(&owner, &format!("ip daddr != {VIP} tcp dport 8080"));
-    lab.closed_port_verdict_is(&owner, "vetoed");
+    lab.wait_for_port_verdict(&owner, "vetoed");
     for member in MEMBERS.into_iter().filter(|member| *member != owner) {
         lab.drop_arriving(member, "tcp dport 8080");
     }
-    lab.closed_port_verdict_is(others(&owner)[0], "unconfirmed");
+    lab.wait_for_port_verdict(others(&owner)[0], "unconfirmed");
     assert_eq!(lab.status(&owner).unwrap().clients, "served");
     load.end(&lab, &owner).assert_none_failed("closed to the members", &owner);
     assert!(lab.swaps_since(since).is_empty());
@@ -120,37 +122,38 @@ fn a_port_that_only_the_members_cannot_reach_moves_nothing() {
 
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
-fn a_port_that_is_closed_everywhere_moves_nothing_and_is_not_called_served() {
-    let lab = Lab::up_with("allclosed", &PATIENT_CHECK);
+fn a_port_closed_everywhere_moves_nothing() {
+    let lab = Lab::up_with("allclosed", &LONG_CHECK_TIMEOUT);
     let owner = lab.relay_is_ready();
-    lab.all_probes_answer();
+    lab.wait_for_all_probes();
     let since = lab.now_ns();
     std::thread::scope(|scope| {
         for member in &MEMBERS {
             scope.spawn(|| lab.drop_arriving(member, "tcp dport 8080"));
         }
     });
-    lab.says(&owner, "the doubt", |s| s.clients == "unknown" && s.has("maybe-not-served", &owner));
+    lab.wait_for_status(&owner, "the doubt", |s| s.clients == "unknown" && s.has_problem("maybe-not-served", &owner));
     assert!(lab.get("client", &format!("{VIP}:8080"), "/").is_err());
     assert!(lab.swaps_since(since).is_empty());
 }
 
+/// Neither a notice nor the advice of `status` sends clients there.
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
-fn members_with_closed_ports_get_no_clients_by_a_notice_or_by_advice() {
-    let lab = Lab::up_with("twoclosed", &PATIENT_CHECK);
+fn members_with_closed_ports_get_no_clients() {
+    let lab = Lab::up_with("twoclosed", &LONG_CHECK_TIMEOUT);
     let owner = lab.relay_is_ready();
-    lab.all_probes_answer();
+    lab.wait_for_all_probes();
     let closed = others(&owner);
     for member in &closed {
         lab.drop_arriving(member, "tcp dport 8080");
     }
-    lab.says(&owner, "both ports are closed", |s| {
-        closed.iter().all(|member| s.has("probes-fail", member) || s.has("port-closed", member))
+    lab.wait_for_status(&owner, "both ports are closed", |s| {
+        closed.iter().all(|member| s.has_problem("probes-fail", member) || s.has_problem("port-closed", member))
     });
     let since = lab.now_ns();
     lab.ok(&["notice", &owner, "spot"]);
-    lab.says(&owner, "the notice", |s| s.has("host-notice", &owner));
+    lab.wait_for_status(&owner, "the notice", |s| s.has_problem("host-notice", &owner));
     for _ in 0..200 {
         assert_eq!(lab.get("client", &format!("{VIP}:8080"), "/").unwrap().1.trim(), owner);
     }
@@ -158,7 +161,7 @@ fn members_with_closed_ports_get_no_clients_by_a_notice_or_by_advice() {
 
     lab.ok(&["vipctl", &owner, "--", "pause"]);
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
-    let status = lab.says(&owner, "nobody serves", |s| s.clients == "not-served");
+    let status = lab.wait_for_status(&owner, "nobody serves", |s| s.clients == "not-served");
     assert!(status.problems.iter().all(|problem| !problem.contains("could serve")), "{status:?}");
 }
 
@@ -167,46 +170,47 @@ const FRONTENDS: &str = "frontend second\n bind *:8443\n http-request return sta
                          listen stats\n bind *:9101\n stats enable\n";
 
 #[test]
-fn a_member_that_loses_its_last_service_port_loses_its_clients() {
+fn losing_the_last_service_port_moves_clients() {
     let lab =
-        Lab::up_with("lastport", &[&["--set", "health.service_ports=[8080]"], &PATIENT_CHECK[..]].concat());
+        Lab::up_with("lastport", &[&["--set", "health.service_ports=[8080]"], &LONG_CHECK_TIMEOUT[..]].concat());
     let first = lab.steady();
-    lab.all_probes_answer();
+    lab.wait_for_all_probes();
     // The frontend of the health page stays open.
-    lab.tell_haproxy(&first, "disable frontend vip");
+    lab.haproxy_command(&first, "disable frontend vip");
     let moved =
-        lab.says(others(&first)[0], "a handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != first));
+        lab.wait_for_status(others(&first)[0], "a handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != first));
     lab.client_reaches(&moved.owner.unwrap());
 }
 
 #[test]
-fn only_the_named_ports_are_probed_and_each_of_them_counts() {
-    let options = [&["--no-vipd", "--set", "health.service_ports=[8080,8443]"], &PATIENT_CHECK[..]].concat();
+fn exactly_the_configured_ports_are_probed() {
+    let options = [&["--no-vipd", "--set", "health.service_ports=[8080,8443]"], &LONG_CHECK_TIMEOUT[..]].concat();
     let lab = Lab::up_with("namedports", &options);
     let other = "frontend other\n bind *:8444\n http-request return status 200\n";
     lab.start_with_frontends(&format!("{FRONTENDS}{other}"), |member| {
         lab.drop_arriving(member, "tcp dport { 8444, 9101 }");
     });
     let first = lab.relay_is_ready();
-    lab.all_probes_answer();
+    lab.wait_for_all_probes();
     assert_eq!(MEMBERS.map(|member| lab.dropped_by(member)), [0; 3]);
-    // Only the first port has clients, so nothing shows that the second one matters.
+    // Only the first port has clients, so no traffic shows that the second one matters.
     let load = lab.load(&first);
     lab.drop_arriving(&first, "tcp dport 8443");
     let moved =
-        lab.says(others(&first)[0], "a handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != first));
+        lab.wait_for_status(others(&first)[0], "a handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != first));
     let second = moved.owner.unwrap();
     load.end(&lab, &second).assert_none_failed("the second port is closed", &second);
     until("the second port is served", BOUND, || lab.get("client", &format!("{VIP}:8443"), "/"));
 }
 
+/// The statistics port is never probed.
 #[test]
 #[ignore = "release: it watches for a while that nothing happens"]
-fn a_derived_port_that_never_answers_is_tried_once_and_statistics_never() {
-    let lab = Lab::up_with("derived", &[&["--no-vipd"], &PATIENT_CHECK[..]].concat());
+fn a_silent_derived_port_is_probed_once() {
+    let lab = Lab::up_with("derived", &[&["--no-vipd"], &LONG_CHECK_TIMEOUT[..]].concat());
     lab.start_with_frontends(FRONTENDS, |member| lab.drop_arriving(member, "tcp dport { 8443, 9101 }"));
     let owner = lab.relay_is_ready();
-    lab.all_probes_answer();
+    lab.wait_for_all_probes();
     std::thread::sleep(12 * PORT_PROBE_INTERVAL);
     assert_eq!(MEMBERS.map(|member| lab.dropped_by(member)), [2; 3], "one packet of each other member");
     assert_eq!(lab.status(&owner).unwrap().state, "steady");

@@ -7,30 +7,30 @@ use std::time::{Duration, Instant};
 use vip_lab::load::held::{Clients, Seen};
 
 use crate::clients::Expect as _;
-use crate::lab::{BOUND, DEFAULT_CHECK, Lab, MEMBERS, VIP, holds, text, until};
+use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::machine;
 use crate::status::others;
 
-/// As many clients as each test has.
+/// How many clients each test has.
 const CLIENTS: usize = 200;
 
-/// Long enough for each client to have asked several times after the last move.
-const LATER: Duration = Duration::from_millis(1_500);
+/// In this time each client sends several requests after the last move.
+const SETTLE_TIME: Duration = Duration::from_millis(1_500);
 
-/// The owner notices after three probes, one a second, that packets get lost. Clients repeat theirs 3 s and 6.2 s after
-/// the first.
-const TOLD_WITHIN: Duration = Duration::from_secs(8);
+/// Every client gets its reset within this time. The owner notices lost packets after three probes, one a second, and a
+/// client retransmits 3 s and 6.2 s after its first packet.
+const RESET_WITHIN: Duration = Duration::from_secs(8);
 
 impl Lab {
-    /// Moves the VIP, which stays there.
+    /// Transfers the VIP to `to`, and asserts that the routes point there.
     pub fn move_to(&self, to: &str) {
-        self.make_move(to);
-        self.routes_are_on(to).unwrap();
+        self.transfer_to(to);
+        self.routes_point_to(to).unwrap();
     }
 
-    /// It may be refused at first: one move a second is made (FAULTS 67), and a member that has just started takes no
-    /// leadership.
-    pub fn make_move(&self, to: &str) {
+    /// Transfers the VIP to `to`, and retries while that is refused as too early. The cluster allows one transfer a
+    /// second (FAULTS 67), and a member that has just started cannot lead.
+    pub fn transfer_to(&self, to: &str) {
         until(&format!("the VIP moves to {to}"), BOUND, || {
             let (code, answer) = self.vipctl_json(to, &["transfer-leader", "--to", to]);
             let passes = ["one transfer a second", "has just started"];
@@ -41,47 +41,48 @@ impl Lab {
         });
     }
 
-    /// Waits until `member` has set up its relay. A new group is steady before that, and refuses a move to the member.
-    pub fn accepts_moves(&self, owner: &str, member: &str) {
-        self.says(owner, &format!("{member} accepts a move"), |s| !s.member(member).quarantined);
+    /// Waits until `member` has set up its relay. A new cluster is steady before that, and refuses a move to the
+    /// member.
+    pub fn wait_until_accepts_moves(&self, owner: &str, member: &str) {
+        self.wait_for_status(owner, &format!("{member} accepts a move"), |s| !s.member(member).quarantined);
     }
 
-    /// Each member knows that the others can take part.
+    /// Waits until the cluster is steady and a move to any member would keep the connections. Returns the owner.
     pub fn relay_is_ready(&self) -> String {
         let owner = self.steady();
-        self.targets_keep_connections(&owner);
-        self.says(&owner, "every member accepts a move", |s| {
+        self.wait_until_moves_keep_connections(&owner);
+        self.wait_for_status(&owner, "every member accepts a move", |s| {
             s.members.iter().all(|m| !m.reachable || !m.quarantined)
         });
-        self.says(&owner, "every host forwards to the owner", |s| {
+        self.wait_for_status(&owner, "every host forwards to the owner", |s| {
             let relays = s.members.iter().filter(|m| m.name != owner).filter_map(|m| m.relay.as_ref());
             relays.filter(|relay| relay.can_forward).all(|relay| relay.forwards_to.as_ref() == Some(&owner))
         });
         owner
     }
 
-    pub fn targets_keep_connections(&self, owner: &str) {
-        self.says(owner, "every target keeps connections", |s| {
+    pub fn wait_until_moves_keep_connections(&self, owner: &str) {
+        self.wait_for_status(owner, "every target keeps connections", |s| {
             let targets = s.members.iter().filter(|m| m.name != owner);
             targets.map(|m| m.resets_connections.as_deref()).all(|why| why == Some(""))
         });
     }
 
-    /// So many connections are served by `member`, as the owner says.
-    pub fn still_serves(&self, ask: &str, member: &str, connections: usize) {
-        self.says(ask, &format!("{member} still serves {connections}"), |s| {
+    /// Waits until `asked` reports that `member` still serves this many connections.
+    pub fn wait_for_relayed_connections(&self, asked: &str, member: &str, connections: usize) {
+        self.wait_for_status(asked, &format!("{member} still serves {connections}"), |s| {
             s.member(member).relay.as_ref().is_some_and(|relay| relay.connections == connections)
         });
     }
 }
 
 pub fn end_later(clients: Clients) -> Seen {
-    std::thread::sleep(LATER);
+    std::thread::sleep(SETTLE_TIME);
     clients.end().unwrap()
 }
 
 #[test]
-fn a_transfer_resets_no_connection_and_status_shows_what_is_left() {
+fn a_transfer_resets_no_connection() {
     let lab = Lab::up("keeps");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
@@ -90,7 +91,7 @@ fn a_transfer_resets_no_connection_and_status_shows_what_is_left() {
     let clients = lab.clients(CLIENTS);
     let load = lab.load(&first);
     lab.move_to(to);
-    lab.still_serves(to, &first, CLIENTS);
+    lab.wait_for_relayed_connections(to, &first, CLIENTS);
     let status = lab.status(to).unwrap();
     let left = status.member(&first).relay.as_ref().unwrap().ends_in_s.unwrap();
     assert!((580..=600).contains(&left), "{left}");
@@ -103,27 +104,27 @@ fn a_transfer_resets_no_connection_and_status_shows_what_is_left() {
     assert_eq!(seen.served_by, [(first.clone(), CLIENTS)].into());
     let report = load.end(&lab, to);
     assert_eq!(report.failed, 0, "new connections go to the new owner: {report:?}");
-    // When the last one has ended, nothing is left.
-    lab.address_goes(&first);
-    lab.still_serves(to, &first, 0);
+    // The former owner removes its address when its last connection has ended.
+    lab.wait_for_address_removal(&first);
+    lab.wait_for_relayed_connections(to, &first, 0);
     lab.assert_fenced();
 }
 
-/// The relay of a member that has just started is not set up yet.
+/// A member that has just started has no relay yet, so a planned move to it has to wait.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_member_takes_no_planned_move_before_it_can_forward() {
+fn a_move_waits_for_the_targets_relay() {
     machine::whole("it races the start of a member's relay");
-    let lab = Lab::up_faulty("relaylate");
+    let lab = Lab::up_with_fault_points("relaylate");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
     let clients = lab.clients(CLIENTS);
     lab.ok(&["stop", to, "--only", "vipd"]);
     lab.arm(to, "relay.list", "delay:2500@1");
     lab.ok(&["start", to, "--only", "vipd"]);
-    lab.says(&first, "it is back", |s| s.member(to).reachable);
+    lab.wait_for_status(&first, "it is back", |s| s.member(to).reachable);
     lab.move_to(to);
-    lab.hit(to, "relay.list", 1);
+    lab.wait_for_hit(to, "relay.list", 1);
     end_later(clients).assert_none_broke("a move to a member that has just started");
 }
 
@@ -136,8 +137,8 @@ fn a_drain_waits_until_the_member_is_idle() {
     let mut drain = lab.command(&drain);
     let drain =
         drain.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn().unwrap();
-    let second = lab.taken_over_from(&first);
-    lab.still_serves(&second, &first, CLIENTS);
+    let second = lab.wait_for_takeover_from(&first);
+    lab.wait_for_relayed_connections(&second, &first, CLIENTS);
     end_later(clients).assert_none_broke("a drain");
     let output = drain.wait_with_output().unwrap();
     assert!(output.status.success());
@@ -148,58 +149,58 @@ fn a_drain_waits_until_the_member_is_idle() {
 }
 
 #[test]
-fn restarts_of_vipd_on_either_side_reset_no_connection() {
+fn vipd_restarts_reset_no_connection() {
     let lab = Lab::up("restarts");
     let first = lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
-    // The owner stops, which is a planned move.
+    // Stopping the owner's vipd causes a planned move.
     let ended = lab.json(&["stop", &first, "--only", "vipd"]);
     assert_eq!(ended[0]["exit_code"], 0, "{ended}");
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     assert!(lab.has_address(&first), "the kernel keeps it");
-    lab.still_serves(&second, &first, CLIENTS);
-    // Long enough for the owner to notice that nobody reports.
+    lab.wait_for_relayed_connections(&second, &first, CLIENTS);
+    // Wait until the owner has noticed that the stopped member no longer reports.
     std::thread::sleep(Duration::from_secs(6));
-    lab.still_serves(&second, &first, CLIENTS);
+    lab.wait_for_relayed_connections(&second, &first, CLIENTS);
     lab.ok(&["start", &first]);
-    lab.says(&second, "all are there", |s| s.state == "steady");
-    lab.still_serves(&second, &first, CLIENTS);
+    lab.wait_for_status(&second, "all are there", |s| s.state == "steady");
+    lab.wait_for_relayed_connections(&second, &first, CLIENTS);
     // The new owner is restarted as well.
     let more = lab.clients(CLIENTS);
     let ended = lab.json(&["stop", &second, "--only", "vipd"]);
     assert_eq!(ended[0]["exit_code"], 0, "{ended}");
-    let third = lab.taken_over_from(&second);
+    let third = lab.wait_for_takeover_from(&second);
     lab.ok(&["start", &second]);
-    lab.says(&third, "all are there", |s| s.state == "steady");
+    lab.wait_for_status(&third, "all are there", |s| s.state == "steady");
     end_later(clients).assert_none_broke("restarts: connections of the first owner");
     end_later(more).assert_none_broke("restarts: connections of the second owner");
     for member in others(&third) {
-        lab.address_goes(member);
+        lab.wait_for_address_removal(member);
     }
     lab.assert_fenced();
 }
 
 #[test]
 #[ignore = "release: it makes dozens of moves"]
-fn moves_in_a_row_and_back_reset_no_connection() {
+fn consecutive_moves_reset_no_connection() {
     machine::half("no request may be lost");
     let lab = Lab::up("inarow");
     let first = lab.relay_is_ready();
     let [second, third] = others(&first)[..] else { panic!("three members") };
-    lab.routes_lag(&[1_500, 0, 30_000]);
+    lab.set_route_lags(&[1_500, 0, 30_000]);
     let mut all = vec![(first.clone(), lab.clients(CLIENTS))];
     for to in [second, third, &first, second, &first] {
         lab.move_to(to);
         all.push((to.to_owned(), lab.clients(CLIENTS / 4)));
     }
-    std::thread::sleep(LATER);
+    std::thread::sleep(SETTLE_TIME);
     for (n, (by, clients)) in all.into_iter().enumerate() {
         let seen = clients.end().unwrap();
         seen.assert_none_broke(&format!("six owners: opened under the {n}th, {by}"));
         assert_eq!(seen.served_by.keys().collect::<Vec<_>>(), [&by]);
     }
     for member in others(&first) {
-        lab.address_goes(member);
+        lab.wait_for_address_removal(member);
     }
     assert!(lab.has_address(&first));
     lab.assert_fenced();
@@ -217,64 +218,65 @@ fn a_failback_resets_no_connection() {
         "members.az-a.priority=200",
     ];
     let lab = Lab::up_with("keptback", &sets);
-    lab.says("az-a", "az-a owns the VIP", |s| s.owner.as_deref() == Some("az-a"));
+    lab.wait_for_status("az-a", "az-a owns the VIP", |s| s.owner.as_deref() == Some("az-a"));
     lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
     lab.move_to("az-b");
     let more = lab.clients(CLIENTS);
-    lab.routes_come_to("az-a");
+    lab.wait_for_routes_to("az-a");
     end_later(clients).assert_none_broke("a failback: connections from before");
     end_later(more).assert_none_broke("a failback: connections that were opened meanwhile");
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_former_owner_that_dies_leaves_nobody_waiting() {
+fn a_dead_former_owner_leaves_nobody_waiting() {
     machine::whole("a stalled HAProxy's clients send nothing that could be reset");
     let lab = Lab::up("formerdies");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
     let clients = lab.clients(CLIENTS);
     lab.move_to(to);
-    lab.still_serves(to, &first, CLIENTS);
-    // Its kernel answers that nobody has these connections.
+    lab.wait_for_relayed_connections(to, &first, CLIENTS);
+    // The former owner's kernel resets the connections of its dead HAProxy.
     lab.ok(&["kill", &first]);
-    end_later(clients).assert_all_were_told("vipd and HAProxy killed");
+    end_later(clients).assert_all_were_closed("vipd and HAProxy killed");
 
-    // Its whole zone is gone: the owner has to find out.
+    // If the former owner's whole zone is lost, the owner has to notice that itself.
     lab.ok(&["start", &first]);
     lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
     lab.move_to(&first);
-    lab.still_serves(&first, to, CLIENTS);
+    lab.wait_for_relayed_connections(&first, to, CLIENTS);
     lab.ok(&["cut", to, "--from", "all"]);
     std::thread::sleep(Duration::from_secs(12));
-    clients.end().unwrap().assert_those_that_send_were_told("the zone is cut off");
+    clients.end().unwrap().assert_senders_were_reset("the zone is cut off");
     lab.ok(&["heal", "all"]);
 }
 
+/// The connections survive a short stall of HAProxy, and are reset after a long freeze.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_former_owners_connections_outlast_a_stall_of_haproxy_but_not_a_freeze() {
+fn a_former_owner_tolerates_a_short_stall() {
     machine::whole("it keeps the default health timeout");
-    let lab = Lab::up_with("formerstall", &DEFAULT_CHECK);
+    let lab = Lab::up_with("formerstall", &DEFAULT_CHECK_TIMEOUT);
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
     let clients = lab.clients(CLIENTS);
-    let mut idle = lab.within("client", || TcpStream::connect((VIP, 8080))).unwrap();
-    idle.set_read_timeout(Some(TOLD_WITHIN)).unwrap();
-    // This client sends nothing into the freeze. It asks between the steps, because HAProxy closes it after five idle
-    // seconds.
+    let mut idle = lab.in_namespace("client", || TcpStream::connect((VIP, 8080))).unwrap();
+    idle.set_read_timeout(Some(RESET_WITHIN)).unwrap();
+    // This client sends nothing during the freeze. It sends a request between the steps, because HAProxy closes a
+    // connection after five idle seconds.
     let mut is_answered = || {
         idle.write_all(b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n").map_err(|error| error.kind())?;
         idle.read(&mut [0; 1024]).map(|length| length > 0).map_err(|error| error.kind())
     };
     assert_eq!(is_answered(), Ok(true));
     lab.move_to(to);
-    lab.still_serves(to, &first, CLIENTS + 1);
+    lab.wait_for_relayed_connections(to, &first, CLIENTS + 1);
     assert_eq!(is_answered(), Ok(true));
-    // By now it keeps its address only for these connections.
-    std::thread::sleep(LATER);
+    // After this wait, the former owner keeps its address only for these connections.
+    std::thread::sleep(SETTLE_TIME);
     let verdicts = || lab.vipd_log(&first).matches("HAProxy is unhealthy").count();
     let before = verdicts();
     lab.ok(&["freeze", &first, "--only", "haproxy"]);
@@ -284,37 +286,37 @@ fn a_former_owners_connections_outlast_a_stall_of_haproxy_but_not_a_freeze() {
     end_later(clients).assert_none_broke("a stall of the former owner's HAProxy");
 
     lab.ok(&["freeze", &first, "--only", "haproxy"]);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(is_answered(), Err(ErrorKind::ConnectionReset));
     lab.ok(&["continue", &first, "--only", "haproxy"]);
 }
 
-/// Packets are lost that the new owner forwards. Its TCP port answers all the time.
+/// The former owner drops the packets that the new owner forwards, while its TCP port still answers.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_closed_udp_port_is_named_and_leaves_nobody_waiting() {
+fn a_closed_udp_port_resets_connections() {
     let lab = Lab::up("closedudp");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
     let clients = lab.clients(CLIENTS);
     lab.move_to(to);
-    lab.still_serves(to, &first, CLIENTS);
+    lab.wait_for_relayed_connections(to, &first, CLIENTS);
     for rule in [
         "add table inet closed",
         "add chain inet closed input { type filter hook input priority 0; }",
         "add rule inet closed input udp dport 7400 drop",
     ] {
-        lab.inside(&first, &["nft", rule]);
+        lab.exec_in(&first, &["nft", rule]);
     }
-    std::thread::sleep(TOLD_WITHIN);
-    clients.end().unwrap().assert_those_that_send_were_told("UDP is closed after the move");
-    lab.address_goes(&first);
+    std::thread::sleep(RESET_WITHIN);
+    clients.end().unwrap().assert_senders_were_reset("UDP is closed after the move");
+    lab.wait_for_address_removal(&first);
 
     let why = format!(
         "no packet gets through the tunnel to {first} and back: open UDP 7400 between the members, and allow outbound \
          packets on the interface vipd7400"
     );
-    lab.says(to, "it is known before the next move", |s| {
+    lab.wait_for_status(to, "it is known before the next move", |s| {
         s.member(&first).resets_connections == Some(why.clone())
     });
     let (code, would) = lab.vipctl_json(to, &["transfer-leader", "--to", &first, "--dry-run"]);
@@ -322,28 +324,28 @@ fn a_closed_udp_port_is_named_and_leaves_nobody_waiting() {
     assert_eq!((code, would["warnings"][0].as_str()), (0, Some(&*warning)));
     let findings = text(&lab.vipctl(to, &["doctor"]).stdout);
     assert!(findings.contains("open UDP 7400"), "{findings}");
-    lab.vipctl_move_resets(to, &first);
+    lab.assert_transfer_resets(to, &first);
 }
 
 /// Nobody renews the address of a former owner whose vipd is stopped.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn connections_are_reset_when_the_address_of_a_stopped_former_owner_expires() {
+fn an_expired_address_resets_connections() {
     machine::whole("a stalled HAProxy's clients send nothing that could be reset");
     let lab = Lab::up_with("expires", &["--set", "vip.lifetime_s=3"]);
     let first = lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
     let ended = lab.json(&["stop", &first, "--only", "vipd"]);
     assert_eq!(ended[0]["exit_code"], 0, "{ended}");
-    let second = lab.taken_over_from(&first);
-    lab.still_serves(&second, &first, CLIENTS);
-    lab.address_goes(&first);
-    std::thread::sleep(TOLD_WITHIN);
-    clients.end().unwrap().assert_those_that_send_were_told("the address has expired");
+    let second = lab.wait_for_takeover_from(&first);
+    lab.wait_for_relayed_connections(&second, &first, CLIENTS);
+    lab.wait_for_address_removal(&first);
+    std::thread::sleep(RESET_WITHIN);
+    clients.end().unwrap().assert_senders_were_reset("the address has expired");
 }
 
 #[test]
-fn connections_that_outlive_the_limit_are_reset_and_drain_says_so() {
+fn the_relay_limit_resets_connections() {
     let lab = Lab::up_with("limit", &["--set", "relay.limit_s=4"]);
     let first = lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
@@ -354,58 +356,58 @@ fn connections_that_outlive_the_limit_are_reset_and_drain_says_so() {
     assert!((Duration::from_secs(4)..Duration::from_secs(10)).contains(&took), "{took:?}");
     let said = text(&output.stderr);
     assert!(said.contains("reset: 200 connections, because relay.limit_s had passed"), "{said}");
-    end_later(clients).assert_all_were_told("the limit has passed");
+    end_later(clients).assert_all_were_closed("the limit has passed");
     assert!(!lab.has_address(&first));
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn programs_on_the_former_owners_own_host_are_reset_too() {
+fn local_clients_are_reset_too() {
     let lab = Lab::up_with("localreset", &["--set", "relay.limit_s=2"]);
     let first = lab.relay_is_ready();
     let clients = lab.clients_from(first.trim_start_matches("az-"), &format!("{}:8080", crate::lab::VIP), 8);
     assert!(lab.vipctl(&first, &["drain", &first, "--until-idle"]).status.success());
-    lab.address_goes(&first);
-    end_later(clients).assert_all_were_told("their source address has gone");
+    lab.wait_for_address_removal(&first);
+    end_later(clients).assert_all_were_closed("their source address has gone");
 }
 
-/// As the package does when it is removed.
+/// The package runs `vipd --remove-relay` when it is uninstalled.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn connections_are_reset_when_the_relay_of_a_former_owner_is_removed() {
+fn removing_the_relay_resets_connections() {
     let lab = Lab::up("relayremoved");
     let first = lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
     lab.ok(&["stop", &first, "--only", "vipd"]);
-    let second = lab.taken_over_from(&first);
-    lab.still_serves(&second, &first, CLIENTS);
-    lab.inside(&first, &[env!("CARGO_BIN_EXE_vipd"), "--remove-relay"]);
-    assert_eq!(lab.inside(&first, &["ip", "-br", "link", "show", "type", "vxlan"]), "");
-    assert!(!lab.inside(&first, &["nft", "list", "tables"]).contains("vipd"));
-    std::thread::sleep(TOLD_WITHIN);
-    clients.end().unwrap().assert_those_that_send_were_told("the relay is removed");
+    let second = lab.wait_for_takeover_from(&first);
+    lab.wait_for_relayed_connections(&second, &first, CLIENTS);
+    lab.exec_in(&first, &[env!("CARGO_BIN_EXE_vipd"), "--remove-relay"]);
+    assert_eq!(lab.exec_in(&first, &["ip", "-br", "link", "show", "type", "vxlan"]), "");
+    assert!(!lab.exec_in(&first, &["nft", "list", "tables"]).contains("vipd"));
+    std::thread::sleep(RESET_WITHIN);
+    clients.end().unwrap().assert_senders_were_reset("the relay is removed");
 }
 
 #[test]
-fn after_a_failover_lost_connections_are_reset_at_once() {
+fn a_failover_resets_lost_connections() {
     let lab = Lab::up("lostones");
     let first = lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
     lab.ok(&["kill", &first]);
-    lab.taken_over_from(&first);
+    lab.wait_for_takeover_from(&first);
     let seen = end_later(clients);
-    seen.assert_all_were_told("a failover");
+    seen.assert_all_were_closed("a failover");
 }
 
-/// The move is as it would be without the relay, and operators know it beforehand.
+/// The VIP still moves if the relay is disabled or broken, and vipd warns of the resets beforehand.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn without_a_relay_a_move_resets_connections_and_says_so() {
+fn a_move_without_a_relay_resets_connections() {
     let lab = Lab::up_with("norelay", &["--set", "relay.limit_s=0"]);
     let first = lab.steady();
-    resets(&lab, &first, &format!("relay.limit_s is 0 on {first}"));
+    assert_warns_and_resets(&lab, &first, &format!("relay.limit_s is 0 on {first}"));
     let second = others(&first)[0];
-    lab.says(second, "somebody may lead", |s| s.members.iter().any(|m| m.name != second && !m.quarantined));
+    lab.wait_for_status(second, "somebody may lead", |s| s.members.iter().any(|m| m.name != second && !m.quarantined));
     let (code, drained) = lab.vipctl_json(second, &["drain", second]);
     let warning = format!("the open connections are reset: relay.limit_s is 0 on {second}");
     assert_eq!((code, drained["warnings"][0].as_str()), (0, Some(&*warning)), "{drained}");
@@ -415,21 +417,21 @@ fn without_a_relay_a_move_resets_connections_and_says_so() {
     let broken = others(&first)[0];
     lab.ok(&["stop", broken, "--only", "vipd"]);
     // Another program has the port of the relay.
-    let taken = lab.within(broken, || UdpSocket::bind("0.0.0.0:7400").unwrap());
+    let taken = lab.in_namespace(broken, || UdpSocket::bind("0.0.0.0:7400").unwrap());
     lab.ok(&["start", broken]);
-    let status = lab.says(&first, "it cannot take part", |s| {
+    let status = lab.wait_for_status(&first, "it cannot take part", |s| {
         s.state == "steady" && s.member(broken).relay.as_ref().is_some_and(|relay| !relay.problem.is_empty())
     });
     assert!(status.warnings[0].contains(&format!("a planned move to {broken} resets the open connections")));
-    lab.vipctl_move_resets(&first, broken);
+    lab.assert_transfer_resets(&first, broken);
     drop(taken);
 }
 
-/// As where the kernel lacks `tcp_diag`.
+/// The fault imitates a kernel without `tcp_diag`.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_member_that_cannot_list_its_connections_says_so_before_a_move() {
-    let lab = Lab::up_faulty("relaylist");
+fn missing_tcp_diag_causes_a_warning() {
+    let lab = Lab::up_with_fault_points("relaylist");
     let first = lab.relay_is_ready();
     let broken = others(&first)[0];
     lab.ok(&["stop", broken, "--only", "vipd"]);
@@ -438,51 +440,51 @@ fn a_member_that_cannot_list_its_connections_says_so_before_a_move() {
     let why =
         format!("a planned move to {broken} resets the open connections: {broken} cannot forward them: ");
     let names_it = |warning: &String| warning.starts_with(&why) && warning.contains("tcp_diag");
-    lab.says(&first, &why, |s| s.warnings.iter().any(names_it));
+    lab.wait_for_status(&first, &why, |s| s.warnings.iter().any(names_it));
 }
 
-/// A planned move from `first` resets every connection, as `why` says beforehand.
-fn resets(lab: &Lab, first: &str, why: &str) {
+/// Asserts that a dry run warns with `why`, and that a planned move from `first` then resets every connection.
+fn assert_warns_and_resets(lab: &Lab, first: &str, why: &str) {
     let (code, would) = lab.vipctl_json(first, &["transfer-leader", "--dry-run"]);
     assert_eq!(
         (code, would["warnings"][0].as_str()),
         (0, Some(&*format!("the open connections are reset: {why}")))
     );
-    lab.vipctl_move_resets(first, others(first)[0]);
+    lab.assert_transfer_resets(first, others(first)[0]);
 }
 
 impl Lab {
-    fn vipctl_move_resets(&self, first: &str, to: &str) {
-        self.says(first, "the target may lead", |s| !s.member(to).quarantined);
+    fn assert_transfer_resets(&self, first: &str, to: &str) {
+        self.wait_for_status(first, "the target may lead", |s| !s.member(to).quarantined);
         let clients = self.clients(CLIENTS);
         let (code, moved) = self.vipctl_json(first, &["transfer-leader", "--to", to]);
         assert_eq!(code, 0, "{moved}");
-        self.address_goes(first);
-        end_later(clients).assert_all_were_told("no relay");
-        assert_eq!(self.with_address(), [to]);
+        self.wait_for_address_removal(first);
+        end_later(clients).assert_all_were_closed("no relay");
+        assert_eq!(self.members_with_address(), [to]);
     }
 }
 
 /// `cargo test --workspace --test e2e a_thousand_switchovers -- --ignored`
 #[test]
-#[ignore = "by hand: one move a second is made, so it takes 20 minutes"]
+#[ignore = "by hand: it takes 20 minutes, at one move a second"]
 fn a_thousand_switchovers_reset_no_connection() {
     machine::half("no request may be lost");
-    switchovers("thousand", 1_000);
+    run_switchovers("thousand", 1_000);
 }
 
 #[test]
 #[ignore = "release: it makes dozens of moves"]
 fn a_hundred_switchovers_reset_no_connection() {
     machine::half("no request may be lost");
-    switchovers("hundredkept", 100);
+    run_switchovers("hundredkept", 100);
 }
 
-fn switchovers(name: &str, many: usize) {
-    // The connections outlive all of them.
+fn run_switchovers(name: &str, many: usize) {
+    // The limit is long enough for the connections to outlive all moves.
     let lab = Lab::up_with(name, &["--set", "relay.limit_s=3600"]);
     let mut owner = lab.relay_is_ready();
-    lab.routes_lag(&[2_500, 0, 30_000]);
+    lab.set_route_lags(&[2_500, 0, 30_000]);
     let clients = lab.clients(CLIENTS);
     let load = lab.load(&owner);
     let started = Instant::now();
@@ -499,17 +501,17 @@ fn switchovers(name: &str, many: usize) {
     let planned = history.as_array().unwrap().iter().filter(|m| m["kind"] == "switchover").count();
     assert!(planned == many || many > vipd_engine::ledger::MOVES_KEPT, "{planned}");
     for member in MEMBERS.into_iter().filter(|member| *member != owner) {
-        lab.address_goes(member);
+        lab.wait_for_address_removal(member);
     }
     lab.assert_fenced();
 }
 
-/// Another reason for which the VIP moves while HAProxy goes on.
+/// The cause of a planned move, other than a transfer. HAProxy keeps running in each case.
 #[derive(Clone, Copy, Debug)]
 enum Reason {
     /// The owner's vipd is stopped, and starts again.
     Restart,
-    /// The owner is drained, and later taken back.
+    /// The owner is drained, and later undrained.
     Drain,
     /// The VIP goes back to the member with the highest priority.
     Failback,
@@ -521,7 +523,7 @@ enum Reason {
 fn a_hundred_moves_for_each_reason_reset_no_connection() {
     machine::half("no request may be lost");
     for reason in [Reason::Restart, Reason::Drain, Reason::Failback] {
-        moves_by(reason, 100);
+        run_moves(reason, 100);
     }
 }
 
@@ -529,25 +531,25 @@ fn a_hundred_moves_for_each_reason_reset_no_connection() {
 #[ignore = "release: it makes dozens of moves"]
 fn restarts_in_a_row_reset_no_connection() {
     machine::half("no request may be lost");
-    moves_by(Reason::Restart, 8);
+    run_moves(Reason::Restart, 8);
 }
 
 #[test]
 #[ignore = "release: it makes dozens of moves"]
 fn drains_in_a_row_reset_no_connection() {
     machine::half("no request may be lost");
-    moves_by(Reason::Drain, 20);
+    run_moves(Reason::Drain, 20);
 }
 
 #[test]
 #[ignore = "release: it makes dozens of moves"]
 fn failbacks_in_a_row_reset_no_connection() {
     machine::half("no request may be lost");
-    moves_by(Reason::Failback, 10);
+    run_moves(Reason::Failback, 10);
 }
 
-/// The same connections are held through all of these moves.
-fn moves_by(reason: Reason, many: usize) {
+/// Makes `many` moves for this reason, and holds the same connections through all of them.
+fn run_moves(reason: Reason, many: usize) {
     let name = format!("{reason:?}{many}").to_lowercase();
     let failback = [
         "--set",
@@ -560,10 +562,10 @@ fn moves_by(reason: Reason, many: usize) {
     let more: &[&str] = if matches!(reason, Reason::Failback) { &failback } else { &[] };
     let lab = Lab::up_with(&name, &[&["--set", "relay.limit_s=3600"], more].concat());
     if matches!(reason, Reason::Failback) {
-        lab.says("az-a", "az-a owns the VIP", |s| s.owner.as_deref() == Some("az-a"));
+        lab.wait_for_status("az-a", "az-a owns the VIP", |s| s.owner.as_deref() == Some("az-a"));
     }
     let mut owner = lab.relay_is_ready();
-    lab.routes_lag(&[2_500, 0, 30_000]);
+    lab.set_route_lags(&[2_500, 0, 30_000]);
     let clients = lab.clients(CLIENTS);
     let load = lab.load(&owner);
     for _ in 0..many {
@@ -571,19 +573,19 @@ fn moves_by(reason: Reason, many: usize) {
             Reason::Restart => {
                 let ended = lab.json(&["stop", &owner, "--only", "vipd"]);
                 assert_eq!(ended[0]["exit_code"], 0, "{ended}");
-                let next = lab.taken_over_from(&owner);
+                let next = lab.wait_for_takeover_from(&owner);
                 lab.ok(&["start", &owner]);
                 owner = next;
             }
             Reason::Drain => {
                 assert_eq!(lab.vipctl_json(&owner, &["drain", &owner]).0, 0);
-                let next = lab.taken_over_from(&owner);
+                let next = lab.wait_for_takeover_from(&owner);
                 assert_eq!(lab.vipctl_json(&next, &["undrain", &owner]).0, 0);
                 owner = next;
             }
             Reason::Failback => {
-                lab.make_move("az-b");
-                lab.routes_come_to("az-a");
+                lab.transfer_to("az-b");
+                lab.wait_for_routes_to("az-a");
             }
         }
         lab.relay_is_ready();

@@ -1,4 +1,4 @@
-//! SIGHUP: what a running member takes over, and what it does with a bad file.
+//! Reloads by SIGHUP: which settings a running member applies, and how it treats an invalid file.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -7,8 +7,8 @@ use vip_lab::control::Request;
 use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::status::others;
 
-/// What the log says of each reload, good or bad.
-const READ: [&str; 2] = ["the configuration was reloaded", "the old configuration stays in force"];
+/// The log messages of a successful reload and of a refused one.
+const RELOAD_MESSAGES: [&str; 2] = ["the configuration was reloaded", "the old configuration stays in force"];
 
 impl Lab {
     pub fn pid(&self, member: &str) -> Pid {
@@ -18,21 +18,21 @@ impl Lab {
         Pid::from_raw(i32::try_from(vipd["pid"].as_i64().unwrap()).unwrap()).unwrap()
     }
 
-    fn reloads(&self, member: &str) -> usize {
+    fn reload_count(&self, member: &str) -> usize {
         let log = self.vipd_log(member);
-        READ.iter().map(|words| log.matches(words).count()).sum()
+        RELOAD_MESSAGES.iter().map(|words| log.matches(words).count()).sum()
     }
 
-    fn hang_up(&self, member: &str) {
+    fn send_sighup(&self, member: &str) {
         kill_process(self.pid(member), Signal::HUP).unwrap();
     }
 
-    /// SIGHUP, and its end.
+    /// Sends SIGHUP, and waits until the member has reloaded or refused its configuration.
     pub fn reload(&self, member: &str) {
-        let before = self.reloads(member);
-        self.hang_up(member);
+        let before = self.reload_count(member);
+        self.send_sighup(member);
         until(&format!("{member} has reloaded"), BOUND, || {
-            holds(self.reloads(member) == before + 1, || self.vipd_log(member))
+            holds(self.reload_count(member) == before + 1, || self.vipd_log(member))
         });
     }
 
@@ -43,7 +43,7 @@ impl Lab {
 }
 
 #[test]
-fn fault_61_a_bad_file_leaves_the_old_one_in_force_and_status_says_so() {
+fn fault_61_an_invalid_reload_is_refused() {
     let lab = Lab::up("badfile");
     let owner = lab.steady();
     let other = others(&owner)[0];
@@ -57,7 +57,7 @@ fn fault_61_a_bad_file_leaves_the_old_one_in_force_and_status_says_so() {
     ] {
         std::fs::write(&file, bad).unwrap();
         lab.reload(&owner);
-        let status = lab.says(other, "the file is bad", |s| {
+        let status = lab.wait_for_status(other, "the file is bad", |s| {
             let words = format!("{owner} keeps its old configuration: ");
             s.problems.iter().any(|p| p.starts_with(&words) && p.contains(&place))
         });
@@ -66,26 +66,27 @@ fn fault_61_a_bad_file_leaves_the_old_one_in_force_and_status_says_so() {
     lab.client_reaches(&owner);
     lab.gauge_is(&owner, "vipd_config_refused", Some("1"));
 
-    // What was in force is in force: a route is still put right.
+    // The old configuration still works, so the owner repairs a route.
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", other]);
-    lab.routes_come_to(&owner);
+    lab.wait_for_routes_to(&owner);
     std::fs::write(&file, good).unwrap();
     lab.reload(&owner);
-    lab.says(other, "nothing is wrong", |s| s.problems.is_empty() && s.state == "steady");
+    lab.wait_for_status(other, "nothing is wrong", |s| s.problems.is_empty() && s.state == "steady");
     lab.gauge_is(&owner, "vipd_config_refused", Some("0"));
     assert_eq!(lab.steady(), owner);
     lab.assert_fenced();
 }
 
 #[test]
-fn a_reload_takes_over_tables_health_and_log() {
+fn a_reload_applies_tables_health_and_log() {
     let lab = Lab::up_with("tables", &["--route-table", "rtb-0a", "--route-table", "rtb-0b"]);
     let all = |s: &crate::status::Status| s.state == "steady" && s.vips[0].routes.len() == 3;
-    let owner = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
+    let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady").owner.unwrap();
     let other = others(&owner)[0];
     lab.ok(&["ec2", "set-route", "--table", "rtb-0c", "--eni", other]);
 
-    // A new table is swapped at once; the log's filter, a check and what takes a restart beside it.
+    // A new table is swapped at once. The same reload changes the log filter, a health check, and two settings that
+    // need a restart.
     lab.configure(&[
         "aws.route_tables=[\"rtb-0a\", \"rtb-0b\", \"rtb-0c\"]",
         "log.filter=\"info,vipd=debug\"",
@@ -94,36 +95,36 @@ fn a_reload_takes_over_tables_health_and_log() {
         "metrics.listen=127.0.0.1:9408",
     ]);
     assert!(!lab.vipd_log(&owner).contains("DEBUG"));
-    let ill = |s: &crate::status::Status, m: &str| s.has("unhealthy", m);
-    // The owner last: it would move to one that is still healthy.
+    let ill = |s: &crate::status::Status, m: &str| s.has_problem("unhealthy", m);
+    // Reload the owner last. Otherwise the VIP would move to a member that is still healthy.
     others(&owner).into_iter().for_each(|m| lab.reload(m));
-    lab.says(other, "a check that fails on the others", |s| others(&owner).into_iter().all(|m| ill(s, m)));
+    lab.wait_for_status(other, "a check that fails on the others", |s| others(&owner).into_iter().all(|m| ill(s, m)));
     lab.reload(&owner);
-    lab.routes_come_to(&owner);
-    lab.logs(&owner, "DEBUG");
-    let unhealthy = lab.says(other, "a check that fails everywhere", |s| ill(s, &owner));
+    lab.wait_for_routes_to(&owner);
+    lab.wait_for_log(&owner, "DEBUG");
+    let unhealthy = lab.wait_for_status(other, "a check that fails everywhere", |s| ill(s, &owner));
     assert_eq!(unhealthy.owner.as_ref(), Some(&owner), "and it stays");
     let names_the_keys =
         unhealthy.problems.iter().any(|p| p.contains("a restart to apply raft, metrics.listen"));
-    assert!(unhealthy.has("restart-needed", &owner) && names_the_keys, "{unhealthy:?}");
+    assert!(unhealthy.has_problem("restart-needed", &owner) && names_the_keys, "{unhealthy:?}");
     assert!(lab.get(&owner, "127.0.0.1:9407", "/metrics").is_ok(), "as it was");
 
     lab.configure(&["health.http=", "raft.heartbeat_ms=200", "metrics.listen=127.0.0.1:9407"]);
-    // The owner first: it would move to one that is healthy before it.
+    // Reload the owner first. Otherwise the VIP would move to a member that recovers earlier.
     lab.reload(&owner);
-    lab.says(other, "the owner is healthy again", |s| !ill(s, &owner));
+    lab.wait_for_status(other, "the owner is healthy again", |s| !ill(s, &owner));
     others(&owner).into_iter().for_each(|m| lab.reload(m));
-    let status = lab.says(other, "steady with three tables", all);
+    let status = lab.wait_for_status(other, "steady with three tables", all);
     assert_eq!((status.owner.as_ref(), &status.problems[..]), (Some(&owner), &[][..]));
 
-    // A table that left is left alone.
+    // A table that is removed from the configuration is no longer repaired.
     lab.configure(&["aws.route_tables=[\"rtb-0a\", \"rtb-0b\"]"]);
     MEMBERS.into_iter().for_each(|m| lab.reload(m));
-    lab.says(other, "steady with two tables", |s| s.state == "steady" && s.vips[0].routes.len() == 2);
+    lab.wait_for_status(other, "steady with two tables", |s| s.state == "steady" && s.vips[0].routes.len() == 2);
     let at =
         lab.json(&["ec2", "set-route", "--table", "rtb-0c", "--eni", other])["at_boot_ns"].as_u64().unwrap();
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", other]);
-    until("what is managed is put right", BOUND + BOUND, || {
+    until("the managed route is repaired", BOUND + BOUND, || {
         let repaired = lab.swaps_since(at);
         holds(!repaired.is_empty(), || "nothing".into())
     });
@@ -137,16 +138,16 @@ fn a_reload_takes_over_tables_health_and_log() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_reload_in_the_middle_of_a_move_is_no_other_move() {
+fn a_reload_does_not_disturb_a_move() {
     let lab = Lab::up_with("midmove", &["--set", "aws.attempt_timeout_ms=5000"]);
     let owner = lab.steady();
     let to = others(&owner)[0];
     let epoch = lab.status(&owner).unwrap().epoch;
-    // Slow enough that all have reloaded before the route has moved.
+    // The delay lets all members reload before the route has moved.
     lab.ok(&["ec2", "delay", "3000", "--action", "ReplaceRoute"]);
     lab.configure(&["aws.reconcile_s=5", "policy.min_hold_s=3"]);
     let pids: Vec<_> = MEMBERS.iter().map(|m| lab.pid(m)).collect();
-    let before: Vec<_> = MEMBERS.iter().map(|m| lab.reloads(m)).collect();
+    let before: Vec<_> = MEMBERS.iter().map(|m| lab.reload_count(m)).collect();
     let moved = std::thread::scope(|scope| {
         let transfer = scope.spawn(|| lab.vipctl_json(&owner, &["transfer-leader", "--to", to]));
         until("the new owner's calls are under way", BOUND, || {
@@ -155,7 +156,7 @@ fn a_reload_in_the_middle_of_a_move_is_no_other_move() {
         });
         pids.iter().for_each(|pid| kill_process(*pid, Signal::HUP).unwrap());
         until("all have reloaded", BOUND, || {
-            let now: Vec<_> = MEMBERS.iter().map(|m| lab.reloads(m)).collect();
+            let now: Vec<_> = MEMBERS.iter().map(|m| lab.reload_count(m)).collect();
             holds(now.iter().zip(&before).all(|(n, b)| *n == b + 1), || format!("{before:?} {now:?}"))
         });
         assert!(!transfer.is_finished(), "the move was over before the reload");
@@ -164,7 +165,7 @@ fn a_reload_in_the_middle_of_a_move_is_no_other_move() {
     });
     assert_eq!((moved.0, &moved.1["to"]), (0, &Value::from(to)), "{moved:?}");
     lab.ok(&["ec2", "clear", "delay"]);
-    lab.address_goes(&owner);
+    lab.wait_for_address_removal(&owner);
     assert_eq!(lab.steady(), to);
     let history = lab.vipctl_json(to, &["history"]).1;
     let since: Vec<_> =
@@ -173,43 +174,43 @@ fn a_reload_in_the_middle_of_a_move_is_no_other_move() {
     lab.assert_fenced();
 }
 
-/// The contract's damping: a sick owner does not give the VIP back to the one that lost it a moment ago. Whoever looks
-/// is told so, and the policy is taken over by a reload.
+/// `policy.min_hold_s` keeps the VIP from returning to a member that has just lost it. The status, the doctor and the
+/// log report the wait, and a reload with a shorter hold ends it.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_28_a_move_that_waits_for_min_hold_is_said_and_a_reload_ends_it() {
+fn fault_28_a_reload_ends_a_min_hold_wait() {
     let sets = ["policy.min_hold_s=600", "policy.failback=true", "members.az-a.priority=200"];
     let lab = Lab::up_with("minhold", &sets.map(|set| ["--set", set]).concat());
     let first = "az-a".to_owned();
-    if lab.says(&first, "an owner", |s| s.state == "steady").owner.as_ref() != Some(&first) {
-        lab.make_move(&first);
+    if lab.wait_for_status(&first, "an owner", |s| s.state == "steady").owner.as_ref() != Some(&first) {
+        lab.transfer_to(&first);
     }
     let [second, third] = others(&first)[..] else { panic!() };
-    // The third is no target, so that only the first is left.
+    // Make the third member unhealthy, so that the first one is the only target.
     lab.ok(&["kill", third, "--only", "haproxy"]);
-    lab.says(&first, "the third is ill", |s| s.has("unhealthy", third));
-    lab.accepts_moves(&first, second);
-    lab.make_move(second);
-    lab.address_goes(&first);
+    lab.wait_for_status(&first, "the third is ill", |s| s.has_problem("unhealthy", third));
+    lab.wait_until_accepts_moves(&first, second);
+    lab.transfer_to(second);
+    lab.wait_for_address_removal(&first);
     let because = format!("failback: {first} has priority 200");
     let words = format!(" s on {second} (policy.min_hold_s) before it goes back to {first}: {because}");
     let says = |s: &crate::status::Status, words: &str| s.problems.iter().any(|p| p.contains(words));
-    let held = lab.says(third, "what the VIP waits for", |s| says(s, &words));
+    let held = lab.wait_for_status(third, "what the VIP waits for", |s| says(s, &words));
     assert_eq!((held.state.as_str(), held.owner.as_deref()), ("degraded", Some(second)), "{held:?}");
     let waiting = &lab.vipctl_json(third, &["status"]).1["waiting"];
     assert_eq!(waiting["to"], first.as_str(), "{waiting}");
     assert!(waiting["left_ms"].as_u64().is_some_and(|ms| (500_000..600_000).contains(&ms)), "{waiting}");
     let (_, found) = lab.vipctl_json(third, &["doctor"]);
     assert!(found.to_string().contains(&words), "{found}");
-    lab.logs(second, "a move waits for policy.min_hold_s");
+    lab.wait_for_log(second, "a move waits for policy.min_hold_s");
 
-    // The owner's file counts: until it has read it too, they differ and it waits.
+    // Only the owner's configuration counts. Until the owner has reloaded too, the policies differ and the VIP waits.
     lab.configure(&["policy.min_hold_s=0"]);
     others(second).into_iter().for_each(|m| lab.reload(m));
     let differs = format!("the members' [policy] differs: min_hold_s = 600 on {second}");
-    lab.says(third, "the files differ, and it waits still", |s| says(s, &differs) && says(s, &words));
+    lab.wait_for_status(third, "the files differ, and it waits still", |s| says(s, &differs) && says(s, &words));
     lab.reload(second);
-    assert_eq!(lab.taken_over_from(second), first);
+    assert_eq!(lab.wait_for_takeover_from(second), first);
     let back = lab.status(&first).unwrap();
     let moved = back.last_move.as_ref().unwrap();
     assert!(moved["reason"].as_str().is_some_and(|r| r.starts_with(&because)), "{moved}");
@@ -217,10 +218,10 @@ fn fault_28_a_move_that_waits_for_min_hold_is_said_and_a_reload_ends_it() {
     lab.assert_fenced();
 }
 
-/// A leader agrees with what its file says now, not with what it said at the start.
+/// A member that becomes the leader must use its reloaded configuration, not the one from its start.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn what_a_reload_says_of_a_member_is_not_undone_when_it_leads() {
+fn a_new_leader_keeps_reloaded_settings() {
     let lab = Lab::up("described");
     let owner = lab.steady();
     let other = others(&owner)[0];
@@ -228,10 +229,10 @@ fn what_a_reload_says_of_a_member_is_not_undone_when_it_leads() {
     lab.configure(&[&format!("members.{owner}.admin=\"{admin}\"")]);
     lab.reload(&owner);
     let is_new = |s: &crate::status::Status| s.member(&owner).admin == admin;
-    lab.says(other, "the new address, while that member leads", is_new);
+    lab.wait_for_status(other, "the new address, while that member leads", is_new);
     for to in [other, &owner] {
         lab.move_to(to);
-        lab.says(other, "steady", |s| s.state == "steady" && s.leader.as_deref() == Some(to));
+        lab.wait_for_status(other, "steady", |s| s.state == "steady" && s.leader.as_deref() == Some(to));
     }
     assert!(is_new(&lab.status(other).unwrap()));
     assert_eq!(
@@ -242,17 +243,17 @@ fn what_a_reload_says_of_a_member_is_not_undone_when_it_leads() {
     lab.assert_fenced();
 }
 
-/// It changes nothing yet, and neither is it lost.
+/// The member logs the early SIGHUP, and reloads once the cluster has formed.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_61_a_reload_before_there_is_a_group_is_kept_and_said() {
+fn fault_61_an_early_reload_is_deferred() {
     let lab = Lab::up_with("early", &["--no-vipd"]);
     lab.ok(&["start", "az-a", "--only", "vipd"]);
-    lab.logs("az-a", "az-b (10.0.2.10:7400) does not answer");
-    lab.hang_up("az-a");
-    lab.logs("az-a", "SIGHUP: this member belongs to no running cluster yet");
-    assert_eq!(lab.reloads("az-a"), 0);
+    lab.wait_for_log("az-a", "az-b (10.0.2.10:7400) does not answer");
+    lab.send_sighup("az-a");
+    lab.wait_for_log("az-a", "SIGHUP: this member belongs to no running cluster yet");
+    assert_eq!(lab.reload_count("az-a"), 0);
     lab.ok(&["start", "all", "--only", "vipd"]);
     lab.steady();
-    lab.logs("az-a", READ[0]);
+    lab.wait_for_log("az-a", RELOAD_MESSAGES[0]);
 }

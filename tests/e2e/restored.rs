@@ -1,4 +1,4 @@
-//! A member whose data directory is put back from a backup while the others go on.
+//! A member's data directory is restored from a backup while the other members keep running.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ use vip_lab::control::Request;
 use crate::lab::{BOUND, Lab, holds, until};
 use crate::status::others;
 
-/// A leader takes nobody in within the first 10 s of its term; the rest is as in any other test.
+/// A leader adds no member in the first 10 s of its term. The other steps get the usual timeout.
 const JOIN_BOUND: Duration = Duration::from_secs(20);
 
 fn copy(from: &Path, to: &Path) {
@@ -29,8 +29,8 @@ fn restore(lab: &Lab, owner: &str, member: &str) {
         let (code, answer) = lab.vipctl_json(owner, &[order, others(owner)[1]]);
         assert_eq!(code, 0, "{answer}");
     }
-    // It has acknowledged these entries.
-    lab.says(owner, "no member lags behind", |s| s.members.iter().all(|m| m.lag == 0));
+    // Wait until the member has acknowledged these entries.
+    lab.wait_for_status(owner, "no member lags behind", |s| s.members.iter().all(|m| m.lag == 0));
 
     lab.ok(&["stop", member, "--only", "vipd"]);
     std::fs::remove_dir_all(&data).unwrap();
@@ -39,14 +39,14 @@ fn restore(lab: &Lab, owner: &str, member: &str) {
 }
 
 #[test]
-fn fault_89_a_member_that_comes_back_with_an_old_copy_of_its_directory_starts_over() {
+fn fault_89_a_restored_member_starts_over() {
     let lab = Lab::up("restored");
     let owner = lab.steady();
     let member = others(&owner)[0];
     let before = lab.status(&owner).unwrap().member(member).incarnation.clone();
     restore(&lab, &owner, member);
-    lab.logs(member, "this data directory is an older copy of itself");
-    lab.logs(&owner, "its data directory is an older copy of itself");
+    lab.wait_for_log(member, "this data directory is an older copy of itself");
+    lab.wait_for_log(&owner, "its data directory is an older copy of itself");
     until("it is a voter again, with a directory of its own", JOIN_BOUND, || {
         let status = lab.status(&owner)?;
         let back = status.member(member);
@@ -59,19 +59,19 @@ fn fault_89_a_member_that_comes_back_with_an_old_copy_of_its_directory_starts_ov
     assert_eq!((code, &moved["to"]), (0, &member.into()), "{moved}");
 }
 
-/// Stops vipd while it is about to start over, and is paused at the fault point `point`. `is_deferred` says whether
-/// the signal has to wait for the end of the pause.
+/// Stops vipd while it is paused at the fault point `point`, just before it starts over. `is_deferred` says whether the
+/// signal takes effect only after the pause.
 fn stop_while_starting_over(name: &str, point: &str, is_deferred: bool) {
-    let lab = Lab::up_faulty(name);
+    let lab = Lab::up_with_fault_points(name);
     let owner = lab.steady();
     let member = others(&owner)[0];
     lab.arm(member, point, "pause");
     restore(&lab, &owner, member);
-    lab.hit(member, point, 1);
+    lab.wait_for_hit(member, point, 1);
     let stop = lab.run(&["stop", member, "--only", "vipd", "--wait", if is_deferred { "1" } else { "10" }]);
     assert_eq!(stop.status.success(), !is_deferred);
     if is_deferred {
-        lab.release(member, point);
+        lab.disarm(member, point);
     }
     until("vipd has exited", BOUND, || {
         let status = lab.ask(&Request::Status);
@@ -82,12 +82,12 @@ fn stop_while_starting_over(name: &str, point: &str, is_deferred: bool) {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_stop_signal_is_not_lost_while_a_member_starts_over() {
+fn starting_over_keeps_a_stop_signal() {
     stop_while_starting_over("overstop", "start.over", true);
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_stop_signal_is_not_lost_just_before_the_exec() {
+fn the_exec_keeps_a_stop_signal() {
     stop_while_starting_over("execstop", "start.exec", false);
 }

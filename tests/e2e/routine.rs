@@ -1,20 +1,20 @@
-//! Some cells of the table of routine work (`tests/sim/routine`), on real processes.
+//! Runs some cells of the table of routine work (`tests/sim/routine`) on real processes.
 
 use std::time::Duration;
 
 use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
-use crate::elastic::PUBLIC;
-use crate::haproxy::Mastered;
-use crate::lab::{BOUND, Lab, PATIENT_CHECK, VIP, text, until};
+use crate::elastic::ELASTIC_IPS;
+use crate::haproxy::MasterWorker;
+use crate::lab::{BOUND, Lab, LONG_CHECK_TIMEOUT, VIP, text, until};
 use crate::status::others;
 
 /// How many connections stay open during the work.
 const HELD: usize = 10;
 
-/// Longer than the members need to act on a difference, or on an HAProxy that does not answer them.
-const WATCH: Duration = Duration::from_secs(5);
+/// The tests watch for longer than the members need to react to a difference, or to an HAProxy that does not answer.
+const WATCH_TIME: Duration = Duration::from_secs(5);
 
 /// Connections to an Elastic IP, which any move would reset.
 struct PublicClients {
@@ -23,44 +23,45 @@ struct PublicClients {
 }
 
 impl Lab {
-    /// A lab with one Elastic IP, in which only HAProxy's socket is checked. Returns the member that has the address too.
+    /// Starts a lab with one Elastic IP, in which only HAProxy's socket is checked. Returns the lab and the member that
+    /// has the address.
     fn for_routine(name: &str, options: &[&str]) -> (Self, String) {
-        let options = [&["--set", "health.http="], &PATIENT_CHECK[..], options].concat();
+        let options = [&["--set", "health.http="], &LONG_CHECK_TIMEOUT[..], options].concat();
         let lab = Self::up_with(name, &[&["--elastic-ips", "1", "--no-overlay"], &options[..]].concat());
-        lab.says("az-a", "steady", |s| s.state == "steady");
-        lab.all_probes_answer();
-        let (_, holder) = until("the Elastic IP has arrived", BOUND, || lab.get("internet", &public(), "/"));
+        lab.wait_for_status("az-a", "steady", |s| s.state == "steady");
+        lab.wait_for_all_probes();
+        let (_, holder) = until("the Elastic IP has arrived", BOUND, || lab.get("internet", &elastic_ip_address(), "/"));
         (lab, holder.trim().to_owned())
     }
 
     fn public_clients(&self) -> PublicClients {
-        PublicClients { since_ns: self.now_ns(), held: self.clients_from("internet", &public(), HELD) }
+        PublicClients { since_ns: self.now_ns(), held: self.clients_from("internet", &elastic_ip_address(), HELD) }
     }
 }
 
 impl PublicClients {
     fn assert_unharmed(self, lab: &Lab, what: &str) {
-        std::thread::sleep(WATCH);
+        std::thread::sleep(WATCH_TIME);
         self.held.end().unwrap().assert_none_broke(what);
         assert!(lab.swaps_since(self.since_ns).is_empty(), "{what} has moved the Elastic IP");
     }
 }
 
-fn public() -> String {
-    format!("{}:8080", PUBLIC[0])
+fn elastic_ip_address() -> String {
+    format!("{}:8080", ELASTIC_IPS[0])
 }
 
 #[test]
 fn the_only_running_haproxy_keeps_its_clients() {
     let options =
-        [&["--set", "members.az-c.witness=true", "--set", "health.http="], &PATIENT_CHECK[..]].concat();
+        [&["--set", "members.az-c.witness=true", "--set", "health.http="], &LONG_CHECK_TIMEOUT[..]].concat();
     let lab = Lab::up_with("absent", &options);
     let owner = lab.steady();
     let standby = if owner == "az-a" { "az-b" } else { "az-a" };
     lab.ok(&["kill", standby]);
     lab.ok(&["start", standby, "--only", "vipd"]);
-    lab.says(&owner, "the standby is back without HAProxy", |s| {
-        s.has("health-unknown", standby) && !s.member(standby).quarantined
+    lab.wait_for_status(&owner, "the standby is back without HAProxy", |s| {
+        s.has_problem("health-unknown", standby) && !s.member(standby).quarantined
     });
     let (since, load) = (lab.now_ns(), lab.load(&owner));
 
@@ -69,44 +70,45 @@ fn the_only_running_haproxy_keeps_its_clients() {
     assert!(text(&drain.stdout).contains("its HAProxy does not seem to run"), "{drain:?}");
 
     lab.ok(&["stop", &owner, "--only", "vipd"]);
-    lab.says(standby, "the owner is gone", |s| !s.member(&owner).reachable);
+    lab.wait_for_status(standby, "the owner is gone", |s| !s.member(&owner).reachable);
     lab.ok(&["start", &owner, "--only", "vipd"]);
-    lab.is_back_in_service(&owner);
+    lab.wait_until_in_service(&owner);
     lab.client_reaches_at(VIP, &owner);
     load.end(&lab, &owner).assert_none_failed("a refused drain and a restart", &owner);
     assert!(lab.swaps_since(since).iter().all(|swap| swap.is_of(&owner)));
 }
 
 #[test]
-fn a_new_port_and_a_disabled_frontend_are_only_warnings() {
+fn haproxy_differences_are_only_warnings() {
     let (lab, holder) = Lab::for_routine("rollout", &["--set", "health.service_ports=[8080,8443]"]);
     let first = others(&holder)[0];
-    let haproxy = Mastered::start_through(&lab, first, &[]);
-    lab.is_back_in_service(first);
+    let haproxy = MasterWorker::start_through(&lab, first, &[]);
+    lab.wait_until_in_service(first);
     let clients = lab.public_clients();
 
     let config = lab.dir.join(first).join("haproxy.cfg");
     let frontend = "frontend second\n bind *:8443\n http-request return status 200\n";
     std::fs::write(&config, std::fs::read_to_string(&config).unwrap() + frontend).unwrap();
     haproxy.reload();
-    lab.tell_haproxy(&holder, "disable frontend health");
-    lab.says(&holder, "it warns of both differences", |s| {
-        s.has("port-unbound", &holder) && !s.has("port-unbound", first) && s.has("proxies-down", &holder)
+    lab.haproxy_command(&holder, "disable frontend health");
+    lab.wait_for_status(&holder, "it warns of both differences", |s| {
+        s.has_problem("port-unbound", &holder) && !s.has_problem("port-unbound", first) && s.has_problem("proxies-down", &holder)
     });
     clients.assert_unharmed(&lab, "a rollout");
 }
 
+/// The address stays even while the member's vipd is down.
 #[test]
-fn a_full_haproxy_keeps_its_elastic_ip_while_vipd_is_away() {
+fn a_full_haproxy_keeps_its_elastic_ip() {
     let (lab, holder) = Lab::for_routine("awayfull", &["--routing", "zonal"]);
     // Only the leader's exit ends a lifeline, so the holder has to be a follower.
     if lab.status(&holder).unwrap().owner.as_ref() == Some(&holder) {
         lab.ok(&["vipctl", &holder, "--", "transfer-leader"]);
     }
     let clients = lab.public_clients();
-    lab.tell_haproxy(&holder, &format!("set maxconn frontend vip {HELD}"));
+    lab.haproxy_command(&holder, &format!("set maxconn frontend vip {HELD}"));
     lab.gauge_is(&holder, "vipd_haproxy_busy", Some("1"));
     lab.ok(&["kill", &holder, "--only", "vipd"]);
-    lab.says(others(&holder)[0], "the holder is silent", |s| !s.member(&holder).reachable);
+    lab.wait_for_status(others(&holder)[0], "the holder is silent", |s| !s.member(&holder).reachable);
     clients.assert_unharmed(&lab, "a crash of vipd");
 }

@@ -1,4 +1,4 @@
-//! What a member leaves for others to read: its logs, its answers, its files.
+//! A member's logs, responses and files reveal no secret.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -9,11 +9,11 @@ use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 use crate::machine;
 use crate::status::others;
 
-/// What the lab's IMDS gives to whoever asks for the role's credentials, and how each token begins by which
-/// one may ask (cluster/lab/src/imds.rs).
-const OF_IMDS: [&str; 3] = ["lab-secret", "lab-session-token", "AQAEALab"];
+/// The secret key and the session token that the lab's IMDS returns for the role, and the prefix of its own tokens
+/// (cluster/lab/src/imds.rs).
+const IMDS_SECRETS: [&str; 3] = ["lab-secret", "lab-session-token", "AQAEALab"];
 
-/// Headers by which the bearer of a copied request could ask IMDS or EC2 in the member's name.
+/// With the value of one of these headers, anybody could call IMDS or EC2 in the member's name.
 const HEADERS: [&str; 3] = ["x-aws-ec2-metadata-token", "x-amz-security-token", "authorization"];
 
 fn decode(pem: &str) -> Vec<u8> {
@@ -31,11 +31,11 @@ fn decode(pem: &str) -> Vec<u8> {
     bytes
 }
 
-/// Every way in which a program writes bytes down: PEM's lines, hexadecimal, a list of numbers.
+/// Returns the forms in which a program might print the key: PEM lines, hexadecimal, and a list of numbers.
 fn spellings(pem: &str) -> Vec<String> {
     let mut all: Vec<String> =
         pem.lines().filter(|l| !l.starts_with("-----") && l.len() > 16).map(str::to_owned).collect();
-    // RFC 5208 and 5915: after 36 bytes that any P-256 key begins with come the 32 that nobody may know.
+    // A P-256 key has a fixed prefix of 36 bytes, followed by the 32 secret bytes (RFC 5208 and 5915).
     let der = decode(pem);
     let secret = &der[36..68];
     let hex = |part: &[u8]| part.iter().map(|b| format!("{b:02x}")).collect::<String>();
@@ -47,9 +47,9 @@ fn spellings(pem: &str) -> Vec<String> {
     all
 }
 
-/// Whether a line has such a header with its value, and not with what stands for one: `"name": "value"`, or
-/// `name:value` as in a request that is to be signed.
-fn tells(line: &str, header: &str) -> bool {
+/// Returns true if the line shows the header's value instead of a placeholder. It recognizes `"name": "value"`, and
+/// `name:value` as in a request that is about to be signed.
+fn reveals_header(line: &str, header: &str) -> bool {
     let lower = line.to_ascii_lowercase();
     lower.match_indices(header).any(|(at, name)| {
         let rest = lower[at + name.len()..].trim_start_matches('"');
@@ -58,16 +58,16 @@ fn tells(line: &str, header: &str) -> bool {
     })
 }
 
-/// All that the archive of `vipctl report` holds.
+/// Returns the contents of all files in the archive of `vipctl report`.
 fn report(lab: &Lab, member: &str) -> String {
     let path = |file: &str| lab.dir.join(member).join(file).display().to_string();
     let (socket, archive) = (format!("unix:{}", path("admin.sock")), path("report.tar.gz"));
     let vipctl = [env!("CARGO_BIN_EXE_vipctl"), "--endpoint", &socket];
-    lab.inside(
+    lab.exec_in(
         member,
         &[&vipctl[..], &["report", "--config", &path("vipd.toml"), "--out", &archive]].concat(),
     );
-    let all = lab.inside(member, &["tar", "-xzOf", &archive]);
+    let all = lab.exec_in(member, &["tar", "-xzOf", &archive]);
     for part in ["\"seen_by\"", "\"findings\"", "# TYPE vipd_", "@th,64,128", "blackhole", "route_tables"] {
         assert!(all.contains(part), "{part} in {all}");
     }
@@ -75,11 +75,11 @@ fn report(lab: &Lab, member: &str) -> String {
 }
 
 #[test]
-fn no_secret_is_in_a_log_or_an_answer_whatever_the_filter() {
+fn logs_and_responses_contain_no_secret() {
     machine::whole("it loads the machine");
     let lab = Lab::up_with("secrets", &["--set", "log.filter=\"trace\"", "--set", "aws.reconcile_s=1"]);
     let owner = lab.steady();
-    lab.accepts_moves(&owner, others(&owner)[0]);
+    lab.wait_until_accepts_moves(&owner, others(&owner)[0]);
     let mut said: Vec<(String, String)> = Vec::new();
     let mut ask = |member: &str, verb: &[&str]| {
         let output = lab.vipctl(member, verb);
@@ -95,7 +95,7 @@ fn no_secret_is_in_a_log_or_an_answer_whatever_the_filter() {
     for member in MEMBERS {
         said.push((format!("{member}: metrics"), lab.get(member, "127.0.0.1:9407", "/metrics").unwrap().1));
     }
-    // The signed request is seen: what is looked for is there to be told.
+    // The logs must show the signed requests. Otherwise the search for secrets would prove nothing.
     until("the log has requests to EC2 and IMDS", BOUND, || {
         let logs = MEMBERS.map(|m| lab.vipd_log(m));
         holds(logs.iter().all(|log| log.contains("TRACE") && log.contains("DescribeRouteTables")), || {
@@ -107,16 +107,16 @@ fn no_secret_is_in_a_log_or_an_answer_whatever_the_filter() {
     }
     said.push((format!("{owner}: report"), report(&lab, &owner)));
     let tunnel = std::fs::read_to_string(lab.dir.join(&owner).join("data/tunnel-secrets")).unwrap();
-    // nft leaves leading zeros out.
+    // Search only for the end of each secret, because nft omits leading zeros.
     let tunnel = tunnel.lines().map(|line| line[line.len() - 24..].to_owned());
     let keys = MEMBERS.map(|m| std::fs::read_to_string(lab.dir.join(m).join(format!("{m}.key"))).unwrap());
     let secrets: Vec<String> =
-        keys.iter().flat_map(|key| spellings(key)).chain(OF_IMDS.map(str::to_owned)).chain(tunnel).collect();
+        keys.iter().flat_map(|key| spellings(key)).chain(IMDS_SECRETS.map(str::to_owned)).chain(tunnel).collect();
     let mut found = Vec::new();
     for (what, words) in &said {
         for line in words.lines() {
             let secret = secrets.iter().any(|secret| line.contains(secret.as_str()));
-            let header = HEADERS.iter().any(|header| tells(line, header));
+            let header = HEADERS.iter().any(|header| reveals_header(line, header));
             if secret || header {
                 found.push(format!("{what}: {}", line.chars().take(400).collect::<String>()));
             }
@@ -124,18 +124,18 @@ fn no_secret_is_in_a_log_or_an_answer_whatever_the_filter() {
     }
     assert!(found.is_empty(), "{} lines, the first: {:#?}", found.len(), &found[..found.len().min(8)]);
     let bytes: usize = said.iter().map(|(_, words)| words.len()).sum();
-    crate::lab::measured(&format!("{bytes} bytes of logs and answers, no secret in them"));
+    crate::lab::print_measurement(&format!("{bytes} bytes of logs and answers, no secret in them"));
 }
 
 #[test]
-fn what_would_be_a_secret_is_seen_as_one() {
+fn the_detector_recognizes_secret_headers() {
     for line in [
         "\"x-amz-security-token\": \"abc\"",
         "x-aws-ec2-metadata-token:abc",
         "{\"authorization\": \"AWS4-HMAC-SHA256 Credential=x\"}",
         "x-amz-security-token;x-amz-security-token:abc",
     ] {
-        assert!(HEADERS.iter().any(|h| tells(line, h)), "{line}");
+        assert!(HEADERS.iter().any(|h| reveals_header(line, h)), "{line}");
     }
     for line in [
         "\"authorization\": ** redacted (length=245) **, \"x-amz-security-token\": ** redacted",
@@ -143,7 +143,7 @@ fn what_would_be_a_secret_is_seen_as_one() {
         "\"x-aws-ec2-metadata-token-ttl-seconds\": \"21600\"",
         "AuthSchemeId { scheme_id: \"x-aws-ec2-metadata-token\" }",
     ] {
-        assert!(!HEADERS.iter().any(|h| tells(line, h)), "{line}");
+        assert!(!HEADERS.iter().any(|h| reveals_header(line, h)), "{line}");
     }
 }
 
@@ -156,8 +156,9 @@ fn mode(path: &Path) -> u32 {
     std::fs::metadata(path).unwrap().permissions().mode() & 0o7777
 }
 
+/// vipd also has no file open in a temporary directory, and dumps no core.
 #[test]
-fn files_are_for_the_daemon_alone_none_is_in_tmp_and_no_core_is_dumped() {
+fn vipd_keeps_its_files_private() {
     let most = getrlimit(Resource::Core).maximum;
     setrlimit(Resource::Core, Rlimit { current: most, maximum: most }).unwrap();
     assert_ne!(most, Some(0), "members inherit this, and have to switch it off themselves");

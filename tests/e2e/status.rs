@@ -1,4 +1,4 @@
-//! What the members say, by vipctl's JSON, and what EC2 shows.
+//! Reads the members' status and the routes in EC2, and waits for them to change.
 
 use std::process::Output;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use vipd_api::proto::admin_client::AdminClient;
 
 use crate::lab::{BOUND, Lab, MEMBERS, block_on, holds, text, until};
 
-/// A healthy group responds within milliseconds.
+/// A healthy cluster responds within milliseconds.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// `vipctl status -o json`, as far as the tests ask.
+/// The fields of `vipctl status -o json` that the tests use.
 #[derive(Debug, Deserialize)]
 pub struct Status {
     pub term: u64,
@@ -22,7 +22,7 @@ pub struct Status {
     pub leader: Option<String>,
     pub owner: Option<String>,
     pub state: String,
-    /// A member of an earlier version does not say.
+    /// Older versions omit this field.
     #[serde(default)]
     pub clients: String,
     #[serde(default)]
@@ -61,7 +61,7 @@ pub struct Member {
     pub quarantined: bool,
     pub vip_local: bool,
     pub incarnation: String,
-    /// Where operators reach it.
+    /// The address at which operators reach the member.
     pub admin: String,
     pub relay: Option<Relay>,
     pub resets_connections: Option<String>,
@@ -73,7 +73,7 @@ pub struct Relay {
     pub problem: String,
     pub connections: usize,
     pub ends_in_s: Option<u64>,
-    /// Version 0.2 has none of these.
+    /// Version 0.2 omits the following fields.
     #[serde(default)]
     pub can_forward: bool,
     #[serde(default)]
@@ -96,7 +96,7 @@ pub struct Route {
 
 impl Status {
     /// Whether a problem with this key names the member.
-    pub fn has(&self, key: &str, member: &str) -> bool {
+    pub fn has_problem(&self, key: &str, member: &str) -> bool {
         self.problem_details
             .iter()
             .any(|problem| problem.key == key && problem.members.iter().any(|m| m == member))
@@ -111,18 +111,18 @@ impl Status {
     }
 }
 
-/// The ENI of a member in the lab: `eni-0a`.
+/// Returns the member's ENI in the lab, such as `eni-0a`.
 pub fn eni(member: &str) -> String {
     format!("eni-0{}", member.trim_start_matches("az-"))
 }
 
 impl Lab {
-    /// vipctl against one member's socket, printing JSON.
+    /// Runs vipctl with JSON output against the member's socket.
     pub fn vipctl(&self, member: &str, arguments: &[&str]) -> Output {
         self.run(&[&["vipctl", member, "--", "-o", "json"], arguments].concat())
     }
 
-    /// vipctl with its exit code and the JSON that it printed.
+    /// Runs vipctl, and returns its exit code and the JSON that it printed.
     pub fn vipctl_json(&self, member: &str, arguments: &[&str]) -> (i32, Value) {
         let output = self.vipctl(member, arguments);
         let json = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
@@ -131,8 +131,8 @@ impl Lab {
         (output.status.code().unwrap(), json)
     }
 
-    /// What `vipctl status -o json` prints. Waits call this often, so it starts vipctl only if the member cannot get the
-    /// group's status. vipctl then shows the member's own view.
+    /// Returns what `vipctl status -o json` prints. Waits call this often, so it uses gRPC directly. It starts vipctl
+    /// only if the member cannot get the cluster's status, and vipctl then shows the member's own view.
     pub fn status(&self, member: &str) -> Result<Status, String> {
         let socket = format!("unix:{}", self.dir.join(member).join("admin.sock").display());
         let response = block_on(async {
@@ -148,36 +148,37 @@ impl Lab {
         serde_json::from_slice(&output.stdout).map_err(|_| text(&output.stdout))
     }
 
-    /// Waits until `member` says so.
-    pub fn says(&self, member: &str, what: &str, mut ready: impl FnMut(&Status) -> bool) -> Status {
+    /// Waits until the status that `member` reports satisfies `ready`, and returns that status.
+    pub fn wait_for_status(&self, member: &str, what: &str, mut ready: impl FnMut(&Status) -> bool) -> Status {
         until(&format!("{member} says: {what}"), BOUND, || {
             let status = self.status(member)?;
             if ready(&status) { Ok(status) } else { Err(format!("{status:?}")) }
         })
     }
 
-    /// Waits until all is well, every member accepts a move, and the routes are on the owner. Returns the owner.
+    /// Waits until the cluster is steady and no member is quarantined. Asserts that the routes point to the owner, and
+    /// returns the owner.
     pub fn steady(&self) -> String {
         let status =
-            self.says("az-a", "steady", |s| s.state == "steady" && s.members.iter().all(|m| !m.quarantined));
+            self.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.members.iter().all(|m| !m.quarantined));
         let owner = status.owner.clone().unwrap();
         assert_eq!(status.leader.as_ref(), Some(&owner), "the leader owns: {status:?}");
-        assert!(self.routes_are_on(&owner).is_ok(), "steady, but {:?}", self.routes());
+        assert!(self.routes_point_to(&owner).is_ok(), "steady, but {:?}", self.routes());
         owner
     }
 
-    /// Waits until another member than `old` owns, has the routes and serves the client; its name.
-    pub fn taken_over_from(&self, old: &str) -> String {
-        let ask = others(old)[0];
-        // A member that has just started may still name the owner of before: the routes tell.
-        let new = |o: &str| o != old && self.routes_are_on(o).is_ok();
+    /// Waits until a member other than `old` is the owner, has the routes and serves the client. Returns that member.
+    pub fn wait_for_takeover_from(&self, old: &str) -> String {
+        let asked = others(old)[0];
+        // Check the routes too, because a member that has just started may still name an earlier owner.
+        let new = |o: &str| o != old && self.routes_point_to(o).is_ok();
         let moved = |s: &Status| s.state != "moving" && s.owner.as_deref().is_some_and(new);
-        let owner = self.says(ask, "another member owns, and has the routes", moved).owner.unwrap();
+        let owner = self.wait_for_status(asked, "another member owns, and has the routes", moved).owner.unwrap();
         self.client_reaches(&owner);
         owner
     }
 
-    /// Who has each table's route.
+    /// Returns the table and the target ENI of each route.
     pub fn routes(&self) -> Vec<(String, Option<String>)> {
         let routes = self.ask(&Request::Routes);
         let route =
@@ -185,19 +186,19 @@ impl Lab {
         routes.as_array().unwrap().iter().map(route).collect()
     }
 
-    pub fn routes_are_on(&self, member: &str) -> Result<(), String> {
+    pub fn routes_point_to(&self, member: &str) -> Result<(), String> {
         let routes = self.routes();
         let eni = eni(member);
         let all = routes.len() == 3 && routes.iter().all(|(_, target)| target.as_ref() == Some(&eni));
         holds(all, || format!("{routes:?}"))
     }
 
-    pub fn routes_come_to(&self, member: &str) {
-        until(&format!("every route table points at {member}"), BOUND, || self.routes_are_on(member));
+    pub fn wait_for_routes_to(&self, member: &str) {
+        until(&format!("every route table points at {member}"), BOUND, || self.routes_point_to(member));
     }
 
-    /// Those that have the address now.
-    pub fn with_address(&self) -> Vec<&'static str> {
+    /// Returns the members whose hosts have the VIP.
+    pub fn members_with_address(&self) -> Vec<&'static str> {
         MEMBERS.into_iter().filter(|m| self.has_address(m)).collect()
     }
 }

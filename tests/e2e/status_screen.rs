@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, holds, text, until};
+use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, holds, text, until};
 use crate::status::others;
 
 const ROWS: usize = 40;
@@ -18,13 +18,13 @@ impl Lab {
         )
     }
 
-    fn calm_owner(&self) -> String {
+    fn steady_owner(&self) -> String {
         let is_calm =
             |s: &crate::status::Status| s.state == "steady" && s.members.iter().all(|m| !m.quarantined);
-        self.says("az-a", "steady", is_calm).owner.unwrap()
+        self.wait_for_status("az-a", "steady", is_calm).owner.unwrap()
     }
 
-    /// What `vipctl status` prints on a terminal, standard error included. Fails unless that fits one screen.
+    /// Returns what `vipctl status` prints on a terminal, including standard error. Asserts that it fits one screen.
     pub fn screen(&self, member: &str) -> String {
         let vipctl = self.command(&["vipctl", member, "--", "status"]);
         let words = std::iter::once(vipctl.get_program()).chain(vipctl.get_args());
@@ -38,8 +38,9 @@ impl Lab {
         screen
     }
 
-    /// Waits until the headline has `result` and the first problem has `cause`. Every screen on the way must fit.
-    fn shows(&self, member: &str, result: &str, cause: &[&str]) -> String {
+    /// Waits until the headline contains `result` and the first problem contains `cause`. Every screen until then must
+    /// fit too.
+    fn wait_for_screen(&self, member: &str, result: &str, cause: &[&str]) -> String {
         until(&format!("{result}: {cause:?}"), BOUND * 3, || {
             let screen = self.screen(member);
             let (headline, rest) = screen.split_once("\n  ! ").ok_or_else(|| screen.clone())?;
@@ -54,58 +55,58 @@ impl Lab {
 }
 
 #[test]
-fn faults_of_haproxy_and_of_members_fit_one_screen() {
+fn host_faults_fit_one_screen() {
     let lab = Lab::with_four_tables("screenhosts");
-    let owner = lab.calm_owner();
+    let owner = lab.steady_owner();
     let [second, third] = others(&owner)[..] else { panic!("three members") };
     let dead_haproxy =
         ["nobody serves the VIP", &format!("every route points to {owner}, which is unhealthy")];
 
     lab.ok(&["vipctl", &owner, "--", "pause"]);
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
-    let screen = lab.shows(&owner, "paused   clients not-served", &dead_haproxy);
+    let screen = lab.wait_for_screen(&owner, "paused   clients not-served", &dead_haproxy);
     assert!(screen.contains("the cluster is paused: vipctl resume"), "{screen}");
 
     for member in [second, third] {
         lab.ok(&["kill", member, "--only", "haproxy"]);
-        lab.says(&owner, "it is unhealthy", |s| s.has("unhealthy", member));
+        lab.wait_for_status(&owner, "it is unhealthy", |s| s.has_problem("unhealthy", member));
     }
     lab.ok(&["vipctl", &owner, "--", "resume"]);
-    lab.shows(&owner, "degraded   clients not-served", &dead_haproxy);
+    lab.wait_for_screen(&owner, "degraded   clients not-served", &dead_haproxy);
 
     for member in [owner.as_str(), second, third] {
         lab.ok(&["start", member, "--only", "haproxy"]);
-        lab.says(&owner, "it is healthy", |s| s.member(member).health == "healthy");
+        lab.wait_for_status(&owner, "it is healthy", |s| s.member(member).health == "healthy");
     }
-    assert_eq!(lab.calm_owner(), owner);
+    assert_eq!(lab.steady_owner(), owner);
     lab.ok(&["stop", second, "--only", "vipd"]);
     let screen =
-        lab.shows(&owner, "degraded   clients served", &[&format!("{second} does not answer: silent for ")]);
+        lab.wait_for_screen(&owner, "degraded   clients served", &[&format!("{second} does not answer: silent for ")]);
     let row = screen.lines().find(|row| row.starts_with(second)).unwrap();
     assert!(row.contains(" silent "), "{screen}");
 
     lab.ok(&["cut", third]);
     let cause = ["no majority: the routes stay as they are", &format!("{second} and {third} do not answer")];
-    let screen = lab.shows(&owner, "no-quorum", &cause);
+    let screen = lab.wait_for_screen(&owner, "no-quorum", &cause);
     assert_eq!(screen.matches(" healthy ").count(), 1, "{screen}");
 }
 
 #[test]
 #[ignore = "release: it checks the wording of many faults in a row"]
-fn faults_of_ec2_fit_one_screen() {
+fn ec2_faults_fit_one_screen() {
     let lab = Lab::with_four_tables("screenec2");
-    let owner = lab.calm_owner();
+    let owner = lab.steady_owner();
 
     for table in TABLES {
         lab.ok(&["ec2", "delete-route", "--table", table]);
     }
     let screen =
-        lab.shows(&owner, "clients not-served", &["every route points to nothing", "the route is missing"]);
+        lab.wait_for_screen(&owner, "clients not-served", &["every route points to nothing", "the route is missing"]);
     assert_eq!(screen.matches("create-route").count(), 1, "{screen}");
     for table in TABLES {
         lab.ok(&["ec2", "set-route", "--table", table, "--eni", &owner]);
     }
-    assert_eq!(lab.calm_owner(), owner);
+    assert_eq!(lab.steady_owner(), owner);
 
     lab.ok(&["ec2", "throttle", "on", "--action", "DescribeRouteTables"]);
     lab.ok(&["ec2", "set-route", "--table", TABLES[0], "--eni", &owner]);
@@ -114,21 +115,21 @@ fn faults_of_ec2_fit_one_screen() {
         holds(screen.matches("RequestLimitExceeded").count() == 1, || screen)
     });
     lab.ok(&["ec2", "clear", "throttle"]);
-    let owner = lab.calm_owner();
+    let owner = lab.steady_owner();
 
     lab.ok(&["ec2", "deny", "ReplaceRoute", "--because", "service-control"]);
     lab.ok(&["cut", &owner]);
-    let ask = MEMBERS.into_iter().find(|member| *member != owner).unwrap();
+    let asked = MEMBERS.into_iter().find(|member| *member != owner).unwrap();
     let cause = [&format!("every route points to {owner}, which is silent"), "(UnauthorizedOperation)"];
-    let screen = lab.shows(ask, "clients probably-not-served", &cause);
+    let screen = lab.wait_for_screen(asked, "clients probably-not-served", &cause);
     assert_eq!(screen.matches("no line in a role's policy").count(), 1, "{screen}");
 }
 
 #[test]
 #[ignore = "release: it checks the wording of many faults in a row"]
-fn faults_between_one_member_and_ec2_fit_one_screen() {
+fn one_members_ec2_faults_fit_one_screen() {
     let lab = Lab::with_four_tables("screenone");
-    let owner = lab.calm_owner();
+    let owner = lab.steady_owner();
     let member = others(&owner)[0];
     let clear = &["ec2", "clear"][..];
     let cases: [(&[&str], &[&str], &str); 5] = [
@@ -143,43 +144,43 @@ fn faults_between_one_member_and_ec2_fit_one_screen() {
         ),
     ];
     for (fault, repair, cause) in cases {
-        // A member asks EC2 at once when it starts, and otherwise up to two minutes later.
+        // Restart the member, because it calls EC2 at once when it starts. Otherwise that could take two minutes.
         lab.ok(&["stop", member, "--only", "vipd"]);
         lab.ok(fault);
         lab.ok(&["start", member, "--only", "vipd"]);
-        lab.shows(&owner, "degraded   clients served", &[member, cause]);
+        lab.wait_for_screen(&owner, "degraded   clients served", &[member, cause]);
         lab.ok(repair);
     }
 }
 
 #[test]
 #[ignore = "release: it checks the wording of many faults in a row"]
-fn a_closed_peer_port_and_a_disabled_frontend_fit_one_screen() {
+fn port_faults_fit_one_screen() {
     let lab = Lab::with_four_tables("screenpeer");
-    let owner = lab.calm_owner();
+    let owner = lab.steady_owner();
     let member = others(&owner)[0];
-    lab.tell_haproxy(member, "disable frontend vip");
-    lab.says(&owner, "the warning", |s| s.has("proxies-down", member));
+    lab.haproxy_command(member, "disable frontend vip");
+    lab.wait_for_status(&owner, "the warning", |s| s.has_problem("proxies-down", member));
     assert!(lab.screen(&owner).contains("frontend vip is disabled"));
-    lab.tell_haproxy(member, "enable frontend vip");
-    assert_eq!(lab.calm_owner(), owner);
+    lab.haproxy_command(member, "enable frontend vip");
+    assert_eq!(lab.steady_owner(), owner);
 
     lab.drop_arriving(member, "tcp dport 7400");
-    lab.shows(&owner, "degraded   clients served", &[member, "acknowledges nothing"]);
+    lab.wait_for_screen(&owner, "degraded   clients served", &[member, "acknowledges nothing"]);
 }
 
 #[test]
 #[ignore = "release: it checks the wording of many faults in a row"]
-fn faults_with_zonal_routing_fit_one_screen() {
-    let (lab, owner) = Lab::zonal("screenzones", &[&["--tables", "4"][..], &PATIENT_CHECK].concat());
+fn zonal_faults_fit_one_screen() {
+    let (lab, owner) = Lab::zonal("screenzones", &[&["--tables", "4"][..], &LONG_CHECK_TIMEOUT].concat());
     let [second, third] = others(&owner)[..] else { panic!("three members") };
-    lab.all_probes_answer();
+    lab.wait_for_all_probes();
     lab.ok(&["notice", third, "rebalance"]);
-    lab.says(&owner, "the notice", |s| s.has("host-notice", third));
+    lab.wait_for_status(&owner, "the notice", |s| s.has_problem("host-notice", third));
     lab.drop_arriving(second, "tcp dport 8080");
-    lab.shows(&owner, "degraded   clients served", &[second, "8080"]);
+    lab.wait_for_screen(&owner, "degraded   clients served", &[second, "8080"]);
 
-    lab.inside(second, &["nft", "delete table inet host"]);
+    lab.exec_in(second, &["nft", "delete table inet host"]);
     lab.ok(&["cut", third]);
-    lab.shows(&owner, "degraded   clients served", &[&format!("{third} does not answer")]);
+    lab.wait_for_screen(&owner, "degraded   clients served", &[&format!("{third} does not answer")]);
 }

@@ -1,20 +1,20 @@
-//! Moves that somebody asked for.
+//! Moves that an operator requests.
 
 use std::time::{Duration, Instant};
 
-use crate::lab::{BOUND, Lab, holds, measured, until};
+use crate::lab::{BOUND, Lab, holds, print_measurement, until};
 use crate::status::others;
 
 #[test]
-fn transfer_leader_returns_when_the_route_has_moved() {
+fn transfer_leader_waits_for_the_routes() {
     let lab = Lab::up("transfer");
     let first = lab.relay_is_ready();
     let to = if first == "az-c" { "az-b" } else { "az-c" };
     let load = lab.load(&first);
-    // Asked of a member that is neither: it is forwarded.
+    // The command goes to the member that is neither the owner nor the target, which forwards it.
     let ask = others(&first).into_iter().find(|m| *m != to).unwrap();
     let (code, moved) = lab.vipctl_json(ask, &["transfer-leader", "--to", to]);
-    lab.routes_are_on(to).unwrap();
+    lab.routes_point_to(to).unwrap();
     assert_eq!(code, 0, "{moved}");
     assert_eq!(
         (&moved["kind"], &moved["from"], &moved["to"]),
@@ -26,9 +26,9 @@ fn transfer_leader_returns_when_the_route_has_moved() {
     assert!(moved["total_ms"].is_number(), "{moved}");
     lab.client_reaches(to);
     load.end(&lab, to).assert_none_failed("transfer-leader", to);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), to);
-    // CloudTrail is searched by EC2's ids.
+    // Operators need EC2's request ids to search CloudTrail.
     assert_eq!(moved["request_ids"].as_array().map(Vec::len), Some(3), "{moved}");
     lab.assert_fenced();
 }
@@ -40,7 +40,7 @@ fn fault_09_sigterm_hands_over_first() {
     let load = lab.load(&first);
     let ended = lab.json(&["stop", &first, "--only", "vipd"]);
     assert_eq!(ended[0]["exit_code"], 0, "{ended}");
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     load.end(&lab, &second).assert_none_failed("SIGTERM", &second);
     assert!(!lab.has_address(&first));
     let moved = lab.status(&second).unwrap().last_move.unwrap();
@@ -48,24 +48,25 @@ fn fault_09_sigterm_hands_over_first() {
     lab.assert_fenced();
 }
 
-/// EC2 answers no change: the route never moves, and the unit's own patience must not be needed.
+/// Every swap hangs, so the routes never move. vipd must exit by its own deadline, without the timeout of its systemd
+/// unit.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_09_a_stop_that_cannot_end_is_bounded() {
+fn fault_09_a_stop_has_a_deadline() {
     let lab = Lab::up("termhangs");
     let first = lab.steady();
-    // Otherwise the two others would take turns while EC2 hangs.
+    // Drain the third member. Otherwise the two followers would take turns while EC2 hangs.
     assert_eq!(lab.vipctl_json(&first, &["drain", others(&first)[1]]).0, 0);
     lab.ok(&["ec2", "hang", "--action", "ReplaceRoute"]);
     let since = lab.swaps().len();
     let begun = Instant::now();
     let ended = lab.json(&["stop", &first, "--only", "vipd"]);
     let took = begun.elapsed();
-    measured(&format!("a stop whose route does not move: {:.1} s", took.as_secs_f64()));
+    print_measurement(&format!("a stop whose route does not move: {:.1} s", took.as_secs_f64()));
     assert_eq!(ended[0]["exit_code"], 0, "{ended}");
     let bound = vipd_engine::decide::timing::STOP_DEADLINE;
     assert!((bound..bound + Duration::from_secs(3)).contains(&took), "{took:?}: {}", lab.vipd_log(&first));
-    // It is the hang that it waited for: its successor's calls, one after the other.
+    // The stop waited because the successor's calls hung, one after the other.
     let hung: Vec<_> = lab
         .swaps()
         .split_off(since)
@@ -73,44 +74,44 @@ fn fault_09_a_stop_that_cannot_end_is_bounded() {
         .filter(|c| c.faults.iter().any(|f| f.starts_with("hang")))
         .collect();
     assert!(hung.len() >= 3 && hung.iter().all(|c| !c.is_of(&first)), "{hung:?}");
-    // The routes still point to it, and its kernel goes on forwarding.
-    lab.logs(&first, "vipd stops, and not every route has moved in time: routes may still point here");
+    // The routes still point to the stopped member, and its kernel keeps forwarding.
+    lab.wait_for_log(&first, "vipd stops, and not every route has moved in time: routes may still point here");
     assert!(lab.has_address(&first));
     let second =
-        lab.says(others(&first)[0], "another owns", |s| s.owner.as_deref() != Some(&first)).owner.unwrap();
+        lab.wait_for_status(others(&first)[0], "another owns", |s| s.owner.as_deref() != Some(&first)).owner.unwrap();
     lab.client_reaches(&second);
     lab.ok(&["ec2", "clear", "hang"]);
-    lab.routes_come_to(&second);
+    lab.wait_for_routes_to(&second);
     lab.assert_fenced();
 }
 
 /// The former owner forwards the packets of a table that EC2 does not change yet.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_39_a_switchover_that_stops_at_one_table_fails_no_new_connection_there() {
+fn fault_39_a_stuck_table_fails_no_request() {
     let lab = Lab::up("stuck");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
     let load = lab.load(&first);
-    // The client's own.
+    // rtb-0a is the client's table.
     lab.ok(&["ec2", "error", "InternalError", "--action", "ReplaceRoute", "--table", "rtb-0a"]);
     let (code, answer) = lab.vipctl_json(&first, &["transfer-leader", "--to", to]);
     assert_eq!(code, 1, "{answer}");
     assert!(answer["error"]["next"].as_str().is_some_and(|n| n.contains("vipctl routes")), "{answer}");
-    let status = lab.says(to, "two of three", |s| s.state == "degraded" && !s.route("rtb-0a").in_sync);
+    let status = lab.wait_for_status(to, "two of three", |s| s.state == "degraded" && !s.route("rtb-0a").in_sync);
     assert_eq!(status.owner.as_deref(), Some(to), "{status:?}");
     assert!(lab.has_address(&first), "a route still leads there");
     lab.client_reaches(to);
     lab.ok(&["ec2", "clear", "error"]);
-    lab.routes_come_to(to);
+    lab.wait_for_routes_to(to);
     lab.client_reaches(to);
-    lab.address_goes(&first);
+    lab.wait_for_address_removal(&first);
     load.end(&lab, to).assert_none_failed("a switchover that stops", to);
     assert_eq!(lab.steady(), to);
     lab.assert_fenced();
 }
 
-/// Whoever is not answered in time asks again, and so may others.
+/// An operator who gets no response in time repeats the command, and other operators may do the same.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn fault_67_a_repeated_request_is_one_move() {
@@ -128,7 +129,7 @@ fn fault_67_a_repeated_request_is_one_move() {
     });
     assert_eq!(answers.iter().filter(|(code, _)| *code == 0).count(), 1, "{answers:?}");
     for (code, json) in answers.iter().filter(|(code, _)| *code != 0) {
-        // Under way, over, or between two leaders.
+        // The other requests find the move under way or finished, or arrive between two leaders.
         assert!([3, 4].contains(code), "{code}: {json}");
         assert!(json["error"]["next"].as_str().is_some_and(|n| !n.is_empty()), "{json}");
     }
@@ -139,10 +140,10 @@ fn fault_67_a_repeated_request_is_one_move() {
     lab.assert_fenced();
 }
 
-/// To different members, in the same moment. EC2 takes its time, so that the second comes while the first moves.
+/// The two transfers have different targets. EC2 is slow, so that the second one arrives during the first move.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn fault_55_of_two_transfers_at_once_one_wins_and_the_other_learns_of_it() {
+fn fault_55_one_of_two_concurrent_transfers_wins() {
     let lab = Lab::up("twoatonce");
     let mut owner = lab.steady();
     lab.ok(&["ec2", "delay", "800", "--action", "ReplaceRoute"]);
@@ -175,7 +176,7 @@ fn fault_55_of_two_transfers_at_once_one_wins_and_the_other_learns_of_it() {
         lab.client_reaches(to);
         (*to).clone_into(&mut owner);
         assert_eq!(lab.steady(), owner);
-        // FAULTS 67: one a second.
+        // The cluster allows one transfer a second (FAULTS 67).
         let over_ns = lab.now_ns() + 1_000_000_000;
         until("a second has passed", BOUND, || holds(lab.now_ns() >= over_ns, || "not yet".into()));
     }
@@ -193,21 +194,21 @@ fn a_witness_votes_and_never_owns() {
     assert_eq!(code, 4, "{json}");
     assert!(json["error"]["cause"].as_str().unwrap().contains("az-c is a witness"), "{json}");
 
-    // It needs no HAProxy.
+    // A witness needs no HAProxy.
     lab.ok(&["kill", "az-c", "--only", "haproxy"]);
-    let status = lab.says(&first, "the witness's is gone", |s| s.member("az-c").health == "unhealthy");
+    let status = lab.wait_for_status(&first, "the witness's is gone", |s| s.member("az-c").health == "unhealthy");
     assert_eq!(status.state, "steady", "{status:?}");
 
-    // Whichever of the two is elected, the other than the witness owns; and its vote is what makes it.
+    // The witness's vote makes the majority. The other member becomes the owner, whichever of the two is elected.
     lab.ok(&["kill", &first]);
-    assert_eq!(lab.taken_over_from(&first), other);
+    assert_eq!(lab.wait_for_takeover_from(&first), other);
     let status = lab.status(other).unwrap();
     assert!(status.member("az-c").voter);
     assert!(lab.swaps().iter().all(|c| !c.is_of("az-c")), "{:?}", lab.swaps());
     lab.ok(&["start", &first]);
     assert_eq!(lab.steady(), other);
-    lab.says(other, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
-    // The only two that may own: one asked to leave goes to the other.
+    lab.wait_for_status(other, "no quarantine", |s| s.members.iter().all(|m| !m.quarantined));
+    // Only two members can own, so a transfer without a target goes to the other one.
     let (code, json) = lab.vipctl_json("az-c", &["transfer-leader"]);
     assert_eq!((code, &json["to"]), (0, &first.as_str().into()), "{json}");
     assert!(!lab.has_address("az-c"));

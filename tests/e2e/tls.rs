@@ -1,16 +1,16 @@
-//! The lab's own certificates: every other test runs on them; here they are looked at.
+//! Tests of roles, renewal and revocation with the lab's certificates, which the other tests only use.
 
 use serde_json::Value;
 
 use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 use crate::status::others;
 
-/// vipctl over az-a's operators' port, from the client's network, with a certificate of the lab's CA.
-fn ask(lab: &Lab, who: &str, verb: &[&str]) -> (i32, Value) {
-    ask_at(lab, "az-a", who, verb)
+/// Runs vipctl from the client's network against the operators' port of az-a, with the certificate of `who`.
+fn vipctl_as(lab: &Lab, who: &str, verb: &[&str]) -> (i32, Value) {
+    vipctl_at(lab, "az-a", who, verb)
 }
 
-fn ask_at(lab: &Lab, member: &str, who: &str, verb: &[&str]) -> (i32, Value) {
+fn vipctl_at(lab: &Lab, member: &str, who: &str, verb: &[&str]) -> (i32, Value) {
     let zone = MEMBERS.iter().position(|m| *m == member).unwrap() + 1;
     let endpoint = format!("https://10.0.{zone}.10:7401");
     let file = |name: &str| lab.dir.join(name).display().to_string();
@@ -25,44 +25,44 @@ fn ask_at(lab: &Lab, member: &str, who: &str, verb: &[&str]) -> (i32, Value) {
 }
 
 #[test]
-fn fault_64_operators_move_viewers_look_and_members_do_neither() {
+fn fault_64_only_operators_may_give_orders() {
     let lab = Lab::up("tls");
     let owner = lab.steady();
-    let (code, status) = ask(&lab, "pki/viewer-lab", &["status"]);
+    let (code, status) = vipctl_as(&lab, "pki/viewer-lab", &["status"]);
     assert_eq!((code, &status["owner"]), (0, &owner.as_str().into()), "{status}");
-    // Not az-a, which is asked: afterwards it has to pass orders on.
+    // The target is not az-a, so that az-a has to forward the later orders.
     let to = if owner == "az-b" { "az-c" } else { "az-b" };
-    let (code, error) = ask(&lab, "pki/viewer-lab", &["transfer-leader", "--to", to]);
+    let (code, error) = vipctl_as(&lab, "pki/viewer-lab", &["transfer-leader", "--to", to]);
     assert_eq!((code, &error["error"]["kind"]), (4, &"refused".into()), "{error}");
     assert!(
         error["error"]["cause"].as_str().unwrap().contains("spiffe://edge/viewer/lab may not call"),
         "{error}"
     );
-    // Nor by way of a follower: it refuses what it would have passed on.
+    // A follower refuses a viewer's orders too, instead of forwarding them.
     for order in [&["pause"][..], &["drain", to], &["transfer-leader"], &["member", "list"]] {
-        let (code, error) = ask_at(&lab, others(&owner)[0], "pki/viewer-lab", order);
+        let (code, error) = vipctl_at(&lab, others(&owner)[0], "pki/viewer-lab", order);
         assert_eq!((code, &error["error"]["kind"]), (4, &"refused".into()), "{order:?}: {error}");
     }
     for member in MEMBERS {
         assert!(!lab.vipd_log(member).contains("by way of another member"), "{}", lab.vipd_log(member));
     }
-    // Its own program refuses a member's certificate; another's would be refused in the handshake.
-    let (code, error) = ask(&lab, "az-b/az-b", &["status"]);
+    // vipctl itself refuses a member's certificate. Another client would be refused in the handshake.
+    let (code, error) = vipctl_as(&lab, "az-b/az-b", &["status"]);
     assert_eq!(code, 2, "{error}");
-    let (code, made) = ask(&lab, "pki/operator-lab", &["transfer-leader", "--to", to]);
+    let (code, made) = vipctl_as(&lab, "pki/operator-lab", &["transfer-leader", "--to", to]);
     assert_eq!((code, &made["to"]), (0, &to.into()), "{made}");
-    lab.logs("az-a", "who=spiffe://edge/operator/lab");
-    // An order that az-a passes on is logged by who carries it out, with both names.
+    lab.wait_for_log("az-a", "who=spiffe://edge/operator/lab");
+    // The leader logs an order that az-a has forwarded with the names of both the operator and az-a.
     for order in ["pause", "resume"] {
-        assert_eq!(ask(&lab, "pki/operator-lab", &[order]).0, 0, "{order}");
+        assert_eq!(vipctl_as(&lab, "pki/operator-lab", &[order]).0, 0, "{order}");
     }
     let both = "who=\"spiffe://edge/operator/lab\" by=spiffe://edge/member/az-a what=\"Order\"";
     until("both orders are logged", BOUND, || {
         let log = lab.vipd_log(to);
         holds(log.matches(both).count() == 2, || log)
     });
-    // How long the certificates last, by status and by metrics.
-    let (_, status) = ask(&lab, "pki/operator-lab", &["status"]);
+    // The status and the metrics show how long the certificates remain valid.
+    let (_, status) = vipctl_as(&lab, "pki/operator-lab", &["status"]);
     for member in status["members"].as_array().unwrap() {
         assert_eq!(member["certificate_days"], 3649, "{member}");
     }
@@ -77,15 +77,16 @@ fn fault_64_operators_move_viewers_look_and_members_do_neither() {
 }
 
 #[test]
-fn in_the_clear_where_it_is_asked_for() {
+fn insecure_mode_needs_no_certificates() {
     let lab = Lab::up_with("clear", &["--set", "tls.insecure=true"]);
     lab.steady();
     let (_, metrics) = lab.get("az-a", "127.0.0.1:9407", "/metrics").unwrap();
     assert!(!metrics.contains("vipd_certificate_expiry_seconds"));
 }
 
+/// A certificate that does not match the key is refused.
 #[test]
-fn a_renewed_certificate_is_taken_by_a_reload_and_one_that_does_not_fit_is_not() {
+fn a_reload_applies_a_renewed_certificate() {
     let lab = Lab::up("renew");
     let owner = lab.steady();
     let other = others(&owner)[0];
@@ -104,29 +105,29 @@ fn a_renewed_certificate_is_taken_by_a_reload_and_one_that_does_not_fit_is_not()
         let file = format!("{owner}.{end}");
         std::fs::copy(new.join(&file), dir.join(&file)).unwrap();
     };
-    let said = |words: &str| lab.says(other, words, |s| s.problems.iter().any(|p| p.contains(words)));
-    // The certificate without its key.
+    let said = |words: &str| lab.wait_for_status(other, words, |s| s.problems.iter().any(|p| p.contains(words)));
+    // Install the new certificate without its key.
     put("pem");
     lab.reload(&owner);
     said("is not the key of the certificate");
     put("key");
     lab.reload(&owner);
     let is_new = |s: &crate::status::Status| s.member(&owner).certificate_days == Some(7);
-    let status = lab.says(other, "the new certificate", is_new);
+    let status = lab.wait_for_status(other, "the new certificate", is_new);
     assert_eq!((status.state.as_str(), status.term), ("steady", term), "{status:?}");
     let about = |p: &String| p.contains("old configuration") || p.contains("certificate");
     assert!(!status.problems.iter().any(about), "fresh for one of eight days: {status:?}");
-    // What connects from now on shows it, and is let in.
+    // New connections use the new certificate, and the other members accept it.
     lab.ok(&["kill", other, "--only", "vipd"]);
     lab.ok(&["start", other]);
     assert_eq!(lab.steady(), owner);
 }
 
 #[test]
-fn fault_64_who_is_revoked_is_refused_after_a_reload() {
+fn fault_64_a_revoked_certificate_is_refused() {
     let lab = Lab::up("revoke");
     let owner = lab.steady();
-    assert_eq!(ask(&lab, "pki/viewer-lab", &["status"]).0, 0);
+    assert_eq!(vipctl_as(&lab, "pki/viewer-lab", &["status"]).0, 0);
     let revoked = std::process::Command::new(env!("CARGO_BIN_EXE_vipctl"))
         .args(["certs", "revoke"])
         .arg(lab.dir.join("pki/viewer-lab.pem"))
@@ -137,17 +138,18 @@ fn fault_64_who_is_revoked_is_refused_after_a_reload() {
     assert!(revoked.status.success(), "{}", text(&revoked.stderr));
     for member in MEMBERS {
         lab.reload(member);
-        let (code, error) = ask_at(&lab, member, "pki/viewer-lab", &["status"]);
+        let (code, error) = vipctl_at(&lab, member, "pki/viewer-lab", &["status"]);
         assert_eq!(code, 5, "{member}: {error}");
-        lab.logs(member, "it is revoked");
-        assert_eq!(ask_at(&lab, member, "pki/operator-lab", &["status"]).0, 0, "{member}: others are let in");
+        lab.wait_for_log(member, "it is revoked");
+        assert_eq!(vipctl_at(&lab, member, "pki/operator-lab", &["status"]).0, 0, "{member}: others are let in");
     }
     assert_eq!(lab.steady(), owner);
 }
 
+/// A member is not in service while its files would keep it from starting again.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn replaced_files_are_taken_without_a_reload_and_a_member_that_could_not_start_is_not_in_service() {
+fn replaced_certificates_apply_without_a_reload() {
     let lab = Lab::up("replace");
     let owner = lab.steady();
     let (member, dir, new) = (others(&owner)[0], lab.dir.join(others(&owner)[0]), lab.dir.join("new"));
@@ -167,7 +169,7 @@ fn replaced_files_are_taken_without_a_reload_and_a_member_that_could_not_start_i
     assert_eq!(lab.vipctl_json(member, &["in-service", "--votes"]).0, 0);
     put(format!("{member}.key"));
     assert_in_service(0, "in_service");
-    lab.says(&owner, "the new certificate", |status| status.member(member).certificate_days == Some(7));
+    lab.wait_for_status(&owner, "the new certificate", |status| status.member(member).certificate_days == Some(7));
 
     std::fs::write(dir.join("vipd.toml"), "cluster = ").unwrap();
     assert_in_service(4, "vipd.toml");

@@ -1,10 +1,10 @@
-//! `cluster/trial/run.sh` against the lab. `./cluster/scripts/terraform.sh trial` runs its part for AWS against moto.
+//! Runs `cluster/trial/run.sh` against the lab. `./cluster/scripts/terraform.sh trial` runs its AWS part against moto.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::lab::{programs, text};
+use crate::lab::{programs_dir, text};
 use crate::machine;
 use vipd_testkit::lab_process::with_priority;
 
@@ -14,7 +14,7 @@ const FAILS: &str = "**FAILS**";
 /// Runs the trial with the programs in `dir` first in its `PATH`. Returns each assumption's measurement and verdict.
 fn trial(dir: &Path, options: &[&str]) -> BTreeMap<String, (String, String)> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/trial/run.sh");
-    let path = format!("{}:{}:{}", dir.display(), programs().display(), std::env::var("PATH").unwrap());
+    let path = format!("{}:{}:{}", dir.display(), programs_dir().display(), std::env::var("PATH").unwrap());
     let output = with_priority(&script)
         .arg("--lab")
         .args(options)
@@ -38,20 +38,21 @@ fn trial(dir: &Path, options: &[&str]) -> BTreeMap<String, (String, String)> {
     page.lines().filter(|line| line.starts_with("| ")).skip(1).map(row).collect()
 }
 
-/// The assumptions with this verdict.
-fn with<'a>(verdict: &str, rows: &'a BTreeMap<String, (String, String)>) -> Vec<&'a str> {
+/// Returns the assumptions that have this verdict.
+fn assumptions_with<'a>(verdict: &str, rows: &'a BTreeMap<String, (String, String)>) -> Vec<&'a str> {
     rows.iter()
         .filter(|(_, (_, found))| found == verdict)
         .map(|(assumption, _)| assumption.as_str())
         .collect()
 }
 
+/// The trial passes only the assumptions that it has measured.
 #[test]
-fn the_trial_goes_on_after_a_failed_step_and_passes_only_what_it_measured() {
+fn the_trial_continues_after_a_failed_step() {
     machine::half("the trial's lab has the default timings");
     let dir = tempfile::tempdir().unwrap();
     // This lab cannot kill HAProxy, and only pretends to cut a host off.
-    let lab = programs().join("vip-lab");
+    let lab = programs_dir().join("vip-lab");
     let broken = format!(
         "#!/bin/sh\ncase $5 in kill) exit 1 ;; cut) exit 0 ;; esac\nexec '{}' \"$@\"\n",
         lab.display()
@@ -61,11 +62,11 @@ fn the_trial_goes_on_after_a_failed_step_and_passes_only_what_it_measured() {
 
     let rows = trial(dir.path(), &["--steps", "haproxy isolation tracked"]);
     assert_eq!(
-        with("holds", &rows),
+        assumptions_with("holds", &rows),
         ["The hosts boot, form a cluster, and pass `vipctl doctor` with its dry runs"],
         "{rows:#?}"
     );
-    assert_eq!(with(FAILS, &rows), [TRACKED], "{rows:#?}");
+    assert_eq!(assumptions_with(FAILS, &rows), [TRACKED], "{rows:#?}");
     assert!(rows[TRACKED].0.starts_with("20 of 20 broke (20 hung)"), "{rows:#?}");
     assert_eq!(rows["A dead HAProxy costs little"].0, "the step broke off: see logs/haproxy.log");
     assert!(
@@ -81,8 +82,8 @@ fn the_whole_trial_blames_only_tracking() {
     let dir = tempfile::tempdir().unwrap();
     let rows = trial(dir.path(), &[]);
     let idle = "An idle, tracked connection survives a move after more than 350 s";
-    assert_eq!(with(FAILS, &rows), [TRACKED, idle], "{rows:#?}");
-    for assumption in with("not measured", &rows) {
+    assert_eq!(assumptions_with(FAILS, &rows), [TRACKED, idle], "{rows:#?}");
+    for assumption in assumptions_with("not measured", &rows) {
         let why = &rows[assumption].0;
         assert!(why.contains("no counters of ENA") || why.contains("the lab has neither"), "{rows:#?}");
     }

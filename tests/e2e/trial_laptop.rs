@@ -1,4 +1,4 @@
-//! The trial's path for AWS on a machine and in an account that fail in the usual ways. `tests/trial/stand-in.sh` plays
+//! Runs the trial's AWS mode with the usual failures of a laptop and of an account. `tests/trial/stand-in.sh` replaces
 //! every program that would use a network.
 
 use std::os::unix::fs::symlink;
@@ -18,7 +18,7 @@ struct Run {
 }
 
 impl Run {
-    /// The page's row about tracked connections.
+    /// Returns the result page's row about tracked connections.
     fn row(&self) -> &str {
         let row = self.terminal.lines().find(|line| line.contains("a security group that tracks them"));
         row.unwrap_or_else(|| panic!("{}", self.terminal))
@@ -30,7 +30,7 @@ impl Run {
     }
 }
 
-/// Runs the steps `boot` and `tracked` in a folder whose name has a space. Each stand-in first runs the shell code
+/// Runs the steps `boot` and `tracked` in a directory whose name has a space. Each stand-in first runs the shell code
 /// `before`.
 fn trial(before: &str, environment: &[(&str, &str)]) -> Run {
     let project = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -60,13 +60,13 @@ fn trial(before: &str, environment: &[(&str, &str)]) -> Run {
     }
 }
 
-/// Shell code that makes the calls that match `pattern` print `error` and fail.
+/// Returns shell code that makes the calls that match `pattern` print `error` and fail.
 fn failing(pattern: &str, error: &str) -> String {
     format!("if [[ $call == {pattern} ]]; then echo '{error}' >&2; exit 255; fi")
 }
 
 #[test]
-fn it_keeps_the_machine_awake() {
+fn the_trial_keeps_the_machine_awake() {
     let run = trial("", &[]);
     assert_eq!(run.code, Some(0), "{}", run.terminal);
     assert!(run.calls.contains("tail --pid") && !run.terminal.contains("warning"), "{}", run.calls);
@@ -86,7 +86,7 @@ fn an_empty_drill_is_not_measured() {
 }
 
 #[test]
-fn it_outlasts_a_lost_network() {
+fn the_trial_tolerates_a_lost_network() {
     let outage = r#"
         if [[ $call == *" drill "* ]]; then touch "$WORLD/offline"; fi
         if [[ -e $WORLD/offline ]] && first lost 4; then exit 255; fi"#;

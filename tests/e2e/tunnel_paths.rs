@@ -7,13 +7,14 @@ use std::time::Duration;
 use vip_lab::control::Request;
 
 use crate::clients::Expect as _;
-use crate::lab::{BOUND, DEFAULT_CHECK, Lab, MEMBERS, VIP, holds, text, until};
+use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::machine;
 use crate::relay::end_later;
 use crate::status::others;
 
 impl Lab {
-    /// Opens a connection every 50 ms, and waits up to 5 s for each response. Returns who has answered each one.
+    /// Opens a connection every 50 ms, and waits up to 5 s for each response. Returns the member that answered each
+    /// one.
     fn patient_clients(&self, count: u32) -> Vec<Result<String, String>> {
         let ask = || {
             let mut stream =
@@ -24,8 +25,8 @@ impl Lab {
             stream.read_to_string(&mut response)?;
             Ok::<_, std::io::Error>(response.trim().lines().next_back().unwrap_or_default().to_owned())
         };
-        // A new thread is in the network namespace of the one that starts it.
-        self.within("client", || {
+        // A new thread inherits the network namespace of the thread that starts it.
+        self.in_namespace("client", || {
             let start = |_| {
                 std::thread::sleep(Duration::from_millis(50));
                 std::thread::spawn(ask)
@@ -46,19 +47,20 @@ impl Lab {
 }
 
 #[test]
-fn a_former_owner_serves_itself_if_forwarded_clients_get_no_response() {
+fn a_former_owner_serves_if_forwarding_fails() {
     let lab = Lab::up("noreturn");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
     lab.ok(&["security-groups", "track", "--inbound", "any", "--outbound", "opening"]);
-    // EC2 refuses the client's table, so the route stays. After five seconds the VIP returns to where that route leads.
+    // EC2 denies the swap of the client's table, so that route stays. After five seconds the VIP returns to the member
+    // to which it points.
     lab.ok(&["ec2", "deny", "ReplaceRoute", "--table", "rtb-0a"]);
     let answers = std::thread::scope(|scope| {
         let clients = scope.spawn(|| lab.patient_clients(200));
         lab.vipctl(&first, &["transfer-leader", "--to", to, "--wait", "1s"]);
         let said = format!("the clients that {first} forwarded got no response; {first} serves them itself");
         let status =
-            lab.says(to, "status says why", |s| s.problems.iter().any(|problem| problem.starts_with(&said)));
+            lab.wait_for_status(to, "status says why", |s| s.problems.iter().any(|problem| problem.starts_with(&said)));
         assert_eq!(status.clients, "served");
         clients.join().unwrap()
     });
@@ -66,22 +68,23 @@ fn a_former_owner_serves_itself_if_forwarded_clients_get_no_response() {
     assert!(answers.iter().all(|answer| answer.as_ref() == Ok(&first)), "{answers:?}");
 }
 
+/// The firewall allows the tunnel's UDP port, but not the packets on the tunnel's interface.
 #[test]
 #[ignore = "release: it breaks one more path of the tunnel"]
-fn nothing_is_forwarded_through_an_outbound_firewall_that_lets_only_the_tunnel_out() {
+fn an_outbound_firewall_disables_forwarding() {
     let lab = Lab::up("outbound");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
     let rules = "table inet admin { chain out { type filter hook output priority 0; policy drop; oifname lo accept; \
                  ct state established,related accept; tcp sport { 7400, 8080 } accept; \
                  tcp dport { 80, 5000, 7400 } accept; udp dport 7400 accept; }; }";
-    MEMBERS.into_iter().for_each(|member| drop(lab.inside(member, &["nft", rules])));
-    lab.says(&first, "it is known before the move", |s| {
+    MEMBERS.into_iter().for_each(|member| drop(lab.exec_in(member, &["nft", rules])));
+    lab.wait_for_status(&first, "it is known before the move", |s| {
         s.member(to).resets_connections.as_ref().is_some_and(|why| why.contains("the interface vipd7400"))
     });
     lab.ok(&["ec2", "deny", "ReplaceRoute", "--table", "rtb-0a"]);
     lab.vipctl(&first, &["transfer-leader", "--to", to, "--wait", "1s"]);
-    lab.says(to, "it owns the VIP", |s| s.owner.as_deref() == Some(to));
+    lab.wait_for_status(to, "it owns the VIP", |s| s.owner.as_deref() == Some(to));
     let answers = lab.patient_clients(40);
     assert!(answers.iter().all(|answer| answer.as_ref() == Ok(&first)), "{answers:?}");
 }
@@ -89,72 +92,72 @@ fn nothing_is_forwarded_through_an_outbound_firewall_that_lets_only_the_tunnel_o
 /// The table of the drained member goes to the owner, which reaches that member directly.
 #[test]
 #[ignore = "release: it breaks one more path of the tunnel"]
-fn a_closed_path_between_two_followers_is_named_and_avoided() {
+fn a_closed_path_between_followers_is_avoided() {
     let (lab, owner) = Lab::zonal("onelink", &[]);
     let [other, drained] = others(&owner)[..] else { panic!("two followers") };
     let address = format!("10.0.{}.10", MEMBERS.iter().position(|member| *member == other).unwrap() + 1);
     let rule = format!(
         "table ip closed {{ chain in {{ type filter hook prerouting priority -400; ip saddr {address} udp dport 7400 drop; }}; }}"
     );
-    lab.inside(drained, &["nft", &rule]);
+    lab.exec_in(drained, &["nft", &rule]);
     let said = format!("no packet gets through the tunnel between {other} and {drained}");
-    lab.says(&owner, "status names the pair", |s| {
+    lab.wait_for_status(&owner, "status names the pair", |s| {
         s.warnings.iter().any(|warning| warning.starts_with(&said))
     });
     let findings = lab.relay_findings(&owner);
     assert!(findings.len() == 1 && findings[0].starts_with(&said), "{findings:?}");
 
-    let held = lab.hold_from(drained);
+    let held = lab.hold_connections_from(drained);
     lab.ok(&["vipctl", &owner, "--", "drain", other]);
     lab.ok(&["vipctl", &owner, "--", "drain", drained]);
-    lab.packets_enter(drained, |entry| entry == owner);
+    lab.wait_for_entry_at(drained, |entry| entry == owner);
     end_later(held).assert_none_broke("a drain beside a closed path");
 }
 
 #[test]
 #[ignore = "release: it breaks one more path of the tunnel"]
-fn a_bystander_that_loses_the_network_disturbs_no_connection() {
+fn a_lost_bystander_breaks_no_connection() {
     let (lab, _) = Lab::zonal("bystander", &[]);
     let order = |order, member| lab.ok(&["vipctl", "az-c", "--", order, member]);
-    // The clients of az-b go to az-a and then to az-c, so az-b will ask both, az-a first. As the new owner, az-c also
-    // directs the kernel of az-b for a moment.
+    // The clients of az-b go to az-a and then to az-c, so az-b will try both for an unknown connection, az-a first. As
+    // the new owner, az-c also directs the kernel of az-b for a moment.
     order("drain", "az-b");
     order("drain", "az-c");
-    lab.packets_enter("az-b", |entry| entry == "az-a");
+    lab.wait_for_entry_at("az-b", |entry| entry == "az-a");
     order("undrain", "az-c");
     order("drain", "az-a");
-    lab.packets_enter("az-b", |entry| entry == "az-c");
+    lab.wait_for_entry_at("az-b", |entry| entry == "az-c");
     lab.zone_reaches("az-b", "az-c");
-    let held = lab.hold_from("az-b");
+    let held = lab.hold_connections_from("az-b");
     order("undrain", "az-a");
     order("undrain", "az-b");
-    lab.packets_enter("az-b", |entry| entry == "az-b");
-    lab.packets_enter("az-a", |entry| entry == "az-a");
+    lab.wait_for_entry_at("az-b", |entry| entry == "az-b");
+    lab.wait_for_entry_at("az-a", |entry| entry == "az-a");
     lab.ok(&["cut", "az-a"]);
-    lab.says("az-b", "az-a is lost", |s| !s.member("az-a").reachable);
-    lab.packets_enter("az-a", |entry| entry != "az-a");
+    lab.wait_for_status("az-b", "az-a is lost", |s| !s.member("az-a").reachable);
+    lab.wait_for_entry_at("az-a", |entry| entry != "az-a");
     lab.ok(&["heal", "az-a"]);
-    lab.packets_enter("az-a", |entry| entry == "az-a");
+    lab.wait_for_entry_at("az-a", |entry| entry == "az-a");
     end_later(held).assert_none_broke("az-a was cut off");
 }
 
 #[test]
 #[ignore = "release: it breaks one more path of the tunnel"]
-fn a_failed_haproxy_costs_another_service_on_the_vip_no_connection() {
+fn a_failed_haproxy_spares_other_services() {
     machine::whole("it keeps the default health timeout");
-    let (lab, _) = Lab::zonal("otherservice", &DEFAULT_CHECK);
+    let (lab, _) = Lab::zonal("otherservice", &DEFAULT_CHECK_TIMEOUT);
     let address = format!("{VIP}:5432");
-    let listener = lab.within("az-a", || TcpListener::bind(&address).unwrap());
+    let listener = lab.in_namespace("az-a", || TcpListener::bind(&address).unwrap());
     let open =
-        |host| (lab.within(host, || TcpStream::connect(&address).unwrap()), listener.accept().unwrap().0);
+        |host| (lab.in_namespace(host, || TcpStream::connect(&address).unwrap()), listener.accept().unwrap().0);
     let mut pairs = ["az-a", "client-a"].map(open);
-    let of_haproxy = lab.hold_from("az-a");
+    let of_haproxy = lab.hold_connections_from("az-a");
     lab.ok(&["freeze", "az-a", "--only", "haproxy"]);
     until("HAProxy's connections are closed", BOUND, || {
-        let open = lab.inside("az-a", &["ss", "-Htn", "state", "established", "src", &format!("{VIP}:8080")]);
+        let open = lab.exec_in("az-a", &["ss", "-Htn", "state", "established", "src", &format!("{VIP}:8080")]);
         holds(open.is_empty(), || open)
     });
-    lab.packets_enter("az-a", |entry| entry != "az-a");
+    lab.wait_for_entry_at("az-a", |entry| entry != "az-a");
     for (client, server) in &mut pairs {
         client.write_all(b"?").unwrap();
         server.set_read_timeout(Some(BOUND)).unwrap();
@@ -163,9 +166,10 @@ fn a_failed_haproxy_costs_another_service_on_the_vip_no_connection() {
     drop(of_haproxy);
 }
 
+/// The packets begin to enter at the standby just before it stops.
 #[test]
 #[ignore = "release: it breaks one more path of the tunnel"]
-fn a_standby_that_stops_keeps_forwarding_packets_that_have_just_begun_to_enter() {
+fn a_stopped_standby_keeps_forwarding() {
     let lab = Lab::up("stopforward");
     let owner = lab.relay_is_ready();
     let standby = others(&owner)[0];
@@ -179,16 +183,16 @@ fn a_standby_that_stops_keeps_forwarding_packets_that_have_just_begun_to_enter()
     load.end(&lab, &owner).assert_none_failed("the standby stops", &owner);
 }
 
-/// The others have the secret of the stopped member only from their data directories.
+/// After their restart, the other members know the stopped member's tunnel secret only from their data directories.
 #[test]
 #[ignore = "release: it breaks one more path of the tunnel"]
-fn a_host_without_vipd_is_directed_after_every_other_vipd_has_restarted() {
+fn tunnel_secrets_survive_a_restart() {
     let lab = Lab::up("keptsecret");
     let first = lab.relay_is_ready();
     lab.ok(&["ec2", "lag", "600000"]);
     lab.ok(&["kill", "all", "--only", "vipd"]);
     others(&first).into_iter().for_each(|member| drop(lab.ok(&["start", member, "--only", "vipd"])));
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     lab.client_reaches(&second);
     assert_eq!(lab.ask(&Request::Routes)[0]["effective_member"], first);
 

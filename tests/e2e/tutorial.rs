@@ -3,13 +3,13 @@
 use std::process::Command;
 use std::time::Duration;
 
-use crate::lab::{BOUND, Lab, holds, programs, text, until};
+use crate::lab::{BOUND, Lab, holds, programs_dir, text, until};
 use crate::machine;
 
 const PAGE: &str = include_str!("../../docs/TUTORIAL.md");
 const LAB_DIRECTORY: &str = "/run/vip-lab/vip";
 
-/// Each command of the page, with the lines that follow it.
+/// Returns each command of the page, with the lines that follow it.
 fn commands() -> Vec<(&'static str, Vec<&'static str>)> {
     let blocks = PAGE.split("```console\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let mut commands = Vec::new();
@@ -22,8 +22,9 @@ fn commands() -> Vec<(&'static str, Vec<&'static str>)> {
     commands
 }
 
-/// Removes what differs from run to run: numbers other than 0, bars, the columns' widths, and the choice of az-b or az-c.
-fn blurred(line: &str) -> String {
+/// Removes what differs from run to run: numbers other than 0, bars, the columns' widths, and the choice of az-b or
+/// az-c.
+fn normalize(line: &str) -> String {
     let word = |word: &str| match word {
         _ if word != "0" && word.starts_with(|c: char| c.is_ascii_digit()) => "N".to_owned(),
         _ => word.replace("az-c", "az-b"),
@@ -31,28 +32,28 @@ fn blurred(line: &str) -> String {
     line.replace('█', "").split_whitespace().map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// `...` stands for any lines, or for the rest of one.
-fn fits(shown: &[&str], printed: &[String]) -> bool {
+/// Returns true if the output matches the page. `...` stands for any lines, or for the rest of one.
+fn matches_page(shown: &[&str], printed: &[String]) -> bool {
     match (shown, printed) {
-        (["...", rest @ ..], _) => (0..=printed.len()).any(|skipped| fits(rest, &printed[skipped..])),
+        (["...", rest @ ..], _) => (0..=printed.len()).any(|skipped| matches_page(rest, &printed[skipped..])),
         ([line, rest @ ..], [first, more @ ..]) => {
-            let line = blurred(line);
+            let line = normalize(line);
             line.strip_suffix("...").map_or(line == *first, |start| first.starts_with(start))
-                && fits(rest, more)
+                && matches_page(rest, more)
         }
         _ => shown.is_empty() && printed.is_empty(),
     }
 }
 
 #[test]
-fn the_tutorial_shows_what_the_programs_print() {
+fn the_tutorial_matches_the_real_output() {
     machine::whole("the page has the default timings, and expects no other election");
     assert!(PAGE.contains(env!("CARGO_PKG_VERSION")), "the page shows another version");
     let mut commands = commands().into_iter();
     assert_eq!(commands.next().unwrap().0, "vip-lab up >/dev/null");
-    let lab = Lab::up_as("tutorial", &[]);
+    let lab = Lab::up_with_timings("tutorial", &[]);
     let dir = lab.dir.display().to_string();
-    let mut exports = format!("PATH={}:$PATH", programs().display());
+    let mut exports = format!("PATH={}:$PATH", programs_dir().display());
     for (command, shown) in commands {
         let own = format!("vip-lab --name {} --dir {dir} ", lab.name);
         let command = command.replace(LAB_DIRECTORY, &dir).replace("vip-lab ", &own);
@@ -64,15 +65,15 @@ fn the_tutorial_shows_what_the_programs_print() {
         if command.contains("transfer-leader") {
             std::thread::sleep(Duration::from_secs(1));
         }
-        // The reader repeats a command that only looks, until the cluster has reacted.
-        let only_looks = ["status", "history", "curl"].iter().any(|word| command.contains(word));
-        until(&command, if only_looks { BOUND * 2 } else { Duration::ZERO }, || {
+        // A reader would repeat a read-only command until the cluster has reacted.
+        let is_read_only = ["status", "history", "curl"].iter().any(|word| command.contains(word));
+        until(&command, if is_read_only { BOUND * 2 } else { Duration::ZERO }, || {
             let script = format!("exec 2>&1; {exports}; timeout 60 {command}");
             let output = Command::new("sh").args(["-c", &script]).output().unwrap();
             let printed = text(&output.stdout);
-            assert!(only_looks || output.status.success(), "{command}: {printed}");
-            let lines: Vec<_> = printed.replace(&dir, LAB_DIRECTORY).lines().map(blurred).collect();
-            holds(fits(&shown, &lines), || format!("it printed:\n{printed}"))
+            assert!(is_read_only || output.status.success(), "{command}: {printed}");
+            let lines: Vec<_> = printed.replace(&dir, LAB_DIRECTORY).lines().map(normalize).collect();
+            holds(matches_page(&shown, &lines), || format!("it printed:\n{printed}"))
         });
     }
 }

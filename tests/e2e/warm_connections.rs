@@ -1,4 +1,4 @@
-//! What a failover needs is there before it: connections to EC2, and the tables that a tag names.
+//! The members prepare for a failover: they keep connections to EC2 open, and look up the tagged tables in advance.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use vip_lab::control::Request;
 
 use crate::calls::Call;
-use crate::lab::{BOUND, Lab, MEMBERS, holds, measured, until};
+use crate::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, until};
 
-/// Every member that may own keeps as many connections as `aws.warm_connections` says, and its first swaps use them.
+/// Every member that may become the owner keeps `aws.warm_connections` connections open, and its first swaps use them.
 #[test]
-fn the_swaps_of_a_failover_find_their_connections_open() {
+fn a_failover_uses_warm_connections() {
     let lab = Lab::up_with("warm", &["--set", "aws.warm_connections=8"]);
     let first = lab.steady();
     let reads = |of: &str, calls: &[Call]| -> BTreeSet<u16> {
@@ -25,12 +25,12 @@ fn the_swaps_of_a_failover_find_their_connections_open() {
     // Without a delay, the first swap could end before the third begins, and both could use one connection.
     lab.ok(&["ec2", "delay", "400", "--action", "ReplaceRoute"]);
     // The pool may have opened a connection that no call has used yet, so only the kernel knows all of them.
-    let sockets = MEMBERS.map(|member| (member, lab.inside(member, &["ss", "-Htn", "state", "established"])));
+    let sockets = MEMBERS.map(|member| (member, lab.exec_in(member, &["ss", "-Htn", "state", "established"])));
     let killed_ns = lab.json(&["kill", &first])[0]["at_boot_ns"].as_u64().unwrap();
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     let mut before = lab.calls();
     before.retain(|c| c.received_boot_ns < killed_ns);
-    // Any call of before opened or used it: the interface is read over the same pool.
+    // Count the connections of all earlier calls, because the reads of the interface use the same pool.
     let mut open: BTreeSet<u16> = before.iter().filter(|c| c.is_of(&second)).map(|c| c.port).collect();
     let (_, sockets) = sockets.iter().find(|(member, _)| *member == second).unwrap();
     let local_port = |line: &str| line.split_whitespace().nth(2)?.rsplit(':').next()?.parse::<u16>().ok();
@@ -38,19 +38,20 @@ fn the_swaps_of_a_failover_find_their_connections_open() {
     let swaps = lab.swaps_since(killed_ns);
     assert!(swaps.len() >= 3 && swaps.iter().all(|c| c.is_of(&second)), "{swaps:?}");
     assert!(swaps.iter().all(|c| open.contains(&c.port)), "{open:?}: {swaps:?}");
-    // All at once, each on a connection of its own.
+    // The swaps run concurrently, each on its own connection.
     let ports: BTreeSet<u16> = swaps.iter().take(3).map(|c| c.port).collect();
     assert_eq!(ports.len(), 3, "{swaps:?}");
     lab.assert_fenced();
 }
 
-/// While EC2 answers no read: what the new owner swaps it knew before.
+/// EC2 answers no read during the failover, so the new owner can swap only the tables that it already knows.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_table_that_a_tag_names_is_known_before_the_owner_dies() {
+fn tagged_tables_are_known_in_advance() {
     let tag = "aws.route_table_tag=\"vipd:own=yes\"";
     let lab = Lab::up_with("warmtag", &["--route-table", "rtb-0a", "--route-table", "rtb-0b", "--set", tag]);
-    // A member looks when it starts, and shows what it saw itself.
+    // Restart the members, because each one looks up the tag at its start. Its gauge then shows the result of its own
+    // read.
     for member in MEMBERS {
         lab.ok(&["kill", member, "--only", "vipd"]);
     }
@@ -72,25 +73,25 @@ fn a_table_that_a_tag_names_is_known_before_the_owner_dies() {
         if tables.len() == 3 { Ok(swaps) } else { Err(format!("{swaps:?}")) }
     });
     lab.ok(&["ec2", "clear", "hang"]);
-    let second = lab.taken_over_from(&first);
+    let second = lab.wait_for_takeover_from(&first);
     assert!(swaps.iter().all(|c| c.is_of(&second)), "{swaps:?}");
     let hung = |c: &Call| c.is_of(&second) && c.faults.iter().any(|f| f.starts_with("hang"));
-    assert!(lab.calls().iter().any(hung), "it asked nothing meanwhile");
+    assert!(lab.calls().iter().any(hung), "no read of the new owner has hung");
     lab.assert_fenced();
 }
 
-/// With so many tables one answer has all of them (docs/AWS.md, "What it costs"). Credentials are renewed by such a read,
-/// minutes before they end, so that no failover waits for them.
+/// One response holds all 25 tables, so the cluster reads twelve times a minute (docs/AWS.md, "What it costs"). These
+/// reads also renew the credentials minutes before they expire, so that no failover waits for them.
 #[test]
 #[ignore = "release: it waits for a minute"]
-fn a_group_at_rest_reads_its_routes_twelve_times_a_minute_and_renews_its_credentials_early() {
+fn an_idle_cluster_reads_rarely() {
     const LIFETIME: Duration = Duration::from_secs(250);
     // A list and a tag together are the hardest case: EC2 has no filter for both.
     let tag = "aws.route_table_tag=\"vipd:own=yes\"";
     let lab = Lab::up_with("rest", &["--no-vipd", "--tables", "25", "--set", tag]);
     lab.ok(&["imds", "--lifetime", &LIFETIME.as_secs().to_string()]);
     lab.ok(&["start", "all", "--only", "vipd"]);
-    let owner = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
+    let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady").owner.unwrap();
     // After a claim the owner reads more often for a while.
     sleep(Duration::from_secs(16));
     let since_ns = lab.now_ns();
@@ -99,7 +100,7 @@ fn a_group_at_rest_reads_its_routes_twelve_times_a_minute_and_renews_its_credent
     let mut calls = lab.calls();
     calls.retain(|c| c.action == "DescribeRouteTables" && (since_ns..until_ns).contains(&c.received_boot_ns));
     let reads = MEMBERS.map(|member| calls.iter().filter(|c| c.is_of(member)).count());
-    measured(&format!("a group at rest: {reads:?} reads in 55 s, the owner is {owner}"));
+    print_measurement(&format!("a group at rest: {reads:?} reads in 55 s, the owner is {owner}"));
     for (member, reads) in MEMBERS.iter().zip(reads) {
         assert!((1..=if *member == owner { 6 } else { 3 }).contains(&reads), "{member}: {reads}");
     }
@@ -126,6 +127,6 @@ fn a_failover_works_over_tls() {
     let lab = Lab::up_with("ec2tls", &["--ec2-tls"]);
     let first = lab.steady();
     lab.json(&["kill", &first]);
-    lab.taken_over_from(&first);
+    lab.wait_for_takeover_from(&first);
     lab.assert_fenced();
 }

@@ -1,12 +1,12 @@
-//! With zonal routing every zone serves itself. Each zone has a client, which sees whose HAProxy answers.
+//! With zonal routing every zone serves itself. Each zone has a client, which sees which member's HAProxy answers.
 
 use serde_json::Value;
 use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
-use crate::doctor::{bad, fails};
-use crate::lab::{BOUND, DEFAULT_CHECK, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, text, until};
+use crate::doctor::{not_ok, failed_findings};
+use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, text, until};
 use crate::load::Load;
 use crate::machine;
 use crate::relay::end_later;
@@ -41,14 +41,14 @@ impl Traffic {
 }
 
 impl Lab {
-    /// A lab at rest, and its owner.
+    /// Starts a lab with zonal routing, and waits until it is at rest. Returns the lab and its owner.
     pub fn zonal(name: &str, options: &[&str]) -> (Self, String) {
         let lab = Self::up_with(name, &[&["--routing", "zonal"], &SHORT_HOLD[..], options].concat());
-        let owner = lab.serves_in_zones();
+        let owner = lab.wait_for_zonal_service();
         (lab, owner)
     }
 
-    fn serves_in_zones(&self) -> String {
+    fn wait_for_zonal_service(&self) -> String {
         MEMBERS.into_iter().for_each(|member| self.zone_reaches(member, member));
         let is_ready = |s: &crate::status::Status| {
             let is_linked = s
@@ -57,7 +57,7 @@ impl Lab {
                 .all(|m| !m.quarantined && m.resets_connections.as_deref().is_none_or(str::is_empty));
             s.state == "steady" && s.routing == "zonal" && s.warnings.is_empty() && is_linked
         };
-        self.says("az-a", "zonal routing is at rest", is_ready).owner.unwrap()
+        self.wait_for_status("az-a", "zonal routing is at rest", is_ready).owner.unwrap()
     }
 
     pub fn zone_reaches(&self, zone: &str, server: &str) {
@@ -72,7 +72,7 @@ impl Lab {
         })
     }
 
-    pub fn hold_from(&self, zone: &str) -> Clients {
+    pub fn hold_connections_from(&self, zone: &str) -> Clients {
         self.clients_from(&client(zone), &format!("{VIP}:8080"), HELD)
     }
 
@@ -80,12 +80,12 @@ impl Lab {
         Traffic {
             zone: zone.to_owned(),
             load: self.load_from(&client(zone), VIP, server),
-            held: self.hold_from(zone),
+            held: self.hold_connections_from(zone),
         }
     }
 
     /// Waits until the packets of a zone enter at a member that is `wanted`.
-    pub fn packets_enter(&self, zone: &str, wanted: impl Fn(&str) -> bool) {
+    pub fn wait_for_entry_at(&self, zone: &str, wanted: impl Fn(&str) -> bool) {
         until(&format!("the packets of {zone} follow the route"), BOUND, || {
             let routes = self.ask(&Request::Routes);
             let route =
@@ -101,16 +101,17 @@ impl Lab {
         tables
     }
 
-    fn route_by(&self, routing: &str) {
+    fn switch_routing(&self, routing: &str) {
         self.configure(&[&format!("vip.routing={routing}")]);
         MEMBERS.into_iter().for_each(|member| self.reload(member));
-        self.says("az-a", routing, |s| s.routing == routing && s.state == "steady");
+        self.wait_for_status("az-a", routing, |s| s.routing == routing && s.state == "steady");
     }
 }
 
+/// vipctl and the metrics also show which member serves each table.
 #[test]
-fn no_byte_crosses_a_zone_and_operators_see_who_serves() {
-    let (lab, owner) = Lab::zonal("zones", &PATIENT_CHECK);
+fn no_traffic_crosses_a_zone() {
+    let (lab, owner) = Lab::zonal("zones", &LONG_CHECK_TIMEOUT);
     let before = lab.json(&["crossed"]);
     for traffic in MEMBERS.map(|member| lab.traffic(member, member)) {
         let zone = traffic.zone.clone();
@@ -132,26 +133,26 @@ fn no_byte_crosses_a_zone_and_operators_see_who_serves() {
         assert_eq!((code("/server"), code("/leader") == 200), (200, member == owner));
     }
     let (_, found) = lab.doctor("az-a");
-    assert!(fails(&found).is_empty() && bad(&found, "", "zonal-routing").is_empty(), "{found:#?}");
+    assert!(failed_findings(&found).is_empty() && not_ok(&found, "", "zonal-routing").is_empty(), "{found:#?}");
     assert!(text(&lab.vipctl("az-a", &["iam-policy"]).stdout).contains("ec2:DescribeSubnets"));
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_table_of_several_zones_follows_the_leader_and_no_other_does() {
+fn only_a_shared_table_follows_the_leader() {
     // The first table has the subnets of az-a and az-c.
     let lab =
-        Lab::up_with("zonemix", &[&["--routing", "zonal", "--tables", "2"], &PATIENT_CHECK[..]].concat());
-    let owner = lab.says("az-a", "zonal", |s| s.routing == "zonal" && s.state == "steady").owner.unwrap();
+        Lab::up_with("zonemix", &[&["--routing", "zonal", "--tables", "2"], &LONG_CHECK_TIMEOUT[..]].concat());
+    let owner = lab.wait_for_status("az-a", "zonal", |s| s.routing == "zonal" && s.state == "steady").owner.unwrap();
     let (since, to) = (lab.now_ns(), others(&owner)[0]);
-    lab.make_move(to);
+    lab.transfer_to(to);
     for (zone, server) in [("az-a", to), ("az-b", "az-b"), ("az-c", to)] {
         lab.zone_reaches(zone, server);
     }
     assert_eq!(lab.tables_swapped_since(since), ["rtb-0a"]);
     until("doctor says why", BOUND, || {
         let (_, found) = lab.doctor(to);
-        let crossing = bad(&found, "", "zonal-routing");
+        let crossing = not_ok(&found, "", "zonal-routing");
         let says_why =
             |found: &&Value| found["finding"].as_str().unwrap().contains("eu-west-1a and eu-west-1c");
         holds(crossing.len() == 1 && crossing.iter().all(says_why), || format!("{crossing:?}"))
@@ -165,13 +166,13 @@ fn a_table_of_several_zones_follows_the_leader_and_no_other_does() {
 }
 
 #[test]
-fn the_loss_of_the_leaders_zone_disturbs_no_other_zone() {
-    let (lab, lost) = Lab::zonal("zonelost", &PATIENT_CHECK);
+fn losing_the_leaders_zone_spares_the_others() {
+    let (lab, lost) = Lab::zonal("zonelost", &LONG_CHECK_TIMEOUT);
     let traffic: Vec<Traffic> = others(&lost).into_iter().map(|member| lab.traffic(member, member)).collect();
     let since = lab.now_ns();
     lab.ok(&["cut", &lost]);
     lab.substitute_for(&lost);
-    let meanwhile = lab.hold_from(&lost);
+    let meanwhile = lab.hold_connections_from(&lost);
     lab.ok(&["heal", &lost]);
     lab.zone_reaches(&lost, &lost);
     end_later(meanwhile).assert_none_broke("opened at the substitute");
@@ -189,15 +190,15 @@ fn the_loss_of_the_leaders_zone_disturbs_no_other_zone() {
 }
 
 #[test]
-fn a_killed_haproxy_is_replaced_by_the_kernel_alone() {
+fn the_kernel_bypasses_a_killed_haproxy() {
     machine::whole("on an overloaded machine a request can time out while HAProxy starts");
     let (lab, _) = Lab::zonal("zonekernel", &[]);
     until("the kernel of az-b knows a substitute", BOUND, || {
-        let rules = lab.inside("az-b", &["nft", "list", "ruleset"]);
+        let rules = lab.exec_in("az-b", &["nft", "list", "ruleset"]);
         let has_element = |set: &str| set.split('}').next().unwrap().contains("elements");
         holds(rules.split("set spare-").skip(1).any(has_element), || rules.clone())
     });
-    // No vipd can notice it, so there is neither a majority nor a call to EC2.
+    // Freeze every vipd, so that no member can notice the failure or call EC2.
     lab.ok(&["freeze", "all", "--only", "vipd"]);
     lab.ok(&["kill", "az-b", "--only", "haproxy"]);
     let (_, substitute) = lab.get("client-b", &format!("{VIP}:8080"), "/").unwrap();
@@ -209,17 +210,17 @@ fn a_killed_haproxy_is_replaced_by_the_kernel_alone() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_frozen_haproxy_is_replaced_while_ec2_is_down() {
+fn a_frozen_haproxy_is_bypassed_without_ec2() {
     machine::whole("it keeps the default health timeout");
-    let (lab, owner) = Lab::zonal("zonefrozen", &DEFAULT_CHECK);
+    let (lab, owner) = Lab::zonal("zonefrozen", &DEFAULT_CHECK_TIMEOUT);
     let frozen = others(&owner)[0];
     lab.ok(&["ec2", "error", "Unavailable"]);
-    let lost = lab.hold_from(frozen);
+    let lost = lab.hold_connections_from(frozen);
     lab.ok(&["freeze", frozen, "--only", "haproxy"]);
     let substitute = lab.substitute_for(frozen);
     let traffic = lab.traffic(frozen, &substitute);
-    lab.says(&owner, "clients are served", |s| s.clients == "served" && s.state == "degraded");
-    end_later(lost).assert_all_were_told("HAProxy is frozen");
+    lab.wait_for_status(&owner, "clients are served", |s| s.clients == "served" && s.state == "degraded");
+    end_later(lost).assert_all_were_closed("HAProxy is frozen");
     lab.ok(&["ec2", "clear"]);
     until("the table moves", BOUND * 2, || {
         holds(lab.routes().contains(&(table(frozen), Some(crate::status::eni(&substitute)))), || {
@@ -231,15 +232,15 @@ fn a_frozen_haproxy_is_replaced_while_ec2_is_down() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_host_serves_itself_as_soon_as_its_vipd_is_back() {
+fn a_thawed_member_serves_at_once() {
     let (lab, owner) = Lab::zonal("zoneback", &[]);
     let member = others(&owner)[0];
     lab.ok(&["ec2", "error", "Unavailable"]);
     lab.ok(&["freeze", member, "--only", "vipd"]);
-    lab.says(&owner, "the member is silent", |s| s.members.iter().any(|m| !m.reachable));
+    lab.wait_for_status(&owner, "the member is silent", |s| s.members.iter().any(|m| !m.reachable));
     lab.substitute_for(member);
     lab.ok(&["continue", member, "--only", "vipd"]);
-    lab.says(&owner, "the member is back", |s| s.members.iter().all(|m| m.reachable));
+    lab.wait_for_status(&owner, "the member is back", |s| s.members.iter().all(|m| m.reachable));
     let answers = (0..10).map(|_| {
         std::thread::sleep(std::time::Duration::from_millis(100));
         lab.get(&client(member), &format!("{VIP}:8080"), "/").unwrap().1
@@ -250,15 +251,15 @@ fn a_host_serves_itself_as_soon_as_its_vipd_is_back() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_pause_keeps_the_connections_of_a_stalled_haproxy() {
+fn a_pause_keeps_a_stalled_haproxys_connections() {
     machine::whole("it keeps the default health timeout");
-    let (lab, owner) = Lab::zonal("zonepause", &DEFAULT_CHECK);
+    let (lab, owner) = Lab::zonal("zonepause", &DEFAULT_CHECK_TIMEOUT);
     let member = others(&owner)[0];
-    let held = lab.hold_from(member);
+    let held = lab.hold_connections_from(member);
     lab.ok(&["vipctl", &owner, "--", "pause"]);
     lab.ok(&["freeze", member, "--only", "haproxy"]);
-    // Without the pause, vipd closes the connections 1.5 s after the verdict.
-    lab.says(&owner, "the check fails", |s| s.members.iter().any(|m| m.health == "unhealthy"));
+    // Without the pause, vipd would close the connections 1.5 s after the health check has failed.
+    lab.wait_for_status(&owner, "the check fails", |s| s.members.iter().any(|m| m.health == "unhealthy"));
     std::thread::sleep(std::time::Duration::from_millis(1_900));
     lab.ok(&["continue", member, "--only", "haproxy"]);
     let seen = end_later(held);
@@ -267,7 +268,7 @@ fn a_pause_keeps_the_connections_of_a_stalled_haproxy() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn status_does_not_call_a_lost_zone_served() {
+fn a_lost_zone_is_not_reported_served() {
     let (lab, owner) = Lab::zonal("zonealone", &[]);
     let [lost, other] = others(&owner)[..] else { panic!("three members") };
     lab.ok(&["kill", other, "--only", "vipd"]);
@@ -278,13 +279,13 @@ fn status_does_not_call_a_lost_zone_served() {
     until("the kernel no longer forwards", BOUND * 3, || {
         holds(lab.get(&client(lost), &format!("{VIP}:8080"), "/").is_err(), || "answered".into())
     });
-    lab.says(&owner, "it does not claim to serve", |s| s.state == "no-quorum" && s.clients != "served");
+    lab.wait_for_status(&owner, "it does not claim to serve", |s| s.state == "no-quorum" && s.clients != "served");
 }
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn an_added_table_that_is_right_is_not_written() {
-    let (lab, owner) = Lab::zonal("zoneadded", &PATIENT_CHECK);
+fn a_correct_added_table_is_not_written() {
+    let (lab, owner) = Lab::zonal("zoneadded", &LONG_CHECK_TIMEOUT);
     let added = table(others(&owner)[0]);
     let manage = |tables: Vec<String>| {
         lab.configure(&[&format!("aws.route_tables={tables:?}")]);
@@ -299,7 +300,7 @@ fn an_added_table_that_is_right_is_not_written() {
     let since = lab.now_ns();
     lab.ok(&["ec2", "delay", "150"]);
     manage(MEMBERS.into_iter().map(table).filter(|table| *table != added).collect());
-    // Without this wait the table is mostly back before the owner has reviewed the assignment.
+    // Without this wait, the table would usually be back before the owner has reviewed the assignment.
     let wait_for_reassignment_to = |server: &str| {
         until(&format!("{added} is reassigned to {server}"), BOUND, || {
             let (_, history) = lab.vipctl_json(&owner, &["history", "-n", "1"]);
@@ -310,22 +311,22 @@ fn an_added_table_that_is_right_is_not_written() {
     wait_for_reassignment_to(&owner);
     manage(MEMBERS.map(table).to_vec());
     wait_for_reassignment_to(others(&owner)[0]);
-    lab.serves_in_zones();
+    lab.wait_for_zonal_service();
     assert_eq!(lab.tables_swapped_since(since), [""; 0]);
 }
 
 #[test]
 fn a_drain_and_a_restart_fail_no_request() {
     let (lab, owner) = Lab::zonal("zonedrain", &[]);
-    lab.routes_lag(&[1_500; 3]);
+    lab.set_route_lags(&[1_500; 3]);
     let member = others(&owner)[0];
     let traffic = lab.traffic(member, member);
     let mut idle = lab.command(&["vipctl", &owner, "--", "drain", member, "--until-idle"]);
     let mut idle =
         idle.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null()).spawn().unwrap();
-    lab.packets_enter(member, |entry| entry != member);
+    lab.wait_for_entry_at(member, |entry| entry != member);
     let substitute = lab.substitute_for(member);
-    lab.still_serves(&owner, member, HELD);
+    lab.wait_for_relayed_connections(&owner, member, HELD);
     assert_eq!(idle.try_wait().unwrap(), None, "connections are open");
     traffic.assert_undisturbed(&lab, "a drain", &substitute);
     assert!(
@@ -336,32 +337,32 @@ fn a_drain_and_a_restart_fail_no_request() {
     let traffic = lab.traffic(member, &substitute);
     lab.ok(&["vipctl", &owner, "--", "undrain", member]);
     lab.zone_reaches(member, member);
-    let held = lab.hold_from(member);
+    let held = lab.hold_connections_from(member);
     assert_eq!(lab.json(&["stop", member, "--only", "vipd"])[0]["exit_code"], 0);
     assert!(
         !lab.routes().contains(&(table(member), Some(crate::status::eni(member)))),
         "it waits for its table"
     );
-    lab.packets_enter(member, |entry| entry != member);
+    lab.wait_for_entry_at(member, |entry| entry != member);
     lab.ok(&["start", member, "--only", "vipd"]);
-    lab.packets_enter(member, |entry| entry == member);
+    lab.wait_for_entry_at(member, |entry| entry == member);
     end_later(held).assert_none_broke("a restart of vipd");
     traffic.assert_undisturbed(&lab, "a return and a restart", member);
 }
 
 #[test]
-fn the_routing_changes_in_both_directions_without_a_failed_request() {
+fn switching_the_routing_fails_no_request() {
     let lab = Lab::up_with("zonemode", &[&["--zone-clients"], &SHORT_HOLD[..]].concat());
     let owner = lab.relay_is_ready();
-    lab.routes_lag(&[1_500; 3]);
+    lab.set_route_lags(&[1_500; 3]);
     let zone = others(&owner)[0];
     let traffic = lab.traffic(zone, &owner);
-    lab.route_by("zonal");
+    lab.switch_routing("zonal");
     lab.zone_reaches(zone, zone);
-    let held = lab.hold_from(zone);
-    lab.route_by("single");
-    lab.packets_enter(zone, |entry| entry == owner);
+    let held = lab.hold_connections_from(zone);
+    lab.switch_routing("single");
+    lab.wait_for_entry_at(zone, |entry| entry == owner);
     end_later(held).assert_none_broke("opened with zonal routing");
     traffic.assert_undisturbed(&lab, "two changes of the routing", &owner);
-    others(&owner).into_iter().for_each(|member| lab.address_goes(member));
+    others(&owner).into_iter().for_each(|member| lab.wait_for_address_removal(member));
 }

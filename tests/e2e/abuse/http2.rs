@@ -1,4 +1,4 @@
-//! As much of HTTP/2 as an attacker needs (RFC 9113): frames by hand, so that they can be wrong.
+//! A minimal HTTP/2 client (RFC 9113). It builds its frames itself, so that they can be invalid.
 
 use std::io::{Read as _, Write as _};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
 pub const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
-/// SETTINGS_INITIAL_WINDOW_SIZE, 0: no answer's body is taken.
+/// Sets SETTINGS_INITIAL_WINDOW_SIZE to 0, so that the server cannot send the body of any response.
 pub const NO_WINDOW: [u8; 6] = [0, 4, 0, 0, 0, 0];
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
@@ -19,26 +19,26 @@ pub const CONTINUATION: u8 = 9;
 pub const END_STREAM: u8 = 1;
 pub const END_HEADERS: u8 = 4;
 
-/// What a server lets a client send before it has said anything (section 6.9.2).
+/// The initial flow-control window, which applies until the server changes it (section 6.9.2).
 const FIRST_WINDOW: i64 = 65_535;
 
-/// After so many bytes of answers the server may send as many more.
-const THANKS: u32 = 16 * 1024;
+/// The client sends a WINDOW_UPDATE after it has received this many bytes of responses.
+const WINDOW_UPDATE_BYTES: u32 = 16 * 1024;
 
 /// One connection.
 pub struct Http2 {
     stream: Wire,
-    heard: Vec<u8>,
-    /// Bytes of answers that the server has not been thanked for.
+    received: Vec<u8>,
+    /// The bytes of responses that were received since the last WINDOW_UPDATE.
     taken: u32,
-    /// What may still be sent on the connection, and on a stream that is opened now.
+    /// `window` is the connection's remaining send window, and `first` is the initial window of a new stream.
     pub window: i64,
     pub first: i64,
-    /// Since a look: by stream, what it may send more.
+    /// The window increments that the server has granted, by stream. The caller drains this list.
     pub granted: Vec<(u32, i64)>,
     /// Streams that the server has ended.
     pub ended: Vec<u32>,
-    /// The last stream that it says it has taken in, once it closes the connection (section 6.8).
+    /// The last stream that the server has processed, according to its GOAWAY frame (section 6.8).
     last: Option<u32>,
     pub gone: bool,
 }
@@ -49,7 +49,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&head[..], &stream.to_be_bytes(), payload].concat()
 }
 
-/// The headers of a gRPC request in HPACK, without its tables (RFC 7541).
+/// Encodes the headers of a gRPC request in HPACK, without a dynamic table (RFC 7541).
 pub fn headers(path: &str, content_length: Option<u64>) -> Vec<u8> {
     let literal =
         |name: &[u8], value: &str| [name, &[u8::try_from(value.len()).unwrap()], value.as_bytes()].concat();
@@ -66,20 +66,20 @@ pub fn headers(path: &str, content_length: Option<u64>) -> Vec<u8> {
 }
 
 impl Http2 {
-    /// Once the server has said what it allows. `None` where the connection is refused or closed.
+    /// Connects, and waits 50 ms for the server's settings. Returns `None` if the connection is refused or closed.
     pub fn open(way: &Way) -> Option<Self> {
         let mut this = Self::knock(way, &[])?;
         this.look(Duration::from_millis(50));
         (!this.gone).then_some(this)
     }
 
-    /// Without waiting for a word of the server's, with settings of ours.
+    /// Connects and sends `settings`, without waiting for the server.
     pub fn knock(way: &Way, settings: &[u8]) -> Option<Self> {
         let stream = way.open()?;
-        let (heard, granted, ended) = Default::default();
+        let (received, granted, ended) = Default::default();
         let (window, first) = (FIRST_WINDOW, FIRST_WINDOW);
         let (last, gone) = (None, false);
-        let mut this = Self { stream, heard, taken: 0, window, first, granted, ended, last, gone };
+        let mut this = Self { stream, received, taken: 0, window, first, granted, ended, last, gone };
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice();
         this.send(&[preface, &frame(SETTINGS, 0, 0, settings)].concat());
         (!this.gone).then_some(this)
@@ -89,14 +89,14 @@ impl Http2 {
         self.gone |= self.stream.write_all(bytes).is_err();
     }
 
-    /// How many of the streams below `next` the server has met, by its own word: those it has ended, or all up to the
-    /// last that it took in. For one whose `ended` was left as it is.
+    /// Returns how many streams below `next` the server has processed: those that it has ended, or all up to the last
+    /// stream of its GOAWAY frame. The result is valid only if the caller has not cleared `ended`.
     pub fn met(&self, next: u32) -> u64 {
         let taken_in = self.last.filter(|last| *last < next).map_or(0, |last| last.div_ceil(2));
         u64::from(taken_in).max(u64::try_from(self.ended.len()).unwrap())
     }
 
-    /// Takes in what the server says, for so long at most; zero: what is there.
+    /// Reads the server's frames for `patience`. If that is zero, reads only what has already arrived.
     pub fn look(&mut self, patience: Duration) {
         let end = Instant::now() + patience;
         let mut chunk = [0; 16 * 1024];
@@ -104,7 +104,7 @@ impl Http2 {
             self.stream.set_patience(end.saturating_duration_since(Instant::now()));
             match self.stream.read(&mut chunk) {
                 Ok(0) => self.gone = true,
-                Ok(n) => self.heard.extend_from_slice(&chunk[..n]),
+                Ok(n) => self.received.extend_from_slice(&chunk[..n]),
                 Err(error) if short_on_time(&error) => {}
                 Err(_) => self.gone = true,
             }
@@ -116,12 +116,12 @@ impl Http2 {
     }
 
     fn take_frame(&mut self) -> bool {
-        let Some(head) = self.heard.first_chunk::<9>().copied() else { return false };
+        let Some(head) = self.received.first_chunk::<9>().copied() else { return false };
         let length = usize::try_from(u32::from_be_bytes([0, head[0], head[1], head[2]])).unwrap();
-        if self.heard.len() < 9 + length {
+        if self.received.len() < 9 + length {
             return false;
         }
-        let payload: Vec<u8> = self.heard.drain(..9 + length).skip(9).collect();
+        let payload: Vec<u8> = self.received.drain(..9 + length).skip(9).collect();
         let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) & 0x7fff_ffff;
         let number = |at: usize| {
             let four = payload.get(at..at + 4).unwrap_or(&[0; 4]);
@@ -130,10 +130,10 @@ impl Http2 {
         match head[3] {
             DATA => {
                 self.taken += u32::try_from(length).unwrap();
-                if self.taken >= THANKS {
-                    let thanks = frame(WINDOW_UPDATE, 0, 0, &self.taken.to_be_bytes());
+                if self.taken >= WINDOW_UPDATE_BYTES {
+                    let update = frame(WINDOW_UPDATE, 0, 0, &self.taken.to_be_bytes());
                     self.taken = 0;
-                    self.send(&thanks);
+                    self.send(&update);
                 }
                 if head[4] & END_STREAM != 0 {
                     self.ended.push(stream);

@@ -1,4 +1,4 @@
-//! The ways in, and a connection by any of them.
+//! Connections to a member over TCP, TLS or its unix socket.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,23 +10,23 @@ use std::time::Duration;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-/// How long a connection may take, and then a word that is sent.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The timeout for connecting, and for each read or write.
+const IO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where an attack goes.
+/// The endpoint that an attack uses.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub way: Way,
-    /// What is asked for.
+    /// The path of the requests.
     pub path: &'static str,
-    /// Streams that the port allows on a connection.
+    /// How many concurrent streams the port allows on one connection.
     pub at_once: usize,
 }
 
 #[derive(Clone, Debug)]
 pub enum Way {
     Tcp(SocketAddr),
-    /// With a certificate that is let in.
+    /// TLS with a certificate that the member accepts.
     Tls(SocketAddr, Arc<ClientConfig>),
     Unix(PathBuf),
 }
@@ -40,13 +40,13 @@ pub enum Wire {
 }
 
 impl Way {
-    /// `None` where it is refused. With TLS the handshake is the first word's.
+    /// Returns `None` if the connection is refused. With TLS, the handshake happens at the first read or write.
     pub fn open(&self) -> Option<Wire> {
-        self.open_within(PATIENCE)
+        self.open_within(IO_TIMEOUT)
     }
 
-    /// For a flood of connections. If the server's queue is full, waiting for the SYN's retransmission would pause the
-    /// flood for a second.
+    /// Connects with a short timeout, for a flood of connections. If the server's queue is full, waiting for the SYN's
+    /// retransmission would pause the flood for a second.
     pub fn open_at_once(&self) -> Option<Wire> {
         self.open_within(Duration::from_millis(10))
     }
@@ -55,8 +55,8 @@ impl Way {
         let tcp = |address| -> Option<TcpStream> {
             let stream = TcpStream::connect_timeout(address, limit).ok()?;
             stream.set_nodelay(true).ok()?;
-            stream.set_write_timeout(Some(PATIENCE)).ok()?;
-            stream.set_read_timeout(Some(PATIENCE)).ok()?;
+            stream.set_write_timeout(Some(IO_TIMEOUT)).ok()?;
+            stream.set_read_timeout(Some(IO_TIMEOUT)).ok()?;
             Some(stream)
         };
         Some(match self {
@@ -68,8 +68,8 @@ impl Way {
             }
             Way::Unix(path) => {
                 let stream = UnixStream::connect(path).ok()?;
-                stream.set_write_timeout(Some(PATIENCE)).ok()?;
-                stream.set_read_timeout(Some(PATIENCE)).ok()?;
+                stream.set_write_timeout(Some(IO_TIMEOUT)).ok()?;
+                stream.set_read_timeout(Some(IO_TIMEOUT)).ok()?;
                 Wire::Unix(stream)
             }
         })
@@ -77,7 +77,7 @@ impl Way {
 }
 
 impl Wire {
-    /// How long a look waits; zero: as short as may be.
+    /// Sets the read timeout. Zero means the shortest possible one.
     pub fn set_patience(&self, patience: Duration) {
         let patience = Some(patience.max(Duration::from_millis(1)));
         let _ = match self {
@@ -87,7 +87,7 @@ impl Wire {
         };
     }
 
-    /// From now on neither reads nor writes wait.
+    /// Makes reads and writes non-blocking.
     pub fn do_not_wait(&self) {
         let _ = match self {
             Wire::Tcp(stream) => stream.set_nonblocking(true),
@@ -96,7 +96,7 @@ impl Wire {
         };
     }
 
-    /// Whether the server has not closed it, of one that does not wait.
+    /// Returns true if the server has not closed the connection. The connection must be non-blocking.
     pub fn is_open(&mut self) -> bool {
         match self.read(&mut [0; 16 * 1024]) {
             Ok(n) => n > 0,
@@ -137,7 +137,8 @@ impl Write for Wire {
     }
 }
 
-/// Whole, of a client that has no certificate to show; the same each time.
+/// Returns a complete ClientHello of a client without a certificate. The attacks send the same bytes on every
+/// connection.
 pub fn client_hello() -> Vec<u8> {
     let config = vipd_testkit::anybody::config(None, &rustls::version::TLS13);
     let mut client = ClientConnection::new(config, ServerName::try_from("vipd").unwrap()).unwrap();

@@ -16,20 +16,21 @@ pub const CLIENTS: usize = 4;
 /// How long a client waits. It covers the late routes and the full queues, with the retransmissions after them.
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a short client waits until a kernel acknowledges its packet. A busy machine delays HAProxy but hardly the
-/// kernels, so this tolerates several lost packets, and tells them from a stall of five seconds.
+/// kernels, so this tolerates several lost packets and still detects a stall of five seconds.
 const STALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// The same for an open connection whose route returns. Without forwarding it hangs, because the old socket sends no reset.
+/// The timeout for an open connection whose route returns to an earlier member. Without forwarding such a connection
+/// hangs, because the old socket sends no reset.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often a client that waits for its response checks that the connection still exists.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause between two clients that come one after the other.
-const PACE: Duration = Duration::from_millis(250);
+/// The pause between two consecutive clients.
+const CLIENT_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two keepalives, and how many may be unanswered.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(32);
 const KEEPALIVES: u32 = 2;
 const FIRST_KEEPALIVE: Duration = Duration::from_secs(1);
-/// By then both have been sent and answered. The kernel's timers may be an eighth late.
-pub const KEEPALIVE_VERDICT: Duration = Duration::from_secs(38);
+/// After this time both keepalives have been sent and answered. The kernel's timers may be an eighth late.
+pub const KEEPALIVE_WAIT: Duration = Duration::from_secs(38);
 /// The first of the ports that the clients' hosts reserve.
 const FIRST_OWN_PORT: u16 = 10_000;
 /// The size of a large body: more than one segment with any MTU, and less than HAProxy's buffer.
@@ -41,7 +42,8 @@ pub const RESPONSE: &str = "served";
 pub enum Kind {
     /// One request on a new connection.
     Short,
-    /// Like `Short`, always from the same port. The server closes first, so it remembers the last connection.
+    /// Like `Short`, but always from the same port. The server closes first, so its kernel remembers the last
+    /// connection.
     Reused,
     /// One large request on a new connection, in fragments.
     Fragmented,
@@ -49,7 +51,7 @@ pub enum Kind {
     Queued,
     /// A connection from before the move that carries requests all the time.
     Long,
-    /// The same, opened while the routes were late.
+    /// Like `Long`, but opened before the routes of the move took effect.
     LongFromMove,
     /// An open connection from a port that has just had a connection to another member.
     LongReused,
@@ -60,10 +62,11 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Whether docs/FORWARDING.md promises that a planned move fails none. Many of these fail without forwarding, so
-    /// the comparison alone would prove little.
+    /// Whether docs/FORWARDING.md promises that a planned move fails no client of this kind. Many of them fail without
+    /// forwarding, so the comparison alone would prove little.
     ///
-    /// With `bind VIP`, each host that is asked in vain loses one packet, and two keepalives do not outlast two such hosts.
+    /// Keepalives are exempt with `bind VIP`: each host that is tried and lacks the connection loses one packet, so two
+    /// such hosts use up both keepalives.
     pub fn must_all_be_served(self, frontend: Frontend) -> bool {
         !matches!((self, frontend), (Self::Fragmented | Self::Queued, _) | (Self::Keepalive, Frontend::Bound))
     }
@@ -73,13 +76,13 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Frontend {
     Wildcard,
-    /// `bind VIP`.
+    /// HAProxy binds the VIP itself.
     Bound,
-    /// On the host's own address, to which NAT leads the VIP's port.
+    /// HAProxy binds the host's own address, and NAT redirects the VIP's port to it.
     Nat,
 }
 
-/// Where a row's clients are, and what they ask.
+/// The host of a row's clients, and the VIP and frontend to which they connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     pub frontend: Frontend,
@@ -108,7 +111,7 @@ impl Target {
         }
     }
 
-    /// A port of the client that no other target uses. Each target has one in each `set`.
+    /// Returns a client port that no other target uses. Each target has one such port in each `set`.
     pub fn own_port(self, set: u16) -> u16 {
         FIRST_OWN_PORT + 1_000 * set + 100 * self.frontend as u16 + self.number()
     }
@@ -127,38 +130,39 @@ impl fmt::Display for Target {
 
 pub struct Client {
     pub target: Target,
-    /// `Ok(None)` once it has closed its connection.
+    /// This is `Ok(None)` once the client has closed its connection.
     connection: Result<Option<TcpStream>, String>,
 }
 
-/// A row's clients that come and go. Call it in the namespace of the target's host.
+/// Runs the short-lived clients of one row. Call it in the namespace of the target's host.
 pub fn visit(target: Target, kind: Kind) -> Vec<Client> {
     let in_turn = |client: &dyn Fn() -> Client| {
         let paced = |_| {
             let client = client();
-            std::thread::sleep(PACE);
+            std::thread::sleep(CLIENT_INTERVAL);
             client
         };
         (0..CLIENTS).map(paced).collect()
     };
     match kind {
         Kind::Reused => in_turn(&|| Client::once(target, kind, target.own_port(0))),
-        Kind::Fragmented => fragments::during(target, || together(target, kind)),
-        Kind::Queued => rush(target),
+        Kind::Fragmented => fragments::during(target, || run_concurrently(target, kind)),
+        Kind::Queued => run_burst(target),
         _ => in_turn(&|| Client::once(target, kind, 0)),
     }
 }
 
-/// Clients that hang then wait for one timeout, and not for one each.
-fn together(target: Target, kind: Kind) -> Vec<Client> {
+/// Runs the clients concurrently, so that the timeouts of those that hang overlap.
+fn run_concurrently(target: Target, kind: Kind) -> Vec<Client> {
     std::thread::scope(|scope| {
         let threads = [kind; CLIENTS].map(|kind| scope.spawn(move || Client::once(target, kind, 0)));
         threads.map(|thread| thread.join().unwrap()).into()
     })
 }
 
-/// All connect before the first one sends. A request is one packet, because a SYN cookie fits only the first.
-fn rush(target: Target) -> Vec<Client> {
+/// Connects all clients before the first one sends. A request is one packet, because a SYN cookie is valid only for a
+/// connection's first packet.
+fn run_burst(target: Target) -> Vec<Client> {
     let mut clients: Vec<Client> = (0..CLIENTS).map(|_| Client::connect(target, Kind::Queued, 0)).collect();
     for client in &mut clients {
         client.step("request", |stream| stream.write_all(head(0, "close").as_bytes()));
@@ -180,7 +184,7 @@ pub fn ask(clients: &mut [Client]) {
             stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(&body))
         });
     }
-    // The kernels go on meanwhile, so the clients that hang reach their timeouts together.
+    // Start the keepalives on all connections first, so that the clients that hang reach their timeouts together.
     clients.iter_mut().for_each(|client| client.probe(true));
     for client in clients {
         client.step("response", read_response);
@@ -188,13 +192,13 @@ pub fn ask(clients: &mut [Client]) {
     }
 }
 
-/// Ends the connections whose keepalives were all lost. The kernel would wait for another interval, but a new idle time
-/// makes it look at once.
+/// Terminates the connections whose keepalives were all lost. The kernel would wait for another interval, but setting
+/// the idle time makes it check at once.
 pub fn judge_keepalives(clients: &mut [Client]) {
     for client in clients {
         client.step("keepalive", |stream| Ok(sockopt::set_tcp_keepidle(stream, FIRST_KEEPALIVE)?));
     }
-    std::thread::sleep(PACE);
+    std::thread::sleep(CLIENT_INTERVAL);
 }
 
 impl Client {
@@ -209,7 +213,7 @@ impl Client {
         Self { target, connection: stream.map(Some).map_err(|error| format!("connect: {}", error.kind())) }
     }
 
-    /// One request, after which the server closes the connection.
+    /// Sends one request, after which the server closes the connection.
     pub fn once(target: Target, kind: Kind, port: u16) -> Self {
         let length = if kind == Kind::Fragmented { LARGE } else { 4 };
         let request = head(length, "close") + &"x".repeat(length);
@@ -228,7 +232,7 @@ impl Client {
 
     pub fn start_keepalives(&mut self) {
         self.step("keepalive", |stream| {
-            // A user timeout would take the place of the number of keepalives.
+            // A user timeout would override the limit on unanswered keepalives.
             sockopt::set_tcp_user_timeout(&stream, 0)?;
             sockopt::set_tcp_keepidle(&stream, FIRST_KEEPALIVE)?;
             sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
@@ -241,8 +245,8 @@ impl Client {
         self.connection.as_ref().err().map(String::as_str)
     }
 
-    /// Switches keepalives on while a response is due. A server that has acknowledged the request and then lost the
-    /// address tells nobody, and each such client would wait for [`TIMEOUT`] in turn.
+    /// Switches keepalives on while a response is due. A server that acknowledges the request and then loses the
+    /// address sends no reset, so each such client would otherwise wait for [`TIMEOUT`] in turn.
     fn probe(&mut self, is_on: bool) {
         self.step("keepalive", |stream| {
             sockopt::set_tcp_keepidle(&stream, PROBE_INTERVAL)?;
@@ -285,7 +289,7 @@ fn connect(to: SocketAddr, port: u16, timeout: Duration) -> io::Result<TcpStream
         }
         match rustix::net::connect(&socket, &to) {
             // The port is free once the server has acknowledged the end of its last connection.
-            Err(Errno::ADDRNOTAVAIL) if begun.elapsed() < TIMEOUT => std::thread::sleep(PACE / 10),
+            Err(Errno::ADDRNOTAVAIL) if begun.elapsed() < TIMEOUT => std::thread::sleep(CLIENT_INTERVAL / 10),
             connected => return Ok(connected.map(|()| socket.into())?),
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! TCP chooses its segments for the link's MTU. The rules then mark them for a narrower route, and the kernel fragments
 //! those of IPv4, if their socket allows it. Linux never fragments TCP over IPv6, but a NAT64 gateway passes such
-//! fragments on. So a thread gets a copy of each such segment, and sends it through a raw socket, whose packets the kernel
-//! does fragment.
+//! fragments on. So a thread gets a copy of each such segment, and sends it through a raw socket, whose packets the
+//! kernel does fragment.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
 use std::os::fd::OwnedFd;
@@ -36,7 +36,7 @@ pub fn prepare(host: &Host, router: &str, frontends: &[Frontend]) {
         frontends.iter().map(|frontend| frontend.port_for_fragments().to_string()).collect();
     let ports = format!("{{ {} }}", ports.join(", "));
     let large = format!("oifname {LINK} tcp dport {ports} meta length > {NARROW_MTU}");
-    // The host's own TCP also gets the copies, and would reset their connections.
+    // The host's own TCP also gets the copies, so drop the resets with which it would answer them.
     let rules = format!(
         "table ip fragments {{ chain output {{ type route hook output priority 0
              {large} meta mark set {NARROW}
@@ -84,7 +84,7 @@ pub fn during<T>(target: Target, work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Sends the next segment again, if it is a copy for `port`. The socket also gets those that the VIP sends.
+/// Resends the next segment if it is a copy for `port`. The socket also receives the VIP's segments, which are ignored.
 fn resend(socket: &OwnedFd, buffer: &mut [u8], vip: Ipv6Addr, port: u16) {
     let Ok((length, _, Some(source))) = rustix::net::recvfrom(socket, &mut *buffer, RecvFlags::empty())
     else {
@@ -98,7 +98,7 @@ fn resend(socket: &OwnedFd, buffer: &mut [u8], vip: Ipv6Addr, port: u16) {
     }
 }
 
-/// The kernel has left the checksum to the network card (RFC 8200, section 8.1).
+/// Computes the checksum, which the kernel has left to the network card (RFC 8200, section 8.1).
 fn set_checksum(segment: &mut [u8], source: Ipv6Addr, destination: Ipv6Addr) {
     segment[CHECKSUM].fill(0);
     let (length, tcp) = ((segment.len() as u16).to_be_bytes(), [0, 6]);

@@ -1,4 +1,4 @@
-//! What the clients of one lab have got, and the verdict on two such records.
+//! Records the results of one lab's clients, and compares two such records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -30,7 +30,7 @@ pub struct Tally {
 #[derive(Default)]
 pub struct Record {
     rows: Mutex<BTreeMap<Row, Tally>>,
-    /// The faults that the script has not brought about.
+    /// The faults that the script failed to cause.
     missed: Mutex<Vec<String>>,
 }
 
@@ -58,7 +58,7 @@ impl Record {
     }
 }
 
-/// One line for each row that is wrong, and for each fault that did not happen.
+/// Returns one line for each row that is wrong, and for each fault that did not happen.
 pub fn faults(with: &Record, without: &Record) -> Vec<String> {
     let controls = without.rows.lock().unwrap();
     let mut faults = Vec::new();
@@ -92,7 +92,7 @@ impl Tally {
         self.served == self.clients
     }
 
-    /// Compares the shares, because a lab repeats [`Phase::Return`] if its route was too slow.
+    /// Compares ratios instead of counts, because a lab repeats [`Phase::Return`] if its route was too slow.
     fn is_worse_than(&self, other: &Self) -> bool {
         self.served * other.clients < other.served * self.clients
     }

@@ -1,4 +1,4 @@
-//! One lab of a comparison: its frontends, and the means to move its routes and to fill its queues.
+//! One lab of a comparison, with its frontends and with helpers that move its routes and fill its queues.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
@@ -13,7 +13,7 @@ use vip_lab::spec::{Routing, Spec, Zone};
 
 use super::clients::{Client, Frontend, Kind, RESPONSE, Target, read_response};
 use super::fragments;
-use crate::lab::{Lab, PATIENT_CHECK, holds, text, until};
+use crate::lab::{Lab, LONG_CHECK_TIMEOUT, holds, text, until};
 
 pub const VIPS: [IpAddr; 3] = [
     IpAddr::V4(Ipv4Addr::new(192, 168, 77, 10)),
@@ -23,15 +23,16 @@ pub const VIPS: [IpAddr; 3] = [
 /// One client host in each zone.
 pub const HOSTS: [&str; 3] = ["client-a", "client-b", "client-c"];
 
-/// Where the connection arrives that keeps the others queued.
+/// A connection to this address takes the frontend's only slot, so that the other connections stay queued.
 const BLOCKER: &str = "127.0.0.1:8999";
 
-/// Up to twenty members run at once, and a member that is not optimized takes 6 % of a core with the tests' usual timings.
+/// These timings are very slow, because up to twenty members run at once. With the tests' usual timings, a member that
+/// is not optimized takes 6 % of a core.
 const TIMINGS: &str =
     "--heartbeat 500 --election 2000,4000 --set health.interval_ms=1000 --set health.timeout_ms=5000";
-/// The pause between two runs of vipctl, which are expensive too.
+/// The pause between two runs of vipctl, which also take much processor time.
 const VIPCTL_INTERVAL: Duration = Duration::from_millis(250);
-/// These timings need more than the usual bound.
+/// These timings need a longer timeout than the other tests have.
 const BOUND: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
@@ -74,7 +75,7 @@ pub struct Scene {
 }
 
 impl Scene {
-    /// Returns when the group is at rest.
+    /// Starts the lab, and returns when the cluster is at rest.
     pub fn up(setup: Setup, forwards: bool) -> Self {
         let Setup { routing, has_nat, layout: Layout { members, mtu } } = setup;
         let routing = format!("{routing:?}").to_lowercase();
@@ -93,7 +94,7 @@ impl Scene {
             if has_nat { "nat" } else { "" },
             if forwards { "on" } else { "off" }
         );
-        let lab = Lab::up_as(&name, &options.split(' ').chain(PATIENT_CHECK).collect::<Vec<_>>());
+        let lab = Lab::up_with_timings(&name, &options.split(' ').chain(LONG_CHECK_TIMEOUT).collect::<Vec<_>>());
         let scene = Self { spec: Spec::load(&lab.dir).unwrap(), lab, setup, forwards };
         scene.spec.zones.iter().for_each(|zone| scene.prepare_member(zone));
         scene.prepare_clients();
@@ -126,7 +127,7 @@ impl Scene {
         .unwrap();
     }
 
-    /// A section of haproxy.cfg that listens for these kinds of clients.
+    /// Returns a section of haproxy.cfg that listens for these kinds of clients.
     fn frontend(&self, name: &str, zone: &Zone, kinds: &[Kind]) -> String {
         let bind = |target: Target, kind: Kind| {
             let ip: IpAddr = match (target.frontend, target.vip) {
@@ -149,8 +150,8 @@ impl Scene {
         )
     }
 
-    /// A queued client's handshake ends only with its request, because the ACK before it is lost. So all SYNs of a rush
-    /// arrive before the queue is full, as they do on a path that takes time.
+    /// Drops the last ACK of each queued client's handshake, so that only its request completes the handshake. All SYNs
+    /// of a burst then arrive before the queue is full, as they would on a path with latency.
     fn prepare_clients(&self) {
         let queues: BTreeSet<String> =
             self.setup.targets().iter().map(|t| t.port(Kind::Queued).to_string()).collect();
@@ -206,7 +207,7 @@ impl Scene {
         })
     }
 
-    /// The member that EC2 names for the host's routes.
+    /// Returns the member to which the host's routes point according to EC2.
     pub fn server(&self, host: &str) -> String {
         until(&format!("the routes of {host} agree"), BOUND, || self.in_routes(host, "member"))
     }
@@ -230,13 +231,13 @@ impl Scene {
         }
     }
 
-    /// Keeps changed routes from taking effect, or lets them.
+    /// Keeps changed routes from taking effect while `are_held` is true.
     pub fn hold_routes(&self, are_held: bool) {
         self.lab.ok(&["ec2", "lag", if are_held { "600000" } else { "0" }]);
     }
 
-    /// Starts a planned move of the host's routes, and returns the member that they have left. Each move of single
-    /// routing goes to the member before, so that the holders of connections are not in the order of their names.
+    /// Starts a planned move of the host's routes, and returns the member that they have left. With single routing each
+    /// move goes to the previous member, so that the former owners are not in the order of their names.
     pub fn move_away(&self, host: &str) -> String {
         let from = self.server(host);
         match self.setup.routing {
@@ -258,7 +259,8 @@ impl Scene {
         }
     }
 
-    /// The hosts whose routes the first move takes away. With five members, two members hand over within their zones.
+    /// Returns the hosts whose routes change in the first move. With five members, two members hand over within their
+    /// zones.
     pub fn moving_hosts(&self) -> &'static [&'static str] {
         if self.setup.routing == Routing::Zonal && self.setup.layout.members > 3 {
             &HOSTS[..2]
@@ -267,7 +269,7 @@ impl Scene {
         }
     }
 
-    /// Repeats a command while it is refused, as a second transfer within a second is.
+    /// Repeats a command while it is refused. A second transfer within a second is refused, for example.
     fn order(&self, command: &[&str]) {
         until(&command.join(" "), BOUND, || {
             let output = self.lab.vipctl("az-a", command);
@@ -277,7 +279,8 @@ impl Scene {
         });
     }
 
-    /// Takes the only place of each HAProxy's frontend `queued`. It accepts again when the connections are dropped.
+    /// Takes the only slot of each HAProxy's frontend `queued`. The frontend accepts again when the returned
+    /// connections are dropped.
     pub fn block_queues(&self) -> Vec<TcpStream> {
         let block = || {
             let mut stream = TcpStream::connect(BLOCKER)?;
@@ -289,10 +292,10 @@ impl Scene {
         self.spec.zones.iter().map(|zone| ns::within(&zone.ns, block).unwrap()).collect()
     }
 
-    /// A counter of the kernel on a member or a client's host, by its name in `nstat`.
+    /// Reads a kernel counter of a member or of a client's host, by its name in `nstat`.
     pub fn counter(&self, host: &str, name: &str) -> u64 {
         let counters: Value =
-            serde_json::from_str(&self.lab.inside(host, &["nstat", "-aszj", name])).unwrap();
+            serde_json::from_str(&self.lab.exec_in(host, &["nstat", "-aszj", name])).unwrap();
         counters["kernel"][name].as_u64().unwrap()
     }
 }

@@ -1,21 +1,22 @@
-//! What happens in each lab of a comparison.
+//! The sequence of moves and clients that each lab of a comparison runs.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use super::clients::{CLIENTS, Client, KEEPALIVE_VERDICT, Kind, ask, judge_keepalives, visit};
+use super::clients::{CLIENTS, Client, KEEPALIVE_WAIT, Kind, ask, judge_keepalives, visit};
 use super::record::{Phase, Record};
 use super::scene::{HOSTS, Scene};
 
 /// The pause between two requests of a long connection.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
-/// The queues have to overflow again when they have been full for this long.
+/// The queues must still overflow after they have been full for this long.
 const QUEUE_TIME: Duration = Duration::from_millis(5_500);
 /// A waiting client repeats its request after about 6 s, and again after about 13 s.
 const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(10);
 const OVERFLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A route has to be back within this time after a connection was closed. A busy machine gets several tries.
+/// A route has to return within this time after a connection was closed. The script tries several times, because the
+/// machine may be busy.
 const RETURN_TIME: Duration = Duration::from_secs(5);
 const RETURN_TRIES: u16 = 4;
 
@@ -39,23 +40,23 @@ impl Script<'_> {
         let [mut idle_at_rest, mut idle_in_move, mut idle_after] =
             [Kind::Idle; 3].map(|kind| self.open(kind));
 
-        self.while_asking(Phase::Rest, Kind::Long, &mut long, || self.new_clients(Phase::Rest, || ()));
+        self.keep_busy_during(Phase::Rest, Kind::Long, &mut long, || self.new_clients(Phase::Rest, || ()));
         self.ask(Phase::Rest, Kind::Idle, &mut idle_at_rest);
 
         let mut from_move =
-            self.while_asking(Phase::Move, Kind::Long, &mut long, || self.planned_move(&mut idle_in_move));
+            self.keep_busy_during(Phase::Move, Kind::Long, &mut long, || self.planned_move(&mut idle_in_move));
 
         keepalive.iter_mut().for_each(Client::start_keepalives);
-        let verdict = Instant::now() + KEEPALIVE_VERDICT;
+        let verdict = Instant::now() + KEEPALIVE_WAIT;
         for phase in [Phase::After, Phase::Return] {
             let events =
                 || if phase == Phase::After { self.new_clients(phase, || ()) } else { self.route_returns() };
-            self.while_asking(phase, Kind::Long, &mut long, || {
-                self.while_asking(phase, Kind::LongFromMove, &mut from_move, events);
+            self.keep_busy_during(phase, Kind::Long, &mut long, || {
+                self.keep_busy_during(phase, Kind::LongFromMove, &mut from_move, events);
             });
         }
 
-        // These clients are about the passing of time.
+        // The keepalive clients can be judged only after both keepalives were due.
         sleep(verdict.saturating_duration_since(Instant::now()));
         judge_keepalives(&mut keepalive);
         scope(|scope| {
@@ -64,12 +65,13 @@ impl Script<'_> {
         });
     }
 
-    /// The routes take effect only after the queues have been full. Returns the connections that were opened meanwhile.
+    /// Makes a planned move whose routes take effect only after the queues have been full. Returns the connections that
+    /// were opened meanwhile.
     fn planned_move(&self, idle: &mut [Client]) -> Vec<Client> {
         let (scene, hosts) = (self.scene, self.scene.moving_hosts());
         scene.hold_routes(true);
         scope(|scope| {
-            // These meet the instant of the move.
+            // These clients connect at the instant of the move.
             scope.spawn(|| self.visit(Phase::Move, Kind::Short));
             let former: Vec<String> = hosts.iter().map(|host| scene.move_away(host)).collect();
             scope.spawn(|| self.ask(Phase::Move, Kind::Idle, idle));
@@ -87,7 +89,7 @@ impl Script<'_> {
         })
     }
 
-    /// All kinds of new connections at once. `then` runs when the queues are released, while some clients still wait.
+    /// Runs all kinds of new clients at once. `then` runs when the queues are released, while some clients still wait.
     fn new_clients(&self, phase: Phase, then: impl FnOnce()) {
         let (scene, host) = (self.scene, HOSTS[0]);
         let server = scene.server(host);
@@ -132,8 +134,9 @@ impl Script<'_> {
         self.record.expect(Phase::Return, was_quick, &format!("a route that returns within {RETURN_TIME:?}"));
     }
 
-    /// Two ports of each target have a connection to a member, then to another one, and then meet the first again: one
-    /// with a new connection, and one with the open connection to the other. Returns how long the route was away.
+    /// Moves a route away and back while two ports of each target are reused. Both ports connect to the first member,
+    /// and then to the second. After the return, one port opens a new connection, and the other keeps using its
+    /// connection to the second member. Returns how long the route was away.
     fn leave_and_return(&self, attempt: u16) -> Duration {
         let (scene, closed, kept) = (self.scene, 1 + 2 * attempt, 2 + 2 * attempt);
         let reuse = |set: u16| {
@@ -160,7 +163,7 @@ impl Script<'_> {
         took
     }
 
-    /// Opens connections, each of which has carried a request.
+    /// Opens connections, and sends one request on each.
     fn open(&self, kind: Kind) -> Vec<Client> {
         let mut clients = self
             .scene
@@ -179,7 +182,7 @@ impl Script<'_> {
     }
 
     /// Keeps the connections busy while `events` runs, and counts those that carry one more request after it.
-    fn while_asking<T>(
+    fn keep_busy_during<T>(
         &self,
         phase: Phase,
         kind: Kind,

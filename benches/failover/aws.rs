@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::plan::{EC2_DOWN, Fault, LAGS_MS, COMPARED_SYSTEMS, SHORT_LAG_MS, SLOW_EC2_MS, System};
+use crate::plan::{COMPARED_SYSTEMS, EC2_DOWN, Fault, LAGS_MS, SHORT_LAG_MS, SLOW_EC2_MS, System};
 use crate::ranks::Ranks;
 use crate::results::{Case, Results};
 use crate::run::Run;

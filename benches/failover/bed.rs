@@ -169,7 +169,11 @@ impl Testbed {
     }
 
     /// Returns the times at which the routes were first pointed at `member` after `since_ns`.
-    pub fn route_change_times(&self, member: &str, since_ns: u64) -> anyhow::Result<Option<RouteChangeTimes>> {
+    pub fn route_change_times(
+        &self,
+        member: &str,
+        since_ns: u64,
+    ) -> anyhow::Result<Option<RouteChangeTimes>> {
         let calls = self.calls(since_ns)?;
         let eni = &self.spec.zone(member)?.eni;
         let first = |table: &str| {
@@ -182,14 +186,20 @@ impl Testbed {
             Some(allocation) => first(allocation).map(|at_ns| vec![at_ns]),
             None => self.spec.tables.iter().map(|table| first(&table.id)).collect(),
         };
-        Ok(all.and_then(|all| Some(RouteChangeTimes { client_ns: *all.first()?, last_ns: *all.iter().max()? })))
+        Ok(all
+            .and_then(|all| Some(RouteChangeTimes { client_ns: *all.first()?, last_ns: *all.iter().max()? })))
     }
 
     pub fn haproxy(&self, member: &str, make_request: fn(Target) -> Request) -> anyhow::Result<()> {
         self.control_program(member, Program::Haproxy, make_request)
     }
 
-    pub fn control_program(&self, member: &str, only: Program, make_request: fn(Target) -> Request) -> anyhow::Result<()> {
+    pub fn control_program(
+        &self,
+        member: &str,
+        only: Program,
+        make_request: fn(Target) -> Request,
+    ) -> anyhow::Result<()> {
         self.ask(&make_request(Target { member: member.into(), only: Some(only) })).map(drop)
     }
 
@@ -237,7 +247,12 @@ impl Testbed {
     ///
     /// Earlier responses do not end the wait, because they may have been forwarded, and the route change can still
     /// break requests.
-    pub fn wait_for_move(&self, client: &Client, old: &str, linger: Duration) -> anyhow::Result<Option<String>> {
+    pub fn wait_for_move(
+        &self,
+        client: &Client,
+        old: &str,
+        linger: Duration,
+    ) -> anyhow::Result<Option<String>> {
         let begun = Instant::now();
         let linger_ns = u64::try_from(linger.as_nanos())?;
         let mut settled_ns = None;

@@ -66,7 +66,8 @@ impl Machine {
             build,
             haproxy: word(&first_output_line("haproxy", &["-v"]), 2),
             keepalived: word(&first_output_line("keepalived", &["--version"]), 1),
-            aws_cli: word(&first_output_line(&aws.display().to_string(), &["--version"]), 0).replace("aws-cli/", ""),
+            aws_cli: word(&first_output_line(&aws.display().to_string(), &["--version"]), 0)
+                .replace("aws-cli/", ""),
             wrk: word(&first_output_line("wrk", &["--version"]), 1).replace("debian/", ""),
         })
     }

@@ -42,7 +42,7 @@ use vip_lab::clock::{rfc3339, unix_ms};
 use vip_lab::lifecycle;
 use vip_lab::spec::{Spec, default_dir};
 
-use bed::{Testbed, Site};
+use bed::{Site, Testbed};
 use daemons::Daemons;
 use plan::{Fault, Group, LAB_START_TIME, Plan, Section, System};
 use results::{Case, Results};

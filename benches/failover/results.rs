@@ -9,7 +9,7 @@ use vip_lab::load::Spread;
 
 use crate::idle::Idle;
 use crate::machine::Machine;
-use crate::plan::{CROWD, Fault, Group, COMPARED_SYSTEMS, Plan, Section, System, TABLES};
+use crate::plan::{COMPARED_SYSTEMS, CROWD, Fault, Group, Plan, Section, System, TABLES};
 use crate::run::Run;
 use crate::traffic::Series;
 use crate::zones::Outcome;

@@ -30,7 +30,9 @@ impl Daemons for Vipd {
     fn ready(&mut self, bed: &Testbed) -> anyhow::Result<String> {
         let owner = wait_until_steady(bed)?;
         ensure!(bed.routed_to()?.as_ref() == Some(&owner), "the routes do not name the owner {owner}");
-        wait_until("the routes to take effect", STEADY_TIMEOUT, || Ok(bed.effective_member()?.as_ref() == Some(&owner)))?;
+        wait_until("the routes to take effect", STEADY_TIMEOUT, || {
+            Ok(bed.effective_member()?.as_ref() == Some(&owner))
+        })?;
         Ok(owner)
     }
 
@@ -50,9 +52,10 @@ impl Daemons for Vipd {
             Fault::Transfer | Fault::BareTransfer => {
                 vipctl(bed, &["transfer-leader", "--wait", "10s"]).map(drop)
             }
-            Fault::Sigterm => {
-                bed.control_program(owner, Program::Vipd, |target| Request::Stop { target, wait_ms: STOP_WAIT_MS })
-            }
+            Fault::Sigterm => bed.control_program(owner, Program::Vipd, |target| Request::Stop {
+                target,
+                wait_ms: STOP_WAIT_MS,
+            }),
         }
     }
 
@@ -61,7 +64,9 @@ impl Daemons for Vipd {
             Fault::OwnerKilled | Fault::DaemonKilled | Fault::Sigterm => {
                 bed.control_program(owner, Program::Vipd, Request::Start)
             }
-            Fault::OwnerFrozen | Fault::HostFrozen => bed.control_program(owner, Program::Vipd, Request::Continue),
+            Fault::OwnerFrozen | Fault::HostFrozen => {
+                bed.control_program(owner, Program::Vipd, Request::Continue)
+            }
             Fault::HaproxyKilled
             | Fault::Ec2Down
             | Fault::HaproxyFrozen

@@ -2,6 +2,8 @@
 //!
 //! Invariant: every message is checked against its limits before it is decoded (`unpack`).
 
+#![warn(unreachable_pub)]
+
 pub mod advice;
 pub mod clients;
 pub mod config_drift;

@@ -180,7 +180,10 @@ mod tests {
         let payload = Some(proto::entry::Payload::Membership(configs.clone()));
         let entries = vec![proto::Entry { log_id: None, payload }];
         assert!(check_encoded(&proto::AppendRequest { entries, ..Default::default() }).is_err());
-        assert!(check_encoded(&proto::SnapshotRequest { membership: Some(configs), ..Default::default() }).is_err());
+        assert!(
+            check_encoded(&proto::SnapshotRequest { membership: Some(configs), ..Default::default() })
+                .is_err()
+        );
         let status = proto::Status { members: vec![proto::Member::default(); 1 << 20], ..Default::default() };
         let member = proto::Member { rights: vec![proto::Right::default(); 1 << 20], ..Default::default() };
         let vip = proto::VipRoutes { routes: vec![proto::Route::default(); 1 << 20], ..Default::default() };
@@ -281,13 +284,18 @@ mod tests {
         let payload = Some(proto::entry::Payload::Membership(membership.clone()));
         entries.truncate(MAX_ENTRIES - 100);
         entries.extend(vec![proto::Entry { log_id, payload }; 100]);
-        check_encoded(&proto::AppendRequest { entries, leader_commit: log_id, ..Default::default() }).unwrap();
+        check_encoded(&proto::AppendRequest { entries, leader_commit: log_id, ..Default::default() })
+            .unwrap();
         let data = b"\"\"".repeat(1 << 20);
-        check_encoded(&proto::SnapshotRequest { membership: Some(membership), data, ..Default::default() }).unwrap();
+        check_encoded(&proto::SnapshotRequest { membership: Some(membership), data, ..Default::default() })
+            .unwrap();
         let members = vec!["x".repeat(1000); 66];
         let long = proto::FormRequest { members: members.clone(), ..Default::default() };
         assert_eq!(check_encoded(&long).unwrap_err().code(), tonic::Code::OutOfRange);
         check_encoded(&proto::FormRequest { members: members[..64].to_vec(), ..Default::default() }).unwrap();
-        assert!(check::<proto::AppendRequest>(&[0x22, 5, 0]).is_ok(), "malformed input is left for prost to report");
+        assert!(
+            check::<proto::AppendRequest>(&[0x22, 5, 0]).is_ok(),
+            "malformed input is left for prost to report"
+        );
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! Invariant: the bytes of a swap leave only through a [`fence::AttemptFence`], which checks the permit each time.
 
+#![warn(unreachable_pub)]
+
 pub mod fence;
 pub mod inspect;
 pub mod private_ips;

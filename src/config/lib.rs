@@ -10,6 +10,8 @@
 //!
 //! `docs/CONFIGURATION.md` has every key.
 
+#![warn(unreachable_pub)]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;

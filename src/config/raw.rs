@@ -122,7 +122,7 @@ pub(super) struct Health {
 
 impl Health {
     /// Returns the addresses in `tcp`, each with its span in the file.
-    pub fn tcp_addresses(&self) -> Vec<Spanned<String>> {
+    pub(crate) fn tcp_addresses(&self) -> Vec<Spanned<String>> {
         let Some(tcp) = &self.tcp else { return Vec::new() };
         match tcp.get_ref() {
             OneOrMany::One(address) => vec![Spanned::new(tcp.span(), address.clone())],

@@ -133,7 +133,7 @@ pub(super) type Place = (Range<usize>, &'static str);
 pub(super) struct Text(Arc<NamedSource<String>>);
 
 impl Text {
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         self.0.inner()
     }
 

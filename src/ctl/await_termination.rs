@@ -25,7 +25,7 @@ use crate::{Output, duration, idle, in_service, status};
 #[command(after_help = "\
 Example:
   vipctl await-termination && aws autoscaling complete-lifecycle-action ...")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// How long after the notice to wait for the clients: 30s, 10m
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse)]
     wait: Duration,
@@ -39,7 +39,7 @@ struct Page {
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
     let member = loop {
         let deadline = client.deadline();
         let own = in_service::own_view(&mut client.connect_to_first(deadline).await?, deadline).await?;

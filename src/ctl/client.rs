@@ -36,7 +36,7 @@ const LONGEST_TRY: Duration = Duration::from_secs(2);
 const MOST_ENDPOINTS: usize = 64;
 
 /// A list of validated endpoints. Creating a `Client` does not open a connection.
-pub struct Client {
+pub(crate) struct Client {
     targets: Vec<Target>,
     timeout: Duration,
 }
@@ -55,7 +55,7 @@ impl Target {
 }
 
 /// A connection to a member that has responded.
-pub struct Session {
+pub(crate) struct Session {
     admin: AdminClient<Channel>,
     /// The endpoint as the operator wrote it.
     pub endpoint: String,
@@ -65,7 +65,7 @@ pub struct Session {
 
 impl Client {
     /// Validates the endpoints and loads the certificates. All failures are reported as usage errors.
-    pub fn new(global: &Global) -> Result<Self, Error> {
+    pub(crate) fn new(global: &Global) -> Result<Self, Error> {
         let names: Vec<&str> = global.endpoints.iter().map(|e| e.trim()).filter(|e| !e.is_empty()).collect();
         if names.is_empty() {
             let next = "name a member: --endpoint https://HOST:7401";
@@ -81,36 +81,36 @@ impl Client {
     }
 
     /// How many endpoints were given.
-    pub fn endpoints(&self) -> usize {
+    pub(crate) fn endpoints(&self) -> usize {
         self.targets.len()
     }
 
     /// Returns the current time plus `--timeout`.
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.timeout
     }
 
     /// How long the member may work on a request. This is shorter than `--timeout`, so that the member reports the
     /// timeout before vipctl gives up.
-    pub fn patience(&self) -> Duration {
+    pub(crate) fn patience(&self) -> Duration {
         self.timeout / 2
     }
 
     /// Returns a short deadline for polling a member, so that the caller can soon try the other endpoints if that
     /// member stops responding.
-    pub fn short_deadline(&self) -> Instant {
+    pub(crate) fn short_deadline(&self) -> Instant {
         Instant::now() + (self.timeout / 2).min(LONGEST_TRY)
     }
 
     /// Connects to the first member that responds and has a quorum. Each endpoint gets a share of the timeout. If no
     /// member has a quorum, falls back to the first member that responded. If no member responds, the error lists the
     /// cause for each endpoint.
-    pub async fn connect(&self, deadline: Instant) -> Result<Session, Error> {
+    pub(crate) async fn connect(&self, deadline: Instant) -> Result<Session, Error> {
         self.connect_to(deadline, Session::has_majority).await
     }
 
     /// Connects to the first member that responds, whether or not that member has a quorum.
-    pub async fn connect_to_first(&self, deadline: Instant) -> Result<Session, Error> {
+    pub(crate) async fn connect_to_first(&self, deadline: Instant) -> Result<Session, Error> {
         self.connect_to(deadline, |_| true).await
     }
 
@@ -160,42 +160,46 @@ impl Client {
 
 impl Session {
     /// Whether the member reported a quorum when vipctl connected to it.
-    pub fn has_majority(&self) -> bool {
+    pub(crate) fn has_majority(&self) -> bool {
         self.local.as_ref().is_some_and(|own| own.has_quorum())
     }
 
     /// The status of the group.
-    pub async fn status(&mut self, deadline: Instant) -> Result<Status, Error> {
+    pub(crate) async fn status(&mut self, deadline: Instant) -> Result<Status, Error> {
         let call = self.admin.get_status(StatusRequest { local: false });
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// Fetches the member's local status. The member responds without contacting other members.
-    pub async fn own_status(&mut self, deadline: Instant) -> Result<Status, Error> {
+    pub(crate) async fn own_status(&mut self, deadline: Instant) -> Result<Status, Error> {
         let call = self.admin.get_status(StatusRequest { local: true });
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// Past moves.
-    pub async fn history(&mut self, request: HistoryRequest, deadline: Instant) -> Result<History, Error> {
+    pub(crate) async fn history(
+        &mut self,
+        request: HistoryRequest,
+        deadline: Instant,
+    ) -> Result<History, Error> {
         let call = self.admin.get_history(request);
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// The findings of every member.
-    pub async fn diagnose(&mut self, deadline: Instant) -> Result<Diagnosis, Error> {
+    pub(crate) async fn diagnose(&mut self, deadline: Instant) -> Result<Diagnosis, Error> {
         let call = self.admin.diagnose(DiagnoseRequest {});
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// The smallest AWS policies for the member's configuration.
-    pub async fn iam_policies(&mut self, deadline: Instant) -> Result<IamPolicies, Error> {
+    pub(crate) async fn iam_policies(&mut self, deadline: Instant) -> Result<IamPolicies, Error> {
         let call = self.admin.get_iam_policies(IamPoliciesRequest {});
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// Requests a switchover. The request is never retried, on this member or any other.
-    pub async fn transfer_leader(
+    pub(crate) async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest,
         deadline: Instant,
@@ -208,7 +212,11 @@ impl Session {
     }
 
     /// Sends an order, such as drain or pause. The request is never retried, on this member or any other.
-    pub async fn order(&mut self, request: OrderRequest, deadline: Instant) -> Result<StandingOrders, Error> {
+    pub(crate) async fn order(
+        &mut self,
+        request: OrderRequest,
+        deadline: Instant,
+    ) -> Result<StandingOrders, Error> {
         let call = self.admin.order(request);
         answer(deadline, call).await.map_err(|none| none.of_a_change(&self.endpoint))
     }
@@ -216,13 +224,17 @@ impl Session {
 
 impl Session {
     /// The members of the group.
-    pub async fn members(&mut self, request: MembersRequest, deadline: Instant) -> Result<Members, Error> {
+    pub(crate) async fn members(
+        &mut self,
+        request: MembersRequest,
+        deadline: Instant,
+    ) -> Result<Members, Error> {
         let call = self.admin.change_members(request);
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// Requests a membership change. The request is never retried, on this member or any other.
-    pub async fn change_members(
+    pub(crate) async fn change_members(
         &mut self,
         request: MembersRequest,
         deadline: Instant,

@@ -12,13 +12,13 @@ use crate::{Cli, render};
 /// The output is a script, whatever -o says.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl completion bash > /etc/bash_completion.d/vipctl")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The shell that the script is for
     #[arg(value_enum)]
     shell: clap_complete::Shell,
 }
 
-pub fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     let mut script = Vec::new();
     clap_complete::generate(arguments.shell, &mut Cli::command(), "vipctl", &mut script);
     render::print_bytes(&script)?;

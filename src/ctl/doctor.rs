@@ -37,7 +37,7 @@ Examples:
   vipctl doctor
   vipctl doctor --all
   vipctl doctor -o json | jq '.findings[] | select(.level != \"ok\")'")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Also list the checks that passed. Piped output always includes them
     #[arg(long)]
     all: bool,
@@ -57,7 +57,7 @@ struct Page<'a> {
     error: Option<&'a Error>,
 }
 
-pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Error> {
     let client = Client::new(global)?;
     let deadline = client.deadline();
     // Only root can safely assume that an unreachable vipd is stopped. Other users may simply lack permission to

@@ -23,7 +23,7 @@ use crate::{Output, duration, idle, render};
 Examples:
   vipctl drain az-a
   vipctl drain az-a --until-idle && systemctl restart haproxy && vipctl undrain az-a")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The member, as vipctl status names it
     #[arg(value_name = "NAME")]
     member: String,
@@ -45,7 +45,7 @@ pub struct Arguments {
     if_present: bool,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
     let Arguments { member, wait, force, until_idle, if_present } = arguments;
     if if_present && !is_present(client, &member).await? {
         return nothing_to_do(client, output, &member).await;

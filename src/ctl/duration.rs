@@ -6,7 +6,7 @@ use std::time::Duration;
 const LONGEST: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Wrong {
+pub(crate) enum Wrong {
     #[error("no unit: write {0}s or {0}ms")]
     NoUnit(u64),
     #[error("not a time: write a whole number and ms, s or m, as in 500ms, 5s, 2m")]
@@ -18,7 +18,7 @@ pub enum Wrong {
 }
 
 /// Parses a duration such as `500ms`, `5s` or `2m`. It must be greater than zero and at most one hour.
-pub fn parse(text: &str) -> Result<Duration, Wrong> {
+pub(crate) fn parse(text: &str) -> Result<Duration, Wrong> {
     let end_of_number = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(end_of_number);
     let number: u64 = number.parse().map_err(|_| Wrong::Malformed)?;

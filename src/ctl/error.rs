@@ -15,7 +15,7 @@ use crate::render::{self, Tone, Width, tone};
 /// The category of an error. These names appear in members' error responses and in the JSON output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub(crate) enum Kind {
     Failed,
     Usage,
     NoQuorum,
@@ -25,7 +25,7 @@ pub enum Kind {
 
 impl Kind {
     /// The exit code, as docs/VIPCTL.md lists it.
-    pub fn exit_code(self) -> ExitCode {
+    pub(crate) fn exit_code(self) -> ExitCode {
         ExitCode::from(match self {
             Kind::Failed => 1,
             Kind::Usage => 2,
@@ -48,7 +48,7 @@ impl Kind {
 /// An error as vipctl reports it: its kind, its cause and the next step.
 #[derive(Clone, Debug, Serialize, thiserror::Error)]
 #[error("{cause}")]
-pub struct Error {
+pub(crate) struct Error {
     pub kind: Kind,
     pub cause: String,
     pub next: String,
@@ -60,13 +60,13 @@ struct Envelope<'a> {
 }
 
 impl Error {
-    pub fn new(kind: Kind, cause: impl Into<String>, next: impl Into<String>) -> Self {
+    pub(crate) fn new(kind: Kind, cause: impl Into<String>, next: impl Into<String>) -> Self {
         Self { kind, cause: cause.into(), next: next.into() }
     }
 
     /// Converts a member's gRPC error. Uses the `Failure` in the status details if there is one, and otherwise the
     /// status code and message.
-    pub fn from_status(endpoint: impl Display, status: &tonic::Status) -> Self {
+    pub(crate) fn from_status(endpoint: impl Display, status: &tonic::Status) -> Self {
         if let Some(failure) = Failure::decode(status.details()).ok().filter(|f| !f.cause.is_empty()) {
             return Self::new(Kind::parse(&failure.kind), failure.cause, failure.next);
         }
@@ -88,7 +88,7 @@ impl Error {
     }
 
     /// Prints the error, either as text on standard error or as JSON on standard output.
-    pub fn report(&self, output: Output) {
+    pub(crate) fn report(&self, output: Output) {
         match output {
             Output::Table => render::complain(&self.in_words(Width::of(std::io::stderr()))),
             Output::Json => render::say_last(&self.as_json()),
@@ -96,13 +96,13 @@ impl Error {
     }
 
     /// Formats the cause and the suggested next step as human-readable text.
-    pub fn in_words(&self, width: Width) -> String {
+    pub(crate) fn in_words(&self, width: Width) -> String {
         let cause = width.paragraph(&format!("{} ", tone(Tone::Bad, "error:")), &render::clean(&self.cause));
         cause + &width.paragraph(&format!("{} ", tone(Tone::Bold, "next:")), &render::clean(&self.next))
     }
 
     /// Formats the error as one line of JSON.
-    pub fn as_json(&self) -> String {
+    pub(crate) fn as_json(&self) -> String {
         let json = serde_json::to_string(&Envelope { error: self }).unwrap_or_default();
         format!("{json}\n")
     }

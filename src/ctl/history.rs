@@ -26,13 +26,13 @@ use crate::render::{self, Column, Tone, clean, dash, ms, tone};
 Examples:
   vipctl history -n 3
   vipctl history -n 0 -o json | jq '.[] | [.at, .kind, .total_ms] | @tsv' -r")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// How many moves to show; 0 shows all that the cluster keeps
     #[arg(short = 'n', long = "limit", value_name = "N", default_value_t = 10)]
     limit: u32,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
     let deadline = client.deadline();
     let mut session = client.connect(deadline).await?;
     let request = HistoryRequest { limit: arguments.limit };

@@ -31,7 +31,7 @@ Examples:
   vipctl iam-policy > policy.json
   vipctl iam-policy --config vipd.toml --region eu-west-1 --account 123456789012
   aws iam put-role-policy --role-name vipd --policy-name vipd --policy-document file://policy.json")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Make it from this file, without asking a member
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -47,7 +47,7 @@ pub struct Arguments {
 }
 
 /// Parses a region, which must be spelled as in an ARN. A policy with any other spelling would match nothing.
-pub fn region(text: &str) -> Result<String, String> {
+pub(crate) fn region(text: &str) -> Result<String, String> {
     if let Some(region) = region_of_zone(text) {
         return Err(format!("that is an availability zone; write {region}"));
     }
@@ -75,7 +75,7 @@ enum Role {
     Routes,
 }
 
-pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Error> {
     let policies = match &arguments.config {
         Some(_) => of_file(&arguments)?,
         None => {
@@ -151,7 +151,7 @@ fn file_with_another_policy(dir: &Path, cluster: &str, in_force: &IamPolicies) -
 
 /// A single permission in a policy: one action on one resource.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct Grant {
+pub(crate) struct Grant {
     action: String,
     resource: String,
     condition: Condition,
@@ -170,7 +170,7 @@ impl Grant {
     }
 }
 
-pub fn grants(policies: &IamPolicies) -> BTreeSet<Grant> {
+pub(crate) fn grants(policies: &IamPolicies) -> BTreeSet<Grant> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
     struct Policy {
@@ -212,7 +212,7 @@ fn of_file(arguments: &Arguments) -> Result<IamPolicies, Error> {
     texts(&config.iam_policies(&at))
 }
 
-pub fn texts(all: &Policies) -> Result<IamPolicies, Error> {
+pub(crate) fn texts(all: &Policies) -> Result<IamPolicies, Error> {
     let text = |policy| render::json(policy).map(|text| text.trim_end().to_owned());
     Ok(IamPolicies { instance: text(&all.instance)?, routes: all.routes.as_ref().map(text).transpose()? })
 }

@@ -27,7 +27,7 @@ const NEAR_THE_LIMIT_S: u64 = 2;
 
 /// Waits until `member` has no open connections and its host receives no client packets. Returns a note about
 /// connections that were reset, or an empty string if all of them closed normally.
-pub async fn wait(client: &Client, member: &str) -> Result<String, Error> {
+pub(crate) async fn wait(client: &Client, member: &str) -> Result<String, Error> {
     let mut progress = Progress { is_terminal: render::errors_on_a_terminal(), told: None };
     let ended = watch(client, member, &mut progress).await;
     progress.end();

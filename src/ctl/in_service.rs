@@ -25,7 +25,7 @@ Examples:
   vipctl in-service
   vipctl in-service --wait 5m && aws autoscaling complete-lifecycle-action ...
   vipctl in-service --all --wait 5m")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Every member of the cluster
     #[arg(long)]
     pub all: bool,
@@ -44,7 +44,7 @@ struct Page {
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
     let until = Instant::now() + arguments.wait.unwrap_or_default();
     let in_service = loop {
         match ask(client, arguments).await {
@@ -62,7 +62,7 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
 
 /// Checks that the members selected by `arguments` are in service, and returns their names. Fails if any of them is
 /// not.
-pub async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, Error> {
+pub(crate) async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, Error> {
     let all = arguments.all;
     let deadline = client.deadline();
     let mut session = client.connect_to_first(deadline).await?;
@@ -82,7 +82,7 @@ pub async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, 
 }
 
 /// Returns the member's local status. If the member has no status yet, the error explains why.
-pub async fn own_view(session: &mut Session, deadline: Instant) -> Result<Status, Error> {
+pub(crate) async fn own_view(session: &mut Session, deadline: Instant) -> Result<Status, Error> {
     if let Some(status) = session.local.take() {
         return Ok(status);
     }

@@ -8,6 +8,8 @@
 //!                                   error (cause, next step, exit code)
 //! ```
 
+#![warn(unreachable_pub)]
+
 mod await_termination;
 mod certs;
 mod check;

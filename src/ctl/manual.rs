@@ -10,11 +10,11 @@ use crate::error::{Error, Kind};
 
 /// Write the manual pages, one per command, into a directory
 #[derive(Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     dir: PathBuf,
 }
 
-pub fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     match clap_mangen::generate_to(Cli::command(), &arguments.dir) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(error) => {

@@ -23,7 +23,7 @@ Examples:
   vipctl member add az-d --peer 10.0.4.10:7400 && vipctl member promote az-d
   vipctl member replace az-c az-d --peer 10.0.4.10:7400
   vipctl member remove az-c")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -141,7 +141,7 @@ impl New {
     }
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
     let ask = |change: Change, member: String| MembersRequest {
         change: change.into(),
         member,
@@ -216,7 +216,7 @@ async fn change(client: &Client, request: MembersRequest, wait: Duration) -> Res
 }
 
 /// Returns true if the group has a member `name`.
-pub async fn is_present(client: &Client, name: &str) -> Result<bool, Error> {
+pub(crate) async fn is_present(client: &Client, name: &str) -> Result<bool, Error> {
     let deadline = client.deadline();
     let status = client.connect(deadline).await?.status(deadline).await?;
     // Without a quorum the list may be old. The change itself then reports the missing quorum.
@@ -225,7 +225,7 @@ pub async fn is_present(client: &Client, name: &str) -> Result<bool, Error> {
 }
 
 /// Ends a command with `--if-present` for a member that is absent. JSON output is the list of the members.
-pub async fn nothing_to_do(client: &Client, output: Output, name: &str) -> Result<ExitCode, Error> {
+pub(crate) async fn nothing_to_do(client: &Client, output: Output, name: &str) -> Result<ExitCode, Error> {
     if output == Output::Json {
         return list(client, output).await;
     }

@@ -8,13 +8,13 @@ use std::path::Path;
 use crate::error::{Error, Kind};
 
 /// Returns the error to report when `path` already exists.
-pub fn exists(path: &Path) -> Error {
+pub(crate) fn exists(path: &Path) -> Error {
     let cause = format!("{} is there already, and nothing is ever written over", path.display());
     Error::new(Kind::Refused, cause, "move it away, or name another place")
 }
 
 /// Creates a new file. Fails if `path` already exists.
-pub fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), Error> {
+pub(crate) fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), Error> {
     let failed = |error: std::io::Error| match error.kind() {
         ErrorKind::AlreadyExists => exists(path),
         _ => {
@@ -30,7 +30,7 @@ pub fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), E
 }
 
 /// Atomically creates or replaces the file at `path`. On failure, any existing file is left intact.
-pub fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> Result<(), Error> {
+pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> Result<(), Error> {
     let write = || {
         let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
         std::os::unix::fs::fchown(file.as_file(), None, group)?;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-pub use vipd_api::proto::order_request::Order;
+pub(crate) use vipd_api::proto::order_request::Order;
 use vipd_api::proto::{OrderRequest, StandingOrders};
 
 use crate::Output;
@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::render::{self, Tone, tone};
 
 /// Sends an order, such as drain or pause, to the group and prints the result.
-pub async fn give(
+pub(crate) async fn give(
     client: &Client,
     output: Output,
     request: OrderRequest,
@@ -24,7 +24,7 @@ pub async fn give(
 }
 
 /// Sends an order, such as drain or pause, to the group. `wait` is added to `--timeout`.
-pub async fn ask(
+pub(crate) async fn ask(
     client: &Client,
     request: OrderRequest,
     wait: Option<Duration>,
@@ -37,7 +37,7 @@ pub async fn ask(
 }
 
 /// Prints the message `words`. With JSON output, prints all active orders instead.
-pub fn show(output: Output, orders: &StandingOrders, words: &str) -> Result<(), Error> {
+pub(crate) fn show(output: Output, orders: &StandingOrders, words: &str) -> Result<(), Error> {
     match output {
         Output::Table => {
             let moved = orders.last_move.as_ref().map(render::whole_move);

@@ -16,9 +16,9 @@ use crate::order::{self, Order};
 /// still happens, and an owner whose vipd is stopped still hands over.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl pause")]
-pub struct Arguments {}
+pub(crate) struct Arguments {}
 
-pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let request = OrderRequest { order: Order::Pause.into(), ..OrderRequest::default() };
     let words = "the cluster is paused: the VIP stays, unless its owner dies or stops, until vipctl resume";
     order::give(client, output, request, None, words).await

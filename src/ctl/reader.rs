@@ -17,12 +17,14 @@ use crate::error::Error;
 static WRITE_FAILED: Notify = Notify::const_new();
 
 /// Records that a write to standard output failed with a broken pipe.
-pub fn note_gone() {
+pub(crate) fn note_gone() {
     WRITE_FAILED.notify_one();
 }
 
 /// Runs `command` until it completes or the reader closes standard output. A closed pipe counts as success.
-pub async fn while_read(command: impl Future<Output = Result<ExitCode, Error>>) -> Result<ExitCode, Error> {
+pub(crate) async fn while_read(
+    command: impl Future<Output = Result<ExitCode, Error>>,
+) -> Result<ExitCode, Error> {
     tokio::select! {
         ended = command => ended,
         () = WRITE_FAILED.notified() => Ok(ExitCode::SUCCESS),

@@ -16,9 +16,9 @@ use crate::order::{self, Order};
 /// Elastic IPs evenly with zonal routing, and brings them to the owner with single routing.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl rebalance")]
-pub struct Arguments {}
+pub(crate) struct Arguments {}
 
-pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let request = OrderRequest { order: Order::Rebalance.into(), ..OrderRequest::default() };
     let words = "the Elastic IPs that are out of place move now: vipctl routes shows where they are";
     order::give(client, output, request, None, words).await

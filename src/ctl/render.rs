@@ -20,7 +20,7 @@ use crate::reader;
 
 /// The meaning of a colour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tone {
+pub(crate) enum Tone {
     Good,
     Warn,
     Bad,
@@ -42,7 +42,7 @@ const TONES: [(Tone, char, Style); 6] = [
 ];
 
 /// Sanitizes `text` with [`clean`], and marks it to be printed in the style of `tone`.
-pub fn tone(tone: Tone, text: &str) -> String {
+pub(crate) fn tone(tone: Tone, text: &str) -> String {
     let text = clean(text);
     let mark = TONES.iter().find(|(t, _, _)| *t == tone).map(|(_, mark, _)| *mark);
     match mark {
@@ -53,41 +53,41 @@ pub fn tone(tone: Tone, text: &str) -> String {
 
 /// Sanitizes text from the network for display. Replaces newlines and other control characters with spaces, and removes
 /// colour markers.
-pub fn clean(text: &str) -> String {
+pub(crate) fn clean(text: &str) -> String {
     let ours = |c: char| c == END || TONES.iter().any(|(_, mark, _)| *mark == c);
     text.chars().filter(|c| !ours(*c)).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// Returns `text` sanitized by [`clean`], or a dash if it is empty.
-pub fn dash(text: &str) -> String {
+pub(crate) fn dash(text: &str) -> String {
     if text.is_empty() { "-".into() } else { clean(text) }
 }
 
 /// The terminal's width in columns, used to wrap text. Piped output is not wrapped, because scripts read it line by
 /// line.
 #[derive(Clone, Copy, Debug)]
-pub struct Width(Option<usize>);
+pub(crate) struct Width(Option<usize>);
 
 /// The shell's line continuation. It is appended where a command is wrapped, so that the command can still be pasted.
 const CONTINUED: &str = " \\";
 
 impl Width {
-    pub fn of(stream: impl AsFd) -> Self {
+    pub(crate) fn of(stream: impl AsFd) -> Self {
         let size = rustix::termios::tcgetwinsize(stream).ok();
         Self(size.map(|size| usize::from(size.ws_col)).filter(|columns| *columns > 0))
     }
 
-    pub fn of_stdout() -> Self {
+    pub(crate) fn of_stdout() -> Self {
         Self::of(std::io::stdout())
     }
 
-    pub fn fits(self, line: &str) -> bool {
+    pub(crate) fn fits(self, line: &str) -> bool {
         self.0.is_none_or(|columns| display_width(line) <= columns)
     }
 
     /// Returns `lead` followed by `text`, wrapped at spaces and ending in a newline. Continuation lines are indented to
     /// align with the start of `text`.
-    pub fn paragraph(self, lead: &str, text: &str) -> String {
+    pub(crate) fn paragraph(self, lead: &str, text: &str) -> String {
         let Some(columns) = self.0 else { return format!("{lead}{text}\n") };
         let indent = " ".repeat(display_width(lead));
         let is_option = |word: &str| word.len() > 1 && word.starts_with('-') && word != "->";
@@ -110,7 +110,7 @@ impl Width {
     }
 
     /// Like [`table`], but wraps the text in the last column to fit the terminal.
-    pub fn table(self, columns: &[Column], mut rows: Vec<Vec<String>>) -> String {
+    pub(crate) fn table(self, columns: &[Column], mut rows: Vec<Vec<String>>) -> String {
         let Some((Column(head, _), others)) = columns.split_last() else { return String::new() };
         let texts: Vec<String> = rows.iter_mut().map(|row| row.pop().unwrap_or_default()).collect();
         let start = table(others, rows);
@@ -122,20 +122,20 @@ impl Width {
 }
 
 /// A column's heading and its alignment.
-pub struct Column(&'static str, CellAlignment);
+pub(crate) struct Column(&'static str, CellAlignment);
 
 impl Column {
-    pub const fn left(head: &'static str) -> Self {
+    pub(crate) const fn left(head: &'static str) -> Self {
         Self(head, CellAlignment::Left)
     }
 
-    pub const fn right(head: &'static str) -> Self {
+    pub(crate) const fn right(head: &'static str) -> Self {
         Self(head, CellAlignment::Right)
     }
 }
 
 /// Formats a borderless table with two spaces between columns. The result ends in a newline.
-pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+pub(crate) fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(columns.iter().map(|Column(head, _)| tone(Tone::Dim, head)));
@@ -154,7 +154,7 @@ fn is_a_time(ms: f64) -> bool {
 }
 
 /// Formats a duration in milliseconds. Values below 10 get one decimal place, and larger values get none.
-pub fn ms(value: f64) -> String {
+pub(crate) fn ms(value: f64) -> String {
     if !is_a_time(value) {
         "?".into()
     } else if value < 9.95 {
@@ -165,17 +165,17 @@ pub fn ms(value: f64) -> String {
 }
 
 /// Formats the move's kind: `failover`, `switchover`, `first` or `reassignment`. A failover gets the warning colour.
-pub fn move_kind(m: &Move) -> String {
+pub(crate) fn move_kind(m: &Move) -> String {
     tone(if m.kind == MoveKind::Failover.label() { Tone::Warn } else { Tone::Good }, &m.kind)
 }
 
 /// Formats a move as a summary line, followed by a waterfall chart of its phases.
-pub fn whole_move(m: &Move) -> String {
+pub(crate) fn whole_move(m: &Move) -> String {
     format!("{}\n{}", move_in_words(m), waterfall(m))
 }
 
 /// Summarizes a move in one line, such as `switchover az-a -> az-b in 63 ms, term 8: asked for`.
-pub fn move_in_words(m: &Move) -> String {
+pub(crate) fn move_in_words(m: &Move) -> String {
     let from = match &m.from {
         Some(from) => format!("{} ->", clean(from)),
         None if m.kind == MoveKind::First.label() => "owner".to_owned(),
@@ -207,7 +207,7 @@ const BAR_WIDTH: usize = 46;
 
 /// Draws a waterfall chart with one bar for each phase of the move. A bar's offset shows when the phase began, and its
 /// length shows the duration.
-pub fn waterfall(m: &Move) -> String {
+pub(crate) fn waterfall(m: &Move) -> String {
     let Some(p) = &m.phases_ms else {
         return String::new();
     };
@@ -245,12 +245,12 @@ pub fn waterfall(m: &Move) -> String {
 }
 
 /// The value as indented JSON, with a final newline.
-pub fn json(value: &impl Serialize) -> Result<String, Error> {
+pub(crate) fn json(value: &impl Serialize) -> Result<String, Error> {
     as_json(value, serde_json::to_string_pretty)
 }
 
 /// The value as JSON in one line.
-pub fn json_line(value: &impl Serialize) -> Result<String, Error> {
+pub(crate) fn json_line(value: &impl Serialize) -> Result<String, Error> {
     as_json(value, serde_json::to_string)
 }
 
@@ -266,13 +266,13 @@ fn as_json<T: Serialize>(
 }
 
 /// Prints to standard output, using colour if it is a terminal.
-pub fn print(text: &str) -> Result<(), Error> {
+pub(crate) fn print(text: &str) -> Result<(), Error> {
     let out = std::io::stdout();
     print_bytes(paint(text, AutoStream::choice(&out)).as_bytes())
 }
 
 /// Writes `bytes` to standard output unchanged. A broken pipe, as after `| head`, is not an error.
-pub fn print_bytes(bytes: &[u8]) -> Result<(), Error> {
+pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Error> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
@@ -288,7 +288,7 @@ pub fn print_bytes(bytes: &[u8]) -> Result<(), Error> {
 }
 
 /// Prints to standard error, using colour if it is a terminal.
-pub fn complain(text: &str) {
+pub(crate) fn complain(text: &str) {
     let err = std::io::stderr();
     let text = paint(text, AutoStream::choice(&err));
     // Ignore a write error, because there is nowhere left to report it.
@@ -297,28 +297,28 @@ pub fn complain(text: &str) {
 
 /// Writes `text` to standard output, ignoring write failures. If a JSON error report is lost this way, the exit code
 /// still signals the error.
-pub fn say_last(text: &str) {
+pub(crate) fn say_last(text: &str) {
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
 /// Formats a connection count, such as `1 connection` or `87 connections`.
-pub fn connections(count: u64) -> String {
+pub(crate) fn connections(count: u64) -> String {
     format!("{count} connection{}", if count == 1 { "" } else { "s" })
 }
 
 /// Returns true if standard output is a terminal.
-pub fn on_a_terminal() -> bool {
+pub(crate) fn on_a_terminal() -> bool {
     std::io::stdout().is_terminal()
 }
 
 /// Returns true if standard error is a terminal.
-pub fn errors_on_a_terminal() -> bool {
+pub(crate) fn errors_on_a_terminal() -> bool {
     std::io::stderr().is_terminal()
 }
 
 /// Draws `page` over the previous page. Lines are overwritten one by one, because clearing the screen first would cause
 /// flicker.
-pub fn redraw(page: &str) -> Result<(), Error> {
+pub(crate) fn redraw(page: &str) -> Result<(), Error> {
     const HOME: &str = "\x1b[H";
     const CLEAR_LINE: &str = "\x1b[K";
     const CLEAR_BELOW: &str = "\x1b[J";

@@ -28,7 +28,7 @@ use crate::{Output, render};
 #[command(after_help = "\
 Example:
   ssh 10.0.3.10 sudo vipctl rescue >rescue.sh && sh rescue.sh")]
-pub struct Arguments {}
+pub(crate) struct Arguments {}
 
 #[derive(Serialize)]
 struct Page<'a> {
@@ -48,7 +48,7 @@ impl<'a> Page<'a> {
     }
 }
 
-pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let deadline = client.deadline();
     // `connect` prefers a member that has a quorum, because the group's plan counts for more than one member's.
     let mut session = client.connect(deadline).await?;

@@ -15,9 +15,9 @@ use crate::order::{self, Order};
 /// A move that had to wait, for instance away from an unhealthy owner, happens at once.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl resume")]
-pub struct Arguments {}
+pub(crate) struct Arguments {}
 
-pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let request = OrderRequest { order: Order::Resume.into(), ..OrderRequest::default() };
     order::give(client, output, request, None, "the cluster is not paused: the VIP moves when it has to")
         .await

@@ -17,9 +17,9 @@ use crate::{Output, render, status};
 Examples:
   vipctl routes
   vipctl routes -o json | jq -e 'all(.[].routes[]; .in_sync)'")]
-pub struct Arguments {}
+pub(crate) struct Arguments {}
 
-pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let view = status::look(client, &mut None).await?;
     match output {
         Output::Table => render::print(&status::route_table(&view.status, &[]))?,

@@ -44,20 +44,20 @@ Examples:
   vipctl status --watch
   vipctl status -o json | jq -r .owner
   vipctl status -o json | jq -r '.problem_details[].key'")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Refresh twice a second until ^C. Redraws the screen on a terminal, and otherwise prints one line per change
     #[arg(long, short)]
     watch: bool,
 }
 
 /// The result of a status query, which may be incomplete.
-pub struct View {
+pub(crate) struct View {
     pub status: Status,
     /// The error that prevented fetching the group's status. If it is set, `status` is only one member's view.
     pub short: Option<Error>,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
     if arguments.watch {
         return watch::run(client, output).await;
     }
@@ -71,7 +71,7 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
 
 /// Fetches the group's status. If the leader does not respond, falls back to the local view of the connected member. An
 /// existing `session` is tried first, and dropped if it fails.
-pub async fn look(client: &Client, session: &mut Option<Session>) -> Result<View, Error> {
+pub(crate) async fn look(client: &Client, session: &mut Option<Session>) -> Result<View, Error> {
     if let Some(mut kept) = session.take()
         && let Ok(status) = kept.status(client.short_deadline()).await
     {
@@ -99,7 +99,7 @@ pub async fn look(client: &Client, session: &mut Option<Session>) -> Result<View
 impl View {
     /// Returns the exit code. If the view is incomplete, also prints the reason to standard error. JSON output omits
     /// that message, so that a calling program receives exactly one value.
-    pub fn finish(&self, output: Output) -> ExitCode {
+    pub(crate) fn finish(&self, output: Output) -> ExitCode {
         let no_quorum = || {
             let cause = format!("{} has no majority", self.status.cluster);
             let next = "run vipctl status on another member, to see whether only this one is cut off (RUNBOOK.md, \"No quorum\")";
@@ -123,7 +123,7 @@ impl View {
 const BRIEF_REASON_MAX: usize = 80;
 
 /// Renders the whole status as human-readable text.
-pub fn page(status: &Status) -> String {
+pub(crate) fn page(status: &Status) -> String {
     let (width, problems) = (Width::of_stdout(), status.all_problems());
     let mut page = width.paragraph("", &headline(status, width));
     page.push_str(&problem_lines(&problems, width));
@@ -239,7 +239,7 @@ fn headline(status: &Status, width: Width) -> String {
 }
 
 /// Returns the group's `state`, coloured by severity.
-pub fn state(state: &str) -> String {
+pub(crate) fn state(state: &str) -> String {
     let colour = match GroupState::of(state) {
         GroupState::Steady => Tone::Good,
         GroupState::NoQuorum => Tone::Bad,
@@ -361,7 +361,7 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
 
 /// Renders a table with one row per route and per Elastic IP. Route errors are listed below the table, unless
 /// `problems` already reports them.
-pub fn route_table(status: &Status, problems: &[Problem]) -> String {
+pub(crate) fn route_table(status: &Status, problems: &[Problem]) -> String {
     let mut columns = vec![
         Column::left("VIP"),
         Column::left("ROUTE TABLE"),

@@ -20,7 +20,7 @@ use crate::{Output, duration};
 Examples:
   vipctl transfer-leader --dry-run
   vipctl transfer-leader --to az-b --wait 30s")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The new owner of the VIP
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
@@ -38,7 +38,7 @@ pub struct Arguments {
     force: bool,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
     if let Some(name) = &arguments.bare_name {
         let cause = format!("unexpected argument '{name}': the new owner is named by --to");
         return Err(Error::new(Kind::Usage, cause, format!("vipctl transfer-leader --to {name}")));

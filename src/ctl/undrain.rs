@@ -15,13 +15,13 @@ use crate::order::{self, Order};
 /// The VIP does not move, unless policy.failback is on and the member has the highest priority.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl undrain az-a")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The member, as vipctl status names it
     #[arg(value_name = "NAME")]
     member: String,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
     let words = format!("{} may own the VIP", arguments.member);
     let request =
         OrderRequest { order: Order::Undrain.into(), member: arguments.member, ..OrderRequest::default() };

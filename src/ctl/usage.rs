@@ -29,7 +29,7 @@ Something is wrong: begin with vipctl status, which says what to do next.
 A new cluster: begin with vipctl init --help.
 The runbook is /usr/share/doc/vipd/docs/RUNBOOK.md.";
 
-pub fn parse() -> Result<Cli, clap::Error> {
+pub(crate) fn parse() -> Result<Cli, clap::Error> {
     let mut root = command();
     let matches = root.try_get_matches_from_mut(std::env::args_os())?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))
@@ -69,7 +69,7 @@ fn help_template(root: &Command) -> String {
 
 /// Replaces the usage line in the error with the line from `--help`. clap's default line shows an option as required
 /// whenever it has a value, even if the value comes from an environment variable such as `VIPCTL_ENDPOINTS`.
-pub fn as_in_help(mut wrong: clap::Error) -> clap::Error {
+pub(crate) fn as_in_help(mut wrong: clap::Error) -> clap::Error {
     if wrong.get(ContextKind::Usage).is_some()
         && let Some(usage) = of_given_command()
     {

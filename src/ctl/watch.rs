@@ -29,7 +29,7 @@ enum Screen {
 
 /// Shows the status until the user presses ^C or the output is closed. Both count as success. If the endpoint becomes
 /// unreachable, shows the error and retries.
-pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     reader::while_read(watch(client, output)).await
 }
 

@@ -12,6 +12,8 @@
 //! A message on the monitor socket is used only as a signal to list the addresses again. A lost message (netlink(7),
 //! ENOBUFS) is therefore harmless: the error triggers the same listing.
 
+#![warn(unreachable_pub)]
+
 mod addresses;
 mod blocked;
 pub mod probes;

@@ -3,6 +3,8 @@
 //!
 //! Invariant: a check changes nothing. It reads files below a root directory, which tests can replace.
 
+#![warn(unreachable_pub)]
+
 pub mod agents;
 pub mod certificate;
 pub mod disk;

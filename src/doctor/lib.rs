@@ -14,6 +14,8 @@
 //! The EC2 checks first collect all responses, and then evaluate them without further IO. Files are read relative to a
 //! root directory, which tests can replace.
 
+#![warn(unreachable_pub)]
+
 mod blockers;
 pub mod ec2;
 pub mod elastic;

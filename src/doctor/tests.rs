@@ -139,7 +139,10 @@ fn fault_48_an_enabled_source_dest_check_fails() {
     };
     let found = judge(&config(TWO_TABLES), &Seen { interface: Some(Ok(on)), ..seen(tables()) });
     assert_eq!(only_problem(&found).level, Level::Fail);
-    assert!(only_problem(&found).mend.contains("--network-interface-id eni-0a --no-source-dest-check"), "{found:?}");
+    assert!(
+        only_problem(&found).mend.contains("--network-interface-id eni-0a --no-source-dest-check"),
+        "{found:?}"
+    );
     let found = judge(&config(TWO_TABLES), &Seen { interface: None, ..seen(tables()) });
     assert_eq!(only_problem(&found).level, Level::Warn, "an unread interface is not ok: {found:?}");
     let found = judge(&config(TWO_TABLES), &Seen { interface: None, eni: None, ..seen(tables()) });
@@ -153,7 +156,10 @@ fn fault_48_an_ignored_check_is_still_inspected() {
     let ignores = config(&format!("{TWO_TABLES}\nsource_dest_check = \"ignore\""));
     let on = EniFacts { source_dest_check: true, ..seen(vec![]).interface.unwrap().unwrap() };
     let found = judge(&ignores, &Seen { interface: Some(Ok(on)), ..seen(two_tables()) });
-    assert!(only_problem(&found).level == Level::Fail && only_problem(&found).why.contains("would answer nobody"), "{found:?}");
+    assert!(
+        only_problem(&found).level == Level::Fail && only_problem(&found).why.contains("would answer nobody"),
+        "{found:?}"
+    );
     // The IAM policy for this configuration does not allow reading the interface.
     let (action, resource) = ("DescribeNetworkInterfaces", "*".to_owned());
     let denied = CloudError::Unauthorized { action, resource, message: "no".into() };
@@ -174,7 +180,10 @@ fn the_outgoing_interface_is_checked_too() {
         config.vip.interface = "ens6".into();
         judge(&config, &seen)
     };
-    assert!(problems(&by("eni-0a", true)).is_empty(), "the member's own ENI is judged by EC2's newest response");
+    assert!(
+        problems(&by("eni-0a", true)).is_empty(),
+        "the member's own ENI is judged by EC2's newest response"
+    );
     assert!(problems(&by("eni-0b", false)).is_empty());
     let found = by("eni-0b", true);
     assert_eq!(only_problem(&found).level, Level::Fail);
@@ -217,7 +226,8 @@ fn unmanaged_tables_and_broken_proxies_are_named() {
     );
     let found = by(Some("refused"));
     assert!(
-        only_problem(&found).level == Level::Warn && only_problem(&found).mend.contains("aws.use_proxy = false"),
+        only_problem(&found).level == Level::Warn
+            && only_problem(&found).mend.contains("aws.use_proxy = false"),
         "{found:?}"
     );
 }

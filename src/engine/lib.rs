@@ -2,5 +2,7 @@
 //!
 //! Invariant: no IO, clock, `await`, lock, log or randomness. The same events always give the same effects.
 
+#![warn(unreachable_pub)]
+
 pub mod decide;
 pub mod ledger;

@@ -19,6 +19,8 @@
 //! HTTP or TCP probe times out while HAProxy is busy, the probe counts as passed. A failover would not help, because
 //! the same clients would overload the next HAProxy. [`external`] adds the checks that run outside vipd.
 
+#![warn(unreachable_pub)]
+
 mod board;
 pub mod external;
 mod http;

@@ -2,6 +2,8 @@
 //!
 //! Invariant: all external input is parsed into these types, so the rest of the program never holds an invalid value.
 
+#![warn(unreachable_pub)]
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;

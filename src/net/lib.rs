@@ -2,6 +2,8 @@
 //!
 //! Invariant: it knows nothing of the group, so vipctl can use it too. Each request has its own socket and timeout.
 
+#![warn(unreachable_pub)]
+
 mod capability;
 pub mod error;
 pub mod ethtool;

@@ -381,7 +381,11 @@ mod tests {
             lookup(255, vec![RuleAttribute::Priority(p), RuleAttribute::SuppressPrefixLen(u32::MAX)])
         };
         assert_eq!(behind_local(&[lookup(255, vec![]), main()]), Some(1));
-        assert_eq!(behind_local(&[lookup(255, vec![]), local(100), main()]), Some(101), "the local rule is being moved");
+        assert_eq!(
+            behind_local(&[lookup(255, vec![]), local(100), main()]),
+            Some(101),
+            "the local rule is being moved"
+        );
         // A local rule that matches only some packets is ignored.
         let some = lookup(255, vec![RuleAttribute::Priority(9), RuleAttribute::FwMark(1)]);
         assert_eq!(behind_local(&[some.clone(), local(100)]), Some(101));

@@ -4,6 +4,8 @@
 //! Invariant: it carries out the engine's effects and decides nothing itself. It reaches the cloud only through the trait
 //! `Cloud`, so the simulation runs it unchanged.
 
+#![warn(unreachable_pub)]
+
 pub mod driver;
 pub mod metrics;
 pub mod relay_task;

@@ -209,7 +209,7 @@ mod tests {
         let all = async {
             for _ in 0..600 {
                 systemd.ready().await;
-                if systemd.clone().is_queue_full().await {
+                if systemd.clone().finds_queue_full().await {
                     return;
                 }
             }
@@ -219,7 +219,7 @@ mod tests {
     }
 
     impl Systemd {
-        async fn is_queue_full(self) -> bool {
+        async fn finds_queue_full(self) -> bool {
             let socket = self.socket.unwrap();
             tokio::time::timeout(Duration::from_millis(10), send(&socket, "x")).await.is_err()
         }

@@ -33,7 +33,7 @@ const START_OVER: &str = "if that does not end, run vipctl status on every membe
 
 /// The reasons for which this member may refuse a founder's `Form` request.
 #[derive(Debug, thiserror::Error)]
-pub enum FormError {
+pub(crate) enum FormError {
     #[error("the request is for another cluster, member or data directory")]
     NotMe,
     #[error(

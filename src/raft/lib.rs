@@ -15,6 +15,8 @@
 //!          <-- Applied               LedgerStateMachine: the ledger after each batch of entries
 //! ```
 
+#![warn(unreachable_pub)]
+
 mod change;
 mod clones;
 pub mod codec;

@@ -505,6 +505,9 @@ mod tests {
         assert!(due(Term(8), None, of(7)) <= now, "the leader of term 7 has exited");
         assert_eq!(due(Term(7), Some((Term(7), renew)), of(7)), renew);
         assert_eq!(due(Term(7), Some((Term(7), now)), of(7)), again, "the renewal failed");
-        assert!(due(Term(8), Some((Term(7), renew)), of(7)) <= now, "the open lifeline leads to the old leader");
+        assert!(
+            due(Term(8), Some((Term(7), renew)), of(7)) <= now,
+            "the open lifeline leads to the old leader"
+        );
     }
 }

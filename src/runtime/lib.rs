@@ -3,6 +3,8 @@
 //! Invariant: callers cannot tell the real runtime from the simulated one, which `--cfg vipd_sim` selects
 //! (docs/internals/decisions/0014).
 
+#![warn(unreachable_pub)]
+
 pub mod clock;
 pub mod dns;
 pub mod fault;

@@ -2,5 +2,7 @@
 //!
 //! Invariant: no request reaches a service before its caller is known, authorized and within the limits.
 
+#![warn(unreachable_pub)]
+
 pub mod conn;
 pub mod tls;

@@ -147,7 +147,11 @@ async fn check_swap(response: &FixedResponse, ec2: &Ec2, verb: Verb) {
         }
         Outcome::Refused(error) => {
             let throttled = matches!(error, CloudError::Throttled { .. });
-            assert!((400..500).contains(&response.status) || throttled, "{} for a refusal: {error}", response.status);
+            assert!(
+                (400..500).contains(&response.status) || throttled,
+                "{} for a refusal: {error}",
+                response.status
+            );
             assert_short(Some(&error));
         }
         Outcome::Unknown(error) => assert_short(Some(&error)),

@@ -12,6 +12,8 @@
 //!
 //! Invariant: each call has a deadline, and is not retried here. The engine decides in its next step whether to retry.
 
+#![warn(unreachable_pub)]
+
 pub use vipd_cloud::{Cloud, fence};
 pub use vipd_model::route::{
     CloudError, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, UnmanagedRoute, Verb,

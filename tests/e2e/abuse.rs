@@ -124,14 +124,20 @@ fn fault_66_tls_handshakes_use_bounded_memory() {
     raise_open_file_limit();
     let lab = Lab::up("abusetls");
     let observer = Observer::start(&lab, LEASE_LEFT_MIN);
-    observer.run_attack("half handshakes of TLS", &observer.owner, &observer.plaintext_ports(&observer.owner), |target| {
-        half_handshakes(&target.way, HALF_HELLO, UNKNOWN_MAX)
-    });
+    observer.run_attack(
+        "half handshakes of TLS",
+        &observer.owner,
+        &observer.plaintext_ports(&observer.owner),
+        |target| half_handshakes(&target.way, HALF_HELLO, UNKNOWN_MAX),
+    );
     // The server has to compute a signature for each complete ClientHello.
     let hello = wire::client_hello();
-    observer.run_attack("whole ClientHellos", &observer.owner, &observer.plaintext_ports(&observer.owner), |target| {
-        half_handshakes(&target.way, &hello, UNKNOWN_MAX)
-    });
+    observer.run_attack(
+        "whole ClientHellos",
+        &observer.owner,
+        &observer.plaintext_ports(&observer.owner),
+        |target| half_handshakes(&target.way, &hello, UNKNOWN_MAX),
+    );
     observer.run_attack(
         "whole ClientHellos, closed at once",
         &observer.owner,
@@ -230,11 +236,16 @@ fn fault_66_authenticated_floods_use_bounded_memory() {
             let list = Some(MessageRequest::ListServices(String::new()));
             let message = ServerReflectionRequest { host, message_request: list }.encode_to_vec();
             let reflection = [with_path(&ports[1], REFLECTION)];
-            observer.run_attack("huge hosts in reflection, unheard", &observer.owner, &reflection, |target| {
-                let ended = attack::unheard(target, &message, 3 * ATTACK_TIME);
-                assert!(ended >= 8, "{ended} ended");
-                format!("{ended} ended")
-            });
+            observer.run_attack(
+                "huge hosts in reflection, unheard",
+                &observer.owner,
+                &reflection,
+                |target| {
+                    let ended = attack::unheard(target, &message, 3 * ATTACK_TIME);
+                    assert!(ended >= 8, "{ended} ended");
+                    format!("{ended} ended")
+                },
+            );
             let before = count_warnings(&lab, &observer.owner);
             let refused = [with_path(&ports[0], JOIN), with_path(&ports[1], ORDER)];
             observer.run_attack("refused calls", &observer.owner, &refused, |target| {
@@ -271,7 +282,9 @@ fn fault_66_local_floods_use_bounded_memory() {
         assert!(bytes >= least, "{bytes} bytes were sent");
         format!("{} KiB sent", bytes / 1024)
     };
-    under("metrics: slow heads", &monitors, &|t| sent(attack::heads(&t.way, Pace::Slow, 100, ATTACK_TIME), 1_000));
+    under("metrics: slow heads", &monitors, &|t| {
+        sent(attack::heads(&t.way, Pace::Slow, 100, ATTACK_TIME), 1_000)
+    });
     under("metrics: endless heads", &monitors, &|t| {
         sent(attack::heads(&t.way, Pace::Fast, 100, ATTACK_TIME), 1_000_000)
     });

@@ -25,7 +25,9 @@ fn grpc_health_and_reflection_respond() {
     let lab = Lab::up("grpc");
     lab.steady();
     let socket = format!("unix:{}", lab.dir.join("az-a").join("admin.sock").display());
-    check_grpc_services(&socket, async { Endpoint::from_shared(socket.clone()).unwrap().connect().await.unwrap() });
+    check_grpc_services(&socket, async {
+        Endpoint::from_shared(socket.clone()).unwrap().connect().await.unwrap()
+    });
     let file = |name: &str| lab.dir.join("pki").join(name);
     let files =
         Files { ca: file("ca.pem"), cert: file("viewer-lab.pem"), key: file("viewer-lab.key"), crl: None };
@@ -35,7 +37,9 @@ fn grpc_health_and_reflection_respond() {
         async move { viewer.connect(ExpectedPeer::AnyMember, "10.0.1.10:7401").await.map(TokioIo::new) }
     });
     let port = Endpoint::from_static("http://az-a");
-    lab.in_namespace("client", || check_grpc_services("its port", async { port.connect_with_connector(connect).await.unwrap() }));
+    lab.in_namespace("client", || {
+        check_grpc_services("its port", async { port.connect_with_connector(connect).await.unwrap() })
+    });
 }
 
 fn check_grpc_services(endpoint: &str, connect: impl Future<Output = Channel>) {

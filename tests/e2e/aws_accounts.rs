@@ -98,7 +98,10 @@ fn a_propagated_route_counts_as_missing() {
     lab.ok(&["ec2", "delete-route", "--table", "rtb-0c"]);
     let words = "the VIP is only advertised there, by vgw-0a1b, a virtual private gateway";
     let status = lab.wait_for_status(&owner, words, |s| has_problem_text(s, words));
-    assert!(has_problem_text(&status, "create it with aws ec2 create-route --route-table-id rtb-0c"), "{status:?}");
+    assert!(
+        has_problem_text(&status, "create it with aws ec2 create-route --route-table-id rtb-0c"),
+        "{status:?}"
+    );
     lab.ok(&["ec2", "set-route", "--table", "rtb-0c", "--eni", others(&owner)[0]]);
     lab.wait_for_routes_to(&owner);
     assert_eq!(lab.steady(), owner);

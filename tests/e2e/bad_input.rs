@@ -43,7 +43,8 @@ fn check_edited_config(from: &str, to: &str) -> (i32, String) {
     assert!(VALID_CONFIG.contains(from));
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("vipd.toml");
-    std::fs::write(&file, VALID_CONFIG.replace("DIR", &dir.path().display().to_string()).replace(from, to)).unwrap();
+    std::fs::write(&file, VALID_CONFIG.replace("DIR", &dir.path().display().to_string()).replace(from, to))
+        .unwrap();
     let output = check(&file);
     (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
 }

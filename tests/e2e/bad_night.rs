@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
 
 use crate::elastic::ELASTIC_IPS;
-use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, text, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::rescue::{run_as_operator, run_recovery_commands};
 use crate::status::others;
 
@@ -146,7 +146,9 @@ fn a_zone_and_its_nat_gateway_are_lost(lab: &Lab, owner: &str) -> String {
     others(owner).into_iter().for_each(|member| drop(lab.ok(&["cut", member, "--from", "ec2"])));
     lab.ok(&["cut", owner]);
     let asked = others(owner)[0];
-    let epoch = lab.wait_for_status(asked, "a new owner", |s| s.owner.as_deref().is_some_and(|new| new != owner)).epoch;
+    let epoch = lab
+        .wait_for_status(asked, "a new owner", |s| s.owner.as_deref().is_some_and(|new| new != owner))
+        .epoch;
     // An operator is slower than the cluster, so the script names an owner that has lost its turn by the time it runs.
     let script = until("rescue prints a script", BOUND, || {
         let output = lab.run(&["vipctl", asked, "--", "rescue"]);
@@ -225,7 +227,9 @@ fn a_bind_line_misses_the_vip(lab: &Lab, owner: &str) -> String {
 fn the_application_is_down(lab: &Lab, owner: &str) -> String {
     // A backend that is not required causes only a warning.
     lab.haproxy_command(owner, "disable server acme/one");
-    lab.wait_for_status(owner, "it names the backend", |status| status.warnings.concat().contains("backend acme"));
+    lab.wait_for_status(owner, "it names the backend", |status| {
+        status.warnings.concat().contains("backend acme")
+    });
     lab.haproxy_command(owner, "enable server acme/one");
     MEMBERS.into_iter().for_each(|member| lab.haproxy_command(member, "disable server app/one"));
     let problem = lab.wait_for_advice(owner, "bring that backend or frontend up again");
@@ -331,7 +335,8 @@ fn the_first_advice_ends_service_outages() {
 #[ignore = "release: a fight and an expiry take a minute each"]
 fn the_first_advice_ends_slow_outages() {
     run_outages(
-        &Lab::up_with("slownight", &[&FIGHT_OPTIONS[..], &LONG_CHECK_TIMEOUT].concat()).without_fourth_member(),
+        &Lab::up_with("slownight", &[&FIGHT_OPTIONS[..], &LONG_CHECK_TIMEOUT].concat())
+            .without_fourth_member(),
         &SLOW_OUTAGES,
     );
 }

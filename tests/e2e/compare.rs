@@ -56,7 +56,11 @@ fn compare(routing: Routing, variant: usize) {
         let with = script::play(&scene);
         (scene, with, without.join().unwrap())
     });
-    print_measurement(&format!("{setup}: served with forwarding {}, without {}", with.total(), without.total()));
+    print_measurement(&format!(
+        "{setup}: served with forwarding {}, without {}",
+        with.total(),
+        without.total()
+    ));
     let faults = record::faults(&with, &without);
     assert!(faults.is_empty(), "{setup}:\n{}\n{replay}", faults.join("\n"));
 }

@@ -88,8 +88,9 @@ impl Lab {
     /// Waits until `status`, the metrics, `/in-service` and `doctor` all report the problem of a member's disk.
     fn wait_for_disk_problem(&self, member: &str, label: &str, words: &str) {
         let asked = others(member)[0];
-        let status =
-            self.wait_for_status(asked, words, |s| s.problems.iter().any(|p| p.starts_with(member) && p.contains(words)));
+        let status = self.wait_for_status(asked, words, |s| {
+            s.problems.iter().any(|p| p.starts_with(member) && p.contains(words))
+        });
         assert_eq!(status.state, "degraded", "{status:?}");
         assert!(self.screen(asked).contains(" endangers the next failover"));
         self.gauge_is(member, &format!("vipd_disk_problem{{problem=\"{label}\"}}"), Some("1"));
@@ -117,7 +118,9 @@ fn full_disks_prevent_no_failover() {
             lab.ok(&["kill", &owner, "--only", "haproxy"]);
             let next = lab.wait_for_takeover_from(&owner);
             lab.ok(&["start", &owner, "--only", "haproxy"]);
-            lab.wait_for_status(&next, "all are healthy", |s| s.members.iter().all(|m| m.health == "healthy"));
+            lab.wait_for_status(&next, "all are healthy", |s| {
+                s.members.iter().all(|m| m.health == "healthy")
+            });
             owner = next;
         }
         lab.ok(&["kill", &owner]);

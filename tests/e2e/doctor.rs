@@ -78,7 +78,9 @@ fn doctor_reports_a_silent_member() {
     let owner = lab.steady();
     let gone = others(&owner)[0];
     lab.ok(&["kill", gone, "--only", "vipd"]);
-    lab.wait_for_status(&owner, "it does not answer", |s| s.problems.iter().any(|p| p.contains("does not answer")));
+    lab.wait_for_status(&owner, "it does not answer", |s| {
+        s.problems.iter().any(|p| p.contains("does not answer"))
+    });
     let (code, found) = lab.doctor(&owner);
     assert_eq!(code, 1, "two are left of three: the next failover would find no majority");
     assert_eq!(not_ok(&found, "", "reach").len(), 1, "{found:?}");

@@ -39,7 +39,8 @@ fn own_address(member: &str, port: u16) -> String {
 #[test]
 fn doctor_reports_a_host_firewall() {
     let lab = Lab::up_with("firewall", &["--vip", "192.168.77.10/32", "--vip", "fd00:77::10/128"]);
-    let steady_owner = || lab.wait_for_status("az-a", "steady", |status| status.state == "steady").owner.unwrap();
+    let steady_owner =
+        || lab.wait_for_status("az-a", "steady", |status| status.state == "steady").owner.unwrap();
     let standby = others(&steady_owner())[0];
     let own = own_address(standby, 8080);
     let ports = |member, level, words: &[&str]| wait_for_finding(&lab, member, "service-ports", level, words);
@@ -115,7 +116,9 @@ fn vipd_starts_although_its_ports_are_busy() {
     lab.wait_for_status("az-a", busy, |status| status.warnings.iter().any(|warning| warning.contains(busy)));
     drop(squatter);
     until("the metrics port answers", BOUND, || lab.get("az-a", metrics, "/livez"));
-    lab.wait_for_status("az-a", "no warning", |status| !status.warnings.iter().any(|warning| warning.contains(busy)));
+    lab.wait_for_status("az-a", "no warning", |status| {
+        !status.warnings.iter().any(|warning| warning.contains(busy))
+    });
 
     lab.exec_in("az-c", &["sysctl", "-qw", "net.ipv4.ip_local_port_range=1024 65535"]);
     wait_for_finding(&lab, "az-c", "ephemeral-ports", "warn", &["ip_local_reserved_ports=7400,"]);

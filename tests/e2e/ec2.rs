@@ -53,7 +53,8 @@ fn fault_40_a_missing_route_is_only_reported() {
     let lab = Lab::up("missing");
     let owner = lab.steady();
     lab.ok(&["ec2", "delete-route", "--table", "rtb-0c"]);
-    let status = lab.wait_for_status(&owner, "degraded", |s| s.state == "degraded" && !s.route("rtb-0c").in_sync);
+    let status =
+        lab.wait_for_status(&owner, "degraded", |s| s.state == "degraded" && !s.route("rtb-0c").in_sync);
     let command = format!(
         "aws ec2 create-route --route-table-id rtb-0c --destination-cidr-block 192.168.77.10/32 --network-interface-id {}, or",
         crate::status::eni(&owner)
@@ -110,7 +111,8 @@ fn fault_43_repeated_route_changes_are_reported() {
             holds(repaired(&status), || format!("{status:?}"))
         });
     }
-    let status = lab.wait_for_status(&owner, "somebody changes it", |s| s.problems.iter().any(|p| p.contains(words)));
+    let status =
+        lab.wait_for_status(&owner, "somebody changes it", |s| s.problems.iter().any(|p| p.contains(words)));
     assert_eq!(status.state, "degraded");
     assert!(lab.screen(&owner).contains(words));
     lab.wait_for_log(&owner, "changed by someone else again and again");
@@ -173,8 +175,9 @@ fn fault_38_status_shows_the_missing_policy() {
     lab.ok(&["ec2", "deny", "ReplaceRoute"]);
     let other = others(&owner)[0];
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", other]);
-    let status = lab
-        .wait_for_status(&owner, "the policy", |s| s.route("rtb-0b").error.contains("\"Action\": \"ec2:ReplaceRoute\""));
+    let status = lab.wait_for_status(&owner, "the policy", |s| {
+        s.route("rtb-0b").error.contains("\"Action\": \"ec2:ReplaceRoute\"")
+    });
     let error = &status.route("rtb-0b").error;
     assert!(error.contains("route-table/rtb-0b\"}"), "{error}");
     // No member is allowed to change the route, so the VIP moves to the member to which it points.

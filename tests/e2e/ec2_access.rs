@@ -2,7 +2,7 @@
 
 use vip_lab::spec::EC2_ADDRESS;
 
-use crate::lab::{BOUND, Lab, LONG_CHECK_TIMEOUT, VIP, holds, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, holds, until};
 use crate::status::others;
 use crate::zonal::client;
 

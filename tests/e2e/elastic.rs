@@ -4,8 +4,8 @@ use serde_json::Value;
 use vip_lab::control::Request;
 
 use crate::clients::Expect as _;
-use crate::doctor::{not_ok, failed_findings};
-use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, text, until};
+use crate::doctor::{failed_findings, not_ok};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::status::{eni, others};
 
 const FIRST_ALLOCATION: &str = "eipalloc-01";
@@ -59,7 +59,9 @@ fn secondary(member: &str) -> String {
 #[test]
 fn an_elastic_ip_follows_every_move() {
     let (lab, first) = Lab::with_elastic_ip("eip", &LONG_CHECK_TIMEOUT);
-    lab.wait_for_status(&first, "steady", |s| s.state == "steady" && s.clients == "served" && s.warnings.is_empty());
+    lab.wait_for_status(&first, "steady", |s| {
+        s.state == "steady" && s.clients == "served" && s.warnings.is_empty()
+    });
     let second = others(&first)[0];
     let (_, would) = lab.vipctl_json(&first, &["transfer-leader", "--to", second, "--dry-run"]);
     assert!(would["warnings"][0].as_str().unwrap().contains("open connections are reset"), "{would}");
@@ -115,7 +117,10 @@ fn failing_address_reads_block_nothing() {
 fn the_vip_fails_over_without_secondary_addresses() {
     let none = ["az-a=0", "az-b=0", "az-c=0"].map(|count| ["--secondary-ips", count]).concat();
     let lab = Lab::up_with("eipnone", &[&["--elastic-ips", "1"], &none[..]].concat());
-    let first = lab.wait_for_status("az-a", "an owner", |s| s.owner.is_some() && s.state == "degraded").owner.unwrap();
+    let first = lab
+        .wait_for_status("az-a", "an owner", |s| s.owner.is_some() && s.state == "degraded")
+        .owner
+        .unwrap();
     lab.reaches("client", VIP, &first);
     lab.ok(&["kill", &first, "--only", "haproxy"]);
     until("another member answers", BOUND, || lab.get("client", &format!("{VIP}:8080"), "/"));
@@ -160,12 +165,16 @@ fn a_manually_changed_elastic_ip_is_restored() {
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn zonal_routing_accepts_a_manual_association() {
-    let (lab, _) = Lab::with_elastic_ip("eipstays", &[&["--routing", "zonal"][..], &LONG_CHECK_TIMEOUT].concat());
-    let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
+    let (lab, _) =
+        Lab::with_elastic_ip("eipstays", &[&["--routing", "zonal"][..], &LONG_CHECK_TIMEOUT].concat());
+    let owner =
+        lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
     let (other, since) = (others(&owner)[0], lab.now_ns());
     lab.associate(FIRST_ALLOCATION, other);
     let words = format!("{other} serves the address, so vipd assigns it to {other}");
-    lab.wait_for_status(&owner, "the assignment will follow", |s| s.vips[0].routes[0].error.starts_with(&words));
+    lab.wait_for_status(&owner, "the assignment will follow", |s| {
+        s.vips[0].routes[0].error.starts_with(&words)
+    });
     lab.reaches("internet", ELASTIC_IPS[0], other);
     let held = lab.clients_from("internet", &format!("{}:8080", ELASTIC_IPS[0]), 5);
     // For 15 s after its own call, the owner assumes that an unexpected read is stale.
@@ -215,7 +224,9 @@ fn the_policy_covers_unknown_interfaces() {
         lab.ok(&["start", member, "--only", "vipd"]);
     }
     let asked = others(&owner)[0];
-    lab.wait_for_status(asked, "another member owns", |status| status.owner.as_ref().is_some_and(|new| *new != owner));
+    lab.wait_for_status(asked, "another member owns", |status| {
+        status.owner.as_ref().is_some_and(|new| *new != owner)
+    });
     let policy = text(&lab.vipctl(asked, &["iam-policy"]).stdout);
     assert!(policy.contains("123456789012:network-interface/*"), "{policy}");
 }
@@ -255,11 +266,18 @@ fn doctor_checks_the_elastic_ip_setup() {
 fn zonal_routing_spreads_the_elastic_ips() {
     let lab = Lab::up_with(
         "eipzonal",
-        &[&["--elastic-ips", "3", "--routing", "zonal", "--set", "policy.min_hold_s=2"], &LONG_CHECK_TIMEOUT[..]]
-            .concat(),
+        &[
+            &["--elastic-ips", "3", "--routing", "zonal", "--set", "policy.min_hold_s=2"],
+            &LONG_CHECK_TIMEOUT[..],
+        ]
+        .concat(),
     );
-    let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
-    ELASTIC_IPS.into_iter().zip(MEMBERS).for_each(|(address, member)| lab.reaches("internet", address, member));
+    let owner =
+        lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
+    ELASTIC_IPS
+        .into_iter()
+        .zip(MEMBERS)
+        .for_each(|(address, member)| lab.reaches("internet", address, member));
     let (at, failed) = MEMBERS.into_iter().enumerate().find(|(_, member)| *member != owner).unwrap();
     let since = lab.now_ns();
     lab.ok(&["kill", failed, "--only", "haproxy"]);

@@ -168,7 +168,8 @@ fn fault_83_the_vip_waits_for_a_healthy_member() {
     lab.ok(&["kill", two, "--only", "haproxy"]);
     lab.wait_for_status(one, "two are unhealthy", |s| ill(s, one) && ill(s, two));
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
-    let status = lab.wait_for_status(one, "all are unhealthy", |s| ill(s, &owner) && ill(s, one) && ill(s, two));
+    let status =
+        lab.wait_for_status(one, "all are unhealthy", |s| ill(s, &owner) && ill(s, one) && ill(s, two));
     assert_eq!((status.owner.as_ref(), status.epoch), (Some(&owner), epoch), "{status:?}");
     lab.ok(&["start", two, "--only", "haproxy"]);
     assert_eq!(lab.wait_for_takeover_from(&owner), two);

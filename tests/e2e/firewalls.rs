@@ -111,7 +111,10 @@ fn move_and_reload_behind(program: Program) {
     // A reload may delay these connections, so only their survival is asserted.
     for (server, clients) in [(&*first, old), (to, new)] {
         for seen in map_concurrently(clients, end_later) {
-            print_measurement(&format!("{name}, reloads: the slowest answer of {server} took {:?}", seen.slowest));
+            print_measurement(&format!(
+                "{name}, reloads: the slowest answer of {server} took {:?}",
+                seen.slowest
+            ));
             assert!(seen.broken.is_empty() && seen.hung == 0, "{name}, reloads: {seen:?}");
             assert_eq!(seen.served_by, [(server.to_owned(), CLIENTS)].into());
         }
@@ -252,7 +255,9 @@ impl<'a> Firewall<'a> {
         map_concurrently([format!("10.0.{zone}.10"), format!("2001:db8:0:10{zone}::10")], |ip| {
             let address = SocketAddr::new(ip.parse().unwrap(), CLOSED_PORT);
             let _listener = self.lab.in_namespace(self.member, || TcpListener::bind(address)).unwrap();
-            self.lab.in_namespace("client", || TcpStream::connect_timeout(&address, Duration::from_secs(1))).is_ok()
+            self.lab
+                .in_namespace("client", || TcpStream::connect_timeout(&address, Duration::from_secs(1)))
+                .is_ok()
         })
     }
 

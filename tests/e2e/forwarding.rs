@@ -128,7 +128,9 @@ fn failover_works_while_ec2_is_down() {
     }
     until("nobody reaches EC2", BOUND * 4, || {
         let status = lab.status(&first)?;
-        holds(MEMBERS.iter().all(|member| status.has_problem("ec2-unreachable", member)), || format!("{status:?}"))
+        holds(MEMBERS.iter().all(|member| status.has_problem("ec2-unreachable", member)), || {
+            format!("{status:?}")
+        })
     });
     lab.ok(&["kill", &first, "--only", "haproxy"]);
     let second = lab.wait_for_forwarding_from(&first);

@@ -106,8 +106,9 @@ fn an_owner_without_haproxy_hands_over() {
     lab.steady();
     lab.ok(&["kill", "all"]);
     lab.ok(&["start", "all", "--only", "vipd"]);
-    let status = lab
-        .wait_for_status("az-a", "somebody owns", |s| s.leader.is_some() && s.leader == s.owner && s.state != "moving");
+    let status = lab.wait_for_status("az-a", "somebody owns", |s| {
+        s.leader.is_some() && s.leader == s.owner && s.state != "moving"
+    });
     let standbys = others(status.owner.as_deref().unwrap());
     for member in &standbys {
         lab.ok(&["start", member, "--only", "haproxy"]);

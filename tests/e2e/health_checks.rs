@@ -26,8 +26,9 @@ impl Drop for Checker {
 }
 
 fn reason_of_last_move(lab: &Lab, owner: &str) -> String {
-    let status =
-        lab.wait_for_status(owner, "the move is recorded", |s| s.last_move.as_ref().is_some_and(|m| m["to"] == owner));
+    let status = lab.wait_for_status(owner, "the move is recorded", |s| {
+        s.last_move.as_ref().is_some_and(|m| m["to"] == owner)
+    });
     status.last_move.unwrap()["reason"].to_string()
 }
 

@@ -85,7 +85,9 @@ fn prune_and_undo_remove_only_additions() {
         let is_own = |rule: &Value| before["rules"][name].as_array().unwrap().contains(rule);
         rules.as_array_mut().unwrap().retain(|rule| !rule.to_string().contains("tcp 80 ") || is_own(rule));
     }
-    assert!(run_as_operator(&lab, &["sh", "edge/aws-undo.sh", "--dry-run"]).contains("would remove route rtb-"));
+    assert!(
+        run_as_operator(&lab, &["sh", "edge/aws-undo.sh", "--dry-run"]).contains("would remove route rtb-")
+    );
     assert_eq!(moto.script("init.py", &["show"]), expected);
 
     run_as_operator(&lab, &["sh", "edge/aws-undo.sh", "--yes"]);

@@ -50,7 +50,8 @@ fn fault_56_different_member_lists_form_no_cluster() {
     }
     lab.ok(&["kill", "az-c", "--only", "vipd"]);
     lab.ok(&["start", "az-c", "--only", "vipd"]);
-    let status = lab.wait_for_status("az-c", "three voters", |s| s.members.iter().filter(|m| m.voter).count() == 3);
+    let status =
+        lab.wait_for_status("az-c", "three voters", |s| s.members.iter().filter(|m| m.voter).count() == 3);
     assert_eq!(status.members.len(), 3);
     assert_eq!(groups_founded(&lab).len(), 1);
     lab.assert_fenced();

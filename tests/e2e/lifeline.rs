@@ -45,7 +45,9 @@ fn lifelines_detect_a_killed_owner() {
     // A loaded machine can delay the first candidate until the second one campaigns too. They then split the vote and
     // wait for an election timeout, as if there were no lifeline. So only one follower may campaign.
     assert_eq!(lab.vipctl_json(&first, &["drain", others(&first)[1]]).0, 0);
-    lab.wait_for_status(&first, "every member has applied the drain", |s| s.members.iter().all(|m| m.lag == 0));
+    lab.wait_for_status(&first, "every member has applied the drain", |s| {
+        s.members.iter().all(|m| m.lag == 0)
+    });
     let killed_ns = lab.json(&["kill", &first])[0]["at_boot_ns"].as_u64().unwrap();
     let second = lab.wait_for_takeover_from(&first);
     let moved = lab.wait_for_status(&second, "the move", |s| s.last_move.is_some()).last_move.unwrap();

@@ -98,7 +98,10 @@ impl Report {
     /// Prints the length of the outage, and asserts that `owner` was the last member to answer.
     pub fn print_outage(&self, fault: &str, owner: &str) {
         let (outage, gap) = (self.outage_ms, self.longest_gap_ms);
-        print_measurement(&format!("{fault}: outage {outage:.0} ms, longest gap {gap:.0} ms ({})", self.failure_summary()));
+        print_measurement(&format!(
+            "{fault}: outage {outage:.0} ms, longest gap {gap:.0} ms ({})",
+            self.failure_summary()
+        ));
         assert_eq!(self.owners.last().map(|o| o.member.as_str()), Some(owner), "{:?}", self.owners);
     }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::haproxy::MasterWorker;
-use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, text, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::status::others;
 
 const PAGE: &str = include_str!("../../docs/LOAD-BALANCER.md");
@@ -137,7 +137,8 @@ fn start_haproxy<'a>(lab: &'a Lab, member: &'a str) -> MasterWorker<'a> {
 
 /// Starts the page's HAProxy on every member, and waits until each zone's client gets the server of its own zone.
 fn start_haproxys(lab: &Lab) -> Vec<MasterWorker<'_>> {
-    let haproxys: Vec<MasterWorker<'_>> = MEMBERS.into_iter().map(|member| start_haproxy(lab, member)).collect();
+    let haproxys: Vec<MasterWorker<'_>> =
+        MEMBERS.into_iter().map(|member| start_haproxy(lab, member)).collect();
     for member in MEMBERS {
         lab.wait_for_entry_at(member, |entered| entered == member);
     }

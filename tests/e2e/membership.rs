@@ -46,7 +46,9 @@ impl Lab {
 
     /// Waits until `member` reports exactly these voters.
     pub fn wait_for_voters(&self, member: &str, names: &[&str]) -> Status {
-        self.wait_for_status(member, &format!("the voters are {names:?}"), |s| voters(s) == names && !s.changing)
+        self.wait_for_status(member, &format!("the voters are {names:?}"), |s| {
+            voters(s) == names && !s.changing
+        })
     }
 }
 
@@ -72,11 +74,7 @@ fn fault_49_a_removed_leader_hands_over_first() {
     assert_eq!(names(&answer), others(&old), "{answer}");
     assert!(answer["warnings"][0].as_str().unwrap().contains("two voters only"), "{answer}");
     let owner = lab.wait_for_takeover_from(&old);
-    load.end(&lab, &owner).assert_resets_only_at_swaps(
-        &lab,
-        "member remove of the owner",
-        &owner,
-    );
+    load.end(&lab, &owner).assert_resets_only_at_swaps(&lab, "member remove of the owner", &owner);
     lab.wait_for_voters(asked, &[asked, third]);
     lab.wait_for_voters(third, &[asked, third]);
     // The removed member learns of its removal, reports it, and gives up the address.
@@ -119,11 +117,7 @@ fn fault_49_an_owner_can_remove_itself() {
     assert_eq!(answer["last_move"]["from"], old.as_str(), "{answer}");
     assert_eq!(names(&answer), others(&old), "{answer}");
     let owner = lab.wait_for_takeover_from(&old);
-    load.end(&lab, &owner).assert_resets_only_at_swaps(
-        &lab,
-        "member remove on the owner",
-        &owner,
-    );
+    load.end(&lab, &owner).assert_resets_only_at_swaps(&lab, "member remove on the owner", &owner);
     for member in others(&old) {
         lab.wait_for_voters(member, &others(&old));
     }
@@ -171,7 +165,11 @@ fn fault_51_a_clone_is_refused() {
     let owner = lab.steady();
     let before = lab.status(&owner).unwrap();
     lab.wait_for_log("az-d", "az-b is running at 10.0.2.10:7400 with another data directory");
-    lab.assert_member_command_refused(&owner, &["add", "az-b", "--peer", "10.0.4.10:7400"], "az-b is a member already");
+    lab.assert_member_command_refused(
+        &owner,
+        &["add", "az-b", "--peer", "10.0.4.10:7400"],
+        "az-b is a member already",
+    );
     lab.assert_member_command_refused(
         &owner,
         &["add", "az-d", "--peer", "10.0.2.10:7400"],
@@ -212,7 +210,11 @@ fn a_member_can_change_its_address() {
     lab.ok(&["start", mover, "--only", "vipd"]);
     let is_deaf = format!("{mover} reports, but acknowledges nothing");
     lab.wait_for_status(&owner, "it is not reached", |s| s.problems.iter().any(|p| p.starts_with(&is_deaf)));
-    lab.assert_member_command_refused(asked, &["replace", mover, "--peer", "10.0.9.9:7400"], "is still running: two members");
+    lab.assert_member_command_refused(
+        asked,
+        &["replace", mover, "--peer", "10.0.9.9:7400"],
+        "is still running: two members",
+    );
 
     lab.member_command_ok(asked, &["replace", mover, "--peer", &peer]);
     let after = lab.wait_for_status(asked, "steady", |s| s.state == "steady");
@@ -257,8 +259,10 @@ fn a_new_member_learns_votes_and_owns() {
     // Replace the owner with a member that was removed earlier. One change leads from three voters to three.
     lab.member_command_ok("az-d", &["remove", "az-c"]);
     lab.wait_for_log("az-c", "the cluster has removed this member");
-    let answer =
-        lab.member_command_ok(first_member_except(&["az-c"]), &["replace", "az-d", "az-c", "--peer", "10.0.3.10:7400"]);
+    let answer = lab.member_command_ok(
+        first_member_except(&["az-c"]),
+        &["replace", "az-d", "az-c", "--peer", "10.0.3.10:7400"],
+    );
     assert_eq!(answer["last_move"]["from"], "az-d", "{answer}");
     let after = lab.wait_for_voters("az-a", &MEMBERS);
     lab.wait_for_log("az-d", "the cluster has removed this member");

@@ -58,8 +58,9 @@ impl Monitor {
         until("every target is scraped", ALERT_BOUND, || {
             let targets = monitor.query("up == 1")?.len();
             let green = monitor.green_panels()?;
-            let is_well =
-                [SERVED_PANEL, "Members that answer", "Routes in sync"].iter().all(|title| green.contains(*title));
+            let is_well = [SERVED_PANEL, "Members that answer", "Routes in sync"]
+                .iter()
+                .all(|title| green.contains(*title));
             holds(targets == 3 + usize::from(has_probe) && is_well, || {
                 format!("{targets} targets, {green:?}")
             })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::clients::Expect as _;
 use crate::elastic::ELASTIC_IPS;
-use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::probes::contacts;
 use crate::relay::end_later;
 use crate::status::others;
@@ -16,7 +16,8 @@ fn assert_restarts_keep_elastic_ips(name: &str, routing: &str) {
     let options =
         [&["--elastic-ips", "3", "--no-overlay", "--routing", routing], &LONG_CHECK_TIMEOUT[..]].concat();
     let lab = Lab::up_with(name, &options);
-    let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == routing).owner.unwrap();
+    let owner =
+        lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == routing).owner.unwrap();
     lab.wait_for_all_probes();
     let targets = ELASTIC_IPS.map(|address| format!("{address}:8080"));
     for target in &targets {
@@ -144,5 +145,7 @@ fn a_cut_off_zone_keeps_its_haproxy() {
     lab.zone_reaches(silent, silent);
     assert!(lab.swaps_since(since).is_empty());
     let advice = format!("if its clients fail: vipctl drain {silent}");
-    lab.wait_for_status(&owner, "the way out", |s| s.problems.iter().any(|problem| problem.contains(&advice)));
+    lab.wait_for_status(&owner, "the way out", |s| {
+        s.problems.iter().any(|problem| problem.contains(&advice))
+    });
 }

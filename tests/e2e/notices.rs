@@ -6,7 +6,7 @@ use vip_lab::control::Request;
 
 use crate::clients::Expect as _;
 use crate::elastic::ELASTIC_IPS;
-use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::relay::end_later;
 use crate::status::others;
 
@@ -144,8 +144,9 @@ fn only_imminent_notices_move_an_elastic_ip() {
     lab.ok(&["notice", &owner, "scheduled", "--in", "86400"]);
     lab.ok(&["notice", second, "rebalance"]);
     lab.ok(&["notice", third, "malformed"]);
-    let status =
-        lab.wait_for_status(&owner, "both notices", |s| s.has_problem("host-notice", &owner) && s.has_problem("host-notice", second));
+    let status = lab.wait_for_status(&owner, "both notices", |s| {
+        s.has_problem("host-notice", &owner) && s.has_problem("host-notice", second)
+    });
     assert!(status.state == "steady" && !status.has_problem("host-notice", third));
     lab.ok(&["notice", &owner, "cancelled"]);
     lab.wait_for_status(&owner, "the event is cancelled", |s| !s.has_problem("host-notice", &owner));

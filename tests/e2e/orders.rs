@@ -183,15 +183,18 @@ fn failback_returns_to_the_highest_priority() {
         "members.az-b.priority=200",
     ];
     let lab = Lab::up_with("failback", &sets);
-    lab.wait_for_status("az-a", "steady on az-b", |s| s.state == "steady" && s.owner.as_deref() == Some("az-b"));
+    lab.wait_for_status("az-a", "steady on az-b", |s| {
+        s.state == "steady" && s.owner.as_deref() == Some("az-b")
+    });
     lab.ok(&["kill", "az-b"]);
     lab.wait_for_takeover_from("az-b");
     lab.ok(&["start", "az-b"]);
     let words = "before it goes back to az-b: failback: az-b has priority 200";
     let waits = |s: &Status| s.state == "steady" && s.problems.iter().any(|p| p.contains(words));
     lab.wait_for_status("az-a", "steady, and it will go back", waits);
-    let status =
-        lab.wait_for_status("az-a", "steady on az-b", |s| s.state == "steady" && s.owner.as_deref() == Some("az-b"));
+    let status = lab.wait_for_status("az-a", "steady on az-b", |s| {
+        s.state == "steady" && s.owner.as_deref() == Some("az-b")
+    });
     let moved = status.last_move.unwrap();
     let reason = moved["reason"].as_str().unwrap();
     assert!(reason.starts_with("failback: az-b has priority 200"), "{moved}");

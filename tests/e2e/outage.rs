@@ -1,6 +1,6 @@
 //! `status` and the metrics report whether clients are served.
 
-use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::status::others;
 use crate::zonal::client;
 

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 
 use vipd_engine::decide::timing::PORT_PROBE_INTERVAL;
 
-use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::status::others;
 
 /// Returns what each member in `status` knows about each other member.
@@ -97,8 +97,9 @@ fn a_firewalled_member_loses_its_clients() {
     lab.exec_in(&first, &["nft", "delete table inet host"]);
     lab.wait_for_status(&second, "the member is back", |s| s.state == "steady");
     lab.drop_arriving(&second, "tcp dport 8080");
-    let moved =
-        lab.wait_for_status(&first, "the next handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != second));
+    let moved = lab.wait_for_status(&first, "the next handover", |s| {
+        s.owner.as_ref().is_some_and(|owner| *owner != second)
+    });
     lab.client_reaches(&moved.owner.unwrap());
 }
 
@@ -132,7 +133,9 @@ fn a_port_closed_everywhere_moves_nothing() {
             scope.spawn(|| lab.drop_arriving(member, "tcp dport 8080"));
         }
     });
-    lab.wait_for_status(&owner, "the doubt", |s| s.clients == "unknown" && s.has_problem("maybe-not-served", &owner));
+    lab.wait_for_status(&owner, "the doubt", |s| {
+        s.clients == "unknown" && s.has_problem("maybe-not-served", &owner)
+    });
     assert!(lab.get("client", &format!("{VIP}:8080"), "/").is_err());
     assert!(lab.swaps_since(since).is_empty());
 }
@@ -149,7 +152,9 @@ fn members_with_closed_ports_get_no_clients() {
         lab.drop_arriving(member, "tcp dport 8080");
     }
     lab.wait_for_status(&owner, "both ports are closed", |s| {
-        closed.iter().all(|member| s.has_problem("probes-fail", member) || s.has_problem("port-closed", member))
+        closed
+            .iter()
+            .all(|member| s.has_problem("probes-fail", member) || s.has_problem("port-closed", member))
     });
     let since = lab.now_ns();
     lab.ok(&["notice", &owner, "spot"]);
@@ -171,20 +176,24 @@ const FRONTENDS: &str = "frontend second\n bind *:8443\n http-request return sta
 
 #[test]
 fn losing_the_last_service_port_moves_clients() {
-    let lab =
-        Lab::up_with("lastport", &[&["--set", "health.service_ports=[8080]"], &LONG_CHECK_TIMEOUT[..]].concat());
+    let lab = Lab::up_with(
+        "lastport",
+        &[&["--set", "health.service_ports=[8080]"], &LONG_CHECK_TIMEOUT[..]].concat(),
+    );
     let first = lab.steady();
     lab.wait_for_all_probes();
     // The frontend of the health page stays open.
     lab.haproxy_command(&first, "disable frontend vip");
-    let moved =
-        lab.wait_for_status(others(&first)[0], "a handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != first));
+    let moved = lab.wait_for_status(others(&first)[0], "a handover", |s| {
+        s.owner.as_ref().is_some_and(|owner| *owner != first)
+    });
     lab.client_reaches(&moved.owner.unwrap());
 }
 
 #[test]
 fn exactly_the_configured_ports_are_probed() {
-    let options = [&["--no-vipd", "--set", "health.service_ports=[8080,8443]"], &LONG_CHECK_TIMEOUT[..]].concat();
+    let options =
+        [&["--no-vipd", "--set", "health.service_ports=[8080,8443]"], &LONG_CHECK_TIMEOUT[..]].concat();
     let lab = Lab::up_with("namedports", &options);
     let other = "frontend other\n bind *:8444\n http-request return status 200\n";
     lab.start_with_frontends(&format!("{FRONTENDS}{other}"), |member| {
@@ -196,8 +205,9 @@ fn exactly_the_configured_ports_are_probed() {
     // Only the first port has clients, so no traffic shows that the second one matters.
     let load = lab.load(&first);
     lab.drop_arriving(&first, "tcp dport 8443");
-    let moved =
-        lab.wait_for_status(others(&first)[0], "a handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != first));
+    let moved = lab.wait_for_status(others(&first)[0], "a handover", |s| {
+        s.owner.as_ref().is_some_and(|owner| *owner != first)
+    });
     let second = moved.owner.unwrap();
     load.end(&lab, &second).assert_none_failed("the second port is closed", &second);
     until("the second port is served", BOUND, || lab.get("client", &format!("{VIP}:8443"), "/"));

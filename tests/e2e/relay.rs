@@ -407,7 +407,9 @@ fn a_move_without_a_relay_resets_connections() {
     let first = lab.steady();
     assert_warns_and_resets(&lab, &first, &format!("relay.limit_s is 0 on {first}"));
     let second = others(&first)[0];
-    lab.wait_for_status(second, "somebody may lead", |s| s.members.iter().any(|m| m.name != second && !m.quarantined));
+    lab.wait_for_status(second, "somebody may lead", |s| {
+        s.members.iter().any(|m| m.name != second && !m.quarantined)
+    });
     let (code, drained) = lab.vipctl_json(second, &["drain", second]);
     let warning = format!("the open connections are reset: relay.limit_s is 0 on {second}");
     assert_eq!((code, drained["warnings"][0].as_str()), (0, Some(&*warning)), "{drained}");

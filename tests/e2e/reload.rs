@@ -98,7 +98,9 @@ fn a_reload_applies_tables_health_and_log() {
     let ill = |s: &crate::status::Status, m: &str| s.has_problem("unhealthy", m);
     // Reload the owner last. Otherwise the VIP would move to a member that is still healthy.
     others(&owner).into_iter().for_each(|m| lab.reload(m));
-    lab.wait_for_status(other, "a check that fails on the others", |s| others(&owner).into_iter().all(|m| ill(s, m)));
+    lab.wait_for_status(other, "a check that fails on the others", |s| {
+        others(&owner).into_iter().all(|m| ill(s, m))
+    });
     lab.reload(&owner);
     lab.wait_for_routes_to(&owner);
     lab.wait_for_log(&owner, "DEBUG");
@@ -120,7 +122,9 @@ fn a_reload_applies_tables_health_and_log() {
     // A table that is removed from the configuration is no longer repaired.
     lab.configure(&["aws.route_tables=[\"rtb-0a\", \"rtb-0b\"]"]);
     MEMBERS.into_iter().for_each(|m| lab.reload(m));
-    lab.wait_for_status(other, "steady with two tables", |s| s.state == "steady" && s.vips[0].routes.len() == 2);
+    lab.wait_for_status(other, "steady with two tables", |s| {
+        s.state == "steady" && s.vips[0].routes.len() == 2
+    });
     let at =
         lab.json(&["ec2", "set-route", "--table", "rtb-0c", "--eni", other])["at_boot_ns"].as_u64().unwrap();
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", other]);
@@ -208,7 +212,9 @@ fn fault_28_a_reload_ends_a_min_hold_wait() {
     lab.configure(&["policy.min_hold_s=0"]);
     others(second).into_iter().for_each(|m| lab.reload(m));
     let differs = format!("the members' [policy] differs: min_hold_s = 600 on {second}");
-    lab.wait_for_status(third, "the files differ, and it waits still", |s| says(s, &differs) && says(s, &words));
+    lab.wait_for_status(third, "the files differ, and it waits still", |s| {
+        says(s, &differs) && says(s, &words)
+    });
     lab.reload(second);
     assert_eq!(lab.wait_for_takeover_from(second), first);
     let back = lab.status(&first).unwrap();

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::lab::{BOUND, Lab, LONG_CHECK_TIMEOUT, holds, text, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, holds, text, until};
 use crate::status::others;
 
 const PAGE: &str = include_str!("../../docs/RECOVERY.md");
@@ -40,7 +40,9 @@ fn a_rescued_member_serves_without_a_majority() {
     for member in [lost, &owner] {
         lab.ok(&["cut", member]);
     }
-    lab.wait_for_status(survivor, "the others are silent", |s| s.state == "no-quorum" && !s.member(&owner).reachable);
+    lab.wait_for_status(survivor, "the others are silent", |s| {
+        s.state == "no-quorum" && !s.member(&owner).reachable
+    });
     let swaps = lab.swaps().len();
     run_recovery_commands(&lab, survivor);
     let load = lab.load(survivor);
@@ -58,7 +60,8 @@ fn a_rescued_member_serves_without_a_majority() {
         let status = lab.status(survivor)?;
         let owner = status.owner.clone().filter(|_| status.state == "steady").ok_or(status.state)?;
         lab.routes_point_to(&owner)?;
-        holds(lab.members_with_address() == [owner.as_str()], || format!("{:?}", lab.members_with_address())).map(|()| owner)
+        holds(lab.members_with_address() == [owner.as_str()], || format!("{:?}", lab.members_with_address()))
+            .map(|()| owner)
     });
     load.end(&lab, &owner).assert_none_failed("the return of the majority", &owner);
 }

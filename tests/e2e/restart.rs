@@ -16,8 +16,9 @@ fn fault_10_a_full_restart_moves_nothing() {
         let term = lab.status(to).unwrap().term;
         let killed_ns = lab.json(&["kill", "all", "--only", "vipd"])[0]["at_boot_ns"].as_u64().unwrap();
         lab.ok(&["start", "all", "--only", "vipd"]);
-        let status =
-            lab.wait_for_status("az-a", "a steady group of a higher term", |s| s.state == "steady" && s.term > term);
+        let status = lab.wait_for_status("az-a", "a steady group of a higher term", |s| {
+            s.state == "steady" && s.term > term
+        });
         assert_eq!(status.owner.as_deref(), Some(to));
         lab.client_reaches(to);
         // The first owner may have been killed while it still had the address for late packets.

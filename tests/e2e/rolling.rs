@@ -94,10 +94,6 @@ fn hole_3_timings_can_change_under_load() {
         let status = lab.status(&owner).unwrap();
         assert!(status.members.iter().all(|m| m.lease_ms == lease_ms), "{profile}: {status:?}");
     }
-    load.end(&lab, &owner).assert_resets_only_at_swaps(
-        &lab,
-        "rolling change of timings",
-        &owner,
-    );
+    load.end(&lab, &owner).assert_resets_only_at_swaps(&lab, "rolling change of timings", &owner);
     lab.assert_fenced();
 }

@@ -7,7 +7,7 @@ use vip_lab::load::held::Clients;
 use crate::clients::Expect as _;
 use crate::elastic::ELASTIC_IPS;
 use crate::haproxy::MasterWorker;
-use crate::lab::{BOUND, Lab, LONG_CHECK_TIMEOUT, VIP, text, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, text, until};
 use crate::status::others;
 
 /// How many connections stay open during the work.
@@ -30,12 +30,16 @@ impl Lab {
         let lab = Self::up_with(name, &[&["--elastic-ips", "1", "--no-overlay"], &options[..]].concat());
         lab.wait_for_status("az-a", "steady", |s| s.state == "steady");
         lab.wait_for_all_probes();
-        let (_, holder) = until("the Elastic IP has arrived", BOUND, || lab.get("internet", &elastic_ip_address(), "/"));
+        let (_, holder) =
+            until("the Elastic IP has arrived", BOUND, || lab.get("internet", &elastic_ip_address(), "/"));
         (lab, holder.trim().to_owned())
     }
 
     fn public_clients(&self) -> PublicClients {
-        PublicClients { since_ns: self.now_ns(), held: self.clients_from("internet", &elastic_ip_address(), HELD) }
+        PublicClients {
+            since_ns: self.now_ns(),
+            held: self.clients_from("internet", &elastic_ip_address(), HELD),
+        }
     }
 }
 
@@ -92,7 +96,9 @@ fn haproxy_differences_are_only_warnings() {
     haproxy.reload();
     lab.haproxy_command(&holder, "disable frontend health");
     lab.wait_for_status(&holder, "it warns of both differences", |s| {
-        s.has_problem("port-unbound", &holder) && !s.has_problem("port-unbound", first) && s.has_problem("proxies-down", &holder)
+        s.has_problem("port-unbound", &holder)
+            && !s.has_problem("port-unbound", first)
+            && s.has_problem("proxies-down", &holder)
     });
     clients.assert_unharmed(&lab, "a rollout");
 }

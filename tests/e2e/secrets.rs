@@ -110,8 +110,12 @@ fn logs_and_responses_contain_no_secret() {
     // Search only for the end of each secret, because nft omits leading zeros.
     let tunnel = tunnel.lines().map(|line| line[line.len() - 24..].to_owned());
     let keys = MEMBERS.map(|m| std::fs::read_to_string(lab.dir.join(m).join(format!("{m}.key"))).unwrap());
-    let secrets: Vec<String> =
-        keys.iter().flat_map(|key| spellings(key)).chain(IMDS_SECRETS.map(str::to_owned)).chain(tunnel).collect();
+    let secrets: Vec<String> = keys
+        .iter()
+        .flat_map(|key| spellings(key))
+        .chain(IMDS_SECRETS.map(str::to_owned))
+        .chain(tunnel)
+        .collect();
     let mut found = Vec::new();
     for (what, words) in &said {
         for line in words.lines() {

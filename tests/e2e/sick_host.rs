@@ -12,7 +12,8 @@ const WATCH_TIME: Duration = Duration::from_secs(11);
 const TIMINGS: [&str; 6] = ["--heartbeat", "100", "--election", "400,800", "--set", "health.timeout_ms=1500"];
 
 fn assert_clients_leave_a_stalling_host(name: &str, routing: &str) {
-    let lab = Lab::up_with_timings(name, &[&["--elastic-ips", "1", "--routing", routing], &TIMINGS[..]].concat());
+    let lab =
+        Lab::up_with_timings(name, &[&["--elastic-ips", "1", "--routing", routing], &TIMINGS[..]].concat());
     lab.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.routing == routing);
     lab.wait_for_all_probes();
     let clients = [("internet", format!("{}:8080", ELASTIC_IPS[0])), ("client", format!("{VIP}:8080"))];
@@ -52,8 +53,9 @@ fn a_watchdog_restart_attracts_no_elastic_ip() {
     let lab = Lab::up_with("watchdog", &["--elastic-ips", "1"]);
     lab.wait_for_status("az-a", "steady", |s| s.state == "steady");
     lab.wait_for_all_probes();
-    let server =
-        || lab.get("internet", &format!("{}:8080", ELASTIC_IPS[0]), "/").map(|(_, name)| name.trim().to_owned());
+    let server = || {
+        lab.get("internet", &format!("{}:8080", ELASTIC_IPS[0]), "/").map(|(_, name)| name.trim().to_owned())
+    };
     let sick = until("the Elastic IP has arrived", BOUND, server);
     lab.ok(&["freeze", &sick]);
     until("another member serves", BOUND, || server().and_then(|name| holds(name != sick, || name)));

@@ -149,7 +149,12 @@ impl Lab {
     }
 
     /// Waits until the status that `member` reports satisfies `ready`, and returns that status.
-    pub fn wait_for_status(&self, member: &str, what: &str, mut ready: impl FnMut(&Status) -> bool) -> Status {
+    pub fn wait_for_status(
+        &self,
+        member: &str,
+        what: &str,
+        mut ready: impl FnMut(&Status) -> bool,
+    ) -> Status {
         until(&format!("{member} says: {what}"), BOUND, || {
             let status = self.status(member)?;
             if ready(&status) { Ok(status) } else { Err(format!("{status:?}")) }
@@ -159,8 +164,9 @@ impl Lab {
     /// Waits until the cluster is steady and no member is quarantined. Asserts that the routes point to the owner, and
     /// returns the owner.
     pub fn steady(&self) -> String {
-        let status =
-            self.wait_for_status("az-a", "steady", |s| s.state == "steady" && s.members.iter().all(|m| !m.quarantined));
+        let status = self.wait_for_status("az-a", "steady", |s| {
+            s.state == "steady" && s.members.iter().all(|m| !m.quarantined)
+        });
         let owner = status.owner.clone().unwrap();
         assert_eq!(status.leader.as_ref(), Some(&owner), "the leader owns: {status:?}");
         assert!(self.routes_point_to(&owner).is_ok(), "steady, but {:?}", self.routes());
@@ -173,7 +179,8 @@ impl Lab {
         // Check the routes too, because a member that has just started may still name an earlier owner.
         let new = |o: &str| o != old && self.routes_point_to(o).is_ok();
         let moved = |s: &Status| s.state != "moving" && s.owner.as_deref().is_some_and(new);
-        let owner = self.wait_for_status(asked, "another member owns, and has the routes", moved).owner.unwrap();
+        let owner =
+            self.wait_for_status(asked, "another member owns, and has the routes", moved).owner.unwrap();
         self.client_reaches(&owner);
         owner
     }

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, holds, text, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, holds, text, until};
 use crate::status::others;
 
 const ROWS: usize = 40;
@@ -80,8 +80,11 @@ fn host_faults_fit_one_screen() {
     }
     assert_eq!(lab.steady_owner(), owner);
     lab.ok(&["stop", second, "--only", "vipd"]);
-    let screen =
-        lab.wait_for_screen(&owner, "degraded   clients served", &[&format!("{second} does not answer: silent for ")]);
+    let screen = lab.wait_for_screen(
+        &owner,
+        "degraded   clients served",
+        &[&format!("{second} does not answer: silent for ")],
+    );
     let row = screen.lines().find(|row| row.starts_with(second)).unwrap();
     assert!(row.contains(" silent "), "{screen}");
 
@@ -100,8 +103,11 @@ fn ec2_faults_fit_one_screen() {
     for table in TABLES {
         lab.ok(&["ec2", "delete-route", "--table", table]);
     }
-    let screen =
-        lab.wait_for_screen(&owner, "clients not-served", &["every route points to nothing", "the route is missing"]);
+    let screen = lab.wait_for_screen(
+        &owner,
+        "clients not-served",
+        &["every route points to nothing", "the route is missing"],
+    );
     assert_eq!(screen.matches("create-route").count(), 1, "{screen}");
     for table in TABLES {
         lab.ok(&["ec2", "set-route", "--table", table, "--eni", &owner]);

@@ -75,10 +75,15 @@ fn fault_09_a_stop_has_a_deadline() {
         .collect();
     assert!(hung.len() >= 3 && hung.iter().all(|c| !c.is_of(&first)), "{hung:?}");
     // The routes still point to the stopped member, and its kernel keeps forwarding.
-    lab.wait_for_log(&first, "vipd stops, and not every route has moved in time: routes may still point here");
+    lab.wait_for_log(
+        &first,
+        "vipd stops, and not every route has moved in time: routes may still point here",
+    );
     assert!(lab.has_address(&first));
-    let second =
-        lab.wait_for_status(others(&first)[0], "another owns", |s| s.owner.as_deref() != Some(&first)).owner.unwrap();
+    let second = lab
+        .wait_for_status(others(&first)[0], "another owns", |s| s.owner.as_deref() != Some(&first))
+        .owner
+        .unwrap();
     lab.client_reaches(&second);
     lab.ok(&["ec2", "clear", "hang"]);
     lab.wait_for_routes_to(&second);
@@ -98,7 +103,8 @@ fn fault_39_a_stuck_table_fails_no_request() {
     let (code, answer) = lab.vipctl_json(&first, &["transfer-leader", "--to", to]);
     assert_eq!(code, 1, "{answer}");
     assert!(answer["error"]["next"].as_str().is_some_and(|n| n.contains("vipctl routes")), "{answer}");
-    let status = lab.wait_for_status(to, "two of three", |s| s.state == "degraded" && !s.route("rtb-0a").in_sync);
+    let status =
+        lab.wait_for_status(to, "two of three", |s| s.state == "degraded" && !s.route("rtb-0a").in_sync);
     assert_eq!(status.owner.as_deref(), Some(to), "{status:?}");
     assert!(lab.has_address(&first), "a route still leads there");
     lab.client_reaches(to);
@@ -196,7 +202,8 @@ fn a_witness_votes_and_never_owns() {
 
     // A witness needs no HAProxy.
     lab.ok(&["kill", "az-c", "--only", "haproxy"]);
-    let status = lab.wait_for_status(&first, "the witness's is gone", |s| s.member("az-c").health == "unhealthy");
+    let status =
+        lab.wait_for_status(&first, "the witness's is gone", |s| s.member("az-c").health == "unhealthy");
     assert_eq!(status.state, "steady", "{status:?}");
 
     // The witness's vote makes the majority. The other member becomes the owner, whichever of the two is elected.

@@ -105,7 +105,8 @@ fn a_reload_applies_a_renewed_certificate() {
         let file = format!("{owner}.{end}");
         std::fs::copy(new.join(&file), dir.join(&file)).unwrap();
     };
-    let said = |words: &str| lab.wait_for_status(other, words, |s| s.problems.iter().any(|p| p.contains(words)));
+    let said =
+        |words: &str| lab.wait_for_status(other, words, |s| s.problems.iter().any(|p| p.contains(words)));
     // Install the new certificate without its key.
     put("pem");
     lab.reload(&owner);
@@ -141,7 +142,11 @@ fn fault_64_a_revoked_certificate_is_refused() {
         let (code, error) = vipctl_at(&lab, member, "pki/viewer-lab", &["status"]);
         assert_eq!(code, 5, "{member}: {error}");
         lab.wait_for_log(member, "it is revoked");
-        assert_eq!(vipctl_at(&lab, member, "pki/operator-lab", &["status"]).0, 0, "{member}: others are let in");
+        assert_eq!(
+            vipctl_at(&lab, member, "pki/operator-lab", &["status"]).0,
+            0,
+            "{member}: others are let in"
+        );
     }
     assert_eq!(lab.steady(), owner);
 }
@@ -169,7 +174,9 @@ fn replaced_certificates_apply_without_a_reload() {
     assert_eq!(lab.vipctl_json(member, &["in-service", "--votes"]).0, 0);
     put(format!("{member}.key"));
     assert_in_service(0, "in_service");
-    lab.wait_for_status(&owner, "the new certificate", |status| status.member(member).certificate_days == Some(7));
+    lab.wait_for_status(&owner, "the new certificate", |status| {
+        status.member(member).certificate_days == Some(7)
+    });
 
     std::fs::write(dir.join("vipd.toml"), "cluster = ").unwrap();
     assert_in_service(4, "vipd.toml");

@@ -59,8 +59,9 @@ fn a_former_owner_serves_if_forwarding_fails() {
         let clients = scope.spawn(|| lab.patient_clients(200));
         lab.vipctl(&first, &["transfer-leader", "--to", to, "--wait", "1s"]);
         let said = format!("the clients that {first} forwarded got no response; {first} serves them itself");
-        let status =
-            lab.wait_for_status(to, "status says why", |s| s.problems.iter().any(|problem| problem.starts_with(&said)));
+        let status = lab.wait_for_status(to, "status says why", |s| {
+            s.problems.iter().any(|problem| problem.starts_with(&said))
+        });
         assert_eq!(status.clients, "served");
         clients.join().unwrap()
     });
@@ -148,13 +149,15 @@ fn a_failed_haproxy_spares_other_services() {
     let (lab, _) = Lab::zonal("otherservice", &DEFAULT_CHECK_TIMEOUT);
     let address = format!("{VIP}:5432");
     let listener = lab.in_namespace("az-a", || TcpListener::bind(&address).unwrap());
-    let open =
-        |host| (lab.in_namespace(host, || TcpStream::connect(&address).unwrap()), listener.accept().unwrap().0);
+    let open = |host| {
+        (lab.in_namespace(host, || TcpStream::connect(&address).unwrap()), listener.accept().unwrap().0)
+    };
     let mut pairs = ["az-a", "client-a"].map(open);
     let of_haproxy = lab.hold_connections_from("az-a");
     lab.ok(&["freeze", "az-a", "--only", "haproxy"]);
     until("HAProxy's connections are closed", BOUND, || {
-        let open = lab.exec_in("az-a", &["ss", "-Htn", "state", "established", "src", &format!("{VIP}:8080")]);
+        let open =
+            lab.exec_in("az-a", &["ss", "-Htn", "state", "established", "src", &format!("{VIP}:8080")]);
         holds(open.is_empty(), || open)
     });
     lab.wait_for_entry_at("az-a", |entry| entry != "az-a");

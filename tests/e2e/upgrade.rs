@@ -8,7 +8,7 @@ use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
-use crate::lab::{BOUND, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, programs_dir, text, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
 use crate::rolling::owner_last;
 use crate::status::others;
 
@@ -143,8 +143,10 @@ fn a_zonal_upgrade_resets_no_connection() {
     let hold = |member: &str| lab.clients_from(&client(member), &format!("{VIP}:8080"), CLIENTS);
     let serves_in_zones = || MEMBERS.into_iter().for_each(|member| lab.reaches(&client(member), VIP, member));
     serves_in_zones();
-    let owner =
-        lab.wait_for_status("az-a", "zonal routing", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
+    let owner = lab
+        .wait_for_status("az-a", "zonal routing", |s| s.state == "steady" && s.routing == "zonal")
+        .owner
+        .unwrap();
     lab.wait_until_moves_keep_connections(&owner);
     lab.ok(&["ec2", "lag", LAG_MS]);
     let loads = MEMBERS.map(|member| lab.load_from(&client(member), VIP, member));

@@ -25,7 +25,8 @@ fn a_failover_uses_warm_connections() {
     // Without a delay, the first swap could end before the third begins, and both could use one connection.
     lab.ok(&["ec2", "delay", "400", "--action", "ReplaceRoute"]);
     // The pool may have opened a connection that no call has used yet, so only the kernel knows all of them.
-    let sockets = MEMBERS.map(|member| (member, lab.exec_in(member, &["ss", "-Htn", "state", "established"])));
+    let sockets =
+        MEMBERS.map(|member| (member, lab.exec_in(member, &["ss", "-Htn", "state", "established"])));
     let killed_ns = lab.json(&["kill", &first])[0]["at_boot_ns"].as_u64().unwrap();
     let second = lab.wait_for_takeover_from(&first);
     let mut before = lab.calls();

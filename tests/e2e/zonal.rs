@@ -5,8 +5,8 @@ use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
-use crate::doctor::{not_ok, failed_findings};
-use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, LONG_CHECK_TIMEOUT, VIP, holds, text, until};
+use crate::doctor::{failed_findings, not_ok};
+use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::load::Load;
 use crate::machine;
 use crate::relay::end_later;
@@ -133,7 +133,10 @@ fn no_traffic_crosses_a_zone() {
         assert_eq!((code("/server"), code("/leader") == 200), (200, member == owner));
     }
     let (_, found) = lab.doctor("az-a");
-    assert!(failed_findings(&found).is_empty() && not_ok(&found, "", "zonal-routing").is_empty(), "{found:#?}");
+    assert!(
+        failed_findings(&found).is_empty() && not_ok(&found, "", "zonal-routing").is_empty(),
+        "{found:#?}"
+    );
     assert!(text(&lab.vipctl("az-a", &["iam-policy"]).stdout).contains("ec2:DescribeSubnets"));
 }
 
@@ -141,9 +144,12 @@ fn no_traffic_crosses_a_zone() {
 #[ignore = "release: a variant of a case in the default tier"]
 fn only_a_shared_table_follows_the_leader() {
     // The first table has the subnets of az-a and az-c.
-    let lab =
-        Lab::up_with("zonemix", &[&["--routing", "zonal", "--tables", "2"], &LONG_CHECK_TIMEOUT[..]].concat());
-    let owner = lab.wait_for_status("az-a", "zonal", |s| s.routing == "zonal" && s.state == "steady").owner.unwrap();
+    let lab = Lab::up_with(
+        "zonemix",
+        &[&["--routing", "zonal", "--tables", "2"], &LONG_CHECK_TIMEOUT[..]].concat(),
+    );
+    let owner =
+        lab.wait_for_status("az-a", "zonal", |s| s.routing == "zonal" && s.state == "steady").owner.unwrap();
     let (since, to) = (lab.now_ns(), others(&owner)[0]);
     lab.transfer_to(to);
     for (zone, server) in [("az-a", to), ("az-b", "az-b"), ("az-c", to)] {
@@ -279,7 +285,9 @@ fn a_lost_zone_is_not_reported_served() {
     until("the kernel no longer forwards", BOUND * 3, || {
         holds(lab.get(&client(lost), &format!("{VIP}:8080"), "/").is_err(), || "answered".into())
     });
-    lab.wait_for_status(&owner, "it does not claim to serve", |s| s.state == "no-quorum" && s.clients != "served");
+    lab.wait_for_status(&owner, "it does not claim to serve", |s| {
+        s.state == "no-quorum" && s.clients != "served"
+    });
 }
 
 #[test]

@@ -5,7 +5,9 @@ use std::sync::atomic::AtomicBool;
 
 use crate::setup::Operator;
 use crate::walk::{APPLICATION, StopOnDrop, Vpc, run_application};
-use crate::year::{RELAXED_TIMEOUTS, wait_for_response, boot, run_init_and_steps, documented_command, wait_until_steady};
+use crate::year::{
+    RELAXED_TIMEOUTS, boot, documented_command, run_init_and_steps, wait_for_response, wait_until_steady,
+};
 
 const PAGE: &str = "docs/RECOVERY.md";
 
@@ -42,7 +44,10 @@ fn a_survivor_regrows_to_three_members() {
             hosts.push(boot(&vpc, zone));
         }
         operator.set_ssh_hosts(&hosts);
-        run_init_and_steps(&operator, documented_command(PAGE, "vipctl init").trim_start_matches("vipctl init"));
+        run_init_and_steps(
+            &operator,
+            documented_command(PAGE, "vipctl init").trim_start_matches("vipctl init"),
+        );
         wait_until_steady(&hosts[0], &["az-a", "az-b", "az-c"]);
         hosts[0].ok(&["vipctl", "in-service", "--all", "--wait", "1m"]);
         hosts[0].ok(&["grep", "-q", "az-b", "/etc/vipd/vipd.toml"]);

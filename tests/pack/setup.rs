@@ -13,7 +13,7 @@ use std::sync::atomic::AtomicBool;
 use crate::booted::Booted;
 use crate::package::package;
 use crate::tools::{BOUND, holds, read, text, until};
-use crate::walk::{APPLICATION, StopOnDrop, MEMBERS, Vpc, run_application, install_haproxy, ip};
+use crate::walk::{APPLICATION, MEMBERS, StopOnDrop, Vpc, install_haproxy, ip, run_application};
 use crate::year::{edit_and_apply, remove_cluster};
 use vipd_testkit::tool::cache;
 
@@ -166,12 +166,20 @@ fn rerunning_init_renews_certificates(operator: &Operator<'_>, host: &Booted) {
     operator.ok(&format!("{INSTALL} --replace - < older.bundle"));
     assert_eq!(host.ok(&["cat", "/etc/vipd/crl.pem"]), operator.ok("cat edge/crl.pem"), "eve stays revoked");
     operator.ok("vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --dir other");
-    operator.assert_refused(host, &format!("{INSTALL} --replace - < other/az-a.bundle"), "cannot be used here");
+    operator.assert_refused(
+        host,
+        &format!("{INSTALL} --replace - < other/az-a.bundle"),
+        "cannot be used here",
+    );
     operator.ok("ssh 10.0.1.10 sudo vipctl in-service --all --wait 1m");
     assert_eq!(host.show("vipd", "MainPID"), pid);
 
     operator.ok("vipctl init x=10.0.1.10 10.0.2.10 10.0.3.10 --dir third");
-    operator.assert_refused(host, &format!("{INSTALL} --replace-all - < third/x.bundle"), "this host is az-a");
+    operator.assert_refused(
+        host,
+        &format!("{INSTALL} --replace-all - < third/x.bundle"),
+        "this host is az-a",
+    );
     operator.ok(&format!("vipctl init && {INSTALL} --replace-all - < edge/az-a.bundle"));
     assert!(!host.ok(&["cat", "/etc/vipd/vipd.toml"]).contains("# ours"));
     assert!(host.ok(&["sh", "-c", "cat /etc/vipd/vipd.toml.edited-*"]).ends_with("# ours\n"));

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::booted::Booted;
 use crate::setup::{Operator, with_package};
 use crate::tools::{BOUND, holds, read, text, until};
-use crate::walk::{APPLICATION, StopOnDrop, Vpc, run_application, run_client, install_haproxy};
+use crate::walk::{APPLICATION, StopOnDrop, Vpc, install_haproxy, run_application, run_client};
 
 const ZONES: [&str; 4] = ["az-a", "az-b", "az-c", "az-d"];
 const SECOND_VIP: &str = "192.168.77.11";
@@ -172,7 +172,10 @@ fn a_member_is_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
 }
 
 fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Booted>) {
-    run_init_and_steps(operator, documented_command("docs/MEMBERS.md", "vipctl init 10").trim_start_matches("vipctl init"));
+    run_init_and_steps(
+        operator,
+        documented_command("docs/MEMBERS.md", "vipctl init 10").trim_start_matches("vipctl init"),
+    );
     wait_until_steady(&hosts[0], &ZONES);
     edit_and_apply(operator, "1h; 1!H; $!d; x; s/\\[\\[members\\]\\]\\nname = \"az-c\"\\n[^\\n]*\\n//");
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
@@ -201,7 +204,9 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     hosts.push(boot(vpc, "az-c"));
     operator.set_ssh_hosts(hosts);
     operator.ok(&documented_command("docs/MEMBERS.md", "sh edge/aws.sh"));
-    operator.ok(&documented_command("docs/MEMBERS.md", "ssh 10.0.3.10 sudo vipctl install").replace("az-c", "az-d"));
+    operator
+        .ok(&documented_command("docs/MEMBERS.md", "ssh 10.0.3.10 sudo vipctl install")
+            .replace("az-c", "az-d"));
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
     wait_for_response(vpc, "internet", PUBLIC);
 }

@@ -387,13 +387,7 @@ pub fn member_changes(rng: &mut SmallRng, seats: usize, from: Duration, to: Dura
     }
 }
 
-fn draw_faults(
-    rng: &mut SmallRng,
-    seats: usize,
-    from: Duration,
-    to: Duration,
-    mut wiped: bool,
-) -> Schedule {
+fn draw_faults(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration, mut wiped: bool) -> Schedule {
     let mut schedule = Schedule::default();
     let mut at = from;
     // Only one member gets false FINs, because the fence tolerates no more (FENCING.md, section 2).

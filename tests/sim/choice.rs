@@ -11,7 +11,7 @@ use crate::conditions::{PERMISSIONS_KNOWN_AFTER, Trouble};
 use crate::disk::Unsaved;
 use crate::runner::assert_holds;
 use crate::seat::{TABLES, eni};
-use crate::stories::{BrokenProperty, Death, Failover, Storyline, PROBES_TAKE, none};
+use crate::stories::{BrokenProperty, Death, Failover, PROBES_TAKE, Storyline, none};
 use crate::world::{CHECK_INTERVAL, Plan, World};
 
 const PAUSED: &str = "in a pause nothing moves";

@@ -159,7 +159,8 @@ impl Clients {
     /// Returns true if the relay of `seat` may believe that it has connections. The relay counts them only
     /// periodically, so it learns late that the last one has closed.
     pub fn seem_served_by(&self, seat: usize) -> bool {
-        let seems = self.lock().served.get(&seat).is_some_and(|last| true_now() < *last + RELAY_NOTICES_WITHIN);
+        let seems =
+            self.lock().served.get(&seat).is_some_and(|last| true_now() < *last + RELAY_NOTICES_WITHIN);
         seems || self.are_served_by(seat)
     }
 
@@ -212,7 +213,8 @@ impl Clients {
         }));
         book.served.extend(connections.iter().map(|connection| (connection.at, now)));
         book.connections = connections;
-        let lasting = book.connections.iter().filter(|connection| connection.ends > now + SHORT_LIFETIME).count();
+        let lasting =
+            book.connections.iter().filter(|connection| connection.ends > now + SHORT_LIFETIME).count();
         let lasts = if lasting < LONG_CONNECTIONS { book.lifetime(longest) } else { SHORT_LIFETIME };
         book.open(network, vips, now + lasts);
     }

@@ -111,9 +111,11 @@ fn fault_28_a_flapping_link_moves_nothing() {
         s
     }
     let fault_duration = Duration::from_secs(300);
-    assert_holds_with_effect(6, &Plan { faults: flap, story: Storyline::Unmoved, fault_duration, ..Plan::default() }, |tally| {
-        tally.count("message into a cut") > 600 * tally.seeds
-    });
+    assert_holds_with_effect(
+        6,
+        &Plan { faults: flap, story: Storyline::Unmoved, fault_duration, ..Plan::default() },
+        |tally| tally.count("message into a cut") > 600 * tally.seeds,
+    );
 }
 
 /// There is no second owner, and the terms do not run away.
@@ -121,14 +123,17 @@ fn fault_28_a_flapping_link_moves_nothing() {
 fn fault_29_the_group_survives_loss_and_delay() {
     fn lossy(_: &mut SmallRng, _: usize, from: Duration, _: Duration) -> Schedule {
         let mut s = Schedule::default();
-        let quality = NetworkQuality { latency_us: (90_000, 110_000), lost: 300, ..NetworkQuality::default() };
+        let quality =
+            NetworkQuality { latency_us: (90_000, 110_000), lost: 300, ..NetworkQuality::default() };
         s.add(from, Act::Wires(quality));
         s
     }
     let fault_duration = Duration::from_secs(20);
-    assert_holds_with_effect(SEEDS, &Plan { faults: lossy, story: Storyline::Lossy, fault_duration, ..Plan::default() }, |tally| {
-        tally.is_frequent("message lost")
-    });
+    assert_holds_with_effect(
+        SEEDS,
+        &Plan { faults: lossy, story: Storyline::Lossy, fault_duration, ..Plan::default() },
+        |tally| tally.is_frequent("message lost"),
+    );
 }
 
 #[test]
@@ -190,10 +195,14 @@ fn the_fence_tolerates_false_fins() {
 
 #[test]
 fn fault_45_a_late_call_is_repaired_in_time() {
-    assert_holds_with_effect(SEEDS, &Plan { faults: stories::none, story: Storyline::LateCall, ..Plan::default() }, |tally| {
-        tally.count("EC2 executes late") >= tally.seeds
-            && tally.count("late write turns a route away") >= tally.seeds
-    });
+    assert_holds_with_effect(
+        SEEDS,
+        &Plan { faults: stories::none, story: Storyline::LateCall, ..Plan::default() },
+        |tally| {
+            tally.count("EC2 executes late") >= tally.seeds
+                && tally.count("late write turns a route away") >= tally.seeds
+        },
+    );
 }
 
 #[test]

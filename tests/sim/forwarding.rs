@@ -63,7 +63,8 @@ impl World {
             let known_for = OUTAGE_KNOWN * self.rng.random_range(0..2);
             self.run_until(true_now() + known_for).await;
         }
-        let owner = self.permit_holder().ok_or((NO_WAIT, "nobody owns the VIP before the fault".to_owned()))?;
+        let owner =
+            self.permit_holder().ok_or((NO_WAIT, "nobody owns the VIP before the fault".to_owned()))?;
         self.env.clients.take_stats();
         self.inject(fault, owner);
         self.run_until(true_now() + ROUTE_LAG + TWO_REPORT_INTERVALS * 5).await;

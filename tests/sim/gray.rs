@@ -177,9 +177,8 @@ impl World {
     /// repairs everything.
     pub async fn gray_failure(&mut self, scenario: &Scenario) -> Result<(), BrokenProperty> {
         let outcome = self.run_gray_failure(scenario).await;
-        outcome.map_err(|(property, words)| {
-            (property, format!("{words}; {scenario:?}, {:?}", self.env.setup))
-        })
+        outcome
+            .map_err(|(property, words)| (property, format!("{words}; {scenario:?}, {:?}", self.env.setup)))
     }
 
     async fn run_gray_failure(&mut self, scenario: &Scenario) -> Result<(), BrokenProperty> {
@@ -200,15 +199,12 @@ impl World {
         if ![LastFault::None, LastFault::Daemon].contains(&scenario.last_fault) {
             self.stop_comparing_clients_of(victim)?;
         }
-        let scenario = &Scenario { last_fault: self.survivable_fault(victim, scenario.last_fault), ..scenario.clone() };
+        let scenario =
+            &Scenario { last_fault: self.survivable_fault(victim, scenario.last_fault), ..scenario.clone() };
         self.inject_last_fault(scenario.last_fault, victim);
         let (began, faults) = (true_now(), scenario.faults(members));
         let is_possible = self.could_serve_without(None);
-        self.env.referee.count(if is_possible {
-            "gray failure"
-        } else {
-            "gray failure, nobody can serve"
-        });
+        self.env.referee.count(if is_possible { "gray failure" } else { "gray failure, nobody can serve" });
         let promised = (faults.class < Class::Many).then_some(budget::SERVED_WITHIN);
         if let Some(within) = scenario.served_within.or(promised) {
             self.until_served_within(within).await?;
@@ -222,7 +218,8 @@ impl World {
             self.comparison = None;
         }
         self.until_packets_follow().await;
-        let waits_for_verdict = may_distrust_links && scenario.last_fault == LastFault::Power && victim != owner;
+        let waits_for_verdict =
+            may_distrust_links && scenario.last_fault == LastFault::Power && victim != owner;
         let delay = self.delay_by_ec2(scenario) + VERDICT_TAKES * u32::from(waits_for_verdict);
         self.end_metering(&faults, scenario.last_fault, delay)?;
         let is_compared = self.comparison.is_some();

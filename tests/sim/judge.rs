@@ -69,10 +69,7 @@ impl World {
 
     /// When a route last changed its target, or a host last added an address.
     pub fn moved_at(&self) -> Duration {
-        self.seats
-            .iter()
-            .map(|seat| seat.interface.added_at())
-            .fold(self.env.ec2.changed_at(), Duration::max)
+        self.seats.iter().map(|seat| seat.interface.added_at()).fold(self.env.ec2.changed_at(), Duration::max)
     }
 
     /// Fails if the clients of some route reach no serving member although some member could serve them.
@@ -84,9 +81,8 @@ impl World {
     fn judged_routes(&self) -> RouteMap {
         let mut routes = self.env.ec2.routes();
         if self.env.setup.elastic_ips > 0 {
-            routes.extend(
-                self.env.ec2.effective_routes().into_iter().filter(|(route, _)| route.is_elastic()),
-            );
+            routes
+                .extend(self.env.ec2.effective_routes().into_iter().filter(|(route, _)| route.is_elastic()));
         }
         routes
     }

@@ -61,7 +61,8 @@ impl World {
     }
 
     pub fn meter_losses(&mut self) {
-        let Some(mut meter) = self.meter.take_if(|meter| true_now() >= meter.checked_at + CHECK_INTERVAL) else {
+        let Some(mut meter) = self.meter.take_if(|meter| true_now() >= meter.checked_at + CHECK_INTERVAL)
+        else {
             return;
         };
         let passed = true_now() - std::mem::replace(&mut meter.checked_at, true_now());
@@ -95,7 +96,12 @@ impl World {
 
     /// Ends the metering, and keeps its result for the report. Fails if a single fault has cost more than the manual
     /// says.
-    pub fn end_metering(&mut self, faults: &Faults, last_fault: LastFault, delay: Duration) -> Result<(), BrokenProperty> {
+    pub fn end_metering(
+        &mut self,
+        faults: &Faults,
+        last_fault: LastFault,
+        delay: Duration,
+    ) -> Result<(), BrokenProperty> {
         let Meter { routes, first_term, .. } = self.meter.take().expect("a meter");
         let longest = |time: fn(&Loss) -> Duration| routes.values().map(time).max().unwrap_or_default();
         let loss = Loss {

@@ -249,7 +249,11 @@ impl World {
         }
         let of = |name: Option<&String>| name.and_then(|name| self.seat_of(name));
         if let Some(seat) = of(learners.first()) {
-            return Step::Do(if voters.len() < wanted { MemberChange::Promote } else { MemberChange::Remove { seat } });
+            return Step::Do(if voters.len() < wanted {
+                MemberChange::Promote
+            } else {
+                MemberChange::Remove { seat }
+            });
         }
         let leader = view.leader_name().map(ToString::to_string);
         let mut leaver = voters.iter().filter(|name| Some(*name) != leader.as_ref());
@@ -345,12 +349,18 @@ fn voters_and_learners(view: &RaftView) -> (BTreeSet<String>, BTreeSet<String>) 
 #[test]
 fn an_election_does_not_delay_a_rejoin() {
     let conditions = Some(Conditions::none(Plan::default().seats));
-    assert_holds(8, &Plan { faults: none, story: Storyline::ElectionDuringJoin, conditions, ..Plan::default() });
+    assert_holds(
+        8,
+        &Plan { faults: none, story: Storyline::ElectionDuringJoin, conditions, ..Plan::default() },
+    );
 }
 
 /// The leader counts the old incarnation's 10 s of silence from its own start.
 #[test]
 fn a_restarted_leader_delays_a_rejoin() {
     let conditions = Some(Conditions::none(Plan::default().seats));
-    assert_holds(8, &Plan { faults: none, story: Storyline::RestartDuringJoin, conditions, ..Plan::default() });
+    assert_holds(
+        8,
+        &Plan { faults: none, story: Storyline::RestartDuringJoin, conditions, ..Plan::default() },
+    );
 }

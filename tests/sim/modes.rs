@@ -12,7 +12,7 @@ use crate::gray::findings;
 use crate::runner::{OnViolation, Tally, run_seeds_with};
 use crate::stories::{Storyline, none};
 use crate::world::Plan;
-use crate::{chaos, moves, env_number};
+use crate::{chaos, env_number, moves};
 
 /// The routing and the number of Elastic IPs.
 const MODES: [(Routing, usize); 3] =
@@ -34,12 +34,21 @@ pub fn assert_holds_in_each_mode(plans: &[Plan]) {
 /// Runs each plan in each mode until one run includes all of the plan's kinds of fault. Seeds that are chosen by hand
 /// skip that check.
 fn assert_holds_with_faults<const N: usize>(cases: &[(Plan, [&str; N])]) {
+    assert_chosen_hold_with_faults(cases, |_, _| true);
+}
+
+/// Like [`assert_holds_with_faults`], for the indexes of a plan and a mode that `is_chosen` accepts.
+fn assert_chosen_hold_with_faults<const N: usize>(
+    cases: &[(Plan, [&str; N])],
+    is_chosen: fn(usize, usize) -> bool,
+) {
     let plans: Vec<Plan> = cases.iter().map(|(plan, _)| plan.clone()).collect();
-    if ["VIPD_SIM_SEED", "VIPD_SIM_SEEDS", "VIPD_SIM_FROM"].into_iter().any(|name| env_number(name).is_some()) {
+    if ["VIPD_SIM_SEED", "VIPD_SIM_SEEDS", "VIPD_SIM_FROM"].into_iter().any(|name| env_number(name).is_some())
+    {
         return assert_holds_in_each_mode(&plans);
     }
     let pairs = MODES.len() * plans.len();
-    for first in 0..pairs {
+    for first in (0..pairs).filter(|pair| is_chosen(pair / MODES.len(), pair % MODES.len())) {
         let (_, kinds) = cases[first / MODES.len()];
         let has_faults = |seed: u64| {
             let tally = assert_seeds_hold(&plans, seed, 1);
@@ -88,7 +97,17 @@ fn an_owner_leaves_only_for_a_reason() {
 }
 
 #[test]
-fn clients_are_served_in_gray_failures() {
+fn each_gray_failure_holds_in_one_mode() {
+    assert_gray_failures_hold(|plan, mode| plan % MODES.len() == mode);
+}
+
+#[test]
+#[ignore = "release: the other two modes take more than a minute"]
+fn gray_failures_hold_in_the_other_modes() {
+    assert_gray_failures_hold(|plan, mode| plan % MODES.len() != mode);
+}
+
+fn assert_gray_failures_hold(is_chosen: fn(usize, usize) -> bool) {
     let cases = [
         (findings::slow_leader(), "message on a slow link"),
         (findings::slow_followers(600), "save on a slow disk"),
@@ -101,9 +120,8 @@ fn clients_are_served_in_gray_failures() {
         (findings::half_done_in_pause(), "host lost in a pause"),
     ];
     // A run counts as a "gray failure" only if some member could serve.
-    assert_holds_with_faults(
-        &cases.map(|(plan, kind)| (Plan { relay_limit: RELAY_LIMIT, ..plan }, [kind, "gray failure"])),
-    );
+    let cases = cases.map(|(plan, kind)| (Plan { relay_limit: RELAY_LIMIT, ..plan }, [kind, "gray failure"]));
+    assert_chosen_hold_with_faults(&cases, is_chosen);
 }
 
 #[test]
@@ -132,7 +150,9 @@ fn the_group_survives_the_owners_host_faults() {
 
 #[test]
 fn a_wiped_member_rejoins_despite_elections() {
-    assert_holds_in_each_mode(&[Storyline::ElectionDuringJoin, Storyline::RestartDuringJoin].map(findings::story_plan));
+    assert_holds_in_each_mode(
+        &[Storyline::ElectionDuringJoin, Storyline::RestartDuringJoin].map(findings::story_plan),
+    );
 }
 
 #[test]
@@ -157,7 +177,8 @@ fn the_fence_holds_for_each_hole() {
         chaos::two_leaders_in_one_save,
         chaos::wipes,
     ];
-    let with_newcomer = [chaos::removed_member_returns, chaos::emptied_newcomer, chaos::partitions_with_newcomer];
+    let with_newcomer =
+        [chaos::removed_member_returns, chaos::emptied_newcomer, chaos::partitions_with_newcomer];
     let of_founders = of_founders.map(|faults| Plan { faults, ..Plan::default() });
     let with_newcomer = with_newcomer.map(|faults| Plan { faults, newcomers: 1, ..Plan::default() });
     assert_holds_in_each_mode(&[&of_founders[..], &with_newcomer].concat());

@@ -171,7 +171,9 @@ fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::WaitForTarget => (findings::slow_target(findings::DISK_KNOWN_AFTER), &[SERVED]),
         Mutant::RetryWithoutRead => (findings::throttled_reads(), &[SERVED]),
         Mutant::DistrustOldRead => (findings::story_plan(Storyline::ThereAndBack), &[SERVED, ROUTED]),
-        Mutant::RepairWithoutLease => (findings::story_plan(Storyline::OwnerIsDeposed), &[findings::NO_REPAIRS]),
+        Mutant::RepairWithoutLease => {
+            (findings::story_plan(Storyline::OwnerIsDeposed), &[findings::NO_REPAIRS])
+        }
         Mutant::RestoreAddress => (findings::story_plan(Storyline::OwnerReboots), &[findings::ADDS_ADDRESS]),
         _ => return None,
     })
@@ -212,13 +214,15 @@ fn trial(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     // These mutants need a replacement, because only then can the old and the new voters form disjoint majorities.
     let newcomers = usize::from([Mutant::JointLease, Mutant::VoterKnowsItIsIn].contains(&mutant));
     let relay_limit = relay_limit(mutant);
-    let max_downtime = if story == Storyline::Moves { moves::MAX_DOWNTIME } else { Plan::default().max_downtime };
+    let max_downtime =
+        if story == Storyline::Moves { moves::MAX_DOWNTIME } else { Plan::default().max_downtime };
     // A guard of the fence is provoked by the faults, so its runs can end when the group has healed.
     let is_fence =
         caught_by.iter().all(|property| [LEASED, ONE_PERMIT, CLAIMED, PROMISE, FIT, DEAF].contains(property));
     let story = if is_fence { Storyline::HealingOnly } else { story };
     let route_lag = if matches!(story, Storyline::Forwarding(_)) { moves::ROUTE_LAG } else { Duration::ZERO };
-    let plan = Plan { faults, story, profile, newcomers, relay_limit, route_lag, max_downtime, ..Plan::default() };
+    let plan =
+        Plan { faults, story, profile, newcomers, relay_limit, route_lag, max_downtime, ..Plan::default() };
     Some((Plan { fault_duration: fault_duration(mutant), conditions: conditions(mutant), ..plan }, caught_by))
 }
 
@@ -340,12 +344,19 @@ fn find_violation(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (
         property.map(|property| (Some(property), seed + 1))
     };
     let is_from_0 = std::env::var_os("VIPD_SIM_MUTANTS_FROM_0").is_some();
-    let mut tally = run_seeds(if is_from_0 { 0 } else { known_seed(out[0]) }, 1, plan, out, OnViolation::Continue);
+    let mut tally =
+        run_seeds(if is_from_0 { 0 } else { known_seed(out[0]) }, 1, plan, out, OnViolation::Continue);
     if tally.failed.iter().find_map(of_seed).is_none() {
         let within = if out == [Mutant::VoteShutsGate] { MAX_SEEDS_RARE } else { MAX_SEEDS };
         // The default tier searches only briefly. A mutant that needs more gets a `known_seed`.
         let within = if is_from_0 || crate::runner::is_release_tier() { within } else { 20 };
-        tally = run_seeds(0, crate::env_number("VIPD_SIM_WITHIN").unwrap_or(within), plan, out, OnViolation::StopAt(by));
+        tally = run_seeds(
+            0,
+            crate::env_number("VIPD_SIM_WITHIN").unwrap_or(within),
+            plan,
+            out,
+            OnViolation::StopAt(by),
+        );
     }
     for v in tally.failed.values().flat_map(|r| &r.violations).take(3) {
         println!("    {v:?}");

@@ -15,13 +15,13 @@ use crate::conditions::Conditions;
 use crate::disk::Unsaved;
 use crate::ec2::{Reach, ReadTrouble, SwapTrouble};
 use crate::elastic::{self, ELASTIC_IPS, OWNER_HAS_READ};
+use crate::env_number;
 use crate::harm::NO_HARM;
 use crate::judge::{SERVED, SERVED_WITHIN};
 use crate::moves::ROUTE_LAG;
 use crate::ports::{SECOND_PORT, Source};
-use crate::runner::{OnViolation, assert_all_seeds_hold, seeds_in_this_tier, run_seeds_with};
+use crate::runner::{OnViolation, assert_all_seeds_hold, run_seeds_with, seeds_in_this_tier};
 use crate::seat::{KILLED, REJECTS, eni, seat_behind};
-use crate::env_number;
 use crate::stories::{BrokenProperty, Storyline, none};
 use crate::wires::LinkTrouble;
 use crate::world::{Plan, World};
@@ -171,7 +171,12 @@ impl World {
         self.status_tells_the_truth().await
     }
 
-    async fn inject_trouble(&mut self, story: Story, owner: usize, victim: usize) -> Result<Budget, BrokenProperty> {
+    async fn inject_trouble(
+        &mut self,
+        story: Story,
+        owner: usize,
+        victim: usize,
+    ) -> Result<Budget, BrokenProperty> {
         let others = |seat: usize| [(seat + 1) % 3, (seat + 2) % 3];
         let members = |seat| others(seat).map(Source::Member);
         let firewalls = self.env.firewalls.clone();
@@ -617,10 +622,11 @@ impl World {
 /// Runs `story` with each of its routings. The seeds alternate between them, so a seed alone identifies a run.
 fn assert_story_holds(story: Story) {
     let plans: Vec<Plan> = story.plans().collect();
-    let seeds =
-        env_number("VIPD_SIM_SEEDS").unwrap_or(seeds_in_this_tier(SEEDS * plans.len() as u64).max(plans.len() as u64));
+    let seeds = env_number("VIPD_SIM_SEEDS")
+        .unwrap_or(seeds_in_this_tier(SEEDS * plans.len() as u64).max(plans.len() as u64));
     let plan = |seed: u64| plans[seed as usize % plans.len()].clone();
-    let tally = run_seeds_with(env_number("VIPD_SIM_FROM").unwrap_or(0), seeds, &plan, &[], OnViolation::Continue);
+    let tally =
+        run_seeds_with(env_number("VIPD_SIM_FROM").unwrap_or(0), seeds, &plan, &[], OnViolation::Continue);
     assert!(tally.failed.is_empty(), "{story:?}: {tally}");
 }
 

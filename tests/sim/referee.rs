@@ -323,7 +323,12 @@ impl Referee {
             book.log(&words);
         }
         if same_term && view.voters() != before {
-            book.see(&Observation::ChangesVoters { leader: me, term: view.term, before: &before, after: &view.voters() });
+            book.see(&Observation::ChangesVoters {
+                leader: me,
+                term: view.term,
+                before: &before,
+                after: &view.voters(),
+            });
         }
         if view.role == Role::Leader {
             book.see(&Observation::Leads { me, life: number, term: view.term, disk: &disk });
@@ -406,7 +411,12 @@ impl Referee {
                     let words = format!("{} transfers term {term}", book.names[seat]);
                     book.log(&words);
                     let in_flight = book.in_flight(seat, term, now);
-                    book.see(&Observation::Transfers { leader: Incarnation(vote.voted_for), term, to, in_flight });
+                    book.see(&Observation::Transfers {
+                        leader: Incarnation(vote.voted_for),
+                        term,
+                        to,
+                        in_flight,
+                    });
                 }
             }
             _ => {}
@@ -449,7 +459,13 @@ impl Referee {
                 let until = left + life.host.truly(Duration::from_millis(answer.granted_ms));
                 if let Some(id) = accepted(asked, answer) {
                     let (disk, to_term) = (life.disk.clone(), asked.vote.map_or(0, |vote| vote.term));
-                    book.see(&Observation::Appended { me, index: id.index, term: id.term, to_term, disk: &disk });
+                    book.see(&Observation::Appended {
+                        me,
+                        index: id.index,
+                        term: id.term,
+                        to_term,
+                        disk: &disk,
+                    });
                 }
                 if let (Some(vote), 1..) = (asked.vote, answer.granted_ms) {
                     let leader = Incarnation(vote.voted_for);

@@ -146,7 +146,8 @@ pub fn run_seed_sequence(
                 while !stop.load(Ordering::Relaxed) {
                     let Some(seed) = seeds.lock().expect("no panic while it is held").next() else { return };
                     let report = run(seed, &plan(seed), Transcript::None);
-                    if let Some(first) = report.violations.first().filter(|_| after == OnViolation::Continue) {
+                    if let Some(first) = report.violations.first().filter(|_| after == OnViolation::Continue)
+                    {
                         println!("failed: seed {seed}: {}", first.property);
                     }
                     if after.stops(&report.violations) {
@@ -276,7 +277,8 @@ impl fmt::Display for Tally {
         for (kind, count) in &self.faults {
             writeln!(f, "  {kind:<28}{count:>9}")?;
         }
-        for (seed, report) in self.failed.iter().take(crate::env_number("VIPD_SIM_SHOWN").unwrap_or(10) as usize)
+        for (seed, report) in
+            self.failed.iter().take(crate::env_number("VIPD_SIM_SHOWN").unwrap_or(10) as usize)
         {
             for v in report.violations.iter().take(3) {
                 writeln!(f, "seed {seed} at {:?}: {}: {}", v.at, v.property, v.words)?;

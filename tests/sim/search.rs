@@ -9,7 +9,7 @@ use vipd_model::Routing;
 
 use crate::budget::Class;
 use crate::conditions::{Conditions, Setup};
-use crate::runner::{OnViolation, Tally, run_seeds_with, run_seed_sequence};
+use crate::runner::{OnViolation, Tally, run_seed_sequence, run_seeds_with};
 use crate::stories::{Storyline, none};
 use crate::world::Plan;
 use crate::{chaos, env_number};
@@ -65,7 +65,12 @@ fn the_first_seeds_hold() {
 #[ignore = "release: it searches for five minutes, or as ./cluster/scripts/sim.sh --search MINUTES says"]
 fn finds_nothing() {
     let end = Instant::now() + Duration::from_secs(60 * env_number("VIPD_SIM_MINUTES").unwrap_or(5));
-    assert_holds(&run_seed_sequence(seeds().take_while(|_| Instant::now() < end), &plan, &[], OnViolation::Continue));
+    assert_holds(&run_seed_sequence(
+        seeds().take_while(|_| Instant::now() < end),
+        &plan,
+        &[],
+        OnViolation::Continue,
+    ));
 }
 
 #[test]

@@ -590,7 +590,12 @@ async fn watch_ipv6(interface: SimInterface, vips: Vec<Vip>, events: mpsc::Sende
 
 /// Delays the events at random without changing their order, and shows each to the referee before the engine gets it.
 /// Acknowledgements overtake the others, because no task stands between the network and the driver's queue.
-async fn delay_events(seat: usize, referee: Referee, mut from: mpsc::Receiver<Event>, to: mpsc::Sender<Event>) {
+async fn delay_events(
+    seat: usize,
+    referee: Referee,
+    mut from: mpsc::Receiver<Event>,
+    to: mpsc::Sender<Event>,
+) {
     let (delay, mut delayed) = mpsc::unbounded_channel();
     let engine = to.clone();
     runtime::spawn(async move {

@@ -45,9 +45,9 @@ mod wires;
 mod world;
 mod zonal;
 
-use crate::conditions::{PERMISSIONS_KNOWN_AFTER, Conditions};
+use crate::conditions::{Conditions, PERMISSIONS_KNOWN_AFTER};
 use crate::referee::Transcript;
-use crate::runner::{OnViolation, seeds_in_this_tier, run_seeds_with};
+use crate::runner::{OnViolation, run_seeds_with, seeds_in_this_tier};
 use crate::stories::Death;
 use crate::world::{Plan, run};
 
@@ -115,7 +115,13 @@ fn the_first_seeds_hold() {
 #[ignore = "release: it takes a thousand seeds to cover every kind of fault"]
 fn many_seeds_hold() {
     let seeds = env_number("VIPD_SIM_SEEDS").unwrap_or(1_000);
-    let tally = run_seeds_with(env_number("VIPD_SIM_FROM").unwrap_or(0), seeds, &Plan::of_seed, &[], OnViolation::Continue);
+    let tally = run_seeds_with(
+        env_number("VIPD_SIM_FROM").unwrap_or(0),
+        seeds,
+        &Plan::of_seed,
+        &[],
+        OnViolation::Continue,
+    );
     println!("{tally}");
     assert_eq!(tally.seeds, seeds);
     assert!(tally.failed.is_empty(), "{} seeds with a violation", tally.failed.len());
@@ -144,7 +150,13 @@ fn known_denials_hold() {
         plan.conditions.iter_mut().for_each(|conditions| conditions.known_for = PERMISSIONS_KNOWN_AFTER);
         plan
     };
-    let tally = run_seeds_with(0, env_number("VIPD_SIM_SEEDS").unwrap_or(seeds_in_this_tier(40)), &plan, &[], OnViolation::Continue);
+    let tally = run_seeds_with(
+        0,
+        env_number("VIPD_SIM_SEEDS").unwrap_or(seeds_in_this_tier(40)),
+        &plan,
+        &[],
+        OnViolation::Continue,
+    );
     assert!(tally.failed.is_empty(), "{tally}");
 }
 

@@ -9,7 +9,7 @@ use vipd_model::{Observed, RouteMap, Routing};
 use vipd_runtime::simulated::{Simulation, true_now};
 
 use crate::budget::{self, Class};
-use crate::chaos::{Act, Cut, Schedule, OrderKind};
+use crate::chaos::{Act, Cut, OrderKind, Schedule};
 use crate::conditions::{LastFault, Trouble};
 use crate::disk::Unsaved;
 use crate::ec2::Ec2Quality;
@@ -557,7 +557,9 @@ impl World {
                 .count()
         };
         let elastic_ips = count_here(&self.env.ec2.routes(), true);
-        self.time_until_routes(died, |routes| count_here(routes, false) == 0).await.map_err(|e| (broken, e))?;
+        self.time_until_routes(died, |routes| count_here(routes, false) == 0)
+            .await
+            .map_err(|e| (broken, e))?;
         // With zonal routing the owner may have had no route.
         while self.env.referee.owns(owner) && true_now() < died + HEALS_WITHIN {
             self.run_until(true_now() + CHECK_INTERVAL).await;

@@ -55,9 +55,7 @@ impl World {
             if claim != truth && left.is_zero() {
                 let (name, verdict) =
                     (&self.env.names[seat.index], if claim { "served" } else { "not served" });
-                self.env
-                    .referee
-                    .violated(TRUTH, format!("{name} keeps saying that clients are {verdict}"));
+                self.env.referee.violated(TRUTH, format!("{name} keeps saying that clients are {verdict}"));
             } else if claim != truth {
                 wrong.time_left.insert(seat.index, left.saturating_sub(CHECK_INTERVAL));
             }

@@ -13,7 +13,7 @@ use vipd_engine::decide::Stop;
 use vipd_model::{EniId, Health, Observed, RouteKey, Routing, Vip};
 use vipd_runtime::simulated::{Simulation, true_now};
 
-use crate::chaos::{Act, Cut, Schedule, OrderKind};
+use crate::chaos::{Act, Cut, OrderKind, Schedule};
 use crate::clients::{Clients, Host, Network};
 use crate::conditions::{Conditions, LastFault, Trouble};
 use crate::disk::{DiskQuality, Unsaved};
@@ -133,7 +133,9 @@ impl Plan {
         }
         let mut plan = Self::single_of_seed(seed);
         // That story keeps single routing, because its late call has to hit a route that follows the owner.
-        if let Some(conditions) = plan.conditions.as_mut().filter(|_| plan.story != Storyline::HealingThenLate) {
+        if let Some(conditions) =
+            plan.conditions.as_mut().filter(|_| plan.story != Storyline::HealingThenLate)
+        {
             conditions.draw_routing(seed, plan.newcomers);
             if conditions.setup.vips == 0 {
                 plan.relay_limit = Duration::ZERO;
@@ -216,7 +218,8 @@ pub fn run(seed: u64, plan: &Plan, transcript: Transcript) -> Report {
     let mut runtime = Simulation::with_seed(seed);
     let mut world = World::new(seed, plan, transcript);
     crate::panics::clear();
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(world.run_story(plan))));
+    let lived =
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(world.run_story(plan))));
     let outcome = lived.unwrap_or(Err(("the simulation itself runs", "it panicked".to_owned())));
     let wires = world.env.wires.clone();
     let mut report = world.report(seed, outcome);
@@ -397,8 +400,11 @@ impl World {
     /// is in flight and no fault is due, because they would show nothing new.
     async fn until_next_check(&self, end: Duration) {
         let until = self.schedule.next().map_or(end, |at| at.min(end));
-        let idle =
-            if self.env.referee.has_call_in_flight() { Duration::ZERO } else { until.saturating_sub(true_now()) };
+        let idle = if self.env.referee.has_call_in_flight() {
+            Duration::ZERO
+        } else {
+            until.saturating_sub(true_now())
+        };
         Simulation::until_activity(CHECK_INTERVAL, round_up_to_checks(idle).max(CHECK_INTERVAL)).await;
     }
 
@@ -699,7 +705,8 @@ impl World {
     pub fn cancel_orders(&self, via: usize) -> bool {
         let (mut drained, mut paused) = (BTreeSet::new(), false);
         // Skip members with a closed peer port, because they never learn that an order was cancelled.
-        let is_port_open = |m: &Member| self.seat_of(&m.name).is_some_and(|seat| self.env.wires.is_port_open(seat));
+        let is_port_open =
+            |m: &Member| self.seat_of(&m.name).is_some_and(|seat| self.env.wires.is_port_open(seat));
         for member in self.members().into_iter().filter(is_port_open) {
             drained.extend(member.applied.ledger.drained.iter().map(ToString::to_string));
             paused |= member.applied.ledger.paused.is_some();

@@ -14,7 +14,7 @@ use crate::disk::Unsaved;
 use crate::ec2::Reach;
 use crate::layout::{AT_HOME, Layout};
 use crate::moves::{MAX_DOWNTIME, ROUTE_LAG};
-use crate::runner::{assert_holds, assert_all_seeds_hold};
+use crate::runner::{assert_all_seeds_hold, assert_holds};
 use crate::seat::{KILLED, Profile, TABLES, seat_behind};
 use crate::stories::{BrokenProperty, Death, Failover, Storyline, none};
 use crate::world::{CHECK_INTERVAL, Plan, World};
@@ -113,7 +113,11 @@ impl World {
         self.env.ec2.routes().values().any(|seen| seat_behind(seen) == Some(seat))
     }
 
-    async fn zone_is_lost(&mut self, victim: usize, has_ec2: bool) -> Result<Option<Failover>, BrokenProperty> {
+    async fn zone_is_lost(
+        &mut self,
+        victim: usize,
+        has_ec2: bool,
+    ) -> Result<Option<Failover>, BrokenProperty> {
         if !has_ec2 {
             self.lose_ec2();
         }

@@ -359,8 +359,12 @@ async fn usage_errors_are_explained() {
     member.reload(QUICK_CHECK);
     let first = member.checker("true");
     member.wait_until_healthy().await;
-    assert_exits(member.checker("true"), 4, &format!("already has a checker: process {}", first.id().unwrap()))
-        .await;
+    assert_exits(
+        member.checker("true"),
+        4,
+        &format!("already has a checker: process {}", first.id().unwrap()),
+    )
+    .await;
     member.reload(&format!("{QUICK_CHECK}\nb = {{}}"));
     for (arguments, words) in [
         (&["--", "true"][..], "several checks: a, b"),

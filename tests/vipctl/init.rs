@@ -394,8 +394,10 @@ async fn init_promises_nothing_about_unread_rules() {
 #[tokio::test]
 async fn a_shared_vpcs_policy_names_both_accounts() {
     let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
-    machine
-        .set_answer("describe-addresses", &json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10"}]));
+    machine.set_answer(
+        "describe-addresses",
+        &json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10"}]),
+    );
     for arguments in [&[&HOSTS[..], &["--vip=192.168.77.10", "--elastic-ip=eipalloc-01"]][..], &[]] {
         assert_eq!(machine.init(arguments).await.0, 0);
         for (account, kind) in [

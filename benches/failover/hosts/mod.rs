@@ -17,10 +17,10 @@ use vip_lab::notice::Notice;
 use vip_lab::ns;
 use vip_lab::spec::{Routing, VIP_PORT};
 
-use crate::bed::{Testbed, Client, MOVE_TIMEOUT, Site, wait_until};
+use crate::bed::{Client, MOVE_TIMEOUT, Site, Testbed, wait_until};
 use crate::daemons::Daemons;
 use crate::held::{self, Open};
-use crate::plan::{Fault, Group, HELD, COMPARED_SYSTEMS, LONG_LAG_MS, SLOW_EC2_MS};
+use crate::plan::{COMPARED_SYSTEMS, Fault, Group, HELD, LONG_LAG_MS, SLOW_EC2_MS};
 use crate::vipd;
 
 /// How often the client opens a new connection.

@@ -20,7 +20,7 @@ use vip_lab::ec2::lag::LONGEST_LAG_MS;
 use vip_lab::ns;
 use vip_lab::spec::PEER_PORT;
 
-use crate::bed::{self, Testbed, Client, Site};
+use crate::bed::{self, Client, Site, Testbed};
 use crate::daemons::Daemons as _;
 use crate::plan::{Fault, Group, Layout, Profile};
 use crate::vipd::{self, Vipd};

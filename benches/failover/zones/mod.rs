@@ -17,7 +17,7 @@ use vip_lab::ec2::faults::{Effect, Rule};
 use vip_lab::lifecycle;
 use vip_lab::spec::{Client, Routing};
 
-use crate::bed::{self, Testbed, Site, wait_until};
+use crate::bed::{self, Site, Testbed, wait_until};
 use crate::plan::{Group, LONG_LAG_MS, SLOW_EC2_MS};
 use crate::run::ms;
 use crate::vipd::{self, vipctl};
@@ -179,7 +179,11 @@ impl Lab {
             let plan = watch::Plan {
                 host: client.name.clone(),
                 is_concerned: enters_at_member || Some(route.home.as_str()) == member,
-                interval: if is_hit && step == Step::KillHaproxy { FINE_CONNECT_INTERVAL } else { CONNECT_INTERVAL },
+                interval: if is_hit && step == Step::KillHaproxy {
+                    FINE_CONNECT_INTERVAL
+                } else {
+                    CONNECT_INTERVAL
+                },
                 holds_connections: !is_hit,
             };
             watches.push(Watch::start(&self.bed, plan)?);

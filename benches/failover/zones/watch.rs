@@ -8,7 +8,7 @@ use serde::Serialize;
 use vip_lab::load::{Failure, Report};
 
 use super::STEP_TIMEOUT;
-use crate::bed::{Testbed, Client, wait_until};
+use crate::bed::{Client, Testbed, wait_until};
 use crate::held::{self, Open};
 use crate::plan::HELD;
 

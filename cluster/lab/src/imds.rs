@@ -220,7 +220,8 @@ async fn serve(imds: Shared<Arc<Imds>>, source: ConnectInfo<SocketAddr>, request
     let ttl = request.headers().get(TTL).cloned();
     let token = request.method() == Method::PUT;
     let (status, text) = answer(imds, source, request).await;
-    let (kind, text) = if status.is_success() { ("text/plain", text) } else { ("text/html", error_page(status)) };
+    let (kind, text) =
+        if status.is_success() { ("text/plain", text) } else { ("text/html", error_page(status)) };
     let mut response = (status, [(header::CONTENT_TYPE, kind)], text).into_response();
     if let Some(ttl) = ttl.filter(|_| token && response.status() == StatusCode::OK) {
         response.headers_mut().insert(TTL, ttl);

@@ -15,7 +15,7 @@ const SIGINT_EXIT_CODE: i32 = 130;
 /// Takes the lab down after a signal, and exits the process. If the lab is still starting, the handler waits until it
 /// is up.
 #[derive(Clone, Default)]
-pub struct SignalHandler {
+pub(crate) struct SignalHandler {
     has_signal: Arc<AtomicBool>,
     /// This lock is held while the lab starts, because a half-built lab cannot be taken down.
     coming_up: Arc<Mutex<()>>,
@@ -24,7 +24,7 @@ pub struct SignalHandler {
 impl SignalHandler {
     /// Starts a thread that waits for signals. The main thread cannot do that, because it may be blocked on a child
     /// process.
-    pub fn watch(&self, spec: &Spec) {
+    pub(crate) fn watch(&self, spec: &Spec) {
         let (name, dir, this) = (spec.name.clone(), spec.dir.clone(), self.clone());
         std::thread::spawn(move || {
             let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
@@ -50,14 +50,14 @@ impl SignalHandler {
     }
 
     /// Starts the lab. The handler defers a signal until this has finished.
-    pub fn up(&self, spec: &Spec, program: &Path) -> anyhow::Result<()> {
+    pub(crate) fn up(&self, spec: &Spec, program: &Path) -> anyhow::Result<()> {
         let _coming_up = self.coming_up.lock();
         lifecycle::up(spec, program).map(drop)
     }
 
     /// Blocks the main thread for good if a signal has arrived. It would otherwise report the errors that the teardown
     /// causes.
-    pub fn park_if_interrupted(&self) {
+    pub(crate) fn park_if_interrupted(&self) {
         while self.has_signal.load(Ordering::SeqCst) {
             std::thread::park();
         }

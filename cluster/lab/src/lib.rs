@@ -10,6 +10,8 @@
 //!
 //! Traffic stays inside the namespaces that the lab makes.
 
+#![warn(unreachable_pub)]
+
 pub mod card;
 pub mod chaos;
 pub mod clock;

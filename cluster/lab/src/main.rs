@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Parser;
-use cli::{Chaos, Cli, Direction, Ec2, From, Load, SecurityGroups, Switch, Up, Verb, CallFilter, TargetArgs};
+use cli::{CallFilter, Chaos, Cli, Direction, Ec2, From, Load, SecurityGroups, Switch, TargetArgs, Up, Verb};
 use serde_json::{Value, json};
 use vip_lab::control::{Request, Target, ask};
 use vip_lab::ec2::faults::{Effect, Rule};

@@ -100,7 +100,10 @@ pub fn sysctl(key: &str, value: &str) -> anyhow::Result<()> {
 
 /// Writes a file below `/sys`. This uses `ip netns exec`, which mounts a sysfs that shows the namespace's interfaces.
 pub fn sysfs(ns: &str, path: &str, value: impl Display) -> anyhow::Result<()> {
-    run_with_input(Command::new("ip").args(["netns", "exec", ns, "tee", &format!("/sys/{path}")]), &value.to_string())
+    run_with_input(
+        Command::new("ip").args(["netns", "exec", ns, "tee", &format!("/sys/{path}")]),
+        &value.to_string(),
+    )
 }
 
 /// Returns true if this process runs in a user namespace. The test is that only the initial namespace maps every user

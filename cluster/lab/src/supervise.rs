@@ -112,7 +112,9 @@ impl Supervisor {
         running.freeze().await?;
         let key = (running.member.clone(), running.program);
         let repeat = async move {
-            for (pause, signal) in [(STALL_CYCLE.0, Signal::CONT), (STALL_CYCLE.1, Signal::STOP)].into_iter().cycle() {
+            for (pause, signal) in
+                [(STALL_CYCLE.0, Signal::CONT), (STALL_CYCLE.1, Signal::STOP)].into_iter().cycle()
+            {
                 if running.wait_for_exit(pause).await.is_ok() {
                     break;
                 }

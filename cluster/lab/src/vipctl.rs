@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::spec::Spec;
 
 /// Runs vipctl against the first member that responds.
-pub struct Vipctl {
+pub(crate) struct Vipctl {
     /// The vipctl binary, which is in the same directory as vipd.
     pub program: PathBuf,
     endpoints: Vec<String>,
@@ -19,11 +19,11 @@ pub struct Vipctl {
 /// vipctl has rejected its arguments.
 #[derive(Debug, thiserror::Error)]
 #[error("vipctl is called wrongly: {0}")]
-pub struct Misuse(String);
+pub(crate) struct Misuse(String);
 
 impl Vipctl {
     /// Uses the sockets of all members as endpoints.
-    pub fn new(spec: &Spec) -> Self {
+    pub(crate) fn new(spec: &Spec) -> Self {
         let socket = |zone| format!("unix:{}", spec.member_dir(zone).join("admin.sock").display());
         Self {
             program: spec.vipd.path.with_file_name("vipctl"),
@@ -33,7 +33,7 @@ impl Vipctl {
 
     /// Runs a command and returns its JSON output. This needs no timeout, because vipctl has its own (`--timeout`,
     /// `--wait`).
-    pub fn json(&self, verb: &[&str]) -> anyhow::Result<Value> {
+    pub(crate) fn json(&self, verb: &[&str]) -> anyhow::Result<Value> {
         let mut command = Command::new(&self.program);
         for endpoint in &self.endpoints {
             command.args(["--endpoint", endpoint]);
@@ -63,12 +63,12 @@ impl Vipctl {
 }
 
 /// The string at `key`, or `-`.
-pub fn text<'a>(value: &'a Value, key: &str) -> &'a str {
+pub(crate) fn text<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or("-")
 }
 
 /// Returns the execution time and the term of a route change in the call log. Returns `None` for any other call.
-pub fn swap(call: &Value) -> Option<(u64, u64)> {
+pub(crate) fn swap(call: &Value) -> Option<(u64, u64)> {
     let swaps = matches!(text(call, "action"), "ReplaceRoute" | "CreateRoute");
     let real = call.get("dry_run").and_then(Value::as_bool) == Some(false);
     let number = |key: &str| call.get(key).and_then(Value::as_u64);
@@ -77,7 +77,7 @@ pub fn swap(call: &Value) -> Option<(u64, u64)> {
 
 /// The fields of `vipctl status` that `demo` and `chaos` need.
 #[derive(Clone, Debug)]
-pub struct Status {
+pub(crate) struct Status {
     pub term: u64,
     pub owner: Option<String>,
     pub state: String,
@@ -87,7 +87,7 @@ pub struct Status {
 }
 
 #[derive(Clone, Debug)]
-pub struct Move {
+pub(crate) struct Move {
     pub kind: String,
     pub to: String,
     pub reason: String,
@@ -98,7 +98,7 @@ pub struct Move {
 
 impl Status {
     /// Parses a status. Missing fields get empty values.
-    pub fn read(value: &Value) -> Self {
+    pub(crate) fn read(value: &Value) -> Self {
         let array = |path: &str| value.pointer(path).and_then(Value::as_array).cloned().unwrap_or_default();
         let routes = array("/vips")
             .into_iter()
@@ -116,17 +116,17 @@ impl Status {
     }
 
     /// Returns true if the last move has finished, and led to the current owner.
-    pub fn has_finished_move(&self) -> bool {
+    pub(crate) fn has_finished_move(&self) -> bool {
         self.last_move.as_ref().is_some_and(|m| m.done && Some(&m.to) == self.owner.as_ref())
     }
 
     /// Returns true if vipd reports every route as in sync.
-    pub fn routes_agree(&self) -> bool {
+    pub(crate) fn routes_agree(&self) -> bool {
         !self.in_sync.is_empty() && self.in_sync.iter().all(|in_sync| *in_sync)
     }
 
     /// Returns true if the group is steady, and every route is in sync.
-    pub fn settled(&self) -> bool {
+    pub(crate) fn settled(&self) -> bool {
         self.state == "steady" && self.routes_agree()
     }
 }
@@ -141,7 +141,7 @@ impl fmt::Display for Status {
 
 impl Move {
     /// Parses a move. Returns `None` if the move names no new owner.
-    pub fn read(value: &Value) -> Option<Self> {
+    pub(crate) fn read(value: &Value) -> Option<Self> {
         let phases = value.get("phases_ms");
         let phase = |name: &'static str| Some((name, phases?.get(name)?.as_f64()?));
         Some(Self {

@@ -178,9 +178,19 @@ mod tests {
             let mut found = found.iter().cloned();
             appear(|| found.next().expect("one more"), Duration::from_secs(60), Duration::ZERO, &mut false)
         };
-        assert_eq!(read(&[Err(LoadError::Missing), Err(LoadError::Missing), Err(LoadError::Text), Ok(())]), Ok(()));
-        assert_eq!(read(&[Err(LoadError::Missing), Err(LoadError::Text), Err(LoadError::Text)]), Err(LoadError::Text));
-        assert_eq!(read(&[Err(LoadError::Text)]), Err(LoadError::Text), "a file that was never missing gets no retry");
+        assert_eq!(
+            read(&[Err(LoadError::Missing), Err(LoadError::Missing), Err(LoadError::Text), Ok(())]),
+            Ok(())
+        );
+        assert_eq!(
+            read(&[Err(LoadError::Missing), Err(LoadError::Text), Err(LoadError::Text)]),
+            Err(LoadError::Text)
+        );
+        assert_eq!(
+            read(&[Err(LoadError::Text)]),
+            Err(LoadError::Text),
+            "a file that was never missing gets no retry"
+        );
         let mut found = [Err(LoadError::Text), Ok(())].into_iter();
         let after_a_wait =
             appear(|| found.next().expect("one more"), Duration::ZERO, Duration::ZERO, &mut true);

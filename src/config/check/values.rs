@@ -22,22 +22,22 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(text: Text) -> Self {
+    pub(super) fn new(text: Text) -> Self {
         Self { text, mistakes: Vec::new() }
     }
 
-    pub fn into_mistakes(self) -> Vec<Mistake> {
+    pub(super) fn into_mistakes(self) -> Vec<Mistake> {
         self.mistakes
     }
 
     /// Records a mistake. `places` are the spans to highlight, starting with the invalid value.
-    pub fn refuse(&mut self, reason: Reason, places: Vec<Place>) {
+    pub(super) fn refuse(&mut self, reason: Reason, places: Vec<Place>) {
         self.mistakes.push(Mistake::new(&self.text, reason, places));
     }
 
     /// Returns `value`, or records a mistake if it is missing. The mistake points at `within`, the span of the
     /// enclosing table.
-    pub fn required<'a, T>(
+    pub(super) fn required<'a, T>(
         &mut self,
         value: &'a Option<Spanned<T>>,
         key: &'static str,
@@ -51,7 +51,7 @@ impl Checker {
         value.as_ref()
     }
 
-    pub fn parsed<T: FromStr<Err = ParseError>>(
+    pub(super) fn parsed<T: FromStr<Err = ParseError>>(
         &mut self,
         key: &'static str,
         value: &Spanned<String>,
@@ -67,7 +67,7 @@ impl Checker {
 
     /// Returns `value` if it is within `range`, and `default` otherwise. An out-of-range value is recorded as a
     /// mistake.
-    pub fn number(
+    pub(super) fn number(
         &mut self,
         key: &'static str,
         value: &Number,
@@ -86,7 +86,7 @@ impl Checker {
         default
     }
 
-    pub fn choice<T: Copy>(
+    pub(super) fn choice<T: Copy>(
         &mut self,
         key: &'static str,
         value: &Word,
@@ -102,7 +102,7 @@ impl Checker {
         chosen.map(|(_, choice)| *choice)
     }
 
-    pub fn listen(&mut self, key: &'static str, value: &Spanned<String>) -> Option<SocketAddr> {
+    pub(super) fn listen(&mut self, key: &'static str, value: &Spanned<String>) -> Option<SocketAddr> {
         let address = value.get_ref().parse().ok();
         if address.is_none() {
             let reason = Reason::NotListen { key, value: value.get_ref().clone() };
@@ -112,7 +112,7 @@ impl Checker {
     }
 
     /// Validates a `HOST:PORT` to connect to. If the host is an IP address, it is converted to its canonical form.
-    pub fn host_port(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
+    pub(super) fn host_port(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
         let reachable = reachable_address(value.get_ref());
         if reachable.is_none() {
             let reason = Reason::NotHostPort { key, value: value.get_ref().clone() };
@@ -122,7 +122,7 @@ impl Checker {
     }
 
     /// Like [`host_port`](Self::host_port), but the error message is worded for a service on this host.
-    pub fn local_host_port(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
+    pub(super) fn local_host_port(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
         let reachable = reachable_address(value.get_ref());
         if reachable.is_none() {
             let reason = Reason::NotLocalHostPort { key, value: value.get_ref().clone() };
@@ -131,7 +131,7 @@ impl Checker {
         reachable
     }
 
-    pub fn path(&mut self, key: &'static str, value: &Word) -> Option<PathBuf> {
+    pub(super) fn path(&mut self, key: &'static str, value: &Word) -> Option<PathBuf> {
         let value = value.as_ref()?;
         let text = value.get_ref();
         if text.is_empty() {
@@ -147,7 +147,7 @@ impl Checker {
 
     /// Validates a Unix group name by the rules of groupadd(8). Whether the group exists on this host is checked only
     /// when vipd starts.
-    pub fn group(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
+    pub(super) fn group(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
         let text = value.get_ref();
         let first = |c: char| c.is_ascii_alphabetic() || c == '_';
         let further = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
@@ -161,7 +161,7 @@ impl Checker {
         None
     }
 
-    pub fn socket_path(&mut self, key: &'static str, value: &Spanned<String>) -> Option<PathBuf> {
+    pub(super) fn socket_path(&mut self, key: &'static str, value: &Spanned<String>) -> Option<PathBuf> {
         let bytes = value.get_ref().len();
         if bytes > MAX_SOCKET_PATH_BYTES {
             let reason = Reason::SocketPath { key, bytes, max: MAX_SOCKET_PATH_BYTES };
@@ -173,7 +173,7 @@ impl Checker {
 
     /// Parses the path of HAProxy's runtime socket. The prefix `unix@` is optional, as in the `stats socket` line of
     /// haproxy.cfg.
-    pub fn haproxy_socket(&mut self, value: &Spanned<String>) -> Option<PathBuf> {
+    pub(super) fn haproxy_socket(&mut self, value: &Spanned<String>) -> Option<PathBuf> {
         let text = value.get_ref();
         let path = without_scheme(text);
         if let Some((why, next)) = no_haproxy_socket(path) {
@@ -185,7 +185,7 @@ impl Checker {
     }
 
     /// Validates a URL, which must start with one of `schemes`. The schemes include the separator, as in `http://`.
-    pub fn url(
+    pub(super) fn url(
         &mut self,
         value: &Spanned<String>,
         schemes: &[&str],

@@ -13,12 +13,12 @@ use crate::Output;
 use crate::error::Error;
 use crate::render;
 
-pub const CA_DAYS: u32 = 3650;
+pub(crate) const CA_DAYS: u32 = 3650;
 
 /// Make a CA for one cluster: ca.pem for every member and operator, and ca.key, which no member may have
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl certs init --cluster edge --dir pki")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The cluster, as in vipd.toml
     #[arg(long, value_name = "NAME", value_parser = super::issue::name)]
     cluster: Name,
@@ -40,7 +40,7 @@ struct Made {
 }
 
 /// Writes a new CA into `dir`, and returns its expiry time.
-pub fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Error> {
+pub(crate) fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
     // The name must be unique, because a revocation list identifies its CA by name alone, and a cluster has two CAs
@@ -65,7 +65,7 @@ pub fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Error> {
     Ok(until)
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let until = create(&arguments.dir, &arguments.cluster, arguments.days)?;
     let (ca, ca_key) = (arguments.dir.join(CA_CERT), arguments.dir.join(CA_KEY));
     let made = Made {

@@ -29,7 +29,7 @@ Examples:
   vipctl certs issue member az-a --dir pki
   vipctl certs issue operator alice --dir pki --days 30
   vipctl certs issue viewer grafana --dir pki --out /tmp/grafana")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The kind of certificate
     #[arg(value_enum)]
     role: Which,
@@ -74,11 +74,11 @@ struct Issued {
 }
 
 /// Parses a name for clap.
-pub fn name(text: &str) -> Result<Name, String> {
+pub(crate) fn name(text: &str) -> Result<Name, String> {
     text.parse().map_err(|e: vipd_model::ParseError| e.to_string())
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let role = match arguments.role {
         Which::Member => Role::Member,
         Which::Operator => Role::Operator,
@@ -127,14 +127,14 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
 }
 
 /// Keeps a copy of a new certificate in the CA's directory, so that `certs revoke` can find it by the holder's name.
-pub fn keep_copy(dir: &Path, identity: &Identity, pair: &Pair) -> Result<(), Error> {
+pub(crate) fn keep_copy(dir: &Path, identity: &Identity, pair: &Pair) -> Result<(), Error> {
     let name = format!("{}.{}.{}.pem", identity.role.label(), identity.name, vipd_runtime::clock::wall().0);
     make_dir(&dir.join(ISSUED))?;
     new_file::replace(&dir.join(ISSUED).join(name), pair.cert.as_bytes(), 0o644, None)
 }
 
 /// A CA, loaded from its directory.
-pub struct Ca {
+pub(crate) struct Ca {
     /// The cluster name in the CA's certificate. `certs init` includes this name, but other CAs may lack it.
     pub cluster: Option<Name>,
     pub subject: String,
@@ -143,14 +143,14 @@ pub struct Ca {
 }
 
 /// A certificate and its key, in PEM.
-pub struct Pair {
+pub(crate) struct Pair {
     pub cert: String,
     pub key: String,
     pub until: WallMs,
 }
 
 impl Ca {
-    pub fn read(dir: &Path) -> Result<Self, Error> {
+    pub(crate) fn read(dir: &Path) -> Result<Self, Error> {
         let (cert_file, key_file) = (dir.join(CA_CERT), dir.join(CA_KEY));
         let cert = read(&cert_file)?;
         let unfit = |why: String| {
@@ -189,7 +189,7 @@ impl Ca {
         Ok(Self { cluster, subject: described.subject.clone(), issuer, until: described.until })
     }
 
-    pub fn issue(&self, identity: &Identity, days: Option<u32>) -> Result<Pair, Error> {
+    pub(crate) fn issue(&self, identity: &Identity, days: Option<u32>) -> Result<Pair, Error> {
         let role = identity.role;
         let days = days.unwrap_or(if role == Role::Member { u32::MAX } else { PERSON_DAYS });
         let mut params = CertificateParams::default();
@@ -212,7 +212,7 @@ impl Ca {
 
     /// Returns the cluster name for new certificates, taken from the CA or from `asked`. Fails if the two conflict, or
     /// if neither provides a name.
-    pub fn cluster_of(&self, dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
+    pub(crate) fn cluster_of(&self, dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
         let file = dir.join(CA_CERT);
         match (&self.cluster, asked) {
             (Some(named), Some(asked)) if named != asked => {
@@ -229,7 +229,7 @@ impl Ca {
 }
 
 /// Reads a PEM file in the CA's directory.
-pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Error> {
     std::fs::read(path).map_err(|error| {
         let cause = format!("cannot read {}: {error}", path.display());
         Error::new(

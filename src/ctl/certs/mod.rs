@@ -1,9 +1,9 @@
 //! `vipctl certs`: a CA and certificates for groups without a PKI. These commands contact no member.
 
-pub mod files;
-pub mod init;
-pub mod issue;
-pub mod revoke;
+pub(crate) mod files;
+pub(crate) mod init;
+pub(crate) mod issue;
+pub(crate) mod revoke;
 mod show;
 
 use std::process::ExitCode;
@@ -26,7 +26,7 @@ Examples:
   vipctl certs issue operator alice --dir pki
   vipctl certs revoke operator alice --dir pki
   vipctl certs show pki/*.pem")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     #[command(subcommand)]
     what: What,
 }
@@ -39,7 +39,7 @@ enum What {
     Show(show::Arguments),
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     match &arguments.what {
         What::Init(arguments) => init::run(arguments, output),
         What::Issue(arguments) => issue::run(arguments, output),

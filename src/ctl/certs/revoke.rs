@@ -29,7 +29,7 @@ Examples:
   vipctl certs revoke operator alice --dir edge
   vipctl certs revoke member az-c --dir edge
   vipctl certs revoke old/az-b.pem old/az-c.pem --dir pki")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// A role (member, operator or viewer) and a name, or certificate files. If omitted, the list is only created or
     /// re-signed
     #[arg(value_name = "ROLE NAME | FILE")]
@@ -48,7 +48,7 @@ struct List {
     warnings: Vec<String>,
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let ca = Ca::read(&arguments.dir)?;
     let path = arguments.dir.join(CRL);
     let mut all = already(&path)?;
@@ -179,7 +179,7 @@ fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
 }
 
 /// Signs a new revocation list and writes it to `path`, replacing the old list. The list expires with the CA.
-pub fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
+pub(crate) fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
     let now = vipd_runtime::clock::wall();
     let list = CertificateRevocationListParams {
         this_update: moment(now),

@@ -18,7 +18,7 @@ use crate::render::{self, Column, Tone, clean, dash, tone};
 Examples:
   vipctl certs show /etc/vipd/*.pem
   vipctl certs show -o json /etc/vipd/az-a.pem | jq -e '.[0].days > 7'")]
-pub struct Arguments {
+pub(super) struct Arguments {
     /// PEM files. Each may contain several certificates, or revocation lists
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -62,7 +62,7 @@ enum Item {
     List(ShownList),
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let mut all = Vec::new();
     for file in &arguments.files {
         all.extend(read(file)?);

@@ -21,7 +21,7 @@ use crate::error::{Error, Kind};
 /// How much of the output is kept. Only its first line is used.
 const OUTPUT_MAX_BYTES: usize = 4096;
 
-pub struct CheckCommand {
+pub(super) struct CheckCommand {
     program: OsString,
     arguments: Vec<OsString>,
     /// The child process of the latest run. It may survive SIGKILL, for instance if it is blocked on a hung NFS mount.
@@ -45,7 +45,7 @@ enum Failure {
 
 impl CheckCommand {
     /// Creates the command. Returns a usage error if the program is missing or not executable.
-    pub fn new(words: Vec<OsString>) -> Result<Self, Error> {
+    pub(super) fn new(words: Vec<OsString>) -> Result<Self, Error> {
         let mut words = words.into_iter();
         let program = words.next().unwrap_or_default();
         if !can_be_run(&program) {
@@ -57,7 +57,7 @@ impl CheckCommand {
     }
 
     /// Runs the command once, with `limit` as its timeout. Dropping the future kills the command.
-    pub async fn run(&mut self, limit: Duration) -> Outcome {
+    pub(super) async fn run(&mut self, limit: Duration) -> Outcome {
         let mut output = Output::default();
         let Err(failure) = self.try_run(limit, &mut output).await else { return Outcome::Passed };
         let line = output.first_line().map(|line| format!(": {line}")).unwrap_or_default();

@@ -15,7 +15,7 @@ use crate::{Output, render};
 /// minute.
 const QUEUE_MAX: usize = 64;
 
-pub struct Log {
+pub(super) struct Log {
     output: Output,
     lines: SyncSender<Line>,
     /// The most recently logged state.
@@ -43,7 +43,7 @@ struct Change<'a> {
 }
 
 impl Log {
-    pub fn start(output: Output) -> Result<Self, Error> {
+    pub(super) fn start(output: Output) -> Result<Self, Error> {
         let (lines, queue) = sync_channel(QUEUE_MAX);
         let write = move || {
             for line in queue {
@@ -61,7 +61,7 @@ impl Log {
         }
     }
 
-    pub fn outcome(&mut self, name: &str, outcome: &Outcome) {
+    pub(super) fn outcome(&mut self, name: &str, outcome: &Outcome) {
         let (state, reason) = match outcome {
             Outcome::Passed => (State::Passing, ""),
             Outcome::Failed { reason } | Outcome::TimedOut { reason } => (State::Failing, reason.as_str()),
@@ -75,7 +75,7 @@ impl Log {
         self.print_change(state, Line::Stdout(text));
     }
 
-    pub fn outage(&mut self, error: &Error) {
+    pub(super) fn outage(&mut self, error: &Error) {
         self.print_change(
             State::Disconnected,
             Line::Stderr(error.in_words(render::Width::of(std::io::stderr()))),

@@ -43,7 +43,7 @@ Examples:
   vipctl check --name https -- curl -fsSk -o /dev/null https://127.0.0.1/healthz
 
 The unit vipd-check@NAME runs /etc/vipd/checks/NAME in this way.")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The NAME of [health.checks.NAME] in vipd.toml [default: the only check there]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -52,7 +52,7 @@ pub struct Arguments {
     command: Vec<OsString>,
 }
 
-pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Error> {
     let socket = socket(&global.endpoints)?;
     let command = CheckCommand::new(arguments.command)?;
     let listen = |kind| {

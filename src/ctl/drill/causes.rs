@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::clients::Seen;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Cause {
+pub(super) struct Cause {
     pub name: &'static str,
     pub explanation: &'static str,
 }
@@ -42,7 +42,7 @@ const SERVICE: Cause = Cause {
 
 /// Additional facts about a move that help to explain its connection failures.
 #[derive(Clone, Copy, Default)]
-pub struct Circumstances {
+pub(super) struct Circumstances {
     /// Whether new connections still got no response after traffic had switched to the new routes.
     pub is_unreachable: bool,
     /// The group has reported that forwarding does not work for one of the move's members.
@@ -50,7 +50,7 @@ pub struct Circumstances {
 }
 
 /// Returns the likely causes of the connection failures during one move.
-pub fn of(seen: &Seen, circumstances: Circumstances) -> Vec<Cause> {
+pub(super) fn of(seen: &Seen, circumstances: Circumstances) -> Vec<Cause> {
     // An unreachable member explains every other symptom too.
     if circumstances.is_unreachable {
         return vec![UNREACHABLE];

@@ -20,8 +20,8 @@ use tokio::time::{Instant, MissedTickBehavior, timeout, timeout_at};
 
 const NEW_INTERVAL: Duration = Duration::from_millis(20);
 
-pub const HELD: usize = 10;
-pub const HELD_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const HELD: usize = 10;
+pub(super) const HELD_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The timeout for a client's connects and requests. A lost SYN is retransmitted after one second, so it shows up as a
 /// slow connection rather than a failure.
@@ -32,14 +32,14 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
-pub struct Frontend {
+pub(super) struct Frontend {
     pub address: SocketAddr,
     /// The path for HTTP GET requests. If `None`, the clients only open TCP connections.
     pub path: Option<PathAndQuery>,
 }
 
 #[derive(Default, Serialize)]
-pub struct Seen {
+pub(super) struct Seen {
     pub new_answered: u64,
     pub new_failed: u64,
     /// The number of new connections that failed because their SYN got no response.
@@ -63,7 +63,7 @@ pub struct Seen {
 
 /// Why a connection has failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub(super) enum Failure {
     #[error("no answer to a new connection within {} s", PATIENCE.as_secs())]
     Unanswered,
     #[error("an open connection hung: no answer within {} s", PATIENCE.as_secs())]
@@ -102,17 +102,17 @@ impl Failure {
 }
 
 /// One new connection.
-pub struct Attempt {
+pub(super) struct Attempt {
     pub began: Instant,
     pub result: Result<Duration, Failure>,
 }
 
-pub enum Outcome {
+pub(super) enum Outcome {
     New(Result<Duration, Failure>),
     Held(Result<Fate, Failure>),
 }
 
-pub enum Fate {
+pub(super) enum Fate {
     Kept,
     Closed,
 }
@@ -124,14 +124,14 @@ struct Held {
     has_broken: bool,
 }
 
-pub struct Clients {
+pub(super) struct Clients {
     stop: watch::Sender<()>,
     held: watch::Sender<Held>,
     tasks: JoinSet<Vec<Outcome>>,
 }
 
 impl Clients {
-    pub fn start(frontend: &Frontend) -> Self {
+    pub(super) fn start(frontend: &Frontend) -> Self {
         let (stop, stopped) = watch::channel(());
         let mut tasks = JoinSet::new();
         let attempts = frontend.clone().open_connections(stopped.clone());
@@ -154,14 +154,14 @@ impl Clients {
     }
 
     /// Waits until a held connection breaks. Returns false if the service has closed all of them cleanly instead.
-    pub async fn until_broken(&self) -> bool {
+    pub(super) async fn until_broken(&self) -> bool {
         let mut held = self.held.subscribe();
         let held = held.wait_for(|held| held.has_broken || held.ended == HELD).await;
         held.is_ok_and(|held| held.has_broken)
     }
 
     /// Stops the clients, waits for their in-flight connections, and returns the totals.
-    pub async fn finish(self) -> Seen {
+    pub(super) async fn finish(self) -> Seen {
         drop(self.stop);
         let mut seen = Seen::default();
         self.tasks.join_all().await.into_iter().flatten().for_each(|outcome| seen.count(outcome));
@@ -170,7 +170,7 @@ impl Clients {
 }
 
 impl Seen {
-    pub fn count(&mut self, outcome: Outcome) {
+    pub(super) fn count(&mut self, outcome: Outcome) {
         if let Outcome::New(Err(why)) | Outcome::Held(Err(why)) = &outcome {
             self.first_failure.get_or_insert_with(|| why.to_string());
         }
@@ -197,7 +197,7 @@ impl Seen {
 
 impl Frontend {
     /// Opens one connection, and sends a request if `path` is set. Returns the elapsed time.
-    pub async fn try_once(&self) -> Result<Duration, Failure> {
+    pub(super) async fn try_once(&self) -> Result<Duration, Failure> {
         let began = Instant::now();
         let stream = self.connect().await?;
         if let Some(path) = &self.path {
@@ -208,13 +208,13 @@ impl Frontend {
         Ok(began.elapsed())
     }
 
-    pub async fn connect(&self) -> Result<TcpStream, Failure> {
+    pub(super) async fn connect(&self) -> Result<TcpStream, Failure> {
         let connected = timeout(PATIENCE, TcpStream::connect(self.address)).await;
         connected.map_err(|_| Failure::Unanswered)?.map_err(Failure::other)
     }
 
     /// Opens new connections until `stopped` changes. Returns them in the order of their start.
-    pub async fn open_connections(self, mut stopped: watch::Receiver<()>) -> Vec<Attempt> {
+    pub(super) async fn open_connections(self, mut stopped: watch::Receiver<()>) -> Vec<Attempt> {
         let (mut running, mut pace) = (JoinSet::new(), tokio::time::interval(NEW_INTERVAL));
         pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut attempts = Vec::new();
@@ -238,7 +238,11 @@ impl Frontend {
     }
 
     /// Uses `stream` until it terminates, or `stopped` changes.
-    pub async fn hold_open(&self, stream: TcpStream, stopped: watch::Receiver<()>) -> Result<Fate, Failure> {
+    pub(super) async fn hold_open(
+        &self,
+        stream: TcpStream,
+        stopped: watch::Receiver<()>,
+    ) -> Result<Fate, Failure> {
         match &self.path {
             Some(path) => self.hold_by_requests(stream, path, stopped).await,
             None => hold_by_keepalives(stream, stopped).await,

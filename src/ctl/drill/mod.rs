@@ -61,7 +61,7 @@ Examples:
   vipctl drill --port 80 --endpoint https://10.0.1.10:7401 --ca ca.pem --cert operator.pem --key operator.key
   vipctl drill --port 443 --tcp --from az-a
   vipctl drill --watch 2m")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// HAProxy's port
     #[arg(long, default_value_t = 80, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
@@ -125,7 +125,7 @@ struct Drill<'a> {
     force: bool,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
     let status = client.connect(client.deadline()).await?.status(client.deadline()).await?;
     let (ip, is_elastic_ip) = vip(&status, &arguments)?;
     check_options(&status, &arguments)?;

@@ -6,14 +6,14 @@ use crate::error::{Error, Kind};
 
 /// The signal handlers. A signal that arrives outside [`Signals::unless_received`] stays pending, and cancels the next
 /// call.
-pub struct Signals {
+pub(super) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
 }
 
 impl Signals {
-    pub fn catch() -> Result<Self, Error> {
+    pub(super) fn catch() -> Result<Self, Error> {
         let catch = |kind| {
             signal(kind).map_err(|error| {
                 Error::new(Kind::Failed, format!("cannot wait for ^C: {error}"), "try again")
@@ -26,7 +26,7 @@ impl Signals {
         })
     }
 
-    pub async fn unless_received<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
+    pub(super) async fn unless_received<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
         tokio::select! {
             done = work => return Ok(done),
             _ = self.interrupt.recv() => {}

@@ -80,7 +80,7 @@ impl Clock {
     }
 }
 
-pub async fn run(drill: &Drill<'_>, time: Duration) -> Result<ExitCode, Error> {
+pub(super) async fn run(drill: &Drill<'_>, time: Duration) -> Result<ExitCode, Error> {
     let (known, _) = history(drill.client).await?;
     let mut signals = Signals::catch()?;
     let (stop, stopped) = watch::channel(());

@@ -29,7 +29,7 @@ const RETURN_MARGIN: Duration = Duration::from_secs(3);
 /// How often the status is read while routes move.
 const MOVE_INTERVAL: Duration = Duration::from_millis(100);
 
-pub async fn run(
+pub(super) async fn run(
     drill: &Drill<'_>,
     before: &Status,
     from: Option<String>,

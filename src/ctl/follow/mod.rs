@@ -47,7 +47,7 @@ Examples:
   vipctl follow --notify /usr/local/bin/notify.sh
   vipctl follow --notify-master '/usr/local/bin/cron.sh on' --notify-backup '/usr/local/bin/cron.sh off'
   vipctl follow --notify /usr/local/bin/notify.sh --instance VI_1")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The command for every change. It gets four more arguments: INSTANCE or GROUP, the name, the state, the priority
     #[arg(long, value_name = "COMMAND", env = "VIPCTL_NOTIFY", hide_env_values = true)]
     notify: Option<String>,
@@ -82,7 +82,7 @@ struct Change<'a> {
     priority: u32,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
     if client.endpoints() != 1 {
         let next = "give one --endpoint, and start another vipctl follow for another member";
         return Err(Error::new(Kind::Usage, "one member is followed, and several endpoints are given", next));

@@ -26,13 +26,13 @@ struct Script {
 }
 
 /// A queued state change, with the four arguments that keepalived passes to a notify script.
-pub struct Call {
+pub(super) struct Call {
     pub state: State,
     pub four: [String; 4],
 }
 
 /// The scripts, and how long each may run.
-pub struct Scripts {
+pub(super) struct Scripts {
     /// The state-specific scripts, such as `--notify-master`. They get no extra arguments.
     of_state: Vec<(State, Script)>,
     /// The `--notify` script, which runs on every state change. It gets keepalived's four arguments.
@@ -52,13 +52,18 @@ enum Failed {
 }
 
 impl Scripts {
-    pub fn new(limit: Duration) -> Self {
+    pub(super) fn new(limit: Duration) -> Self {
         Self { of_state: Vec::new(), of_all: None, limit }
     }
 
     /// Parses the command in `text`, and registers it for `state`, or for all states if `state` is `None`. Returns a
     /// usage error if the command is invalid.
-    pub fn add(&mut self, option: &'static str, state: Option<State>, text: &str) -> Result<(), Error> {
+    pub(super) fn add(
+        &mut self,
+        option: &'static str,
+        state: Option<State>,
+        text: &str,
+    ) -> Result<(), Error> {
         let wrong = |cause: String, next: &str| Error::new(Kind::Usage, format!("{option}: {cause}"), next);
         let words = command::split(text).map_err(|error| {
             wrong(error.to_string(), "write a program and its arguments as in keepalived.conf")
@@ -83,7 +88,7 @@ impl Scripts {
     }
 
     /// Runs the scripts for each change, one after the other.
-    pub async fn run_all(self, mut waiting: Receiver<Call>) {
+    pub(super) async fn run_all(self, mut waiting: Receiver<Call>) {
         while let Some(Call { state, four }) = waiting.recv().await {
             self.run(state, &four).await;
         }

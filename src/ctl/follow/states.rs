@@ -2,7 +2,7 @@
 
 /// keepalived's states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub(super) enum State {
     /// The member owns the VIP.
     Master,
     /// The member does not own the VIP, but is eligible to.
@@ -13,7 +13,7 @@ pub enum State {
 
 impl State {
     /// Returns keepalived's name for the state.
-    pub fn word(self) -> &'static str {
+    pub(super) fn word(self) -> &'static str {
         match self {
             Self::Master => "MASTER",
             Self::Backup => "BACKUP",
@@ -24,7 +24,7 @@ impl State {
 
 /// The state of a member at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Observation {
+pub(super) struct Observation {
     pub state: State,
     /// The epoch of the newest claim that the member knows.
     pub epoch: u64,
@@ -37,14 +37,14 @@ pub struct Observation {
 
 /// A past move. `to_it` is true if the VIP moved to the member that `vipctl follow` is polling.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Passed {
+pub(super) struct Passed {
     pub epoch: u64,
     pub to_it: bool,
 }
 
 /// Tracks the last reported state, in order to detect changes.
 #[derive(Default, Debug)]
-pub struct States {
+pub(super) struct States {
     told: Option<Observation>,
     /// Whether the epoch in `told` is a valid baseline for detecting missed moves. It is valid if every move up to that
     /// epoch has been reported or predates this process. On a new host the flag starts as false. That host's log
@@ -54,13 +54,13 @@ pub struct States {
 
 impl States {
     /// Returns true if there may be moves that were not reported.
-    pub fn lacks_moves(&self, now: Observation) -> bool {
+    pub(super) fn lacks_moves(&self, now: Observation) -> bool {
         self.base().is_some_and(|epoch| epoch < now.epoch)
     }
 
     /// Returns true if the last reported epoch is newer than `now.epoch`. This happens when a member has restarted and
     /// has not read its log yet.
-    pub fn are_newer(&self, now: Observation) -> bool {
+    pub(super) fn are_newer(&self, now: Observation) -> bool {
         self.told.is_some_and(|told| told.epoch > now.epoch)
     }
 
@@ -71,7 +71,7 @@ impl States {
 
     /// Returns the states that the member has entered since the last report, oldest first. On the first call, or
     /// without a base epoch, only the current state is considered. `moves` are the group's past moves, in any order.
-    pub fn changes(&mut self, now: Observation, moves: &[Passed]) -> Vec<State> {
+    pub(super) fn changes(&mut self, now: Observation, moves: &[Passed]) -> Vec<State> {
         let base = self.base().filter(|epoch| *epoch <= now.epoch);
         self.has_base = base.is_some() || (now.is_current && now.epoch > 0);
         // Distrust MASTER from a member that has not caught up. Its log may be stale after a restart, and another
@@ -111,7 +111,7 @@ impl States {
     }
 
     /// Records that the member is unresponsive. Returns FAULT, or `None` if the state was already FAULT.
-    pub fn silent(&mut self) -> Option<State> {
+    pub(super) fn silent(&mut self) -> Option<State> {
         let epoch = self.told.map_or(0, |told| told.epoch);
         let now = Observation { state: State::Fault, epoch, is_current: false, has_vip: false };
         let told = self.told.replace(now);
@@ -155,7 +155,11 @@ mod tests {
         assert!(!states.lacks_moves(current(Master, 5)) && states.lacks_moves(current(Master, 6)));
         assert!(!states.are_newer(current(Master, 5)) && states.are_newer(current(Backup, 4)));
         assert_eq!(states.changes(current(Master, 6), &moves(&[(6, true), (5, false)])), [Master]);
-        assert_eq!(states.changes(current(Fault, 7), &moves(&[(7, false), (6, true)])), [Fault], "one change");
+        assert_eq!(
+            states.changes(current(Fault, 7), &moves(&[(7, false), (6, true)])),
+            [Fault],
+            "one change"
+        );
         assert_eq!(states.changes(current(Backup, 7), &[]), [Backup]);
     }
 
@@ -187,7 +191,10 @@ mod tests {
         // The member has never answered.
         assert_eq!(States::default().silent(), Some(Fault));
         // The member has joined another group, whose epochs are lower.
-        assert_eq!(started_with(current(Backup, 500)).changes(current(Master, 1), &moves(&[(1, true)])), [Master]);
+        assert_eq!(
+            started_with(current(Backup, 500)).changes(current(Master, 1), &moves(&[(1, true)])),
+            [Master]
+        );
     }
 
     #[test]
@@ -206,7 +213,10 @@ mod tests {
         // vipd is down for a long time, and restarts without its log.
         assert_eq!(states.silent(), Some(Fault));
         assert_eq!(states.changes(behind(Backup, 0), &[]), [Backup]);
-        assert_eq!(states.changes(current(Master, 13), &moves(&[(11, true), (12, false), (13, true)])), [Master]);
+        assert_eq!(
+            states.changes(current(Master, 13), &moves(&[(11, true), (12, false), (13, true)])),
+            [Master]
+        );
     }
     #[test]
     fn master_is_doubted_without_a_quorum() {

@@ -13,7 +13,7 @@ use super::source::{Line, Place};
 
 /// An entry in the report: a part of the input that could not be converted exactly, and the reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LeftOut {
+pub(super) struct LeftOut {
     pub at: Place,
     /// The last line that this entry covers. Equals `at.line` unless the entry is a block.
     pub last_line: usize,
@@ -22,7 +22,7 @@ pub struct LeftOut {
 }
 
 #[derive(Default)]
-pub struct Account {
+pub(super) struct Account {
     /// The lines that have not yet been converted or reported. Each value is the line's label for the report.
     open: BTreeMap<Place, String>,
     /// Maps the id of each converted statement to the number of words that the conversion used.
@@ -34,25 +34,25 @@ pub struct Account {
 
 impl Account {
     /// Starts tracking an input line. A line with only braces is skipped, because it is accounted for with its block.
-    pub fn open(&mut self, line: &Line) {
+    pub(super) fn open(&mut self, line: &Line) {
         if line.text.contains(|c: char| !c.is_whitespace() && c != '{' && c != '}') {
             self.open.insert(line.at.clone(), line.name());
         }
     }
 
     /// Marks a line as converted. Call this directly for a line that is not a statement, such as an `include`.
-    pub fn take_line(&mut self, at: &Place) {
+    pub(super) fn take_line(&mut self, at: &Place) {
         self.open.remove(at);
     }
 
     /// Marks the start of `statement` as converted. `words` is the number of words that were used. Nested statements
     /// must be marked separately.
-    pub fn take(&mut self, statement: &Statement, words: usize) {
+    pub(super) fn take(&mut self, statement: &Statement, words: usize) {
         self.taken.insert(statement.id, words);
     }
 
     /// Reports `statement` as unconverted, including its block.
-    pub fn leave_out(&mut self, statement: &Statement, why: &str) {
+    pub(super) fn leave_out(&mut self, statement: &Statement, why: &str) {
         self.listed.insert(statement.id);
         self.list(&statement.at, statement.last_line, statement.shown(), why);
         self.leave_out_included(statement, why);
@@ -72,12 +72,12 @@ impl Account {
 
     /// Adds a note about `statement` to the report. Use this if the conversion drops part of the statement or changes
     /// its meaning. This does not mark the statement as handled.
-    pub fn remark(&mut self, statement: &Statement, what: impl Into<String>, why: &str) {
+    pub(super) fn remark(&mut self, statement: &Statement, what: impl Into<String>, why: &str) {
         self.list(&statement.at, statement.at.line, what.into(), why);
     }
 
     /// Adds a report entry for the lines from `at` to `last_line`.
-    pub fn list(&mut self, at: &Place, last_line: usize, what: String, why: &str) {
+    pub(super) fn list(&mut self, at: &Place, last_line: usize, what: String, why: &str) {
         for line in at.line..=last_line {
             self.open.remove(&Place { line, ..at.clone() });
         }
@@ -87,7 +87,7 @@ impl Account {
     /// Returns the value of `keyword` in `block`, and the statement that sets it. The caller must mark that statement
     /// as handled. If the keyword is repeated, the last valid statement wins, as in keepalived. The other statements
     /// are reported as unconverted. If `parse` rejects a statement, the report gives `invalid` as the reason.
-    pub fn setting<'a, T>(
+    pub(super) fn setting<'a, T>(
         &mut self,
         block: &'a Statement,
         keyword: &str,
@@ -108,7 +108,7 @@ impl Account {
     }
 
     /// Reports all input that has not been handled yet. Returns all report entries, sorted by source location.
-    pub fn close(mut self, statements: &[Statement]) -> Vec<LeftOut> {
+    pub(super) fn close(mut self, statements: &[Statement]) -> Vec<LeftOut> {
         self.close_block(None, statements);
         for (at, name) in std::mem::take(&mut self.open) {
             self.list(&at, at.line, name, reasons::NO_EFFECT);

@@ -10,7 +10,7 @@ const SECRETS: [&str; 2] = ["auth_pass", "key"];
 
 /// A keyword with its arguments, or an entry of a list.
 #[derive(Debug)]
-pub struct Statement {
+pub(super) struct Statement {
     /// A unique id. The line number would not be unique, because one line may hold several statements.
     pub id: usize,
     pub at: Place,
@@ -21,31 +21,31 @@ pub struct Statement {
 }
 
 impl Statement {
-    pub fn keyword(&self) -> &str {
+    pub(super) fn keyword(&self) -> &str {
         self.word(0)
     }
 
     /// Returns the word at `index`, or an empty string if there is none.
-    pub fn word(&self, index: usize) -> &str {
+    pub(super) fn word(&self, index: usize) -> &str {
         self.words.get(index).map_or("", String::as_str)
     }
 
-    pub fn words_from(&self, index: usize) -> &[String] {
+    pub(super) fn words_from(&self, index: usize) -> &[String] {
         self.words.get(index..).unwrap_or_default()
     }
 
     /// Returns the statements in this statement's block.
-    pub fn inside(&self) -> &[Statement] {
+    pub(super) fn inside(&self) -> &[Statement] {
         self.block.as_deref().unwrap_or_default()
     }
 
     /// Returns the statements in this statement's block that start with one of `keywords`.
-    pub fn all(&self, keywords: &[&str]) -> Vec<&Statement> {
+    pub(super) fn all(&self, keywords: &[&str]) -> Vec<&Statement> {
         self.inside().iter().filter(|inner| keywords.contains(&inner.keyword())).collect()
     }
 
     /// Returns the statement's text for the report, omitting its block and any password.
-    pub fn shown(&self) -> String {
+    pub(super) fn shown(&self) -> String {
         let secret = self.words.iter().position(|word| SECRETS.contains(&word.as_str()));
         let words = secret.and_then(|at| self.words.get(..=at)).unwrap_or(&self.words);
         words.join(" ")
@@ -53,7 +53,7 @@ impl Statement {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum BlockError {
+pub(super) enum BlockError {
     #[error("{0}: the block that begins here is not closed")]
     Open(Place),
     #[error("{0}: this }} closes nothing")]
@@ -71,7 +71,7 @@ enum Token {
 }
 
 /// Parses a whole configuration.
-pub fn parse(lines: &[Line]) -> Result<Vec<Statement>, BlockError> {
+pub(super) fn parse(lines: &[Line]) -> Result<Vec<Statement>, BlockError> {
     let mut parser = Parser::default();
     for line in lines {
         for token in tokens(&line.text) {
@@ -177,7 +177,7 @@ fn unquoted(word: &str, quotes: &[char]) -> String {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub(super) enum Role {
     Bare,
     /// An opening or closing quote.
     Quote,
@@ -186,7 +186,7 @@ pub enum Role {
 }
 
 /// Returns each character with its position and its role.
-pub fn roles(text: &str, quotes: &[char]) -> impl Iterator<Item = (usize, char, Role)> {
+pub(super) fn roles(text: &str, quotes: &[char]) -> impl Iterator<Item = (usize, char, Role)> {
     let (mut open, mut is_escaped) = (None, false);
     text.char_indices().map(move |(at, c)| {
         let role = if is_escaped {

@@ -42,7 +42,7 @@ const UNPRINTABLE: &str = "it has characters that vipctl cannot print: remove th
 
 /// The settings for a group's `[health]` table, except `haproxy_socket`.
 #[derive(Default)]
-pub struct Health {
+pub(super) struct Health {
     pub http: Option<String>,
     pub tcp: Vec<String>,
     /// The timings shared by the `http` and `tcp` checks.
@@ -51,7 +51,7 @@ pub struct Health {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Timings {
+pub(super) struct Timings {
     pub interval_ms: u64,
     pub timeout_ms: u64,
     pub fall: u64,
@@ -59,7 +59,7 @@ pub struct Timings {
 }
 
 /// An external check, written as a `[health.checks.NAME]` table.
-pub struct External {
+pub(super) struct External {
     pub name: String,
     /// The command for `/bin/sh`, as a single line of printable characters.
     pub command: String,
@@ -102,7 +102,7 @@ struct Converter<'a> {
 }
 
 /// Converts everything that the group tracks. The names of its external checks begin with `prefix`.
-pub fn health(context: &Context<'_>, prefix: &str, account: &mut Account) -> Health {
+pub(super) fn health(context: &Context<'_>, prefix: &str, account: &mut Account) -> Health {
     let mut converter = Converter { context, prefix, account, health: Health::default() };
     // Cache the conversions, because several instances of a sync group often track the same block.
     let mut converted = BTreeMap::new();

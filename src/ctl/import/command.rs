@@ -4,7 +4,7 @@
 use super::blocks::{Role, roles};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CommandError {
+pub(crate) enum CommandError {
     #[error("it names no program")]
     Empty,
     #[error("a quote is not closed")]
@@ -15,7 +15,7 @@ pub enum CommandError {
 
 /// Splits `text` into the program and its arguments. A backslash escapes the next character. Escaping an ASCII letter
 /// or digit is an error.
-pub fn split(text: &str) -> Result<Vec<String>, CommandError> {
+pub(crate) fn split(text: &str) -> Result<Vec<String>, CommandError> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -44,7 +44,7 @@ pub fn split(text: &str) -> Result<Vec<String>, CommandError> {
 
 /// Returns true if the command needs a shell. That is the case if it uses an operator such as `|`, `&&` or `>`, or if
 /// its first word is not a program. keepalived 1 passed every command to a shell, but keepalived 2 does not.
-pub fn needs_shell(text: &str) -> bool {
+pub(crate) fn needs_shell(text: &str) -> bool {
     const BUILT_IN: [&str; 12] =
         ["if", "for", "while", "case", "[[", "!", ":", ".", "source", "cd", "exit", "exec"];
     let bare = outside_of_quotes(text);
@@ -58,7 +58,7 @@ pub fn needs_shell(text: &str) -> bool {
 
 /// Returns true if `text` contains unquoted shell metacharacters. Unlike a shell, [`split`] treats them as literal
 /// text.
-pub fn has_shell_characters(text: &str) -> bool {
+pub(crate) fn has_shell_characters(text: &str) -> bool {
     outside_of_quotes(text).contains(['$', '`', ';', '|', '&', '<', '>', '*'])
 }
 
@@ -68,7 +68,7 @@ fn outside_of_quotes(text: &str) -> String {
 }
 
 /// Quotes words so that a shell passes each of them on unchanged.
-pub fn in_shell<S: AsRef<str>>(words: &[S]) -> String {
+pub(crate) fn in_shell<S: AsRef<str>>(words: &[S]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:,@%=".contains(c);
     let quoted = words.iter().map(AsRef::as_ref).map(|word| {
         if !word.is_empty() && word.chars().all(is_plain) {
@@ -81,12 +81,12 @@ pub fn in_shell<S: AsRef<str>>(words: &[S]) -> String {
 }
 
 /// Returns true if the report can show a command unchanged, so that it is safe to paste.
-pub fn is_printable(text: &str) -> bool {
+pub(crate) fn is_printable(text: &str) -> bool {
     !text.contains(char::REPLACEMENT_CHARACTER) && crate::render::clean(text) == text
 }
 
 /// Quotes a value for a systemd environment file.
-pub fn in_environment_file(text: &str) -> String {
+pub(crate) fn in_environment_file(text: &str) -> String {
     let mut quoted = String::from("\"");
     for c in text.chars() {
         if matches!(c, '"' | '\\' | '`' | '$') {

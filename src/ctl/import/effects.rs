@@ -24,7 +24,7 @@ const MOVES: [(&[&str], &str); 4] = [
     (&["changeresourcerecordsets"], "a DNS record"),
 ];
 
-pub enum Effect {
+pub(super) enum Effect {
     Moves(&'static str),
     /// Associates or disassociates an Elastic IP.
     ElasticIp,
@@ -42,7 +42,7 @@ pub enum Effect {
 
 impl Effect {
     /// Describes the effect as a verb phrase, such as "moves an Elastic IP".
-    pub fn summary(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         match self {
             Self::Moves(what) => format!("moves {what}"),
             Self::ElasticIp => "moves an Elastic IP".to_owned(),
@@ -55,7 +55,7 @@ impl Effect {
         }
     }
 
-    pub fn advice(&self) -> String {
+    pub(super) fn advice(&self) -> String {
         const KEEP_RUNNING: &str = "take that out, and keep HAProxy running on every host: vipd does not hand the VIP \
                                     to a member whose HAProxy is stopped, and a restart makes the owner give it up";
         const KEEP: &str = "vipctl follow can go on running that call, but neither retries it nor keeps two hosts from \
@@ -94,7 +94,7 @@ impl Effect {
 }
 
 /// A command, and the scripts that it runs.
-pub struct Scripts {
+pub(super) struct Scripts {
     /// `(origin, text)` for the command and for each script. The scripts' comment lines are stripped.
     texts: Vec<(String, String)>,
     /// The programs and scripts that could not be read.
@@ -103,7 +103,7 @@ pub struct Scripts {
 
 impl Scripts {
     /// Reads the files mentioned in the command in `line`. Then recursively reads any scripts that they run or source.
-    pub fn read(line: &Statement, words: &[String]) -> Self {
+    pub(super) fn read(line: &Statement, words: &[String]) -> Self {
         let command = line.words_from(1).join(" ");
         let program = words.first().filter(|path| path.starts_with('/'));
         let mut waiting: VecDeque<String> =
@@ -131,11 +131,11 @@ impl Scripts {
         scripts
     }
 
-    pub fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         self.texts.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("\n")
     }
 
-    pub fn effects(&self, vips: &[IpAddr]) -> Vec<Effect> {
+    pub(super) fn effects(&self, vips: &[IpAddr]) -> Vec<Effect> {
         let text = self.text();
         let mut effects =
             Vec::from_iter(calls(&text, &["associateaddress", "eipalloc"]).then_some(Effect::ElasticIp));
@@ -152,19 +152,19 @@ impl Scripts {
         effects
     }
 
-    pub fn changes_routes(&self) -> bool {
+    pub(super) fn changes_routes(&self) -> bool {
         calls(&self.text(), &["replaceroute", "createroute"])
     }
 
     /// Returns true if the scripts assign a private address or attach a network interface. Unlike a route change, this
     /// works only for addresses inside the VPC.
-    pub fn moves_private_address(&self) -> bool {
+    pub(super) fn moves_private_address(&self) -> bool {
         calls(&self.text(), &["assignprivateipaddresses", "assignipv6addresses", "attachnetworkinterface"])
     }
 
     /// Returns the actions in the scripts that require root. These would fail in a check, because checks run
     /// unprivileged.
-    pub fn privileges(&self) -> Vec<Effect> {
+    pub(super) fn privileges(&self) -> Vec<Effect> {
         let text = self.text();
         let uses: BTreeSet<&str> = text.lines().flat_map(privileges_in).collect();
         uses.into_iter().map(Effect::NeedsRoot).collect()
@@ -172,7 +172,7 @@ impl Scripts {
 
     /// Returns each route table id in the scripts, and where it was found. An id is `rtb-` followed by at least eight
     /// hexadecimal digits.
-    pub fn route_tables(&self) -> impl Iterator<Item = (String, &str)> {
+    pub(super) fn route_tables(&self) -> impl Iterator<Item = (String, &str)> {
         self.texts.iter().flat_map(|(origin, text)| {
             let ids = text.split("rtb-").skip(1).map(|rest| {
                 rest.chars().take_while(char::is_ascii_hexdigit).collect::<String>().to_ascii_lowercase()
@@ -271,13 +271,13 @@ fn base_names(command: &str) -> Vec<&str> {
 }
 
 /// Returns the IP addresses in `text`, including addresses in a URL or in `ADDRESS:PORT`.
-pub fn addresses_in(text: &str) -> BTreeSet<IpAddr> {
+pub(super) fn addresses_in(text: &str) -> BTreeSet<IpAddr> {
     let words = words_of(text, ".:").flat_map(|word| word.split(':').chain([word]));
     words.filter_map(|word| word.parse().ok()).collect()
 }
 
 /// Splits `text` into words. A word consists of ASCII letters, digits and the characters in `signs`.
-pub fn words_of<'a>(text: &'a str, signs: &'static str) -> impl Iterator<Item = &'a str> {
+pub(super) fn words_of<'a>(text: &'a str, signs: &'static str) -> impl Iterator<Item = &'a str> {
     text.split(move |c: char| !c.is_ascii_alphanumeric() && !signs.contains(c))
         .filter(|word| !word.is_empty())
 }

@@ -21,7 +21,7 @@ const CALLS_MAX: usize = 64;
 
 /// How a script identifies an Elastic IP.
 #[derive(Clone, PartialEq, Eq)]
-pub enum ElasticIp {
+pub(super) enum ElasticIp {
     Allocation(AllocationId),
     Public(Ipv4Addr),
     /// The script determines the address at run time.
@@ -30,7 +30,7 @@ pub enum ElasticIp {
 
 /// What a group's notify scripts do with Elastic IPs.
 #[derive(Default)]
-pub struct Elastic {
+pub(super) struct Elastic {
     pub ips: Vec<ElasticIp>,
     /// The ids of the notify statements whose scripts associate an Elastic IP.
     lines: Vec<usize>,
@@ -39,7 +39,7 @@ pub struct Elastic {
 }
 
 impl Elastic {
-    pub fn find(blocks: &[&Statement]) -> Self {
+    pub(super) fn find(blocks: &[&Statement]) -> Self {
         let mut found = Self::default();
         // If a block has several scripts for the same event, use only the first, as keepalived does.
         let lines =
@@ -58,19 +58,19 @@ impl Elastic {
         found
     }
 
-    pub fn comes_from(&self, line: &Statement) -> bool {
+    pub(super) fn comes_from(&self, line: &Statement) -> bool {
         self.lines.contains(&line.id)
     }
 
     /// Returns true if the scripts move the VIPs as private addresses instead of changing routes.
-    pub fn assigns_vips(&self) -> bool {
+    pub(super) fn assigns_vips(&self) -> bool {
         self.moves_private_address && !self.changes_routes
     }
 
     /// Returns true if `address` is a dummy VIP, configured only because VRRP requires one. This applies only to groups
     /// whose scripts move an Elastic IP. In such a group, no packet reaches `address` unless a script also changes
     /// routes.
-    pub fn is_placeholder(&self, address: IpAddr) -> bool {
+    pub(super) fn is_placeholder(&self, address: IpAddr) -> bool {
         let is_public_ip = |ip: &ElasticIp| matches!(ip, ElasticIp::Public(ip) if IpAddr::V4(*ip) == address);
         !self.ips.is_empty() && (!self.changes_routes || self.ips.iter().any(is_public_ip))
     }

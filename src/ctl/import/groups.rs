@@ -16,14 +16,14 @@ const PORT: u16 = 7400;
 const PORTS_EACH: usize = 10;
 
 /// The maximum number of groups. Beyond this, the groups' ports would collide with the metrics ports.
-pub const GROUPS_MAX: usize = 200;
+pub(super) const GROUPS_MAX: usize = 200;
 
 /// The maximum length of a group name. The unit `vipd@NAME` derives a user name from the group name, and Linux limits
 /// user names to 31 characters.
 const NAME_MAX: usize = 21;
 
 /// A vipd group, with the settings that could be derived from keepalived's configuration.
-pub struct Group {
+pub(super) struct Group {
     pub name: String,
     /// The keepalived block that this group was converted from, such as `vrrp_instance VI_1`.
     pub was: String,
@@ -39,7 +39,7 @@ pub struct Group {
 }
 
 /// The directory and the port of a group.
-pub struct Home {
+pub(super) struct Home {
     /// The configuration directory: `/etc/vipd`, or `/etc/vipd/NAME` if the host has several groups.
     pub folder: String,
     pub port: u16,
@@ -48,14 +48,14 @@ pub struct Home {
 }
 
 /// The blocks that make up one group.
-pub struct Part<'a> {
+pub(super) struct Part<'a> {
     instances: Vec<&'a Statement>,
     /// The `vrrp_sync_group` block, or the `vrrp_instance` block if the instance is not in a sync group.
     head: &'a Statement,
 }
 
 /// The context for converting a group's checks and notify scripts.
-pub struct Context<'a> {
+pub(super) struct Context<'a> {
     /// The file's top-level statements.
     pub file: &'a [Statement],
     /// The group's instances, followed by its `vrrp_sync_group`.
@@ -66,7 +66,7 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     /// Returns keepalived's default user for scripts. A script may override this default.
-    pub fn script_user(&self) -> &str {
+    pub(super) fn script_user(&self) -> &str {
         let globals = self.file.iter().filter(|block| block.keyword() == "global_defs");
         let user = globals.flat_map(|block| block.all(&["script_user"])).next_back();
         user.map_or("root or keepalived_script", |statement| statement.word(1))
@@ -74,7 +74,7 @@ impl Context<'_> {
 }
 
 /// Returns one [`Part`] for each `vrrp_sync_group`, and one for each instance that is not in a sync group.
-pub fn partition<'a>(file: &'a [Statement], account: &mut Account) -> Vec<Part<'a>> {
+pub(super) fn partition<'a>(file: &'a [Statement], account: &mut Account) -> Vec<Part<'a>> {
     let all = |keyword| file.iter().filter(move |block| block.keyword() == keyword);
     // Mark `global_defs` itself as converted, so that the report lists each setting in it with its own reason.
     all("global_defs").for_each(|block| account.take(block, 1));
@@ -128,7 +128,7 @@ fn synchronized<'a>(
     instances
 }
 
-pub fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) -> Vec<Group> {
+pub(super) fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for (Part { instances, head }, port) in parts.iter().zip((PORT..).step_by(PORTS_EACH)) {
         let name = unique(head.word(1), &groups);

@@ -20,7 +20,7 @@ const ON_LO: &str = "the VIP is on lo and has no network of its own: packets fol
 
 /// The hosts of a group. Empty if keepalived uses multicast, because its configuration then lists no hosts.
 #[derive(Default)]
-pub struct Hosts {
+pub(super) struct Hosts {
     /// This host's address, from `unicast_src_ip`.
     pub own: Option<IpAddr>,
     /// `own` and its peers. They are sorted, because every host has to list the members in the same order.
@@ -31,7 +31,7 @@ pub struct Hosts {
 
 impl Hosts {
     /// Returns true if the peer list may include this host. Many users copy the same peer list to all hosts.
-    pub fn may_include_own(&self) -> bool {
+    pub(super) fn may_include_own(&self) -> bool {
         self.own.is_none() && self.all.len() > 1
     }
 }
@@ -39,7 +39,7 @@ impl Hosts {
 /// An address, and the statement that names it.
 type Named<'a> = (IpAddr, &'a Statement);
 
-pub fn hosts(instances: &[&Statement], account: &mut Account) -> Hosts {
+pub(super) fn hosts(instances: &[&Statement], account: &mut Account) -> Hosts {
     let source = |statement: &Statement| address(statement.word(1)).ok().map(|(ip, _)| ip);
     let invalid = "this is not an address at which other hosts can reach this one";
     let mut named: Vec<(Option<Named<'_>>, Vec<Named<'_>>)> = Vec::new();
@@ -81,7 +81,7 @@ fn peers<'a>(instance: &'a Statement, account: &mut Account) -> Vec<Named<'a>> {
 
 /// Converts entries such as `192.168.200.17/24 dev eth1 label eth1:1` to VIPs. `of_others` holds the VIPs of other
 /// groups.
-pub fn vips(
+pub(super) fn vips(
     instances: &[&Statement],
     hosts: &Hosts,
     elastic: &Elastic,
@@ -142,7 +142,7 @@ fn take_vip(entry: &Statement, ip: IpAddr, prefix: u32, account: &mut Account) {
     }
 }
 
-pub fn priority(instances: &[&Statement], hosts: &Hosts, account: &mut Account) -> Option<u32> {
+pub(super) fn priority(instances: &[&Statement], hosts: &Hosts, account: &mut Account) -> Option<u32> {
     let mut first = None;
     for instance in instances {
         let invalid = "a priority of keepalived is a number from 1 to 255";
@@ -168,7 +168,7 @@ fn priority_in(statement: &Statement) -> Option<u32> {
 }
 
 /// Returns true if any instance takes the VIP back from a host with a lower priority.
-pub fn failback(instances: &[&Statement], account: &mut Account) -> bool {
+pub(super) fn failback(instances: &[&Statement], account: &mut Account) -> bool {
     let mut yielding = Vec::new();
     for instance in instances {
         let mut statements = instance.all(&["preempt", "nopreempt"]);
@@ -205,7 +205,11 @@ fn always_preempts(instance: &Statement) -> bool {
 
 /// Finds the lists in `block` that start with one of `keywords`, and returns their entries. The caller must mark each
 /// entry as handled in `account`.
-pub fn entries<'a>(block: &'a Statement, keywords: &[&str], account: &mut Account) -> Vec<&'a Statement> {
+pub(super) fn entries<'a>(
+    block: &'a Statement,
+    keywords: &[&str],
+    account: &mut Account,
+) -> Vec<&'a Statement> {
     let lists = block.all(keywords);
     lists.iter().for_each(|list| account.take(list, 1));
     lists.into_iter().flat_map(Statement::inside).collect()

@@ -14,7 +14,7 @@
 mod account;
 mod blocks;
 mod checks;
-pub mod command;
+pub(crate) mod command;
 mod effects;
 mod elastic;
 mod groups;
@@ -53,7 +53,7 @@ use crate::render;
 Examples:
   vipctl import /etc/keepalived/keepalived.conf
   vipctl import keepalived.conf --dir az-a --config-id az-a")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// keepalived's configuration. Included files are read as well
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -65,7 +65,7 @@ pub struct Arguments {
     config_id: Option<String>,
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let (groups, left_out) = read(arguments)?;
     let path_of = |group: &Group| match groups.len() {
         1 => arguments.dir.join("vipd.toml"),

@@ -15,7 +15,7 @@ const REPLACED: &str =
 
 /// The route tables mentioned in a group's notify scripts.
 #[derive(Default)]
-pub struct RouteTables {
+pub(super) struct RouteTables {
     pub ids: Vec<String>,
     /// The script in which the last entry of `ids` was found.
     pub origin: String,
@@ -23,7 +23,12 @@ pub struct RouteTables {
 
 /// Adds advice on each of the group's notify scripts to the report. Returns the route tables that the scripts mention.
 /// `folder` is the directory of the group's `notify.conf`.
-pub fn advise(context: &Context<'_>, elastic: &Elastic, folder: &str, account: &mut Account) -> RouteTables {
+pub(super) fn advise(
+    context: &Context<'_>,
+    elastic: &Elastic,
+    folder: &str,
+    account: &mut Account,
+) -> RouteTables {
     let mut tables = RouteTables::default();
     let mut followed: Vec<&str> = Vec::new();
     for block in context.blocks {

@@ -7,12 +7,12 @@ use super::elastic::ElasticIp;
 use super::groups::Group;
 
 /// The placeholder for a missing value. `vipd --check` rejects it.
-pub const MARK: &str = "FILL IN";
+pub(super) const MARK: &str = "FILL IN";
 
 /// A key, its value and a trailing comment.
 struct Entry(&'static str, String, String);
 
-pub fn page(group: &Group) -> String {
+pub(super) fn page(group: &Group) -> String {
     let home = &group.home;
     let mut page = format!(
         "# From {} ({}). Fill in what is marked {MARK}, and check the file with vipd --check --config FILE.\n",

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::command;
 
 #[derive(PartialEq, Eq, Debug)]
-pub enum Probe {
+pub(super) enum Probe {
     /// Tests only that HAProxy's process exists.
     Haproxy,
     /// Sends signal 0 to test whether a process exists. This requires the privileges of the process's owner. The value
@@ -22,14 +22,14 @@ pub enum Probe {
 }
 
 #[derive(PartialEq, Eq, Debug)]
-pub struct Target {
+pub(super) struct Target {
     pub host: String,
     pub port: u16,
     /// The command's own time limit.
     pub limit_ms: Option<u64>,
 }
 
-pub fn recognize(words: &[String]) -> Probe {
+pub(super) fn recognize(words: &[String]) -> Probe {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let Some((program, arguments)) = without_redirections(&words).split_first() else { return Probe::Other };
     if let Some(path) = program.strip_prefix("</dev/tcp/").filter(|_| arguments.is_empty()) {
@@ -180,7 +180,7 @@ fn target(host: &str, port: &str, limit_ms: Option<u64>) -> Option<Target> {
 }
 
 /// Parses a number of seconds, such as `1` or `0.2`, into milliseconds.
-pub fn milliseconds(seconds: &str) -> Option<u64> {
+pub(super) fn milliseconds(seconds: &str) -> Option<u64> {
     if !seconds.chars().all(|c| c.is_ascii_digit() || c == '.') {
         return None;
     }

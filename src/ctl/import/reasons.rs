@@ -28,12 +28,12 @@ const DELAY: &str = "policy.min_hold_s is not the same: it also keeps the VIP on
 const NAME: &str = "members are named in [[members]]";
 const ELECTED: &str = "the members elect the owner; priority says who is preferred";
 const UNKNOWN: &str = "vipctl does not know this keyword";
-pub const OVERRIDDEN: &str = "a later line of the same block overrides it";
-pub const SURPLUS: &str = "keepalived expects no further words on this line, and vipctl ignores them";
-pub const NO_EFFECT: &str = "it has no effect: it is empty, or defines a parameter that is not used";
+pub(super) const OVERRIDDEN: &str = "a later line of the same block overrides it";
+pub(super) const SURPLUS: &str = "keepalived expects no further words on this line, and vipctl ignores them";
+pub(super) const NO_EFFECT: &str = "it has no effect: it is empty, or defines a parameter that is not used";
 
 /// Returns the reason why `keyword` was not converted. `parent` is the keyword of the enclosing block.
-pub fn of(parent: Option<&str>, keyword: &str) -> &'static str {
+pub(super) fn of(parent: Option<&str>, keyword: &str) -> &'static str {
     match (parent, keyword) {
         (None, _) => of_top(keyword),
         (Some("global_defs"), _) => of_global(keyword),

@@ -12,7 +12,7 @@ use super::page::MARK;
 use crate::render::{Tone, clean, tone};
 
 #[derive(Serialize)]
-pub struct Report {
+pub(super) struct Report {
     files: Vec<Written>,
     left_out: Vec<Skipped>,
     checks: Vec<Check>,
@@ -52,7 +52,7 @@ struct Check {
 }
 
 impl Report {
-    pub fn new(left_out: Vec<LeftOut>) -> Self {
+    pub(super) fn new(left_out: Vec<LeftOut>) -> Self {
         let skipped = |LeftOut { at, last_line, what, why }| Skipped {
             file: at.file.to_string(),
             line: at.line,
@@ -64,7 +64,7 @@ impl Report {
     }
 
     /// Adds `group` to the report. `path` and `text` are the location and contents of its `vipd.toml`.
-    pub fn add(&mut self, group: &Group, path: &Path, text: &str) {
+    pub(super) fn add(&mut self, group: &Group, path: &Path, text: &str) {
         let marked = (1..).zip(text.lines()).skip(1).filter(|(_, line)| line.contains(MARK));
         self.files.push(Written {
             path: path.display().to_string(),
@@ -88,7 +88,7 @@ impl Report {
         }));
     }
 
-    pub fn in_words(&self) -> String {
+    pub(super) fn in_words(&self) -> String {
         let mut page = String::new();
         for file in &self.files {
             let lines = file.fill_in.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");

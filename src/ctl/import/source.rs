@@ -24,7 +24,7 @@ const LINE_MAX: usize = 64 * 1024;
 
 /// A file and a line in it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Place {
+pub(super) struct Place {
     pub file: Rc<str>,
     pub line: usize,
 }
@@ -37,14 +37,14 @@ impl std::fmt::Display for Place {
 
 /// A line that is not empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Line {
+pub(super) struct Line {
     pub at: Place,
     pub text: String,
 }
 
 impl Line {
     /// Returns the start of the line as a label for the report. The rest is omitted because it may contain a password.
-    pub fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         let count = if self.text.trim_start().starts_with('@') { 2 } else { 1 };
         let start = self.text.split('=').next().unwrap_or_default();
         start.split_whitespace().take(count).collect::<Vec<_>>().join(" ")
@@ -52,7 +52,7 @@ impl Line {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum SourceError {
+pub(super) enum SourceError {
     #[error("{path} cannot be read: {source}")]
     Unreadable { path: String, source: std::io::Error },
     #[error("{0} is longer than 1 MiB: this is not a configuration of keepalived")]
@@ -67,7 +67,7 @@ pub enum SourceError {
 
 /// Returns the lines of `path` and of the files that it includes. Like keepalived's `-i` option, `config_id` determines
 /// which conditional `@` lines apply.
-pub fn read(path: &Path, config_id: &str, account: &mut Account) -> Result<Vec<Line>, SourceError> {
+pub(super) fn read(path: &Path, config_id: &str, account: &mut Account) -> Result<Vec<Line>, SourceError> {
     let (parameters, lines) = (BTreeMap::new(), Vec::new());
     let mut reader = Reader { config_id, account, files: 0, expansions: 0, parameters, lines };
     reader.file(path)?;

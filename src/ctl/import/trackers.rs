@@ -5,7 +5,12 @@ use super::blocks::Statement;
 use super::command::in_shell;
 
 /// Returns the command for a `vrrp_track_process`. `line` is its `process` statement.
-pub fn process(block: &Statement, line: &Statement, is_reversed: bool, account: &mut Account) -> String {
+pub(super) fn process(
+    block: &Statement,
+    line: &Statement,
+    is_reversed: bool,
+    account: &mut Account,
+) -> String {
     let count = format!("\"$({})\"", pgrep(block, line, account));
     let mut bound = |keyword| {
         let number = |statement: &Statement| statement.word(1).parse::<u32>().ok();
@@ -55,7 +60,7 @@ fn pgrep(block: &Statement, line: &Statement, account: &mut Account) -> String {
 
 /// Returns the check command for a `track_file`, and a description of the values that pass, such as "is 0". If `weight`
 /// is nonzero, the check fails whenever keepalived would have lowered the priority.
-pub fn file(path: &str, weight: i64, is_reversed: bool) -> (String, &'static str) {
+pub(super) fn file(path: &str, weight: i64, is_reversed: bool) -> (String, &'static str) {
     let (test, passes) = match (weight.signum(), is_reversed) {
         (0, false) => ("-eq", "is 0"),
         (0, true) => ("-ne", "is not 0"),

@@ -16,7 +16,7 @@ use super::fault::Fault;
 use super::setup::Setup;
 use crate::error::{Error, Kind};
 
-pub const FILE: &str = "group.toml";
+pub(super) const FILE: &str = "group.toml";
 
 const HEADER: &str = "\
 # The cluster. Edit this file, run vipctl init, and follow the steps that it prints.
@@ -26,7 +26,7 @@ const HEADER: &str = "\
 # [setup] is for aws.sh: ports, clients, untracked, operators, vpc, region, profile. ports also sets health.service_ports.
 ";
 
-pub struct Description {
+pub(super) struct Description {
     path: PathBuf,
     source: Source,
     /// The parsed file, in a form that preserves the operator's comments and layout.
@@ -35,7 +35,7 @@ pub struct Description {
 }
 
 impl Description {
-    pub fn read(dir: &Path) -> Result<Option<Self>, Error> {
+    pub(super) fn read(dir: &Path) -> Result<Option<Self>, Error> {
         let path = dir.join(FILE);
         let unreadable = |why: &str| {
             Error::new(
@@ -60,12 +60,12 @@ impl Description {
         Ok(Some(Self { path, source, text, document }))
     }
 
-    pub fn cluster(&self) -> Option<Name> {
+    pub(super) fn cluster(&self) -> Option<Name> {
         self.document.get("cluster")?.as_str()?.parse().ok()
     }
 
     /// Returns `known`, overridden by the file's values. The values that were discovered in AWS are kept.
-    pub fn setup(&self, known: &Setup) -> Result<Setup, Error> {
+    pub(super) fn setup(&self, known: &Setup) -> Result<Setup, Error> {
         let setup = parse(self.document.clone(), known).map_err(|fault| self.locate(fault))?;
         // Report a mistyped key now. Otherwise the intended key would appear to be unset, and would get a default
         // value.
@@ -83,7 +83,7 @@ impl Description {
     }
 
     /// Returns the error for `fault`, with the line and the key of this file.
-    pub fn locate(&self, fault: Fault) -> Error {
+    pub(super) fn locate(&self, fault: Fault) -> Error {
         let members = elements(self.document.get("members"));
         let has_name = |entry: &Value| {
             entry.get("name").and_then(Value::as_str) == fault.member.as_ref().map(Name::as_str)
@@ -102,19 +102,19 @@ impl Description {
 
     /// Returns the file's text, updated to match `setup`. `read` holds the values that were parsed from the file. Only
     /// changed values are rewritten.
-    pub fn updated(mut self, read: &Setup, setup: &Setup) -> String {
+    pub(super) fn updated(mut self, read: &Setup, setup: &Setup) -> String {
         update(self.text.as_table_mut(), &document(read).0, &document(setup).0);
         self.text.to_string()
     }
 }
 
 /// Returns the text of a new `group.toml`.
-pub fn text(setup: &Setup) -> String {
+pub(super) fn text(setup: &Setup) -> String {
     format!("{HEADER}\n{}", document(setup))
 }
 
 /// Converts `setup` to the keys and values of `group.toml`.
-pub fn document(setup: &Setup) -> Document {
+pub(super) fn document(setup: &Setup) -> Document {
     let group = &setup.group;
     let entry = |host: &Host| {
         let mut entry = group.entry(host);

@@ -16,12 +16,12 @@ use crate::error::{Error, Kind};
 
 /// Optional overrides for the AWS CLI's default region and profile.
 #[derive(Clone)]
-pub struct Cli {
+pub(super) struct Cli {
     pub region: Option<String>,
     pub profile: Option<String>,
 }
 
-pub struct Vpc {
+pub(super) struct Vpc {
     cli: Cli,
     pub id: String,
     pub region: Option<String>,
@@ -43,7 +43,7 @@ pub struct Vpc {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct ElasticIp {
+pub(super) struct ElasticIp {
     pub allocation_id: AllocationId,
     pub public_ip: Ipv4Addr,
     pub network_interface_id: Option<String>,
@@ -53,7 +53,7 @@ pub struct ElasticIp {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Subnet {
+pub(super) struct Subnet {
     pub subnet_id: String,
     availability_zone: String,
     #[serde(default)]
@@ -64,7 +64,7 @@ pub struct Subnet {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Interface {
+pub(super) struct Interface {
     pub network_interface_id: String,
     /// The primary address.
     pub private_ip_address: Ipv4Addr,
@@ -124,7 +124,7 @@ struct Association {
 }
 
 /// The primary address of an instance.
-pub fn address_of(instance: &str, cli: &Cli) -> Result<Ipv4Addr, Error> {
+pub(super) fn address_of(instance: &str, cli: &Cli) -> Result<Ipv4Addr, Error> {
     let filter = format!("Name=attachment.instance-id,Values={instance}");
     let interfaces: Vec<Interface> = describe(cli, "network-interfaces", &[filter], "NetworkInterfaces")?;
     let is_primary =
@@ -140,7 +140,7 @@ pub fn address_of(instance: &str, cli: &Cli) -> Result<Ipv4Addr, Error> {
 }
 
 /// A host to look for in EC2.
-pub struct Sought {
+pub(super) struct Sought {
     pub address: Ipv4Addr,
     /// A witness may be outside the VPC.
     pub is_witness: bool,
@@ -149,7 +149,7 @@ pub struct Sought {
 }
 
 /// Finds the VPC of these hosts.
-pub fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc, Error> {
+pub(super) fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc, Error> {
     let addresses: Vec<String> = hosts.iter().map(|host| host.address.to_string()).collect();
     let mut filters = vec![format!("Name=private-ip-address,Values={}", addresses.join(","))];
     filters.extend(vpc.map(|id| format!("Name=vpc-id,Values={id}")));
@@ -192,16 +192,16 @@ pub fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc, Error
 
 impl Vpc {
     /// The interface of the host with this primary address.
-    pub fn interface(&self, address: Ipv4Addr) -> Option<&Interface> {
+    pub(super) fn interface(&self, address: Ipv4Addr) -> Option<&Interface> {
         self.interfaces.iter().find(|interface| interface.private_ip_address == address)
     }
 
-    pub fn has_table(&self, id: &RouteTableId) -> bool {
+    pub(super) fn has_table(&self, id: &RouteTableId) -> bool {
         self.tables.iter().any(|table| table.route_table_id == *id)
     }
 
     /// Returns `(destination, host address)` for each /32 or /128 route that points to one of the hosts.
-    pub fn routes_to_hosts(&self) -> impl Iterator<Item = (Vip, Ipv4Addr)> {
+    pub(super) fn routes_to_hosts(&self) -> impl Iterator<Item = (Vip, Ipv4Addr)> {
         self.tables.iter().flat_map(|table| &table.routes).filter_map(|route| {
             Some((
                 route.destination()?.to_string().parse().ok()?,
@@ -211,13 +211,13 @@ impl Vpc {
     }
 
     /// The address of the host with this interface.
-    pub fn host_with(&self, eni: &str) -> Option<Ipv4Addr> {
+    pub(super) fn host_with(&self, eni: &str) -> Option<Ipv4Addr> {
         let interface = self.interfaces.iter().find(|interface| interface.network_interface_id == eni)?;
         Some(interface.private_ip_address)
     }
 
     /// Reads the security groups of the hosts' interfaces.
-    pub fn security_groups(&self) -> Result<Vec<SecurityGroup>, Error> {
+    pub(super) fn security_groups(&self) -> Result<Vec<SecurityGroup>, Error> {
         let groups = self.interfaces.iter().flat_map(|interface| &interface.groups);
         let ids: BTreeSet<&str> = groups.map(|group| group.group_id.as_str()).collect();
         if ids.is_empty() {
@@ -228,24 +228,24 @@ impl Vpc {
     }
 
     /// Reads all interfaces that have one of these security groups, also those of other instances than the hosts.
-    pub fn interfaces_in(&self, groups: &BTreeSet<&str>) -> Result<Vec<Interface>, Error> {
+    pub(super) fn interfaces_in(&self, groups: &BTreeSet<&str>) -> Result<Vec<Interface>, Error> {
         let filter = format!("Name=group-id,Values={}", Vec::from_iter(groups.iter().copied()).join(","));
         describe(&self.cli, "network-interfaces", &[filter], "NetworkInterfaces")
     }
 
     /// Looks up `allocations` in EC2. Allocations that do not exist are omitted from the result.
-    pub fn elastic_ips(&self, allocations: &[AllocationId]) -> Result<Vec<ElasticIp>, Error> {
+    pub(super) fn elastic_ips(&self, allocations: &[AllocationId]) -> Result<Vec<ElasticIp>, Error> {
         let ids: Vec<&str> = allocations.iter().map(AllocationId::as_str).collect();
         let filter = format!("Name=allocation-id,Values={}", ids.join(","));
         describe(&self.cli, "addresses", &[filter], "Addresses")
     }
 
-    pub fn subnets(&self) -> Result<Vec<Subnet>, Error> {
+    pub(super) fn subnets(&self) -> Result<Vec<Subnet>, Error> {
         describe(&self.cli, "subnets", &[format!("Name=vpc-id,Values={}", self.id)], "Subnets")
     }
 
     /// Returns the zones of each route table's subnets. A subnet without an explicit association uses the main table.
-    pub fn table_zones(&self) -> Result<BTreeMap<RouteTableId, BTreeSet<String>>, Error> {
+    pub(super) fn table_zones(&self) -> Result<BTreeMap<RouteTableId, BTreeSet<String>>, Error> {
         let main = self.tables.iter().find(|table| table.associations.iter().any(|one| one.main));
         let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
         for Subnet { subnet_id, availability_zone, .. } in self.subnets()? {
@@ -288,18 +288,18 @@ fn common_vpc<'a>(addresses: &[Ipv4Addr], interfaces: &'a [Interface]) -> Result
 }
 
 impl Cli {
-    pub fn options(&self) -> Vec<String> {
+    pub(super) fn options(&self) -> Vec<String> {
         let options = [("--region", &self.region), ("--profile", &self.profile)].into_iter();
         options.filter_map(|(option, value)| Some([option.to_owned(), value.clone()?])).flatten().collect()
     }
 }
 
 impl Interface {
-    pub fn has_public_ipv4(&self) -> bool {
+    pub(super) fn has_public_ipv4(&self) -> bool {
         self.private_ip_addresses.iter().any(|address| address.association.is_some())
     }
 
-    pub fn has_ipv6(&self) -> bool {
+    pub(super) fn has_ipv6(&self) -> bool {
         !self.ipv6_addresses.is_empty()
     }
 }

@@ -10,7 +10,7 @@ use crate::error::{Error, Kind};
 
 /// Checks the group's Elastic IPs, and fails if one does not exist. Returns warnings if moving an Elastic IP would
 /// disrupt its current use, or if it cannot move to one of the hosts.
-pub fn check(group: &Group, vpc: &Vpc) -> Result<Vec<String>, Error> {
+pub(super) fn check(group: &Group, vpc: &Vpc) -> Result<Vec<String>, Error> {
     if group.elastic_ips.is_empty() {
         return Ok(Vec::new());
     }
@@ -61,7 +61,7 @@ fn in_use(ip: &ElasticIp, vpc: &Vpc) -> Option<String> {
 
 /// Returns a warning if `aws.sh` does not open the service ports to any public IPv4 network. Clients of an Elastic IP
 /// connect from public addresses.
-pub fn closed_ports(setup: &Setup) -> Option<String> {
+pub(super) fn closed_ports(setup: &Setup) -> Option<String> {
     let is_public = |cidr: &Cidr| matches!(cidr.0.addr(), IpAddr::V4(ip) if !ip.is_private());
     let needs_rules = !setup.group.elastic_ips.is_empty() && !setup.ports.is_empty();
     (needs_rules && !setup.clients.iter().any(is_public)).then(|| {

@@ -11,7 +11,7 @@ use super::setup::Setup;
 use crate::error::Error;
 
 /// Why the internet would reach an interface, for each IP version.
-pub struct Exposure {
+pub(super) struct Exposure {
     ipv4: Vec<String>,
     ipv6: Vec<String>,
     /// Why the subnets could not be read. The lists then lack the addresses that a subnet would assign.
@@ -20,7 +20,7 @@ pub struct Exposure {
 
 impl Exposure {
     /// Reads all interfaces in the security groups that `aws.sh` changes: the first group of each host.
-    pub fn read(setup: &Setup, vpc: &Vpc) -> Result<Self, Error> {
+    pub(super) fn read(setup: &Setup, vpc: &Vpc) -> Result<Self, Error> {
         let hosts = setup.group.hosts.iter().filter_map(|host| vpc.interface(host.address));
         let changed: BTreeSet<&str> =
             hosts.filter_map(|host| Some(host.groups.first()?.group_id.as_str())).collect();
@@ -57,7 +57,7 @@ impl Exposure {
     }
 
     /// The reasons that apply to rules for `networks`, each of which is `0.0.0.0/0` or `::/0`.
-    pub fn to(&self, networks: &BTreeSet<IpNet>) -> Vec<String> {
+    pub(super) fn to(&self, networks: &BTreeSet<IpNet>) -> Vec<String> {
         let reasons = |network: &IpNet| if network.addr().is_ipv4() { &self.ipv4 } else { &self.ipv6 };
         networks.iter().flat_map(reasons).cloned().collect()
     }

@@ -5,7 +5,7 @@ use vipd_model::Name;
 
 use crate::error::{Error, Kind};
 
-pub struct Fault {
+pub(super) struct Fault {
     /// The key in `group.toml`, such as `members.1.peer`. Empty if no single key is to blame.
     pub key: String,
     /// The member whose configuration has the mistake. Its `only` table may have the key.
@@ -15,13 +15,13 @@ pub struct Fault {
 }
 
 impl Fault {
-    pub fn new(key: &str, why: impl Into<String>, next: impl Into<String>) -> Self {
+    pub(super) fn new(key: &str, why: impl Into<String>, next: impl Into<String>) -> Self {
         Self { key: key.to_owned(), member: None, why: why.into(), next: next.into() }
     }
 
     /// Converts the first mistake in the generated `vipd.toml` of `member`. Its line number would be of no use, because
     /// the operator has never seen that file.
-    pub fn of_configuration(member: &Name, error: &ConfigError) -> Self {
+    pub(super) fn of_configuration(member: &Name, error: &ConfigError) -> Self {
         let fault = match error.mistakes().first() {
             Some(mistake) => Self::new(
                 &mistake.key().unwrap_or_default(),
@@ -34,7 +34,7 @@ impl Fault {
     }
 
     /// The error for a mistake that is not in `group.toml`, because it comes from the arguments.
-    pub fn into_error(self) -> Error {
+    pub(super) fn into_error(self) -> Error {
         let whose = self.member.map(|name| format!("vipd would refuse the configuration of {name}: "));
         Error::new(Kind::Usage, whose.unwrap_or_default() + &self.why, self.next)
     }

@@ -30,7 +30,7 @@ const OPERATOR_CERT: &str = "operator.pem";
 const OPERATOR_KEY: &str = "operator.key";
 
 /// Returns the group's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
-pub fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
+pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
     if has_ca(dir) {
         return Ca::read(dir)?.cluster_of(dir, asked);
     }
@@ -45,13 +45,13 @@ pub fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
     name(asked.map_or(DEFAULT_CLUSTER, Name::as_str))
 }
 
-pub fn has_ca(dir: &Path) -> bool {
+pub(super) fn has_ca(dir: &Path) -> bool {
     dir.join(CA_CERT).exists()
 }
 
 /// Writes the group's files, except for the run history, which `History::write` saves. `description` is the text of
 /// `group.toml`.
-pub fn write(
+pub(super) fn write(
     dir: &Path,
     setup: &Setup,
     description: &str,
@@ -146,7 +146,7 @@ fn has_fresh_operator(dir: &Path) -> bool {
 }
 
 /// Returns the time of the latest certificate revocation for each member.
-pub fn revocations(dir: &Path) -> BTreeMap<Name, WallMs> {
+pub(super) fn revocations(dir: &Path) -> BTreeMap<Name, WallMs> {
     let list = revoked(&std::fs::read(dir.join(CRL)).unwrap_or_default()).unwrap_or_default();
     let revocation = |path: &Path| {
         let leaf = describe(&std::fs::read(path).ok()?).ok()?.into_iter().next()?;
@@ -163,6 +163,6 @@ fn name(text: &str) -> Result<Name, Error> {
     text.parse().map_err(|error| bug(&error))
 }
 
-pub fn bug(error: &dyn std::error::Error) -> Error {
+pub(super) fn bug(error: &dyn std::error::Error) -> Error {
     Error::new(Kind::Failed, error.to_string(), "report this, it is a bug of vipctl")
 }

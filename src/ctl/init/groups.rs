@@ -27,7 +27,7 @@ const RISK: &str = "so open connections may hang when the VIP moves. Test a move
                     docs/FORWARDING.md, \"Security groups\"";
 
 #[derive(Serialize)]
-pub struct Review {
+pub(super) struct Review {
     /// Whether the security groups track client connections. `None` if their rules or the service ports are unknown.
     pub tracks_clients: Option<bool>,
     /// Whether the outbound rules allow forwarding. `None` if the rules are unknown.
@@ -39,7 +39,7 @@ pub struct Review {
 
 /// Suggested commands with which the operator can turn off connection tracking.
 #[derive(Serialize)]
-pub struct Offer {
+pub(super) struct Offer {
     /// A warning about the network access that `commands` would allow.
     pub caution: String,
     pub commands: Vec<String>,
@@ -54,7 +54,7 @@ struct Server<'a> {
 
 /// Fetches and evaluates the security groups. If the VPC was not looked up, `vpc` is an `Err` with the reason. `init`
 /// is the command line for rerunning `vipctl init` on this group.
-pub fn review(setup: &Setup, vpc: Result<&Vpc, String>, init: &str) -> Review {
+pub(super) fn review(setup: &Setup, vpc: Result<&Vpc, String>, init: &str) -> Review {
     let read = vpc.and_then(|vpc| {
         let groups = vpc.security_groups().map_err(|error| error.to_string())?;
         let servers = servers(setup, vpc, &groups)?;

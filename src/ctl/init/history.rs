@@ -23,7 +23,7 @@ use crate::render;
 
 /// The file in which version 0.3 stores the group's configuration. Each `init` run still writes this file, and picks up
 /// any manual edits to it.
-pub const SETUP: &str = "setup.json";
+pub(super) const SETUP: &str = "setup.json";
 const FIRST: &str = "state/first.json";
 const LAST: &str = "state/last.json";
 const PENDING: &str = "state/pending.json";
@@ -31,7 +31,7 @@ const UNPRUNED: &str = "state/unpruned.json";
 
 /// The record of one `init` run, including the configuration that it wrote to the bundles.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Run {
+pub(super) struct Run {
     pub setup: Setup,
     /// The checksum of the revocation list.
     pub crl: u32,
@@ -44,17 +44,17 @@ pub struct Run {
 }
 
 impl Run {
-    pub fn new(dir: &Path, setup: Setup) -> Self {
+    pub(super) fn new(dir: &Path, setup: Setup) -> Self {
         let crl = crc32fast::hash(&std::fs::read(dir.join(CRL)).unwrap_or_default());
         Self { setup, crl, revocations: super::files::revocations(dir), steps: Vec::new() }
     }
 
-    pub fn repeats(&self, earlier: &Self) -> bool {
+    pub(super) fn repeats(&self, earlier: &Self) -> bool {
         (&self.setup, self.crl) == (&earlier.setup, earlier.crl)
     }
 }
 
-pub struct History {
+pub(super) struct History {
     pub setup_json: Option<Setup>,
     /// The group's oldest known configuration. `vipctl install` uses it as the baseline for detecting local edits if a
     /// host has no `vipd.toml.installed`. Version 0.3 does not write that file.
@@ -73,7 +73,7 @@ pub struct History {
 }
 
 impl History {
-    pub fn read(dir: &Path) -> Result<Self, Error> {
+    pub(super) fn read(dir: &Path) -> Result<Self, Error> {
         let setup_json: Option<Setup> = read(&dir.join(SETUP), "correct the file")?;
         let next = "delete the file, and use --dry-run to see what each host lacks";
         let last = read(&dir.join(LAST), next)?.or_else(|| Some(from_bundles(dir, setup_json.as_ref()?)));
@@ -93,7 +93,7 @@ impl History {
 
     /// Takes `listed` for the running group, if no earlier run is recorded and the arguments add a host to it. Without a
     /// record, `init` would otherwise assume that the new host is a member already.
-    pub fn adopt_if_it_grows(&mut self, dir: &Path, listed: Option<&Setup>, now: &Setup) {
+    pub(super) fn adopt_if_it_grows(&mut self, dir: &Path, listed: Option<&Setup>, now: &Setup) {
         let grows = |listed: &&Setup| !listed.group.hosts.is_empty() && listed.group.hosts != now.group.hosts;
         if let Some(listed) = listed.filter(grows).filter(|_| self.is_adopted) {
             self.last = Some(Run::new(dir, listed.clone()));
@@ -102,20 +102,20 @@ impl History {
     }
 
     /// Returns the earlier configurations that may still be installed on a host.
-    pub fn earlier(&self) -> Vec<&Setup> {
+    pub(super) fn earlier(&self) -> Vec<&Setup> {
         self.last.iter().chain(&self.done).map(|run| &run.setup).chain(&self.unpruned).collect()
     }
 
     /// Returns the steps from earlier runs that must be complete before `next`. The operator may already have done
     /// them.
-    pub fn reminders(&self, next: &[Step]) -> Vec<Step> {
+    pub(super) fn reminders(&self, next: &[Step]) -> Vec<Step> {
         let steps = self.done.iter().flat_map(|done| &done.steps);
         steps.filter(|step| step.is_needed_besides(next)).cloned().collect()
     }
 
     /// Records this run and its steps. Earlier steps are kept as reminders if they are known to be unfinished, or if
     /// this run changes nothing.
-    pub fn write(&self, dir: &Path, run: &Run, next: &[Step]) -> Result<(), Error> {
+    pub(super) fn write(&self, dir: &Path, run: &Run, next: &[Step]) -> Result<(), Error> {
         let keeps =
             self.done.as_ref().is_some_and(|done| done.steps.contains(&Step::Prune) || run.repeats(done));
         let mut steps = if keeps { self.reminders(next) } else { Vec::new() };

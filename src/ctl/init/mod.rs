@@ -55,7 +55,7 @@ Examples:
   vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 80 --port 443
   vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 443 --elastic-ip eipalloc-0a1b2c3d --clients 0.0.0.0/0
   vipctl init lb-1=10.0.1.10 lb-2=10.0.2.10 --witness 10.0.3.10 --vip 192.168.77.10 --route-table rtb-0a")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The hosts with HAProxy, by private IPv4 address or instance id. Without a name, a member is named after its zone
     #[arg(value_name = "[NAME=]ADDRESS")]
     hosts: Vec<HostArgument>,
@@ -152,7 +152,7 @@ struct Page<'a> {
     is_renewal: bool,
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let dir = &directory(arguments);
     let dir_word = &shell_word(&dir.to_string_lossy());
     let mut history = History::read(dir)?;

@@ -18,7 +18,7 @@ const FILE: &str = "revisions";
 const KEPT: usize = 1000;
 
 /// Returns the known revisions, the current one last. Adds a revision unless `group` is the same as in the `last` run.
-pub fn update(dir: &Path, last: Option<&Group>, group: &Group) -> Result<Vec<u32>, Error> {
+pub(super) fn update(dir: &Path, last: Option<&Group>, group: &Group) -> Result<Vec<u32>, Error> {
     let path = dir.join(FILE);
     let text = std::fs::read_to_string(&path).unwrap_or_default();
     let mut known: Vec<u32> = text.lines().filter_map(|line| line.trim().parse().ok()).collect();

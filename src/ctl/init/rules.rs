@@ -10,7 +10,7 @@ use super::setup::Cidr;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct SecurityGroup {
+pub(super) struct SecurityGroup {
     pub group_id: String,
     #[serde(default, rename = "IpPermissions")]
     pub inbound: Vec<Rule>,
@@ -20,14 +20,14 @@ pub struct SecurityGroup {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct GroupReference {
+pub(super) struct GroupReference {
     pub group_id: String,
 }
 
 /// A security group rule. Prefix lists are not resolved, and are treated as empty.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Rule {
+pub(super) struct Rule {
     ip_protocol: String,
     from_port: Option<i32>,
     to_port: Option<i32>,
@@ -46,19 +46,23 @@ struct Range {
 }
 
 #[derive(Clone, Copy)]
-pub enum Protocol {
+pub(super) enum Protocol {
     Tcp,
     Udp,
 }
 
 /// The networks and security groups allowed by a set of rules, for one protocol and port range.
-pub struct Allowed<'a> {
+pub(super) struct Allowed<'a> {
     networks: Vec<IpNet>,
     groups: Vec<&'a str>,
 }
 
 impl<'a> Allowed<'a> {
-    pub fn by(rules: impl Iterator<Item = &'a Rule>, protocol: Protocol, ports: RangeInclusive<u16>) -> Self {
+    pub(super) fn by(
+        rules: impl Iterator<Item = &'a Rule>,
+        protocol: Protocol,
+        ports: RangeInclusive<u16>,
+    ) -> Self {
         let rules: Vec<&Rule> = rules.filter(|rule| rule.applies_to(protocol, &ports)).collect();
         let ranges = rules.iter().flat_map(|rule| rule.ip_ranges.iter().chain(&rule.ipv6_ranges));
         let groups = rules.iter().flat_map(|rule| &rule.user_id_group_pairs);
@@ -69,17 +73,17 @@ impl<'a> Allowed<'a> {
     }
 
     /// Returns true if a rule's CIDR is exactly `network`.
-    pub fn names(&self, network: IpNet) -> bool {
+    pub(super) fn names(&self, network: IpNet) -> bool {
         self.networks.contains(&network)
     }
 
     /// Whether the rules together allow every address of this network.
-    pub fn covers(&self, network: IpNet) -> bool {
+    pub(super) fn covers(&self, network: IpNet) -> bool {
         IpNet::aggregate(&self.networks).iter().any(|allowed| allowed.contains(&network))
     }
 
     /// Whether the rules allow a host, by its address or by one of its groups.
-    pub fn includes_host(&self, address: IpAddr, groups: &[GroupReference]) -> bool {
+    pub(super) fn includes_host(&self, address: IpAddr, groups: &[GroupReference]) -> bool {
         self.covers(address.into())
             || groups.iter().any(|group| self.groups.contains(&group.group_id.as_str()))
     }

@@ -22,7 +22,7 @@ const INLINE_POLICY_MAX: usize = 10_240;
 
 /// Returns the text of `aws.sh`. The script's IAM policy also covers the `earlier` configurations, until the script is
 /// run with `--prune`. New routes initially point to `owner`.
-pub fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Result<String, Error> {
+pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Result<String, Error> {
     let group = &setup.group;
     let mut hosts: Vec<&Host> = group.hosts.iter().collect();
     hosts.sort_by_key(|host| Some(&host.name) != owner);
@@ -65,7 +65,7 @@ pub fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Resul
 }
 
 /// Returns the text of `aws-undo.sh`.
-pub fn undo(setup: &Setup) -> String {
+pub(super) fn undo(setup: &Setup) -> String {
     let purpose = "# Removes from AWS what aws.sh has added, as aws.added lists it. Stop vipd on all hosts first.\n\
                    # It prints the list and asks. With --yes it does not ask, and with --dry-run it only prints the list.";
     head(setup, purpose) + include_str!("aws-undo.sh")
@@ -128,7 +128,7 @@ enum Need {
 }
 
 /// Returns true if the `aws.sh` generated for `one` also provides everything that `other` needs.
-pub fn covers(one: &Setup, other: &Setup) -> bool {
+pub(super) fn covers(one: &Setup, other: &Setup) -> bool {
     needs(other).is_subset(&needs(one))
 }
 
@@ -148,7 +148,7 @@ fn needs(setup: &Setup) -> BTreeSet<Need> {
 }
 
 /// Returns a warning for each thing that `aws.sh` cannot set up for this group.
-pub fn warnings(setup: &Setup) -> Vec<String> {
+pub(super) fn warnings(setup: &Setup) -> Vec<String> {
     let Ok(config) = configuration(setup) else { return Vec::new() };
     let mut warnings = Vec::new();
     let size = serde_json::to_string(&policies(setup, &config).instance).map_or(0, |text| text.len());

@@ -26,7 +26,7 @@ const PROPOSALS: [&str; 4] = ["192.168.77.10/32", "172.29.77.10/32", "100.77.77.
 /// A group's configuration, including the values that were discovered in AWS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Setup {
+pub(super) struct Setup {
     pub group: Group,
     pub region: Option<String>,
     /// The profile of the AWS CLI.
@@ -55,7 +55,7 @@ pub struct Setup {
 pub struct Cidr(pub IpNet);
 
 #[derive(Clone)]
-pub struct HostArgument {
+pub(super) struct HostArgument {
     name: Option<Name>,
     place: Place,
 }
@@ -73,7 +73,7 @@ struct NewHost {
     is_witness: bool,
 }
 
-pub struct Completed {
+pub(super) struct Completed {
     pub setup: Setup,
     /// `None` if nothing had to be looked up in AWS.
     pub vpc: Option<Vpc>,
@@ -83,7 +83,7 @@ pub struct Completed {
 impl Setup {
     /// Merges `arguments` into this configuration. Queries EC2 if values are missing or have changed since the `last`
     /// run. Errors point into `file`, if there is one.
-    pub fn complete(
+    pub(super) fn complete(
         mut self,
         last: Option<&Self>,
         arguments: &Arguments,
@@ -137,28 +137,28 @@ impl Setup {
     }
 
     /// Returns `0.0.0.0/0` if the cluster has an IPv4 VIP, and `::/0` if it has an IPv6 VIP.
-    pub fn everywhere(&self) -> BTreeSet<IpNet> {
+    pub(super) fn everywhere(&self) -> BTreeSet<IpNet> {
         let all = [IpNet::from(Ipv4Net::default()), IpNet::from(Ipv6Net::default())];
         all.into_iter().filter(|all| self.group.vips.iter().any(|vip| all.contains(&vip.ip()))).collect()
     }
 
     /// The networks to which `aws.sh` opens the ports only in order to end the tracking.
-    pub fn opened(&self) -> BTreeSet<IpNet> {
+    pub(super) fn opened(&self) -> BTreeSet<IpNet> {
         let is_opened = |all: &IpNet| self.untracked && !self.clients.contains(&Cidr(*all));
         self.everywhere().into_iter().filter(is_opened).collect()
     }
 
     /// All networks to which `aws.sh` opens the ports.
-    pub fn admitted(&self) -> BTreeSet<IpNet> {
+    pub(super) fn admitted(&self) -> BTreeSet<IpNet> {
         self.clients.iter().map(|cidr| cidr.0).chain(self.opened()).collect()
     }
 
-    pub fn cli(&self) -> Cli {
+    pub(super) fn cli(&self) -> Cli {
         Cli { region: self.region.clone(), profile: self.profile.clone() }
     }
 
     /// Reads the VPC of the group's hosts.
-    pub fn find_vpc(&self) -> Result<Vpc, Error> {
+    pub(super) fn find_vpc(&self) -> Result<Vpc, Error> {
         self.find_vpc_with(&[], Some(self))
     }
 
@@ -175,7 +175,7 @@ impl Setup {
 
     /// Returns the member that most of the group's routes point to. If no route points to a member, the Elastic IPs are
     /// counted instead. Returns `None` if no member has either, or if the routing is zonal, which hides the owner.
-    pub fn owner(&self, vpc: &Vpc) -> Option<Name> {
+    pub(super) fn owner(&self, vpc: &Vpc) -> Option<Name> {
         let group = Some(&self.group).filter(|group| !group.is_zonal)?;
         let mut targets: Vec<Ipv4Addr> =
             vpc.routes_to_hosts().filter(|(vip, _)| group.vips.contains(vip)).map(|(_, host)| host).collect();
@@ -187,7 +187,7 @@ impl Setup {
         group.hosts.iter().filter(|host| share(host) > 0).max_by_key(share).map(|host| host.name.clone())
     }
 
-    pub fn empty(cluster: Name) -> Self {
+    pub(super) fn empty(cluster: Name) -> Self {
         let group = Group {
             cluster,
             hosts: vec![],
@@ -509,7 +509,7 @@ fn is_public(ip: IpAddr) -> bool {
     !reserved.iter().filter_map(|net| net.parse::<IpNet>().ok()).any(|net| net.contains(&ip))
 }
 
-pub fn add<T: Clone + PartialEq>(list: &mut Vec<T>, more: &[T]) {
+pub(super) fn add<T: Clone + PartialEq>(list: &mut Vec<T>, more: &[T]) {
     for value in more {
         if !list.contains(value) {
             list.push(value.clone());

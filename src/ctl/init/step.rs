@@ -10,7 +10,7 @@ use vipd_config::bundle::Host;
 /// `init` cannot ask the group for its members. So a step also works if the old member has left the group already, as
 /// it has after a recovery or an interrupted rollout.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
+pub(super) enum Step {
     /// A dry run of the installation on these hosts. It fails if a bundle would undo an edit or another rollout.
     Preview(Vec<Host>),
     Prepare,
@@ -38,19 +38,19 @@ pub enum Step {
 
 /// What an installation may overwrite.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Replace {
+pub(super) enum Replace {
     Nothing,
     Certificate,
     All,
 }
 
 impl Step {
-    pub fn runs_script(&self) -> bool {
+    pub(super) fn runs_script(&self) -> bool {
         matches!(self, Self::Prepare | Self::Prune)
     }
 
     /// Returns true if this step from an earlier run is still required, or false if the steps in `next` supersede it.
-    pub fn is_needed_besides(&self, next: &[Self]) -> bool {
+    pub(super) fn is_needed_besides(&self, next: &[Self]) -> bool {
         match self {
             Self::Join { new, .. } => !next.iter().any(|step| step.removes(new)),
             Self::Drain { .. } | Self::Remove { .. } => true,
@@ -70,7 +70,7 @@ impl Step {
     }
 
     /// Returns the shell command for this step. `dir` is the group's directory, quoted for a shell.
-    pub fn command(&self, dir: &str) -> String {
+    pub(super) fn command(&self, dir: &str) -> String {
         let install = |host: &Host, options: &str| {
             format!("{} install{options} - < {dir}/{}.bundle", vipctl(host.address), host.name)
         };

@@ -16,7 +16,7 @@ use super::script;
 use super::step::{Replace, Step};
 use crate::error::{Error, Kind};
 
-pub struct Planner<'a> {
+pub(super) struct Planner<'a> {
     pub history: &'a History,
     /// The member that the routes currently point to, if known.
     pub owner: Option<&'a Name>,
@@ -29,7 +29,7 @@ pub struct Planner<'a> {
 impl Planner<'_> {
     /// Returns the steps that migrate the group from `before` to `now`. If nothing has changed, the steps reinstall
     /// every host to renew its certificate.
-    pub fn between(&self, before: Option<&Run>, now: &Run) -> Vec<Step> {
+    pub(super) fn between(&self, before: Option<&Run>, now: &Run) -> Vec<Step> {
         let group = &now.setup.group;
         let Some(before) = before else { return self.first_steps(group) };
         let (old, staying) = (&before.setup.group, self.staying(before, now));
@@ -117,7 +117,7 @@ impl Planner<'_> {
     }
 
     /// Returns warnings for the operator about the `steps` from `old` to `new`. `dir` is quoted for a shell.
-    pub fn warnings(&self, old: &Group, new: &Group, steps: &[Step], dir: &str) -> Vec<String> {
+    pub(super) fn warnings(&self, old: &Group, new: &Group, steps: &[Step], dir: &str) -> Vec<String> {
         let mut warnings = Vec::new();
         let keys = Vec::from_iter(restart_keys(old, new)).join(", ");
         if !keys.is_empty() && !old.elastic_ips.is_empty() {
@@ -155,7 +155,7 @@ fn stays(host: &Host, old: &Group) -> bool {
 }
 
 /// Returns an error if a running group cannot be migrated from `old` to `new`.
-pub fn check(old: &Group, new: &Group) -> Result<(), Error> {
+pub(super) fn check(old: &Group, new: &Group) -> Result<(), Error> {
     let refuse = |cause: String, next: String| {
         let otherwise = "If the hosts already run as group.toml says, delete state/ and setup.json beside it";
         Err(Error::new(Kind::Refused, cause, format!("{next}. {otherwise}")))

@@ -11,7 +11,12 @@ use crate::error::{Error, Kind};
 
 /// Refuses `setup` unless its open rules are known to expose nothing. `last` is the configuration of the previous run.
 /// `vpc` is an `Err` with the reason if it was not read, and `dir` is quoted for a shell.
-pub fn check(setup: &Setup, last: Option<&Setup>, vpc: Result<&Vpc, &str>, dir: &str) -> Result<(), Error> {
+pub(super) fn check(
+    setup: &Setup,
+    last: Option<&Setup>,
+    vpc: Result<&Vpc, &str>,
+    dir: &str,
+) -> Result<(), Error> {
     let opened = setup.opened();
     if opened.is_empty() {
         return Ok(());
@@ -49,7 +54,7 @@ pub fn check(setup: &Setup, last: Option<&Setup>, vpc: Result<&Vpc, &str>, dir: 
 
 /// The line for HAProxy's frontends that does what the security groups no longer do. It also admits the members' probes
 /// and the local health checks.
-pub fn haproxy_filter(setup: &Setup) -> Option<String> {
+pub(super) fn haproxy_filter(setup: &Setup) -> Option<String> {
     if setup.opened().is_empty() {
         return None;
     }

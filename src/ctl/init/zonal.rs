@@ -11,13 +11,13 @@ use super::setup::Setup;
 /// routes to this member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Home {
+pub(super) struct Home {
     pub zone: String,
     pub member: Name,
 }
 
 /// Fills `setup.homes`. Returns a warning for each table whose clients will cross zones.
-pub fn find_homes(setup: &mut Setup, vpc: &Vpc) -> Vec<String> {
+pub(super) fn find_homes(setup: &mut Setup, vpc: &Vpc) -> Vec<String> {
     let group = &setup.group;
     if !group.is_zonal || group.route_tables.is_empty() {
         return Vec::new();

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::error::{Error, Kind};
 use crate::new_file::replace;
 
-pub struct Change {
+pub(super) struct Change {
     pub path: PathBuf,
     bytes: Vec<u8>,
     mode: u32,
@@ -17,27 +17,27 @@ pub struct Change {
 }
 
 impl Change {
-    pub fn public(path: impl Into<PathBuf>, text: &str) -> Self {
+    pub(super) fn public(path: impl Into<PathBuf>, text: &str) -> Self {
         Self { path: path.into(), bytes: text.into(), mode: 0o644, group: None }
     }
 
     /// Returns a change that backs up the file at `path`, preserving its mode and group. The backup's name is `path`
     /// plus `suffix`. Returns `None` if the file is missing, unreadable or contains only comments.
-    pub fn copy_of(path: &Path, suffix: &str) -> Option<Self> {
+    pub(super) fn copy_of(path: &Path, suffix: &str) -> Option<Self> {
         let mut copy = Self::public(path, "").undoing().ok()?.filter(|_| !is_blank(path))?;
         copy.path.as_mut_os_string().push(suffix);
         Some(copy)
     }
 
-    pub fn key(path: impl Into<PathBuf>, text: &str, group: u32) -> Self {
+    pub(super) fn key(path: impl Into<PathBuf>, text: &str, group: u32) -> Self {
         Self { mode: 0o640, group: Some(group), ..Self::public(path, text) }
     }
 
-    pub fn is_done(&self) -> bool {
+    pub(super) fn is_done(&self) -> bool {
         std::fs::read(&self.path).is_ok_and(|bytes| bytes == self.bytes)
     }
 
-    pub fn overwrites(&self) -> bool {
+    pub(super) fn overwrites(&self) -> bool {
         !is_blank(&self.path)
     }
 
@@ -68,7 +68,7 @@ impl Change {
 }
 
 /// Whether the file is missing, or has nothing but comments.
-pub fn is_blank(path: &Path) -> bool {
+pub(super) fn is_blank(path: &Path) -> bool {
     match std::fs::read_to_string(path) {
         Ok(text) => text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')),
         Err(error) => error.kind() == ErrorKind::NotFound,
@@ -76,7 +76,7 @@ pub fn is_blank(path: &Path) -> bool {
 }
 
 /// Writes the files and calls `then`. Restores the old files if anything fails.
-pub fn apply(changes: &[Change], then: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+pub(super) fn apply(changes: &[Change], then: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
     let undoings: Vec<Option<Change>> = changes.iter().map(Change::undoing).collect::<Result<_, _>>()?;
     let Err(mut error) = changes.iter().try_for_each(Change::write).and_then(|()| then()) else {
         return Ok(());
@@ -94,14 +94,14 @@ pub fn apply(changes: &[Change], then: impl FnOnce() -> Result<(), Error>) -> Re
 }
 
 /// Copies of the new files in a private directory, so that they can be checked before anything changes.
-pub struct Stage {
+pub(super) struct Stage {
     /// `(real path, staged path)` for each file.
     paths: Vec<(PathBuf, PathBuf)>,
     _dir: TempDir,
 }
 
 impl Stage {
-    pub fn new(changes: &[Change]) -> Result<Self, Error> {
+    pub(super) fn new(changes: &[Change]) -> Result<Self, Error> {
         let dir = tempfile::tempdir().map_err(|error| {
             Error::new(
                 Kind::Failed,
@@ -120,12 +120,12 @@ impl Stage {
 
     /// Returns the path of the staged copy of `path`. Returns `path` itself if the installation does not change that
     /// file.
-    pub fn of(&self, path: PathBuf) -> PathBuf {
+    pub(super) fn of(&self, path: PathBuf) -> PathBuf {
         self.paths.iter().find(|(real, _)| *real == path).map_or(path, |(_, copy)| copy.clone())
     }
 
     /// Rewrites the paths of staged copies in `message` to the real paths.
-    pub fn unstaged(&self, message: &str) -> String {
+    pub(super) fn unstaged(&self, message: &str) -> String {
         let rename = |message: String, (real, copy): &(PathBuf, PathBuf)| {
             message.replace(&*copy.to_string_lossy(), &format!("the new {}", real.display()))
         };

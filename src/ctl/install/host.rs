@@ -19,7 +19,7 @@ use crate::error::{Error, Kind};
 const SOCKET_WAIT: Duration = Duration::from_secs(2);
 
 /// Checks that the bundle is for this host, and that this process may install it.
-pub async fn check(bundle: &Bundle) -> Result<Network, Error> {
+pub(super) async fn check(bundle: &Bundle) -> Result<Network, Error> {
     let network = survey::network().await.map_err(|error| {
         Error::new(
             Kind::Failed,
@@ -46,18 +46,18 @@ pub async fn check(bundle: &Bundle) -> Result<Network, Error> {
 }
 
 /// Returns the id of the Unix group that may read the member's private key.
-pub fn key_group() -> Result<u32, Error> {
+pub(super) fn key_group() -> Result<u32, Error> {
     let missing =
         || Error::new(Kind::Refused, "this host has no group vipd-tls", "install the package of vipd first");
     group_id("vipd-tls").ok_or_else(missing)
 }
 
-pub fn group_id(name: &str) -> Option<u32> {
+pub(super) fn group_id(name: &str) -> Option<u32> {
     run("getent", &["group", name]).ok()?.split(':').nth(2)?.parse().ok()
 }
 
 /// Fails if HAProxy would not accept connections to the VIPs. Less serious findings are returned as warnings.
-pub fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Error> {
+pub(super) fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Error> {
     let root = Root::new("/");
     let mut warnings = Vec::new();
     for found in haproxy::bind(&root, network, vips).into_iter().chain(host::rp_filter(&root, vips)) {
@@ -72,7 +72,7 @@ pub fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Err
 
 /// Returns a warning if HAProxy does not bind a wildcard address. This is not an error, because HAProxy may explicitly
 /// bind the secondary addresses that the Elastic IPs map to. Only a running vipd knows those addresses.
-pub fn missing_wildcard(network: &Network) -> Option<String> {
+pub(super) fn missing_wildcard(network: &Network) -> Option<String> {
     let arbitrary: Vip = "192.0.2.1/32".parse().ok()?;
     let findings = haproxy::bind(&Root::new("/"), network, &[arbitrary]);
     findings.iter().any(|found| found.level == Level::Fail).then(|| {
@@ -83,7 +83,7 @@ pub fn missing_wildcard(network: &Network) -> Option<String> {
 }
 
 /// Returns the first HAProxy runtime socket that responds and is accessible to vipd's systemd unit.
-pub async fn haproxy_socket(named: Option<&str>) -> Result<String, Error> {
+pub(super) async fn haproxy_socket(named: Option<&str>) -> Result<String, Error> {
     let candidates = named.map_or_else(|| haproxy::sockets(&Root::new("/")), |path| vec![path.to_owned()]);
     let mut problems = Vec::new();
     for path in candidates {
@@ -121,12 +121,12 @@ async fn try_socket(path: &str) -> Result<(), String> {
     if file.mode() & may_write == 0 { Err("is closed to the group haproxy".to_owned()) } else { Ok(()) }
 }
 
-pub fn vipd_runs() -> bool {
+pub(super) fn vipd_runs() -> bool {
     run("systemctl", &["is-active", "vipd"]).is_ok()
 }
 
 /// Checks the installed files, applies them with `systemctl reload` or `restart`, and enables vipd at boot.
-pub fn activate(verb: &str) -> Result<(), Error> {
+pub(super) fn activate(verb: &str) -> Result<(), Error> {
     let steps: [(&str, &[&str]); 4] = [
         ("vipd", &["--check"]),
         ("systemctl", &["daemon-reload"]),
@@ -145,7 +145,7 @@ pub fn activate(verb: &str) -> Result<(), Error> {
 
 /// Returns vipd to its earlier state, running or stopped, after a failed installation. Errors are ignored, because the
 /// installation's error is the one to report.
-pub fn restore(was_running: bool) {
+pub(super) fn restore(was_running: bool) {
     forget_failures();
     let _ = run("systemctl", &[if was_running { "start" } else { "stop" }, "vipd"]);
 }

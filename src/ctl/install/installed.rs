@@ -9,12 +9,12 @@ use vipd_config::{Config, Document, InForce, KeyChange};
 use super::{SOCKET_KEY, changes};
 use crate::error::{Error, Kind};
 
-pub const CONFIGURATION: &str = "/etc/vipd/vipd.toml";
+pub(super) const CONFIGURATION: &str = "/etc/vipd/vipd.toml";
 
 /// The path where `vipctl install` saves a pristine copy of the `vipd.toml` that it writes.
-pub const RECORD: &str = "/etc/vipd/vipd.toml.installed";
+pub(super) const RECORD: &str = "/etc/vipd/vipd.toml.installed";
 
-pub struct Installed {
+pub(super) struct Installed {
     /// The validated configuration, or `None` if vipd would reject the file.
     pub config: Option<Config>,
     /// The parsed TOML document, or the parse error.
@@ -28,7 +28,7 @@ pub struct Installed {
 impl Installed {
     /// Reads the installed `vipd.toml`. `None` if the file is missing, or has only the package's comments. Fails if the
     /// file belongs to another member. An invalid file is an error too, unless `is_replaced` is set.
-    pub fn read(bundle: &Bundle, is_replaced: bool) -> Result<Option<Self>, Error> {
+    pub(super) fn read(bundle: &Bundle, is_replaced: bool) -> Result<Option<Self>, Error> {
         let path = Path::new(CONFIGURATION);
         if changes::is_blank(path) {
             return Ok(None);
@@ -59,28 +59,28 @@ impl Installed {
         Ok(Some(installed))
     }
 
-    pub fn haproxy_socket(&self) -> Option<&str> {
+    pub(super) fn haproxy_socket(&self) -> Option<&str> {
         self.document.as_ref().ok()?.get(SOCKET_KEY)?.as_str()
     }
 
-    pub fn changes_to(&self, wanted: &Document) -> Vec<KeyChange> {
+    pub(super) fn changes_to(&self, wanted: &Document) -> Vec<KeyChange> {
         self.document.as_ref().map(|document| document.changes_to(wanted)).unwrap_or_default()
     }
 
     /// Returns true if the bundle would change no key.
-    pub fn has_settings_of(&self, bundle: &Bundle) -> bool {
+    pub(super) fn has_settings_of(&self, bundle: &Bundle) -> bool {
         self.changes_to(&bundle.group.document(&bundle.member, self.haproxy_socket())).is_empty()
     }
 
     /// Returns how `wanted` differs from the last installed bundle, apart from any local edits.
-    pub fn rollout_changes(&self, wanted: &Document) -> Vec<KeyChange> {
+    pub(super) fn rollout_changes(&self, wanted: &Document) -> Vec<KeyChange> {
         self.original.as_ref().map_or_else(|| self.changes_to(wanted), |original| original.changes_to(wanted))
     }
 
     /// Returns the local edits that installing `wanted` would undo. Unless `may_discard` is set, fails if there are any
     /// such edits or if the file cannot be parsed. If the original configuration is unknown, every value counts as an
     /// edit.
-    pub fn edits_lost(&self, wanted: &Document, may_discard: bool) -> Result<Vec<KeyChange>, Error> {
+    pub(super) fn edits_lost(&self, wanted: &Document, may_discard: bool) -> Result<Vec<KeyChange>, Error> {
         let original = self.original.clone().unwrap_or_default();
         let lost = self.document.as_ref().map(|document| original.edits_lost(document, wanted));
         let (cause, next) = match lost {
@@ -100,7 +100,7 @@ impl Installed {
 
     /// Whether applying `wanted` needs a restart instead of a reload. `wanted` is also compared with the unedited
     /// configuration, because vipd may never have loaded a local edit.
-    pub fn needs_restart_for(&self, wanted: &Config) -> bool {
+    pub(super) fn needs_restart_for(&self, wanted: &Config) -> bool {
         let differs = |old: Config| !InForce::new(Arc::new(old)).reload(wanted.clone()).restart.is_empty();
         let original = self.original.as_ref().map(ToString::to_string);
         let original = original.and_then(|text| Config::parse_for_another_host(text.as_bytes(), RECORD).ok());
@@ -109,7 +109,7 @@ impl Installed {
 
     /// Returns the file name suffix for the backup of `vipd.toml`. If the file has local edits, the suffix includes a
     /// timestamp, so that the next installation does not overwrite the backup.
-    pub fn suffix_of_copy(&self) -> String {
+    pub(super) fn suffix_of_copy(&self) -> String {
         if self.is_untouched {
             return ".old".to_owned();
         }

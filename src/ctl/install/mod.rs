@@ -46,7 +46,7 @@ Examples:
   ssh 10.0.1.10 sudo vipctl install - < edge/az-a.bundle
   ssh 10.0.1.10 sudo vipctl install --replace-all --dry-run - < edge/az-a.bundle
   vipctl install --replace az-a.bundle && rm az-a.bundle")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The bundle, or - for standard input. It contains the member's key
     #[arg(value_name = "BUNDLE")]
     bundle: PathBuf,
@@ -95,7 +95,7 @@ struct Plan {
     needs_restart: bool,
 }
 
-pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let bundle = read(&arguments.bundle)?;
     let network = host::check(&bundle).await?;
     let installed = Installed::read(&bundle, arguments.replace_all)?;

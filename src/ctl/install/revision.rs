@@ -10,7 +10,7 @@ use crate::error::{Error, Kind};
 const PATH: &str = "/etc/vipd/vipd.toml.revision";
 
 /// Fails if `bundle` would make `changes`, although it does not know this host's last change.
-pub fn refuse_outdated(bundle: &Bundle, changes: &[KeyChange]) -> Result<(), Error> {
+pub(super) fn refuse_outdated(bundle: &Bundle, changes: &[KeyChange]) -> Result<(), Error> {
     if changes.is_empty() || knows_last_change(bundle) {
         return Ok(());
     }
@@ -27,7 +27,7 @@ pub fn refuse_outdated(bundle: &Bundle, changes: &[KeyChange]) -> Result<(), Err
 }
 
 /// Returns the change that records the bundle's revision. A later revision stays, unless `is_forced` is set.
-pub fn follow(bundle: &Bundle, is_forced: bool) -> Option<Change> {
+pub(super) fn follow(bundle: &Bundle, is_forced: bool) -> Option<Change> {
     let text = bundle.revisions.last().map(|revision| format!("{revision}\n")).unwrap_or_default();
     let is_new = bundle.revisions.last().copied() != installed();
     (is_new && (is_forced || knows_last_change(bundle))).then(|| Change::public(PATH, &text))

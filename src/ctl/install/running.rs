@@ -18,25 +18,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROOF_PERIOD: Duration = Duration::from_secs(3);
 
 /// A handle to the local vipd. It exists only if vipd is running and has joined a group.
-pub struct Running {
+pub(super) struct Running {
     client: Client,
     status: Status,
 }
 
 impl Running {
-    pub async fn find(config: Option<&Config>) -> Option<Self> {
+    pub(super) async fn find(config: Option<&Config>) -> Option<Self> {
         let client = client(config?).ok()?;
         let status = client.connect_to_first(client.deadline()).await.ok()?.local?;
         Some(Self { client, status })
     }
 
     /// Returns true if an earlier reload found configuration changes that require a restart.
-    pub fn awaits_restart(&self) -> bool {
+    pub(super) fn awaits_restart(&self) -> bool {
         self.status.members.iter().any(|m| m.name == self.status.seen_by && !m.restart_for.is_empty())
     }
 
     /// Waits until all members vote, so that this member can restart safely. Fails if that takes longer than `limit`.
-    pub async fn wait_for_all_votes(&self, limit: Duration) -> Result<(), Error> {
+    pub(super) async fn wait_for_all_votes(&self, limit: Duration) -> Result<(), Error> {
         let question = in_service::Arguments { all: true, votes: true, wait: None };
         wait(&self.client, &question, limit, Duration::ZERO).await.map_err(|error| {
             let cause =
@@ -50,7 +50,7 @@ impl Running {
     }
 }
 
-pub async fn wait_until_in_service(config: &Config, limit: Duration) -> Result<(), Error> {
+pub(super) async fn wait_until_in_service(config: &Config, limit: Duration) -> Result<(), Error> {
     wait(&client(config)?, &in_service::Arguments::default(), limit, PROOF_PERIOD).await.map_err(|error| {
         let cause = format!("{} is installed, but {error}", config.member);
         Error::new(error.kind, cause, "install no further host until vipctl in-service succeeds here")

@@ -69,7 +69,7 @@ const COMMANDS: [(&str, &[&str]); 12] = [
 Examples:
   sudo vipctl report
   ssh 10.0.1.10 sudo vipctl report --out - >az-a.tar.gz")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The archive, or - for standard output [default: vipd-report-TIME.tar.gz]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -88,7 +88,7 @@ struct Page {
 /// A file in the archive: its name, and either its content or an error message.
 type Part = (&'static str, Result<String, String>);
 
-pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub(crate) async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Error> {
     let name = format!("vipd-report-{}", vipd_runtime::clock::wall().rfc3339().replace(['-', ':'], ""));
     let path = arguments.out.clone().unwrap_or_else(|| format!("{name}.tar.gz").into());
     let is_piped = path == Path::new("-");

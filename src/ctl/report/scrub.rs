@@ -33,14 +33,14 @@ const SECRET_DIGITS_MIN: usize = 17;
 /// session tokens and PEM lines are longer.
 const TOKEN_LENGTH_MIN: usize = 40;
 
-pub struct Scrubber {
+pub(super) struct Scrubber {
     /// The value of `aws.assume_role_external_id`. It is matched literally, because it has no recognizable format.
     external_id: Option<String>,
 }
 
 impl Scrubber {
     /// Creates a scrubber that also removes the external ID found in `configuration`. The text need not be valid TOML.
-    pub fn new(configuration: &str) -> Self {
+    pub(super) fn new(configuration: &str) -> Self {
         let text = without_comments(configuration);
         let value = text.split_once(EXTERNAL_ID).and_then(|(_, rest)| {
             let value = rest.split_once('=')?.1.trim_start().trim_start_matches(['"', '\'']).trim_start();
@@ -49,7 +49,7 @@ impl Scrubber {
         Self { external_id: value.map(str::trim).filter(|id| !id.is_empty()).map(str::to_owned) }
     }
 
-    pub fn scrub(&self, text: &str) -> String {
+    pub(super) fn scrub(&self, text: &str) -> String {
         let text = self.external_id.as_ref().map_or_else(|| text.to_owned(), |id| text.replace(id, REMOVED));
         let mut is_in_key = false;
         let scrub_line = |line: &str| {
@@ -67,7 +67,7 @@ impl Scrubber {
 }
 
 /// Strips the comments from `configuration`, because they may contain secrets. Line numbers are preserved.
-pub fn without_comments(configuration: &str) -> String {
+pub(super) fn without_comments(configuration: &str) -> String {
     configuration
         .lines()
         .map(|line| line.split('#').next().unwrap_or_default().trim_end().to_owned() + "\n")

@@ -38,7 +38,7 @@ pub(super) struct Bind {
 }
 
 impl Bind {
-    pub fn has_port(&self, port: u16) -> bool {
+    pub(super) fn has_port(&self, port: u16) -> bool {
         self.ports.as_ref().is_some_and(|ports| ports.contains(&port))
     }
 }

@@ -99,7 +99,8 @@ fn a_former_owner_may_keep_the_address() {
         let relay = proto::RelayState { connections, ..proto::RelayState::default() };
         proto::Member { vip_local: true, relay: Some(relay), ..member('b') }
     };
-    let level = |connections| address(&status(three_members()), &former(connections)).map(|found| found.level);
+    let level =
+        |connections| address(&status(three_members()), &former(connections)).map(|found| found.level);
     assert_eq!([level(3), level(0)], [Some(Level::Ok), Some(Level::Warn)]);
 }
 
@@ -206,7 +207,8 @@ fn fault_62_differing_policies_and_delayed_moves_warn() {
     members[1].min_hold_s = Some(0);
     let waiting =
         proto::Waiting { to: "az-b".into(), left_ms: 6001, reason: "failback: it is better".into() };
-    let found = problems(&proto::Status { waiting: Some(waiting), seen_by: "az-a".into(), ..status(members) });
+    let found =
+        problems(&proto::Status { waiting: Some(waiting), seen_by: "az-a".into(), ..status(members) });
     let waits =
         "the VIP waits 7 s on az-a (policy.min_hold_s) before it goes back to az-b: failback: it is better"
             .to_owned();

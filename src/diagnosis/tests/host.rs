@@ -15,12 +15,12 @@ use vipd_net::survey::{Listener, Network};
 pub(super) struct Host(tempfile::TempDir, pub Network);
 
 impl Host {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         let network = Network { outside: vec!["ens5".to_owned()], ..Network::default() };
         Self(tempfile::tempdir().expect("a directory"), network)
     }
 
-    pub fn with(self, path: &str, text: &str) -> Self {
+    pub(super) fn with(self, path: &str, text: &str) -> Self {
         let path = self.0.path().join(path);
         std::fs::create_dir_all(path.parent().expect("a parent")).expect("directories");
         std::fs::write(path, text).expect("a file");
@@ -38,7 +38,7 @@ impl Host {
         self
     }
 
-    pub fn root(&self) -> Root {
+    pub(super) fn root(&self) -> Root {
         Root::new(self.0.path())
     }
 }
@@ -143,7 +143,8 @@ fn fault_84_binding_only_the_host_address_is_reported() {
         assert_eq!(check_bind(&behind_nat).blocks, None);
     }
     // Without the stats page, HAProxy serves nothing on the VIP. Another program's socket does not change that.
-    let found = check_bind(&haproxy_host("frontend s\n  bind 10.0.2.10:8080\n", &["10.0.2.10:8080", "0.0.0.0:9100"]));
+    let found =
+        check_bind(&haproxy_host("frontend s\n  bind 10.0.2.10:8080\n", &["10.0.2.10:8080", "0.0.0.0:9100"]));
     assert!(found.level == Level::Fail && found.blocks.is_some(), "{found:?}");
     assert!(found.finding.contains("/etc/haproxy/haproxy.cfg:2 binds 10.0.2.10:8080"), "{found:?}");
     // A line that HAProxy has not loaded yet proves nothing, because the socket on port 9100 might be HAProxy's.
@@ -169,7 +170,8 @@ fn fault_84_a_line_without_a_socket_is_named() {
     assert_eq!(stale.level, Level::Fail, "{stale:?}");
     assert!(stale.finding.contains("haproxy.cfg:2 binds *:80, and nobody listens there"), "{stale:?}");
     for service in ["\"${LAN_IP}:80\"", "*:80", "*:80 # and\n  bind quic4@:443 ssl"] {
-        let found = check_bind(&haproxy_host(&format!("{stats}{service}\n"), &["0.0.0.0:8404", "0.0.0.0:80"]));
+        let found =
+            check_bind(&haproxy_host(&format!("{stats}{service}\n"), &["0.0.0.0:8404", "0.0.0.0:80"]));
         assert_eq!(found.level, Level::Ok, "{service}: {found:?}");
     }
     // A `bind` line in a `peers` section is for other HAProxy instances, not for clients.

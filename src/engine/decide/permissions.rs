@@ -34,7 +34,7 @@ pub struct Denied {
 }
 
 #[derive(Debug)]
-pub struct Permissions {
+pub(super) struct Permissions {
     known: BTreeMap<Resource, Permission>,
     /// For each table, when a DryRun last failed with `NotFound`. The table then counts as checked, although EC2 has
     /// neither allowed nor denied the change.

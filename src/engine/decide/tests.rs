@@ -39,6 +39,7 @@ mod transcripts;
 mod turns;
 mod unknown_health;
 mod verdict;
+#[allow(unreachable_pub, reason = "the file is in cluster/scripts/unlinted")]
 mod words;
 mod world;
 mod zonal;

@@ -20,7 +20,7 @@ pub(super) struct LeaseLow {
 impl LeaseLow {
     /// Samples the remaining lease time. `deadline` is when the current permit expires. If it is `None`, there is no
     /// permit and no sample is taken.
-    pub fn note(&mut self, now: Time, deadline: Option<Time>) {
+    pub(super) fn note(&mut self, now: Time, deadline: Option<Time>) {
         if now.since(self.since) >= WINDOW {
             *self = Self { since: now, least: None, before: self.least };
         }
@@ -30,7 +30,7 @@ impl LeaseLow {
     }
 
     /// The least remaining lease time in the two windows; `None` if there was no lease.
-    pub fn lowest(&self) -> Option<Duration> {
+    pub(super) fn lowest(&self) -> Option<Duration> {
         self.least.into_iter().chain(self.before).min()
     }
 }

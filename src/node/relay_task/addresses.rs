@@ -99,7 +99,10 @@ mod tests {
             Some("10.0.0.3:7400"),
             Some("10.0.0.8:7400"),
         ];
-        assert_eq!(chosen_addresses("10.0.0.1:7400", &answers).await, expected.map(|text| text.map(str::to_owned)));
+        assert_eq!(
+            chosen_addresses("10.0.0.1:7400", &answers).await,
+            expected.map(|text| text.map(str::to_owned))
+        );
     }
 
     #[tokio::test]
@@ -107,7 +110,10 @@ mod tests {
         let both: &[&str] = &["[fd00::3]:7400", "10.0.0.3:7400"];
         assert_eq!(chosen_addresses("10.0.0.1:7400", &[both]).await, [Some("10.0.0.3:7400".to_owned())]);
         assert_eq!(chosen_addresses("[fd00::1]:7400", &[both]).await, [Some("[fd00::3]:7400".to_owned())]);
-        assert_eq!(chosen_addresses("10.0.0.1:7400", &[&both[..1]]).await, [Some("[fd00::3]:7400".to_owned())]);
+        assert_eq!(
+            chosen_addresses("10.0.0.1:7400", &[&both[..1]]).await,
+            [Some("[fd00::3]:7400".to_owned())]
+        );
     }
 
     #[tokio::test]

@@ -313,7 +313,10 @@ fn fault_66_commands_are_counted_before_parsing() {
         AppendEntriesRequest::from_proto(request).unwrap_err().to_string()
     };
     assert_eq!(append(65), "the commands' values are 266305, more than 262144");
-    assert!(!append(63).starts_with("the commands' values"), "within the limit, the error comes from parsing");
+    assert!(
+        !append(63).starts_with("the commands' values"),
+        "within the limit, the error comes from parsing"
+    );
 }
 
 #[test]

@@ -133,7 +133,8 @@ fn group_seeds() -> Vec<(&'static str, Vec<u8>)> {
 
 /// Returns the target, the name and the bytes of each seed.
 pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
-    let mut seeds: Vec<_> = raft_seeds().into_iter().chain(group_seeds()).map(|(name, b)| ("peer", name, b)).collect();
+    let mut seeds: Vec<_> =
+        raft_seeds().into_iter().chain(group_seeds()).map(|(name, b)| ("peer", name, b)).collect();
     seeds.push(("log", "entries", append().to_proto().expect("an example").encode_to_vec()));
     let every = AppendEntriesRequest { prev_log_id: None, entries: commands(), ..append() };
     seeds.push(("log", "every-command", every.to_proto().expect("an example").encode_to_vec()));

@@ -167,7 +167,8 @@ async fn an_old_connection_closes_without_a_replacement() {
         Renewal { calls: Duration::from_millis(200), ends: Duration::from_millis(600), ..Renewal::USUAL };
     let dial = Arc::new(GrpcDialer::closing(Transport::Insecure, NEVER));
     let links = Links::new(dial, greeting(), renewal);
-    let call = || links.call("az-b", &address, TEST_TIMEOUT, |mut c| async move { c.hello(greeting()).await });
+    let call =
+        || links.call("az-b", &address, TEST_TIMEOUT, |mut c| async move { c.hello(greeting()).await });
     let began = clock::now();
     call().await.expect("the first connection");
     while call().await.is_ok() {

@@ -50,7 +50,7 @@ pub(super) fn prefix(kind: Kind, generation: u64) -> Vec<u8> {
 
 impl Core {
     /// Stores `bytes` as the current blob of `kind`, unless the existing blob covers log entries beyond `last`.
-    pub fn put_blob(&self, kind: Kind, bytes: &[u8], last: Option<LogId>) -> Result<(), StoreError> {
+    pub(super) fn put_blob(&self, kind: Kind, bytes: &[u8], last: Option<LogId>) -> Result<(), StoreError> {
         let generation = self.next_generation();
         let new = prefix(kind, generation);
         self.write(cells::put(&self.blobs, &new, bytes))?;
@@ -72,14 +72,14 @@ impl Core {
     }
 
     /// Reads the blob that the head refers to. `None` if its length or checksum does not match `named`.
-    pub fn blob(&self, kind: Kind, named: &BlobRef) -> Result<Option<Vec<u8>>, sled::Error> {
+    pub(super) fn blob(&self, kind: Kind, named: &BlobRef) -> Result<Option<Vec<u8>>, sled::Error> {
         let bytes = cells::get(&self.blobs, &prefix(kind, named.generation))?;
         let right = bytes.len() as u64 == named.len && crc32(0, &bytes) == named.crc;
         Ok(right.then_some(bytes))
     }
 
     /// The current snapshot.
-    pub fn snapshot(&self) -> Result<Option<Snapshot>, StoreError> {
+    pub(super) fn snapshot(&self) -> Result<Option<Snapshot>, StoreError> {
         // Retry, because a newer snapshot may replace this one while it is being read. Snapshots are rare, so three
         // attempts are enough.
         let mut bytes = None;
@@ -98,7 +98,7 @@ impl Core {
     }
 
     /// Stores `bytes` as the record of the group's founding. Passing an empty slice removes the record.
-    pub fn put_forming(&self, bytes: &[u8]) -> Result<(), StoreError> {
+    pub(super) fn put_forming(&self, bytes: &[u8]) -> Result<(), StoreError> {
         if bytes.len() > MAX_FORMING_BYTES {
             let (what, found) = ("the formation's record", bytes.len());
             return Err(StoreError::TooLarge { what, found, max: MAX_FORMING_BYTES });

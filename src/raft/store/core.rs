@@ -51,7 +51,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Core {
     /// Opens or creates `dir`, and checks everything in it.
-    pub fn open(
+    pub(super) fn open(
         dir: &Path,
         cluster: &Name,
         member: &Name,
@@ -138,13 +138,13 @@ impl Core {
     }
 
     /// Returns a copy of the current head.
-    pub fn head(&self) -> Head {
+    pub(super) fn head(&self) -> Head {
         locked(&self.head).clone()
     }
 
     /// Updates the head by calling the closure `change`. Anything that the closure writes to sled is logged before the
     /// new head. So if the new head survives a crash, those writes survive too.
-    pub fn update<T>(
+    pub(super) fn update<T>(
         &self,
         change: impl FnOnce(&mut Head) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
@@ -159,7 +159,7 @@ impl Core {
     }
 
     /// Checks the result of a write to sled. An error permanently marks the store as failed.
-    pub fn write<T>(&self, outcome: Result<T, sled::Error>) -> Result<T, StoreError> {
+    pub(super) fn write<T>(&self, outcome: Result<T, sled::Error>) -> Result<T, StoreError> {
         outcome.map_err(|error| {
             let error = StoreError::Sled(error);
             self.fail(&error);
@@ -168,7 +168,7 @@ impl Core {
     }
 
     /// Returns an error if an earlier write or save has failed.
-    pub fn alive(&self) -> Result<(), StoreError> {
+    pub(super) fn alive(&self) -> Result<(), StoreError> {
         match self.failed.get() {
             None => Ok(()),
             Some(first) => Err(StoreError::Failed { first: first.clone() }),
@@ -176,45 +176,45 @@ impl Core {
     }
 
     /// Marks the store as failed, so that nothing more is saved. The first call reports the error to `on_fatal`.
-    pub fn fail(&self, error: &StoreError) {
+    pub(super) fn fail(&self, error: &StoreError) {
         let first = error.to_string();
         if self.failed.set(first.clone()).is_ok() {
             (self.on_fatal)(&format!("{}: {first}", self.dir.display()));
         }
     }
 
-    pub fn damaged(&self, damage: Damage) -> StoreError {
+    pub(super) fn damaged(&self, damage: Damage) -> StoreError {
         StoreError::Damaged { path: self.dir.clone(), damage }
     }
 
     /// Returns a new blob generation number. Numbers are not reused while the directory is open.
-    pub fn next_generation(&self) -> u64 {
+    pub(super) fn next_generation(&self) -> u64 {
         self.generation.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub fn forming(&self) -> Option<Vec<u8>> {
+    pub(super) fn forming(&self) -> Option<Vec<u8>> {
         locked(&self.forming).clone()
     }
 
-    pub fn set_forming(&self, bytes: Option<Vec<u8>>) {
+    pub(super) fn set_forming(&self, bytes: Option<Vec<u8>>) {
         *locked(&self.forming) = bytes;
     }
 
     /// Returns the highest value of `Head::change` that is known to be durable.
-    pub fn saved(&self) -> u64 {
+    pub(super) fn saved(&self) -> u64 {
         self.saved.load(Ordering::Acquire)
     }
 
-    pub fn set_saved(&self, change: u64) {
+    pub(super) fn set_saved(&self, change: u64) {
         self.saved.fetch_max(change, Ordering::AcqRel);
     }
 
-    pub fn lease_saved_ms(&self) -> u64 {
+    pub(super) fn lease_saved_ms(&self) -> u64 {
         self.lease_saved_ms.load(Ordering::Acquire)
     }
 
     /// Records that `ms` has been durably stored as the longest lease duration.
-    pub fn lease_saved(&self, ms: u64) {
+    pub(super) fn lease_saved(&self, ms: u64) {
         self.lease_saved_ms.fetch_max(ms, Ordering::AcqRel);
     }
 }

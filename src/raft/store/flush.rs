@@ -68,13 +68,13 @@ pub(super) struct Saver {
 }
 
 impl Saver {
-    pub fn new(core: Arc<Core>, disk: Box<dyn DiskSync>, mark: Mark, space: Space) -> Self {
+    pub(super) fn new(core: Arc<Core>, disk: Box<dyn DiskSync>, mark: Mark, space: Space) -> Self {
         Self { core, disk, mark, space }
     }
 
     /// Makes all earlier changes durable, and records that in the mark file. A failed save must not be retried: the
     /// kernel drops pages that it could not write, so a second fsync(2) would succeed although the data is lost.
-    pub fn save(&mut self) -> Result<(), StoreError> {
+    pub(super) fn save(&mut self) -> Result<(), StoreError> {
         self.core.alive()?;
         let change = self.core.head().change;
         let saved = self.try_save(change);
@@ -186,7 +186,7 @@ pub(super) struct Flusher {
 }
 
 impl Flusher {
-    pub fn start(saver: Saver) -> Result<Self, StoreError> {
+    pub(super) fn start(saver: Saver) -> Result<Self, StoreError> {
         let (queue, jobs) = mpsc::channel(QUEUE);
         let thread = std::thread::Builder::new().name("store-flush".to_owned());
         let thread = thread.spawn(move || saver.run(jobs)).map_err(StoreError::Thread)?;
@@ -199,37 +199,37 @@ impl Flusher {
     }
 
     /// Submits a job. If the queue is full, this waits without blocking a thread.
-    pub async fn submit(&self, job: Job) -> Result<(), StoreError> {
+    pub(super) async fn submit(&self, job: Job) -> Result<(), StoreError> {
         let gone = || StoreError::Failed { first: "the flusher has ended".to_owned() };
         let queue = self.queue.as_ref().ok_or_else(gone)?;
         queue.send(job).await.map_err(|_| gone())
     }
 
     /// Queues a save. `callback` is invoked once all changes made so far are durable.
-    pub async fn append(&self, callback: IOFlushed<TypeConfig>) -> Result<(), StoreError> {
+    pub(super) async fn append(&self, callback: IOFlushed<TypeConfig>) -> Result<(), StoreError> {
         self.submit(Job::Append(Appended { callback, unsaved: self.unsaved.clone() })).await
     }
 
     /// Returns true if any append has not yet been reported to openraft as saved.
-    pub fn owes(&self) -> bool {
+    pub(super) fn owes(&self) -> bool {
         Arc::strong_count(&self.unsaved) > 1
     }
 
     /// Returns true if any caller is waiting for a save to finish.
-    pub fn is_saving(&self) -> bool {
+    pub(super) fn is_saving(&self) -> bool {
         self.owes() || Arc::strong_count(&self.waiting) > 1
     }
 
     /// Measures the disk's sync time and free space, once the queued saves have finished. Returns `None` if the disk
     /// has failed.
-    pub async fn probe(&self) -> Option<Probe> {
+    pub(super) async fn probe(&self) -> Option<Probe> {
         let (tx, rx) = oneshot::channel();
         self.submit(Job::Probe(tx)).await.ok()?;
         rx.await.ok()
     }
 
     /// Waits until all changes made before this call are durable.
-    pub async fn saved(&self) -> Result<(), StoreError> {
+    pub(super) async fn saved(&self) -> Result<(), StoreError> {
         let _waiting = Arc::clone(&self.waiting);
         let (tx, rx) = oneshot::channel();
         self.submit(Job::Saved(tx)).await?;

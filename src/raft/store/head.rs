@@ -115,7 +115,7 @@ fn read_blob_ref(stored: Option<StoredBlobRef>) -> Result<Option<BlobRef>, Damag
 
 impl Head {
     /// The head of a new incarnation.
-    pub fn new(cluster: String, member: String, incarnation: u64) -> Self {
+    pub(super) fn new(cluster: String, member: String, incarnation: u64) -> Self {
         Self {
             cluster,
             member,
@@ -134,7 +134,7 @@ impl Head {
     }
 
     /// Encodes the head for storage, prefixed with a checksum.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let stored = StoredHead {
             format: FORMAT,
             cluster: self.cluster.clone(),
@@ -159,7 +159,7 @@ impl Head {
     }
 
     /// Reads a record that `encode` has made.
-    pub fn decode(sealed: &[u8]) -> Result<Stored, Damage> {
+    pub(super) fn decode(sealed: &[u8]) -> Result<Stored, Damage> {
         let bytes = unseal(sealed).ok_or(Damage::Head)?;
         let stored = StoredHead::decode(bytes).map_err(|_| Damage::Head)?;
         if stored.format > FORMAT {

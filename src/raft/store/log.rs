@@ -118,7 +118,7 @@ impl Core {
     }
 
     /// Removes the cells of purged entries, at most `keys` cells per call. Returns true if more may remain.
-    pub fn sweep_purged(&self, keys: usize) -> bool {
+    pub(super) fn sweep_purged(&self, keys: usize) -> bool {
         let end = after(self.head().purged);
         let mut left = keys;
         for key in self.log.range(..log_key(end)).keys().take(keys) {

@@ -112,7 +112,7 @@ fn later(one: Found, other: Found) -> Found {
 
 impl Mark {
     /// Opens the mark in `dir`, or creates an empty one.
-    pub fn open(dir: &Path) -> io::Result<(Self, Found)> {
+    pub(super) fn open(dir: &Path) -> io::Result<(Self, Found)> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(dir.join("mark"))?;
@@ -128,7 +128,7 @@ impl Mark {
     }
 
     /// Resets the mark for a new `incarnation`, and syncs it to disk.
-    pub fn reset(&mut self, incarnation: u64) -> io::Result<()> {
+    pub(super) fn reset(&mut self, incarnation: u64) -> io::Result<()> {
         self.marked = Marked { incarnation, begun: 0, saved: 0 };
         self.write()?;
         self.write()?;
@@ -136,19 +136,19 @@ impl Mark {
     }
 
     /// Records the start of a save that covers all changes up to number `change`.
-    pub fn begin(&mut self, change: u64) -> io::Result<()> {
+    pub(super) fn begin(&mut self, change: u64) -> io::Result<()> {
         self.marked.begun = change;
         self.write()
     }
 
     /// Records that all changes up to number `change` are saved.
-    pub fn saved(&mut self, change: u64) -> io::Result<()> {
+    pub(super) fn saved(&mut self, change: u64) -> io::Result<()> {
         self.marked.saved = change;
         self.write()
     }
 
     /// Rewrites the mark unchanged, and syncs it. This tests the disk without using additional space.
-    pub fn rewrite(&mut self) -> io::Result<()> {
+    pub(super) fn rewrite(&mut self) -> io::Result<()> {
         self.write()?;
         self.file.sync_data()
     }

@@ -38,7 +38,7 @@ pub(super) struct Space {
 }
 
 impl Space {
-    pub fn open(dir: &Path) -> io::Result<Self> {
+    pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let db = OpenOptions::new().write(true).open(dir::db_file(dir))?;
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false).mode(0o600);
@@ -46,12 +46,12 @@ impl Space {
     }
 
     /// Returns the free space on the file system that is available to vipd's user, in bytes.
-    pub fn free_bytes(&self) -> Option<u64> {
+    pub(super) fn free_bytes(&self) -> Option<u64> {
         free_bytes(&self.db)
     }
 
     /// Preallocates the space for the next save. If the disk is full, shrinks the reserve file to make room.
-    pub fn prepare_save(&self) {
+    pub(super) fn prepare_save(&self) {
         let Some(end) = self.missing_up_to(NEEDED_BYTES) else { return };
         // Allocate one segment at a time, so that any space released from the reserve goes to sled's file immediately.
         // Segments that are already allocated use no additional space.
@@ -65,7 +65,7 @@ impl Space {
     }
 
     /// Refills the reserve and preallocates `AHEAD_BYTES` past the end of sled's file, as far as free space allows.
-    pub fn replenish(&self) {
+    pub(super) fn replenish(&self) {
         if let Some(reserve) = &self.reserve {
             let length = reserve.metadata().map_or(RESERVE_BYTES, |metadata| metadata.len());
             for start in (length..RESERVE_BYTES).step_by(SEGMENT_BYTES) {

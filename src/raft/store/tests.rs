@@ -80,7 +80,10 @@ fn membership(term: u64, index: u64) -> Entry {
 }
 
 /// Starts an append without waiting for the disk. The receiver gets the result of the save.
-async fn start_append(store: &mut Store, entries: Vec<Entry>) -> oneshot::Receiver<Result<(), std::io::Error>> {
+async fn start_append(
+    store: &mut Store,
+    entries: Vec<Entry>,
+) -> oneshot::Receiver<Result<(), std::io::Error>> {
     let (tx, rx) = TypeConfig::oneshot();
     store.append(entries, IOFlushed::signal(tx)).await.unwrap();
     rx

@@ -248,6 +248,10 @@ mod tests {
         assert!(!is_confirmed(&lookups, TEST_TIMEOUT, || false).await);
         // Each lookup holds a clone of `begun`, so the channel closes and the count finishes when the last lookup ends.
         drop(begun);
-        assert_eq!(std::iter::from_fn(|| all.recv_timeout(TEST_TIMEOUT).ok()).count(), 0, "one more has begun");
+        assert_eq!(
+            std::iter::from_fn(|| all.recv_timeout(TEST_TIMEOUT).ok()).count(),
+            0,
+            "one more has begun"
+        );
     }
 }

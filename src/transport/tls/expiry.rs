@@ -276,7 +276,11 @@ mod tests {
         assert_eq!(told.due(worries_with(40 * DAY, true), at(1)), [Worry::ListOverdue]);
         let both = worries_with(6 * DAY, true);
         assert_eq!(both, [Worry::Ends { days: 7 }, Worry::ListOverdue]);
-        assert_eq!(told.due(both, at(2)), [Worry::Ends { days: 7 }], "the list's warning was logged an hour ago");
+        assert_eq!(
+            told.due(both, at(2)),
+            [Worry::Ends { days: 7 }],
+            "the list's warning was logged an hour ago"
+        );
         assert_eq!(worries_with(90 * DAY + 5, false), [Worry::NotYet]);
         assert_eq!(worries_with(40 * DAY, false), []);
     }

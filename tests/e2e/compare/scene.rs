@@ -13,7 +13,7 @@ use vip_lab::spec::{Routing, Spec, Zone};
 
 use super::clients::{Client, Frontend, Kind, RESPONSE, Target, read_response};
 use super::fragments;
-use crate::lab::{Lab, LONG_CHECK_TIMEOUT, holds, text, until};
+use crate::lab::{LONG_CHECK_TIMEOUT, Lab, holds, text, until};
 
 pub const VIPS: [IpAddr; 3] = [
     IpAddr::V4(Ipv4Addr::new(192, 168, 77, 10)),
@@ -94,7 +94,8 @@ impl Scene {
             if has_nat { "nat" } else { "" },
             if forwards { "on" } else { "off" }
         );
-        let lab = Lab::up_with_timings(&name, &options.split(' ').chain(LONG_CHECK_TIMEOUT).collect::<Vec<_>>());
+        let lab =
+            Lab::up_with_timings(&name, &options.split(' ').chain(LONG_CHECK_TIMEOUT).collect::<Vec<_>>());
         let scene = Self { spec: Spec::load(&lab.dir).unwrap(), lab, setup, forwards };
         scene.spec.zones.iter().for_each(|zone| scene.prepare_member(zone));
         scene.prepare_clients();

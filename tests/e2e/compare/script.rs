@@ -43,8 +43,8 @@ impl Script<'_> {
         self.keep_busy_during(Phase::Rest, Kind::Long, &mut long, || self.new_clients(Phase::Rest, || ()));
         self.ask(Phase::Rest, Kind::Idle, &mut idle_at_rest);
 
-        let mut from_move =
-            self.keep_busy_during(Phase::Move, Kind::Long, &mut long, || self.planned_move(&mut idle_in_move));
+        let mut from_move = self
+            .keep_busy_during(Phase::Move, Kind::Long, &mut long, || self.planned_move(&mut idle_in_move));
 
         keepalive.iter_mut().for_each(Client::start_keepalives);
         let verdict = Instant::now() + KEEPALIVE_WAIT;

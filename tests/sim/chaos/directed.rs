@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
-use super::{Act, Cut, MemberChange, Schedule, OrderKind, ms, unsaved};
+use super::{Act, Cut, MemberChange, OrderKind, Schedule, ms, unsaved};
 use crate::conditions::Trouble;
 use crate::disk::{DiskQuality, Unsaved};
 use crate::ec2::Ec2Quality;
@@ -40,7 +40,10 @@ pub fn calls_in_flight(rng: &mut SmallRng, seats: usize, from: Duration, to: Dur
             ..Ec2Quality::default()
         };
         s.add(at, Act::Ec2(quality));
-        let slow = NetworkQuality { latency_us: (200, rng.random_range(1_000..45_000)), ..NetworkQuality::default() };
+        let slow = NetworkQuality {
+            latency_us: (200, rng.random_range(1_000..45_000)),
+            ..NetworkQuality::default()
+        };
         s.add(at, Act::Wires(slow));
         for table in 0..3 {
             s.add(at, Act::RouteByHand { table, seat: rng.random_range(0..seats) });
@@ -156,7 +159,10 @@ pub fn heavy_loss(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration
     let mut s = restart_with_mixed_leases(rng, seats, from);
     let mut at = from + ms(rng, 1_000, 1_500);
     while at < to {
-        s.add(at, Act::Wires(NetworkQuality { lost: rng.random_range(400..700), ..NetworkQuality::default() }));
+        s.add(
+            at,
+            Act::Wires(NetworkQuality { lost: rng.random_range(400..700), ..NetworkQuality::default() }),
+        );
         s.add(at, Act::RouteByHand { table: rng.random_range(0..3), seat: rng.random_range(0..seats) });
         at += ms(rng, 500, 1_500);
     }

@@ -124,7 +124,9 @@ pub fn half_done_in_pause() -> Plan {
 fn failback(trouble: Gray) -> Plan {
     with(gray_plan(&[trouble], LastFault::Haproxy), |c| {
         c.setup.preferred = Some(0);
-        c.gray.iter_mut().for_each(|scenario| (scenario.lead_time, scenario.recovers) = (Duration::ZERO, true));
+        c.gray
+            .iter_mut()
+            .for_each(|scenario| (scenario.lead_time, scenario.recovers) = (Duration::ZERO, true));
     })
 }
 
@@ -248,7 +250,9 @@ fn an_owner_with_unapplied_swaps_hands_over() {
 
 #[test]
 fn futile_turns_come_to_rest() {
-    assert_holds_with_effect(SEEDS, &futile_turns(), |tally| tally.has_happened("rest despite a lasting trouble"));
+    assert_holds_with_effect(SEEDS, &futile_turns(), |tally| {
+        tally.has_happened("rest despite a lasting trouble")
+    });
 }
 
 #[test]
@@ -335,7 +339,9 @@ fn failing_failbacks_get_rarer() {
 
 #[test]
 fn refused_swaps_are_retried_despite_stale_reads() {
-    assert_holds_with_effect(SEEDS, &story_plan(Storyline::ThereAndBack), |tally| tally.has_happened("read stale for long"));
+    assert_holds_with_effect(SEEDS, &story_plan(Storyline::ThereAndBack), |tally| {
+        tally.has_happened("read stale for long")
+    });
 }
 
 #[test]
@@ -350,7 +356,9 @@ fn a_deposed_owner_counts_no_repairs() {
 
 #[test]
 fn a_leader_with_a_hung_disk_terminates() {
-    assert_holds_with_effect(SEEDS, &story_plan(Storyline::DiskHangs), |tally| tally.has_happened("sync on a hung disk"));
+    assert_holds_with_effect(SEEDS, &story_plan(Storyline::DiskHangs), |tally| {
+        tally.has_happened("sync on a hung disk")
+    });
 }
 
 impl World {
@@ -416,9 +424,8 @@ impl World {
                 [(first, second), (second, first)].map(|(via, to)| Act::Transfer { via, to: Some(to) })
             }
             // A transfer would move no zone's table.
-            Routing::Zonal => {
-                [OrderKind::Drain(first), OrderKind::Undrain(first)].map(|what| Act::Order { via: first, what })
-            }
+            Routing::Zonal => [OrderKind::Drain(first), OrderKind::Undrain(first)]
+                .map(|what| Act::Order { via: first, what }),
         };
         self.run_until(true_now() + lag).await;
         self.env.ec2.set_read_trouble(ReadTrouble::Stale(lag));

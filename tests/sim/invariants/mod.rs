@@ -315,7 +315,12 @@ impl Invariants {
     }
 }
 
-fn check<I: Invariant>(i: &mut I, at: Duration, seen: &Observation<'_>, wrong: &mut Vec<(&'static str, String)>) {
+fn check<I: Invariant>(
+    i: &mut I,
+    at: Duration,
+    seen: &Observation<'_>,
+    wrong: &mut Vec<(&'static str, String)>,
+) {
     if let Some(words) = i.see(at, seen) {
         wrong.push((I::PROPERTY, words));
     }

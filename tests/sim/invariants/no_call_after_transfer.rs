@@ -19,7 +19,9 @@ impl Invariant for NoCallAfterTransfer {
                 self.0.insert((*leader, *term));
                 None
             }
-            Observation::Called(call) if self.0.contains(&(call.me, call.permit.term())) => Some(call.words()),
+            Observation::Called(call) if self.0.contains(&(call.me, call.permit.term())) => {
+                Some(call.words())
+            }
             _ => None,
         }
     }

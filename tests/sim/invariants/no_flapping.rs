@@ -77,7 +77,8 @@ mod tests {
         let member = "az-a".parse().expect("a name");
         ledger.apply(index, 1, &Command::Claim { member, term: Term(1), at: WallMs(0), routes: Vec::new() });
         let applied = Applied { ledger: Arc::new(ledger), index, term: 1 };
-        i.see(Duration::ZERO, &Observation::Applied { seat: 0, applied: &applied, disk: &Disk::new(0) }).is_some()
+        i.see(Duration::ZERO, &Observation::Applied { seat: 0, applied: &applied, disk: &Disk::new(0) })
+            .is_some()
     }
 
     #[test]

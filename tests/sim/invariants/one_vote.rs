@@ -29,7 +29,8 @@ mod tests {
         let mut i = OneVote::default();
         let mut votes = |voter, term, candidate| {
             let (voter, candidate) = (Incarnation(voter), Incarnation(candidate));
-            let seen = Observation::Votes { voter, term: Term(term), candidate, open: None, by_transfer: false };
+            let seen =
+                Observation::Votes { voter, term: Term(term), candidate, open: None, by_transfer: false };
             i.see(Duration::ZERO, &seen)
         };
         assert_eq!(votes(1, 4, 2), None);

@@ -93,8 +93,12 @@ mod tests {
 
     fn bound() -> PromiseKept {
         let mut i = PromiseKept::default();
-        let promise =
-            Observation::Promises { voter: Incarnation(2), leader: Incarnation(1), term: Term(4), until: NEVER };
+        let promise = Observation::Promises {
+            voter: Incarnation(2),
+            leader: Incarnation(1),
+            term: Term(4),
+            until: NEVER,
+        };
         assert_eq!(i.see(Duration::ZERO, &promise), None);
         i
     }
@@ -103,7 +107,11 @@ mod tests {
     fn a_broken_promise_is_a_violation() {
         assert!(bound().see(Duration::ZERO, &votes(2, 5, 3, false)).is_some());
         assert_eq!(bound().see(NEVER, &votes(2, 5, 3, false)), None, "the promise has expired");
-        assert_eq!(bound().see(Duration::ZERO, &votes(2, 5, 1, false)), None, "the vote is for the promised leader");
+        assert_eq!(
+            bound().see(Duration::ZERO, &votes(2, 5, 1, false)),
+            None,
+            "the vote is for the promised leader"
+        );
     }
 
     #[test]
@@ -122,6 +130,9 @@ mod tests {
         assert_eq!(handed(4).see(Duration::ZERO, &votes(2, 5, 3, true)), None);
         assert!(bound().see(Duration::ZERO, &votes(2, 5, 3, true)).is_some(), "no leader has handed over");
         assert!(handed(4).see(Duration::ZERO, &votes(2, 6, 3, true)).is_some(), "a term too late");
-        assert!(handed(4).see(Duration::ZERO, &votes(2, 5, 2, true)).is_some(), "the handover went to another member");
+        assert!(
+            handed(4).see(Duration::ZERO, &votes(2, 5, 2, true)).is_some(),
+            "the handover went to another member"
+        );
     }
 }

@@ -13,7 +13,6 @@ impl Invariant for QuietTransfer {
 
     fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
         let Observation::Transfers { leader, term, in_flight, .. } = seen else { return None };
-        (*in_flight > 0)
-            .then(|| format!("{leader} hands term {term} over with {in_flight} calls in flight"))
+        (*in_flight > 0).then(|| format!("{leader} hands term {term} over with {in_flight} calls in flight"))
     }
 }

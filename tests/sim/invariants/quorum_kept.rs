@@ -63,7 +63,8 @@ mod tests {
         let all: BTreeSet<_> = [1, 2, 3].map(id).into();
         let mut changes = |after: &[u64]| {
             let after: BTreeSet<_> = after.iter().copied().map(id).collect();
-            let seen = Observation::ChangesVoters { leader: id(1), term: Term(1), before: &all, after: &after };
+            let seen =
+                Observation::ChangesVoters { leader: id(1), term: Term(1), before: &all, after: &after };
             i.see(Duration::from_secs(21), &seen).is_some()
         };
         assert!(changes(&[1, 2]), "2 has been silent for 20 s");

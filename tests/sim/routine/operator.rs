@@ -109,10 +109,7 @@ impl Operator<'_> {
             State::Well | State::PortMissing | State::Restarted => {}
             State::NoHaproxy => world.seats[STANDBY].set_health(Health::Absent("no such socket".to_owned())),
             State::PortClosed | State::PortReported => {
-                world
-                    .env
-                    .firewalls
-                    .close(STANDBY, [Source::Clients, Source::Member(0), Source::Member(2)]);
+                world.env.firewalls.close(STANDBY, [Source::Clients, Source::Member(0), Source::Member(2)]);
             }
             State::BackendMore(seat) => {
                 world.seats[seat].change_backends(|backends| backends.set(API, false))

@@ -6,8 +6,6 @@
 use super::*;
 use vipd_testkit::random::Random;
 
-#[allow(dead_code, reason = "only its numbers are used here")]
-
 const FILES: u64 = 150;
 
 /// What a line means. The imported configuration must reflect it, unless the report lists the line.

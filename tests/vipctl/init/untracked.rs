@@ -11,8 +11,10 @@ fn private_vpc() -> Machine {
     let machine = Machine::new().with_vpcs(&["vpc-1"], "abd", "0.0.0.0/0");
     machine.set_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0"), rule("-1", 0, 0, "::/0")], &[]);
     machine.set_answer("describe-subnets", &json!([subnet("MapPublicIpOnLaunch", false)]));
-    machine
-        .set_answer("describe-addresses", &json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10"}]));
+    machine.set_answer(
+        "describe-addresses",
+        &json!([{"AllocationId": "eipalloc-01", "PublicIp": "203.0.113.10"}]),
+    );
     machine
 }
 

@@ -24,7 +24,7 @@ const RESULT_DELAY_NS: u64 = 1_500_000_000;
 const SERVED_SPAN_NS: u64 = 1_500_000_000;
 
 /// The traffic from one host to one address.
-pub struct Client {
+pub(super) struct Client {
     name: String,
     address: Address,
     plan: load::Plan,
@@ -35,7 +35,7 @@ pub struct Client {
 }
 
 /// A client's results in one episode.
-pub struct Outcome {
+pub(super) struct Outcome {
     pub name: String,
     pub address: Address,
     pub short: Report,
@@ -43,7 +43,7 @@ pub struct Outcome {
     pub lost: usize,
 }
 
-pub fn start(spec: &Spec) -> anyhow::Result<Vec<Client>> {
+pub(super) fn start(spec: &Spec) -> anyhow::Result<Vec<Client>> {
     let mut clients = Vec::new();
     if !spec.vips.is_empty() {
         let vip = spec.vip_ip().parse().context("the lab's VIP is no address")?;
@@ -77,7 +77,7 @@ impl Client {
     }
 
     /// Checks that the latest finished requests began after `since_ns`, and all succeeded.
-    pub fn is_served(&self, since_ns: u64) -> anyhow::Result<()> {
+    pub(super) fn is_served(&self, since_ns: u64) -> anyhow::Result<()> {
         let until_ns = boot_ns() - RESULT_DELAY_NS;
         let span = until_ns - SERVED_SPAN_NS..until_ns;
         let mut newest = self.samples.all();
@@ -88,7 +88,7 @@ impl Client {
         Ok(())
     }
 
-    pub fn end(self) -> anyhow::Result<Outcome> {
+    pub(super) fn end(self) -> anyhow::Result<Outcome> {
         self.stop.send_replace(true);
         let seen = self.held.end()?;
         self.thread.join().map_err(|_| anyhow!("the thread of {} panicked", self.name))??;

@@ -6,7 +6,7 @@ use crate::ec2::calls::Call;
 
 /// Tracks the newest claim under which a member has requested a change.
 #[derive(Debug, Default)]
-pub struct Fence {
+pub(super) struct Fence {
     newest: Option<Claim>,
     pub changes: usize,
 }
@@ -21,7 +21,7 @@ struct Claim {
 impl Fence {
     /// Fails if the call requests a change under an older claim, or if two members use the same claim. Calls must be
     /// passed in their order of arrival.
-    pub fn check(&mut self, call: &Call) -> anyhow::Result<()> {
+    pub(super) fn check(&mut self, call: &Call) -> anyhow::Result<()> {
         if call.dry_run
             || !matches!(call.action.as_str(), "ReplaceRoute" | "CreateRoute" | "AssociateAddress")
         {

@@ -30,18 +30,18 @@ enum Step {
 }
 
 /// One fault of one member.
-pub struct Injection<'a> {
+pub(super) struct Injection<'a> {
     pub spec: &'a Spec,
     pub kind: Kind,
     pub member: &'a str,
 }
 
 impl Injection<'_> {
-    pub fn begin(&self) -> anyhow::Result<()> {
+    pub(super) fn begin(&self) -> anyhow::Result<()> {
         self.steps().0.iter().try_for_each(|step| self.run_step(step))
     }
 
-    pub fn end(&self) -> anyhow::Result<()> {
+    pub(super) fn end(&self) -> anyhow::Result<()> {
         self.steps().1.iter().try_for_each(|step| self.run_step(step))
     }
 

@@ -13,7 +13,7 @@ const MEMORY: &str = "memory in KiB";
 const RESOURCES: [(&str, u64); 3] = [(MEMORY, 1_500), ("descriptors", 4), ("disk in KiB", 2_000)];
 
 #[derive(Default)]
-pub struct Usage {
+pub(super) struct Usage {
     /// One reading per episode. Its values are in the order of [`RESOURCES`].
     readings: Vec<[u64; 3]>,
     /// Whether vipd's history was full before the first reading. Otherwise memory is not judged.
@@ -21,7 +21,7 @@ pub struct Usage {
 }
 
 /// The median of one resource in each half of the run.
-pub struct Trend {
+pub(super) struct Trend {
     pub name: &'static str,
     pub halves: [u64; 2],
     /// `None` if the run was too short to tell.
@@ -30,7 +30,7 @@ pub struct Trend {
 
 impl Usage {
     /// Takes a reading of the vipd that belongs to `member_dir`.
-    pub fn read(&mut self, member_dir: &Path) -> anyhow::Result<()> {
+    pub(super) fn read(&mut self, member_dir: &Path) -> anyhow::Result<()> {
         let pid = fs::read_to_string(member_dir.join("vipd.pid")).context("vipd has exited")?;
         let process = Path::new("/proc").join(pid.trim());
         let status = fs::read_to_string(process.join("status"))?;
@@ -42,7 +42,7 @@ impl Usage {
         Ok(())
     }
 
-    pub fn trends(&self) -> impl Iterator<Item = Trend> {
+    pub(super) fn trends(&self) -> impl Iterator<Item = Trend> {
         let (first, second) = self.readings.split_at(self.readings.len().div_ceil(2));
         RESOURCES.into_iter().enumerate().map(move |(index, (name, slack))| {
             let halves = [first, second].map(|half| median(half.iter().map(|one| one[index]).collect()));

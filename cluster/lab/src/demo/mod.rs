@@ -65,12 +65,7 @@ struct Row {
 }
 
 impl<'a> Demo<'a> {
-    fn start(
-        spec: &'a Spec,
-        program: &Path,
-        paint: Paint,
-        signals: &SignalHandler,
-    ) -> anyhow::Result<Self> {
+    fn start(spec: &'a Spec, program: &Path, paint: Paint, signals: &SignalHandler) -> anyhow::Result<Self> {
         let headline = "Three zones, one VIP: a new connection every 5 ms, and then things break.";
         let stage = Stage::up(spec, program, paint, signals, headline)?;
         let first = stage.wait("a first owner", |status| status.owner.is_some() && status.settled())?;
@@ -135,7 +130,13 @@ impl<'a> Demo<'a> {
     }
 
     /// Restores a member, and checks that its return affects neither the client nor the owner.
-    fn restore_member(&mut self, member: &str, owner: &str, how: &str, request: &Request) -> anyhow::Result<()> {
+    fn restore_member(
+        &mut self,
+        member: &str,
+        owner: &str,
+        how: &str,
+        request: &Request,
+    ) -> anyhow::Result<()> {
         let since = boot_ns();
         self.stage.ask(request)?;
         self.stage.wait(&format!("{member} to be back"), |status| status.state == "steady")?;

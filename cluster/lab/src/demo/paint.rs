@@ -7,13 +7,13 @@ const WIDTH: f64 = 44.0;
 
 /// Colours texts, or leaves them as they are.
 #[derive(Clone, Copy, Debug)]
-pub struct Paint {
+pub(super) struct Paint {
     colour: bool,
 }
 
 impl Paint {
     /// Enables colours if stdout is a terminal and NO_COLOR is unset or empty (https://no-color.org).
-    pub fn for_stdout() -> Self {
+    pub(super) fn for_stdout() -> Self {
         let forbidden = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self { colour: std::io::stdout().is_terminal() && !forbidden }
     }
@@ -22,24 +22,24 @@ impl Paint {
         if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.into() }
     }
 
-    pub fn bold(self, text: &str) -> String {
+    pub(super) fn bold(self, text: &str) -> String {
         self.wrap("1", text)
     }
 
-    pub fn dim(self, text: &str) -> String {
+    pub(super) fn dim(self, text: &str) -> String {
         self.wrap("2", text)
     }
 
-    pub fn good(self, text: &str) -> String {
+    pub(super) fn good(self, text: &str) -> String {
         self.wrap("32", text)
     }
 
-    pub fn bad(self, text: &str) -> String {
+    pub(super) fn bad(self, text: &str) -> String {
         self.wrap("31", text)
     }
 
     /// Draws one line per phase. Each bar begins where the previous one ends.
-    pub fn waterfall(self, phases: &[(&'static str, f64)]) -> Vec<String> {
+    pub(super) fn waterfall(self, phases: &[(&'static str, f64)]) -> Vec<String> {
         let total: f64 = phases.iter().map(|(_, ms)| ms.max(0.0)).sum();
         let mut begun = 0.0;
         let mut lines = Vec::new();

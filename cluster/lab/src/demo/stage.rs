@@ -20,10 +20,10 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
 /// The traffic's maximum duration. The demo finishes earlier.
 const TRAFFIC_LIFETIME: Duration = Duration::from_secs(110);
 /// How long a step may wait. A failover takes a fraction of a second, and a member's return takes a few seconds.
-pub const STEP_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A running lab.
-pub struct Stage<'a> {
+pub(super) struct Stage<'a> {
     pub spec: &'a Spec,
     pub paint: Paint,
     pub vipctl: Vipctl,
@@ -31,7 +31,7 @@ pub struct Stage<'a> {
 }
 
 /// The traffic of one client. Dropping it stops the client.
-pub struct Traffic {
+pub(super) struct Traffic {
     plan: Plan,
     samples: Samples,
     _stop: watch::Sender<bool>,
@@ -39,7 +39,7 @@ pub struct Traffic {
 
 /// The failures that a step tolerates.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Expect {
+pub(super) enum Expect {
     /// A short outage is acceptable.
     ShortOutage,
     /// No new connection may fail. An open connection may break if the immediate retry succeeds.
@@ -48,7 +48,7 @@ pub enum Expect {
 
 impl<'a> Stage<'a> {
     /// Prints the headline and brings the lab up.
-    pub fn up(
+    pub(super) fn up(
         spec: &'a Spec,
         program: &Path,
         paint: Paint,
@@ -67,12 +67,12 @@ impl<'a> Stage<'a> {
     }
 
     /// How long the demo has run.
-    pub fn seconds(&self) -> f64 {
+    pub(super) fn seconds(&self) -> f64 {
         self.begun.elapsed().as_secs_f64()
     }
 
     /// Drops all packets of a member.
-    pub fn cut_off(&self, member: &str) -> anyhow::Result<()> {
+    pub(super) fn cut_off(&self, member: &str) -> anyhow::Result<()> {
         let parts = vec![Part::Members, Part::Ec2, Part::Imds, Part::Client];
         self.ask(&Request::Cut {
             member: member.into(),
@@ -84,15 +84,19 @@ impl<'a> Stage<'a> {
     }
 
     /// Polls the group's status until it satisfies `wanted`.
-    pub fn wait(&self, what: &str, wanted: impl Fn(&Status) -> bool) -> anyhow::Result<Status> {
+    pub(super) fn wait(&self, what: &str, wanted: impl Fn(&Status) -> bool) -> anyhow::Result<Status> {
         let begun = Instant::now();
         let mut last: anyhow::Result<Status>;
         loop {
             last = self.vipctl.json(&["status"]).map(|value| Status::read(&value));
             match last {
                 Ok(status) if wanted(&status) => return Ok(status),
-                Ok(_) | Err(_) if begun.elapsed() < STEP_TIMEOUT => std::thread::sleep(Duration::from_millis(50)),
-                Ok(status) => bail!("waited {} s for {what}; the group says: {status}", STEP_TIMEOUT.as_secs()),
+                Ok(_) | Err(_) if begun.elapsed() < STEP_TIMEOUT => {
+                    std::thread::sleep(Duration::from_millis(50))
+                }
+                Ok(status) => {
+                    bail!("waited {} s for {what}; the group says: {status}", STEP_TIMEOUT.as_secs())
+                }
                 Err(error) => {
                     return Err(error.context(format!("waited {} s for {what}", STEP_TIMEOUT.as_secs())));
                 }
@@ -101,7 +105,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Summarizes a client's report in one line.
-    pub fn client(&self, report: &Report, expect: Expect) -> String {
+    pub(super) fn client(&self, report: &Report, expect: Expect) -> String {
         if report.failed == 0 {
             return format!(
                 "none of {} requests failed; the slowest took {:.1} ms",
@@ -125,7 +129,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Prints whether a step did what it should.
-    pub fn judge(&self, wrong: &[String]) {
+    pub(super) fn judge(&self, wrong: &[String]) {
         if wrong.is_empty() {
             println!("  {}", self.paint.good("as it should"));
         }
@@ -135,7 +139,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Prints whether all steps did what they should.
-    pub fn conclude(&self, good: bool) {
+    pub(super) fn conclude(&self, good: bool) {
         let text = match good {
             true => self.paint.good(&format!("Every step did what it should, in {:.0} s.", self.seconds())),
             false => self.paint.bad("Not every step did what it should."),
@@ -143,25 +147,29 @@ impl<'a> Stage<'a> {
         println!("{text}");
     }
 
-    pub fn ask(&self, request: &Request) -> anyhow::Result<Value> {
+    pub(super) fn ask(&self, request: &Request) -> anyhow::Result<Value> {
         ask(&self.spec.dir, request)
     }
 
-    pub fn title(&self, number: u8, text: &str) {
+    pub(super) fn title(&self, number: u8, text: &str) {
         println!();
         println!("{}", self.paint.bold(&format!("{number} {text}")));
     }
 
-    pub fn line(&self, label: &str, text: &str) {
+    pub(super) fn line(&self, label: &str, text: &str) {
         println!("  {}{text}", self.paint.dim(&format!("{label:<9}")));
     }
 }
 
 impl Traffic {
     /// Starts requests to the first VIP from the host `from`.
-    pub fn start(spec: &Spec, from: &str) -> anyhow::Result<Self> {
+    pub(super) fn start(spec: &Spec, from: &str) -> anyhow::Result<Self> {
         let (stop, stopped) = watch::channel(false);
-        let traffic = Self { plan: Plan::new(spec, CONNECT_INTERVAL, TRAFFIC_LIFETIME)?, samples: Samples::default(), _stop: stop };
+        let traffic = Self {
+            plan: Plan::new(spec, CONNECT_INTERVAL, TRAFFIC_LIFETIME)?,
+            samples: Samples::default(),
+            _stop: stop,
+        };
         let (ns, plan, samples) = (spec.namespace(from)?, traffic.plan.clone(), traffic.samples.clone());
         std::thread::spawn(move || {
             if let Err(error) = load::run(&ns, &plan, &samples, None, stopped) {
@@ -172,7 +180,7 @@ impl Traffic {
     }
 
     /// Reports on the requests that began at `since` or later.
-    pub fn report(&self, since: u64) -> Report {
+    pub(super) fn report(&self, since: u64) -> Report {
         let all: Vec<_> = self.samples.all().into_iter().filter(|s| s.start_ns >= since).collect();
         Report::new(&self.plan, &all)
     }

@@ -23,7 +23,12 @@ use crate::vipctl::{self, Status};
 const MIN_HOLD: &str = "policy.min_hold_s=2";
 
 /// Brings the lab up and plays the demo. Returns whether every step did what it should.
-pub fn run(spec: &Spec, program: &Path, paint: Paint, signals: &SignalHandler) -> anyhow::Result<bool> {
+pub(super) fn run(
+    spec: &Spec,
+    program: &Path,
+    paint: Paint,
+    signals: &SignalHandler,
+) -> anyhow::Result<bool> {
     if spec.zones.len() < 3 || spec.tables.len() < spec.zones.len() || spec.vips.is_empty() {
         bail!("this demo needs a VIP, at least 3 zones, and a route table for each zone (--zones, --tables)");
     }
@@ -139,7 +144,9 @@ impl Demo<'_> {
                 0 => "none".into(),
                 failed => format!("{:.0} ms ({failed})", report.outage_ms),
             });
-            wrong.extend(find_violation(client, &report, change).map(|text| format!("{}: {text}", client.name)));
+            wrong.extend(
+                find_violation(client, &report, change).map(|text| format!("{}: {text}", client.name)),
+            );
         }
         stage.line("crossed", &format!("{crossed_bytes} bytes of the clients crossed a zone"));
         if change == Change::Nothing && crossed_bytes > 0 {

@@ -398,7 +398,12 @@ impl State {
         changes.push_back(Change { at_ns, eni });
     }
 
-    async fn update_kernel_route(&self, table: &str, destination: &str, eni: Option<&str>) -> Result<(), Refusal> {
+    async fn update_kernel_route(
+        &self,
+        table: &str,
+        destination: &str,
+        eni: Option<&str>,
+    ) -> Result<(), Refusal> {
         let Some(table) = self.spec.tables.iter().find(|t| t.id == table) else { return Ok(()) };
         let cidr = parse_cidr(destination)?;
         let zone = eni.and_then(|eni| self.eni(eni).ok());

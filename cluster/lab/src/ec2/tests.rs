@@ -168,7 +168,10 @@ async fn a_propagated_route_cannot_be_replaced() {
     ec2.state.lock().await.propagate("rtb-0a", vip, Some("vgw-0a1b".into())).unwrap();
     let (status, body) = post(at, &replace_route("rtb-0a", "eni-0b")).await.unwrap();
     assert!(status == 400 && body.contains("Use CreateRoute instead"), "{body}");
-    assert_eq!(post(at, &replace_route("rtb-0a", "eni-0b").replace("Replace", "Create")).await.unwrap().0, 200);
+    assert_eq!(
+        post(at, &replace_route("rtb-0a", "eni-0b").replace("Replace", "Create")).await.unwrap().0,
+        200
+    );
     let (_, body) = post(at, "Action=DescribeRouteTables&RouteTableId.1=rtb-0a").await.unwrap();
     assert_eq!(body.matches(&format!("<destinationCidrBlock>{vip}")).count(), 2);
     assert!(

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{Lab, xml_texts, wait_until};
+use super::{Lab, wait_until, xml_texts};
 
 const FIRST_IP: &str = "203.0.113.10";
 const SECOND_IP: &str = "203.0.113.11";
@@ -183,11 +183,17 @@ fn an_association_displaces_another_elastic_ip() {
     lab.set_lag("eipalloc-02", "0");
     lab.associate_by_hand("eipalloc-01", "a", "10.0.1.11");
     lab.associate_by_hand("eipalloc-02", "a", "10.0.1.12");
-    assert_eq!((lab.internet_served_by(FIRST_IP), lab.internet_served_by(SECOND_IP)), ("az-a".into(), "az-a".into()));
+    assert_eq!(
+        (lab.internet_served_by(FIRST_IP), lab.internet_served_by(SECOND_IP)),
+        ("az-a".into(), "az-a".into())
+    );
     // The newer association gets the packets, even if the displaced one has the longer lag.
     lab.set_lag("eipalloc-01", "600000");
     lab.associate_by_hand("eipalloc-02", "a", "10.0.1.11");
-    assert_eq!((lab.internet_served_by(FIRST_IP), lab.internet_served_by(SECOND_IP)), (String::new(), "az-a".into()));
+    assert_eq!(
+        (lab.internet_served_by(FIRST_IP), lab.internet_served_by(SECOND_IP)),
+        (String::new(), "az-a".into())
+    );
     assert_eq!((lab.address(0), lab.address(1)), (json!([null, null]), json!(["az-a", "az-a"])));
 }
 

@@ -3,7 +3,7 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use super::{Lab, xml_texts, wait_until};
+use super::{Lab, wait_until, xml_texts};
 
 const VIP: &str = "192.168.77.10";
 

@@ -10,7 +10,7 @@ use vipd_datapath::relay_datapath::{
 use vipd_engine::decide::Directions;
 
 use crate::group::{Group, name, owned_by};
-use crate::network::{SILENCE_TIMEOUT, Network, eventually, isolated, vips};
+use crate::network::{Network, SILENCE_TIMEOUT, eventually, isolated, vips};
 
 /// Asserts that every connection stays on the member that accepted it. Each member becomes the owner in turn, and for
 /// each owner the routes point to each member in turn.
@@ -20,8 +20,10 @@ fn assert_moves_keep_connections(group: &Group) {
         for entry in ["a", "b", "c"] {
             group.move_to(owner, former_owners);
             group.route_to(entry);
-            held =
-                held.into_iter().map(|(server, streams)| (server, group.assert_served(streams, server))).collect();
+            held = held
+                .into_iter()
+                .map(|(server, streams)| (server, group.assert_served(streams, server)))
+                .collect();
             held.push((owner, group.connect(owner)));
         }
     }
@@ -46,10 +48,7 @@ fn moves_keep_connections_over_ipv6() {
 fn moves_keep_connections_with_a_vip_listener() {
     isolated("forwarding::moves_keep_connections_with_a_vip_listener", || {
         let addresses = vips().map(|vip| vip.ip());
-        assert_moves_keep_connections(&Group::on(
-            Network::listening_on(&addresses, &["a", "b", "c"]),
-            false,
-        ));
+        assert_moves_keep_connections(&Group::on(Network::listening_on(&addresses, &["a", "b", "c"]), false));
     });
 }
 

@@ -11,7 +11,7 @@ use vipd_model::Secret;
 use vipd_net::LoopGuard;
 
 use crate::group::{Group, name, owned_by, prepare};
-use crate::network::{Host, SILENCE_TIMEOUT, Network, PEER_PORT, eventually, isolated, vips};
+use crate::network::{Host, Network, PEER_PORT, SILENCE_TIMEOUT, eventually, isolated, vips};
 
 /// The destination MAC address of tunnelled packets for a. It is derived from the member's name.
 const MAC_OF_A: &str = "ae:63:dc:4c:86:01";

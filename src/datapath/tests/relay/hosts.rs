@@ -87,21 +87,18 @@ fn forwarded_packets_arrive_on_the_primary_interface() {
 /// The receiver's default route uses another interface.
 #[test]
 fn forwarded_packets_arrive_on_the_vips_interface() {
-    isolated(
-        "hosts::forwarded_packets_arrive_on_the_vips_interface",
-        || {
-            let mut group = Group::on(Network::new(&["a", "b"]), false);
-            group.relays.pop();
-            let [a, b] = &group.network.members[..] else { panic!("two members") };
-            b.sh("ip link add eth1 type veth peer name other; ip addr add 10.5.0.1/24 dev eth1; ip link set eth1 up
+    isolated("hosts::forwarded_packets_arrive_on_the_vips_interface", || {
+        let mut group = Group::on(Network::new(&["a", "b"]), false);
+        group.relays.pop();
+        let [a, b] = &group.network.members[..] else { panic!("two members") };
+        b.sh("ip link add eth1 type veth peer name other; ip addr add 10.5.0.1/24 dev eth1; ip link set eth1 up
               ip link set other up; ip route replace default via 10.5.0.2; ip route add 10.9.0.0/16 via 10.0.0.1");
-            let relay = KernelRelay::new(Host { interface: "eth0".to_owned(), ..b.settings(false) });
-            prepare(b, &relay, &[a], false).unwrap();
-            group.relays.push(relay);
-            group.move_to("b", &[]);
-            group.connect("b");
-        },
-    );
+        let relay = KernelRelay::new(Host { interface: "eth0".to_owned(), ..b.settings(false) });
+        prepare(b, &relay, &[a], false).unwrap();
+        group.relays.push(relay);
+        group.move_to("b", &[]);
+        group.connect("b");
+    });
 }
 
 #[test]

@@ -25,7 +25,7 @@ use crate::ledger::Ledger;
 use vipd_model::{Health, Ineligible, Name, Time};
 
 /// All inputs to the decisions in this module.
-pub struct Facts<'a> {
+pub(super) struct Facts<'a> {
     pub now: Time,
     pub settings: &'a Settings,
     pub raft: &'a RaftView,
@@ -36,7 +36,7 @@ pub struct Facts<'a> {
 }
 
 /// Facts about the local member that are not in its report.
-pub struct Local<'a> {
+pub(super) struct Local<'a> {
     /// Why the local member must not own the VIP. Unlike `Peer::ineligible`, this is also set if the member is drained.
     pub ineligible: Option<Ineligible>,
     /// The result of the health checks, ignoring any other problem that the member has.
@@ -78,7 +78,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if an operator has paused automatic moves of the VIP.
-    pub fn is_paused(&self) -> bool {
+    pub(super) fn is_paused(&self) -> bool {
         self.ledger.paused.is_some()
     }
 }

@@ -2,8 +2,8 @@
 //! anyone else. Promises from a quorum form the leader's [`lease`], and a [`permit`] can only be created from a lease.
 //! [`voter`] has the conditions for a vote and a campaign, and [`leader`] those for a permit.
 
-pub mod leader;
-pub mod lease;
-pub mod permit;
-pub mod promise;
-pub mod voter;
+pub(super) mod leader;
+pub(super) mod lease;
+pub(super) mod permit;
+pub(super) mod promise;
+pub(super) mod voter;

@@ -5,7 +5,7 @@ use crate::decide::timing::BUDGET_REFILL_INTERVAL;
 use vipd_model::Time;
 
 #[derive(Debug)]
-pub struct Budget {
+pub(super) struct Budget {
     tokens: u32,
     refilled: Time,
 }
@@ -14,12 +14,12 @@ impl Budget {
     const BURST: u32 = 50;
 
     /// Creates a budget with all `BURST` tokens available.
-    pub fn full(now: Time) -> Self {
+    pub(super) fn full(now: Time) -> Self {
         Self { tokens: Self::BURST, refilled: now }
     }
 
     /// Takes one call from the budget. False if none is left.
-    pub fn take(&mut self, now: Time) -> bool {
+    pub(super) fn take(&mut self, now: Time) -> bool {
         while self.tokens < Self::BURST && now.since(self.refilled) >= BUDGET_REFILL_INTERVAL {
             self.tokens += 1;
             self.refilled = self.refilled + BUDGET_REFILL_INTERVAL;

@@ -7,10 +7,10 @@
 //! Only one intent is proposed at a time. The state of each route is kept in [`record`].
 
 mod budget;
-pub mod plan;
-pub mod record;
-pub mod refusals;
-pub mod rewrites;
+pub(super) mod plan;
+pub(super) mod record;
+pub(super) mod refusals;
+pub(super) mod rewrites;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -27,7 +27,7 @@ use vipd_model::{Observed, Resource, RouteKey, Time};
 type Unsettled = BTreeMap<RouteKey, u64>;
 
 #[derive(Debug)]
-pub struct Swaps {
+pub(super) struct Swaps {
     records: BTreeMap<RouteKey, RouteRecord>,
     intent: Option<Intent>,
     /// When the latest intent was proposed. The claim counts as the first intent.
@@ -59,7 +59,7 @@ impl Intent {
 
 /// Methods that change the state, ordered by the life cycle of a swap.
 impl Swaps {
-    pub fn new(now: Time, follows_recent_move: bool) -> Self {
+    pub(super) fn new(now: Time, follows_recent_move: bool) -> Self {
         Self {
             records: BTreeMap::new(),
             intent: None,
@@ -72,11 +72,11 @@ impl Swaps {
         }
     }
 
-    pub fn record_mut(&mut self, route: &RouteKey) -> &mut RouteRecord {
+    pub(super) fn record_mut(&mut self, route: &RouteKey) -> &mut RouteRecord {
         self.records.entry(route.clone()).or_insert_with(RouteRecord::new)
     }
 
-    pub fn on_proposed(&mut self, now: Time, serial: u64, swaps: Vec<Swap>) {
+    pub(super) fn on_proposed(&mut self, now: Time, serial: u64, swaps: Vec<Swap>) {
         self.proposed_at = now;
         swaps.iter().for_each(|swap| self.record_mut(&swap.route).set_urgent(false));
         if mutant::on(Mutant::Intent) {
@@ -85,20 +85,20 @@ impl Swaps {
         self.intent = Some(Intent { serial, swaps });
     }
 
-    pub fn on_proposal_failed(&mut self, serial: u64, routes: &[RouteKey]) {
+    pub(super) fn on_proposal_failed(&mut self, serial: u64, routes: &[RouteKey]) {
         self.intent.take_if(|intent| intent.serial == serial && intent.routes().eq(routes));
     }
 
     /// Drops the pending intent if it has neither failed nor been applied within `commit_wait`. It is proposed again
     /// after the next read.
-    pub fn drop_lost_intent(&mut self, now: Time, commit_wait: Duration) {
+    pub(super) fn drop_lost_intent(&mut self, now: Time, commit_wait: Duration) {
         self.intent.take_if(|_| now.since(self.proposed_at) >= commit_wait);
     }
 
     /// Queues the swaps of the pending intent once the ledger has applied it. The ledger must list every route of the
     /// intent. Comparing serial numbers is not enough: an abandoned intent with the same number but different routes
     /// may still be applied.
-    pub fn follow_ledger(&mut self, unsettled: &Unsettled) {
+    pub(super) fn follow_ledger(&mut self, unsettled: &Unsettled) {
         let is_applied =
             |intent: &mut Intent| intent.routes().all(|route| unsettled.get(route) >= Some(&intent.serial));
         if let Some(intent) = self.intent.take_if(is_applied) {
@@ -107,19 +107,19 @@ impl Swaps {
     }
 
     /// Queues `swaps`. The ledger must already have an intent for them.
-    pub fn enqueue(&mut self, swaps: impl IntoIterator<Item = Swap>) {
+    pub(super) fn enqueue(&mut self, swaps: impl IntoIterator<Item = Swap>) {
         self.queue.extend(swaps);
     }
 
     /// Drops any unsent swaps for `resources`.
-    pub fn cancel(&mut self, resources: &BTreeSet<Resource>) {
+    pub(super) fn cancel(&mut self, resources: &BTreeSet<Resource>) {
         let is_cancelled = |route: &RouteKey| resources.contains(&route.resource());
         self.queue.retain(|swap| !is_cancelled(&swap.route));
         self.intent.take_if(|intent| intent.routes().any(is_cancelled));
     }
 
     /// Drops all swaps that have not begun.
-    pub fn cancel_all(&mut self) {
+    pub(super) fn cancel_all(&mut self) {
         for swap in std::mem::take(&mut self.queue) {
             self.record_mut(&swap.route).needs_swap();
         }
@@ -127,7 +127,7 @@ impl Swaps {
     }
 
     /// Takes as many swaps from the queue as EC2's budget allows. They count as in flight from now on.
-    pub fn send(&mut self, now: Time, unsettled: &Unsettled) -> Vec<Swap> {
+    pub(super) fn send(&mut self, now: Time, unsettled: &Unsettled) -> Vec<Swap> {
         // Drop queued swaps that no longer have an intent in the ledger. That happens if a delayed log entry records an
         // outcome for the route. The next read shows whether the swap is still needed.
         self.queue.retain(|swap| unsettled.contains_key(&swap.route) || mutant::on(Mutant::StillIntended));
@@ -140,7 +140,7 @@ impl Swaps {
         sent
     }
 
-    pub fn on_ended(&mut self, now: Time, route: &RouteKey, call: EndedCall, outcome: &Outcome) {
+    pub(super) fn on_ended(&mut self, now: Time, route: &RouteKey, call: EndedCall, outcome: &Outcome) {
         match outcome {
             Outcome::Done { .. } if call.is_for_server && !self.queue.is_empty() => {
                 self.advanced_at = Some(now)
@@ -153,7 +153,7 @@ impl Swaps {
     }
 
     /// Schedules a swap for each misplaced Elastic IP for which `is_lost(route, last seen target)` is true.
-    pub fn reclaim(&mut self, is_lost: impl Fn(&RouteKey, &Observed) -> bool) {
+    pub(super) fn reclaim(&mut self, is_lost: impl Fn(&RouteKey, &Observed) -> bool) {
         for (route, record) in &mut self.records {
             if record.misplaced_at().is_some_and(|shown| is_lost(route, shown)) {
                 record.needs_swap();
@@ -162,7 +162,7 @@ impl Swaps {
     }
 
     /// Marks every route that is not in `open` as needing no swap. Called after a read.
-    pub fn keep_open(&mut self, open: &BTreeSet<&RouteKey>) {
+    pub(super) fn keep_open(&mut self, open: &BTreeSet<&RouteKey>) {
         self.records
             .iter_mut()
             .filter(|(route, _)| !open.contains(route))
@@ -171,7 +171,7 @@ impl Swaps {
 
     /// Returns the routes whose outcomes should now be recorded in the ledger. A route qualifies once all its calls
     /// have finished with a known outcome.
-    pub fn settled(&mut self, unsettled: &Unsettled) -> Vec<RouteKey> {
+    pub(super) fn settled(&mut self, unsettled: &Unsettled) -> Vec<RouteKey> {
         let mut settled = Vec::new();
         for (route, record) in self.records.iter_mut().filter(|(_, record)| record.is_settled()) {
             if unsettled.contains_key(route) {
@@ -184,55 +184,55 @@ impl Swaps {
     }
 
     /// Called once the signatures of all unanswered calls have expired, so that those calls can no longer take effect.
-    pub fn on_calm(&mut self) {
+    pub(super) fn on_calm(&mut self) {
         self.records.values_mut().for_each(RouteRecord::on_calm);
     }
 }
 
 /// Queries.
 impl Swaps {
-    pub fn record(&self, route: &RouteKey) -> &RouteRecord {
+    pub(super) fn record(&self, route: &RouteKey) -> &RouteRecord {
         static UNTOUCHED: RouteRecord = RouteRecord::new();
         self.records.get(route).unwrap_or(&UNTOUCHED)
     }
 
-    pub fn in_flight(&self) -> impl Iterator<Item = &RouteKey> {
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &RouteKey> {
         self.records.iter().filter(|(_, record)| record.is_in_flight()).map(|(route, _)| route)
     }
 
     /// The routes whose swap is in flight or queued.
-    pub fn under_way(&self) -> impl Iterator<Item = &RouteKey> {
+    pub(super) fn under_way(&self) -> impl Iterator<Item = &RouteKey> {
         self.queue.iter().map(|swap| &swap.route).chain(self.in_flight())
     }
 
-    pub fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.intent.is_some() || self.under_way().next().is_some()
     }
 
-    pub fn is_associating(&self) -> bool {
+    pub(super) fn is_associating(&self) -> bool {
         self.in_flight().any(RouteKey::is_elastic)
     }
 
     /// Returns true if the queue is making progress: swaps are waiting for EC2's rate limit, and the last swap was
     /// accepted less than `recently` ago.
-    pub fn is_advancing(&self, now: Time, recently: Duration) -> bool {
+    pub(super) fn is_advancing(&self, now: Time, recently: Duration) -> bool {
         !self.queue.is_empty() && self.advanced_at.is_some_and(|at| now.since(at) < recently)
     }
 
     /// Returns the routes with a pending change. A change is pending until a read confirms it.
-    pub fn unconfirmed(&self) -> impl Iterator<Item = (&RouteKey, &RouteRecord)> {
+    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = (&RouteKey, &RouteRecord)> {
         self.records.iter().filter(|(_, record)| record.progress().is_some())
     }
 
     /// Whether `resource` has to move, and EC2 has not begun to move any of its routes.
-    pub fn is_waiting_for_ec2(&self, resource: &Resource) -> bool {
+    pub(super) fn is_waiting_for_ec2(&self, resource: &Resource) -> bool {
         let mut records = self.unconfirmed().filter(|(route, _)| route.resource() == *resource).peekable();
         records.peek().is_some() && records.all(|(_, record)| !record.has_moved())
     }
 
     /// Returns the routes that should be swapped now, without waiting any longer for a read. A swap that EC2 has
     /// accepted is repeated only if a read has contradicted it, and only while the route `is_unreadable`.
-    pub fn overdue(
+    pub(super) fn overdue(
         &self,
         now: Time,
         is_unreadable: impl Fn(&RouteKey) -> bool,
@@ -249,7 +249,7 @@ impl Swaps {
     }
 
     /// Whether an intent for `swap` may be proposed now.
-    pub fn may_propose(&self, swap: &Swap, now: Time) -> bool {
+    pub(super) fn may_propose(&self, swap: &Swap, now: Time) -> bool {
         self.rewrites.allows(swap, now) && (!self.is_busy() || self.may_overtake(&swap.route))
     }
 
@@ -266,7 +266,7 @@ impl Swaps {
     /// Returns true if a read may be stale even though it shows the correct target for `route`. Shortly after a move, a
     /// read can still show the target from before that move. We therefore distrust it until EC2 has accepted our own
     /// swap. Otherwise the former server could remove its address while the route still points at it.
-    pub fn distrusts_read_of(&self, route: &RouteKey, now: Time) -> bool {
+    pub(super) fn distrusts_read_of(&self, route: &RouteKey, now: Time) -> bool {
         let record = self.record(route);
         let last_move = self.follows_recent_move.max(record.written_for_previous());
         last_move.is_some_and(|at| now.since(at) < READ_LAG)
@@ -275,7 +275,7 @@ impl Swaps {
     }
 
     /// The routes that something else keeps changing, with the number of recent changes.
-    pub fn contended(&self, now: Time) -> BTreeMap<RouteKey, usize> {
+    pub(super) fn contended(&self, now: Time) -> BTreeMap<RouteKey, usize> {
         let counts = self.records.iter().map(|(route, record)| (route, record.recent_changes(now)));
         counts
             .filter(|(_, times)| *times >= CONTENDED_FROM)

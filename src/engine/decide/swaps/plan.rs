@@ -6,7 +6,7 @@ use vipd_model::{AllocationId, Observed, RouteKey, RouteTableId, Vip};
 
 /// The action for one route.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Fix {
+pub(crate) enum Fix {
     /// The route is right.
     None,
     /// The route is wrong, and this EC2 call corrects it.
@@ -21,7 +21,7 @@ pub enum Fix {
 
 /// Returns the action for each VIP in every table of `observed`, and then for each Elastic IP. Configured tables that
 /// do not exist are omitted, because vipd can do nothing about them.
-pub fn plan(
+pub(crate) fn plan(
     observed: &ObservedRoutes,
     vips: &[Vip],
     elastic_ips: &[AllocationId],
@@ -43,7 +43,7 @@ pub fn plan(
 }
 
 /// Every route, in the order in which they are swapped.
-pub fn routes<'a>(
+pub(crate) fn routes<'a>(
     tables: &'a [RouteTableId],
     vips: &'a [Vip],
     elastic_ips: &'a [AllocationId],
@@ -55,7 +55,7 @@ pub fn routes<'a>(
 
 /// Returns the EC2 call that points `route` at `destination`, based on the latest read. For an Elastic IP, the read
 /// must show that the call would not displace an unmanaged Elastic IP. Otherwise the result is `None`.
-pub fn swap(
+pub(crate) fn swap(
     observed: Option<&ObservedRoutes>,
     route: &RouteKey,
     destination: Destination,
@@ -74,17 +74,17 @@ pub fn swap(
 }
 
 /// Returns true if `destination` has no unmanaged Elastic IP. If it had one, a new association would displace it.
-pub fn is_free(observed: &ObservedRoutes, destination: &Destination) -> bool {
+pub(crate) fn is_free(observed: &ObservedRoutes, destination: &Destination) -> bool {
     observed.foreign_ip_on(destination).is_none() || mutant::on(Mutant::DisplaceForeignIp)
 }
 
 /// Returns true if `route` is missing from its route table.
-pub fn is_missing(observed: &ObservedRoutes, route: &RouteKey) -> bool {
+pub(crate) fn is_missing(observed: &ObservedRoutes, route: &RouteKey) -> bool {
     !route.is_elastic() && observed.routes.get(route) == Some(&Observed::Missing)
 }
 
 /// Returns true if every route in `fixes` is correct and every configured table exists. Returns false if `fixes` is
 /// empty, which happens if no table was found.
-pub fn in_sync(fixes: &[(RouteKey, Fix)], observed: &ObservedRoutes) -> bool {
+pub(crate) fn in_sync(fixes: &[(RouteKey, Fix)], observed: &ObservedRoutes) -> bool {
     observed.absent.is_empty() && !fixes.is_empty() && fixes.iter().all(|(_, fix)| *fix == Fix::None)
 }

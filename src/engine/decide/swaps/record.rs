@@ -21,13 +21,13 @@ use vipd_model::{EniId, Observed, Time};
 
 /// A route counts as contended once something else has changed it this many times within [`CONTENTION_WINDOW`]. That
 /// number of changes is unlikely to be accidental (FAULTS 43).
-pub const CONTENDED_FROM: usize = 5;
+pub(crate) const CONTENDED_FROM: usize = 5;
 
 /// The maximum number of timestamps kept in `RouteRecord::changed`.
 const CHANGES_KEPT: usize = 16;
 
 #[derive(Debug)]
-pub struct RouteRecord {
+pub(crate) struct RouteRecord {
     call: Call,
     /// The change that no read has confirmed yet.
     unconfirmed: Option<Unconfirmed>,
@@ -66,7 +66,7 @@ struct Unconfirmed {
 
 /// The progress of a route change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Progress {
+pub(crate) enum Progress {
     /// EC2 has not accepted a swap of the route yet. The swap is retried even if no read succeeds in the meantime.
     NotAccepted,
     /// EC2 has accepted a swap, and the route has not been read back yet.
@@ -106,7 +106,7 @@ struct Written {
 }
 
 /// The details of a finished call. Its outcome is passed separately.
-pub struct EndedCall {
+pub(crate) struct EndedCall {
     pub eni: EniId,
     /// True if `eni` is the interface of the route's current server. The route may have been reassigned during the
     /// call.
@@ -117,7 +117,7 @@ pub struct EndedCall {
 
 /// Methods that update the record.
 impl RouteRecord {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             call: Call::None,
             unconfirmed: None,
@@ -134,12 +134,12 @@ impl RouteRecord {
 
     /// Marks the route as needing a swap. Any existing progress is kept, because a swap that EC2 has already accepted
     /// may still show up in a read.
-    pub fn needs_swap(&mut self) {
+    pub(crate) fn needs_swap(&mut self) {
         self.misplaced_at = None;
         self.unconfirmed.get_or_insert(Unconfirmed { progress: Progress::NotAccepted, is_urgent: false });
     }
 
-    pub fn set_urgent(&mut self, is_urgent: bool) {
+    pub(crate) fn set_urgent(&mut self, is_urgent: bool) {
         if let Some(unconfirmed) = &mut self.unconfirmed {
             unconfirmed.is_urgent = is_urgent;
         }
@@ -147,7 +147,7 @@ impl RouteRecord {
 
     /// Called when the route is assigned to a new server, whose interface is `to`. The route normally needs a new swap.
     /// But if the last call has just pointed the route at `to`, only a confirming read is needed.
-    pub fn on_reassigned(&mut self, now: Time, to: Option<&EniId>) {
+    pub(crate) fn on_reassigned(&mut self, now: Time, to: Option<&EniId>) {
         (self.reads, self.misplaced_at) = (Reads::NeverRight, None);
         if self.call != Call::InFlight {
             self.call = Call::Ended(now);
@@ -192,7 +192,7 @@ impl RouteRecord {
     }
 
     /// Marks the outcomes of the route's calls as ready to be recorded in the ledger. An unknown outcome stays unknown.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         if self.outcomes == Outcomes::Open {
             self.outcomes = Outcomes::Known;
         }
@@ -217,7 +217,7 @@ impl RouteRecord {
         self.unconfirmed = None;
     }
 
-    pub fn on_read_right(&mut self) {
+    pub(crate) fn on_read_right(&mut self) {
         (self.reads, self.misplaced_at) = (Reads::Right, None);
         if let Some(written) = &mut self.written {
             written.before = None;
@@ -225,20 +225,20 @@ impl RouteRecord {
     }
 
     /// Called when a read shows the wrong target, even though it began after the last swap. `asked` is its start.
-    pub fn on_read_wrong(&mut self, asked: Time) {
+    pub(crate) fn on_read_wrong(&mut self, asked: Time) {
         let first = self.contradiction().map_or(asked, |(first, _)| first);
         self.contradicting_reads = Some((first, asked));
         self.advance(Progress::Accepted, Progress::Contradicted);
     }
 
     /// Called when a read shows an Elastic IP at the wrong target, `shown`.
-    pub fn on_misplaced(&mut self, shown: Option<Observed>) {
+    pub(crate) fn on_misplaced(&mut self, shown: Option<Observed>) {
         self.misplaced_at = shown.filter(|_| self.unconfirmed.is_none());
     }
 
     /// Called when a read shows the wrong target. If the previous read showed the correct one, records that something
     /// else has changed the route. Returns true if the number of recent changes has just reached `CONTENDED_FROM`.
-    pub fn count_change(&mut self, now: Time) -> bool {
+    pub(crate) fn count_change(&mut self, now: Time) -> bool {
         if self.reads != Reads::Right {
             return false;
         }
@@ -263,7 +263,7 @@ impl RouteRecord {
 /// Queries.
 impl RouteRecord {
     /// Returns the progress of the pending change, or `None` if no change is needed or a read has already confirmed it.
-    pub fn progress(&self) -> Option<Progress> {
+    pub(crate) fn progress(&self) -> Option<Progress> {
         self.unconfirmed.map(|unconfirmed| unconfirmed.progress)
     }
 
@@ -272,7 +272,7 @@ impl RouteRecord {
     }
 
     /// Returns true if reads contradict an accepted swap, but all of them may have lagged.
-    pub fn is_weakly_contradicted(&self) -> bool {
+    pub(crate) fn is_weakly_contradicted(&self) -> bool {
         self.contradiction().is_some_and(|(first, latest)| latest.since(first) < READ_LAG)
     }
 
@@ -285,42 +285,42 @@ impl RouteRecord {
         !written.was_accepted || (written.at <= read && now.since(written.at) >= READ_LAG)
     }
 
-    pub fn is_urgent(&self) -> bool {
+    pub(crate) fn is_urgent(&self) -> bool {
         self.unconfirmed.is_some_and(|unconfirmed| unconfirmed.is_urgent)
     }
 
-    pub fn is_in_flight(&self) -> bool {
+    pub(crate) fn is_in_flight(&self) -> bool {
         self.call == Call::InFlight
     }
 
-    pub fn is_throttled(&self) -> bool {
+    pub(crate) fn is_throttled(&self) -> bool {
         self.is_throttled
     }
 
     /// Returns true if a read has shown the route pointing at its current server. Any later swap counts as a repair.
-    pub fn was_right(&self) -> bool {
+    pub(crate) fn was_right(&self) -> bool {
         self.reads != Reads::NeverRight
     }
 
     /// Whether a swap is in flight, or was accepted by EC2 and still awaits a confirming read.
-    pub fn has_moved(&self) -> bool {
+    pub(crate) fn has_moved(&self) -> bool {
         self.is_in_flight() || self.is_accepted()
     }
 
     /// Whether EC2 has accepted a swap that still awaits a confirming read.
-    pub fn is_accepted(&self) -> bool {
+    pub(crate) fn is_accepted(&self) -> bool {
         self.progress().is_some_and(|progress| progress != Progress::NotAccepted)
     }
 
     /// Returns true if a read that began at `asked` is outdated for this route, because a swap finished after that time
     /// or is still in flight.
-    pub fn outdates_read(&self, asked: Time) -> bool {
+    pub(crate) fn outdates_read(&self, asked: Time) -> bool {
         self.is_in_flight() || self.ended().is_some_and(|ended| asked < ended)
     }
 
     /// Returns true if the latest swap pointed the route at `eni`, and EC2 accepted it so recently that reads may not
     /// show it yet.
-    pub fn has_just_pointed_at(&self, eni: &EniId, now: Time) -> bool {
+    pub(crate) fn has_just_pointed_at(&self, eni: &EniId, now: Time) -> bool {
         let is_same = |written: &Written| {
             written.was_accepted && written.eni == *eni && now.since(written.at) < READ_LAG
         };
@@ -328,12 +328,12 @@ impl RouteRecord {
     }
 
     /// Returns true if `shown` is the target that the route had before the last call.
-    pub fn was_before(&self, shown: Option<&Observed>) -> bool {
+    pub(crate) fn was_before(&self, shown: Option<&Observed>) -> bool {
         self.written.as_ref().is_some_and(|written| written.before.as_ref() == shown)
     }
 
     /// When the last call finished, or the route was reassigned.
-    pub fn ended(&self) -> Option<Time> {
+    pub(crate) fn ended(&self) -> Option<Time> {
         match self.call {
             Call::Ended(at) => Some(at),
             Call::None | Call::InFlight => None,
@@ -346,7 +346,7 @@ impl RouteRecord {
 
     /// When this owner may last have changed the route. Failed repeats of a contradicted swap do not count, because
     /// they recur so often that no read would ever be late enough.
-    pub fn last_change(&self) -> Option<Time> {
+    pub(crate) fn last_change(&self) -> Option<Time> {
         let Some((_, read)) = self.contradiction() else { return self.ended() };
         Some(self.written.as_ref().filter(|written| written.was_accepted).map_or(read, |written| written.at))
     }

@@ -14,12 +14,12 @@ const REFUSALS_IN_A_ROW: u32 = 2;
 
 /// The number of consecutive refusals and the time of the last one, for each resource and target.
 #[derive(Debug, Default)]
-pub struct RefusedTargets(BTreeMap<(Resource, Name), (u32, Time)>);
+pub(crate) struct RefusedTargets(BTreeMap<(Resource, Name), (u32, Time)>);
 
 impl RefusedTargets {
     /// Counts a failed swap against `target` if the target may have caused it. Permission errors for a route table are
     /// not counted, because they never depend on the target.
-    pub fn on_refused(&mut self, now: Time, resource: Resource, target: Name, error: &CloudError) {
+    pub(crate) fn on_refused(&mut self, now: Time, resource: Resource, target: Name, error: &CloudError) {
         let may_be_the_target = match error {
             CloudError::Unauthorized { .. } => matches!(resource, Resource::ElasticIp(_)),
             CloudError::NotFound { .. } | CloudError::Other { .. } => !error.is_wrong_verb(),
@@ -32,19 +32,19 @@ impl RefusedTargets {
     }
 
     /// Forgets the refusals. Called when `resource` points at `target`, or when EC2 has accepted a swap to `target`.
-    pub fn clear(&mut self, resource: Resource, target: Name) {
+    pub(crate) fn clear(&mut self, resource: Resource, target: Name) {
         self.0.remove(&(resource, target));
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn includes(&self, target: &Name) -> bool {
+    pub(crate) fn includes(&self, target: &Name) -> bool {
         self.0.keys().any(|(_, refused)| refused == target)
     }
 
-    pub fn of(&self, now: Time, resource: &Resource) -> BTreeSet<Name> {
+    pub(crate) fn of(&self, now: Time, resource: &Resource) -> BTreeSet<Name> {
         let counts = |(count, last): &(u32, Time)| {
             *count >= REFUSALS_IN_A_ROW && now.since(*last) < TARGET_RETRY && !mutant::on(Mutant::NextTarget)
         };

@@ -10,7 +10,7 @@ use vipd_model::route::Swap;
 use vipd_model::{EniId, RouteKey, Time};
 
 #[derive(Debug, Default)]
-pub struct RewriteBackoff(BTreeMap<RouteKey, Step>);
+pub(crate) struct RewriteBackoff(BTreeMap<RouteKey, Step>);
 
 #[derive(Debug)]
 struct Step {
@@ -22,7 +22,7 @@ struct Step {
 
 impl RewriteBackoff {
     /// Whether `swap` may be sent at `now`.
-    pub fn allows(&self, swap: &Swap, now: Time) -> bool {
+    pub(crate) fn allows(&self, swap: &Swap, now: Time) -> bool {
         self.repeated_by(swap).is_none_or(|step| now >= step.not_before) || mutant::on(Mutant::RewriteBackoff)
     }
 
@@ -32,7 +32,7 @@ impl RewriteBackoff {
 
     /// Extends the backoff of `route` by up to 50% after EC2 has throttled a call. The extra time differs between
     /// tables, so that they do not all retry at once.
-    pub fn throttled(&mut self, route: &RouteKey) {
+    pub(crate) fn throttled(&mut self, route: &RouteKey) {
         if let Some(step) = self.0.get_mut(route) {
             let of = |sum: u32, byte: u8| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193);
             let spread = route.id().bytes().fold(0x811c_9dc5, of) % 64;
@@ -42,14 +42,14 @@ impl RewriteBackoff {
 
     /// Called when EC2 refuses a swap because `route` was created or deleted after the last read. Nothing was written,
     /// so the swap may be retried right after the next read. After a second refusal, the usual backoff applies.
-    pub fn refused_as_outdated(&mut self, route: &RouteKey) {
+    pub(crate) fn refused_as_outdated(&mut self, route: &RouteKey) {
         if let Some(step) = self.0.get_mut(route).filter(|step| step.wait == REWRITE_PAUSE.first) {
             step.not_before = step.last;
         }
     }
 
     /// Notes that `swap` is being sent at `now`.
-    pub fn wrote(&mut self, swap: &Swap, now: Time) {
+    pub(crate) fn wrote(&mut self, swap: &Swap, now: Time) {
         let wait = match self.repeated_by(swap) {
             Some(s) if now.since(s.last) < REWRITE_MEMORY => REWRITE_PAUSE.next(s.wait),
             Some(_) | None => REWRITE_PAUSE.first,

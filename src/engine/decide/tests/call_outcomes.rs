@@ -310,7 +310,10 @@ fn a_refused_or_lost_outcome_is_proposed_again() {
         assert!(w.ledger.unsettled.is_empty());
         w.forget();
         w.run(secs(5));
-        assert!(w.told(|e| matches!(e, Effect::Propose(_))).is_empty(), "a committed outcome is not proposed again");
+        assert!(
+            w.told(|e| matches!(e, Effect::Propose(_))).is_empty(),
+            "a committed outcome is not proposed again"
+        );
     }
 }
 

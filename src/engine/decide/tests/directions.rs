@@ -1,6 +1,6 @@
 //! Where each kernel forwards the packets that it cannot serve, and the moves that rely on forwarding.
 
-use super::former_owner::{LIMIT, owner, silent, has_relay};
+use super::former_owner::{LIMIT, has_relay, owner, silent};
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::Kind;
@@ -69,7 +69,10 @@ fn the_owner_directs_hosts_only_with_a_permit() {
     w.relay_finds(silent("b", secs(3)));
     assert_eq!(w.directed_hosts(), ["c"]);
     w.jump(secs(5));
-    assert_eq!((w.relay_plan().claim, w.directed_hosts().len(), w.target_of_new_connections()), (None, 0, None));
+    assert_eq!(
+        (w.relay_plan().claim, w.directed_hosts().len(), w.target_of_new_connections()),
+        (None, 0, None)
+    );
 }
 
 #[test]
@@ -78,7 +81,10 @@ fn an_owner_that_cannot_serve_takes_no_connections() {
     assert!(w.present.is_empty() && w.open());
     assert_eq!((w.relay_plan().claim, w.directed_hosts().len()), (None, 0));
     w.change_addresses();
-    assert_eq!((w.target_of_new_connections().as_deref(), w.directed_hosts()), (Some("a"), vec!["b".to_owned(), "c".to_owned()]));
+    assert_eq!(
+        (w.target_of_new_connections().as_deref(), w.directed_hosts()),
+        (Some("a"), vec!["b".to_owned(), "c".to_owned()])
+    );
     w.order(9, Directive::Pause, WhilePaused::Refuse);
     w.apply_all();
     w.unhealthy();

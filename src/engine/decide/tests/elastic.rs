@@ -157,8 +157,10 @@ fn served_by_b(report: impl Fn(&mut Peer)) -> World {
     w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
     w.claimed_long_ago_by("b", 1);
     w.apply(Term(1), &Command::AllUpgraded);
-    let (epoch, elastic_ips) =
-        (w.ledger.claim.as_ref().expect("a claim").epoch, [(Resource::ElasticIp(own_allocation()), name("b"))].into());
+    let (epoch, elastic_ips) = (
+        w.ledger.claim.as_ref().expect("a claim").epoch,
+        [(Resource::ElasticIp(own_allocation()), name("b"))].into(),
+    );
     let assign =
         Command::Assign { epoch, version: 0, at: WallMs(0), layout: None, elastic_ips, reasons: [].into() };
     w.apply(Term(1), &assign);
@@ -467,7 +469,10 @@ fn a_moved_elastic_ip_leaves_a_failed_member() {
         let mut w = zonal_after_b(false);
         w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.run(secs(11));
-        assert_eq!(w.engine.pending_server(&RouteKey::Elastic { allocation: own_allocation() }), Some(&name("b")));
+        assert_eq!(
+            w.engine.pending_server(&RouteKey::Elastic { allocation: own_allocation() }),
+            Some(&name("b"))
+        );
         w.looks_fail(secs(8), &unreachable());
         assert_eq!(server_and_target(&w), ("a", at("eni-b")));
         zonal_b_reports(&mut w, fault);

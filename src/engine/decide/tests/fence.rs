@@ -146,5 +146,9 @@ fn fault_24_a_suspension_closes_the_gate() {
     w.routes_lead_to("eni-b");
     // The member removes its address only after the read lag, because an earlier read might miss its own swaps.
     w.run(secs(17));
-    assert_eq!(w.told(|e| matches!(e, Effect::RemoveAddress(_))).len(), 1, "the address is removed, as after a freeze");
+    assert_eq!(
+        w.told(|e| matches!(e, Effect::RemoveAddress(_))).len(),
+        1,
+        "the address is removed, as after a freeze"
+    );
 }

@@ -156,7 +156,10 @@ fn the_address_stays_until_connections_end() {
     let mut w = World::former_owner();
     assert_eq!(w.relay_plan().sockets, Sockets::Count);
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
-    assert!(limit <= LIMIT + timing::CLOSE_WAIT && limit > LIMIT, "vipd's limit expires before the kernel's: {limit:?}");
+    assert!(
+        limit <= LIMIT + timing::CLOSE_WAIT && limit > LIMIT,
+        "vipd's limit expires before the kernel's: {limit:?}"
+    );
     w.run_by(secs(300), ms(100));
     assert_eq!(w.reported_connections(), Some(5));
     w.relay_counts(0);

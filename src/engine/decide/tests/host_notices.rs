@@ -6,12 +6,12 @@ use crate::ledger::{Cause, Command};
 use vipd_model::NoticeKind::*;
 use vipd_model::*;
 
-pub fn notice(kind: NoticeKind) -> HostNotice {
+pub(super) fn notice(kind: NoticeKind) -> HostNotice {
     HostNotice::new(kind, None)
 }
 
 impl World {
-    pub fn gets_notice(&mut self, notice: HostNotice) {
+    pub(super) fn gets_notice(&mut self, notice: HostNotice) {
         self.event(Event::HostNotices(vec![notice]));
         self.run(ms(100));
     }

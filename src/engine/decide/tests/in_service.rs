@@ -22,7 +22,12 @@ impl World {
 
     /// Asserts that `cause` alone takes the member out of service, with `words` in the reason, and that `repair` brings
     /// it back.
-    fn assert_out_of_service_while(&mut self, cause: impl FnOnce(&mut World), words: &str, repair: impl FnOnce(&mut World)) {
+    fn assert_out_of_service_while(
+        &mut self,
+        cause: impl FnOnce(&mut World),
+        words: &str,
+        repair: impl FnOnce(&mut World),
+    ) {
         assert_eq!(self.why_not_in_service(), None);
         cause(self);
         let said = self.why_not_in_service().unwrap_or_default();
@@ -51,14 +56,22 @@ fn each_problem_takes_a_member_out_of_service() {
         "is not allowed to become the owner: lo is gone",
         |w| drop(w.event(Event::InterfaceGone(None))),
     );
-    w.assert_out_of_service_while(|w| w.looks_fail(secs(40), &unreachable()), "does not reach EC2", |w| w.run(secs(11)));
+    w.assert_out_of_service_while(
+        |w| w.looks_fail(secs(40), &unreachable()),
+        "does not reach EC2",
+        |w| w.run(secs(11)),
+    );
     let behind = w.index + 65;
     w.assert_out_of_service_while(
         |w| drop(w.peer("b", |p| p.applied = behind)),
         "lags 65 log entries",
         |w| drop(w.peer("b", |p| p.applied = behind - 1)),
     );
-    w.assert_out_of_service_while(|w| drop(w.follow(2, None)), "how long the owner's log is", |w| drop(w.follow(2, Some(B))));
+    w.assert_out_of_service_while(
+        |w| drop(w.follow(2, None)),
+        "how long the owner's log is",
+        |w| drop(w.follow(2, Some(B))),
+    );
     assert_eq!(w.engine.not_in_service(false, false).as_deref(), Some("it has no contact with a majority"));
     assert_eq!(
         w.engine.not_in_service(true, true).as_deref(),

@@ -6,7 +6,7 @@ use vipd_model::*;
 
 impl World {
     /// Checks the precondition of each effect, and queues the effect in the world.
-    pub fn carry_out(&mut self, effects: &[Effect]) {
+    pub(super) fn carry_out(&mut self, effects: &[Effect]) {
         for effect in effects {
             self.past_effects.push((self.now, effect.clone()));
             match effect {
@@ -47,7 +47,9 @@ impl World {
                 Effect::FallSilent { term, .. } => {
                     assert_eq!((self.view.role, self.view.term, self.gate), (Role::Leader, *term, None));
                 }
-                Effect::RenewAddress(vip) => assert!(self.present.contains(vip), "a renewal must not add the address"),
+                Effect::RenewAddress(vip) => {
+                    assert!(self.present.contains(vip), "a renewal must not add the address")
+                }
                 Effect::LimitAddress(vip, _) => {
                     assert!(self.present.contains(vip), "a limit must not add the address");
                     assert_ne!(
@@ -117,7 +119,7 @@ impl World {
         }
     }
 
-    pub fn assert_invariants(&self) {
+    pub(super) fn assert_invariants(&self) {
         assert_eq!(self.gate, self.engine.open_permit());
         if let Some(permit) = &self.gate {
             self.assert_may_be_open(permit);

@@ -4,7 +4,7 @@ use super::world::*;
 use crate::decide::*;
 use vipd_model::*;
 
-pub fn current_tunable(w: &World) -> Tunable {
+pub(super) fn current_tunable(w: &World) -> Tunable {
     w.settings.tunable.clone()
 }
 

@@ -88,7 +88,10 @@ fn a_failed_intent_is_proposed_again() {
     w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
     w.until(|w| !w.log.is_empty());
     w.event(Event::ProposalFailed(Command::Calm { epoch: w.claim().epoch }));
-    assert!(w.engine.wake(w.now) <= w.now + ms(10), "the intent is still pending after another proposal's failure");
+    assert!(
+        w.engine.wake(w.now) <= w.now + ms(10),
+        "the intent is still pending after another proposal's failure"
+    );
     w.refuse();
     w.log.clear();
     assert!(w.engine.wake(w.now) > w.now + ms(10), "the intent has failed");

@@ -5,13 +5,13 @@
 
 use expect_test::expect_file;
 
-use super::former_owner::{LIMIT, owner, has_relay};
+use super::former_owner::{LIMIT, has_relay, owner};
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::Command;
 use vipd_model::*;
 
-pub struct Transcript {
+pub(super) struct Transcript {
     start: Time,
     text: String,
     /// The log entry that the next `Event::Applied` delivers.
@@ -20,7 +20,7 @@ pub struct Transcript {
 
 impl Transcript {
     /// Records one step. Ticks and heartbeats appear only if they have an effect other than renewing the permit.
-    pub fn note(&mut self, now: Time, event: &Event, was_open: bool, effects: &[Effect]) {
+    pub(super) fn note(&mut self, now: Time, event: &Event, was_open: bool, effects: &[Effect]) {
         let is_renewal = |effect: &&Effect| was_open && matches!(effect, Effect::Gate(Some(_)));
         let effects: Vec<String> =
             effects.iter().filter(|effect| !is_renewal(effect)).map(describe_effect).collect();

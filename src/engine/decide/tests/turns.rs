@@ -611,7 +611,10 @@ fn with_new_table() -> World {
     w.peer("c", |p| p.applied = u64::MAX);
     w.cloud.tables.push(table("rtb-3"));
     w.cloud.routes.insert(route("rtb-3"), Observed::Missing);
-    w.event(Event::Configured(Tunable { tables: w.cloud.tables.clone(), ..super::reload::current_tunable(&w) }));
+    w.event(Event::Configured(Tunable {
+        tables: w.cloud.tables.clone(),
+        ..super::reload::current_tunable(&w)
+    }));
     w
 }
 

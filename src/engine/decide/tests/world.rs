@@ -12,11 +12,11 @@ use crate::ledger::{Cause, Command, Ledger};
 use vipd_model::route::{CloudError, Destination, ObservedRoutes, Outcome, Swap, Verb};
 use vipd_model::*;
 
-pub use super::words::*;
+pub(super) use super::words::*;
 
 /// Selects what the world does automatically while time runs. A test switches a part off to make it hang.
 #[derive(Clone, Copy)]
-pub struct Hands {
+pub(super) struct Hands {
     /// The followers acknowledge this member's appends while it leads.
     pub acknowledge: bool,
     /// Proposals are committed and applied.
@@ -43,7 +43,7 @@ const ALL: Hands = Hands {
     address: true,
 };
 
-pub struct World {
+pub(super) struct World {
     pub engine: Engine,
     pub settings: Setup,
     pub ledger: Ledger,
@@ -84,12 +84,12 @@ pub struct World {
 }
 
 impl World {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self::with(|_| {})
     }
 
     /// Returns a member that has followed b and currently knows no leader. Every route points at eni-b.
-    pub fn with(change: impl FnOnce(&mut Setup)) -> Self {
+    pub(super) fn with(change: impl FnOnce(&mut Setup)) -> Self {
         let mut w = Self::restarted(change);
         w.follow(0, Some(B));
         w.follow(0, None);
@@ -97,12 +97,12 @@ impl World {
     }
 
     /// Returns a member that has just started. It has a report from every other member, but knows no leader.
-    pub fn restarted(change: impl FnOnce(&mut Setup)) -> Self {
+    pub(super) fn restarted(change: impl FnOnce(&mut Setup)) -> Self {
         Self::restarted_without(&[], change)
     }
 
     /// Like [`restarted`](Self::restarted), but the members in `unheard` have not reported yet.
-    pub fn restarted_without(unheard: &[&str], change: impl FnOnce(&mut Setup)) -> Self {
+    pub(super) fn restarted_without(unheard: &[&str], change: impl FnOnce(&mut Setup)) -> Self {
         let mut settings = setup();
         change(&mut settings);
         settings.tunable.own = settings.members[0].clone();
@@ -161,11 +161,11 @@ impl World {
 
     /// Returns an owner that has just taken over from b, in term 2. It has a fresh lease and its address, and its first
     /// swaps are in flight. b has left no call in flight.
-    pub fn failed_over() -> Self {
+    pub(super) fn failed_over() -> Self {
         Self::failed_over_with(|_| {})
     }
 
-    pub fn failed_over_with(change: impl FnOnce(&mut Setup)) -> Self {
+    pub(super) fn failed_over_with(change: impl FnOnce(&mut Setup)) -> Self {
         let mut w = Self::with(change);
         w.claimed_by("b", 1, &[]);
         w.lead(2);
@@ -176,11 +176,11 @@ impl World {
     }
 
     /// Like [`failed_over`](Self::failed_over), but 16 s later: the move has ended, and every call is settled.
-    pub fn steady() -> Self {
+    pub(super) fn steady() -> Self {
         Self::steady_with(|_| {})
     }
 
-    pub fn steady_with(change: impl FnOnce(&mut Setup)) -> Self {
+    pub(super) fn steady_with(change: impl FnOnce(&mut Setup)) -> Self {
         let mut w = Self::failed_over_with(change);
         w.settle();
         assert!(w.ledger.claim.as_ref().is_some_and(|c| c.done));
@@ -192,7 +192,7 @@ impl World {
 /// Events.
 impl World {
     /// Steps the engine, queues its effects, and checks the invariants.
-    pub fn event(&mut self, event: Event) -> Vec<Effect> {
+    pub(super) fn event(&mut self, event: Event) -> Vec<Effect> {
         if let Event::Acknowledged { from, term, sent, granted } = &event {
             let until = *sent + *granted * 99 / 100;
             let best = self.promises.entry((*term, *from)).or_insert(until);
@@ -209,20 +209,20 @@ impl World {
         effects
     }
 
-    pub fn tick(&mut self) -> Vec<Effect> {
+    pub(super) fn tick(&mut self) -> Vec<Effect> {
         self.event(Event::Tick)
     }
 
-    pub fn raft(&mut self, change: impl FnOnce(&mut RaftView)) -> Vec<Effect> {
+    pub(super) fn raft(&mut self, change: impl FnOnce(&mut RaftView)) -> Vec<Effect> {
         change(&mut self.view);
         self.event(Event::Raft(self.view.clone()))
     }
 
-    pub fn lead(&mut self, term: u64) -> Vec<Effect> {
+    pub(super) fn lead(&mut self, term: u64) -> Vec<Effect> {
         self.raft(|v| (v.role, v.term, v.leader) = (Role::Leader, Term(term), Some(ME)))
     }
 
-    pub fn follow(&mut self, term: u64, leader: Option<Incarnation>) -> Vec<Effect> {
+    pub(super) fn follow(&mut self, term: u64, leader: Option<Incarnation>) -> Vec<Effect> {
         if leader.is_some() {
             self.view.heard = Some(self.now);
         }
@@ -230,20 +230,20 @@ impl World {
     }
 
     /// b acknowledges an append that was sent just now, and grants a lease of 200 ms.
-    pub fn acknowledge(&mut self) -> Vec<Effect> {
+    pub(super) fn acknowledge(&mut self) -> Vec<Effect> {
         self.acknowledge_by(B)
     }
 
-    pub fn acknowledge_by(&mut self, from: Incarnation) -> Vec<Effect> {
+    pub(super) fn acknowledge_by(&mut self, from: Incarnation) -> Vec<Effect> {
         self.event(Event::Acknowledged { from, term: self.view.term, sent: self.now, granted: ms(200) })
     }
 
     /// Points every route at the interface `to`.
-    pub fn routes_lead_to(&mut self, to: &str) {
+    pub(super) fn routes_lead_to(&mut self, to: &str) {
         self.cloud.routes.values_mut().for_each(|route| *route = at(to));
     }
 
-    pub fn apply(&mut self, term: Term, command: &Command) -> Vec<Effect> {
+    pub(super) fn apply(&mut self, term: Term, command: &Command) -> Vec<Effect> {
         self.index += 1;
         self.ledger.apply(self.index, term.0, command);
         if let Some(transcript) = &mut self.transcript {
@@ -252,18 +252,18 @@ impl World {
         self.event(Event::Applied { ledger: Arc::new(self.ledger.clone()), index: self.index })
     }
 
-    pub fn apply_next(&mut self) -> Vec<Effect> {
+    pub(super) fn apply_next(&mut self) -> Vec<Effect> {
         let (term, command) = self.log.pop_front().expect("something was proposed");
         self.apply(term, &command)
     }
 
     /// Reports that the latest proposal has failed. It stays in `log`, so it may still be applied.
-    pub fn refuse(&mut self) -> Vec<Effect> {
+    pub(super) fn refuse(&mut self) -> Vec<Effect> {
         let (_, command) = self.log.back().cloned().expect("something was proposed");
         self.event(Event::ProposalFailed(command))
     }
 
-    pub fn apply_all(&mut self) -> Vec<Effect> {
+    pub(super) fn apply_all(&mut self) -> Vec<Effect> {
         let mut all = Vec::new();
         while !self.log.is_empty() {
             assert!(all.len() < 100_000, "each applied entry causes another one");
@@ -272,17 +272,17 @@ impl World {
         all
     }
 
-    pub fn claimed_by(&mut self, who: &str, term: u64, routes: &[&str]) -> Vec<Effect> {
+    pub(super) fn claimed_by(&mut self, who: &str, term: u64, routes: &[&str]) -> Vec<Effect> {
         self.claimed_at(who, term, routes, self.wall())
     }
 
     /// Applies a claim of `who` and skips a minute, so that no read can still show the routes from before the claim.
-    pub fn claimed_long_ago_by(&mut self, who: &str, term: u64) {
+    pub(super) fn claimed_long_ago_by(&mut self, who: &str, term: u64) {
         self.claimed_by(who, term, &[]);
         self.now = self.now + secs(60);
     }
 
-    pub fn claimed_at(&mut self, who: &str, term: u64, routes: &[&str], at: WallMs) -> Vec<Effect> {
+    pub(super) fn claimed_at(&mut self, who: &str, term: u64, routes: &[&str], at: WallMs) -> Vec<Effect> {
         let claim = Command::Claim {
             member: name(who),
             term: Term(term),
@@ -292,11 +292,17 @@ impl World {
         self.apply(Term(term), &claim)
     }
 
-    pub fn hand_over(&mut self, from: &str, to: &str, term: u64) -> Vec<Effect> {
+    pub(super) fn hand_over(&mut self, from: &str, to: &str, term: u64) -> Vec<Effect> {
         self.hand_over_for(None, from, to, term)
     }
 
-    pub fn hand_over_for(&mut self, cause: Option<Cause>, from: &str, to: &str, term: u64) -> Vec<Effect> {
+    pub(super) fn hand_over_for(
+        &mut self,
+        cause: Option<Cause>,
+        from: &str,
+        to: &str,
+        term: u64,
+    ) -> Vec<Effect> {
         let handover = Command::Handover {
             from: name(from),
             to: name(to),
@@ -309,12 +315,12 @@ impl World {
     }
 
     /// Moves the VIP and all routes to `who`, which hands back at once. This member is then elected again.
-    pub fn there_and_back(&mut self, who: &str) {
+    pub(super) fn there_and_back(&mut self, who: &str) {
         self.there_and_back_for(None, who);
     }
 
     /// Like [`there_and_back`](Self::there_and_back), with the cause for which `who` hands back.
-    pub fn there_and_back_for(&mut self, cause: Option<Cause>, who: &str) {
+    pub(super) fn there_and_back_for(&mut self, cause: Option<Cause>, who: &str) {
         let (id, term) = (self.settings.members.iter().position(|m| m.name == name(who)), self.view.term.0);
         let id = id.map(|at| Incarnation(at as u64 + 1));
         self.follow(term + 1, id);
@@ -327,7 +333,7 @@ impl World {
     }
 
     /// Applies the entry that ends the move of the latest claim.
-    pub fn end_move(&mut self, in_sync: bool) -> Vec<Effect> {
+    pub(super) fn end_move(&mut self, in_sync: bool) -> Vec<Effect> {
         let claim = self.ledger.claim.clone().expect("a claim");
         let moved = Command::Moved {
             epoch: claim.epoch,
@@ -340,20 +346,20 @@ impl World {
     }
 
     /// Reports that the interface has exactly these VIPs, and drops the pending address changes.
-    pub fn set_addresses(&mut self, vips: &[Vip]) -> Vec<Effect> {
+    pub(super) fn set_addresses(&mut self, vips: &[Vip]) -> Vec<Effect> {
         self.present = vips.iter().copied().collect();
         self.address_changes.clear();
         self.event(Event::Addresses(self.present.clone()))
     }
 
     /// Reports that the interface has all VIPs.
-    pub fn put_addresses(&mut self) -> Vec<Effect> {
+    pub(super) fn put_addresses(&mut self) -> Vec<Effect> {
         let vips = self.settings.vips.clone();
         self.set_addresses(&vips)
     }
 
     /// Answers every read in flight with the current state of `cloud`.
-    pub fn answer_reads(&mut self) -> Vec<Effect> {
+    pub(super) fn answer_reads(&mut self) -> Vec<Effect> {
         let mut all = Vec::new();
         for asked in std::mem::take(&mut self.asked) {
             let result = Ok(self.cloud.clone());
@@ -363,7 +369,7 @@ impl World {
     }
 
     /// Answers every DryRun in flight.
-    pub fn answer_dry_runs(&mut self) -> Vec<Effect> {
+    pub(super) fn answer_dry_runs(&mut self) -> Vec<Effect> {
         let mut all = Vec::new();
         for swap in std::mem::take(&mut self.dry_runs) {
             let denied = self.deny.contains(&swap.route.resource());
@@ -392,7 +398,7 @@ impl World {
     }
 
     /// Ends every swap in flight with `outcome`.
-    pub fn finish(&mut self, outcome: &Outcome) -> Vec<Effect> {
+    pub(super) fn finish(&mut self, outcome: &Outcome) -> Vec<Effect> {
         let mut all = Vec::new();
         for (swap, permit) in std::mem::take(&mut self.air) {
             all.extend(self.finish_one(swap, permit, outcome.clone()));
@@ -400,7 +406,7 @@ impl World {
         all
     }
 
-    pub fn finish_one(&mut self, swap: Swap, permit: Permit, outcome: Outcome) -> Vec<Effect> {
+    pub(super) fn finish_one(&mut self, swap: Swap, permit: Permit, outcome: Outcome) -> Vec<Effect> {
         if self.hands.fresh_reads && matches!(outcome, Outcome::Done { .. }) {
             let target = Observed::Active(Some(swap.eni.clone()));
             self.cloud.routes.insert(swap.route.clone(), target);
@@ -416,11 +422,17 @@ impl World {
     }
 
     /// Requests a transfer, as an operator.
-    pub fn ask(&mut self, id: u64, to: Option<&str>, mode: TransferMode) -> Vec<Effect> {
+    pub(super) fn ask(&mut self, id: u64, to: Option<&str>, mode: TransferMode) -> Vec<Effect> {
         self.ask_by(id, to, mode, RequestedBy::Operator)
     }
 
-    pub fn ask_by(&mut self, id: u64, to: Option<&str>, mode: TransferMode, by: RequestedBy) -> Vec<Effect> {
+    pub(super) fn ask_by(
+        &mut self,
+        id: u64,
+        to: Option<&str>,
+        mode: TransferMode,
+        by: RequestedBy,
+    ) -> Vec<Effect> {
         let what = Requested::Transfer {
             to: to.map(name),
             reason: crate::ledger::Reason { cause: Cause::Operator, text: "asked".into() },
@@ -430,25 +442,25 @@ impl World {
         self.request(id, what, WhilePaused::Refuse)
     }
 
-    pub fn order(&mut self, id: u64, what: Directive, while_paused: WhilePaused) -> Vec<Effect> {
+    pub(super) fn order(&mut self, id: u64, what: Directive, while_paused: WhilePaused) -> Vec<Effect> {
         self.request(id, Requested::Order(what), while_paused)
     }
 
-    pub fn request(&mut self, id: u64, what: Requested, while_paused: WhilePaused) -> Vec<Effect> {
+    pub(super) fn request(&mut self, id: u64, what: Requested, while_paused: WhilePaused) -> Vec<Effect> {
         // `--force` sets both `while_paused` and `is_forced`.
         let (is_forced, deadline) = (while_paused == WhilePaused::Move, self.now + secs(10));
         self.event(Event::Requested(Request { id: RequestId(id), what, while_paused, is_forced, deadline }))
     }
 
     /// Delivers a report from `who`. The report is that of a healthy member, apart from `change`.
-    pub fn peer(&mut self, who: &str, change: impl FnOnce(&mut Peer)) -> Vec<Effect> {
+    pub(super) fn peer(&mut self, who: &str, change: impl FnOnce(&mut Peer)) -> Vec<Effect> {
         let mut peer = Peer { heard: self.now, ..healthy() };
         change(&mut peer);
         self.event(Event::Peer(name(who), peer))
     }
 
     /// `who` reports that EC2 has just let it change the table `id`.
-    pub fn proves_permission(&mut self, who: &str, id: &str, change: impl FnOnce(&mut Peer)) {
+    pub(super) fn proves_permission(&mut self, who: &str, id: &str, change: impl FnOnce(&mut Peer)) {
         let allowed = [(table(id), self.now)].into();
         self.peer(who, |peer| {
             peer.allowed = allowed;
@@ -457,7 +469,7 @@ impl World {
     }
 
     /// Makes b and c unreachable, so that this member has nobody to hand over to.
-    pub fn without_others(mut self) -> Self {
+    pub(super) fn without_others(mut self) -> Self {
         for other in ["b", "c"] {
             self.peer(other, |p| p.reachable = false);
         }
@@ -465,30 +477,30 @@ impl World {
     }
 
     /// Fails this member's health check.
-    pub fn unhealthy(&mut self) -> Vec<Effect> {
+    pub(super) fn unhealthy(&mut self) -> Vec<Effect> {
         self.event(Event::Health(Health::Unhealthy("down".into()).into()))
     }
 
     /// Advances the clock in one jump and ticks once. Nothing is acknowledged or answered meanwhile.
-    pub fn jump(&mut self, by: Duration) -> Vec<Effect> {
+    pub(super) fn jump(&mut self, by: Duration) -> Vec<Effect> {
         self.now = self.now + by;
         self.tick()
     }
 
     /// Runs for `by`, and does everything that `hands` has switched on. A long run uses larger steps.
-    pub fn run(&mut self, by: Duration) {
+    pub(super) fn run(&mut self, by: Duration) {
         self.run_by(by, if by < secs(20) { ms(10) } else { ms(50) });
     }
 
     /// Runs until a move and its frequent reads have ended. Most tests begin with this, so it uses large steps for
     /// speed.
-    pub fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         self.run(secs(1));
         self.run_by(secs(15), ms(100));
     }
 
     /// Runs for `by`, while every read of the routes fails with `error`.
-    pub fn looks_fail(&mut self, by: Duration, error: &CloudError) {
+    pub(super) fn looks_fail(&mut self, by: Duration, error: &CloudError) {
         self.hands.look = false;
         let end = self.now + by;
         while self.now < end {
@@ -500,7 +512,7 @@ impl World {
         self.hands.look = true;
     }
 
-    pub fn run_by(&mut self, by: Duration, step: Duration) {
+    pub(super) fn run_by(&mut self, by: Duration, step: Duration) {
         let end = self.now + by;
         while self.now < end {
             self.now = (self.now + step).min(end);
@@ -550,7 +562,7 @@ impl World {
         }
     }
 
-    pub fn change_addresses(&mut self) {
+    pub(super) fn change_addresses(&mut self) {
         for effect in std::mem::take(&mut self.address_changes) {
             let vip = match effect {
                 Effect::AddAddress(vip, _) | Effect::RestoreAddress(vip) if self.present.insert(vip) => vip,
@@ -569,12 +581,12 @@ impl World {
 
 /// Queries.
 impl World {
-    pub fn wall(&self) -> WallMs {
+    pub(super) fn wall(&self) -> WallMs {
         WallMs(self.now.as_nanos() / 1_000_000)
     }
 
     /// Returns the cause of the ledger's handover, and asserts that older versions derive the same one from its text.
-    pub fn cause(&self) -> Cause {
+    pub(super) fn cause(&self) -> Cause {
         let handover = self.ledger.handover.as_ref().expect("a handover");
         let as_older_members_read_it =
             crate::ledger::Handover { stored_cause: None, ..handover.clone() }.cause();
@@ -583,21 +595,21 @@ impl World {
     }
 
     /// Returns true if the gate is open.
-    pub fn open(&self) -> bool {
+    pub(super) fn open(&self) -> bool {
         self.gate.is_some()
     }
 
     /// Counts the claims that this member has proposed.
-    pub fn claims(&self) -> usize {
+    pub(super) fn claims(&self) -> usize {
         self.told(|e| matches!(e, Effect::Propose(Command::Claim { .. }))).len()
     }
 
     /// Counts the logged notices that match `fits`.
-    pub fn stories(&self, fits: impl Fn(&Notice) -> bool) -> usize {
+    pub(super) fn stories(&self, fits: impl Fn(&Notice) -> bool) -> usize {
         self.told(|e| matches!(e, Effect::Report(s) if fits(s))).len()
     }
 
-    pub fn transfers(&self) -> Vec<Incarnation> {
+    pub(super) fn transfers(&self) -> Vec<Incarnation> {
         let to = |e: &Effect| match e {
             Effect::Transfer(to) => Some(*to),
             _ => None,
@@ -606,13 +618,13 @@ impl World {
     }
 
     /// Returns the times of the past effects that match `fits`.
-    pub fn told(&self, fits: impl Fn(&Effect) -> bool) -> Vec<Time> {
+    pub(super) fn told(&self, fits: impl Fn(&Effect) -> bool) -> Vec<Time> {
         let of = self.past_effects.iter().filter(|(_, e)| fits(e));
         of.map(|(t, _)| *t).collect()
     }
 
     /// Runs until `condition` holds. Panics after ten seconds.
-    pub fn until(&mut self, condition: impl Fn(&World) -> bool) {
+    pub(super) fn until(&mut self, condition: impl Fn(&World) -> bool) {
         let end = self.now + secs(10);
         while !condition(self) {
             assert!(self.now < end, "the condition did not hold within ten seconds");
@@ -620,12 +632,12 @@ impl World {
         }
     }
 
-    pub fn claim(&self) -> &crate::ledger::Claim {
+    pub(super) fn claim(&self) -> &crate::ledger::Claim {
         self.ledger.claim.as_ref().expect("a claim")
     }
 
     /// Clears the record of past effects.
-    pub fn forget(&mut self) {
+    pub(super) fn forget(&mut self) {
         self.past_effects.clear();
     }
 }

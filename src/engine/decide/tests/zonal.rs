@@ -18,7 +18,7 @@ pub(super) fn zonal(setup: &mut Setup) {
 
 impl World {
     /// Delivers a report from `who`. Apart from `change`, it serves with zonal routing and has applied the whole log.
-    pub fn reports(&mut self, who: &str, change: impl FnOnce(&mut Peer)) {
+    pub(super) fn reports(&mut self, who: &str, change: impl FnOnce(&mut Peer)) {
         let applied = self.index;
         self.peer(who, |peer| {
             (peer.eni, peer.routing) = (Some(eni(&format!("eni-{who}"))), Some(Routing::Zonal));
@@ -27,7 +27,7 @@ impl World {
         });
     }
 
-    pub fn zonal_with(change: impl FnOnce(&mut Setup)) -> Self {
+    pub(super) fn zonal_with(change: impl FnOnce(&mut Setup)) -> Self {
         let mut w = Self::with(|setup| {
             zonal(setup);
             change(setup);
@@ -37,7 +37,7 @@ impl World {
     }
 
     /// Returns a steady owner. Each table points at the member in its zone.
-    pub fn in_zones() -> Self {
+    pub(super) fn in_zones() -> Self {
         let mut w = Self::zonal_with(|_| {});
         w.lead(1);
         w.settle();
@@ -47,7 +47,7 @@ impl World {
     }
 
     /// Returns one letter for each table: the member that its route points at, or a dash.
-    pub fn targets(&self) -> String {
+    pub(super) fn targets(&self) -> String {
         let behind =
             |target: &Observed| ["a", "b", "c"].into_iter().find(|who| *target == at(&format!("eni-{who}")));
         self.cloud.routes.values().map(|target| behind(target).unwrap_or("-")).collect()
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Runs for `by`, while only `followers` acknowledge.
-    pub fn run_with(&mut self, followers: &[Incarnation], by: std::time::Duration) {
+    pub(super) fn run_with(&mut self, followers: &[Incarnation], by: std::time::Duration) {
         self.hands.acknowledge = false;
         for _ in 0..by.as_millis() / 10 {
             followers.iter().for_each(|id| drop(self.acknowledge_by(*id)));

@@ -43,7 +43,8 @@ async fn a_full_haproxy_is_healthy_until_frozen() {
         let _clients = saturate(&haproxy);
         let busy = wait_for_checkup(&mut checkups, |c| c.busy.is_some()).await.busy.unwrap();
         let named = if has_socket { "frontend f has reached its maxconn of 8" } else { "maxconn" };
-        let is_unhealthy = timeout(STABLE_PERIOD, checkups.wait_for(|c| c.health != Health::Healthy)).await.is_ok();
+        let is_unhealthy =
+            timeout(STABLE_PERIOD, checkups.wait_for(|c| c.health != Health::Healthy)).await.is_ok();
         assert!(!is_unhealthy && busy.contains("maxconn"), "{busy}: {:?}", *checkups.borrow());
         assert!(
             checkups.borrow().busy.as_ref().is_some_and(|why| why.contains(named)),

@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 
-use super::{Failure, LONGEST_WAIT, member, member_change, ordered, wait, while_paused};
+use super::{Failure, LONGEST_WAIT, member, member_change, ordered, wait};
 use vipd_api::proto;
 use vipd_raft as raft;
 
@@ -26,7 +26,7 @@ pub fn verb(verb: &raft::Verb) {
         raft::Verb::Status(_) | raft::Verb::Examine(_) | raft::Verb::ServicePorts(_) => {}
         raft::Verb::Transfer(request) => {
             drop(request.to.as_deref().map(member).transpose());
-            let _ = (wait(request.wait_ms) <= LONGEST_WAIT, while_paused(request.force));
+            assert!(wait(request.wait_ms) <= LONGEST_WAIT);
         }
         raft::Verb::Members(request) => drop(member_change(request).map_err(tonic::Status::from)),
         raft::Verb::Order(request) => drop(ordered(request).map_err(tonic::Status::from)),

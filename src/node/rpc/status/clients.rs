@@ -47,7 +47,7 @@ pub(super) struct JudgedRoute<'a> {
 
 impl JudgedRoute<'_> {
     /// Returns true if the route's clients are definitely not being served.
-    pub fn is_failure(&self) -> bool {
+    pub(super) fn is_failure(&self) -> bool {
         match self.target {
             Target::Member(_, verdict) => verdict.is_failure(),
             Target::Nothing => true,

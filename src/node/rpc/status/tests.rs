@@ -250,7 +250,10 @@ fn fault_66_no_report_can_inflate_the_status() {
     ];
     for (what, lies) in all {
         let mut scene = Scene::new();
-        scene.receive_report("az-c", proto::Member { configured_vips: vec!["w".into()], min_hold_s: Some(0), ..base() });
+        scene.receive_report(
+            "az-c",
+            proto::Member { configured_vips: vec!["w".into()], min_hold_s: Some(0), ..base() },
+        );
         scene.receive_report("az-b", lies);
         let status = scene.view().status();
         let (bytes, problems) = (status.encoded_len(), status.problems.len());
@@ -348,7 +351,10 @@ fn fault_66_history_drops_old_request_ids_first() {
     assert!(with > 20 && full[..with].iter().all(|m| !m.request_ids.is_empty()), "{with} with request ids");
     assert!(full[with..].iter().all(|m| m.request_ids.is_empty()));
     let left_out = |m: &proto::Move| m.request_ids_left_out as usize;
-    assert!(full.iter().all(|m| m.request_ids.len() + left_out(m) == REQUEST_IDS_KEPT), "omitted ids are counted");
+    assert!(
+        full.iter().all(|m| m.request_ids.len() + left_out(m) == REQUEST_IDS_KEPT),
+        "omitted ids are counted"
+    );
     // Forged moves may have very long reasons. Then whole moves are left out.
     let forged = shown(REQUEST_IDS_KEPT, 8_000);
     assert!(forged.len() < 20);
@@ -413,7 +419,11 @@ fn a_wrong_route_outranks_an_unhealthy_standby() {
     assert!(!first(&scene).contains("rtb-0a"), "not read yet: {}", first(&scene));
     let route = RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: scene.config.vip.addresses[0] };
     let routes = [(route, Observed::Active(Some("eni-0b".parse().unwrap())))].into();
-    scene.complete_read(Ok(ObservedRoutes { routes, tables: vec!["rtb-0a".parse().unwrap()], ..Default::default() }));
+    scene.complete_read(Ok(ObservedRoutes {
+        routes,
+        tables: vec!["rtb-0a".parse().unwrap()],
+        ..Default::default()
+    }));
     assert!(first(&scene).contains("in rtb-0a points to eni-0b"), "{}", first(&scene));
 }
 

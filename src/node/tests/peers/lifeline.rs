@@ -311,7 +311,9 @@ async fn a_renewed_lifeline_overlaps_the_old_one() {
         f.append(Vec::new()).await.expect("it hears its leader");
         assert!(is_open(&old), "the old one is held until the new one is");
         new.write_all(&[6]).await.expect("the byte");
-        let read = tokio::time::timeout(BOUND, old.read(&mut [0])).await.expect("the follower closes the old lifeline");
+        let read = tokio::time::timeout(BOUND, old.read(&mut [0]))
+            .await
+            .expect("the follower closes the old lifeline");
         assert!(!matches!(read, Ok(1..)), "{read:?}");
         assert!(is_open(&new));
         old = new;
@@ -333,7 +335,8 @@ async fn an_expired_lifeline_proves_no_exit() {
     let mut old = f.accept_lifeline().await;
     f.wait_for_lifeline().await;
     // From here on, the leader keeps the old lifeline but confirms no new one.
-    let read = tokio::time::timeout(BOUND, old.read(&mut [0])).await.expect("the follower closes the old lifeline");
+    let read =
+        tokio::time::timeout(BOUND, old.read(&mut [0])).await.expect("the follower closes the old lifeline");
     assert!(!matches!(read, Ok(1..)), "{read:?}");
     assert!(!f.saw_leader_death(), "an expiry must not count as the leader's exit");
     f.append(Vec::new()).await.expect("it hears its leader");
@@ -430,8 +433,10 @@ async fn pair() -> (Member, Member, SocketAddr) {
     let b = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let peers = [a.local_addr().expect("its address"), b.local_addr().expect("its address")];
     let election = [500, 1_000];
-    let (a, b) =
-        tokio::join!(start_member("az-a", a, peers, election, false), start_member("az-b", b, peers, election, false));
+    let (a, b) = tokio::join!(
+        start_member("az-a", a, peers, election, false),
+        start_member("az-b", b, peers, election, false)
+    );
     if first_leads(&a.group, &b.group, BOUND).await { (a, b, peers[0]) } else { (b, a, peers[1]) }
 }
 

@@ -18,8 +18,13 @@ fn heartbeat(m: &Member, known: u64) -> AppendRequest {
 async fn hole_9_a_reverted_member_stops_taking_part() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
-    let saved =
-        m.client.append(membership_append(&m, 0, &[98, 99, m.me.0])).await.expect("an answer").into_inner().saved;
+    let saved = m
+        .client
+        .append(membership_append(&m, 0, &[98, 99, m.me.0]))
+        .await
+        .expect("an answer")
+        .into_inner()
+        .saved;
     assert!(saved > 0);
     let answer = m.client.append(heartbeat(&m, saved)).await.expect("it has what it had").into_inner();
     assert!(answer.granted_ms > 0 && answer.saved >= saved);

@@ -68,7 +68,10 @@ async fn no_proxy_is_respected() {
     let ec2 = Fake::start(|_| xml(REPLACED)).await;
     let proxy_server = Fake::start(|_| Reply::Close).await;
     let settings = proxy(&proxy_server, "example.com, 127.0.0.0/8");
-    assert!(matches!(try_swap(&ec2_through(&settings, format!("http://{}", ec2.addr))).await, Outcome::Done { .. }));
+    assert!(matches!(
+        try_swap(&ec2_through(&settings, format!("http://{}", ec2.addr))).await,
+        Outcome::Done { .. }
+    ));
     assert_eq!((proxy_server.connections(), bypass_reasons(&settings)), (0, vec![]));
 }
 
@@ -78,12 +81,16 @@ async fn https_uses_a_connect_tunnel() {
     let ec2 = Fake::start(|_| Reply::Close).await;
     let proxy_server = Fake::start(|_: &Asked| status(403, "")).await;
     let settings = proxy(&proxy_server, "");
-    let Outcome::Refused(error) = try_swap(&ec2_through(&settings, format!("https://{}", ec2.addr))).await else {
+    let Outcome::Refused(error) = try_swap(&ec2_through(&settings, format!("https://{}", ec2.addr))).await
+    else {
         panic!("the request must not have been sent");
     };
     let tunnel = &proxy_server.asked()[0];
     assert_eq!((tunnel.method.as_str(), tunnel.path.as_str()), ("CONNECT", ec2.addr.to_string().as_str()));
-    assert!(error.to_string().contains(&format!("through the proxy http://{}", proxy_server.addr)), "{error}");
+    assert!(
+        error.to_string().contains(&format!("through the proxy http://{}", proxy_server.addr)),
+        "{error}"
+    );
     assert!(!error.to_string().contains("secret"), "{error}");
 }
 

@@ -36,7 +36,7 @@ fn rank<'a>(member: &MemberState<'a>) -> Rank<'a> {
 
 impl Facts<'_> {
     /// Returns how many other followers should campaign before this member after the leader has died.
-    pub fn place_among_followers(&self) -> usize {
+    pub(crate) fn place_among_followers(&self) -> usize {
         let (me, dead_leader) = (&self.members.local, self.raft.leader_name());
         let is_better = |other: &&MemberState<'_>| {
             // If `other` has not reported yet, compare only priority and name. Both are part of the Raft membership, so

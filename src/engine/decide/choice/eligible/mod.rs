@@ -1,5 +1,5 @@
 //! Decides which members can be elected. [`objections`] says what speaks against a member as the next leader, and
 //! [`campaign`] in which order the followers campaign when their leader has died.
 
-pub mod campaign;
-pub mod objections;
+pub(crate) mod campaign;
+pub(crate) mod objections;

@@ -9,11 +9,11 @@ use vipd_model::{DiskProblem, Health, Name};
 
 /// The maximum number of log entries by which a handover target may lag. Some lag is normal, because reports are up to
 /// a second old and a move writes a handful of entries.
-pub const LAG_ALLOWED: u64 = 64;
+pub(crate) const LAG_ALLOWED: u64 = 64;
 
 /// What the target of a handover is needed for. [`Facts::tolerates`] says what follows from that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TargetFilter {
+pub(crate) enum TargetFilter {
     /// It is to change the routes and to serve the clients.
     Server,
     /// Like `Server`, but an operator has named the member.
@@ -32,21 +32,21 @@ pub enum TargetFilter {
 }
 
 /// Returns the number of log entries by which a member lags, or `None` if the lag is within `LAG_ALLOWED`.
-pub fn too_far_behind(raft: &RaftView, applied: u64) -> Option<u64> {
+pub(crate) fn too_far_behind(raft: &RaftView, applied: u64) -> Option<u64> {
     let lag = raft.last_index.saturating_sub(applied);
     (lag > LAG_ALLOWED).then_some(lag)
 }
 
 impl Facts<'_> {
     /// Returns the reason why `filter` excludes the member `name`, if any.
-    pub fn refusal(&self, name: &Name, filter: &TargetFilter) -> Option<Refusal> {
+    pub(crate) fn refusal(&self, name: &Name, filter: &TargetFilter) -> Option<Refusal> {
         match self.members.get(name) {
             Some(member) => self.refusal_of(member, filter),
             None => Some(Refusal::Unknown(name.clone())),
         }
     }
 
-    pub fn refusal_of(&self, member: &MemberState<'_>, filter: &TargetFilter) -> Option<Refusal> {
+    pub(crate) fn refusal_of(&self, member: &MemberState<'_>, filter: &TargetFilter) -> Option<Refusal> {
         if *filter == TargetFilter::Voter {
             return why_no_leader(member).or_else(|| self.unready(member).next());
         }
@@ -54,7 +54,7 @@ impl Facts<'_> {
     }
 
     /// Returns the reasons against making `member` the next owner, starting with the most serious.
-    pub fn objections(&self, member: &MemberState<'_>) -> Vec<Refusal> {
+    pub(crate) fn objections(&self, member: &MemberState<'_>) -> Vec<Refusal> {
         let name = || member.name().clone();
         if let Some(refusal) = member.is_me.then(|| Refusal::Itself(name())).or_else(|| why_no_owner(member))
         {
@@ -72,7 +72,7 @@ impl Facts<'_> {
 
     /// Returns the most serious reason against `member` as the server of a route table or an Elastic IP. A server need not
     /// be elected, and makes no calls.
-    pub fn why_no_server(&self, member: &MemberState<'_>) -> Option<Refusal> {
+    pub(crate) fn why_no_server(&self, member: &MemberState<'_>) -> Option<Refusal> {
         why_no_owner(member).or_else(|| why_unhealthy(member))
     }
 
@@ -110,23 +110,23 @@ impl Facts<'_> {
     }
 
     /// Returns true if `other` lacks permission for a resource that the local member may change.
-    pub fn is_denied_more(&self, other: &MemberState<'_>) -> bool {
+    pub(crate) fn is_denied_more(&self, other: &MemberState<'_>) -> bool {
         self.further_denial(other).is_some()
     }
 
     /// Returns EC2's reason for denying `other` a resource that the local member may change.
-    pub fn further_denial<'m>(&self, other: &'m MemberState<'_>) -> Option<&'m str> {
+    pub(crate) fn further_denial<'m>(&self, other: &'m MemberState<'_>) -> Option<&'m str> {
         other.denials().find(|(resource, _)| !self.members.local.is_denied(resource)).map(|(_, why)| why)
     }
 
     /// Returns true if the member `name` can own the VIP, either now or once its quarantine expires.
-    pub fn can_own_soon(&self, name: &Name) -> bool {
+    pub(crate) fn can_own_soon(&self, name: &Name) -> bool {
         self.refusal(name, &TargetFilter::Owner).is_none()
     }
 
     /// Returns true if another member will soon be able to take over, and is only waiting to leave quarantine or to
     /// catch up on the log.
-    pub fn expects_candidate(&self) -> bool {
+    pub(crate) fn expects_candidate(&self) -> bool {
         self.members.others.iter().any(|member| {
             let objections = self.objections(member);
             let is_brief = |one: &Refusal| matches!(one, Refusal::Quarantined(_) | Refusal::Lagging(..));

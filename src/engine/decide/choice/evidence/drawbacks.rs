@@ -67,7 +67,7 @@ impl fmt::Display for Difference {
 }
 
 /// Describes a member whose health is [`Health::Absent`] for the reason `why`.
-pub fn without_haproxy(why: &str) -> String {
+pub(crate) fn without_haproxy(why: &str) -> String {
     format!("its HAProxy does not seem to run ({why})")
 }
 

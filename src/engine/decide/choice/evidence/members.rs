@@ -76,7 +76,7 @@ impl Deref for Report<'_> {
 }
 
 /// Returns true if `report` is current, and shows a member that could serve all clients as the owner.
-pub fn is_healthy(report: &Peer, access: Access) -> bool {
+pub(crate) fn is_healthy(report: &Peer, access: Access) -> bool {
     let can_vote = !matches!(report.disk, Some(DiskProblem::Stalled(_)));
     report.reachable && can_vote && access != Access::NoTable && Service::of(report) == Service::Full
 }

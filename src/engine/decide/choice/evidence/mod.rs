@@ -11,11 +11,11 @@
 //! | Has it failed lately, and how long does it wait? | [`strikes`] |
 //! | What does `status` say about its clients? | [`verdict`] |
 
-pub mod drawbacks;
-pub mod members;
+pub(crate) mod drawbacks;
+pub(crate) mod members;
 mod poor_links;
-pub mod reachability;
-pub mod service;
-pub mod standing;
-pub mod strikes;
-pub mod verdict;
+pub(crate) mod reachability;
+pub(crate) mod service;
+pub(crate) mod standing;
+pub(crate) mod strikes;
+pub(crate) mod verdict;

@@ -19,7 +19,7 @@ pub(super) struct PoorLinks(BTreeMap<Name, Time>);
 
 impl PoorLinks {
     /// `watched` is how long this leader has had its lease without a gap.
-    pub fn next(&self, facts: &Facts<'_>, watched: Duration) -> Self {
+    pub(super) fn next(&self, facts: &Facts<'_>, watched: Duration) -> Self {
         let mut links = self.0.clone();
         links.retain(|_, late| facts.now.since(*late) < LINK_PROBATION);
         for member in &facts.members.others {

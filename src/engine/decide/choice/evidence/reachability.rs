@@ -78,34 +78,34 @@ struct Suspicion {
 }
 
 #[derive(Debug, Default)]
-pub struct Reachability {
+pub(crate) struct Reachability {
     suspected: BTreeMap<u16, Suspicion>,
     /// True if at least one other member can connect to one of our service ports.
     has_open_port: bool,
 }
 
 impl Reachability {
-    pub fn is_suspecting(&self) -> bool {
+    pub(crate) fn is_suspecting(&self) -> bool {
         !self.suspected.is_empty()
     }
 
     /// The ports whose verdict depends on the clients' handshakes.
-    pub fn suspected_ports(&self) -> PortSet {
+    pub(crate) fn suspected_ports(&self) -> PortSet {
         self.suspected.iter().filter(|(_, suspicion)| suspicion.has_answered).map(|(port, _)| *port).collect()
     }
 
     /// A port that the others have just begun to miss, or have not reached since HAProxy or vipd started.
-    pub fn unjudged_port(&self) -> Option<u16> {
+    pub(crate) fn unjudged_port(&self) -> Option<u16> {
         let is_unjudged = |suspicion: &Suspicion| suspicion.has_answered && suspicion.verdict.is_none();
         self.suspected.iter().find(|(_, suspicion)| is_unjudged(suspicion)).map(|(port, _)| *port)
     }
 
-    pub fn has_open_port(&self) -> bool {
+    pub(crate) fn has_open_port(&self) -> bool {
         self.has_open_port
     }
 
     /// The worst verdict, and its port.
-    pub fn verdict(&self) -> Option<(u16, PortVerdict)> {
+    pub(crate) fn verdict(&self) -> Option<(u16, PortVerdict)> {
         let verdicts =
             self.suspected.iter().filter_map(|(port, suspicion)| Some((*port, suspicion.verdict?)));
         verdicts.min_by_key(|(_, verdict)| *verdict)
@@ -116,7 +116,7 @@ impl Reachability {
     }
 
     /// Computes the next state. `is_busy` is true if HAProxy is at capacity.
-    pub fn next(&self, facts: &Facts<'_>, view: &ProbeView, is_busy: bool) -> Self {
+    pub(crate) fn next(&self, facts: &Facts<'_>, view: &ProbeView, is_busy: bool) -> Self {
         // Ignore the probes if the health check fails, because the member is unhealthy already.
         let is_judged =
             !facts.local.health.is_unhealthy() && facts.settings.tunable.on_unreachable != OnUnreachable::Off;

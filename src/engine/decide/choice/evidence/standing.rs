@@ -32,7 +32,7 @@ use vipd_model::{Health, Name, Routing, Time};
 
 /// What a member is good for in the assignment. The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Standing {
+pub(crate) enum Standing {
     /// It may get resources. Its grade is never [`Service::Nothing`].
     Takes(Service),
     /// It is not yet known whether the member serves, or its version is too old. Meanwhile it keeps its resources, but
@@ -44,10 +44,10 @@ pub enum Standing {
 }
 
 impl Standing {
-    pub const SERVING: Self = Self::Takes(Service::Full);
+    pub(crate) const SERVING: Self = Self::Takes(Service::Full);
 
     /// Whether the member may get resources.
-    pub fn takes(self) -> bool {
+    pub(crate) fn takes(self) -> bool {
         matches!(self, Self::Takes(_))
     }
 
@@ -71,7 +71,7 @@ enum Presence {
 
 /// What is known of one voter.
 #[derive(Clone, Copy, Debug)]
-pub struct StandingRecord {
+pub(crate) struct StandingRecord {
     pub standing: Standing,
     /// What its clients get, as far as is known. That is nothing if the standing is [`Standing::Out`].
     pub service: Service,
@@ -116,11 +116,11 @@ impl StandingRecord {
 
     /// Returns true if the member keeps its routes and new connections while the group is paused. As with single
     /// routing, a silent, drained or stopping member loses them despite the pause.
-    pub fn stays_in_pause(&self) -> bool {
+    pub(crate) fn stays_in_pause(&self) -> bool {
         self.lost_since.is_none() && self.departure.is_none()
     }
 
-    pub fn has_stalled(&self, now: Time, min_hold: Duration) -> bool {
+    pub(crate) fn has_stalled(&self, now: Time, min_hold: Duration) -> bool {
         self.stalled_at.is_some_and(|at| now.since(at) < min_hold)
     }
 }
@@ -128,7 +128,7 @@ impl StandingRecord {
 /// The records of all voters except witnesses. They are kept only when a decision needs them: with zonal routing, with
 /// Elastic IPs, or during a failure of the local health check.
 #[derive(Debug, Default)]
-pub struct Standings {
+pub(crate) struct Standings {
     records: BTreeMap<Name, StandingRecord>,
     /// The start and end of this leader's current uninterrupted lease.
     lease: Option<(Time, Time)>,
@@ -136,27 +136,27 @@ pub struct Standings {
 }
 
 impl Standings {
-    pub fn get(&self, name: &Name) -> Option<&StandingRecord> {
+    pub(crate) fn get(&self, name: &Name) -> Option<&StandingRecord> {
         self.records.get(name)
     }
 
-    pub fn of(&self, name: &Name) -> Standing {
+    pub(crate) fn of(&self, name: &Name) -> Standing {
         self.get(name).map_or(Standing::Out, |record| record.standing)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&Name, &StandingRecord)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Name, &StandingRecord)> {
         self.records.iter()
     }
 
     /// The standing of `target` for the clients of `source`, and how the two members differ.
-    pub fn for_clients_of(&self, source: &Name, target: &Name) -> (Standing, Difference) {
+    pub(crate) fn for_clients_of(&self, source: &Name, target: &Name) -> (Standing, Difference) {
         let Some(record) = self.get(target) else { return (Standing::Out, Difference::None) };
         let source = self.get(source).map_or(Drawbacks::NONE, |source| source.drawbacks);
         let difference = record.drawbacks.compared_with(&source);
         (record.standing.lowered_by(difference), difference)
     }
 
-    pub fn has_failed(&self, name: &Name) -> bool {
+    pub(crate) fn has_failed(&self, name: &Name) -> bool {
         self.get(name).is_some_and(|record| {
             let is_certain = record.departure.is_none() && record.standing != Standing::InDoubt;
             is_certain && record.service >= Service::Partial
@@ -164,14 +164,14 @@ impl Standings {
     }
 
     /// Notes a renewal of the lease between two updates, so that the next one does not take it for a gap.
-    pub fn on_lease_renewed(&mut self, now: Time, deadline: Time) {
+    pub(crate) fn on_lease_renewed(&mut self, now: Time, deadline: Time) {
         if let Some((_, until)) = self.lease.as_mut().filter(|(_, until)| now < *until) {
             *until = deadline;
         }
     }
 
     /// Computes the updated standings. `deadline` is the end of this member's lease.
-    pub fn next(&self, facts: &Facts<'_>, deadline: Option<Time>) -> Self {
+    pub(crate) fn next(&self, facts: &Facts<'_>, deadline: Option<Time>) -> Self {
         let now = facts.now;
         let since = self.lease.filter(|(_, until)| now < *until).map_or(now, |(since, _)| since);
         let lease = deadline.filter(|deadline| now < *deadline).map(|deadline| (since, deadline));
@@ -186,7 +186,7 @@ impl Standings {
     }
 
     /// Returns a human-readable reason why `name` should lose its clients, or `None` if it has no known problem.
-    pub fn why_not_serving(&self, facts: &Facts<'_>, name: &Name) -> Option<String> {
+    pub(crate) fn why_not_serving(&self, facts: &Facts<'_>, name: &Name) -> Option<String> {
         let Some((record, member)) = self.get(name).zip(facts.members.get(name)) else {
             return Some(Cause::Membership.words(name, ""));
         };
@@ -216,7 +216,7 @@ impl Standings {
 impl Facts<'_> {
     /// Returns how much longer `name` must stay healthy before it gets its resources back. Returns `None` if it is not
     /// serving.
-    pub fn wait_left(&self, name: &Name, record: &StandingRecord) -> Option<Duration> {
+    pub(crate) fn wait_left(&self, name: &Name, record: &StandingRecord) -> Option<Duration> {
         Some(self.return_wait(name).saturating_sub(self.now.since(record.serving_since?)))
     }
 
@@ -285,13 +285,13 @@ impl Facts<'_> {
     }
 
     /// Returns false with `vip.lifetime_s`. A host without vipd then soon loses the VIPs, which the probes cannot see.
-    pub fn do_vips_outlast_vipd(&self) -> bool {
+    pub(crate) fn do_vips_outlast_vipd(&self) -> bool {
         self.settings.refresh_address.is_none()
     }
 
     /// Returns true if the HAProxy of `member`, whose vipd has been away for `absence`, seems to go on serving. Without
     /// probes, only an orderly stop suggests that.
-    pub fn still_listens(&self, member: &MemberState<'_>, absence: Duration) -> bool {
+    pub(crate) fn still_listens(&self, member: &MemberState<'_>, absence: Duration) -> bool {
         let name = member.name();
         let is_presumed = member.is_stopping()
             && absence < OWNER_RESTART_WAIT
@@ -303,7 +303,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if `member` would probably serve some clients.
-    pub fn could_serve(&self, member: &MemberState<'_>) -> bool {
+    pub(crate) fn could_serve(&self, member: &MemberState<'_>) -> bool {
         let is_reached = self.members.answers_probes(member.name());
         match member.service() {
             // Trust the probes here, because a running HAProxy also looks absent if its socket path is misconfigured.
@@ -320,7 +320,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if `member` has reported that its HAProxy or service port has failed, or that its host is stopping.
-    pub fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
+    pub(crate) fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
         // Another member may know of a failure that we have missed, because our link is down or we have restarted.
         member.reports_failure
             || member.is_host_stopping()

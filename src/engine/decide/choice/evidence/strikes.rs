@@ -17,7 +17,7 @@ use vipd_model::{Name, Term, Time};
 
 /// What a strike was for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The member owned the VIP, and could not restore service (`turns.rs`).
     Turn,
     /// The member was the target of a handover, and was not elected.
@@ -90,10 +90,10 @@ impl Record {
 }
 
 #[derive(Debug, Default)]
-pub struct Strikes(BTreeMap<Name, Record>);
+pub(crate) struct Strikes(BTreeMap<Name, Record>);
 
 /// A change of the ledger, and what the local member knows when it learns of it.
-pub struct LedgerChange<'a> {
+pub(crate) struct LedgerChange<'a> {
     pub now: Time,
     pub term: Term,
     pub min_hold: Duration,
@@ -104,7 +104,7 @@ pub struct LedgerChange<'a> {
 }
 
 impl Strikes {
-    pub fn on_applied(&mut self, change: &LedgerChange<'_>) {
+    pub(crate) fn on_applied(&mut self, change: &LedgerChange<'_>) {
         self.follow_owners(change);
         let (before, after) = (&change.known.assignment, &change.newer.assignment);
         if before.version == after.version {
@@ -144,7 +144,7 @@ impl Strikes {
     }
 
     /// Notes which members are failing now, according to `is_failing`.
-    pub fn on_health(&mut self, now: Time, min_hold: Duration, is_failing: impl Fn(&Name) -> bool) {
+    pub(crate) fn on_health(&mut self, now: Time, min_hold: Duration, is_failing: impl Fn(&Name) -> bool) {
         for (_, record) in self.0.iter_mut().filter(|(name, record)| record.count > 0 && is_failing(name)) {
             record.on_failing(now, min_hold);
         }
@@ -154,18 +154,18 @@ impl Strikes {
         self.0.entry(name.clone()).or_default()
     }
 
-    pub fn has_failed_turns(&self) -> bool {
+    pub(crate) fn has_failed_turns(&self) -> bool {
         self.0.values().any(Record::has_failed_to_take_over)
     }
 
     /// The next outage will have a new cause, so every member gets its next turn as soon as after any other failure.
-    pub fn on_all_served(&mut self) {
+    pub(crate) fn on_all_served(&mut self) {
         let failed = self.0.values_mut().filter(|record| record.has_failed_to_take_over());
         failed.for_each(|record| record.last = Failure::Other);
     }
 
     /// Forgets the members that have left the group.
-    pub fn forget_removed(&mut self, view: &RaftView) {
+    pub(crate) fn forget_removed(&mut self, view: &RaftView) {
         self.0.retain(|name, _| view.member(name).is_some());
     }
 }
@@ -193,17 +193,17 @@ impl Facts<'_> {
         Record { count: record.strikes(self.now, self.settings.tunable.min_hold), ..record }
     }
 
-    pub fn strikes_of(&self, name: &Name) -> u32 {
+    pub(crate) fn strikes_of(&self, name: &Name) -> u32 {
         self.record(name).count
     }
 
     /// How long `name` has to be fit before clients that are served elsewhere return to it.
-    pub fn return_wait(&self, name: &Name) -> Duration {
+    pub(crate) fn return_wait(&self, name: &Name) -> Duration {
         return_wait(self.settings.tunable.min_hold, self.strikes_of(name))
     }
 
     /// If `name` has failed lately, returns how much longer it does not get the VIP from an owner that still serves.
-    pub fn hold_left(&self, name: &Name) -> Duration {
+    pub(crate) fn hold_left(&self, name: &Name) -> Duration {
         let record = self.record(name);
         let lost_at = record.lost_at.filter(|_| record.count > 0);
         lost_at.map_or(Duration::ZERO, |at| self.return_wait(name).saturating_sub(self.now.since(at)))
@@ -211,7 +211,7 @@ impl Facts<'_> {
 
     /// Returns true if `name` may have a turn. Clients are waiting, so only a failed turn or handover makes the wait longer
     /// than [`TURN_WAIT`].
-    pub fn may_have_turn(&self, name: &Name, is_costly: bool) -> bool {
+    pub(crate) fn may_have_turn(&self, name: &Name, is_costly: bool) -> bool {
         let record = self.record(name);
         let wait = match record.last {
             Failure::Turn if is_costly => backoff(COSTLY_TURN_WAIT, record.count),

@@ -15,11 +15,11 @@ use super::possible_server::PossibleServer;
 use crate::decide::choice::evidence::members::Departure;
 use vipd_model::{Name, Resource};
 
-pub type Servers = BTreeMap<Resource, Name>;
+pub(crate) type Servers = BTreeMap<Resource, Name>;
 
 /// A group of resources that share the same local members, such as the route tables of one zone.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Pool {
+pub(crate) struct Pool {
     pub resources: Vec<Resource>,
     pub locals: Vec<Name>,
     pub returns: Returns,
@@ -27,7 +27,7 @@ pub struct Pool {
 
 /// When the resources of a pool leave a working server for a local member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Returns {
+pub(crate) enum Returns {
     Never,
     /// When nothing speaks against that member (rule 7 of CHOICE.md).
     WhenFit,
@@ -36,7 +36,7 @@ pub enum Returns {
 }
 
 /// The members among which resources are assigned.
-pub struct Candidates<'a> {
+pub(crate) struct Candidates<'a> {
     pub members: &'a [PossibleServer],
     pub obstacle: &'a dyn Fn(&Resource, &Name) -> Obstacle,
     pub owner: &'a Name,
@@ -44,14 +44,14 @@ pub struct Candidates<'a> {
     pub before: &'a Servers,
 }
 
-pub struct Assigned<'a> {
+pub(crate) struct Assigned<'a> {
     pub servers: Servers,
     /// Why each resource that keeps its server does so.
     pub kept: Vec<(&'a Resource, Decision<'a>)>,
 }
 
 /// Computes the next assignment.
-pub fn assign<'a>(pools: &'a [Pool], candidates: &Candidates<'a>) -> Assigned<'a> {
+pub(crate) fn assign<'a>(pools: &'a [Pool], candidates: &Candidates<'a>) -> Assigned<'a> {
     let resources = || pools.iter().flat_map(|pool| &pool.resources);
     let served = resources().filter(|resource| candidates.server_of(resource).is_some());
     let mut kept: Vec<_> = served.map(|resource| (resource, candidates.choose(resource, |_| ()))).collect();

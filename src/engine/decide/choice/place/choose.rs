@@ -30,7 +30,11 @@ use vipd_model::{Name, NoticeUrgency};
 
 /// Decides what happens to the clients of `source`. `offers` are the other members. Among equal offers, the one with the
 /// lowest `tie` wins.
-pub fn choose<'a, T: Ord>(source: &Source, offers: &[Offer<'a>], tie: impl Fn(&Name) -> T) -> Decision<'a> {
+pub(crate) fn choose<'a, T: Ord>(
+    source: &Source,
+    offers: &[Offer<'a>],
+    tie: impl Fn(&Name) -> T,
+) -> Decision<'a> {
     let decisions = source.motives(offers).map(|motive| decide(source, motive, offers, &tie));
     decisions.min_by_key(Decision::precedence).unwrap_or(Decision::Stay(Stay::NoMotive))
 }
@@ -64,7 +68,7 @@ fn decide<'a, T: Ord>(
 
 /// The member that has the clients.
 #[derive(Clone, Copy, Debug)]
-pub struct Source {
+pub(crate) struct Source {
     /// What its clients get. That is nothing if the member is lost (rule 4, `evidence/standing.rs`).
     pub service: Service,
     pub departure: Option<Departure>,
@@ -75,12 +79,12 @@ pub struct Source {
 
 impl Source {
     /// A source that serves the clients like `service`, and about which nothing else is known.
-    pub const fn serving(service: Service) -> Self {
+    pub(crate) const fn serving(service: Service) -> Self {
         Self { service, departure: None, notice: NoticeUrgency::Stays, obstacle: Obstacle::None, keep: None }
     }
 
     /// This source, if it were told to give up its clients now.
-    pub fn leaving(self, departure: Departure) -> Self {
+    pub(crate) fn leaving(self, departure: Departure) -> Self {
         Self { departure: Some(departure), keep: None, ..self }
     }
 
@@ -160,7 +164,7 @@ impl Service {
 
 /// What the clients would get from another member.
 #[derive(Clone, Copy, Debug)]
-pub struct Offer<'a> {
+pub(crate) struct Offer<'a> {
     pub name: &'a Name,
     pub obstacle: Obstacle,
     pub service: Service,
@@ -188,7 +192,7 @@ impl Offer<'_> {
 
 /// Marks a member to which the clients return (rule 7).
 #[derive(Clone, Copy, Debug)]
-pub struct Home {
+pub(crate) struct Home {
     /// The clients wait for the home with the highest priority, so that they move only once.
     pub priority: u32,
     /// How much longer the member has to stay healthy first.
@@ -197,7 +201,7 @@ pub struct Home {
 
 /// What stands between the clients and a member, whatever its health. Variants are ordered from mildest to most severe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Obstacle {
+pub(crate) enum Obstacle {
     None,
     /// The move might not work, for example because the member cannot use EC2.
     LastResort,
@@ -210,7 +214,7 @@ pub enum Obstacle {
 /// Why clients should leave their member. The member's own trouble with EC2 is no such reason (rule 6). If that trouble
 /// leaves a route wrong, `stuck/turns.rs` lets another member try.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Motive {
+pub(crate) enum Motive {
     /// Rule 1: the member fails.
     Failure,
     /// EC2 refuses to point the resource at the member, so its clients never arrive.
@@ -225,7 +229,7 @@ pub enum Motive {
 
 /// Why a member keeps its clients in spite of a failure or a departure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Keep {
+pub(crate) enum Keep {
     /// The callers do not set this for a member that is lost or stopping, or for a move that an operator forces.
     Paused,
     /// The member might not have failed, or all members might have.
@@ -271,7 +275,7 @@ impl Limits {
 
 /// The part of an [`Offer`] that rules it out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Objection {
+pub(crate) enum Objection {
     Obstacle,
     Service,
     Drawback,
@@ -279,7 +283,7 @@ pub enum Objection {
 }
 
 #[derive(Clone, Debug)]
-pub enum Decision<'a> {
+pub(crate) enum Decision<'a> {
     Move { to: Offer<'a>, motive: Motive },
     Wait { to: Offer<'a>, motive: Motive, left: Duration },
     Stay(Stay<'a>),
@@ -287,14 +291,14 @@ pub enum Decision<'a> {
 
 /// Why the clients stay. `reasons.rs` puts it into words.
 #[derive(Clone, Debug)]
-pub enum Stay<'a> {
+pub(crate) enum Stay<'a> {
     NoMotive,
     Kept(Keep),
     NoTarget { motive: Motive, objections: Vec<(Offer<'a>, Objection)> },
 }
 
 impl<'a> Stay<'a> {
-    pub fn objections(&self) -> &[(Offer<'a>, Objection)] {
+    pub(crate) fn objections(&self) -> &[(Offer<'a>, Objection)] {
         match self {
             Self::NoTarget { objections, .. } => objections,
             Self::NoMotive | Self::Kept(_) => &[],
@@ -304,7 +308,7 @@ impl<'a> Stay<'a> {
 
 impl<'a> Decision<'a> {
     /// The member to which the clients go at once.
-    pub fn moves_to(&self) -> Option<&'a Name> {
+    pub(crate) fn moves_to(&self) -> Option<&'a Name> {
         match self {
             Self::Move { to, .. } => Some(to.name),
             Self::Wait { .. } | Self::Stay(_) => None,
@@ -312,7 +316,7 @@ impl<'a> Decision<'a> {
     }
 
     /// The member to which the clients go, now or after a wait.
-    pub fn target(&self) -> Result<Offer<'a>, &Stay<'a>> {
+    pub(crate) fn target(&self) -> Result<Offer<'a>, &Stay<'a>> {
         match self {
             Self::Move { to, .. } | Self::Wait { to, .. } => Ok(*to),
             Self::Stay(stay) => Err(stay),

@@ -9,7 +9,7 @@ use crate::ledger::{Cause, Handover};
 use vipd_model::{Name, Term, Time};
 
 /// The election that made the local member the leader.
-pub struct Election {
+pub(crate) struct Election {
     pub at: Time,
     /// True if this member has applied every entry that was committed before the election.
     pub has_applied_log: bool,
@@ -24,7 +24,7 @@ pub struct Election {
     pub has_awaited_owner: bool,
 }
 
-pub enum Elected {
+pub(crate) enum Elected {
     Claim,
     /// The decision depends on information that has not arrived yet.
     Wait,
@@ -38,7 +38,7 @@ pub enum Elected {
 }
 
 impl Facts<'_> {
-    pub fn as_new_leader(&self, election: &Election) -> Elected {
+    pub(crate) fn as_new_leader(&self, election: &Election) -> Elected {
         if self.may_learn_of_owner(election) || self.expects_owners_answer(election) {
             return Elected::Wait;
         }
@@ -98,7 +98,7 @@ impl Facts<'_> {
     /// Returns the member that should own the VIP because the local one must not, or else why there is none. An owner that
     /// still serves its clients gives them only to a member on which they lose nothing. For example, a drained owner keeps
     /// the VIP if every other HAProxy is dead.
-    pub fn owner_instead(&self) -> Result<Name, String> {
+    pub(crate) fn owner_instead(&self) -> Result<Name, String> {
         let (filter, departure) = if self.is_owner() && !self.serves_nobody() {
             (TargetFilter::Server, Departure::Planned)
         } else {

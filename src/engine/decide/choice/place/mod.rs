@@ -7,12 +7,12 @@
 //!
 //! A drain, a transfer and a stop ask in [`requests`]. [`reasons`] says why clients stay.
 
-pub mod assignment;
-pub mod choose;
-pub mod elected;
-pub mod owner;
-pub mod possible_server;
-pub mod reasons;
-pub mod requests;
-pub mod servers;
-pub mod vip;
+pub(crate) mod assignment;
+pub(crate) mod choose;
+pub(crate) mod elected;
+pub(crate) mod owner;
+pub(crate) mod possible_server;
+pub(crate) mod reasons;
+pub(crate) mod requests;
+pub(crate) mod servers;
+pub(crate) mod vip;

@@ -15,7 +15,7 @@ use crate::ledger::{Cause, Reason};
 use vipd_model::{Health, Name, Time};
 
 /// What the owner has observed since it claimed the VIP.
-pub struct OwnerState<'a> {
+pub(crate) struct OwnerState<'a> {
     /// The state of each route. Empty in the steady state, where no route can be stranded.
     pub routes: Vec<RouteState<'a>>,
     pub stranded: &'a StrandedTimers,
@@ -24,10 +24,10 @@ pub struct OwnerState<'a> {
 
 /// For each member to which the VIP might return, since when nothing has spoken against that. The times begin with the claim.
 #[derive(Debug, Default)]
-pub struct FitSince(BTreeMap<Name, Time>);
+pub(crate) struct FitSince(BTreeMap<Name, Time>);
 
 impl FitSince {
-    pub fn follow(&mut self, facts: &Facts<'_>) {
+    pub(crate) fn follow(&mut self, facts: &Facts<'_>) {
         let fit = facts.members.others.iter().filter(|member| facts.is_fit_for_return(member));
         let since = |name: &Name| self.0.get(name).copied().unwrap_or(facts.now);
         self.0 = fit.map(|member| (member.name().clone(), since(member.name()))).collect();
@@ -44,14 +44,14 @@ pub struct Waits {
 
 /// A handover that should start now.
 #[derive(Debug)]
-pub struct HandoverPlan {
+pub(crate) struct HandoverPlan {
     pub target: Successor,
     pub reason: Reason,
 }
 
 /// The target of a handover, and the conditions that it must still meet when the transfer is triggered.
 #[derive(Debug)]
-pub struct Successor {
+pub(crate) struct Successor {
     pub name: Name,
     pub filter: TargetFilter,
     pub departure: Departure,
@@ -59,7 +59,7 @@ pub struct Successor {
 
 impl Facts<'_> {
     /// Returns the handover that the owner should start now, if any. A turn comes before a move whose clients are served.
-    pub fn due_handover(&self, state: &OwnerState<'_>) -> Option<HandoverPlan> {
+    pub(crate) fn due_handover(&self, state: &OwnerState<'_>) -> Option<HandoverPlan> {
         if self.waits_for_other_checks() {
             return None;
         }
@@ -72,12 +72,12 @@ impl Facts<'_> {
     }
 
     /// Returns the move for which the owner is waiting, if any.
-    pub fn waiting_move(&self, state: &OwnerState<'_>) -> Option<Waits> {
+    pub(crate) fn waiting_move(&self, state: &OwnerState<'_>) -> Option<Waits> {
         let Decision::Wait { to, motive, left } = self.decide_as_owner(state) else { return None };
         Some(Waits { to: to.name.clone(), left, reason: self.reason_for(motive, &to).text })
     }
 
-    pub fn decide_as_owner(&self, state: &OwnerState<'_>) -> Decision<'_> {
+    pub(crate) fn decide_as_owner(&self, state: &OwnerState<'_>) -> Decision<'_> {
         let source = Source { keep: self.why_owner_keeps(state), ..self.local_source() };
         let mut offers = self.offers(&TargetFilter::Server);
         for offer in &mut offers {
@@ -170,7 +170,7 @@ impl Facts<'_> {
     }
 
     /// Explains why the local member is not serving clients.
-    pub fn why_not_serving(&self) -> Reason {
+    pub(crate) fn why_not_serving(&self) -> Reason {
         let (me, local) = (self.me(), &self.local);
         let reported = self.members.local.health().filter(|_| local.address_problem.is_none());
         match (&local.ineligible, reported.unwrap_or(local.health), &local.address_problem) {

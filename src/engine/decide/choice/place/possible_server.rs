@@ -15,7 +15,7 @@ use vipd_model::{Name, NoticeUrgency};
 /// The facts about a member that affect the assignment. The waits are rounded up to whole seconds, because the owner
 /// reviews the assignment whenever one of these facts changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PossibleServer {
+pub(crate) struct PossibleServer {
     pub name: Name,
     pub standing: Standing,
     /// What its own clients get.
@@ -34,7 +34,7 @@ pub struct PossibleServer {
 
 impl PossibleServer {
     /// The member as `record` alone shows it: without a notice, a wait or a pause.
-    pub fn of(name: &Name, record: &StandingRecord) -> Self {
+    pub(crate) fn of(name: &Name, record: &StandingRecord) -> Self {
         Self {
             name: name.clone(),
             standing: record.standing,
@@ -50,7 +50,7 @@ impl PossibleServer {
     }
 
     /// Describes `server` as the member that has the clients. Without a server, they get nothing.
-    pub fn source(server: Option<&Self>) -> Source {
+    pub(crate) fn source(server: Option<&Self>) -> Source {
         let Some(&Self { service, departure, notice, keep, .. }) = server else {
             return Source::serving(Service::Nothing);
         };
@@ -58,7 +58,7 @@ impl PossibleServer {
     }
 
     /// What the clients of `server` would get from this member.
-    pub fn offer_to(&self, server: Option<&Self>) -> Offer<'_> {
+    pub(crate) fn offer_to(&self, server: Option<&Self>) -> Offer<'_> {
         let drawback =
             server.map_or(Difference::None, |server| self.drawbacks.compared_with(&server.drawbacks));
         Offer {
@@ -73,7 +73,7 @@ impl PossibleServer {
     }
 
     /// Like [`Self::offer_to`], for clients that belong on this member.
-    pub fn return_offer_to(&self, server: Option<&Self>) -> Option<Offer<'_>> {
+    pub(crate) fn return_offer_to(&self, server: Option<&Self>) -> Option<Offer<'_>> {
         Some(Offer { home: Some(Home { priority: 0, wait: self.return_wait? }), ..self.offer_to(server) })
     }
 }
@@ -85,7 +85,7 @@ fn obstacle_of(service: Service) -> Obstacle {
 
 impl Standings {
     /// Returns true if `target` is a better place than `server` for new connections, because `server` fails or departs.
-    pub fn gives_way(&self, server: &Name, target: &Name) -> bool {
+    pub(crate) fn gives_way(&self, server: &Name, target: &Name) -> bool {
         let possible = |name| Some(PossibleServer::of(name, self.get(name)?));
         let (server, Some(target)) = (possible(server), possible(target)) else { return false };
         let source = PossibleServer::source(server.as_ref());
@@ -113,7 +113,7 @@ impl Facts<'_> {
     /// Rule 5 of CHOICE.md: returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them
     /// while it is probably still serving their clients. The only immediate evidence of an outage is a failed health
     /// check, a closed service port, or an HAProxy that does not answer while its vipd is silent.
-    pub fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
+    pub(crate) fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
         let Some(member) = self.members.get(name) else { return false };
         if self.is_known_to_fail(member) || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
             return false;

@@ -23,7 +23,7 @@ pub struct Staying {
 
 impl Facts<'_> {
     /// Explains why the owner keeps the VIP, if the VIP has a motive to move.
-    pub fn staying_vip(&self, state: &OwnerState<'_>) -> Option<Staying> {
+    pub(crate) fn staying_vip(&self, state: &OwnerState<'_>) -> Option<Staying> {
         let Decision::Stay(stay) = self.decide_as_owner(state) else { return None };
         let explain = |offer: &Offer<'_>, objection| {
             self.explain_for_vip(offer, objection, &TargetFilter::Server).without_quote()
@@ -45,7 +45,7 @@ impl Facts<'_> {
     }
 
     /// Explains why a route table on `server` has not returned to `home`, the member in the table's zone.
-    pub fn why_no_return(&self, standings: &Standings, server: &Name, home: &Name) -> String {
+    pub(crate) fn why_no_return(&self, standings: &Standings, server: &Name, home: &Name) -> String {
         if let Some(why) = standings.why_not_serving(self, home) {
             return why;
         }

@@ -15,7 +15,7 @@ use vipd_model::Name;
 
 impl Facts<'_> {
     /// Returns the member that gets the VIP from the local one. That is `named`, or else the best member.
-    pub fn requested_successor(
+    pub(crate) fn requested_successor(
         &self,
         named: Option<&Name>,
         departure: Departure,
@@ -36,7 +36,10 @@ impl Facts<'_> {
         }
     }
 
-    pub fn check_successor(&self, Successor { name, filter, departure }: &Successor) -> Result<(), Refusal> {
+    pub(crate) fn check_successor(
+        &self,
+        Successor { name, filter, departure }: &Successor,
+    ) -> Result<(), Refusal> {
         let member = self.members.get(name).ok_or_else(|| Refusal::Unknown(name.clone()))?;
         let decision = self.give_up_vip(*departure, &[self.offer(member, filter)]);
         let objection = decision.target().err().and_then(|stay| stay.objections().first());
@@ -48,7 +51,7 @@ impl Facts<'_> {
     }
 
     /// Checks that the route tables and Elastic IPs of `name` have somewhere to go.
-    pub fn check_substitutes(
+    pub(crate) fn check_substitutes(
         &self,
         standings: &Standings,
         name: &Name,

@@ -27,7 +27,7 @@ use vipd_model::{Name, Resource, Routing};
 
 /// What the owner knows of one resource.
 #[derive(Debug, Default)]
-pub struct ResourceState {
+pub(crate) struct ResourceState {
     /// The member to which the resource is assigned. If an Elastic IP is unassigned, this is the member that it is
     /// currently associated with in EC2.
     pub server: Option<Name>,
@@ -44,7 +44,7 @@ pub struct ResourceState {
 
 /// The resources that need a server.
 #[derive(Debug, Default)]
-pub struct Resources {
+pub(crate) struct Resources {
     pub states: BTreeMap<Resource, ResourceState>,
     /// The tables, by zone.
     pub zones: Vec<Pool>,
@@ -55,21 +55,21 @@ pub struct Resources {
 
 /// The candidate servers, listed separately for route tables and for Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PossibleServers {
+pub(crate) struct PossibleServers {
     for_tables: Vec<PossibleServer>,
     for_elastic_ips: Vec<PossibleServer>,
     /// The undrained members whose HAProxy probably works, even if their vipd is silent.
     listening: Vec<Name>,
 }
 
-pub struct NextServers {
+pub(crate) struct NextServers {
     pub servers: Servers,
     /// The resources that stay although they have a motive to leave their server.
     pub staying: Vec<Staying>,
 }
 
 impl Facts<'_> {
-    pub fn possible_servers(&self, standings: &Standings) -> PossibleServers {
+    pub(crate) fn possible_servers(&self, standings: &Standings) -> PossibleServers {
         let (mut for_tables, mut for_elastic_ips) = (Vec::new(), Vec::new());
         for (name, record) in standings.iter() {
             let server = self.possible_server(name, record);
@@ -86,7 +86,7 @@ impl Facts<'_> {
     }
 
     /// Computes which member should serve each resource in the given `routing` mode.
-    pub fn next_servers(
+    pub(crate) fn next_servers(
         &self,
         routing: Routing,
         members: &PossibleServers,

@@ -67,7 +67,7 @@ impl Facts<'_> {
     }
 
     /// What the local member's clients would get from `member`.
-    pub fn prospect(&self, member: &MemberState<'_>) -> Service {
+    pub(crate) fn prospect(&self, member: &MemberState<'_>) -> Service {
         self.drawback_of(member).lowers(member.service())
     }
 
@@ -95,12 +95,12 @@ impl Facts<'_> {
     }
 
     /// Returns the best member that passes `filter`, for a leader that has to pass the leadership on.
-    pub fn best(&self, filter: &TargetFilter) -> Option<Name> {
+    pub(crate) fn best(&self, filter: &TargetFilter) -> Option<Name> {
         self.best_where(filter, |_| true)
     }
 
     /// Like [`Self::best`], but only among the members that are `wanted`.
-    pub fn best_where(
+    pub(crate) fn best_where(
         &self,
         filter: &TargetFilter,
         wanted: impl Fn(&MemberState<'_>) -> bool,
@@ -109,7 +109,7 @@ impl Facts<'_> {
     }
 
     /// Like [`Self::best`], but only among the members with the lowest `key`. A member without a key is skipped.
-    pub fn best_by<K: Ord>(
+    pub(crate) fn best_by<K: Ord>(
         &self,
         filter: &TargetFilter,
         key: impl Fn(&MemberState<'_>) -> Option<K>,

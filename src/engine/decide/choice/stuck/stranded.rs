@@ -8,7 +8,7 @@ use vipd_model::route::Explanation;
 use vipd_model::{Name, RouteKey, Vip};
 
 /// What the owner knows of one route.
-pub struct RouteState<'a> {
+pub(crate) struct RouteState<'a> {
     pub route: RouteKey,
     /// The member that the route should lead to.
     pub server: &'a Name,
@@ -33,7 +33,7 @@ pub struct RouteState<'a> {
 
 /// Where a route leads.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Target<'a> {
+pub(crate) enum Target<'a> {
     Member(&'a Name),
     /// The route does not lead to a member. It points at a foreign interface, is a black hole, or does not exist.
     Outside,
@@ -43,12 +43,12 @@ pub enum Target<'a> {
 
 impl RouteState<'_> {
     /// Returns true if the route already leads to `server`, in which case a swap would not help.
-    pub fn is_at_server(&self) -> bool {
+    pub(crate) fn is_at_server(&self) -> bool {
         self.target == Target::Member(self.server)
     }
 
     /// Returns true if the route would need no swap if `member` became the owner.
-    pub fn is_right_for_owner(&self, member: &Name) -> bool {
+    pub(crate) fn is_right_for_owner(&self, member: &Name) -> bool {
         self.follows_owner && self.target == Target::Member(member)
     }
 }
@@ -94,7 +94,7 @@ impl Facts<'_> {
     }
 
     /// Returns how well the local member serves the clients of a VIP, assuming that the VIP is on its interface.
-    pub fn service_of_checks(&self) -> Service {
+    pub(crate) fn service_of_checks(&self) -> Service {
         let is_out = self.members.local.ineligibility().is_some() || self.members.local.has_closed_port();
         if is_out { Service::Nothing } else { Service::of_health(self.local.health) }
     }

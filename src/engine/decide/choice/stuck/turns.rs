@@ -54,13 +54,13 @@ fn turn(name: Name, filter: TargetFilter, reason: Reason) -> HandoverPlan {
 
 /// The time at which each route became stranded.
 #[derive(Debug, Default)]
-pub struct StrandedTimers(BTreeMap<RouteKey, Time>);
+pub(crate) struct StrandedTimers(BTreeMap<RouteKey, Time>);
 
 impl StrandedTimers {
     /// Starts a timer for each newly stranded route, and drops the timers of routes that are no longer stranded.
     /// `is_advancing` is true while a long move is still making progress. During that time, routes that need a swap get
     /// no timer, because the owner cannot retry a failed swap until it has tried all the others.
-    pub fn follow(&mut self, facts: &Facts<'_>, routes: &[RouteState<'_>], is_advancing: bool) {
+    pub(crate) fn follow(&mut self, facts: &Facts<'_>, routes: &[RouteState<'_>], is_advancing: bool) {
         let running = std::mem::take(&mut self.0);
         let stranded = facts.outage(routes).stranded.into_iter();
         for RouteState { route, .. } in stranded.filter(|state| !is_advancing || state.is_at_server()) {
@@ -75,13 +75,13 @@ impl StrandedTimers {
 
 impl Facts<'_> {
     /// Whether the ledger and the owner's report show that all clients are served.
-    pub fn are_all_served(&self) -> bool {
+    pub(crate) fn are_all_served(&self) -> bool {
         let serves = |owner| self.members.get(owner).is_none_or(|owner| owner.service() <= Service::Unknown);
         !self.ledger.is_out_of_sync() && self.ledger.owner().is_some_and(serves)
     }
 
     /// Returns a handover if routes have been stranded for so long that another member should try to fix them.
-    pub fn next_turn(&self, owner: &OwnerState<'_>) -> Option<HandoverPlan> {
+    pub(crate) fn next_turn(&self, owner: &OwnerState<'_>) -> Option<HandoverPlan> {
         let mut outage = self.outage(&owner.routes);
         // Skip a route if only reads that may have lagged show it wrong. Waiting adds no evidence while reads fail.
         outage.stranded.retain(|state| {
@@ -160,7 +160,7 @@ impl Facts<'_> {
 
     /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
     /// That is the case if the routing is zonal and every route has an assigned server.
-    pub fn only_calls(&self, routes: &[RouteState<'_>]) -> bool {
+    pub(crate) fn only_calls(&self, routes: &[RouteState<'_>]) -> bool {
         self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
     }
 

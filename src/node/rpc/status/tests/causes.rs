@@ -165,7 +165,10 @@ fn a_blocked_server_is_a_suspected_outage() {
     assert!(status.problem_details[0].remedy.starts_with("vipctl drain az-a"), "{status:#?}");
 
     for (name, step) in [("az-b", "vipctl transfer-leader --to az-c"), ("az-c", "bind *:PORT")] {
-        scene.receive_report(name, proto::Member { blockers: vec![blocker(&["192.168.77.10/32"])], ..standby(name) });
+        scene.receive_report(
+            name,
+            proto::Member { blockers: vec![blocker(&["192.168.77.10/32"])], ..standby(name) },
+        );
         assert_eq!(scene.view().status().problem_details[0].remedy, step);
     }
 }
@@ -194,7 +197,10 @@ fn a_down_backend_is_a_warning() {
     let mut scene = Scene::steady();
     let backends = proto::Backends { proxies_down: 1, missing: vec!["shpo".into()], ..Default::default() };
     let proxies_down_reason = "backend api has no server".into();
-    scene.receive_report("az-b", proto::Member { backends: Some(backends), proxies_down_reason, ..standby("az-b") });
+    scene.receive_report(
+        "az-b",
+        proto::Member { backends: Some(backends), proxies_down_reason, ..standby("az-b") },
+    );
     let status = scene.view().status();
     assert_eq!((status.state.as_str(), status.members[1].proxies_down), ("steady", Some(1)));
     for words in ["az-b cannot serve every request: backend api has no server", "haproxy.cfg has no shpo"] {

@@ -316,8 +316,10 @@ fn a_throttled_owner_heeds_route_reports() {
 #[test]
 fn a_deleted_table_only_degrades_the_group() {
     let mut scene = Scene::of_three();
-    scene
-        .complete_read(Ok(ObservedRoutes { absent: ["rtb-0a".parse().unwrap()].into(), ..ObservedRoutes::default() }));
+    scene.complete_read(Ok(ObservedRoutes {
+        absent: ["rtb-0a".parse().unwrap()].into(),
+        ..ObservedRoutes::default()
+    }));
     scene.renew_lease();
     let line = scene.first_problem("unknown");
     assert!(line.contains("the route table does not exist"), "{line}");

@@ -97,7 +97,10 @@ fn advice_for_init_groups_edits_no_host() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[Observed::Missing]);
     scene.renew_lease();
-    scene.receive_report("az-b", proto::Member { configured_vips: vec!["192.168.77.99/32".into()], ..standby("az-b") });
+    scene.receive_report(
+        "az-b",
+        proto::Member { configured_vips: vec!["192.168.77.99/32".into()], ..standby("az-b") },
+    );
     scene.silence("az-c");
     let by_hand = ["every vipd.toml", "vipctl member replace az-c"];
     let by_init = ["group.toml", "vipctl init az-c=ADDRESS", "run aws.sh"];

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/MIGRATION-ELASTIC-IP.md verbatim. az-a and az-b run keepalived, and az-c is the witness.
+//! Runs the commands of docs/MIGRATION.md#with-an-elastic-ip verbatim. az-a and az-b run keepalived, and az-c is the witness.
 //!
 //! The lab has no systemd, so the test itself starts and stops the services that `systemctl` names. vipd runs with the
 //! lab's `vipd.toml`, whose addresses have to match the imported file. The test needs
@@ -15,7 +15,7 @@ use vip_lab::spec::LINK;
 
 use crate::lab::{BOUND, Lab, holds, text, until};
 
-const PAGE: &str = include_str!("../../docs/MIGRATION-ELASTIC-IP.md");
+const PAGE: &str = include_str!("../../docs/MIGRATION.md");
 
 const PAIR: [&str; 2] = ["az-a", "az-b"];
 const WITNESS: &str = "az-c";
@@ -25,7 +25,7 @@ const ONLY_CHECKED: [&str; 2] = ["create-vpc-endpoint", "assign-private-ip-addre
 
 /// Returns the commands of one section, each with the hosts that its comment names.
 fn commands(heading: &str) -> Vec<(String, &'static [&'static str])> {
-    let section = PAGE.split_once(&format!("\n## {heading}\n")).unwrap().1.split("\n## ").next().unwrap();
+    let section = PAGE.split_once(&format!("\n### {heading}\n")).unwrap().1.split("\n##").next().unwrap();
     let section = section.replace("\\\n", "");
     let lines = section.lines().filter_map(|line| line.trim_start().strip_prefix("$ "));
     let command = |line: &str| {
@@ -170,19 +170,19 @@ fn a_keepalived_pair_migrates_and_rolls_back() {
     hosts.wait_for_service_on(".10");
 
     hosts.run_section("Keep a path to EC2");
-    hosts.run_section("Prepare");
+    hosts.run_section("Prepare the hosts");
     let imported = std::fs::read_to_string(hosts.dir("az-a").join("vipd.toml")).unwrap();
     assert!(
         imported.contains("[vip]\nelastic_ips = [\"eipalloc-01\"]") && !imported.contains("[aws]"),
         "{imported}"
     );
 
-    hosts.run_section("Change over");
+    hosts.run_section("Hand the Elastic IP to vipd");
     let owner = hosts.wait_for_service_on(".11");
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
     until("the other host serves", BOUND, || holds(hosts.wait_for_service_on(".11") != owner, String::new));
     lab.ok(&["start", &owner, "--only", "haproxy"]);
 
-    hosts.run_section("Go back");
+    hosts.run_section("Hand it back to keepalived");
     hosts.wait_for_service_on(".10");
 }

@@ -22,7 +22,7 @@ impl Lab {
     }
 }
 
-/// As in docs/AUTO-SCALING.md, the next host is replaced as soon as `vipctl in-service` succeeds.
+/// As in docs/TERRAFORM.md, the next host is replaced as soon as `vipctl in-service` succeeds.
 #[test]
 fn a_rolling_replacement_fails_no_new_connection() {
     let lab = Lab::up("replaced");

@@ -1,5 +1,5 @@
 //! A host that Auto Scaling launches to replace a lost one. It runs the boot script of cluster/terraform
-//! (docs/AUTO-SCALING.md). Only the AWS CLI is a stand-in.
+//! (docs/TERRAFORM.md). Only the AWS CLI is a stand-in.
 
 use crate::booted::Booted;
 use crate::tools::{BOUND, holds, read, until};

@@ -20,7 +20,7 @@ use crate::world::World;
 
 pub mod findings;
 
-/// CHOICE.md: while its links lose packets, and for a while afterwards, the owner is slower to declare a member lost.
+/// CHOICE-RULES.md: while its links lose packets, and for a while afterwards, the owner is slower to declare a member lost.
 const LINKS_DISTRUSTED_FOR: Duration = Duration::from_secs(10);
 const VERDICT_TAKES: Duration = Duration::from_millis(2_500);
 

@@ -22,10 +22,10 @@ const HANDOVER_TAKES: Duration = Duration::from_millis(150);
 /// CHOICE.md: an Elastic IP leaves a host that stalls about 0.7 seconds later than a route.
 const STALL_DETECTION_TAKES: Duration = Duration::from_millis(900);
 
-/// CHOICE.md: a call that EC2 throttles is repeated within three seconds.
+/// CHOICE-RULES.md: a call that EC2 throttles is repeated within three seconds.
 pub const THROTTLING_TAKES: Duration = Duration::from_secs(3);
 
-/// CHOICE.md: an Elastic IP waits a second for a read that is slow or fails.
+/// CHOICE-RULES.md: an Elastic IP waits a second for a read that is slow or fails.
 pub const READ_TAKES: Duration = Duration::from_millis(1_100);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);

@@ -13,7 +13,7 @@ pub(super) struct Cause {
 const UNREACHABLE: Cause = Cause {
     name: "member-unreachable",
     explanation: "New connections still got no answer after the move. Likely cause: the security group, network ACL or \
-                  firewall of the new member does not admit this client. See docs/INSTALL.md, \"What has to be open\".",
+                  firewall of the new member does not admit this client. See docs/REQUIREMENTS.md, \"What has to be open\".",
 };
 
 const TRACKING: Cause = Cause {

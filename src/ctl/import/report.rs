@@ -97,7 +97,7 @@ impl Report {
         }
         for file in self.files.iter().filter(|file| !file.needs.is_empty()) {
             page.push_str(&format!(
-                "\nThe Elastic IPs of {} still need (docs/MIGRATION-ELASTIC-IP.md):\n\n",
+                "\nThe Elastic IPs of {} still need (docs/MIGRATION.md#with-an-elastic-ip):\n\n",
                 file.group
             ));
             page.extend(file.needs.iter().map(|need| format!("  - {need}\n")));

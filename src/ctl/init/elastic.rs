@@ -53,7 +53,7 @@ fn in_use(ip: &ElasticIp, vpc: &Vpc) -> Option<String> {
         )),
         Some(primary) if ip.private_ip_address == Some(primary) => Some(format!(
             "{id} ({public_ip}) is on the primary address {primary}, so that host may lose its path to EC2 when vipd \
-             moves it. Create a VPC endpoint for EC2 first: docs/MIGRATION-ELASTIC-IP.md"
+             moves it. Create a VPC endpoint for EC2 first: docs/MIGRATION.md#keep-a-path-to-ec2"
         )),
         Some(_) => None,
     }

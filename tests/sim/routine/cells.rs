@@ -214,7 +214,7 @@ impl Cell {
         }
     }
 
-    /// Returns the reason if this cell cannot avoid `harm`. CHOICE.md states each of these limits.
+    /// Returns the reason if this cell cannot avoid `harm`. CHOICE-RULES.md states each of these limits.
     pub(super) fn limit(self, harm: Harm) -> Option<&'static str> {
         let has_to_move = !matches!(self.action, Action::None | Action::Pause | Action::Rollout(..));
         let has_no_heir = self.cluster.witnesses > 0

@@ -1,4 +1,4 @@
-//! The function that decides every move, with one test for each rule of CHOICE.md. The other members are b and c, and b wins a
+//! The function that decides every move, with one test for each rule of CHOICE-RULES.md. The other members are b and c, and b wins a
 //! tie.
 
 use super::world::*;

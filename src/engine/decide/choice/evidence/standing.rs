@@ -1,5 +1,5 @@
 //! Tracks each member's *standing*, that is, how fit it is to serve clients, and when that standing last changed. This
-//! includes rule 4 of CHOICE.md, which says when a member is lost.
+//! includes rule 4 of CHOICE-RULES.md, which says when a member is lost.
 //!
 //! Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
 //! loss of a follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps

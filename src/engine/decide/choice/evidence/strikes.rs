@@ -1,4 +1,4 @@
-//! Rule 8 of CHOICE.md. A member gets a *strike* when it loses its clients because of a fault, or misses a handover. Each
+//! Rule 8 of CHOICE-RULES.md. A member gets a *strike* when it loses its clients because of a fault, or misses a handover. Each
 //! strike doubles the time until it is tried again, so that clients do not go back and forth.
 //!
 //! Every member counts the strikes from the ledger, so the next owner has them too. It may lack some, because it has

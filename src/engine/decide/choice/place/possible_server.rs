@@ -110,7 +110,7 @@ impl Facts<'_> {
         }
     }
 
-    /// Rule 5 of CHOICE.md: returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them
+    /// Rule 5 of CHOICE-RULES.md: returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them
     /// while it is probably still serving their clients. The only immediate evidence of an outage is a failed health
     /// check, a closed service port, or an HAProxy that does not answer while its vipd is silent.
     pub(crate) fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {

@@ -20,8 +20,8 @@ use crate::status::{self, View};
 /// short so that a pending drain cannot take effect after that undrain.
 const DRAIN_WAIT: Duration = Duration::from_secs(3);
 
-/// How long to keep retrying the undrain. This is long enough for a leader election to complete.
-const UNDRAIN_WAIT: Duration = Duration::from_secs(30);
+/// How long to keep repeating an order. This is long enough for a leader election to complete.
+const ORDER_WAIT: Duration = Duration::from_secs(30);
 
 /// How long to wait for the routes to move back, in addition to `policy.min_hold_s`.
 const RETURN_MARGIN: Duration = Duration::from_secs(3);
@@ -127,9 +127,14 @@ impl Drain<'_> {
     }
 
     async fn undrain(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + UNDRAIN_WAIT;
+        self.insist(Order::Undrain).await
+    }
+
+    /// Repeats `order` for a while, because the cluster refuses it during a handover.
+    async fn insist(&self, order: Order) -> Result<(), Error> {
+        let deadline = Instant::now() + ORDER_WAIT;
         loop {
-            match order::ask(self.drill.client, self.request(Order::Undrain), None).await {
+            match order::ask(self.drill.client, self.request(order), None).await {
                 Err(_) if Instant::now() < deadline => sleep(STATUS_INTERVAL).await,
                 outcome => return outcome.map(drop),
             }
@@ -169,7 +174,7 @@ impl Drain<'_> {
         self.undrain().await?;
         // An Elastic IP moves back only after a rebalance.
         if drill.is_elastic_ip {
-            order::ask(drill.client, self.request(Order::Rebalance), None).await?;
+            self.insist(Order::Rebalance).await?;
         }
         // Move the leadership back too, because the leader serves the route tables that belong to no single zone.
         if self.before.owner.as_deref() == Some(member) && drained.owner != self.before.owner {

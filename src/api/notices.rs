@@ -21,7 +21,7 @@ pub fn read_notice(member: &proto::Member) -> Option<HostNotice> {
 
 pub fn problem(member: &proto::Member, who: &Names) -> Option<Problem> {
     let notice = read_notice(member).filter(|_| member.reachable)?;
-    let consequence = if notice.outlook().is_leaving() {
+    let consequence = if notice.urgency().is_leaving() {
         who.pick(
             "so its clients go to a member that stays longer",
             "so their clients go to a member that stays longer",

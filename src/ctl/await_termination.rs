@@ -80,7 +80,7 @@ fn is_terminating(member: &Member) -> bool {
 }
 
 fn stays(member: &Member) -> bool {
-    let is_leaving = read_notice(member).is_some_and(|notice| notice.outlook() == NoticeUrgency::Imminent);
+    let is_leaving = read_notice(member).is_some_and(|notice| notice.urgency() == NoticeUrgency::Imminent);
     member.reachable && !member.witness && !member.host_stopping && !is_leaving
 }
 

@@ -34,7 +34,7 @@ impl NoticeKind {
 }
 
 /// How soon a host is expected to go down, ordered from best to worst. When a member receives a notice, its clients
-/// move only to a member with a strictly better outlook. This prevents flapping.
+/// move only to a member with a strictly less urgent notice. This prevents flapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum NoticeUrgency {
     /// There is no notice, or only a distant one.
@@ -68,7 +68,7 @@ impl HostNotice {
         Self { kind, time, is_near: false }
     }
 
-    pub fn outlook(self) -> NoticeUrgency {
+    pub fn urgency(self) -> NoticeUrgency {
         match self.kind {
             NoticeKind::ScheduledEvent if self.is_near => NoticeUrgency::Due,
             NoticeKind::RebalanceRecommendation | NoticeKind::ScheduledEvent => NoticeUrgency::Stays,

@@ -174,7 +174,7 @@ pub struct Peer {
     /// The ports in the peer's `health.service_ports` on which nothing listens.
     pub unbound_ports: PortSet,
     /// The verdict on the peer's service port, if no other member can connect to that port.
-    pub closure: Option<PortVerdict>,
+    pub port_verdict: Option<PortVerdict>,
     /// The most urgent AWS notice for the peer's host.
     pub notice: Option<HostNotice>,
 }
@@ -192,7 +192,7 @@ impl Peer {
 
     /// Returns true if the peer is unhealthy because no other member can connect to its service port.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.closure == Some(PortVerdict::Unreachable)
+        self.port_verdict == Some(PortVerdict::Unreachable)
     }
 
     /// Returns true if the peer serves clients. VIPs that its kernel rejects are ignored.

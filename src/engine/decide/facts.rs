@@ -99,7 +99,7 @@ impl Engine {
                 .collect(),
             disk: self.disk.problem(),
             is_stopping: self.is_stopping(),
-            closure: self.closed_port().map(|(_, verdict)| verdict),
+            port_verdict: self.closed_port().map(|(_, verdict)| verdict),
             is_host_stopping: self.is_host_stopping(),
             notice: self.host_notice(),
             failure_spread: self.checkup.spread,

@@ -32,7 +32,7 @@ impl HostNotices {
         let judged = self.all.iter().map(|one| HostNotice { is_near: one.time.is_some_and(is_near), ..*one });
         // Rank a termination above a Spot interruption, because a termination has a lifecycle hook waiting on it. The
         // sort key achieves this because a termination notice has no `time`, and `Reverse` ranks `None` highest.
-        let worst = judged.max_by_key(|notice| (notice.outlook(), Reverse(notice.time.map(|time| time.0))));
+        let worst = judged.max_by_key(|notice| (notice.urgency(), Reverse(notice.time.map(|time| time.0))));
         if worst != self.worst {
             self.worst = worst;
             out.push(Effect::Report(Notice::Host(worst)));

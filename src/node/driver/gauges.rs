@@ -104,7 +104,7 @@ const ROWS: &[Row] = &[
     Row {
         name: "vipd_service_port_closed",
         help: "1 while neither another member nor a client is seen to connect to one of this member's service ports",
-        read: Always(|s| s.engine().closed_port().is_some_and(|(_, closure)| closure.is_risk()).into()),
+        read: Always(|s| s.engine().closed_port().is_some_and(|(_, verdict)| verdict.is_risk()).into()),
     },
     Row {
         name: "vipd_may_own",

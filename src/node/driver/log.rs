@@ -221,10 +221,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 self.adapters.metrics.address_repairs.inc();
                 tracing::warn!(%vip, "someone else took the address away: it is put back");
             }
-            Notice::PortClosed(Some((port, closure))) => {
+            Notice::PortClosed(Some((port, verdict))) => {
                 tracing::warn!(
                     port,
-                    verdict = closure.word(),
+                    verdict = verdict.word(),
                     "no other member can connect to a service port of this host"
                 );
             }
@@ -236,7 +236,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Notice::PortClosed(None) => {
                 tracing::info!("the other members no longer agree that a service port of this host is closed")
             }
-            Notice::Host(Some(notice)) if notice.outlook().is_leaving() => {
+            Notice::Host(Some(notice)) if notice.urgency().is_leaving() => {
                 tracing::warn!(%notice, "this host leaves soon, so its clients go to a member that stays longer");
             }
             Notice::Host(Some(notice)) => {

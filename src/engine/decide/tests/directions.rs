@@ -322,7 +322,8 @@ fn a_member_of_unknown_health_gets_a_turn() {
     assert_eq!(w.transfers().first(), Some(&C));
 }
 
-/// All routes led to b, which forwards. But c may have moved some of them before its host was lost.
+/// All routes pointed to b, which forwards. Then c became the owner, and was lost in the middle of its move. So some
+/// routes may point to c, and this member hands over if its own calls to EC2 keep failing.
 #[test]
 fn a_possibly_stranded_route_starts_a_turn() {
     let mut w = World::with(|s| s.relay_limit = LIMIT);

@@ -309,7 +309,7 @@ fn refusals_do_not_reassign_a_served_elastic_ip() {
 
 #[test]
 fn the_leadership_returns_to_the_elastic_ips_server() {
-    let mut w = served_by_b(|peer| peer.closure = Some(PortVerdict::Unconfirmed));
+    let mut w = served_by_b(|peer| peer.port_verdict = Some(PortVerdict::Unconfirmed));
     w.run(w.engine.settings.tunable.min_hold - secs(1));
     assert_eq!(w.transfers(), []);
     w.run(secs(2));

@@ -10,11 +10,11 @@ fn a_verdict_follows_the_report() {
     type Change = fn(&mut Peer);
     let cases: [(Change, Verdict); 13] = [
         (|_| {}, Verdict::Served),
-        (|p| p.closure = Some(PortVerdict::Vetoed), Verdict::Served),
-        (|p| p.closure = Some(PortVerdict::Unanswered), Verdict::Served),
-        (|p| p.closure = Some(PortVerdict::BackingOff), Verdict::PortClosed),
-        (|p| p.closure = Some(PortVerdict::Unconfirmed), Verdict::PortInDoubt),
-        (|p| p.closure = Some(PortVerdict::Reported), Verdict::PortClosed),
+        (|p| p.port_verdict = Some(PortVerdict::Vetoed), Verdict::Served),
+        (|p| p.port_verdict = Some(PortVerdict::Unanswered), Verdict::Served),
+        (|p| p.port_verdict = Some(PortVerdict::BackingOff), Verdict::PortClosed),
+        (|p| p.port_verdict = Some(PortVerdict::Unconfirmed), Verdict::PortInDoubt),
+        (|p| p.port_verdict = Some(PortVerdict::Reported), Verdict::PortClosed),
         (|p| p.health = Health::Unhealthy("down".into()), Verdict::Unhealthy),
         (|p| p.health = Health::Absent("no socket".into()), Verdict::NoSocket),
         (|p| p.health = Health::Unknown("no access".into()), Verdict::Unknown),

@@ -865,7 +865,7 @@ fn mere_warnings_delay_no_return() {
     w.run(secs(1));
     assert!(!w.targets().contains('b'));
     w.reports("b", |peer| {
-        (peer.closure, peer.notice) =
+        (peer.port_verdict, peer.notice) =
             (Some(PortVerdict::Unconfirmed), Some(notice(NoticeKind::ScheduledEvent)));
     });
     w.run(secs(15));

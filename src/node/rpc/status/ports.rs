@@ -7,7 +7,7 @@ use vipd_engine::decide::PortVerdict;
 const CHECK_FILTERS: &str = "check its firewall, its security group, rate limits that count the members' probes, and \
      whether its connection tracking table is full";
 
-pub(super) fn closure(member: &proto::Member) -> Option<PortVerdict> {
+pub(super) fn port_verdict(member: &proto::Member) -> Option<PortVerdict> {
     PortVerdict::of_word(&member.closed_port_verdict)
 }
 
@@ -23,7 +23,7 @@ pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem
                 CHECK_FILTERS
             })
     };
-    Some(match closure(member)? {
+    Some(match port_verdict(member)? {
         PortVerdict::Unreachable => closed(""),
         PortVerdict::Reported => closed(", and policy.on_unreachable is \"report\""),
         PortVerdict::BackingOff => {

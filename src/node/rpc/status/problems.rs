@@ -162,7 +162,7 @@ impl View<'_> {
         // If the service port is unreachable, `ports::closed_port` reports that, so do not also report bad health.
         if m.health() != HealthState::Healthy
             && !m.witness
-            && ports::closure(m) != Some(PortVerdict::Unreachable)
+            && ports::port_verdict(m) != Some(PortVerdict::Unreachable)
         {
             return Some(not_healthy(m, who));
         }

@@ -143,7 +143,7 @@ impl View<'_> {
             closed_port: d.closed_port().map(|(port, _)| port.into()),
             closed_port_verdict: d
                 .closed_port()
-                .map(|(_, closure)| closure.word().to_owned())
+                .map(|(_, verdict)| verdict.word().to_owned())
                 .unwrap_or_default(),
             notice: d.host_notice().map(notices::report),
             silent_ms: None,
@@ -284,7 +284,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
             .take(ADDRESSES_MAX)
             .collect(),
         unbound_ports: read_ports(&member.unbound_ports),
-        closure: PortVerdict::of_word(&member.closed_port_verdict),
+        port_verdict: PortVerdict::of_word(&member.closed_port_verdict),
         notice: read_notice(member),
     }
 }

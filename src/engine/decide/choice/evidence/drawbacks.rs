@@ -141,7 +141,8 @@ impl Members<'_> {
     /// Reads the probes themselves. The member's own verdict on its ports comes seconds later, is lost when its vipd restarts,
     /// and depends on `policy.on_unreachable`.
     fn missing_ports(&self, member: &MemberState<'_>) -> PortSet {
-        let Some(report) = member.last_report().filter(|report| report.closure != Some(PortVerdict::Vetoed))
+        let Some(report) =
+            member.last_report().filter(|report| report.port_verdict != Some(PortVerdict::Vetoed))
         else {
             return PortSet::default();
         };

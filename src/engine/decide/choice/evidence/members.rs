@@ -215,7 +215,7 @@ impl<'a> MemberState<'a> {
     }
 
     pub fn notice_urgency(&self) -> NoticeUrgency {
-        self.notice().map(HostNotice::outlook).unwrap_or_default()
+        self.notice().map(HostNotice::urgency).unwrap_or_default()
     }
 
     pub fn is_quarantined(&self) -> bool {

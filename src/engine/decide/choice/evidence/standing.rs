@@ -201,7 +201,7 @@ impl Standings {
                 Some(format!("another member has heard that {name} does not serve"))
             }
             _ if matches!(record.standing, Standing::SERVING | Standing::InDoubt) => {
-                let notice = member.notice().filter(|notice| notice.outlook().is_leaving())?;
+                let notice = member.notice().filter(|notice| notice.urgency().is_leaving())?;
                 Some(Cause::Notice.words(name, &notice.to_string()))
             }
             Some((Some(why), _)) => Some(Cause::Ineligible.words(name, why)),

@@ -45,7 +45,7 @@ impl Members<'_> {
         let Some(report) = member.current_report().filter(|_| !self.has_vanished(member)) else {
             return Verdict::Silent;
         };
-        if report.closure.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed) {
+        if report.port_verdict.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed) {
             return Verdict::PortClosed;
         }
         let is_refused = vip.is_some_and(|vip| report.refused.contains(&vip));
@@ -58,7 +58,7 @@ impl Members<'_> {
         match member.serves(vip) {
             Service::Nothing if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
             Service::Nothing => Verdict::Ineligible,
-            _ if report.closure == Some(PortVerdict::Unconfirmed) => Verdict::PortInDoubt,
+            _ if report.port_verdict == Some(PortVerdict::Unconfirmed) => Verdict::PortInDoubt,
             Service::Full | Service::Partial => Verdict::Served,
             Service::Absent => Verdict::NoSocket,
             Service::Unknown => Verdict::Unknown,

@@ -183,7 +183,8 @@ impl World {
 
     async fn run_gray_failure(&mut self, scenario: &Scenario) -> Result<(), BrokenProperty> {
         let owner = self.until_settled().await?;
-        let may_distrust_links = !self.faults.is_empty() && scenario.lead_time < LINKS_DISTRUSTED_FOR;
+        let may_distrust_links =
+            self.faults.contains_key("bad network") && scenario.lead_time < LINKS_DISTRUSTED_FOR;
         let members = self.env.founders;
         let is_one_trouble =
             Faults::count(scenario.troubles.iter().map(Gray::part), members).class == Class::One;

@@ -24,7 +24,7 @@ step_tools() {
         exit 2
     fi
     setup haproxy iproute2 nftables ethtool ca-certificates util-linux curl jq python3-venv moto awscli \
-        systemd systemd-container dpkg-dev rpm promtool shellcheck
+        systemd systemd-container dpkg-dev rpm promtool
     if [[ "$VIPD_TIER" == release ]]; then setup firewalls keepalived; fi
 }
 
@@ -32,7 +32,10 @@ step_format() { cargo fmt --all -- --check; }
 
 step_build() { cargo build --workspace --bins --tests; }
 
-step_lints() { ./cluster/scripts/lint.sh; }
+step_lints() {
+    if ((!is_quick)); then setup shellcheck; fi
+    ./cluster/scripts/lint.sh
+}
 
 step_units() {
     local targets
@@ -143,8 +146,9 @@ summary() {
 }
 
 export VIPD_TIER='' VIPD_IGNORED=''
+is_quick=0
 case "${1:-}" in
-quick) known=("${QUICK[@]}") && shift ;;
+quick) known=("${QUICK[@]}") is_quick=1 && shift ;;
 release) known=("${RELEASE[@]}") VIPD_TIER=release VIPD_IGNORED=--include-ignored && shift ;;
 all) known=("${DEFAULT[@]}") && shift ;;
 *) known=("${DEFAULT[@]}") ;;

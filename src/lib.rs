@@ -3,6 +3,8 @@
 //! Only [`proto`] is meant for other programs. The hidden names keep working for those that use them, but the project
 //! itself imports each module from its own crate.
 
+#![warn(unreachable_pub)]
+
 #[cfg(vipd_sim)]
 compile_error!(
     "the simulation's clock must not reach the programs: use cluster/scripts/sim.sh instead of --cfg vipd_sim"

@@ -15,6 +15,8 @@ concurrency:
 
 jobs:
   test:
+    # A branch of this repository is tested by its push.
+    if: github.event_name == 'push' || github.event.pull_request.head.repo.fork
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm

@@ -91,7 +91,7 @@ fn fault_25_an_isolated_owner_changes_no_route() {
     let first = lab.steady();
     let cut_ns = lab.json(&["cut", &first, "--from", "members"])["at_boot_ns"].as_u64().unwrap();
     let second = lab.wait_for_takeover_from(&first);
-    // The routes already point away from the former owner. Now one of them does not point to the new owner either.
+    // Point one route to the third member. Both owners now have a reason to correct it, but only the new one may.
     let third = others(&second).into_iter().find(|m| *m != first).unwrap();
     lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", third]);
     lab.wait_for_routes_to(&second);

@@ -1,4 +1,4 @@
-//! The tasks that follow the first day, on the hosts of `setup`, while a client sends requests. Each task has three
+//! Runs the manual's maintenance tasks under load, on a cluster that is installed as in `setup.rs`. Each task has three
 //! parts: an edit of `group.toml` or a command from the docs, `vipctl init`, and the steps that `init` prints.
 
 use std::net::TcpListener;

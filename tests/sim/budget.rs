@@ -8,7 +8,8 @@ use std::time::Duration;
 pub enum Class {
     /// Clients wait no longer than the manual says, and are never worse off than if vipd did nothing.
     One,
-    /// Clients are served within [`SERVED_WITHIN`], if a majority, EC2 and a healthy member allow it. Moves end.
+    /// Clients are served within [`SERVED_WITHIN`], if a majority, EC2 and a healthy member allow it.
+    /// After that, the routes stop changing.
     Two,
     /// The fence holds, no stored data is lost, and service returns after the repair.
     Many,

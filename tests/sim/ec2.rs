@@ -814,7 +814,7 @@ impl Cloud for SimCloud {
         let account = self.ec2.lock();
         let mut subnets = account.subnets.clone();
         if account.spare_listed_by.contains(&self.seat) {
-            // The spare table is in the zone of the second one.
+            // The spare table gets the same zones as the second route table.
             let zones = subnets.values().nth(1).cloned().unwrap_or_default();
             subnets.insert(SPARE_TABLE.parse().expect("a table's id"), zones);
         }

@@ -400,8 +400,8 @@ impl World {
                     self.act(Act::Start { seat });
                     self.wait(14).await;
                 }
-                // The table returns after the first crash. Then the backoff exceeds vipd's uptime, so it stays away
-                // until the crashes end.
+                // The member gets its route table back after the first crash. After the second, the wait before a
+                // return exceeds vipd's uptime, so the table stays with another member until the crashes end.
                 self.expect_no_reset((4, 0))
             }
             // The member that restarts has no report of the victim, and may be elected.
@@ -557,7 +557,8 @@ impl World {
             self.env.referee.count(LEFT_SOUND_MEMBER);
         }
         self.heal();
-        // The owner's table may leave, return after `policy.min_hold_s`, leave, and return after twice that time.
+        // Allow four moves per table: the owner's table may move to another member, return after `policy.min_hold_s`,
+        // move away again, and return after twice that time.
         Ok((4, 1))
     }
 

@@ -56,7 +56,7 @@ pub enum Storyline {
     Zonal(crate::zonal::Story),
     /// A fault in which a move could make things worse (`needless_moves.rs`).
     Needless(crate::needless_moves::Story),
-    /// A cell of the table of routine work (`routine/`).
+    /// One combination of a cluster's set-up, a member's state and an operator's action (`routine/`).
     Routine(crate::routine::Cell),
     /// These six are in `elastic.rs`.
     FailbackSpreads,

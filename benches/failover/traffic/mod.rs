@@ -31,8 +31,8 @@ const ROUNDS: usize = 32;
 const FORWARDED_ROUNDS: usize = 6;
 /// The estimated duration of one set of labs.
 pub const ESTIMATED_RUN_TIME: Duration = Duration::from_secs(120);
-/// The wait before measuring. A new group has just moved the routes, and the hosts keep the forwarding directions of
-/// that move for a while.
+/// The wait before measuring. A new group has just moved the routes, and the hosts stay set up to forward that
+/// move's connections for a while.
 const SETTLING_TIME: Duration = Duration::from_secs(16);
 
 /// How the client's packets reach HAProxy.

@@ -438,7 +438,10 @@ async fn slow_reads_do_not_block_the_runtime() {
         std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(500));
             written.store(true, Ordering::SeqCst);
-            std::fs::write(pipe, "bind *:443\n").expect("it is read");
+            let mut first_read = std::fs::File::options().write(true).open(&pipe).expect("a reader");
+            // Later reads find an ordinary file.
+            std::fs::rename(pipe.with_file_name("other"), &pipe).expect("the file");
+            std::io::Write::write_all(&mut first_read, b"bind *:443\n").expect("it is read");
         })
     };
     let found =

@@ -1,4 +1,5 @@
-//! The dimensions of the table. az-a is the owner at first, and az-b would be the next one.
+//! The set-ups, member states and operator actions that the routine tests combine. az-a is the first owner, and az-b
+//! would be the next one.
 
 use std::fmt;
 use std::time::Duration;

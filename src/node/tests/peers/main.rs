@@ -514,3 +514,10 @@ async fn fault_66_silent_connections_lock_no_member_out() {
         assert_eq!(read_until_closed(stream).await, b"", "the oldest silent connections are closed");
     }
 }
+
+#[tokio::test]
+async fn the_deprecated_relay_is_refused() {
+    let mut member = restarted().await;
+    let refusal = member.client.relay(vipd_api::proto::RelayRequest::default()).await.expect_err("a refusal");
+    assert!(refusal.message().contains("nobody may call /vipd.v1.Peer/Relay"), "{refusal:?}");
+}

@@ -13,7 +13,7 @@ use crate::chaos::{Act, OrderKind};
 use crate::conditions::{LastFault, Setup};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
-use crate::losses::{READ_TAKES, THROTTLING_TAKES};
+use crate::losses::{ABSENCE_TAKES, READ_TAKES, THROTTLING_TAKES};
 use crate::stories::BrokenProperty;
 use crate::wires::LinkTrouble;
 use crate::world::World;
@@ -221,7 +221,7 @@ impl World {
         self.until_packets_follow().await;
         let waits_for_verdict =
             may_distrust_links && scenario.last_fault == LastFault::Power && victim != owner;
-        let delay = self.delay_by_ec2(scenario) + VERDICT_TAKES * u32::from(waits_for_verdict);
+        let delay = self.allowed_delay(scenario) + VERDICT_TAKES * u32::from(waits_for_verdict);
         self.end_metering(&faults, scenario.last_fault, delay)?;
         let is_compared = self.comparison.is_some();
         self.end_comparison(|_| scenario.moves_max())?;
@@ -232,11 +232,12 @@ impl World {
         self.until_recovered("after healing route = owner = address").await
     }
 
-    fn delay_by_ec2(&self, scenario: &Scenario) -> Duration {
+    fn allowed_delay(&self, scenario: &Scenario) -> Duration {
         let read = READ_TAKES * u32::from(self.env.setup.elastic_ips > 0);
         let delay = |trouble: &Gray| match trouble {
             Gray::Reads(ReadTrouble::Throttled) => THROTTLING_TAKES + read,
             Gray::Reads(ReadTrouble::Slow) => read,
+            Gray::NoHaproxy(_) if self.env.setup.elastic_ips > 0 => ABSENCE_TAKES,
             _ => Duration::ZERO,
         };
         scenario.troubles.iter().map(delay).sum()

@@ -28,6 +28,9 @@ pub const THROTTLING_TAKES: Duration = Duration::from_secs(3);
 /// CHOICE-RULES.md: an Elastic IP waits a second for a read that is slow or fails.
 pub const READ_TAKES: Duration = Duration::from_millis(1_100);
 
+/// CHOICE.md: an Elastic IP waits three seconds on a member whose vipd has never seen HAProxy.
+pub const ABSENCE_TAKES: Duration = Duration::from_secs(3);
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the clients of the worst route have lost.

@@ -20,8 +20,8 @@ fi
 export RUSTC_WRAPPER="${RUSTC_WRAPPER-}"
 setup_toolchain
 setup build-essential dpkg-dev
-cargo build --locked --workspace --release --bins
-deb="$(cluster/deb/build.sh release)"
+cargo build --locked --workspace --profile dist --bins
+deb="$(cluster/deb/build.sh dist)"
 if [[ "$*" == deb ]]; then exec echo "$deb"; fi
 
 setup rpm
@@ -29,7 +29,7 @@ target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 files="$(
     echo "$deb"
     cluster/packaging/rpm/build.sh "$deb"
-    cluster/packaging/tar/build.sh "$deb" "$target/debian" "$target/release/vip-lab"
+    cluster/packaging/tar/build.sh "$deb" "$target/debian" "$target/dist/vip-lab"
     cluster/scripts/arm64.sh
 )"
 out="$target/vipd-$version"

@@ -26,7 +26,7 @@ pub fn write(out: &Path, section: Section, tables: &str) -> anyhow::Result<()> {
         text.split_once(&begin).with_context(|| format!("no {begin:?} in {}", page.display()))?;
     let (_, after) = rest.split_once(&end).with_context(|| format!("no {end:?} in {}", page.display()))?;
     let plot = match section {
-        Section::Aws => "![How long new connections failed, by fault: vipd and keepalived](failover.svg)\n\n",
+        Section::Aws => "![Outages and reset connections, by fault: vipd and keepalived](failover.svg)\n\n",
         Section::Failover | Section::Zones | Section::ElasticIp | Section::Traffic | Section::Hosts => "",
     };
     replace(&page, format!("{before}{begin}\n{plot}{tables}\n{end}{after}").as_bytes())

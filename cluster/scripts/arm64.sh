@@ -39,8 +39,8 @@ use_debians_rust() {
 build() {
     if [[ ! -d "$(rustc --print target-libdir --target "$TRIPLE")" ]]; then use_debians_rust; fi
     export CARGO_BUILD_TARGET="$TRIPLE" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-    cargo build --locked --workspace --release --bins
-    EMULATOR=qemu-aarch64 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu ./cluster/deb/build.sh release
+    cargo build --locked --workspace --profile dist --bins
+    EMULATOR=qemu-aarch64 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu ./cluster/deb/build.sh dist
 }
 
 # Without this option, a function in $(...) would go on after a failed command.
@@ -49,7 +49,7 @@ setup build-essential gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user dpkg
 deb="$(build)"
 echo "$deb"
 ./cluster/packaging/rpm/build.sh "$deb"
-./cluster/packaging/tar/build.sh "$deb" "$target/debian" "$target/$TRIPLE/release/vip-lab"
+./cluster/packaging/tar/build.sh "$deb" "$target/debian" "$target/$TRIPLE/dist/vip-lab"
 (($#)) || exit 0
 
 setup_toolchain
@@ -57,7 +57,7 @@ setup qemu-system-arm ca-certificates cpio kmod jq haproxy iproute2 nftables eth
 files="$(mktemp -d)"
 trap 'rm -rf "$files"' EXIT
 dpkg-deb --fsys-tarfile "$deb" | tar -x -C "$files" --strip-components=3 ./usr/bin/{vipd,vipctl}
-install "$target/$TRIPLE/release/vip-lab" cluster/guest/{lab,scenario,stored}.sh "$files"
+install "$target/$TRIPLE/dist/vip-lab" cluster/guest/{lab,scenario,stored}.sh "$files"
 cargo build --workspace --bins
 PATH="$target/debug:$PATH" cluster/guest/stored.sh write "$files/x86-64"
 guest_run bookworm linux-image-cloud-arm64 "$files" 'scenario.sh; stored.sh open x86-64'

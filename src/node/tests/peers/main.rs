@@ -516,6 +516,7 @@ async fn fault_66_silent_connections_lock_no_member_out() {
 }
 
 #[tokio::test]
+#[allow(deprecated, reason = "the test calls the deprecated method on purpose")]
 async fn the_deprecated_relay_is_refused() {
     let mut member = restarted().await;
     let refusal = member.client.relay(vipd_api::proto::RelayRequest::default()).await.expect_err("a refusal");

@@ -113,7 +113,7 @@ allow_untracked() {
 
 # refuse_public GROUP NETWORK: fails if a rule for NETWORK, which is everywhere, would open an interface to the internet.
 refuse_public() {
-    case $2 in *:*) is_public=Ipv6Addresses ;; *) is_public='PrivateIpAddresses[?Association]' ;; esac
+    case $2 in *:*) is_public=Ipv6Addresses ;; *) is_public='Association || PrivateIpAddresses[?Association]' ;; esac
     exposed=$(aws ec2 describe-network-interfaces --filters "Name=group-id,Values=$1" \
         --query "NetworkInterfaces[?$is_public].NetworkInterfaceId")
     [ -z "$exposed" ] || fail "a rule for $2 in $1 opens $exposed to the internet: delete untracked from group.toml, and run vipctl init"

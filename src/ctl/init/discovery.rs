@@ -76,6 +76,8 @@ pub(super) struct Interface {
     vpc_id: String,
     owner_id: Option<String>,
     attachment: Option<Attachment>,
+    /// Present if the primary address has a public one.
+    association: Option<IgnoredAny>,
     #[serde(default)]
     private_ip_addresses: Vec<PrivateIp>,
     #[serde(default)]
@@ -296,7 +298,8 @@ impl Cli {
 
 impl Interface {
     pub(super) fn has_public_ipv4(&self) -> bool {
-        self.private_ip_addresses.iter().any(|address| address.association.is_some())
+        self.association.is_some()
+            || self.private_ip_addresses.iter().any(|address| address.association.is_some())
     }
 
     pub(super) fn has_ipv6(&self) -> bool {

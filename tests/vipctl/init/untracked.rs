@@ -77,6 +77,8 @@ async fn a_public_address_is_refused() {
 
     add_public_neighbour(&machine);
     assert!(machine.refusal(&[&HOSTS, &UNTRACKED]).await.contains("eni-0f has a public address"));
+    add_neighbour(&machine, "Association", &json!({"PublicIp": "198.51.100.9"}));
+    assert!(machine.refusal(&[&HOSTS, &UNTRACKED]).await.contains("eni-0f has a public address"));
 }
 
 #[tokio::test]

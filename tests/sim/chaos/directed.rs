@@ -153,7 +153,7 @@ pub fn shortened_leases(rng: &mut SmallRng, seats: usize, from: Duration, to: Du
     s
 }
 
-/// So many messages are lost that some followers lose contact with the leader while others keep it. The leases differ
+/// The network loses so many messages that only some followers keep contact with the leader. The leases differ
 /// because openraft's own lease check, which knows only the member's own length, would otherwise hide a missing guard.
 pub fn heavy_loss(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = restart_with_mixed_leases(rng, seats, from);

@@ -21,7 +21,7 @@ const ROLES: [&str; 3] = ["member", "operator", "viewer"];
 /// Revoke certificates: writes crl.pem, for tls.crl of every member
 ///
 /// Name a holder to revoke all of that holder's certificates in the CA's directory. Earlier revocations stay in the
-/// list. Once a member has the list, it rejects revoked certificates, and within an hour it closes open connections
+/// list. Once a member has the list, it rejects revoked certificates, and within 66 minutes it closes open connections
 /// that use them. A holder who still needs access needs a new certificate.
 #[derive(Args)]
 #[command(after_help = "\

@@ -42,8 +42,8 @@ fn fault_40_missing_routes_are_created_if_allowed() {
 #[ignore = "release: a variant of a case in the default tier"]
 fn ipv4_and_ipv6_vips_move_together() {
     let vips = ["192.168.77.10/32", "192.168.77.11/32", "fd00:77::10/128"];
-    let addresses = format!("vip.addresses={vips:?}");
-    let options = ["--initial-route", "none", "--set", &addresses, "--set", "aws.create_missing=true"];
+    let mut options = vec!["--initial-route", "none", "--set", "aws.create_missing=true"];
+    options.extend(vips.iter().flat_map(|vip| ["--vip", vip]));
     let lab = Lab::up_with("vips", &options);
     let on = |member: &str| {
         let status = lab.wait_for_status(member, "nine routes in sync", |s| {
@@ -68,7 +68,9 @@ fn ipv4_and_ipv6_vips_move_together() {
     let (code, moved) = lab.vipctl_json(&first, &["transfer-leader", "--to", second]);
     assert_eq!((code, &moved["to"]), (0, &second.into()), "{moved}");
     assert_eq!(on(&first), second);
-    lab.client_reaches(second);
+    for address in ["192.168.77.10", "192.168.77.11", "[fd00:77::10]"] {
+        lab.client_reaches_at(address, second);
+    }
     lab.assert_fenced();
 }
 

@@ -154,10 +154,10 @@ async fn a_hanging_script_is_stopped() {
     assert_eq!(wait_for_lines(&log, 2).await[1], "<INSTANCE><edge><BACKUP><100>");
     let said = BufReader::new(following.stderr.take().unwrap()).lines().next_line().await.unwrap().unwrap();
     assert!(said.contains("was stopped after 0.3 s, at the change to MASTER"), "{said}");
-    let child = std::fs::read_to_string(dir.path().join("child")).unwrap();
+    let child: u32 = std::fs::read_to_string(dir.path().join("child")).unwrap().trim().parse().unwrap();
     let start = Instant::now();
     // The child is killed too.
-    while Path::new("/proc").join(child.trim()).join("exe").exists() {
+    while Path::new(&format!("/proc/{child}/exe")).exists() {
         assert!(start.elapsed() < BOUND, "{child} lives on");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

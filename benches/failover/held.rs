@@ -49,7 +49,7 @@ pub struct Held {
 /// The lowest remainder of the owner's lease in each part of a run. Only a run with a crowd measures it.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Leases {
-    /// The lower of the old owner's lease before the move, and the new owner's lease until the move was over.
+    /// The lower of the old owner's lease before the move, and the new owner's lease in the half minute after it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_lease_ms: Option<f64>,
     /// The new owner's lease while the connections carried their last request and were closed.

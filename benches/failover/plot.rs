@@ -26,7 +26,7 @@ const HEAD_HEIGHT: f64 = 66.0;
 const LANE: f64 = 17.0;
 const ROW: f64 = 2.0 * LANE + 12.0;
 /// The number of intervals on an axis.
-const INTERVALS: u8 = 4;
+const INTERVALS: u8 = 5;
 
 const STYLE: &str = "\
 .page{fill:#ffffff}.text{fill:#1f2328}.dim{fill:#59636e}.grid{stroke:#d1d9e0}\
@@ -66,8 +66,10 @@ impl<'a> Row<'a> {
         self.cases.into_iter().flatten().flat_map(|case| &case.runs).collect()
     }
 
+    /// Judges by the median, because the bars do: one stray failure must not hide the reset connections.
     fn has_outage(&self) -> bool {
-        self.runs().iter().any(|run| run.outage_ms > 0.0)
+        let cases = self.cases.into_iter().flatten();
+        cases.filter_map(|case| Ranks::of(case.runs.iter().map(outage_ms))).any(|ranks| ranks.median > 0.0)
     }
 
     fn has_held_connections(&self) -> bool {
@@ -88,15 +90,15 @@ fn draw(results: &Results) -> String {
         LEGEND_HEIGHT,
         "How long new connections failed",
         &outages,
-        |share| format!("{} s", share * axis_ms / 1_000.0),
+        |share| format!("{:.0} s", share * axis_ms / 1_000.0),
         |svg, case, class, y| draw_outages(svg, case, class, y, axis_ms),
     );
     let bottom = draw_panel(
         &mut body,
         bottom,
-        "Where no new connection failed: how many open connections were reset",
+        "Where the median outage is none: how many open connections were reset",
         &resets,
-        |share| format!("{} %", share * 100.0),
+        |share| format!("{:.0} %", share * 100.0),
         draw_resets,
     );
     draw_notes(&mut body, results, bottom);
@@ -115,11 +117,12 @@ fn outage_ms(run: &Run) -> f64 {
     if run.waited_for_ec2 { f64::INFINITY } else { run.outage_ms }
 }
 
-/// Returns the longest outage that is not open-ended, rounded up to whole seconds.
+/// Returns the longest outage that is not open-ended, rounded up so that each interval has whole seconds.
 fn axis_length_ms(rows: &[Row<'_>]) -> f64 {
     let outages = rows.iter().flat_map(Row::runs).map(outage_ms);
     let longest_ms = outages.filter(|ms| ms.is_finite()).fold(1_000.0, f64::max);
-    (longest_ms / 1_000.0).ceil() * 1_000.0
+    let step_ms = 1_000.0 * f64::from(INTERVALS);
+    (longest_ms / step_ms).ceil() * step_ms
 }
 
 /// Returns the x position of a share of the axis. The share is between 0 and 1, or infinite.

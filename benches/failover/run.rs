@@ -1,7 +1,7 @@
 //! Injects one fault, and records what the client saw.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use serde::Serialize;
@@ -18,6 +18,7 @@ use crate::plan::{CROWD, EC2_DOWN, Fault, Group, LEASE_METRIC_SPAN};
 /// The pause before each fault. It outlasts vipd's quarantine, and lets a member that has just restarted open its
 /// connections to EC2.
 const PAUSE_BEFORE_FAULT: Duration = Duration::from_secs(1);
+const LEASE_READ_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of one run.
 #[derive(Clone, Debug, Serialize)]
@@ -173,14 +174,34 @@ fn close_crowd(
     owner: &str,
     lease_before_ms: Option<f64>,
 ) -> anyhow::Result<(Seen, Leases)> {
-    let move_lease_ms = lower_lease(lease_before_ms, daemons.lowest_lease_ms(bed, owner)?);
-    // Wait until the lease metric no longer includes the move.
-    std::thread::sleep(LEASE_METRIC_SPAN);
-    let seen = crowd.end()?;
-    // If the owner has lost the VIP meanwhile, `recover` reports that.
-    let is_still_owner = bed.routed_to()?.as_deref() == Some(owner);
-    let close_lease_ms = if is_still_owner { daemons.lowest_lease_ms(bed, owner)? } else { None };
-    Ok((seen, Leases { move_lease_ms, close_lease_ms }))
+    // The old owner's connections are forwarded meanwhile. Afterwards the lease metric no longer includes the handover.
+    let moved = Instant::now();
+    let lease_after_ms = watch_lease(bed, daemons, owner, || moved.elapsed() >= LEASE_METRIC_SPAN)?;
+    let move_lease_ms = lower_lease(lease_before_ms, lease_after_ms);
+    std::thread::scope(|scope| {
+        let closing = scope.spawn(|| crowd.end());
+        let close_lease_ms = watch_lease(bed, daemons, owner, || closing.is_finished())?;
+        let seen = closing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        Ok((seen, Leases { move_lease_ms, close_lease_ms }))
+    })
+}
+
+/// Returns the owner's lowest lease until `is_over`. It reads the metric repeatedly, because that forgets old values.
+fn watch_lease(
+    bed: &Testbed,
+    daemons: &dyn Daemons,
+    owner: &str,
+    is_over: impl Fn() -> bool,
+) -> anyhow::Result<Option<f64>> {
+    let mut lowest_ms = None;
+    loop {
+        let is_last = is_over();
+        lowest_ms = lower_lease(lowest_ms, daemons.lowest_lease_ms(bed, owner)?);
+        if is_last {
+            return Ok(lowest_ms);
+        }
+        std::thread::sleep(LEASE_READ_INTERVAL);
+    }
 }
 
 /// Keeps EC2 down for `EC2_DOWN`, and then restores it. Returns the time of the restoration.

@@ -94,18 +94,15 @@ impl Daemons for Vipd {
     fn lowest_lease_ms(&self, bed: &Testbed, owner: &str) -> anyhow::Result<Option<f64>> {
         let ask = || {
             let mut stream = TcpStream::connect(METRICS_ADDRESS)?;
-            stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+            stream.set_read_timeout(Some(Duration::from_secs(10)))?;
             stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
             std::io::read_to_string(stream)
         };
         let metrics = ns::within(&bed.spec.namespace(owner)?, || Ok(ask()))??;
-        let value = |name: &str| -> anyhow::Result<f64> {
-            let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            Ok(value.with_context(|| format!("no {name} in the metrics"))?.trim().parse()?)
-        };
-        // Check the ownership first, because any other member reports 0, which looks like an expired lease.
-        ensure!(value("vipd_is_owner")? == 1.0, "{owner} is not the owner");
-        Ok(Some(value("vipd_lease_lowest_seconds")? * 1_000.0))
+        // A member that has lost the VIP reports 0, like one whose lease has run out.
+        let seconds = metrics.lines().find_map(|line| line.strip_prefix("vipd_lease_lowest_seconds "));
+        let seconds: f64 = seconds.context("the metrics lack vipd_lease_lowest_seconds")?.trim().parse()?;
+        Ok(Some(seconds * 1_000.0))
     }
 
     fn restarts(&self) -> usize {

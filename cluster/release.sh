@@ -17,20 +17,30 @@ if [[ -n "$*" && "$*" != deb && "$*" != "v$version" ]]; then
 fi
 
 # The wrapper that shortens the tests' builds uses an unstable option of rustc, so a release does without it.
-export RUSTC_WRAPPER="${RUSTC_WRAPPER-}"
+export RUSTC_WRAPPER=''
 setup_toolchain
 setup build-essential dpkg-dev
-cargo build --locked --workspace --profile dist --bins
-deb="$(cluster/deb/build.sh dist)"
-if [[ "$*" == deb ]]; then exec echo "$deb"; fi
+
+# Prints the path of the .deb.
+build_deb() {
+    cargo build --locked --workspace --profile dist --bins
+    cluster/deb/build.sh dist
+}
+
+if [[ "$*" == deb ]]; then
+    build_deb
+    exit
+fi
 
 setup rpm
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 files="$(
+    # arm64 needs more tools. It comes first, so that a missing one shows at once.
+    cluster/scripts/arm64.sh
+    deb="$(build_deb)"
     echo "$deb"
     cluster/packaging/rpm/build.sh "$deb"
     cluster/packaging/tar/build.sh "$deb" "$target/debian" "$target/dist/vip-lab"
-    cluster/scripts/arm64.sh
 )"
 out="$target/vipd-$version"
 rm -rf "$out"

@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     # Programs that are built on Debian 12 run on every supported system.
     container: rust:1.95-bookworm
-    timeout-minutes: 90
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v7
       - run: rustup target add aarch64-unknown-linux-gnu

@@ -26,9 +26,15 @@ use_debians_rust() {
         echo "setup: unpacking Debian's rustc-web and its library for arm64 into $rust" >&2
         rm -rf "$rust.part"
         mkdir -p "$rust.part"
-        (cd "$rust.part" && guest_apt bookworm arm64 download libstd-rust-web-dev)
-        # shellcheck disable=SC2046
-        setup_unpack "$rust.part" $(guest_packages bookworm amd64 rustc-web | grep -E 'rust|llvm')
+        (
+            # This machine's own package lists could name another version of the compiler than that of the library.
+            cd "$rust.part"
+            guest_apt bookworm arm64 download libstd-rust-web-dev
+            # shellcheck disable=SC2046
+            guest_apt bookworm amd64 download $(guest_packages bookworm amd64 rustc-web | grep -E 'rust|llvm')
+            for package in *.deb; do dpkg-deb --extract "$package" .; done
+            rm ./*.deb
+        ) >&2
         mv "$rust.part" "$rust"
     fi
     setup libedit2 libxml2 libz3-4
@@ -39,7 +45,7 @@ use_debians_rust() {
 build() {
     if [[ ! -d "$(rustc --print target-libdir --target "$TRIPLE")" ]]; then use_debians_rust; fi
     export CARGO_BUILD_TARGET="$TRIPLE" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-    cargo build --locked --workspace --profile dist --bins
+    RUSTC_WRAPPER='' cargo build --locked --workspace --profile dist --bins
     EMULATOR=qemu-aarch64 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu ./cluster/deb/build.sh dist
 }
 

@@ -465,6 +465,8 @@ impl World {
 
     /// Loses the owner in a random way. Returns the failover, and the time at which it ended.
     async fn owner_dies(&mut self) -> Result<(Failover, Duration), BrokenProperty> {
+        // A remembered denial is a drawback, so the clients would stay on the HAProxy of an owner whose vipd has died.
+        self.until_denials_are_forgotten().await?;
         let death = Death::ALL[self.rng.random_range(0..Death::ALL.len())];
         let failover = self.fails_over(death).await?;
         Ok((failover, true_now()))

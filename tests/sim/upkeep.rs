@@ -16,6 +16,10 @@ use crate::seat::TABLES;
 use crate::stories::{BrokenProperty, Storyline};
 use crate::world::{Plan, World};
 
+/// As docs/RUNBOOK.md promises.
+const PERMISSION_NOTICED_WITHIN: Duration = Duration::from_secs(120);
+
+const NOTICED: &str = "a new permission is noticed";
 pub const RENEWED: &str = "an owner that restarts keeps its address";
 pub const RELEASED: &str = "a former owner soon removes its address";
 pub const CHECKED: &str = "a deleted table keeps no other from being checked";
@@ -84,6 +88,28 @@ impl World {
             return Ok(());
         }
         Err((CHECKED, format!("the denied table was not checked within {:?}", self.permission_check_time())))
+    }
+
+    /// Waits until no member reports a denial that has ended.
+    pub async fn until_denials_are_forgotten(&mut self) -> Result<(), BrokenProperty> {
+        let end = true_now() + PERMISSION_NOTICED_WITHIN;
+        while self.conditions.has_denial() && self.owner_reports_a_denial().await {
+            if true_now() >= end {
+                return Err((NOTICED, format!("not within {PERMISSION_NOTICED_WITHIN:?}")));
+            }
+            self.run_until(true_now() + Duration::from_secs(1)).await;
+        }
+        Ok(())
+    }
+
+    async fn owner_reports_a_denial(&self) -> bool {
+        let Some(process) = self.owner().and_then(|seat| self.seats[seat].process.as_ref()) else {
+            return false;
+        };
+        let handler = process.handler.clone();
+        let status = process.host.run(async move { handler.status(true).await }).await;
+        let status = status.expect("a task that ends").expect("a member that runs answers");
+        status.members.iter().flat_map(|member| &member.rights).any(|right| !right.allowed)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::world::World;
 
 const IN_TIME: &str = "one fault costs no more than the manual says";
 
-/// PERFORMANCE.md: new connections fail for about 70 ms if a process dies. The meter's interval adds 20 ms, and a call
+/// PERFORMANCE.md: new connections fail for tens of ms if a process dies. The meter's interval adds 20 ms, and a call
 /// up to 50.
 const HANDOVER_TAKES: Duration = Duration::from_millis(150);
 

@@ -29,7 +29,7 @@ fn normalize(line: &str) -> String {
         _ if word != "0" && word.starts_with(|c: char| c.is_ascii_digit()) => "N".to_owned(),
         _ => word.replace("az-c", "az-b"),
     };
-    line.replace('█', "").split_whitespace().map(word).collect::<Vec<_>>().join(" ")
+    line.replace(['█', '▏'], "").split_whitespace().map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns true if the output matches the page. `...` stands for any lines, or for the rest of one.

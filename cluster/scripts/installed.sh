@@ -27,12 +27,8 @@ trap 'lab down >/dev/null 2>&1 || true; rm -rf "$work"' EXIT
 
 lab up --vipd "$work/bin/vipd" >/dev/null
 vipctl() { lab ns az-a -- "$work/bin/vipctl" --endpoint "unix:$work/lab/az-a/admin.sock" "$@"; }
-for _ in {1..100}; do
-    status="$(vipctl status 2>&1 | head -n 1 || true)"
-    if [[ "$status" == *" steady "* ]]; then break; fi
-    sleep 0.1
-done
-if [[ "$status" == *" owner az-b "* ]]; then to=c; else to=b; fi
+vipctl in-service --all --wait 30s
+if [[ "$(vipctl status)" == *" owner az-b "* ]]; then to=c; else to=b; fi
 vipctl transfer-leader --to "az-$to"
 if lab routes | grep -o 'eni-0[a-z]' | grep -qv "eni-0$to"; then
     lab routes >&2

@@ -2,7 +2,7 @@
 # vipd as its users have it, outside of a checkout: cargo install from a git repository, and then a move of the VIP in
 # the lab with those programs.
 #   ./cluster/scripts/installed.sh [URL]     this checkout's last commit
-# The first run takes a quarter of an hour on two cores, because it shares no build directory with the checkout.
+# It takes a quarter of an hour on two cores, because it builds everything anew.
 # Needs root, ip, nft and haproxy (./cluster/setup.sh haproxy iproute2 nftables).
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -17,11 +17,11 @@ name="inst$((BASHPID % 10000))"
 lab() { "$target/debug/vip-lab" --name "$name" --dir "$work/lab" "$@"; }
 trap 'lab down >/dev/null 2>&1 || true; rm -rf "$work"' EXIT
 
-# In the checkout's own build directory, cargo would take the generated code of the checkout. To cargo, every git repository is
-# on the network, also one on this disk.
+# In a build directory that has been used before, cargo would install what it has built from another commit. To cargo, every git
+# repository is on the network, also one on this disk.
 (
     cd "$work"
-    time RUSTC_WRAPPER='' CARGO_NET_OFFLINE=false CARGO_TARGET_DIR="$target/installed" cargo install --git "${1:-file://$OLDPWD}" --locked --root "$work" vipd
+    time RUSTC_WRAPPER='' CARGO_NET_OFFLINE=false CARGO_TARGET_DIR="$work/build" cargo install --git "${1:-file://$OLDPWD}" --locked --root "$work" vipd
 )
 [[ "$(ls "$work/bin")" == $'vipctl\nvipd' ]]
 

@@ -110,7 +110,10 @@ impl Group {
 
     /// Opens a connection to each VIP, and asserts that `server` responds on both.
     pub fn connect(&self, server: &str) -> Vec<TcpStream> {
-        let streams = crate::network::vips().map(|vip| self.network.client.connect(vip.ip(), 0).unwrap());
+        let streams = crate::network::vips().map(|vip| {
+            let stream = self.network.client.connect(vip.ip(), 0);
+            stream.unwrap_or_else(|error| panic!("{vip}: {error}\n{}", self.network.describe()))
+        });
         self.assert_served(streams.into(), server)
     }
 

@@ -231,6 +231,12 @@ impl Network {
         Wire(wire)
     }
 
+    /// Returns each host's neighbours and counters, which show where a packet was lost.
+    pub fn describe(&self) -> String {
+        let describe = |host: &Host| format!("--- {}\n{}", host.name, host.sh("ip neigh; nstat -as"));
+        std::iter::once(&self.client).chain(&self.members).map(describe).collect()
+    }
+
     /// Points the client's routes for both VIPs to `member`, as the route tables would.
     pub fn route_to(&self, member: &Host) {
         let (v4, v6) = (member.address(false), member.address(true));

@@ -11,14 +11,16 @@ mod reverted;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use tonic::Code;
 use tonic::transport::Channel;
+use tonic::{Code, Request};
 
 use vipd_api::proto::entry::Payload;
 use vipd_api::proto::peer_client::PeerClient;
+use vipd_api::proto::peer_server::PeerServer;
 use vipd_api::proto::{
     AppendRequest, Entry, Envelope, HelloRequest, JoinRequest, LogId, Membership, RaftNode, RaftVote,
     SnapshotRequest, TransferRequest, VoteRequest, Voters,
@@ -29,16 +31,18 @@ use vipd_model::{Epoch, GroupId, Incarnation, Term, Time};
 use vipd_node::rpc::listen::serve_peers;
 use vipd_raft::codec::TERMS_AHEAD_MAX;
 use vipd_raft::store::{DurableState as _, Store};
-use vipd_raft::{Group, GrpcDialer, Starting};
+use vipd_raft::{Group, GrpcDialer, PeerService, Starting};
 use vipd_runtime::clock;
 use vipd_transport::conn::accept::UNKNOWN_MAX;
-use vipd_transport::tls::Transport;
+use vipd_transport::tls::{Principal, Transport};
 
 const GROUP: GroupId = GroupId(7);
 const LEASE: Duration = Duration::from_millis(1500);
 
 struct Member {
     client: PeerClient<Channel>,
+    /// The handlers behind `client`, for tests that control the order of their steps.
+    service: PeerServer<PeerService>,
     address: std::net::SocketAddr,
     me: Incarnation,
     gate: Arc<Gate>,
@@ -107,11 +111,12 @@ async fn restarted() -> Member {
     .expect("a machine");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
-    serve_peers(listener, &Transport::Insecure, starting.service(), starting.lifelines());
+    let service = starting.service();
+    serve_peers(listener, &Transport::Insecure, service.clone(), starting.lifelines());
     let group = starting.start().await.expect("Raft starts");
     tokio::spawn(group.watch());
     let client = PeerClient::connect(format!("http://{address}")).await.expect("a connection");
-    Member { client, address, me, gate, started, group, _dir: dir }
+    Member { client, service, address, me, gate, started, group, _dir: dir }
 }
 
 impl Member {
@@ -295,6 +300,39 @@ async fn hole_7_only_a_transfer_overrides_a_promise() {
     assert!(m.client.vote(asked).await.expect("an answer").into_inner().granted);
     let late = m.client.append(append).await.map(|answer| answer.into_inner().granted_ms);
     assert!(late.as_ref().map_or(true, |granted_ms| *granted_ms == 0), "bound to term 4 again: {late:?}");
+}
+
+/// Wraps `message` as the peer port does without TLS.
+fn unproven<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(Principal::Unproven);
+    request
+}
+
+/// The member is free when the request for its vote arrives, but acknowledges an append before it responds. The
+/// candidate is the leader itself, because openraft's own lease does not refuse that candidate.
+#[tokio::test]
+async fn a_promise_made_during_a_vote_withholds_the_vote() {
+    let mut m = restarted().await;
+    m.wait_for_quarantine().await;
+    let (mut leader, mut candidate) =
+        (PeerClient::new(m.service.clone()), PeerClient::new(m.service.clone()));
+    let mut append = Box::pin(leader.append(unproven(AppendRequest {
+        envelope: Some(m.envelope()),
+        vote: Some(RaftVote { term: 4, voted_for: 99, committed: true }),
+        ..Default::default()
+    })));
+    let request = m.vote(m.envelope());
+    let mut vote = Box::pin(candidate.vote(unproven(request.clone())));
+    // A handler advances only while the test polls it. Both stop where they wait for openraft.
+    assert!(append.as_mut().now_or_never().is_none());
+    until("openraft accepts the append", || m.group.view().term == Term(4)).await;
+    assert!(vote.as_mut().now_or_never().is_none(), "the vote must pass the first check");
+
+    assert!(append.await.expect("an answer").into_inner().granted_ms > 0);
+    let answer = vote.await.expect("an answer").into_inner();
+    assert_eq!(answer.vote, request.vote, "openraft must have granted the vote");
+    assert!(!answer.granted, "the member voted although it is bound to the leader of term 4");
 }
 
 /// Returns an append from 99, the leader of term 4. It commits the membership `ids` as log entry `index`.

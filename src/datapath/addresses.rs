@@ -15,7 +15,6 @@ use vipd_engine::decide::timing::CLOSE_WAIT;
 use vipd_model::Vip;
 use vipd_net::request::{Lifetime, add, ask, find_interface, lifetimes, list, remove, set, valid_s};
 use vipd_net::{NetError, monitor};
-use vipd_runtime::fault;
 
 /// A handle to the overlay addresses on one interface. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -111,7 +110,6 @@ impl Addresses {
 
     /// Lists the addresses once.
     pub(super) async fn look(&self) -> Result<Seen, NetError> {
-        fault!(wait "net.look", error(e) => return Err(NetError::Socket(e)));
         ask(|handle| async move {
             let found = match self.locate(&handle).await? {
                 Some(index) => lifetimes(&list(&handle, index, &self.0.vips).await?),
@@ -162,7 +160,6 @@ impl Interface for Addresses {
     async fn restore(&self, vip: Vip) -> Result<(), NetError> {
         ask(|handle| async move {
             let index = find_interface(&handle, &self.0.interface).await?;
-            fault!(wait "net.add");
             add(&handle, index, vip, &self.0.interface, self.0.lifetime_s).await
         })
         .await
@@ -214,7 +211,6 @@ impl Interface for Addresses {
             let Some(index) = self.locate(&handle).await? else {
                 return Ok(());
             };
-            fault!(wait "net.remove");
             let mut outcome = Ok(());
             for (_, found) in list(&handle, index, &[vip]).await? {
                 // Try them all, even if one cannot be removed.

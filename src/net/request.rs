@@ -46,7 +46,6 @@ pub async fn ask<T, F>(work: impl FnOnce(Handle) -> F) -> Result<T, NetError>
 where
     F: Future<Output = Result<T, NetError>>,
 {
-    fault!(wait "net.socket", error(e) => return Err(NetError::Socket(e)));
     let sender = SENDER.as_ref().map_err(|error| NetError::Socket(error.kind().into()))?;
     // Keep the `_unasked` receiver alive until this function returns. Otherwise the connection would close as soon as
     // its last handle is dropped, possibly before the response arrives.

@@ -371,7 +371,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Gate(permit) => {
-                fault!("loop.gate");
                 self.adapters.gate.set(permit);
             }
             Effect::Propose(command) => {
@@ -478,7 +477,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         runtime::spawn(async move {
             fault!(wait "loop.look");
             let result = cloud.read_routes(&interfaces, stamp).await;
-            fault!(wait "loop.looked");
             let _ = events.send(Event::RoutesRead { asked: asked_of, result }).await;
         });
     }
@@ -497,7 +495,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let (events, metrics) = (self.adapters.events.clone(), self.adapters.metrics.clone());
         runtime::spawn(async move {
             let epoch = permit.epoch();
-            fault!(wait "loop.swap");
             let call = cloud.swap(swap.clone(), permit, Arc::clone(&gate));
             let outcome = tokio::select! {
                 biased;
@@ -512,7 +509,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 metrics.fenced(why.label());
             }
             log::swap_ended(&swap, &outcome);
-            fault!(wait "loop.swapped");
             let _ = events.send(Event::Swapped { swap, epoch, outcome }).await;
         });
     }
@@ -521,7 +517,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let (cloud, events, stamp) =
             (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
         runtime::spawn(async move {
-            fault!(wait "loop.rehearse");
             let result = cloud.dry_run(swap.clone(), stamp).await;
             if let Err(error) = &result {
                 tracing::debug!(table = %swap.route.id(), %error, "EC2 did not confirm a permission by DryRun");
@@ -560,7 +555,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     }
 
     fn answer(&mut self, id: RequestId, answer: Result<Answer, Refusal>) {
-        fault!("loop.answer");
         if let Some(reply) = self.waiting.remove(&id) {
             let _ = reply.send(answer);
         }
@@ -574,7 +568,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     tracing::info!("stopping with the host: vipd stays until its last clients are gone")
                 }
             }
-            fault!("loop.stop");
         }
         Event::Stopping(what)
     }

@@ -160,7 +160,6 @@ async fn write_if(
     members: Members,
     only: Option<Precondition<TypeConfig>>,
 ) -> Result<(), Refusal> {
-    fault!(wait "member.change", error(e) => return Err(Refusal::Unchanged(e.to_string())));
     let change = settled(shared).await?.change_membership_if(members, false, only);
     match runtime::timeout(CHANGE_DEADLINE, change).await {
         Ok(Ok(_)) => Ok(()),

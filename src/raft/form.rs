@@ -153,7 +153,6 @@ enum Search {
 }
 
 async fn ask_all(shared: &Shared) -> Search {
-    fault!(wait "form.ask");
     let mut empty = BTreeMap::from([(shared.me, shared.name.clone())]);
     let mut wait = Vec::new();
     for member in shared.members.iter().filter(|m| m.name != shared.name) {

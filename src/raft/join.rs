@@ -206,7 +206,6 @@ pub(super) async fn until_taken_in(shared: Arc<Shared>) {
             shared.waits.send_replace(String::new());
             return;
         }
-        fault!(wait "join.ask");
         for (name, address) in shared.askable() {
             let request = shared.join_request(false);
             let call = shared

@@ -65,7 +65,6 @@ use self::lifeline::Registry;
 #[cfg(vipd_sim)]
 pub use links::direct;
 pub use links::{CallError, Carrier, Dial, GrpcDialer, Renewal};
-use vipd_runtime::fault;
 
 use self::links::Links;
 use self::quarantine::Quarantine;
@@ -335,7 +334,6 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         let stored = if mutant::on(Mutant::LongestLease) { 0 } else { shared.store.longest_lease_ms() };
         let longest = stored.max(shared.lease_ms);
         shared.store.raise_longest_lease_ms(shared.lease_ms).await?;
-        fault!(wait "raft.lease.saved");
         let quarantine =
             if fresh { Duration::ZERO } else { self.timing.quarantine_for(Duration::from_millis(longest)) };
         let until = self.began + quarantine;
@@ -427,7 +425,6 @@ impl Group {
     /// Appends `command` to the log, if this member is the leader. The ledger reflects the command once it is applied.
     pub async fn propose(&self, command: Command, deadline: Duration) -> Result<(), ProposeError> {
         codec::command_bytes(&command).map_err(|e| ProposeError::Raft(e.to_string()))?;
-        fault!(wait "raft.propose", error(e) => return Err(ProposeError::Raft(e.to_string())));
         match runtime::timeout(deadline, self.raft.client_write(command)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(ProposeError::Raft(error.to_string())),
@@ -497,7 +494,6 @@ impl Group {
 
     /// Starts a leadership transfer. The target `to` campaigns, and the voters drop their leases for this leader.
     pub async fn transfer(&self, to: Incarnation) -> Result<(), ProposeError> {
-        fault!(wait "raft.transfer", error(e) => return Err(ProposeError::Raft(e.to_string())));
         self.raft.trigger().transfer_leader(to.0).await.map_err(|e| ProposeError::Raft(e.to_string()))
     }
 
@@ -582,7 +578,6 @@ impl Group {
                 let view = this.view();
                 this.shared.contacts.note_role(&before, &view);
                 before = view.clone();
-                fault!(wait "raft.view");
                 if this.shared.events.send(Event::Raft(view)).await.is_err() {
                     return "the driver has stopped".to_owned();
                 }

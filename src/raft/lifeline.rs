@@ -35,7 +35,6 @@ use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Incarnation, Term, Time};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
-use vipd_runtime::fault;
 pub use vipd_transport::conn::detect::LIFELINE as PREFACE;
 use vipd_transport::tls::{Principal, Wire};
 
@@ -223,7 +222,6 @@ impl Lifelines {
 }
 
 async fn say_held(wire: &mut Wire) -> io::Result<()> {
-    fault!(wait "lifeline.admitted", error(e) => return Err(e));
     wire.write_all(&[HELD]).await?;
     wire.flush().await
 }
@@ -399,7 +397,6 @@ async fn ended(line: &mut Option<Line>) -> End {
 
 async fn open(shared: &Shared, followed: &Followed) -> Option<Held> {
     let Followed { term, leader, node } = followed;
-    fault!(wait "lifeline.open");
     let greeting = proto::LifelineGreeting { envelope: Some(shared.envelope(*leader)), term: term.0 };
     let opening = shared.links.lifeline(&node.name, &node.peer, greeting.encode_to_vec());
     match runtime::timeout(OPENING_TIMEOUT, opening).await {
@@ -434,7 +431,6 @@ impl Shared {
         if now < self.quarantine.until() || !self.promise().see_end(term, now) {
             return;
         }
-        fault!(wait "lifeline.ended");
         tracing::warn!(%term, %leader, "the owner's vipd has exited");
         self.forget(leader);
         // Cancel openraft's lease by faking a transfer from the dead leader to itself. The only effect is that openraft
@@ -484,7 +480,6 @@ impl Shared {
             if !still || now >= until || barred || self.promise().ended_term(now) != term {
                 return;
             }
-            fault!(wait "lifeline.campaign");
             if raft.trigger().elect(true).await.is_err() {
                 return;
             }

@@ -158,7 +158,6 @@ impl Network {
         let mut request = rpc.to_proto().map_err(unreachable)?;
         request.envelope = self.envelope();
         let sent = clock::now();
-        fault!(wait "peer.append.send", error(e) => return Err(unreachable(e)));
         let response = self.call(timeout, |mut c| async move { c.append(request).await }).await?;
         fault!(wait "peer.append.answer", error(e) => return Err(unreachable(e)));
         let sent = if mutant::on(Mutant::SendTime) { clock::now() } else { sent };
@@ -223,14 +222,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
         self.shared.promise().vote(term);
         self.shared.contacts.note_vote_saved(term);
         let request = self.to_vote_request(&rpc, false)?;
-        fault!(wait "peer.vote.send", error(e) => return Err(unreachable(e)));
         let timeout = if mutant::on(Mutant::LateVote) {
             option.hard_ttl()
         } else {
             VOTE_TIMEOUT.max(option.hard_ttl())
         };
         let response = self.call(timeout, |mut c| async move { c.vote(request).await }).await?;
-        fault!(wait "peer.vote.answer", error(e) => return Err(unreachable(e)));
         self.check_vote(&rpc, &response)?;
         let response = VoteResponse::from_proto(response).map_err(unreachable)?;
         check_term(&rpc.vote, &response.vote)?;
@@ -253,7 +250,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
             return Err(unreachable("this member waits for another candidate"));
         }
         let request = self.to_vote_request(&rpc, true)?;
-        fault!(wait "peer.pre-vote.send", error(e) => return Err(unreachable(e)));
         // Wait for the longest round trip that the lease tolerates. The timeout that openraft suggests (`hard_ttl`) is
         // only the minimum election timeout.
         let timeout = self.shared.round_trip_limit.max(option.hard_ttl());
@@ -275,7 +271,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let push = SnapshotPush { vote: Some(vote), meta: snapshot.meta, data: snapshot.snapshot };
         let mut request = push.to_proto().map_err(|e| failed(e.to_string()))?;
         request.envelope = self.envelope();
-        fault!(wait "peer.snapshot.send", error(e) => return Err(failed(e.to_string())));
         let call = self.call(option.hard_ttl(), |mut c| async move { c.snapshot(request).await });
         let response = tokio::select! {
             biased;
@@ -297,7 +292,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let target = self.shared.node(Incarnation(*rpc.to_node_id()));
         let sync = target.map(|node| self.shared.reports.sync_time(&node.name)).unwrap_or_default();
         request.target_sync_ms = u32::try_from(sync.as_millis()).unwrap_or(u32::MAX);
-        fault!(wait "peer.transfer.send", error(e) => return Err(unreachable(e)));
         let response = self.call(option.hard_ttl(), |mut c| async move { c.transfer(request).await }).await?;
         match TransferAnswer::from_proto(response).map_err(unreachable)? {
             TransferAnswer::Accepted => Ok(Ok(())),

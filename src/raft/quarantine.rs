@@ -11,7 +11,6 @@ use vipd_model::Time;
 use vipd_model::mutant::{self, Mutant};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
-use vipd_runtime::fault;
 
 pub(super) struct Quarantine {
     /// How long a member is quarantined after it wrongly believed the leader dead: a lease plus its margin.
@@ -51,7 +50,6 @@ pub(super) async fn end(shared: Arc<Shared>, until: Time) {
     if !mutant::on(Mutant::QuarantineCampaign) {
         runtime::sleep(until.since(clock::now())).await;
     }
-    fault!(wait "raft.quarantine.end");
     // Leave elections disabled if a new quarantine has started in the meantime.
     if shared.quarantine.until() == until {
         shared.update_elections();

@@ -247,7 +247,6 @@ impl Peer for PeerService {
     async fn form(&self, request: Request<proto::FormRequest>) -> Answer<proto::FormResponse> {
         let (principal, request) = open(request)?;
         self.0.is_named(&principal, &request.from)?;
-        fault!(wait "serve.form", error(e) => return Err(internal(e)));
         self.0.form(&request).await.map_err(|e| refused(e.to_string()))?;
         Ok(Response::new(proto::FormResponse {}))
     }
@@ -256,7 +255,6 @@ impl Peer for PeerService {
         let from = source(&request);
         let (principal, request) = open(request)?;
         self.0.is_named(&principal, &request.member)?;
-        fault!(wait "serve.join", error(e) => return Err(internal(e)));
         let reverted = request.reverted;
         let answer = if reverted {
             super::reverted::allow_start_over(&self.0, &request)
@@ -284,7 +282,6 @@ impl Peer for PeerService {
         let leader = Incarnation(rpc.vote.leader_id.voted_for);
         fault!(wait "serve.append", error(e) => return Err(internal(e)));
         let response = raft.append_entries(rpc).await.map_err(internal)?;
-        fault!(wait "serve.append.answer", error(e) => return Err(internal(e)));
         let accepted = response.is_ok();
         if accepted {
             let until = came + Duration::from_millis(self.0.lease_ms);
@@ -313,7 +310,6 @@ impl Peer for PeerService {
             rpc.leadership_transfer_from = Some(followed);
         }
         let candidate = rpc.vote;
-        fault!(wait "serve.vote", error(e) => return Err(internal(e)));
         let mut response = if self.is_free(ended, transfer) {
             raft.vote(rpc).await.map_err(internal)?
         } else {
@@ -322,7 +318,6 @@ impl Peer for PeerService {
             let last = raft.data_metrics().borrow_watched().last_log;
             VoteResponse::new(raft.server_metrics().borrow_watched().vote, last, false)
         };
-        fault!(wait "serve.voted", error(e) => return Err(internal(e)));
         if response.vote_granted {
             let term = Term(response.vote.leader_id.term);
             self.0.gate.voted(term);
@@ -342,7 +337,6 @@ impl Peer for PeerService {
         let (ended, transfer) = (request.ended_term, request.leadership_transfer);
         let rpc = VoteRequest::from_proto(request).map_err(garbled)?;
         let candidate = rpc.vote;
-        fault!(wait "serve.pre-vote", error(e) => return Err(internal(e)));
         let mut response = raft.pre_vote(rpc).await.map_err(internal)?;
         response.vote_granted &= self.is_free(ended, transfer);
         response.vote_granted |= mutant::on(Mutant::PreVote);
@@ -355,7 +349,6 @@ impl Peer for PeerService {
         let (vote, push) = SnapshotPush::from_leader(request).map_err(garbled)?;
         self.hears(&vote)?;
         let snapshot = Snapshot { meta: push.meta, snapshot: push.data };
-        fault!(wait "serve.snapshot", error(e) => return Err(internal(e)));
         let response = raft.install_full_snapshot(vote, snapshot).await.map_err(internal)?;
         Ok(Response::new(response.to_proto().map_err(internal)?))
     }
@@ -371,7 +364,6 @@ impl Peer for PeerService {
         }
         let targets_sync = Duration::from_millis(request.target_sync_ms.into());
         let rpc = TransferLeaderRequest::from_proto(request).map_err(garbled)?;
-        fault!(wait "serve.transfer", error(e) => return Err(internal(e)));
         self.0.promise().release(Term(rpc.from_leader().leader_id.term));
         self.expect_takeover(&rpc, targets_sync);
         let answer = raft.handle_transfer_leader(rpc).await.map_err(internal)?;
@@ -394,7 +386,6 @@ impl Peer for PeerService {
         let Some(node) = self.0.node(from).filter(|node| node.name == member.name) else {
             return Err(refused(format!("{from} is not {} in this cluster", member.name)));
         };
-        fault!(wait "serve.report", error(e) => return Err(internal(e)));
         let (clones, now) = (&self.0.clones, clock::now());
         let mine = if clones.accepts((from, &node), &request, source, now) {
             self.0.reports.secrets.learn(&node.name, request.tunnel_secret.as_deref());
@@ -423,7 +414,6 @@ impl Peer for PeerService {
         let (principal, request) = open(request)?;
         self.admit(&principal, request.envelope.as_ref())?;
         let verb = request.verb.ok_or_else(|| garbled("no command in it"))?;
-        fault!(wait "serve.forward", error(e) => return Err(internal(e)));
         let delegation_handler =
             self.0.delegation_handler.get().ok_or_else(|| Status::unavailable("this member is starting"))?;
         let who = Who { name: request.who.chars().take(WHO_MAX).collect(), role: request.role };

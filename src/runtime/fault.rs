@@ -23,7 +23,7 @@
 /// ```ignore
 /// fault!("store.fsync.before", error(e) => return Err(e));   // sync code: stall, error, panic, abort
 /// fault!(wait "loop.event");                                 // async code: pause and delay too
-/// fault!(wait "serve.vote", error(e) => return Err(internal(e)));
+/// fault!(wait "serve.append", error(e) => return Err(internal(e)));
 /// ```
 #[cfg(feature = "fault-points")]
 #[macro_export]

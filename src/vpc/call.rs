@@ -21,7 +21,6 @@ use super::errors;
 use super::fence::AttemptFence;
 use super::fenced_body::FencedBody;
 use vipd_runtime::clock;
-use vipd_runtime::fault;
 
 /// The root element of an XML response must start within this many bytes. The XML declaration comes before it.
 const ROOT_WITHIN: usize = 512;
@@ -140,7 +139,6 @@ impl Intercept for Call {
         _: &RuntimeComponents,
         _: &mut ConfigBag,
     ) -> Result<(), BoxError> {
-        fault!("vpc.credentials", error(e) => return Err(e.into()));
         self.append_tail(context.request_mut(), "x-amz-user-agent")
     }
 

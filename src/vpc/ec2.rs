@@ -252,7 +252,6 @@ impl Ec2 {
     }
 
     async fn interface(&self, eni: &EniId, stamp: Stamp) -> Result<NetworkInterface, CloudError> {
-        fault!(wait "vpc.eni");
         let call = self.call(DESCRIBE_INTERFACES, stamp);
         let request = self.own.describe_network_interfaces().network_interface_ids(eni.as_str());
         let send = request.customize().interceptor(call.clone()).send();
@@ -433,7 +432,6 @@ impl Ec2 {
         let _shut = ShutOnDrop(call);
         let started = clock::now();
         let answer = send.await;
-        fault!(wait "vpc.answer");
         let took = clock::now().since(started);
         let result = answer.map_err(|error| {
             let attempt = Attempt {
@@ -454,7 +452,6 @@ impl Ec2 {
 
 impl Cloud for Ec2 {
     async fn read_routes(&self, interfaces: &[EniId], stamp: Stamp) -> Result<ObservedRoutes, CloudError> {
-        fault!(wait "vpc.look");
         let tables = self.tables_now();
         let (found, elastic_ips) = tokio::join!(
             self.in_time(self.read_managed(&tables, stamp)),
@@ -480,7 +477,6 @@ impl Cloud for Ec2 {
         if let Err(fenced) = gate.check(&permit, clock::now()) {
             return Outcome::Fenced(fenced);
         }
-        fault!(wait "vpc.swap.checked");
         let stamp = Stamp { term: permit.term(), epoch: permit.epoch() };
         let tail = user_agent::tail(&self.cluster, &self.member, stamp);
         let fence = Arc::new(AttemptFence::new(permit, gate));

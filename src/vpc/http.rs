@@ -22,7 +22,6 @@ use super::dns::Resolver;
 use super::pool::Pool;
 use super::proxy::{Proxy, ProxyClient};
 use vipd_cloud::inspect::Reached;
-use vipd_runtime::fault;
 use vipd_transport::tls;
 
 /// The maximum size of a response body. A route is about 300 bytes of XML, and a table has up to 2000 routes. If a
@@ -138,9 +137,7 @@ impl HttpConnector for BoundedConnector {
         let narrow = Narrow::of(&request);
         let answer = self.0.call(request);
         HttpConnectorFuture::new(async move {
-            fault!(wait "vpc.connect");
             let mut answer = answer.await?;
-            fault!(wait "vpc.head");
             let body = mem::replace(answer.body_mut(), SdkBody::taken());
             *answer.body_mut() = match narrow {
                 // Validate only successful responses, because only those are copied into the SDK's next request. Pass

@@ -12,7 +12,6 @@ use super::errors::chain;
 use super::http::http_client;
 use ipnet::IpNet;
 use vipd_model::{EniId, ParseError};
-use vipd_runtime::fault;
 
 /// The connect timeout and the read timeout. One second is generous, because IMDS is on the same host.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -215,7 +214,6 @@ async fn ask(client: &Client, path: String, question: Question) -> Result<String
 
 /// Reads `path` from IMDS. Returns `None` on a 404 response.
 async fn if_any(client: &Client, path: String, question: Question) -> Result<Option<String>, ImdsError> {
-    fault!(wait "vpc.imds");
     match client.get(path).await {
         Ok(text) if text.as_ref().len() > question.max_bytes => {
             let message = format!("an answer of {} bytes is none", text.as_ref().len());

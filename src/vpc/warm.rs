@@ -10,7 +10,6 @@ use tokio::sync::watch;
 use super::Stamp;
 use super::ec2::Ec2;
 use vipd_config::InForce;
-use vipd_runtime::fault;
 
 /// How often a request is sent to keep each connection open. This is well below the idle timeout (`http.rs`).
 const WARM_INTERVAL: Duration = Duration::from_secs(10);
@@ -18,7 +17,6 @@ const WARM_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs until the process exits.
 pub async fn keep(config: watch::Receiver<InForce>, cloud: Arc<Ec2>, stamp: watch::Receiver<Stamp>) {
     loop {
-        fault!(wait "start.warm");
         let (now, config) = (*stamp.borrow(), Arc::clone(&config.borrow().config));
         // A witness needs no warm connections, because it never changes a route.
         let connections = if config.is_witness() { 0 } else { config.aws.warm_connections };

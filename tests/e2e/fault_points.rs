@@ -9,32 +9,43 @@ use crate::fault::vipd_faults;
 use crate::lab::Lab;
 use crate::status::others;
 
-/// Collects every name in `fault!("...")` and `fault!(wait "...")` under `path`.
-fn collect_point_names(path: &Path, found: &mut Vec<String>) {
+/// Returns the text of all Rust files under `path`, without the comment lines.
+fn read_code(path: &Path) -> String {
     if path.is_dir() {
-        std::fs::read_dir(path).unwrap().for_each(|entry| collect_point_names(&entry.unwrap().path(), found));
-        return;
+        return std::fs::read_dir(path).unwrap().map(|entry| read_code(&entry.unwrap().path())).collect();
     }
     if path.extension().is_none_or(|extension| extension != "rs") {
-        return;
+        return String::new();
     }
     let text = std::fs::read_to_string(path).unwrap();
-    let code = text.lines().filter(|l| !l.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
-    for (at, _) in code.match_indices("fault!(") {
-        let rest = code[at + "fault!(".len()..].trim_start().trim_start_matches("wait").trim_start();
-        if let Some(name) = rest.strip_prefix('"').and_then(|rest| rest.split('"').next()) {
-            found.push(name.to_owned());
-        }
+    text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("//")).collect()
+}
+
+/// Returns every name in `fault!("...")` and `fault!(wait "...")` in the product.
+fn point_names() -> BTreeSet<String> {
+    let code = read_code(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    let mut names = BTreeSet::new();
+    for arguments in code.split("fault!(").skip(1) {
+        let name = arguments.split('"').nth(1).unwrap();
+        assert!(names.insert(name.to_owned()), "two fault points are named {name}");
     }
+    assert!(!names.is_empty(), "no fault point was found");
+    names
 }
 
 #[test]
+#[ignore = "release: needs vipd-faults"]
+fn a_test_names_each_fault_point() {
+    let tests = read_code(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e"));
+    let mut unused = point_names();
+    unused.retain(|name| !tests.contains(&format!("\"{name}\"")));
+    assert!(unused.is_empty(), "no test uses {unused:?}: write one, or delete the fault point");
+}
+
+#[test]
+#[ignore = "release: needs vipd-faults"]
 fn only_vipd_faults_has_fault_points() {
-    let mut found = Vec::new();
-    collect_point_names(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
-    let points: BTreeSet<String> = found.iter().cloned().collect();
-    assert_eq!(points.len(), found.len(), "a name is used twice: {found:?}");
-    assert!(points.len() >= 40, "{points:?}");
+    let points = point_names();
     let (shipped, faulty) = (Path::new(env!("CARGO_BIN_EXE_vipd")), vipd_faults());
     let (shipped_bytes, faulty_bytes) = (std::fs::read(shipped).unwrap(), std::fs::read(&faulty).unwrap());
     let has = |program: &[u8], word: &str| memmem::find(program, word.as_bytes()).is_some();
@@ -47,7 +58,7 @@ fn only_vipd_faults_has_fault_points() {
 
 /// `pause` stops one task, `stall` stops the process, and an unsupported action terminates it.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: needs vipd-faults"]
 fn fault_actions_work_as_documented() {
     let lab = Lab::up_with_fault_points("actions");
     let owner = lab.steady();

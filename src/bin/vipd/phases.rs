@@ -69,7 +69,6 @@ pub async fn run(
     let Some(store) = stop.unless_stopped(open_store(&config, &systemd, log_queue)).await.transpose()? else {
         return Ok(());
     };
-    vipd_runtime::fault!(wait "start.opened");
     let (daemon, queues) = Daemon::new(config, transport, systemd, log_queue)?;
     let dial = Arc::new(GrpcDialer::new(daemon.transport.clone()));
     let starting =
@@ -77,7 +76,6 @@ pub async fn run(
     let Some(metrics_problem) = stop.unless_stopped(daemon.listen(&starting)).await.transpose()? else {
         return Ok(());
     };
-    vipd_runtime::fault!(wait "start.listening");
     let host = daemon.prepare_host(&starting, metrics_problem).await?;
     daemon.report_ready().await;
 
@@ -94,7 +92,6 @@ pub async fn run(
             return ended.map(drop);
         }
     };
-    vipd_runtime::fault!(wait "start.grouped");
     daemon.group.send_replace(Some(found.group.clone()));
     let unmanaged = daemon.watch_ec2(&found, Arc::clone(&host.doctor)).await;
     tokio::spawn(daemon.watch_files(path, log, &found).run(
@@ -455,7 +452,6 @@ impl Daemon {
         };
         loops.lift().await;
         relay.end().await;
-        vipd_runtime::fault!(wait "stop.over");
         ended
     }
 }

@@ -22,8 +22,8 @@ use vipd_engine::decide::{
 use vipd_engine::ledger::Reason;
 use vipd_model::{Epoch, Member, Name, USUAL_PRIORITY, truncate};
 use vipd_raft::{self as raft, Group, Unanswered, Who};
+use vipd_runtime as runtime;
 use vipd_runtime::log_limit::Refusals;
-use vipd_runtime::{self as runtime, fault};
 use vipd_transport::tls::Principal;
 
 /// Requests to the driver.
@@ -327,7 +327,6 @@ impl AdminHandler {
             return Err(self.starting());
         }
         let (tx, rx) = oneshot::channel();
-        fault!(wait "rpc.query");
         self.queries.send(query(tx)).await.map_err(|_| Failure::stopping())?;
         rx.await.map_err(|_| Failure::stopping())
     }

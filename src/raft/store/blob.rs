@@ -7,7 +7,6 @@ use prost::Message as _;
 use crate::codec::{SnapshotPush, Wire};
 use crate::types::{LogId, Snapshot};
 use vipd_api::proto;
-use vipd_runtime::fault;
 
 use super::cells;
 use super::core::Core;
@@ -54,7 +53,6 @@ impl Core {
         let generation = self.next_generation();
         let new = prefix(kind, generation);
         self.write(cells::put(&self.blobs, &new, bytes))?;
-        fault!("store.blob.unnamed");
         let crc = crc32(0, bytes);
         let named = BlobRef { generation, len: bytes.len() as u64, crc, last };
         let old = self.update(|head| {
@@ -64,7 +62,6 @@ impl Core {
                 Some(_) | None => Ok(slot.replace(named)),
             }
         })?;
-        fault!("store.blob.named");
         match old {
             Some(old) => self.write(cells::remove(&self.blobs, &prefix(kind, old.generation))),
             None => Ok(()),

@@ -88,7 +88,6 @@ impl Saver {
         fault!("store.save", error(e) => return Err(StoreError::Disk(e)));
         self.space.prepare_save();
         self.mark.begin(change).map_err(StoreError::Disk)?;
-        fault!("store.flush.before", error(e) => return Err(StoreError::Disk(e)));
         self.core.db.flush()?;
         fault!("store.fsync.before", error(e) => return Err(StoreError::Disk(e)));
         self.disk.sync().map_err(StoreError::Disk)?;
@@ -135,7 +134,6 @@ impl Saver {
             sweeping |= jobs.iter().any(|job| matches!(job, Job::Sweep));
             if jobs.iter().any(Job::needs_save) {
                 let saved = self.save();
-                fault!("store.acknowledge");
                 for job in jobs.extract_if(.., |job| job.needs_save()) {
                     job.complete(&saved);
                 }

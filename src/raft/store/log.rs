@@ -221,7 +221,6 @@ impl RaftLogStorage<TypeConfig> for Store {
     /// There is one exception: a committed vote is synced at once if any log entries are still unsaved. This is
     /// necessary because openraft assumes that all earlier writes are durable when `save_vote` returns.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        fault!(wait "store.vote.before", error(e) => return Err(e));
         self.core.update(|head| {
             head.vote = Some(*vote);
             Ok(())
@@ -258,20 +257,16 @@ impl RaftLogStorage<TypeConfig> for Store {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        fault!(wait "store.append.before", error(e) => return Err(e));
         self.core.append(&entries)?;
-        fault!(wait "store.append.unsaved");
         Ok(self.flusher.append(callback).await?)
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        fault!(wait "store.truncate", error(e) => return Err(e));
         self.core.truncate_after(last_log_id)?;
         Ok(self.flusher.saved().await?)
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        fault!(wait "store.purge", error(e) => return Err(e));
         self.core.purge(log_id)?;
         Ok(self.flusher.submit(Job::Sweep).await?)
     }

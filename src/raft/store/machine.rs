@@ -120,7 +120,6 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
             }
             responders.extend(responder);
         }
-        fault!(wait "machine.publish");
         self.publish();
         for responder in responders {
             responder.send(());
@@ -134,10 +133,8 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> Result<(), io::Error> {
-        fault!(wait "snapshot.install", error(e) => return Err(e));
         let ledger = serde_json::from_slice(&snapshot).map_err(StoreError::Ledger)?;
         self.store.put_snapshot(meta, &snapshot).await?;
-        fault!(wait "snapshot.installed");
         self.replace(ledger, meta);
         Ok(())
     }
@@ -158,7 +155,6 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        fault!(wait "snapshot.build", error(e) => return Err(e));
         let snapshot = serde_json::to_vec(&*self.ledger).map_err(StoreError::Ledger)?;
         self.store.put_snapshot(&self.meta, &snapshot).await?;
         Ok(Snapshot { meta: self.meta.clone(), snapshot })

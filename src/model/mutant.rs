@@ -2,10 +2,23 @@
 //! test build `vipd-faults` removes the guard that `VIPD_MUTANT` names. In every other build all guards are in force,
 //! and this module does nothing.
 
-/// A guard that can be removed. Each comment says what happens without it. F-a to F-c and the numbered holes are in
-/// FENCING.md.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mutant {
+/// Declares [`Mutant`] and [`Mutant::ALL`] from one list, so that the simulation cannot skip a mutant.
+macro_rules! mutants {
+    ($($(#[$comment:meta])* $name:ident,)*) => {
+        /// A guard that can be removed. Each comment says what happens without it. F-a to F-c and the numbered holes
+        /// are in FENCING.md.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Mutant {
+            $($(#[$comment])* $name,)*
+        }
+
+        impl Mutant {
+            pub const ALL: &[Mutant] = &[$(Mutant::$name),*];
+        }
+    };
+}
+
+mutants! {
     /// A promise counts in full, as if all clocks ran at the same rate (F-a).
     Drift,
     /// Bytes leave until the very end of the lease (F-a).
@@ -139,76 +152,6 @@ pub enum Mutant {
     NextTarget,
     /// Every read that contradicts an accepted association is taken for lag.
     LateAssociation,
-}
-
-impl Mutant {
-    pub const ALL: &[Mutant] = &[
-        Mutant::Drift,
-        Mutant::Margin,
-        Mutant::SendTime,
-        Mutant::GrantedLength,
-        Mutant::QuarantineVote,
-        Mutant::QuarantineCampaign,
-        Mutant::LongestLease,
-        Mutant::BodyCheck,
-        Mutant::DropInAir,
-        Mutant::GateEpoch,
-        Mutant::OwnClaim,
-        Mutant::NewestClaim,
-        Mutant::Intent,
-        Mutant::StillIntended,
-        Mutant::ClosedBeforeTransfer,
-        Mutant::CallsInTheAir,
-        Mutant::SpentTerm,
-        Mutant::VoteWhileLeading,
-        Mutant::VoteShutsGate,
-        Mutant::PreVote,
-        Mutant::TargetIncarnation,
-        Mutant::AcknowledgedBeforeSaved,
-        Mutant::VoteOvertakesEntries,
-        Mutant::ReadBack,
-        Mutant::Stray,
-        Mutant::RewriteBackoff,
-        Mutant::ReleaseAddress,
-        Mutant::DrainedLeader,
-        Mutant::DrainedClaim,
-        Mutant::OneSawTheEnd,
-        Mutant::ResetIsFin,
-        Mutant::DeafToTheDead,
-        Mutant::NoAckToTheDead,
-        Mutant::OwnPromise,
-        Mutant::JointLease,
-        Mutant::VoterKnowsItIsIn,
-        Mutant::OlderCopy,
-        Mutant::AddressWhileRouted,
-        Mutant::RenewWithoutLease,
-        Mutant::RenewAtStart,
-        Mutant::ReadAfterOutdated,
-        Mutant::PresentByAppends,
-        Mutant::NotFoundIsChecked,
-        Mutant::OwnerKeepsLimit,
-        Mutant::ForwardToTheDead,
-        Mutant::DirectOthers,
-        Mutant::DirectWithoutLease,
-        Mutant::Silence,
-        Mutant::LateVote,
-        Mutant::LateAcknowledgement,
-        Mutant::ElectionPause,
-        Mutant::WaitForTarget,
-        Mutant::RetryWithoutRead,
-        Mutant::DistrustOldRead,
-        Mutant::RepairWithoutLease,
-        Mutant::RestoreAddress,
-        Mutant::SwapRightRoutes,
-        Mutant::Spare,
-        Mutant::ServeAfterZonal,
-        Mutant::AssociateAgain,
-        Mutant::DisplaceForeignIp,
-        Mutant::KeepElasticIp,
-        Mutant::MissedMove,
-        Mutant::NextTarget,
-        Mutant::LateAssociation,
-    ];
 }
 
 /// Whether this guard is removed.

@@ -42,9 +42,9 @@ pub(crate) fn handover_command(text: &str) -> Command {
     }
 }
 
-/// Returns a valid log that starts at index 0 and contains the common kinds of commands.
+/// Returns a valid log that starts at index 0 and contains every kind of command.
 pub(crate) fn commands() -> Vec<Entry> {
-    use vipd_engine::ledger::Phases;
+    use vipd_engine::ledger::{Layout, Phases};
     use vipd_model::{Epoch, RouteKey};
     let name = |text: &str| text.parse().expect("a name");
     let route = |table: &str| RouteKey::Overlay {
@@ -59,6 +59,8 @@ pub(crate) fn commands() -> Vec<Entry> {
         at: WallMs(at),
         routes: routes.clone(),
     };
+    let resource = |text: &str| text.parse().expect("a resource");
+    let zones = [("rtb-0a".parse().expect("a table"), name("eu-west-1a"))].into();
     let all = [
         Command::Pause { at: WallMs(1) },
         Command::Resume,
@@ -78,6 +80,16 @@ pub(crate) fn commands() -> Vec<Entry> {
             request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned()],
         },
         Command::Calm { epoch: Epoch(9) },
+        Command::AllUpgraded,
+        Command::Assign {
+            epoch: Epoch(9),
+            version: 0,
+            at: WallMs(6),
+            layout: Some(Layout::new(&zones, &[(resource("rtb-0a"), name("az-b"))].into())),
+            elastic_ips: [(resource("eipalloc-0a"), name("az-b"))].into(),
+            reasons: [(name("az-a"), "drained".to_owned())].into(),
+        },
+        Command::Confirm { version: 13, resources: vec![resource("rtb-0a")] },
     ];
     (0..).zip(all).map(|(index, command)| entry(3, index, EntryPayload::Normal(command))).collect()
 }

@@ -1,5 +1,6 @@
 //! Tests that values survive encoding and decoding, and that invalid messages are refused.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use prost::Message;
@@ -79,6 +80,22 @@ fn responses_refer_only_to_sent_entries() {
     // openraft would panic on a conflict with the empty log.
     let first_heartbeat = AppendEntriesRequest { prev_log_id: None, ..heartbeat };
     assert!(AppendAnswer::Conflict.into_result(&first_heartbeat).is_err());
+}
+
+#[test]
+fn the_samples_cover_every_command() {
+    let mut sampled = BTreeSet::new();
+    for entry in commands() {
+        if let EntryPayload::Normal(command) = entry.payload {
+            let json = serde_json::to_value(command).unwrap();
+            sampled.insert(json.get("type").unwrap().as_str().unwrap().to_owned());
+        }
+    }
+    // serde lists all variants, each in backticks, when it refuses an unknown one.
+    let error = serde_json::from_str::<Command>(r#"{"type":"?"}"#).unwrap_err().to_string();
+    let (_, variants) = error.split_once("expected one of").unwrap();
+    let all: BTreeSet<String> = variants.split('`').skip(1).step_by(2).map(str::to_owned).collect();
+    assert_eq!(sampled, all, "add the missing command to `samples::commands`");
 }
 
 #[test]

@@ -146,15 +146,14 @@ async fn the_general_script_runs_last() {
 async fn a_hanging_script_is_stopped() {
     let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::new());
     // The script's child would survive if vipctl killed only the script.
-    let (program, log) =
-        script(&dir, &format!("sleep 1000 & echo $! >{}; wait", dir.path().join("child").display()));
+    let children = dir.path().join("children");
+    let (program, log) = script(&dir, &format!("sleep 1000 & echo $! >>{}; wait", children.display()));
     let mut following = follow(&fake.on_tcp().await, &["--notify", &program, "--limit", "300ms"]);
-    wait_for_lines(&log, 1).await;
+    let child: u32 = wait_for_lines(&children, 1).await[0].parse().unwrap();
     set_owner(&fake, 94, "az-a", &[a_move(94, "az-a")]);
     assert_eq!(wait_for_lines(&log, 2).await[1], "<INSTANCE><edge><BACKUP><100>");
     let said = BufReader::new(following.stderr.take().unwrap()).lines().next_line().await.unwrap().unwrap();
     assert!(said.contains("was stopped after 0.3 s, at the change to MASTER"), "{said}");
-    let child: u32 = std::fs::read_to_string(dir.path().join("child")).unwrap().trim().parse().unwrap();
     let start = Instant::now();
     // The child is killed too.
     while Path::new(&format!("/proc/{child}/exe")).exists() {

@@ -16,8 +16,11 @@ jobs:
     timeout-minutes: 150
     steps:
       - uses: actions/checkout@v7
+      # Otherwise git refuses the checkout, which belongs to another user, and the programs cannot name their commit.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup target add aarch64-unknown-linux-gnu
       - run: ./cluster/release.sh "$GITHUB_REF_NAME"
+      - run: target/dist/vipd --version | grep -F "($(git rev-parse --short=12 HEAD))"
       - uses: actions/upload-artifact@v7
         with:
           name: release

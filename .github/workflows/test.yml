@@ -25,9 +25,8 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v7
-        with:
-          # The tests build the previous release from the history.
-          fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Docker mounts it with noexec, and the labs start scripts there.
+      - run: mount -o remount,exec /dev/shm
       - run: rustup component add clippy rustfmt
       - run: .ci/run

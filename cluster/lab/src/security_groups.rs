@@ -52,11 +52,6 @@ pub struct Tracking {
 }
 
 impl Tracking {
-    /// Packets from the middle of a connection are dropped, so open connections hang when their route changes.
-    pub const NO_MIDSTREAM: Self = Self::new(Admits::Syn, Admits::Syn);
-    /// The outbound rules do not cover the clients, so responses to forwarded connections are dropped.
-    pub const NO_RETURN: Self = Self::new(Admits::Any, Admits::Opening);
-
     pub const fn new(inbound: Admits, outbound: Admits) -> Self {
         Self { inbound, outbound, capacity: DEFAULT_CAPACITY, idle_timeout_s: None }
     }

@@ -4,7 +4,7 @@
 verify: docs
     ./cluster/test.sh quick
 
-# The default tier: the lab, moto, the package on a booted systemd; as root
+# The default tier: the lab, the package on a booted systemd; as root
 verify-all: docs
     ./cluster/test.sh
 

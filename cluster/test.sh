@@ -7,15 +7,12 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=cluster/setup.sh
 source cluster/setup.sh
+# shellcheck source=cluster/scripts/targets.sh
+source cluster/scripts/targets.sh
 
 QUICK=(format build lints units)
-DEFAULT=(tools "${QUICK[@]}" simulation adapters demo packages programs e2e)
-RELEASE=("${DEFAULT[@]}" slow-e2e terraform trial site benchmarks dependencies fuzz)
-
-# These test targets need root or moto.
-ADAPTERS=(health lab model net relay)
-# The step `units` runs every test target that is not listed here, so a new target cannot be forgotten.
-ELSEWHERE=("${ADAPTERS[@]}" e2e pack sim fence)
+DEFAULT=(tools "${QUICK[@]}" simulation adapters demo packages e2e)
+RELEASE=("${DEFAULT[@]}" programs slow-e2e terraform trial site benchmarks dependencies fuzz)
 
 step_tools() {
     if ((EUID != 0)); then
@@ -23,51 +20,62 @@ step_tools() {
         echo "next: run it as root, or ./cluster/test.sh quick" >&2
         exit 2
     fi
-    setup haproxy iproute2 nftables ethtool ca-certificates util-linux curl jq python3-venv moto awscli \
-        systemd systemd-container dpkg-dev rpm promtool
-    if [[ "$VIPD_TIER" == release ]]; then setup firewalls keepalived; fi
+    setup haproxy iproute2 nftables ethtool ca-certificates util-linux procps curl jq python3 systemd systemd-container \
+        dpkg-dev promtool
+    if [[ "$VIPD_TIER" == release ]]; then setup python3-venv moto awscli rpm firewalls keepalived; fi
 }
 
 step_format() { cargo fmt --all -- --check; }
 
-step_build() { cargo build --workspace --bins --tests; }
+step_build() { cargo build --bins --tests; }
 
 step_lints() {
     if ((!is_quick)); then setup shellcheck; fi
     ./cluster/scripts/lint.sh
 }
 
-step_units() {
-    local targets
-    targets="$(cargo metadata --no-deps --format-version 1 | grep -oP '"kind":\["test"\][^}]*?"name":"\K[^"]+' |
-        grep -vxF "${ELSEWHERE[@]/#/-e}" | sed 's/^/--test=/')"
-    # shellcheck disable=SC2086
-    run_tests --lib --bins $targets
-}
+# Plain `cargo test`, as a user without privileges.
+step_units() { env VIPD_MARKS= "$runner=cluster/scripts/unprivileged.sh" cargo test --no-fail-fast; }
 
 step_simulation() { ./cluster/scripts/sim.sh; }
 
-step_adapters() { RUST_TEST_THREADS=4 run_lab_tests "${ADAPTERS[@]/#/--test=}"; }
+# The lab's other targets, and the tests that plain `cargo test` has ignored.
+step_adapters() {
+    local lab plain failure=0
+    mapfile -t lab < <(lab_targets | grep -vx -e --test=e2e)
+    mapfile -t plain < <(test_targets true | grep -vx -e --test=pack)
+    export RUST_TEST_THREADS=4
+    prepare_lab
+    run_tests "${lab[@]}" || failure=1
+    VIPD_IGNORED=--ignored run_tests --lib --bins "${plain[@]}"
+    return "$failure"
+}
 
 step_demo() { nice -n -10 ./cluster/demo.sh; }
 
-step_packages() { RUST_TEST_THREADS=3 run_lab_tests --test pack; }
+step_packages() {
+    prepare_lab
+    RUST_TEST_THREADS=3 VIPD_IGNORED=--ignored run_tests --test pack
+}
 
-# The other builds of vipd that the e2e tests run: one with fault points (docs/internals/FAULTS.md), and the previous release.
+# The other builds of vipd that the slow e2e tests run: one with fault points (docs/internals/FAULTS.md), and the previous release.
 step_programs() {
-    cargo build --workspace --features vipd/fault-points --bin vipd-faults
+    cargo build --features vipd/fault-points --bin vipd-faults
     setup released
 }
 
 # The tests themselves limit how many labs run at a time (tests/e2e/machine.rs).
 run_e2e() {
-    step_programs || echo "a program is missing, so the tests that need it will fail" >&2
-    RUST_TEST_THREADS=$((2 * $(nproc))) run_lab_tests --test e2e
+    prepare_lab
+    RUST_TEST_THREADS=$((2 * $(nproc))) run_tests --test e2e
 }
 
-step_e2e() { VIPD_IGNORED='' run_e2e; }
+step_e2e() { VIPD_MARKS='' run_e2e; }
 
-step_slow-e2e() { VIPD_IGNORED=--ignored run_e2e; }
+step_slow-e2e() {
+    step_programs || echo "a program is missing, so the tests that need it will fail" >&2
+    VIPD_IGNORED=--ignored run_e2e
+}
 
 step_terraform() { ./cluster/scripts/terraform.sh; }
 
@@ -84,19 +92,18 @@ step_site() {
     unshare --net sh -c 'ip link set lo up && env -u http_proxy -u HTTP_PROXY /usr/bin/python3 tests/browser.py "$0"' "$index"
 }
 
-step_benchmarks() { cargo build --workspace --benches; }
+step_benchmarks() { cargo build --benches; }
 
 step_dependencies() { ./cluster/scripts/deny.sh; }
 
 step_fuzz() { ./cluster/scripts/fuzz.sh 10; }
 
-run_tests() { cargo test --workspace --no-fail-fast "$@"; }
+run_tests() { cargo test --no-fail-fast "$@"; }
 
 # Each step can run alone, so it first makes sure of the tools and the programs.
-run_lab_tests() {
+prepare_lab() {
     step_tools
-    cargo build --workspace --bins
-    run_tests "$@"
+    cargo build --bins
 }
 
 # The whole machine's processor time in seconds. `times` would miss the labs' daemons, which are not our children.
@@ -145,11 +152,11 @@ summary() {
     return 1
 }
 
-export VIPD_TIER='' VIPD_IGNORED=''
+export VIPD_TIER='' VIPD_MARKS=test.sh VIPD_IGNORED=''
 is_quick=0
 case "${1:-}" in
 quick) known=("${QUICK[@]}") is_quick=1 && shift ;;
-release) known=("${RELEASE[@]}") VIPD_TIER=release VIPD_IGNORED=--include-ignored && shift ;;
+release) known=("${RELEASE[@]}") VIPD_TIER=release VIPD_MARKS='test.sh|release' && shift ;;
 all) known=("${DEFAULT[@]}") && shift ;;
 *) known=("${DEFAULT[@]}") ;;
 esac
@@ -165,8 +172,8 @@ done
 if ((EUID != 0)) && [[ "${steps[0]}" == tools ]]; then step_tools; fi
 
 setup_toolchain
-host="$(rustc --print host-tuple | tr a-z- A-Z_)"
-export "CARGO_TARGET_${host}_RUNNER=cluster/scripts/run-tests.sh"
+runner="CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER"
+export "$runner=cluster/scripts/run-tests.sh"
 logs="${CARGO_TARGET_DIR:-target}/test-logs"
 mkdir -p "$logs"
 rows=() failed=() first_processor="$(processor_seconds)"

@@ -86,6 +86,8 @@ fn the_manifests_keep_their_limits() {
         let names_raft =
             manifest.lines().any(|line| line.starts_with("openraft") || line.starts_with("sled"));
         assert_eq!(names_raft, name == "raft", "{name}");
+        let workspace = text_of(&Path::new(ROOT).join("Cargo.toml"));
+        assert!(workspace.contains(&format!("\n    \"src/{name}\",")), "default-members lacks {name}");
         assert!(fuzzers.contains(&format!("name = \"vipd-{name}\"")), "tests/fuzz/Cargo.lock lacks {name}");
     }
 }
@@ -99,7 +101,9 @@ fn every_ignored_test_says_who_runs_it() {
     assert!(lines.lines().count() > 100, "{lines}");
     for line in lines.lines() {
         assert!(
-            ["\"release: ", "\"by hand: ", "\"run by "].iter().any(|reason| line.contains(reason)),
+            ["\"test.sh: ", "\"release: ", "\"by hand: ", "\"run by "]
+                .iter()
+                .any(|reason| line.contains(reason)),
             "{line}"
         );
     }

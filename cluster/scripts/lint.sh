@@ -1,25 +1,54 @@
 #!/usr/bin/env bash
-# ShellCheck, and Clippy with the tests included. A warning fails, except in the test files that cluster/scripts/unlinted lists:
-# they are older than this rule. The list only gets shorter.
+# ShellCheck, and Clippy with the tests included. A warning fails, except in the test files that cluster/scripts/unlinted
+# lists: they are older than this rule. No newer file joins that list.
+#   ./cluster/scripts/lint.sh [shell] [crates] [lab] [sim]    these passes, or all of them
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# shellcheck source=cluster/scripts/targets.sh
+source cluster/scripts/targets.sh
 
-if command -v shellcheck >/dev/null; then
+lint_shell() {
+    if ! command -v shellcheck >/dev/null; then
+        echo "warning: the scripts are not checked, because shellcheck is missing: ./cluster/setup.sh shellcheck" >&2
+        return 0
+    fi
     git ls-files -z '*.sh' .ci/run 'cluster/deb/p*' ':!src/ctl/init' | xargs -0 shellcheck
     # vipctl init puts the first line and the variables before these. They keep lists in words.
     shellcheck --shell=sh --exclude=SC2086,SC2154 src/ctl/init/*.sh
-else
-    echo "warning: the scripts are not checked, because shellcheck is missing: ./cluster/setup.sh shellcheck" >&2
-fi
+}
 
-checked="$(mktemp)"
-trap 'rm -f "$checked"' EXIT
-export RUSTC_WORKSPACE_WRAPPER="$PWD/cluster/scripts/clippy.sh"
-if ! cargo build --workspace --all-targets --message-format short >"$checked" 2>&1; then
-    grep -E '(^| )error' "$checked" >&2
-    exit 1
-fi
-if grep -E '^[^ :]+\.rs:[0-9]+:[0-9]+: ' "$checked" | grep -vFf <(sed 's/$/:/' cluster/scripts/unlinted) >&2; then
+# clippy WRAPPER OPTION...
+clippy() {
+    local output
+    if ! output="$(RUSTC_WORKSPACE_WRAPPER="$PWD/cluster/scripts/$1" cargo build --keep-going --message-format short "${@:2}" 2>&1)"; then
+        grep -E '(^| )error' <<<"$output" >&2
+        exit 1
+    fi
+    if grep -E '^[^ :]+\.rs:[0-9]+:[0-9]+: ' <<<"$output" | grep -vFf <(sed 's/$/:/' cluster/scripts/unlinted) >&2; then
+        has_warnings=1
+    fi
+}
+
+# `--all-targets` leaves out the targets with `test = false`, and the code behind a feature or `vipd_sim`.
+passes=("$@") has_warnings=0
+if ((!$#)); then passes=(shell crates lab sim); fi
+for pass in "${passes[@]}"; do
+    case "$pass" in
+    shell) lint_shell ;;
+    crates) clippy clippy.sh --all-targets ;;
+    lab)
+        mapfile -t targets < <(lab_targets)
+        clippy clippy.sh --features vipd/fault-points --bin vipd-faults "${targets[@]}"
+        ;;
+    sim) clippy sim-clippy.sh --test sim --test fence ;;
+    *)
+        echo "error: there is no pass \"$pass\"" >&2
+        echo "next: ./cluster/scripts/lint.sh [shell] [crates] [lab] [sim]" >&2
+        exit 2
+        ;;
+    esac
+done
+if ((has_warnings)); then
     echo "error: Clippy has the warnings listed above" >&2
     echo "next: fix them, or allow one with its reason: #[allow(..., reason = \"...\")]" >&2
     exit 1

@@ -14,5 +14,5 @@ pub fn tool(name: &str) -> PathBuf {
         std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     dirs.extend(["/usr/sbin".into(), "/sbin".into(), cache().join("tools/bin")]);
     let found = dirs.iter().map(|dir| dir.join(name)).find(|path| path.is_file());
-    found.unwrap_or_else(|| panic!("{name} is missing; ./cluster/test.sh installs it by ./cluster/setup.sh"))
+    found.unwrap_or_else(|| panic!("{name} is missing; `./cluster/test.sh release tools` installs it"))
 }

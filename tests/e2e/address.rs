@@ -97,6 +97,7 @@ fn fault_70_only_the_owner_adopts_the_address() {
 
 /// An operator may delete the address once, and a network agent may do so repeatedly (FAULTS 78).
 #[test]
+#[ignore = "release: it needs the whole machine"]
 fn fault_71_a_deleted_address_is_restored_quickly() {
     machine::whole("it asserts a time");
     let lab = Lab::up("deleted");
@@ -196,6 +197,7 @@ fn fault_75_a_missing_interface_bars_a_member() {
 /// With vipd's blackhole rule, a host without the VIP sees such a packet once. Without the rule, the packet loops until
 /// its TTL expires.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_77_packets_do_not_loop() {
     // Switch forwarding off. Otherwise the host would send the packet into the tunnel before the rule applies.
     let lab = Lab::up_with("loop", &["--set", "relay.limit_s=0"]);

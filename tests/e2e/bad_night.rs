@@ -322,11 +322,13 @@ fn run_outages(lab: &Lab, outages: &[Outage]) {
 }
 
 #[test]
+#[ignore = "release: it causes many outages in a row"]
 fn the_first_advice_ends_host_outages() {
     run_outages(&Lab::up_with("badnight", &LONG_CHECK_TIMEOUT), &HOST_OUTAGES);
 }
 
 #[test]
+#[ignore = "release: it causes many outages in a row"]
 fn the_first_advice_ends_service_outages() {
     run_outages(&Lab::with_application("appnight", &[]), &SERVICE_OUTAGES);
 }

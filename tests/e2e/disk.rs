@@ -41,6 +41,7 @@ fn fault_11_a_full_disk_terminates_the_owner() {
 }
 
 #[test]
+#[ignore = "release: it needs vipd-faults"]
 fn fault_12_a_failed_fsync_terminates_the_owner() {
     assert_disk_error_terminates_the_owner("eio", "error", "Input/output error");
 }

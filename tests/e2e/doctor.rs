@@ -160,6 +160,7 @@ fn fault_38_doctor_shows_the_missing_permission() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_47_an_unknown_table_is_reported() {
     let tables = "aws.route_tables=[\"rtb-0a\", \"rtb-0b\", \"rtb-0c\", \"rtb-0dead\"]";
     let lab = Lab::up_with("wrongtable", &["--set", tables]);
@@ -217,6 +218,7 @@ fn doctor_works_before_the_cluster_forms() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_48_the_source_dest_check_bars_a_member() {
     let lab = Lab::up_with("srcdst", &["--no-vipd"]);
     lab.ok(&["ec2", "eni", "az-b", "--source-dest-check", "on"]);

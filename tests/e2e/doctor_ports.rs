@@ -37,6 +37,7 @@ fn own_address(member: &str, port: u16) -> String {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn doctor_reports_a_host_firewall() {
     let lab = Lab::up_with("firewall", &["--vip", "192.168.77.10/32", "--vip", "fd00:77::10/128"]);
     let steady_owner =

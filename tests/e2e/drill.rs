@@ -80,6 +80,7 @@ fn interrupt(watch: Child) -> (Option<i32>, String) {
 
 /// `drill --watch` itself moves nothing.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_watch_measures_a_fault() {
     let lab = Lab::up("drillwatch");
     lab.relay_is_ready();

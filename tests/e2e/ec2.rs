@@ -22,6 +22,7 @@ fn a_changed_route_is_repaired() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_39_a_failing_table_blocks_no_other() {
     let lab = Lab::up("onefails");
     let first = lab.steady();

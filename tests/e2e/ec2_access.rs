@@ -44,6 +44,7 @@ fn fault_26_an_owner_without_ec2_stays() {
 
 /// Another member has to take over to change the route.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_drain_succeeds_without_the_owners_ec2_access() {
     let (lab, first) = Lab::zonal("noec2drain", &LONG_CHECK_TIMEOUT);
     let [drained, third] = others(&first)[..] else { unreachable!() };
@@ -122,6 +123,7 @@ fn fault_54_a_member_without_ec2_is_no_target() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_41_an_owner_without_its_eni_hands_over() {
     let lab = Lab::up("noeni");
     let first = lab.steady();

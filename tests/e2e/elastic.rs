@@ -232,6 +232,7 @@ fn the_policy_covers_unknown_interfaces() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn doctor_checks_the_elastic_ip_setup() {
     let (lab, owner) = Lab::with_elastic_ip("eipdoctor", &[]);
     let (_, found) = lab.doctor(&owner);
@@ -263,6 +264,7 @@ fn doctor_checks_the_elastic_ip_setup() {
 
 /// An address returns to its member only after `vipctl rebalance`.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn zonal_routing_spreads_the_elastic_ips() {
     let lab = Lab::up_with(
         "eipzonal",

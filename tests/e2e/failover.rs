@@ -67,6 +67,7 @@ fn slow_vote_saves_count_as_election_time() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_25_a_cut_off_zone_fails_over() {
     let lab = Lab::up("cut");
     let first = lab.steady();
@@ -112,6 +113,7 @@ fn fault_25_an_isolated_owner_changes_no_route() {
 
 /// No member can take over, so a wrong route stays wrong until the majority is back.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_25_no_route_changes_without_a_majority() {
     let lab = Lab::up("split");
     let owner = lab.steady();
@@ -140,6 +142,7 @@ fn fault_25_no_route_changes_without_a_majority() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_79_the_vip_leaves_a_dead_haproxy() {
     let lab = Lab::up("haproxy");
     let first = lab.steady();
@@ -178,6 +181,7 @@ fn fault_83_the_vip_waits_for_a_healthy_member() {
 
 /// The restart of vipd also covers FAULTS 70.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_04_haproxy_keeps_serving_without_vipd() {
     let lab = Lab::up("vipd");
     let first = lab.steady();

@@ -34,7 +34,6 @@ fn point_names() -> BTreeSet<String> {
 }
 
 #[test]
-#[ignore = "release: needs vipd-faults"]
 fn a_test_names_each_fault_point() {
     let tests = read_code(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e"));
     let mut unused = point_names();
@@ -43,7 +42,7 @@ fn a_test_names_each_fault_point() {
 }
 
 #[test]
-#[ignore = "release: needs vipd-faults"]
+#[ignore = "release: it needs vipd-faults"]
 fn only_vipd_faults_has_fault_points() {
     let points = point_names();
     let (shipped, faulty) = (Path::new(env!("CARGO_BIN_EXE_vipd")), vipd_faults());
@@ -58,7 +57,7 @@ fn only_vipd_faults_has_fault_points() {
 
 /// `pause` stops one task, `stall` stops the process, and an unsupported action terminates it.
 #[test]
-#[ignore = "release: needs vipd-faults"]
+#[ignore = "release: it needs vipd-faults"]
 fn fault_actions_work_as_documented() {
     let lab = Lab::up_with_fault_points("actions");
     let owner = lab.steady();

@@ -29,6 +29,7 @@ fn three_members_form_one_cluster() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_40_missing_routes_are_created_if_allowed() {
     let lab = Lab::up_with("create", &["--initial-route", "none", "--set", "aws.create_missing=true"]);
     let owner = lab.steady();

@@ -56,6 +56,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_planned_move_tolerates_route_lag() {
     let (lab, first) = Lab::with_stuck_routes("lagmove", &[]);
     let to = others(&first)[0];
@@ -103,6 +104,7 @@ fn forwarding_bypasses_a_killed_haproxy() {
 }
 
 #[test]
+#[ignore = "release: it needs the whole machine"]
 fn forwarding_bypasses_a_frozen_haproxy() {
     machine::whole("it keeps the default health timeout");
     let (lab, first) = Lab::with_stuck_routes("lagfrozen", &DEFAULT_CHECK_TIMEOUT);
@@ -120,6 +122,7 @@ fn forwarding_bypasses_a_frozen_haproxy() {
 
 /// Every member already knows that it cannot reach EC2. Then the HAProxys of two owners die, one after the other.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn failover_works_while_ec2_is_down() {
     let lab = Lab::up_with("ec2down", &["--set", "aws.reconcile_s=1"]);
     let first = lab.relay_is_ready();
@@ -147,6 +150,7 @@ fn failover_works_while_ec2_is_down() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn losing_only_vipd_resets_no_connection() {
     for (name, fault) in [("lagcrash", "kill"), ("lagfreeze", "freeze")] {
         let (lab, first) = Lab::with_stuck_routes(name, &[]);
@@ -183,6 +187,7 @@ fn a_wrong_route_fails_no_request() {
 
 /// The data plane must keep working when the control plane does not.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn the_routed_member_serves_without_any_vipd() {
     let lab = Lab::up("allgone");
     let first = lab.relay_is_ready();

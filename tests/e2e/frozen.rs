@@ -96,6 +96,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(300);
 
 /// No fence can stop a write that freezes after its check (FENCING.md, section 4). The new owner repairs the route.
 #[test]
+#[ignore = "release: it needs vipd-faults"]
 fn fault_03_a_late_write_is_repaired() {
     machine::whole("it asserts a time");
     let lab = Lab::up_with_fault_points("window");
@@ -133,6 +134,7 @@ fn fault_03_a_late_write_is_repaired() {
 
 /// The thread freezes before the check, so the fence stops the write.
 #[test]
+#[ignore = "release: it needs vipd-faults"]
 fn fault_03_an_unchecked_write_never_leaves() {
     let lab = Lab::up_with_fault_points("before");
     let first = lab.steady();

@@ -49,6 +49,7 @@ fn a_leader_with_late_acks_is_replaced() {
 
 /// Every sync takes longer than the shortest election timeout.
 #[test]
+#[ignore = "release: it needs vipd-faults"]
 fn an_election_tolerates_slow_syncs() {
     let lab = up("slowvote", &["--vipd", vipd_faults().to_str().unwrap()]);
     let first = lab.steady();

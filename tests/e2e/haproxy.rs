@@ -128,6 +128,7 @@ impl Drop for MasterWorker<'_> {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_82_haproxy_reloads_move_nothing() {
     // The long timeout keeps a slow machine from failing the health check.
     let lab = Lab::up_with("hapreload", &["--set", "health.timeout_ms=5000"]);

@@ -18,6 +18,7 @@ fn run_as_operator(lab: &Lab, command: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "release: it needs moto"]
 fn the_script_prepares_aws_idempotently() {
     let lab = Lab::up_with("init", &["--no-vipd"]);
     let moto = Moto::start(&lab);

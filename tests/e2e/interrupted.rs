@@ -89,6 +89,7 @@ fn fault_56_an_interrupted_bootstrap_resumes() {
 }
 
 #[test]
+#[ignore = "release: it needs vipd-faults"]
 fn fault_53_a_new_leader_finishes_a_replacement() {
     let faulty = vipd_faults();
     let lab = Lab::up_with_a_newcomer("joint", &["--vipd", faulty.to_str().unwrap()]);

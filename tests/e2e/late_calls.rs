@@ -15,6 +15,7 @@ const HELD_MS: &str = "12000";
 const REPAIRED_WITHIN: Duration = Duration::from_millis(2300);
 
 #[test]
+#[ignore = "release: it needs the whole machine"]
 fn fault_45_a_late_call_is_repaired() {
     machine::whole("it asserts a time");
     let lab = Lab::up("held");
@@ -52,6 +53,7 @@ fn fault_45_a_late_call_is_repaired() {
 
 /// The members fetch their credentials in advance, so a failover works while IMDS is down.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_44_a_failover_needs_no_imds() {
     let lab = Lab::up("noimds");
     let first = lab.steady();

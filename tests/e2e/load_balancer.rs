@@ -255,6 +255,7 @@ fn frequent_reloads_fail_no_request() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn haproxy_accepts_the_recipe_for_patroni() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("haproxy.cfg");

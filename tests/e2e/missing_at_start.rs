@@ -68,6 +68,7 @@ fn a_late_configuration_is_read() {
 
 /// A secrets agent writes the key after the package has started vipd.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_late_key_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();

@@ -97,6 +97,7 @@ impl Drop for Moto<'_> {
 }
 
 #[test]
+#[ignore = "release: it needs moto"]
 fn routes_follow_the_owner() {
     let lab = Lab::up_with("moto", &["--no-vipd"]);
     let moto = Moto::start(&lab);
@@ -162,6 +163,7 @@ fn an_elastic_ip_follows_the_owner() {
 
 /// The cluster has two IPv4 VIPs and one IPv6 VIP, finds its tables only by tag, and starts without routes.
 #[test]
+#[ignore = "release: it needs moto"]
 fn tagged_tables_get_every_vip() {
     let lab = Lab::up_with("motovips", &["--no-vipd"]);
     let moto = Moto::start(&lab);
@@ -182,6 +184,7 @@ fn tagged_tables_get_every_vip() {
 /// too, because moto has no shared VPCs. So the source/dest check is ignored: it would read the ENIs with the
 /// instance's own credentials.
 #[test]
+#[ignore = "release: it needs moto"]
 fn an_assumed_role_moves_another_accounts_routes() {
     const ROLE: &str = "arn:aws:iam::210987654321:role/routes";
     crate::machine::whole("moto has to answer every member's first calls within seconds");

@@ -62,6 +62,7 @@ fn restarts_keep_elastic_ips_with_single_routing() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn restarts_keep_elastic_ips_with_zonal_routing() {
     assert_restarts_keep_elastic_ips("keepzonal", "zonal");
 }

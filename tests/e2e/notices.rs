@@ -62,6 +62,7 @@ fn zone_member_leaves(name: &str, how: Departure, is_owner: bool) {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn an_owner_shutdown_fails_no_request() {
     owner_leaves("shutdown", Departure::ShutDown);
 }
@@ -113,6 +114,7 @@ fn a_spot_interruption_fails_no_request() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn an_owner_termination_fails_no_request() {
     owner_leaves("hook", Departure::Termination);
 }
@@ -195,6 +197,7 @@ fn a_shutdown_wait_is_limited() {
 
 /// The member reports a malformed notice, and replaces a token that IMDS refuses.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn notice_polling_recovers_from_errors() {
     let lab = Lab::up_with("noticetoken", &LONG_CHECK_TIMEOUT);
     let owner = lab.steady();

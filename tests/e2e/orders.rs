@@ -29,6 +29,7 @@ fn vipctl_ok(lab: &Lab, member: &str, arguments: &[&str]) -> Value {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_54_and_69_a_drained_member_never_owns() {
     let lab = Lab::up("drain");
     let first = lab.steady();

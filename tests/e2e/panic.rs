@@ -4,6 +4,7 @@ use crate::lab::{BOUND, Lab, holds, until};
 use crate::status::others;
 
 #[test]
+#[ignore = "release: it needs vipd-faults"]
 fn fault_05_any_panic_terminates_vipd() {
     let lab = Lab::up_with_fault_points("panic");
     let owner = lab.steady();

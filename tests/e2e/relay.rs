@@ -149,6 +149,7 @@ fn a_drain_waits_until_the_member_is_idle() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn vipd_restarts_reset_no_connection() {
     let lab = Lab::up("restarts");
     let first = lab.relay_is_ready();
@@ -345,6 +346,7 @@ fn an_expired_address_resets_connections() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn the_relay_limit_resets_connections() {
     let lab = Lab::up_with("limit", &["--set", "relay.limit_s=4"]);
     let first = lab.relay_is_ready();
@@ -389,6 +391,7 @@ fn removing_the_relay_resets_connections() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_failover_resets_lost_connections() {
     let lab = Lab::up("lostones");
     let first = lab.relay_is_ready();

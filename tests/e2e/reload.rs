@@ -43,6 +43,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_61_an_invalid_reload_is_refused() {
     let lab = Lab::up("badfile");
     let owner = lab.steady();

@@ -39,6 +39,7 @@ fn restore(lab: &Lab, owner: &str, member: &str) {
 }
 
 #[test]
+#[ignore = "release: it needs vipd-faults"]
 fn fault_89_a_restored_member_starts_over() {
     let lab = Lab::up("restored");
     let owner = lab.steady();

@@ -75,6 +75,7 @@ fn report(lab: &Lab, member: &str) -> String {
 }
 
 #[test]
+#[ignore = "release: it needs the whole machine"]
 fn logs_and_responses_contain_no_secret() {
     machine::whole("it loads the machine");
     let lab = Lab::up_with("secrets", &["--set", "log.filter=\"trace\"", "--set", "aws.reconcile_s=1"]);

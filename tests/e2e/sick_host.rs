@@ -36,6 +36,7 @@ fn assert_clients_leave_a_stalling_host(name: &str, routing: &str) {
 }
 
 #[test]
+#[ignore = "release: it waits through many stalls"]
 fn single_routing_leaves_a_stalling_host() {
     assert_clients_leave_a_stalling_host("stallsingle", "single");
 }

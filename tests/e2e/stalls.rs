@@ -30,6 +30,7 @@ fn assert_owner_survives_stall(name: &str, point: &str) {
 
 /// Every request to nftables waits for its commit lock, which another thread or program may hold.
 #[test]
+#[ignore = "release: it needs vipd-faults"]
 fn the_lease_survives_blocked_nftables() {
     assert_owner_survives_stall("nftlock", "relay.netfilter");
 }

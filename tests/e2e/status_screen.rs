@@ -55,6 +55,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn host_faults_fit_one_screen() {
     let lab = Lab::with_four_tables("screenhosts");
     let owner = lab.steady_owner();

@@ -6,6 +6,7 @@ use crate::lab::{BOUND, Lab, holds, print_measurement, until};
 use crate::status::others;
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn transfer_leader_waits_for_the_routes() {
     let lab = Lab::up("transfer");
     let first = lab.relay_is_ready();

@@ -77,6 +77,7 @@ fn fault_64_only_operators_may_give_orders() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn insecure_mode_needs_no_certificates() {
     let lab = Lab::up_with("clear", &["--set", "tls.insecure=true"]);
     lab.steady();

@@ -48,6 +48,7 @@ fn assumptions_with<'a>(verdict: &str, rows: &'a BTreeMap<String, (String, Strin
 
 /// The trial passes only the assumptions that it has measured.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn the_trial_continues_after_a_failed_step() {
     machine::half("the trial's lab has the default timings");
     let dir = tempfile::tempdir().unwrap();

@@ -79,6 +79,7 @@ fn the_trial_keeps_the_machine_awake() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn an_empty_drill_is_not_measured() {
     let run = trial(&failing("*\\ drill\\ *", "Timeout, server not responding."), &[]);
     assert!(run.code == Some(1) && run.row().ends_with("| not measured |"), "{}", run.terminal);
@@ -86,6 +87,7 @@ fn an_empty_drill_is_not_measured() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn the_trial_tolerates_a_lost_network() {
     let outage = r#"
         if [[ $call == *" drill "* ]]; then touch "$WORLD/offline"; fi
@@ -96,6 +98,7 @@ fn the_trial_tolerates_a_lost_network() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_repeated_apply_keeps_the_ca() {
     let before = r#"if [[ $call == tofu*" apply "* ]]; then
             touch "${1#-chdir=}/terraform.tfstate"
@@ -123,6 +126,7 @@ fn an_unfit_account_is_refused_early() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn short_credentials_are_refused() {
     let ending = [("AWS_SESSION_TOKEN", "token"), ("AWS_CREDENTIAL_EXPIRATION", "1 hour")];
     trial("", &ending).assert_refused("needs them for 120 minutes");
@@ -131,6 +135,7 @@ fn short_credentials_are_refused() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn terraforms_error_reaches_the_terminal() {
     let run = trial(&failing("tofu*\\ apply\\ *", "Error: InsufficientInstanceCapacity"), &[]);
     assert!(run.code == Some(1) && run.terminal.contains("InsufficientInstanceCapacity"), "{}", run.terminal);

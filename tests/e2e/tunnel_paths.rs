@@ -47,6 +47,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_former_owner_serves_if_forwarding_fails() {
     let lab = Lab::up("noreturn");
     let first = lab.relay_is_ready();

@@ -46,6 +46,7 @@ fn matches_page(shown: &[&str], printed: &[String]) -> bool {
 }
 
 #[test]
+#[ignore = "release: it needs the whole machine"]
 fn the_tutorial_matches_the_real_output() {
     machine::whole("the page has the default timings, and expects no other election");
     assert!(PAGE.contains(env!("CARGO_PKG_VERSION")), "the page shows another version");

@@ -85,6 +85,7 @@ impl Lab {
 
 /// The VIP moves between the versions in both directions at each step.
 #[test]
+#[ignore = "release: it needs the previous release"]
 fn members_upgrade_and_downgrade() {
     let (old, new) = (released("vipd"), programs_dir().join("vipd"));
     let lab = Lab::up_with_program("upgrade", &old, &[]);
@@ -111,6 +112,7 @@ fn members_upgrade_and_downgrade() {
 
 /// An earlier move has left connections on a former owner. The routes are late, so each version forwards to the other.
 #[test]
+#[ignore = "release: it needs the previous release"]
 fn a_rolling_upgrade_resets_no_connection() {
     let lab = Lab::up_with_program("upgradekeeps", &released("vipd"), &LONG_CHECK_TIMEOUT);
     if lab.relay_is_ready() != "az-c" {
@@ -136,6 +138,7 @@ fn a_rolling_upgrade_resets_no_connection() {
 /// Each restart moves a zone's table away and back. Connections that are opened meanwhile stay with the substitute,
 /// through that member's own upgrade too.
 #[test]
+#[ignore = "release: it needs the previous release"]
 fn a_zonal_upgrade_resets_no_connection() {
     let options = [&["--routing", "zonal", "--set", "policy.min_hold_s=2"], &LONG_CHECK_TIMEOUT[..]].concat();
     let lab = Lab::up_with_program("upgradezonal", &released("vipd"), &options);
@@ -171,6 +174,7 @@ fn a_zonal_upgrade_resets_no_connection() {
 
 /// Version 0.5 hands over to any member that reports fewer proxies down.
 #[test]
+#[ignore = "release: it needs the previous release"]
 fn a_disabled_frontend_moves_nothing_across_versions() {
     let lab = Lab::up_with_program(
         "upgradecounts",
@@ -192,6 +196,7 @@ fn a_disabled_frontend_moves_nothing_across_versions() {
 }
 
 #[test]
+#[ignore = "release: it needs the previous release"]
 fn the_previous_vipctl_drives_this_version() {
     let lab = Lab::up("oldvipctl");
     let owner = lab.relay_is_ready();

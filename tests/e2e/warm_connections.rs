@@ -11,6 +11,7 @@ use crate::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, until};
 
 /// Every member that may become the owner keeps `aws.warm_connections` connections open, and its first swaps use them.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_failover_uses_warm_connections() {
     let lab = Lab::up_with("warm", &["--set", "aws.warm_connections=8"]);
     let first = lab.steady();

@@ -172,6 +172,7 @@ fn only_a_shared_table_follows_the_leader() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn losing_the_leaders_zone_spares_the_others() {
     let (lab, lost) = Lab::zonal("zonelost", &LONG_CHECK_TIMEOUT);
     let traffic: Vec<Traffic> = others(&lost).into_iter().map(|member| lab.traffic(member, member)).collect();
@@ -196,6 +197,7 @@ fn losing_the_leaders_zone_spares_the_others() {
 }
 
 #[test]
+#[ignore = "release: it needs the whole machine"]
 fn the_kernel_bypasses_a_killed_haproxy() {
     machine::whole("on an overloaded machine a request can time out while HAProxy starts");
     let (lab, _) = Lab::zonal("zonekernel", &[]);
@@ -324,6 +326,7 @@ fn a_correct_added_table_is_not_written() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_drain_and_a_restart_fail_no_request() {
     let (lab, owner) = Lab::zonal("zonedrain", &[]);
     lab.set_route_lags(&[1_500; 3]);
@@ -359,6 +362,7 @@ fn a_drain_and_a_restart_fail_no_request() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn switching_the_routing_fails_no_request() {
     let lab = Lab::up_with("zonemode", &[&["--zone-clients"], &SHORT_HOLD[..]].concat());
     let owner = lab.relay_is_ready();

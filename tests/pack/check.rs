@@ -35,6 +35,7 @@ fn wait_for_health(booted: &Booted, directory: &str, health: &str, words: &str) 
 }
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn a_check_sees_the_host_without_privileges() {
     let booted = configured("[health.checks.host-1]\ninterval_ms = 200\ntimeout_ms = 10000\n");
     booted.put("/etc/vipd/member.key", b"a key");
@@ -64,6 +65,7 @@ fn a_check_sees_the_host_without_privileges() {
 
 /// The drop-ins run the check as root, and connect it to the vipd of another cluster.
 #[test]
+#[ignore = "release: it boots one more host"]
 fn the_documented_drop_ins_work() {
     let booted = configured("[health.checks.blue-app]\ntimeout_ms = 10000\n");
     // Remove the data directory and the socket from the file, because the unit `vipd@blue` sets them.

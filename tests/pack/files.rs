@@ -13,6 +13,7 @@ fn promtool(arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "test.sh: it needs promtool"]
 fn the_alerts_pass_promtool() {
     let said = promtool(&["check", "rules", "vipd-alerts.yml"]);
     assert!(said.contains("SUCCESS"), "{said}");
@@ -102,6 +103,7 @@ fn vipd_accepts_each_zones_example() {
 
 /// The Perl program imitates how needrestart reads conf.d and chooses the services that it restarts automatically.
 #[test]
+#[ignore = "test.sh: it needs Perl"]
 fn needrestart_leaves_vipd_to_operators() {
     let program = r#"
         our %nrconf = (override_rc => { qr(^dbus) => 0 });
@@ -153,6 +155,7 @@ fn the_manual_names_the_current_packages() {
 }
 
 #[test]
+#[ignore = "test.sh: it needs HAProxy"]
 fn haproxy_accepts_its_example() {
     for zone in ["a", "b", "c", ""] {
         let mut check = Command::new(tool("haproxy"));

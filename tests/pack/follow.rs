@@ -9,6 +9,7 @@ vipctl -o json pause >/dev/null\n\
 echo \"$* by $(id -un), pause $?\" >>\"$STATE_DIRECTORY/log\"\n";
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn a_notify_script_runs_as_a_viewer() {
     let booted = configured("");
     booted.put("/usr/local/bin/notify.sh", SCRIPT.as_bytes());

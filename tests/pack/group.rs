@@ -64,6 +64,7 @@ fn drop_in(booted: &Booted, lines: &str) {
 }
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn admin_group_needs_the_documented_drop_in() {
     let booted = machine();
     // Without the drop-in, the unit's dynamic user cannot give the socket to the group. A supplementary group does not

@@ -19,6 +19,7 @@ fn status(booted: &Booted, group: &str) -> Result<Value, String> {
 }
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn two_clusters_on_one_host_are_isolated() {
     let booted = installed();
     for (group, vip, port) in GROUPS {

@@ -122,6 +122,7 @@ impl Drop for Member {
 }
 
 #[test]
+#[ignore = "test.sh: it needs root"]
 fn vipd_reports_ready_owning_and_stopping() {
     let mut member = Member::start(&["az-a"]);
     let before = member.wait_for("READY=1");
@@ -137,6 +138,7 @@ fn vipd_reports_ready_owning_and_stopping() {
 /// As sd_notify(3) requires, vipd sends RELOADING=1 with the time. It sends READY=1 once it has applied or refused the
 /// new file.
 #[test]
+#[ignore = "test.sh: it needs root"]
 fn a_reload_reports_its_start_and_end() {
     let member = Member::start(&["az-a"]);
     member.wait_for("STATUS=owns the VIP");
@@ -159,6 +161,7 @@ fn a_reload_reports_its_start_and_end() {
 
 /// On the first of three hosts, `systemctl start` must return, and the watchdog must not kill the waiting vipd.
 #[test]
+#[ignore = "test.sh: it needs root"]
 fn vipd_is_ready_before_the_others_start() {
     let mut member = Member::start(&["az-a", "az-b", "az-c"]);
     member.wait_for("READY=1");
@@ -169,6 +172,7 @@ fn vipd_is_ready_before_the_others_start() {
 }
 
 #[test]
+#[ignore = "test.sh: it needs root"]
 fn a_failed_start_never_reports_ready() {
     let mut member = Member::start(&[]);
     assert_eq!(member.wait_for_exit().code(), Some(2), "{}", member.log());
@@ -179,6 +183,7 @@ fn a_failed_start_never_reports_ready() {
 /// The pings stop when the runtime's thread stalls, although the other threads still run. The SIGABRT that systemd then
 /// sends terminates vipd.
 #[test]
+#[ignore = "test.sh: it needs root"]
 fn fault_06_a_stall_stops_the_pings() {
     let mut member = Member::start(&["az-a"]);
     member.wait_for("STATUS=owns the VIP");
@@ -196,6 +201,7 @@ fn fault_06_a_stall_stops_the_pings() {
 }
 
 #[test]
+#[ignore = "test.sh: it needs root"]
 fn pings_resume_after_a_short_stall() {
     let member = Member::start(&["az-a"]);
     member.wait_for("STATUS=owns the VIP");

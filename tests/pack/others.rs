@@ -27,6 +27,7 @@ fn files() -> BTreeSet<String> {
 
 /// The .rpm has the files of the .deb, at the paths that Red Hat's systems use.
 #[test]
+#[ignore = "release: it boots one more host"]
 fn the_rpm_installs_upgrades_and_uninstalls() {
     let rpm = build("cluster/packaging/rpm/build.sh");
     let query =
@@ -65,6 +66,7 @@ fn the_rpm_installs_upgrades_and_uninstalls() {
 }
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn the_archive_installs_and_removes_itself() {
     let archive = build("cluster/packaging/tar/build.sh");
     let name = archive.file_name().unwrap().to_str().unwrap().strip_suffix(".tar.gz").unwrap().to_owned();

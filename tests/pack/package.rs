@@ -71,6 +71,7 @@ fn status(booted: &Booted) -> Result<Value, String> {
 }
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn installing_the_package_starts_nothing() {
     let booted = installed();
     assert_eq!(booted.show(UNIT, "ActiveState"), "inactive");
@@ -127,6 +128,7 @@ fn released_package() -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn an_upgrade_keeps_configuration_and_process() {
     assert_eq!(read("cluster/deb/vipd.toml"), RELEASED_CONFFILE);
     let booted = Booted::up();
@@ -148,6 +150,7 @@ fn an_upgrade_keeps_configuration_and_process() {
 
 /// The package includes the README and the docs, and every file that they link to.
 #[test]
+#[ignore = "test.sh: it needs dpkg-deb"]
 fn packaged_docs_have_no_broken_links() {
     let dir = tempfile::tempdir().unwrap();
     ok(Command::new("dpkg-deb").arg("--extract").arg(package()).arg(dir.path()));
@@ -182,6 +185,7 @@ fn policies(booted: &Booted) -> BTreeSet<String> {
 
 /// Amazon Linux 2023's kernel refuses real-time priority. vipd then runs at the highest ordinary priority.
 #[test]
+#[ignore = "release: it boots one more host"]
 fn refused_real_time_falls_back_to_nice() {
     let booted = configured("");
     let refuses =
@@ -199,6 +203,7 @@ fn refused_real_time_falls_back_to_nice() {
 }
 
 #[test]
+#[ignore = "test.sh: it needs root and systemd-nspawn"]
 fn the_unit_confines_reloads_and_stops_vipd() {
     let booted = configured("[health]\nhaproxy_socket = \"/run/haproxy/admin.sock\"\n");
     // Lower maxconn. Some virtual machines deny root CAP_SYS_RESOURCE, so systemd cannot raise the limit on open files.
@@ -288,6 +293,7 @@ fn the_unit_confines_reloads_and_stops_vipd() {
 
 /// A stand-in for nm-cloud-setup runs on a timer and deletes the VIP, as the real agent deletes unknown addresses.
 #[test]
+#[ignore = "release: it boots one more host"]
 fn fault_78_doctor_names_the_network_agent() {
     let booted = configured("");
     booted.ok(&["systemctl", "start", UNIT]);
@@ -319,6 +325,7 @@ fn fault_78_doctor_names_the_network_agent() {
 }
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn fault_06_systemd_restarts_a_stalled_member() {
     let booted = configured("");
     drop_in(&booted, "WatchdogSec=2");

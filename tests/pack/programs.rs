@@ -9,6 +9,7 @@ use vipd_testkit::tool::tool;
 const GLIBC: (u32, u32) = (2, 34);
 
 #[test]
+#[ignore = "test.sh: it needs a build on Debian 12"]
 fn the_programs_need_no_newer_glibc() {
     for program in [env!("CARGO_BIN_EXE_vipd"), env!("CARGO_BIN_EXE_vipctl")] {
         let said = ok(Command::new(tool("readelf")).args(["--version-info", "--wide", program]));

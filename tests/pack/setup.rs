@@ -221,6 +221,7 @@ fn install_overwrites_nothing_unasked() {
 }
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn the_readmes_commands_set_up_a_vip() {
     let vpc = Vpc::up("setup");
     let hosts: Vec<_> = std::thread::scope(|scope| {

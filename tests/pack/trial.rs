@@ -16,6 +16,7 @@ fn set_up(host: &Booted, deadline: &str, package_url: &str) {
 }
 
 #[test]
+#[ignore = "release: it boots one more host"]
 fn a_trial_host_serves_until_its_deadline() {
     let host = Booted::up();
     host.put("/usr/local/bin/apt-get", APT_GET.as_bytes());

@@ -20,6 +20,7 @@ fn number(key: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "test.sh: it needs systemd-analyze"]
 fn the_exposure_is_at_most_2() {
     let mut command = Command::new(tool("systemd-analyze"));
     let said = ok(command.args(["security", "--offline=true", "--no-pager"]).arg(repo(UNIT)));

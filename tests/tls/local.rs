@@ -44,6 +44,7 @@ async fn served(group: &str) -> (tempfile::TempDir, std::path::PathBuf) {
 }
 
 #[tokio::test]
+#[ignore = "test.sh: it needs root"]
 async fn without_a_group_the_socket_is_roots_and_the_daemons_own() {
     let (_dir, socket) = served("").await;
     assert_eq!(vipctl(&socket, (0, 0), "pause").await, 3);
@@ -64,6 +65,7 @@ async fn without_a_group_the_socket_is_roots_and_the_daemons_own() {
 }
 
 #[tokio::test]
+#[ignore = "test.sh: it needs root"]
 async fn a_named_group_are_operators() {
     let (_dir, socket) = served("group = \"daemon\"").await;
     assert_eq!(std::fs::metadata(&socket).unwrap().gid(), DAEMON.1);
@@ -109,6 +111,7 @@ async fn only_a_socket_makes_way_for_the_socket() {
 
 /// Where the process stops before it has given the socket to its group: a user that is not in it may not.
 #[test]
+#[ignore = "test.sh: it needs root"]
 fn until_it_is_given_away_the_socket_is_its_makers_alone() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o777)).unwrap();

@@ -272,6 +272,7 @@ async fn tried(port: SocketAddr, identities: &[(&str, Option<Shown>)]) -> Table 
 }
 
 #[tokio::test]
+#[ignore = "test.sh: it needs root"]
 async fn fault_64_every_method_on_every_port_with_every_identity() {
     let (pki, other) = (Pki::new(), Pki::named("another"));
     let az_a = listeners(&pki).await;

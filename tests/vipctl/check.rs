@@ -36,7 +36,14 @@ struct Member {
     health: watch::Receiver<Checkup>,
 }
 
+fn own_uid() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+/// Unless `checks` name a user, they belong to the user who runs the test.
 fn in_force(dir: &tempfile::TempDir, checks: &str) -> InForce {
+    let own = checks.replace('{', &format!("{{ user = \"{}\",", own_uid())).replace(",}", " }");
+    let checks = if checks.contains("user =") { checks } else { &own };
     let text = format!(
         "cluster = \"edge\"\nmember = \"az-a\"\npeer.listen = \"127.0.0.1:7400\"\nadmin.socket = \"{}/admin.sock\"\n\
          vip.addresses = [\"192.168.77.10/32\"]\naws.route_tables = [\"rtb-0a\"]\ntls.insecure = true\n\
@@ -67,16 +74,20 @@ impl Member {
 
     /// Starts `vipctl check ARGUMENTS` as the user `uid`, in the member's directory.
     fn checker_as(&self, uid: u32, arguments: &[&str]) -> Child {
-        let mut command = Command::new("setpriv");
-        command.args([format!("--reuid={uid}"), format!("--regid={uid}"), "--clear-groups".into()]);
-        command.arg(env!("CARGO_BIN_EXE_vipctl")).arg("check");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_vipctl"));
+        if uid != own_uid() {
+            command = Command::new("setpriv");
+            command.args([format!("--reuid={uid}"), format!("--regid={uid}"), "--clear-groups".into()]);
+            command.arg(env!("CARGO_BIN_EXE_vipctl"));
+        }
+        command.arg("check");
         command.arg(format!("--endpoint=unix:{}", self.path("admin.sock").display())).args(arguments);
         command.current_dir(self.dir.path()).stdout(Stdio::null()).stderr(Stdio::piped());
         command.kill_on_drop(true).spawn().unwrap()
     }
 
     fn checker(&self, script: &str) -> Child {
-        self.checker_as(0, &["--", "sh", "-c", script])
+        self.checker_as(own_uid(), &["--", "sh", "-c", script])
     }
 
     /// Opens a connection on which the test itself plays the checker.
@@ -335,6 +346,7 @@ async fn only_a_failed_command_may_be_shared() {
 }
 
 #[tokio::test]
+#[ignore = "test.sh: it needs root"]
 async fn only_root_and_the_configured_user_report() {
     assert!(rustix::process::geteuid().is_root(), "this test changes users: run it as root");
     let of = |user: &str| format!("a = {{ timeout_ms = 20000, rise = 1, user = \"{user}\" }}");
@@ -346,8 +358,12 @@ async fn only_root_and_the_configured_user_report() {
     // A reload also applies to a checker that is connected.
     member.reload(&of("1"));
     assert_exits(checker, 4, &refused(NOBODY)).await;
-    let _checker = member.checker_as(DAEMON, &["--", "false"]);
+    let checker = member.checker_as(DAEMON, &["--", "false"]);
     member.wait_for_failure("exit status: 1").await;
+    member.reload(&of("nobody"));
+    assert_exits(checker, 4, &refused(DAEMON)).await;
+    let _checker = member.checker_as(0, &["--", "true"]);
+    member.wait_until_healthy().await;
     std::fs::set_permissions(member.dir.path(), std::fs::Permissions::from_mode(0o700)).unwrap();
     assert_exits(member.checker_as(NOBODY, &["--", "true"]), 5, "enter the socket's directory").await;
 }
@@ -373,7 +389,7 @@ async fn usage_errors_are_explained() {
         (&["--name", "b", "--", "pidof nginx"], "sh -c"),
         (&["--endpoint", "http://127.0.0.1:9", "--", "true"], "one member on this host"),
     ] {
-        assert_exits(member.checker_as(0, arguments), 2, words).await;
+        assert_exits(member.checker_as(own_uid(), arguments), 2, words).await;
     }
     // The first checker stays bound to the check a. It does not switch to b, although it was started without `--name`.
     member.reload("b = {}");

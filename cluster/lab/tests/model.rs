@@ -44,6 +44,7 @@ fn python() -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "release: it needs moto"]
 async fn the_api_matches_the_published_model() {
     let mut spec = Spec::new("vip", Path::new("/run/x"), 3, 12).unwrap();
     spec.add_zone_clients();

@@ -129,6 +129,7 @@ async fn a_tracked_file_fails_as_in_keepalived() {
 }
 
 #[tokio::test]
+#[ignore = "test.sh: it needs pgrep"]
 async fn a_tracked_process_is_counted() {
     let seconds = format!("600.{}", std::process::id());
     let _sleeping = Command::new("sleep").arg(&seconds).kill_on_drop(true).spawn().unwrap();

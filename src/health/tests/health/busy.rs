@@ -33,6 +33,7 @@ fn small_haproxy() -> Haproxy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn a_full_haproxy_is_healthy_until_frozen() {
     for has_socket in [true, false] {
         let haproxy = small_haproxy();
@@ -59,6 +60,7 @@ async fn a_full_haproxy_is_healthy_until_frozen() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn an_initially_full_haproxy_is_healthy() {
     let haproxy = small_haproxy();
     let clients = saturate(&haproxy);
@@ -71,6 +73,7 @@ async fn an_initially_full_haproxy_is_healthy() {
 
 /// Other members may get the same bad HTTP status a little later. A dead HAProxy affects only this host.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn only_a_bad_status_may_be_shared() {
     let mut haproxy = Haproxy::start(&[]);
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), Some(haproxy.url("/other"))));
@@ -81,6 +84,7 @@ async fn only_a_bad_status_may_be_shared() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn an_open_port_hides_no_freeze() {
     let haproxy = Haproxy::start(&[]);
     let tcp = vec![format!("127.0.0.1:{}", haproxy.port)];
@@ -93,6 +97,7 @@ async fn an_open_port_hides_no_freeze() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn counting_proxies_waits_for_server_checks() {
     // HAProxy's check of this server hangs until the listener is dropped: the kernel accepts it, but nothing responds.
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -137,6 +142,7 @@ fn server_that_stops_accepting() -> (String, Arc<AtomicBool>) {
 
 /// New connections get no response. Only the runtime socket shows that a full HAProxy is not the cause.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn an_idle_haproxy_is_never_busy() {
     let haproxy = Haproxy::start(&[]);
     let (url, is_closed) = server_that_stops_accepting();
@@ -152,6 +158,7 @@ async fn an_idle_haproxy_is_never_busy() {
 
 /// The old count stays until the new worker has checked its servers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn a_reload_keeps_the_proxy_count() {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = server.local_addr().unwrap();
@@ -182,6 +189,7 @@ async fn a_reload_keeps_the_proxy_count() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn a_second_haproxy_process_is_reported() {
     let mut haproxy = Haproxy::start(&[]);
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), None));

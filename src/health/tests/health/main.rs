@@ -198,6 +198,7 @@ async fn without_a_check_nothing_is_checked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_79_a_killed_haproxy_is_unhealthy_at_once_and_healthy_when_it_is_back() {
     let mut haproxy = Haproxy::start(&[]);
     // Only the closed connection can tell: the next probe is ten minutes away.
@@ -217,6 +218,7 @@ async fn fault_79_a_killed_haproxy_is_unhealthy_at_once_and_healthy_when_it_is_b
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_79_the_http_check_alone_notices_a_death_at_once() {
     // The second one closes each connection after its answer.
     for option in ["", "  option httpclose\n"] {
@@ -245,6 +247,7 @@ async fn fault_79_the_http_check_alone_notices_a_death_at_once() {
 
 /// Another program serves the page, so it passes whatever becomes of HAProxy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_80_a_frozen_haproxy_is_noticed_although_the_page_is_not_its_own() {
     let (haproxy, other) = (Haproxy::start(&[]), Haproxy::start(&[]));
     // A socket that has never answered may only be full. So the first verdict has to come from the socket, not the page.
@@ -265,6 +268,7 @@ async fn fault_80_a_frozen_haproxy_is_noticed_although_the_page_is_not_its_own()
 
 /// Monitoring holds every connection that HAProxy allows on its runtime socket.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_81_a_full_runtime_socket_is_no_verdict_and_http_decides() {
     let mut haproxy = Haproxy::start(&[]);
     let ask = || {
@@ -307,6 +311,7 @@ async fn fault_81_the_masters_socket_is_named_as_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_80_a_frozen_haproxy_is_found_by_each_check() {
     let haproxy = Haproxy::start(&[]);
     let checks = [
@@ -330,6 +335,7 @@ async fn fault_80_a_frozen_haproxy_is_found_by_each_check() {
 const SLACK: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_80_a_frozen_haproxy_is_found_within_an_interval_and_fall_timeouts() {
     let haproxy = Haproxy::start(&[]);
     let (interval, timeout, fall) = (Duration::from_secs(2), Duration::from_millis(200), 4);
@@ -354,6 +360,7 @@ async fn fault_80_a_frozen_haproxy_is_found_within_an_interval_and_fall_timeouts
 
 /// As with the defaults, where one stall of 200 ms changes nothing, but five times as slow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_82_a_busy_haproxy_that_stalls_for_more_than_one_timeout_stays_healthy() {
     let haproxy = Haproxy::start(&[]);
     let HealthConfig { interval, timeout, fall, .. } = defaults().health;
@@ -380,6 +387,7 @@ async fn fault_82_a_busy_haproxy_that_stalls_for_more_than_one_timeout_stays_hea
 
 /// With the defaults, while two threads for each core compute for five seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_82_on_a_host_at_full_load_haproxy_stays_healthy() {
     let _alone = LOAD.lock().await;
     let haproxy = Haproxy::start(&[]);
@@ -397,6 +405,7 @@ async fn fault_82_on_a_host_at_full_load_haproxy_stays_healthy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_82_reloads_move_nothing_and_no_old_process_is_kept() {
     let _alone = LOAD.lock().await;
     let haproxy = Haproxy::start(&["-W"]);
@@ -431,6 +440,7 @@ async fn fault_82_reloads_move_nothing_and_no_old_process_is_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn a_haproxy_that_stops_softly_is_unhealthy_though_it_still_answers_old_connections() {
     let haproxy = Haproxy::start(&[]);
     let mut shown = spawn(&config(Some(&haproxy.socket()), None));
@@ -503,6 +513,7 @@ async fn fault_81_one_who_talks_garbage_is_unknown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn fault_81_garbage_after_life_is_unknown_and_another_check_speaks() {
     let mut haproxy = Haproxy::start(&[]);
     let both = config(Some(&haproxy.socket()), Some(haproxy.url("/healthz")));
@@ -529,6 +540,7 @@ async fn fault_81_garbage_after_life_is_unknown_and_another_check_speaks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn an_absent_socket_is_no_word_where_http_speaks() {
     let haproxy = Haproxy::start(&[]);
     let absent = haproxy.dir.path().join("absent.sock");
@@ -617,6 +629,7 @@ async fn shows(shown: &mut Shown, wanted: impl Fn(&Health) -> bool) -> Vec<Healt
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
 async fn checks_that_a_reload_brings_take_over_with_their_first_verdict() {
     let haproxy = Haproxy::start(&[]);
     let by_socket = config(Some(&haproxy.socket()), None);

@@ -268,6 +268,7 @@ fn child_dir() -> PathBuf {
 }
 
 #[test]
+#[ignore = "test.sh: it needs root or user namespaces"]
 fn fault_16_a_read_only_directory_is_named() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()).unwrap());
@@ -286,6 +287,7 @@ fn read_only_child() {
 }
 
 #[test]
+#[ignore = "test.sh: it needs root or user namespaces"]
 fn fault_11_a_full_disk_keeps_acknowledged_entries() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("small")).unwrap();
@@ -321,6 +323,7 @@ async fn full_disk_child() {
 }
 
 #[test]
+#[ignore = "test.sh: it needs root or user namespaces"]
 fn a_full_disk_allows_saves_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     in_namespace("kept_full_child", dir.path(), "mount -t tmpfs -o size=8m none \"$DIR\"");

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # Runs the simulation (docs/internals/SIMULATION.md).
-#   ./cluster/scripts/sim.sh                    the default tier: some seeds, each story, the mutants that are caught at once, and
-#                                       the fence's model
+#   ./cluster/scripts/sim.sh                    the default tier: some seeds, the fence's model and stories, and a small
+#                                       sample of the table of routine work
+#   ./cluster/scripts/sim.sh --stories [NAME]   also every other story with few seeds, the quick mutants and a larger sample, but
+#                                       not the fence's model; or only those whose name contains NAME
 #   ./cluster/scripts/sim.sh --search MINUTES [FROM]   searches for violations, on all cores
 #   ./cluster/scripts/sim.sh --figures SEEDS [FAULT]   what the clients lose in the search's first seeds, or in the first with
 #                                       that fault, such as "slow disk": run it before and after a change of a rule
@@ -31,9 +33,28 @@ optimized() {
     cargo test --release --config profile.release.codegen-units=1 --config profile.release.opt-level=3 "${options[@]}" "$@"
 }
 
+# Lists the tests whose name contains $1, and that are either not ignored or name `--stories` in their reason.
+stories() {
+    local program
+    program="$(quick --no-run --message-format json-render-diagnostics | grep -oP '"executable":"\K[^"]+/sim-[^"/]+(?=")')" || return
+    # Reasons are an unstable option of the test harness. Cargo must not see this variable, or it would build again.
+    RUSTC_BOOTSTRAP=1 "$program" -Zunstable-options --list --format json "$1" |
+        sed -nE '/"ignore": false|--stories/s/.*"name": "([^"]+)".*/\1/p'
+}
+
 case "${1:-}" in
 "") if [[ "${VIPD_TIER:-}" == release ]]; then optimized --test fence --no-fail-fast; else quick --test fence --no-fail-fast; fi ;;
 --build) quick --test fence --no-run ;;
+--stories)
+    found="$(stories "${2:-}")"
+    if [ -z "$found" ]; then
+        echo "error: no story has \"${2:-}\" in its name" >&2
+        echo "next: name a test or a module of tests/sim, such as ./cluster/scripts/sim.sh --stories zonal" >&2
+        exit 2
+    fi
+    mapfile -t names <<<"$found"
+    quick -- --include-ignored --exact "${names[@]}"
+    ;;
 --fence)
     options=(--workspace --test fence)
     quick -- --nocapture --test-threads=1 ${2:+--ignored}
@@ -62,7 +83,7 @@ case "${1:-}" in
     optimized -- mutants:: --include-ignored --nocapture
     ;;
 *[!0-9]*)
-    echo "error: \"$1\" is neither a number of seeds nor --search, --figures, --seed, --routine, --mutants, --fence or --build" >&2
+    echo "error: \"$1\" is neither a number of seeds nor --stories, --search, --figures, --seed, --routine, --mutants, --fence or --build" >&2
     echo "next: ./cluster/scripts/sim.sh --search 10, or ./cluster/scripts/sim.sh --seed 7" >&2
     exit 2
     ;;

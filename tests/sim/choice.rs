@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd_model::{Observed, RouteMap};
+use vipd_model::Observed;
 use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{Act, OrderKind};
@@ -111,13 +111,14 @@ impl World {
         let target = eni(third);
         let leads_there =
             |seen: &Observed| matches!(seen, Observed::Active(Some(to)) if to.as_str() == target);
-        let at_third = |routes: &RouteMap| routes.values().all(leads_there);
         // Allow two elections, because the member without HAProxy has to hand over if it wins the first.
-        let probes = if self.env.setup.elastic_ips > 0 { PROBES_TAKE } else { Duration::ZERO };
-        let bound = self.failover_bound(2) + probes;
-        while !at_third(&self.env.ec2.routes()) {
-            if true_now() > died + bound {
-                return Err((SILENT, format!("nobody serves after {bound:?}")));
+        let failover = self.failover_bound(2);
+        while !self.env.ec2.routes().values().all(leads_there) {
+            for (route, seen) in self.env.ec2.routes() {
+                let bound = failover + PROBES_TAKE * u32::from(route.is_elastic());
+                if !leads_there(&seen) && true_now() > died + bound {
+                    return Err((SILENT, format!("nobody serves {route:?} after {bound:?}")));
+                }
             }
             self.run_until(true_now() + CHECK_INTERVAL).await;
         }
@@ -138,6 +139,7 @@ impl World {
 
 /// When the VIP does move, it goes to a running member.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn the_vip_moves_only_when_needed() {
     let stories = [
         (Storyline::Pauses, 40),

@@ -407,6 +407,9 @@ impl Ec2 {
             return Some(CloudError::NotFound { action, code, message });
         }
         let is_refused = a.refused_targets.contains(swap.eni.as_str());
+        if is_refused {
+            self.referee.count("swap to a refused target");
+        }
         if is_refused && !swap.route.is_elastic() {
             return Some(error(action, "InvalidParameterValue"));
         }
@@ -634,6 +637,7 @@ impl SimCloud {
 
     async fn reached(&self) {
         if self.ec2.lock().is_lost(self.seat) {
+            self.ec2.referee.count("call without a path to EC2");
             let () = pending().await;
         }
     }
@@ -787,6 +791,9 @@ impl Cloud for SimCloud {
         }
         self.ec2.lock().faults.long_reads += u64::from(pages > 1);
         let lacks_addresses = self.ec2.lock().read_trouble == Some(ReadTrouble::WithoutAddresses);
+        if lacks_addresses {
+            self.ec2.referee.count("read without addresses");
+        }
         routes.retain(|route, _| !(lacks_addresses && route.is_elastic()));
         let elastic_ip_error = lacks_addresses.then(|| error("DescribeAddresses", "Unavailable").explain());
         self.ec2.record_read(self.seat, &routes);

@@ -176,21 +176,25 @@ impl World {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn lagging_reads_repeat_no_association() {
     assert_holds(8, &plan(Storyline::AssociationsLag));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_stale_last_read_starts_no_turn() {
     assert_holds(8, &plan(Storyline::ReadsLagThenFail));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_manually_moved_elastic_ip_stays() {
     assert_holds(8, &plan(Storyline::MovedByHand));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn failback_spreads_elastic_ips_once() {
     let mut plan = plan(Storyline::FailbackSpreads);
     plan.conditions.iter_mut().for_each(|conditions| conditions.setup.preferred = Some(0));
@@ -198,6 +202,7 @@ fn failback_spreads_elastic_ips_once() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn routes_are_repaired_without_the_owners_reads() {
     let mut plan = plan(Storyline::OwnerCannotRead);
     plan.conditions.iter_mut().for_each(|conditions| conditions.setup.vips = 2);
@@ -205,6 +210,7 @@ fn routes_are_repaired_without_the_owners_reads() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_elastic_ip_avoids_occupied_addresses() {
     assert_holds(8, &plan(Storyline::ForeignIp));
 }

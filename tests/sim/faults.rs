@@ -23,6 +23,7 @@ fn assert_unmoved(faults: Faults, took_effect: impl Fn(&Tally) -> bool) {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn fault_17_a_slow_fsync_moves_nothing() {
     fn slow(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
         let mut s = Schedule::default();
@@ -41,6 +42,7 @@ fn fault_17_a_slow_fsync_moves_nothing() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn fault_21_a_stepped_wall_clock_moves_nothing() {
     fn step(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
         let mut s = Schedule::default();
@@ -79,6 +81,7 @@ fn fault_25_an_isolated_owner_stops_calling_ec2() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn fault_27_one_way_loss_moves_nothing() {
     fn one_way(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
         let mut s = Schedule::default();
@@ -96,6 +99,7 @@ fn fault_27_one_way_loss_moves_nothing() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn fault_28_a_flapping_link_moves_nothing() {
     fn flap(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
         let mut s = Schedule::default();
@@ -120,6 +124,7 @@ fn fault_28_a_flapping_link_moves_nothing() {
 
 /// There is no second owner, and the terms do not run away.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn fault_29_the_group_survives_loss_and_delay() {
     fn lossy(_: &mut SmallRng, _: usize, from: Duration, _: Duration) -> Schedule {
         let mut s = Schedule::default();
@@ -137,6 +142,7 @@ fn fault_29_the_group_survives_loss_and_delay() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn fault_30_duplicated_and_reordered_messages_move_nothing() {
     fn doubled(_: &mut SmallRng, _: usize, from: Duration, _: Duration) -> Schedule {
         let mut s = Schedule::default();
@@ -148,12 +154,14 @@ fn fault_30_duplicated_and_reordered_messages_move_nothing() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_cut_off_follower_moves_nothing() {
     assert_unmoved(chaos::one_cut_off, |tally| tally.is_frequent("one cut off from the owner"));
 }
 
 /// No request reaches one member, and another member is removed.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn fault_86_a_removal_keeps_the_quorum() {
     assert_holds_with_effect(SEEDS, &Plan { faults: chaos::closed_peer_port, ..Plan::default() }, |tally| {
         tally.is_frequent("request to a closed port")
@@ -161,6 +169,7 @@ fn fault_86_a_removal_keeps_the_quorum() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_false_fin_moves_nothing() {
     fn misled(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
         let mut s = Schedule::default();
@@ -206,6 +215,7 @@ fn fault_45_a_late_call_is_repaired_in_time() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn members_without_ipv6_still_serve_the_other_vip() {
     let mut conditions = Conditions::none(Plan::default().seats);
     conditions.setup.vips = 2;

@@ -102,6 +102,7 @@ fn judge(fault: Fault, seen: &ClientStats) -> Result<(), BrokenProperty> {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn forwarding_avoids_the_wait_for_ec2() {
     use Fault::*;
     for fault in [Haproxy, HaproxyWithoutEc2, DaemonAndHaproxy, DaemonCrashes, DaemonFreezes, WrongRoute] {

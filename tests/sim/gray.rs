@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use vipd_model::Health;
+use vipd_model::{Health, RouteKey};
 use vipd_runtime::simulated::true_now;
 
 use crate::budget::{self, Class, Faults, Part};
@@ -98,6 +98,18 @@ impl Scenario {
     /// How often a route may move: away and back for the last fault, and for each of up to two troubles.
     fn moves_max(&self) -> u32 {
         2 * (self.troubles.len().min(2) as u32 + u32::from(self.last_fault != LastFault::None))
+    }
+
+    /// How much longer than usual the manual lets the clients of `route` wait because of the troubles.
+    fn allowed_delay(&self, route: &RouteKey) -> Duration {
+        let read = READ_TAKES * u32::from(route.is_elastic());
+        let delay = |trouble: &Gray| match trouble {
+            Gray::Reads(ReadTrouble::Throttled) => THROTTLING_TAKES + read,
+            Gray::Reads(ReadTrouble::Slow) => read,
+            Gray::NoHaproxy(_) if route.is_elastic() => ABSENCE_TAKES,
+            _ => Duration::ZERO,
+        };
+        self.troubles.iter().map(delay).sum()
     }
 
     pub fn faults(&self, members: usize) -> Faults {
@@ -221,7 +233,8 @@ impl World {
         self.until_packets_follow().await;
         let waits_for_verdict =
             may_distrust_links && scenario.last_fault == LastFault::Power && victim != owner;
-        let delay = self.allowed_delay(scenario) + VERDICT_TAKES * u32::from(waits_for_verdict);
+        let delay =
+            |route: &RouteKey| scenario.allowed_delay(route) + VERDICT_TAKES * u32::from(waits_for_verdict);
         self.end_metering(&faults, scenario.last_fault, delay)?;
         let is_compared = self.comparison.is_some();
         self.end_comparison(|_| scenario.moves_max())?;
@@ -230,17 +243,6 @@ impl World {
         }
         self.heal();
         self.until_recovered("after healing route = owner = address").await
-    }
-
-    fn allowed_delay(&self, scenario: &Scenario) -> Duration {
-        let read = READ_TAKES * u32::from(self.env.setup.elastic_ips > 0);
-        let delay = |trouble: &Gray| match trouble {
-            Gray::Reads(ReadTrouble::Throttled) => THROTTLING_TAKES + read,
-            Gray::Reads(ReadTrouble::Slow) => read,
-            Gray::NoHaproxy(_) if self.env.setup.elastic_ips > 0 => ABSENCE_TAKES,
-            _ => Duration::ZERO,
-        };
-        scenario.troubles.iter().map(delay).sum()
     }
 
     /// Waits until nothing is left of the earlier faults, and the preferred member owns the VIP. Returns the owner.

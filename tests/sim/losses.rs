@@ -98,12 +98,12 @@ impl World {
     }
 
     /// Ends the metering, and keeps its result for the report. Fails if a single fault has cost more than the manual
-    /// says.
+    /// says for that kind of route. `delay` returns the time that the circumstances add for a route.
     pub fn end_metering(
         &mut self,
         faults: &Faults,
         last_fault: LastFault,
-        delay: Duration,
+        delay: impl Fn(&RouteKey) -> Duration,
     ) -> Result<(), BrokenProperty> {
         let Meter { routes, first_term, .. } = self.meter.take().expect("a meter");
         let longest = |time: fn(&Loss) -> Duration| routes.values().map(time).max().unwrap_or_default();
@@ -122,16 +122,17 @@ impl World {
         let kind = name.map(|name| format!("{name}{mode}{beside}")).unwrap_or_default();
         self.losses.add(faults.class, kind, loss);
         let elections = self.env.referee.newest_term() - first_term;
-        let allowed = self.time_in_the_manual(last_fault, elections as u32) + delay;
-        if faults.class == Class::One && loss.own_share > allowed {
-            return Err((IN_TIME, format!("{:?} instead of {allowed:?}", loss.own_share)));
+        for (route, loss) in &routes {
+            let allowed = self.time_in_the_manual(route, last_fault, elections as u32) + delay(route);
+            if faults.class == Class::One && loss.own_share > allowed {
+                return Err((IN_TIME, format!("{route:?}: {:?} instead of {allowed:?}", loss.own_share)));
+            }
         }
         Ok(())
     }
 
-    /// How long the manual lets clients wait for vipd.
-    fn time_in_the_manual(&self, last_fault: LastFault, elections: u32) -> Duration {
-        let has_elastic_ips = self.env.setup.elastic_ips > 0;
+    /// How long the manual lets the clients of `route` wait for vipd.
+    fn time_in_the_manual(&self, route: &RouteKey, last_fault: LastFault, elections: u32) -> Duration {
         // A failover without an election means that a follower was lost. The leader notices that after 1.25 leases.
         let failover = match elections {
             0 => self.failover_bound(0) + self.timing().1 / 4,
@@ -139,8 +140,8 @@ impl World {
         };
         match last_fault {
             LastFault::Haproxy => HANDOVER_TAKES,
-            LastFault::Stall if has_elastic_ips => failover + STALL_DETECTION_TAKES,
-            _ if has_elastic_ips => failover + PROBES_TAKE,
+            LastFault::Stall if route.is_elastic() => failover + STALL_DETECTION_TAKES,
+            _ if route.is_elastic() => failover + PROBES_TAKE,
             _ => failover,
         }
     }

@@ -347,6 +347,7 @@ fn voters_and_learners(view: &RaftView) -> (BTreeSet<String>, BTreeSet<String>) 
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_election_does_not_delay_a_rejoin() {
     let conditions = Some(Conditions::none(Plan::default().seats));
     assert_holds(
@@ -357,6 +358,7 @@ fn an_election_does_not_delay_a_rejoin() {
 
 /// The leader counts the old incarnation's 10 s of silence from its own start.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_restarted_leader_delays_a_rejoin() {
     let conditions = Some(Conditions::none(Plan::default().seats));
     assert_holds(

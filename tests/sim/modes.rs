@@ -9,7 +9,7 @@ use crate::ec2::SwapTrouble;
 use crate::elastic::ELASTIC_IPS;
 use crate::forwarding::{self, Fault};
 use crate::gray::findings;
-use crate::runner::{OnViolation, Tally, run_seeds_with};
+use crate::runner::{OnViolation, Tally, are_seeds_chosen, run_seeds_with};
 use crate::stories::{Storyline, none};
 use crate::world::Plan;
 use crate::{chaos, env_number, moves};
@@ -43,8 +43,7 @@ fn assert_chosen_hold_with_faults<const N: usize>(
     is_chosen: fn(usize, usize) -> bool,
 ) {
     let plans: Vec<Plan> = cases.iter().map(|(plan, _)| plan.clone()).collect();
-    if ["VIPD_SIM_SEED", "VIPD_SIM_SEEDS", "VIPD_SIM_FROM"].into_iter().any(|name| env_number(name).is_some())
-    {
+    if are_seeds_chosen() {
         return assert_holds_in_each_mode(&plans);
     }
     let pairs = MODES.len() * plans.len();
@@ -73,11 +72,13 @@ fn assert_seeds_hold(plans: &[Plan], from: u64, count: u64) -> Tally {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn planned_moves_keep_connections() {
     assert_holds_in_each_mode(&[moves::plan(moves::LONG_LIMIT)]);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn clients_do_not_wait_for_ec2() {
     use Fault::*;
     let faults = [Haproxy, HaproxyWithoutEc2, DaemonAndHaproxy, DaemonCrashes, DaemonFreezes, WrongRoute];
@@ -85,6 +86,7 @@ fn clients_do_not_wait_for_ec2() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_owner_leaves_only_for_a_reason() {
     let stories = [
         Storyline::Pauses,
@@ -97,6 +99,7 @@ fn an_owner_leaves_only_for_a_reason() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn each_gray_failure_holds_in_one_mode() {
     assert_gray_failures_hold(|plan, mode| plan % MODES.len() == mode);
 }
@@ -125,12 +128,14 @@ fn assert_gray_failures_hold(is_chosen: fn(usize, usize) -> bool) {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn futile_turns_come_to_rest() {
     let plan = Plan { relay_limit: RELAY_LIMIT, ..findings::futile_turns() };
     assert_holds_with_faults(&[(plan, ["swap rejected as invalid", "rest despite a lasting trouble"])]);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn troubled_transfers_keep_clients_served() {
     assert_holds_with_faults(&[
         (findings::story_plan(Storyline::TransferFails), ["election after a failed transfer"]),
@@ -140,6 +145,7 @@ fn troubled_transfers_keep_clients_served() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn the_group_survives_the_owners_host_faults() {
     assert_holds_with_faults(&[
         (findings::story_plan(Storyline::OwnerReboots), ["crash, unsaved lost"]),
@@ -149,6 +155,7 @@ fn the_group_survives_the_owners_host_faults() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_wiped_member_rejoins_despite_elections() {
     assert_holds_in_each_mode(
         &[Storyline::ElectionDuringJoin, Storyline::RestartDuringJoin].map(findings::story_plan),
@@ -156,6 +163,7 @@ fn a_wiped_member_rejoins_despite_elections() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn failing_failbacks_get_rarer() {
     assert_holds_in_each_mode(&[findings::failing_failbacks()]);
 }

@@ -117,6 +117,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn planned_moves_keep_connections_until_the_limit() {
     for limit in [LONG_LIMIT, SHORT_LIMIT] {
         println!("limit {limit:?}");

@@ -348,7 +348,7 @@ fn find_violation(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (
         run_seeds(if is_from_0 { 0 } else { known_seed(out[0]) }, 1, plan, out, OnViolation::Continue);
     if tally.failed.iter().find_map(of_seed).is_none() {
         let within = if out == [Mutant::VoteShutsGate] { MAX_SEEDS_RARE } else { MAX_SEEDS };
-        // The default tier searches only briefly. A mutant that needs more gets a `known_seed`.
+        // `sim.sh --stories` searches only briefly. A mutant that needs more gets a `known_seed`.
         let within = if is_from_0 || crate::runner::is_release_tier() { within } else { 20 };
         tally = run_seeds(
             0,
@@ -375,6 +375,7 @@ fn find_violation(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (
 }
 
 #[test]
+#[ignore = "release: it takes many runs; sim.sh --stories runs it too"]
 fn every_quick_mutant_is_caught() {
     assert_caught(|mutant| known_seed(mutant) == 0);
 }

@@ -20,7 +20,9 @@ use crate::harm::NO_HARM;
 use crate::judge::{SERVED, SERVED_WITHIN};
 use crate::moves::ROUTE_LAG;
 use crate::ports::{SECOND_PORT, Source};
-use crate::runner::{OnViolation, assert_all_seeds_hold, run_seeds_with, seeds_in_this_tier};
+use crate::runner::{
+    OnViolation, Tally, are_seeds_chosen, assert_all_seeds_hold, run_seed_sequence, seeds_in_this_tier,
+};
 use crate::seat::{KILLED, REJECTS, eni, seat_behind};
 use crate::stories::{BrokenProperty, Storyline, none};
 use crate::wires::LinkTrouble;
@@ -31,6 +33,9 @@ pub const RETURNS: &str = "the leadership returns to the Elastic IPs";
 const LEFT_SOUND_MEMBER: &str = "a route leaves a member with sound links";
 
 const SEEDS: u64 = 6;
+
+/// The most seeds that a routing gets for its faults to take effect. Some faults hit a random member, and may miss.
+const SEEDS_UNTIL_EFFECT: usize = 20;
 
 /// The maximum delay from EC2's response until packets follow an association.
 const ASSOCIATION_LAG: Duration = secs(4);
@@ -124,6 +129,47 @@ impl Story {
         };
         routings.iter().map(move |routing| plan(self, *routing))
     }
+
+    /// Whether the story's faults have hit a message, a call, a probe or a process in the runs of `tally`.
+    fn took_effect(self, tally: &Tally) -> bool {
+        let has = |kind| tally.has_happened(kind);
+        match self {
+            Self::LinkIsCut => has("message into a lasting cut"),
+            Self::LinkIsPoor => has("message on a slow link") || has("message lost on a lossy link"),
+            Self::OwnersLinksAreLossy => has("message lost on a lossy link"),
+            Self::HaproxyDiesBehindCut => has("message into a lasting cut") && has("HAProxy unhealthy"),
+            Self::DaemonDiesBehindCut => has("message into a lasting cut") && has("crash, unsaved kept"),
+            Self::Ec2IsFlaky | Self::OnlyTheUnhealthyCalls => has("call without a path to EC2"),
+            Self::FailureIsShared => has("outage reported"),
+            Self::DaemonIsAway => has("freeze") || has("crash, unsaved kept"),
+            Self::DaemonsRestart => has("SIGTERM"),
+            Self::RoutingChanges => has("change of routing") && has("call after the fault"),
+            Self::TargetIsRefused => has("swap to a refused target"),
+            Self::MembersFlap => has("HAProxy unhealthy"),
+            Self::HaproxyRecoversFirst | Self::HaproxyRecoversAtOnce => has("swap rejected as invalid"),
+            Self::AssociationIsLate => has("late association undoes a move"),
+            Self::HaproxysRestart => has("call after the fault"),
+            Self::HostStalls => has("freeze"),
+            Self::PortIsClosed
+            | Self::SecondPortIsClosed
+            | Self::SecondPortIsClosedEverywhere
+            | Self::PortIsClosedEverywhere
+            | Self::PortIsClosedToOneObserver
+            | Self::PortIsClosedToMembers
+            | Self::ClosureFollowsClients => has("probe of a closed port"),
+            Self::HostShutsDown => has("exit for a shutdown"),
+            Self::HostShutsDownBesideOwnerWithoutEc2 => {
+                has("exit for a shutdown") && has("call without a path to EC2")
+            }
+            Self::HaproxysStartLate
+            | Self::DaemonKeepsCrashing
+            | Self::RestartsOverlap
+            | Self::ServerRestartsLast => has("crash, unsaved kept"),
+            Self::DirectoryIsEmptied => has("wipe"),
+            Self::AddressesAreUnreadable => has("read without addresses"),
+            Self::ControlPlaneFails => has("fault of the control plane"),
+        }
+    }
 }
 
 /// Returns the plans of all stories in rotation, for the ordinary seeds.
@@ -165,7 +211,11 @@ impl World {
         let victim = self.victim(owner);
         self.env.clients.begin_again();
         self.begin_comparison();
+        let calls = self.env.referee.calls();
         let (tables, elastic_ips) = self.inject_trouble(story, owner, victim).await?;
+        if self.env.referee.calls() > calls {
+            self.env.referee.count("call after the fault");
+        }
         self.run_until(true_now() + secs(15)).await;
         self.end_comparison(|route| if route.is_elastic() { elastic_ips } else { tables })?;
         self.status_tells_the_truth().await
@@ -226,6 +276,9 @@ impl World {
                         self.wait_up_to(Duration::from_millis(800)).await;
                     }
                     self.wait(8).await;
+                    if self.seats[owner].claims_clients_served() == Some(false) {
+                        self.env.referee.count("outage reported");
+                    }
                     self.status_tells_the_truth().await?;
                 }
                 Ok((0, 0))
@@ -302,6 +355,9 @@ impl World {
                 let route = self.elastic_ip_of(victim);
                 self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None });
                 self.wait(2).await;
+                if seat_behind(&self.env.ec2.routes()[&route]) != Some(victim) {
+                    self.env.referee.count("late association undoes a move");
+                }
                 self.env.ec2.set(&route, &eni(victim).parse().expect("an ENI's id"));
                 self.run_until(true_now() + OWNER_HAS_READ).await;
                 if seat_behind(&self.env.ec2.routes()[&route]) == Some(victim) {
@@ -498,6 +554,9 @@ impl World {
         self.schedule = chaos::control_plane(&mut self.rng, self.seats.len(), true_now(), end);
         self.run_until(end).await;
         let faults = self.faults.values().sum::<u64>() - before;
+        if faults > 0 {
+            self.env.referee.count("fault of the control plane");
+        }
         self.heal();
         self.wait(20).await;
         self.expect_no_reset((2 * faults as u32, 0))
@@ -524,6 +583,9 @@ impl World {
         let end = true_now() + secs(45);
         while self.seats[seat].process.is_some() && true_now() < end {
             self.run_until(true_now() + Duration::from_millis(10)).await;
+        }
+        if self.seats[seat].process.is_none() {
+            self.env.referee.count("exit for a shutdown");
         }
         self.schedule.clear();
         self.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
@@ -621,22 +683,41 @@ impl World {
 }
 
 /// Runs `story` with each of its routings. The seeds alternate between them, so a seed alone identifies a run.
+///
+/// The faults must take effect with each routing, because a story without them would move nothing either. Seeds that
+/// are chosen by hand skip that check.
 fn assert_story_holds(story: Story) {
     let plans: Vec<Plan> = story.plans().collect();
-    let seeds = env_number("VIPD_SIM_SEEDS")
-        .unwrap_or(seeds_in_this_tier(SEEDS * plans.len() as u64).max(plans.len() as u64));
     let plan = |seed: u64| plans[seed as usize % plans.len()].clone();
-    let tally =
-        run_seeds_with(env_number("VIPD_SIM_FROM").unwrap_or(0), seeds, &plan, &[], OnViolation::Continue);
-    assert!(tally.failed.is_empty(), "{story:?}: {tally}");
+    let run = |seeds: Vec<u64>| {
+        let tally = run_seed_sequence(seeds.into_iter(), &plan, &[], OnViolation::Continue);
+        assert!(tally.failed.is_empty(), "{story:?}: {tally}");
+        tally
+    };
+    let routings = plans.len() as u64;
+    let count = env_number("VIPD_SIM_SEEDS").unwrap_or(seeds_in_this_tier(SEEDS * routings).max(routings));
+    if are_seeds_chosen() {
+        let from = env_number("VIPD_SIM_FROM").unwrap_or(0);
+        run((from..from + count).collect());
+        return;
+    }
+    for first in 0..routings {
+        let seeds = (first..).step_by(plans.len()).take(SEEDS_UNTIL_EFFECT);
+        let (usual, spare): (Vec<u64>, Vec<u64>) = seeds.partition(|seed| *seed < count);
+        let took_effect = story.took_effect(&run(usual))
+            || spare.into_iter().any(|seed| story.took_effect(&run(vec![seed])));
+        assert!(took_effect, "{story:?}: the faults never took effect with the routing of seed {first}");
+    }
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_cut_link_moves_nothing() {
     assert_story_holds(Story::LinkIsCut);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn one_slow_or_lossy_link_moves_nothing() {
     assert_story_holds(Story::LinkIsPoor);
 }
@@ -647,146 +728,173 @@ fn one_slow_or_lossy_link_moves_nothing() {
 #[ignore = "release: a rate needs many seeds"]
 fn lossy_owner_links_rarely_move_other_tables() {
     let tally = assert_all_seeds_hold(30, &plan(Story::OwnersLinksAreLossy, Routing::Zonal));
+    assert!(Story::OwnersLinksAreLossy.took_effect(&tally), "{tally}");
     let taken = tally.faults.get(LEFT_SOUND_MEMBER).copied().unwrap_or_default();
     assert!(taken * 10 <= tally.seeds, "in {taken} of {} runs", tally.seeds);
 }
 
 /// The clients in the table's zone must be able to reach its new server.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_table_moves_to_a_reachable_member() {
     assert_story_holds(Story::HaproxyDiesBehindCut);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_silent_members_table_avoids_unreachable_members() {
     assert_story_holds(Story::DaemonDiesBehindCut);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_flaky_ec2_moves_nothing() {
     assert_story_holds(Story::Ec2IsFlaky);
 }
 
 /// The recovery from the failure must not move anything either.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_shared_failure_moves_nothing() {
     assert_story_holds(Story::FailureIsShared);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn elastic_ips_stay_while_only_vipd_is_away() {
     assert_story_holds(Story::DaemonIsAway);
     assert_story_holds(Story::HaproxysStartLate);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_rolling_restart_moves_no_elastic_ip() {
     assert_story_holds(Story::DaemonsRestart);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_change_of_routing_moves_no_elastic_ip() {
     assert_story_holds(Story::RoutingChanges);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_refused_target_is_skipped() {
     assert_story_holds(Story::TargetIsRefused);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn flapping_members_cause_few_moves() {
     assert_story_holds(Story::MembersFlap);
 }
 
 /// A move is pending until EC2 has accepted it.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_recovery_cancels_a_pending_move() {
     assert_story_holds(Story::HaproxyRecoversFirst);
     assert_story_holds(Story::HaproxyRecoversAtOnce);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn the_next_read_corrects_a_late_association() {
     assert_story_holds(Story::AssociationIsLate);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn clients_leave_a_dead_haproxy_despite_backoff() {
     assert_story_holds(Story::HaproxysRestart);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_unreachable_member_loses_its_clients() {
     assert_story_holds(Story::PortIsClosed);
     assert_story_holds(Story::SecondPortIsClosed);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn clients_avoid_a_repeatedly_stalling_host() {
     assert_story_holds(Story::HostStalls);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_port_closed_everywhere_blocks_no_move() {
     assert_story_holds(Story::SecondPortIsClosedEverywhere);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_port_closed_everywhere_moves_nothing() {
     assert_story_holds(Story::PortIsClosedEverywhere);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn one_observer_moves_nothing() {
     assert_story_holds(Story::PortIsClosedToOneObserver);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn completed_handshakes_veto_the_probes() {
     assert_story_holds(Story::PortIsClosedToMembers);
 }
 
 /// The fault follows the clients to each new server.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn backoff_limits_moves_for_a_recurring_fault() {
     assert_story_holds(Story::ClosureFollowsClients);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_host_shutdown_fails_no_new_connection() {
     assert_story_holds(Story::HostShutsDown);
     assert_story_holds(Story::HostShutsDownBesideOwnerWithoutEc2);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_table_avoids_a_crash_looping_vipd() {
     assert_story_holds(Story::DaemonKeepsCrashing);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn overlapping_restarts_move_no_elastic_ip() {
     assert_story_holds(Story::RestartsOverlap);
     assert_story_holds(Story::ServerRestartsLast);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_emptied_data_directory_resets_no_connection() {
     assert_story_holds(Story::DirectoryIsEmptied);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn unreadable_addresses_move_only_after_a_failure() {
     assert_story_holds(Story::AddressesAreUnreadable);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn control_plane_faults_harm_no_client() {
     assert_story_holds(Story::ControlPlaneFails);
 }
 
 /// The only healthy member has no path to EC2.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_unhealthy_member_changes_routes_for_another() {
     assert_story_holds(Story::OnlyTheUnhealthyCalls);
 }

@@ -13,6 +13,7 @@ use vipd_runtime as runtime;
 use vipd_runtime::simulated::true_now;
 
 use crate::interface::SimInterface;
+use crate::referee::Referee;
 use crate::seat::VIPS;
 use crate::wires::Wires;
 
@@ -78,6 +79,7 @@ impl Firewalls {
 
 pub struct SimProber {
     pub seat: usize,
+    pub referee: Referee,
     pub wires: Wires,
     pub firewalls: Firewalls,
     pub interfaces: Arc<[SimInterface]>,
@@ -103,10 +105,11 @@ impl Prober for SimProber {
 
     async fn is_open(&self, address: SocketAddr) -> bool {
         let Some(to) = seat_at(address) else { return false };
-        let there = self
-            .wires
-            .datagram(self.seat, to)
-            .filter(|_| self.firewalls.admits_to(to, address.port(), Source::Member(self.seat)));
+        let is_admitted = self.firewalls.admits_to(to, address.port(), Source::Member(self.seat));
+        if !is_admitted {
+            self.referee.count("probe of a closed port");
+        }
+        let there = self.wires.datagram(self.seat, to).filter(|_| is_admitted);
         let Some((there, back)) = there.zip(self.wires.datagram(to, self.seat)) else {
             return pending().await;
         };

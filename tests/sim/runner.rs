@@ -62,12 +62,19 @@ impl OnViolation {
     }
 }
 
-/// How many seeds a story gets in the default tier, unless its fault needs more.
+/// How many seeds a story gets outside the release tier, unless its fault needs more.
 const FEW_SEEDS: u64 = 2;
 
 /// `cluster/test.sh release` sets the variable.
 pub fn is_release_tier() -> bool {
     std::env::var_os("VIPD_TIER").is_some_and(|tier| tier == "release")
+}
+
+/// Whether an environment variable chooses the seeds.
+pub fn are_seeds_chosen() -> bool {
+    ["VIPD_SIM_SEED", "VIPD_SIM_SEEDS", "VIPD_SIM_FROM"]
+        .into_iter()
+        .any(|name| crate::env_number(name).is_some())
 }
 
 /// How many of a story's `seeds` this tier runs.

@@ -58,7 +58,13 @@ fn assert_holds(tally: &Tally) {
 
 #[test]
 fn the_first_seeds_hold() {
-    assert_holds(&run_seeds_with(0, 40, &plan, &[], OnViolation::Continue));
+    assert_holds(&run_seeds_with(0, 8, &plan, &[], OnViolation::Continue));
+}
+
+#[test]
+#[ignore = "release: it takes many runs; sim.sh --stories runs it too"]
+fn the_next_seeds_hold() {
+    assert_holds(&run_seeds_with(8, 32, &plan, &[], OnViolation::Continue));
 }
 
 #[test]

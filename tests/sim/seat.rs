@@ -527,8 +527,9 @@ impl Daemon {
         }
         let ((probe_plan, planned), (found, probed)) =
             (watch::channel(ProbePlan::default()), watch::channel(ProbeView::default()));
-        let (wires, firewalls) = (env.wires.clone(), env.firewalls.clone());
-        let prober = SimProber { seat: index, wires, firewalls, interfaces: env.kernels.interfaces() };
+        let (referee, wires, firewalls) = (env.referee.clone(), env.wires.clone(), env.firewalls.clone());
+        let prober =
+            SimProber { seat: index, referee, wires, firewalls, interfaces: env.kernels.interfaces() };
         runtime::spawn(probes::Task { prober, plan: planned, view: found }.run());
         let adapters = Adapters {
             config: InForce::new(config),

@@ -85,6 +85,7 @@ fn assert_same(expected: &[String], found: &[String]) {
 }
 
 #[test]
+#[ignore = "release: it takes many runs; sim.sh --stories runs it too"]
 fn a_seed_replays_byte_for_byte() {
     // These seeds cover groups of three members, three with a newcomer, and five.
     for seed in [7, 8, 9, 10, 12] {
@@ -97,6 +98,7 @@ fn a_seed_replays_byte_for_byte() {
 }
 
 #[test]
+#[ignore = "release: it takes many runs; sim.sh --stories runs it too"]
 fn the_codec_changes_no_run() {
     for seed in 0..10 {
         let transcript =
@@ -107,7 +109,17 @@ fn the_codec_changes_no_run() {
 
 #[test]
 fn the_first_seeds_hold() {
-    let tally = run_seeds_with(0, 60, &Plan::of_seed, &[], OnViolation::Continue);
+    assert_seeds_hold(0, 16);
+}
+
+#[test]
+#[ignore = "release: it takes many runs; sim.sh --stories runs it too"]
+fn the_next_seeds_hold() {
+    assert_seeds_hold(16, 44);
+}
+
+fn assert_seeds_hold(from: u64, count: u64) {
+    let tally = run_seeds_with(from, count, &Plan::of_seed, &[], OnViolation::Continue);
     assert!(tally.failed.is_empty() && tally.claims > tally.seeds, "{tally}");
 }
 
@@ -142,6 +154,7 @@ fn many_seeds_hold() {
 
 /// Few ordinary seeds cover known denials, because the members need minutes to learn which tables EC2 denies them.
 #[test]
+#[ignore = "release: it takes many runs; sim.sh --stories runs it too"]
 fn known_denials_hold() {
     let plan = |seed: u64| {
         let is_denied = |plan: &Plan| plan.conditions.as_ref().is_some_and(Conditions::has_denial);

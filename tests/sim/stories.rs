@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use vipd_api::proto;
-use vipd_model::{Observed, RouteMap, Routing};
+use vipd_model::{Observed, RouteKey, RouteMap, Routing};
 use vipd_runtime::simulated::{Simulation, true_now};
 
 use crate::budget::{self, Class};
@@ -354,7 +354,7 @@ impl World {
         }
         self.comes_to_rest(SHORT_REST, budget::SERVED_WITHIN).await?;
         let reads_are_slow = self.conditions.troubles.contains(&Trouble::ManyPages);
-        let delay = READ_TAKES * u32::from(reads_are_slow && self.env.setup.elastic_ips > 0);
+        let delay = |route: &RouteKey| READ_TAKES * u32::from(reads_are_slow && route.is_elastic());
         self.end_metering(&faults, self.conditions.last, delay)
     }
 

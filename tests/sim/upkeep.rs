@@ -114,6 +114,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_restarting_owner_keeps_its_address() {
     let mut conditions = Conditions::none(Plan::default().seats);
     conditions.setup.lifetime_s = LIFETIME_S;
@@ -124,11 +125,13 @@ fn a_restarting_owner_keeps_its_address() {
 
 /// This story is for single routing, because with zonal routing every member keeps the address.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_address_is_released_despite_stale_reads() {
     assert_holds(100, &story_plan(Storyline::ReadsAreOutdated));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_deleted_table_blocks_no_permission_check() {
     let plan = story_plan(Storyline::TableIsDeleted);
     assert_holds(4, &plan);

@@ -261,6 +261,7 @@ fn assert_holds_in_each_layout(story: Story) {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_lost_zone_spares_the_others() {
     for is_leaders in [false, true] {
         assert_holds(SEEDS, &plan(Story::ZoneIsLost { is_leaders, has_ec2: false }));
@@ -284,26 +285,31 @@ fn follower_failover_is_as_fast_as_leader_failover() {
 
 /// Forwarding to a spare member needs neither EC2 nor a majority.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_killed_haproxy_is_bypassed_locally() {
     assert_holds(SEEDS, &plan(Story::HaproxyIsKilled));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn zonal_maintenance_fails_no_request() {
     assert_holds_in_each_layout(Story::Maintenance);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_change_of_routing_fails_no_request() {
     assert_holds_in_each_layout(Story::RoutingChanges);
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_new_leader_leaves_correct_tables_alone() {
     assert_holds(SEEDS, &plan(Story::LeaderChanges));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_stalled_leader_moves_no_table() {
     assert_holds(SEEDS, &plan(Story::LeaderStalls));
 }

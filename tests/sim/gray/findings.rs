@@ -136,18 +136,21 @@ fn zonal(plan: Plan) -> Plan {
 
 /// The vipd on that host keeps exiting, because it cannot save anything.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn tables_stay_with_the_only_haproxy() {
     let troubles = [Gray::Disk(1, DiskTrouble::Exhausted), Gray::NoHaproxy(0)];
     assert_holds(3 * SEEDS, &zonal(gray_plan(&troubles, LastFault::Power)));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn status_ignores_forwarding_by_a_lost_host() {
     let troubles = [Gray::Disk(0, DiskTrouble::Hung), Gray::Pause, Gray::WithoutEc2(1)];
     assert_holds(3 * SEEDS, &zonal(gray_plan(&troubles, LastFault::Power)));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_table_leaves_before_the_address_expires() {
     let plan = with(zonal(gray_plan(&[Gray::Disk(1, DiskTrouble::Hung)], LastFault::Power)), |c| {
         c.setup.lifetime_s = 2;
@@ -157,12 +160,14 @@ fn a_table_leaves_before_the_address_expires() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_leader_with_slow_links_is_replaced() {
     assert_served(&slow_leader(), "message on a slow link");
 }
 
 /// Some round trips are within the limit of 94 ms and others are not, so the lease comes and goes.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_leader_with_borderline_latency_hands_over() {
     for round_trip in [80, 84, 88] {
         let plan = gray_plan(&[Gray::Links(0, LinkTrouble::Slow(ms(round_trip)))], LastFault::Haproxy);
@@ -171,17 +176,20 @@ fn a_leader_with_borderline_latency_hands_over() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn the_group_tolerates_slow_round_trips() {
     assert_holds(SEEDS * 3, &story_plan(Storyline::SlowRoundTrips));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_leader_with_one_link_is_replaced() {
     let plan = with(gray_plan(&ONE_LINK, LastFault::Haproxy), |c| c.setup.founders = 5);
     assert_served(&plan, "message into a lasting cut");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_election_succeeds_on_slow_disks() {
     for fsync_ms in [120, 200, 900] {
         assert_served(&slow_followers(fsync_ms), "save on a slow disk");
@@ -189,12 +197,14 @@ fn an_election_succeeds_on_slow_disks() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_target_with_a_slow_disk_is_elected() {
     assert_served(&slow_target(DISK_KNOWN_AFTER), "save on a slow disk");
 }
 
 /// The voter waits although its link to the target is cut.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_voter_waits_for_a_slow_target() {
     let troubles = [Gray::Disk(1, DiskTrouble::Slow(ms(870))), Gray::Cut(2, 1)];
     let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| c.setup.witnesses = 1);
@@ -203,6 +213,7 @@ fn a_voter_waits_for_a_slow_target() {
 
 /// A member with a slow disk acknowledges entries although newer ones keep arriving.
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn slow_disks_do_not_starve_acknowledgements() {
     let slow = DiskTrouble::Slow(ms(894));
     let troubles = [Gray::Disk(2, DiskTrouble::Hung), Gray::Disk(0, slow), Gray::Disk(1, slow)];
@@ -214,6 +225,7 @@ fn slow_disks_do_not_starve_acknowledgements() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_election_succeeds_on_five_slow_disks() {
     let slow = [0, 1, 2, 3, 4].map(|place| Gray::Disk(place, DiskTrouble::Slow(ms(680))));
     let plan = with(gray_plan(&slow, LastFault::Power), |c| {
@@ -224,31 +236,37 @@ fn an_election_succeeds_on_five_slow_disks() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_target_with_a_newly_slow_disk_is_elected() {
     assert_served(&slow_target(ms(3_000)), "save on a slow disk");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_owner_that_gets_503_hands_over() {
     assert_served(&failing_swaps(SwapTrouble::Unavailable), "swap answered with 503");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_owner_with_rejected_swaps_hands_over() {
     assert_served(&failing_swaps(SwapTrouble::InvalidParameter), "swap rejected as invalid");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_owner_with_unanswered_swaps_hands_over() {
     assert_served(&failing_swaps(SwapTrouble::Timeout), "swap never answered");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_owner_with_unapplied_swaps_hands_over() {
     assert_served(&failing_swaps(SwapTrouble::NotApplied), "swap accepted, not applied");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn futile_turns_come_to_rest() {
     assert_holds_with_effect(SEEDS, &futile_turns(), |tally| {
         tally.has_happened("rest despite a lasting trouble")
@@ -256,11 +274,13 @@ fn futile_turns_come_to_rest() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_failed_swap_is_repeated_without_a_read() {
     assert_served(&throttled_reads(), "read throttled");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn slow_reads_stop_no_handover() {
     let plan = with(gray_plan(&[Gray::Reads(ReadTrouble::Slow)], LastFault::Haproxy), |c| {
         // After this time every member has had failed reads.
@@ -270,26 +290,31 @@ fn slow_reads_stop_no_handover() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn an_owner_without_haproxy_hands_over() {
     assert_served(&gray_plan(&[Gray::NoHaproxy(0)], LastFault::None), "dead HAProxy, health unknown");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_witness_bridges_a_cut() {
     assert_served(&witness_between(), "message into a lasting cut");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_failover_completes_despite_a_pause() {
     assert_served(&half_done_in_pause(), "host lost in a pause");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_failback_with_rejected_swaps_settles() {
     assert_served(&failback(Gray::Swaps(0, SwapTrouble::InvalidParameter)), "swap rejected as invalid");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_failed_transfer_moves_nothing() {
     assert_holds_with_effect(SEEDS, &story_plan(Storyline::TransferFails), |tally| {
         tally.has_happened("election after a failed transfer")
@@ -297,16 +322,19 @@ fn a_failed_transfer_moves_nothing() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_failback_to_a_slow_disk_settles() {
     assert_served(&failback(Gray::Disk(0, DiskTrouble::Slow(ms(700)))), "failback in a gray failure");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_failback_over_lossy_links_settles() {
     assert_served(&failback(Gray::Links(0, LinkTrouble::Lossy(180))), "message lost on a lossy link");
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn full_disks_stop_no_handover() {
     let full = [0, 1, 2].map(|place| Gray::Disk(place, DiskTrouble::Full));
     assert_served(&gray_plan(&full, LastFault::Haproxy), "save on a full disk");
@@ -315,6 +343,7 @@ fn full_disks_stop_no_handover() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_hung_disk_stops_no_handover() {
     for place in [0, 1] {
         let plan = gray_plan(&[Gray::Disk(place, DiskTrouble::Hung)], LastFault::Haproxy);
@@ -333,11 +362,13 @@ pub fn failing_failbacks() -> Plan {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn failing_failbacks_get_rarer() {
     assert_holds(SEEDS / 2, &failing_failbacks());
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn refused_swaps_are_retried_despite_stale_reads() {
     assert_holds_with_effect(SEEDS, &story_plan(Storyline::ThereAndBack), |tally| {
         tally.has_happened("read stale for long")
@@ -345,16 +376,19 @@ fn refused_swaps_are_retried_despite_stale_reads() {
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_restarted_owner_serves_without_a_quorum() {
     assert_holds(SEEDS, &Plan { seats: 2, ..story_plan(Storyline::OwnerReboots) });
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_deposed_owner_counts_no_repairs() {
     assert_holds(SEEDS, &story_plan(Storyline::OwnerIsDeposed));
 }
 
 #[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_leader_with_a_hung_disk_terminates() {
     assert_holds_with_effect(SEEDS, &story_plan(Storyline::DiskHangs), |tally| {
         tally.has_happened("sync on a hung disk")

@@ -215,17 +215,17 @@ impl Cell {
         }
     }
 
-    /// Returns the reason if this cell cannot avoid `harm`. CHOICE-RULES.md states each of these limits.
+    /// Returns the reason if `harm` is a known limit in this cell. CHOICE-RULES.md states each of these limits.
     pub(super) fn limit(self, harm: Harm) -> Option<&'static str> {
-        let has_to_move = !matches!(self.action, Action::None | Action::Pause | Action::Rollout(..));
+        let may_move_clients = !matches!(self.action, Action::None | Action::Pause | Action::Rollout(..));
         let has_no_heir = self.cluster.witnesses > 0
             && self.action == Action::Reboot(OWNER)
             && matches!(self.state, State::NoHaproxy | State::PortClosed | State::Denied(STANDBY));
         let forgets_denial =
             self.action == Action::RestartAll(Order::OwnerFirst) && self.state == State::Denied(OWNER);
         match harm {
-            Harm::Lacks(Benefit::NoCanary) if has_to_move => Some(
-                "Clients that have to move reach a member that sends requests to a broken server. It passes its checks.",
+            Harm::Lacks(Benefit::NoCanary) if may_move_clients => Some(
+                "Clients leave a working HAProxy for one that sends requests to a broken server. That server passes its checks, so vipd sees no drawback.",
             ),
             Harm::NeedlessMove if has_no_heir => Some(
                 "The host goes away, and the only other member cannot serve all its clients. They return after the reboot.",

@@ -20,8 +20,9 @@ use crate::world::run;
 /// Every cell runs with this seed, so that a new row or column changes no other cell.
 const SEED: u64 = 1;
 
-/// The default tier runs one cell in this many. The number is a prime, so the sample covers every row and column.
+/// A sample has one cell in this many. The numbers are primes, so each sample covers every set-up and every column.
 const SAMPLE_STEP: usize = 23;
+const SMALL_SAMPLE_STEP: usize = 113;
 
 fn play(cell: Cell, transcript: Transcript) -> Outcome {
     let report = run(SEED, &cell.plan(), transcript);
@@ -70,8 +71,18 @@ fn assert_clean(played: &[(Cell, Outcome)]) {
 }
 
 #[test]
+#[ignore = "release: it takes many runs; sim.sh --stories runs it too"]
 fn a_sample_of_the_table_holds() {
-    let played = play_all(Cell::all().step_by(SAMPLE_STEP));
+    assert_sample_holds(SAMPLE_STEP);
+}
+
+#[test]
+fn a_small_sample_of_the_table_holds() {
+    assert_sample_holds(SMALL_SAMPLE_STEP);
+}
+
+fn assert_sample_holds(step: usize) {
+    let played = play_all(Cell::all().step_by(step));
     assert_clean(&played);
     for (cell, outcome) in played {
         assert_eq!(Some(outcome.mark().as_str()), outcomes::stored_mark(cell), "{cell}");

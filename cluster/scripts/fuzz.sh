@@ -15,10 +15,6 @@ export PATH="$cache/tools/bin:$PATH"
 # The fuzz targets have a build directory of their own beside the others, so that a fresh clone need not build them again.
 build="${CARGO_TARGET_DIR:-$cache/target}-fuzz"
 found="$build/corpus"
-# The sanitizers need a nightly compiler's libraries, and vipd forbids unsafe code. So the targets look for panics,
-# overflows, and values that change when they are encoded and decoded again. cargo-fuzz itself sets --cfg fuzzing.
-host="$(rustc --print host-tuple)"
-options=(--sanitizer none --target "$host" --target-dir "$build")
 # The AWS SDK's 700 operations would take longer to compile than everything else. So only those that vipd calls are
 # compiled, where they are called (cargo's hints.mostly-unused). Flags that cargo-fuzz passes need a nightly compiler as
 # well.
@@ -63,7 +59,10 @@ keep() {
 built() {
     ./cluster/setup.sh cargo-fuzz
     cargo fetch --quiet --locked --manifest-path tests/fuzz/Cargo.toml
-    cargo fuzz build --fuzz-dir tests/fuzz "${options[@]}"
+    host="$(rustc --print host-tuple)"
+    # The sanitizers need a nightly compiler's libraries, and vipd forbids unsafe code. So the targets look for panics,
+    # overflows, and values that change when they are encoded and decoded again. cargo-fuzz itself sets --cfg fuzzing.
+    cargo fuzz build --fuzz-dir tests/fuzz --sanitizer none --target "$host" --target-dir "$build"
 }
 
 if [ "${1:-}" = --pack ]; then

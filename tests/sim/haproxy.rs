@@ -1,6 +1,6 @@
 //! What a member's HAProxy shows on its runtime socket, apart from being alive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vipd_model::ProxiesDown;
 
@@ -21,8 +21,17 @@ impl Backends {
         self.0.get(name) == Some(&true)
     }
 
-    pub fn reading(&self) -> Option<ProxiesDown> {
-        let down: Vec<&str> = self.0.keys().copied().filter(|name| !self.is_up(name)).collect();
+    /// Returns false for a backend that HAProxy does not have.
+    pub fn is_down(&self, name: &str) -> bool {
+        self.0.get(name) == Some(&false)
+    }
+
+    /// `required` is `health.required_backends`.
+    pub fn reading(&self, required: &BTreeSet<String>) -> Option<ProxiesDown> {
+        let down: Vec<&str> = self.0.keys().copied().filter(|name| self.is_down(name)).collect();
+        let required_with = |state: Option<bool>| -> BTreeSet<String> {
+            required.iter().filter(|name| self.0.get(name.as_str()).copied() == state).cloned().collect()
+        };
         (!self.0.is_empty()).then(|| ProxiesDown {
             count: down.len() as u32,
             is_total: down.len() == self.0.len(),
@@ -33,8 +42,11 @@ impl Backends {
                 .join(", "),
             backends: vipd_model::Backends {
                 has_server: Some(down.len() < self.0.len()),
-                ..Default::default()
+                up: required_with(Some(true)),
+                down: required_with(Some(false)),
+                missing: required_with(None),
             },
+            ..Default::default()
         })
     }
 }

@@ -196,6 +196,7 @@ impl World {
 
     fn accepts(&self, seat: usize) -> bool {
         self.seats[seat].serves()
+            && !self.seats[seat].has_required_backend_down()
             && !self.env.setup.is_witness(seat)
             && self.env.firewalls.admits(seat, Source::Clients)
     }

@@ -1,11 +1,12 @@
 //! The members' service ports, as the probes of the other members find them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use vipd_model::Vip;
 use vipd_net::ports::{Clients, Prober};
 use vipd_net::service::{Bind, OwnPorts, Service, Wanted};
 use vipd_net::survey::{Listener, Network};
@@ -27,12 +28,45 @@ pub enum Source {
     Member(usize),
 }
 
+/// The address in all `bind` lines of one HAProxy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Binding {
+    #[default]
+    Wildcard,
+    /// The first VIP, where no probe arrives. Do not use it with other VIPs or with Elastic IPs.
+    Vip,
+    /// The host's primary address, where no client arrives.
+    Host,
+    /// HAProxy has no frontend.
+    Nothing,
+}
+
+impl Binding {
+    pub fn covers_clients(self) -> bool {
+        matches!(self, Self::Wildcard | Self::Vip)
+    }
+
+    /// Returns `None` unless the HAProxy of `seat` binds one specific address.
+    fn ip(self, seat: usize) -> Option<IpAddr> {
+        match self {
+            Self::Wildcard | Self::Nothing => None,
+            Self::Vip => Some(VIPS[0].parse::<Vip>().expect("a VIP").ip()),
+            Self::Host => Some(host_ip(seat)),
+        }
+    }
+}
+
+fn host_ip(seat: usize) -> IpAddr {
+    [10, 0, seat as u8, 10].into()
+}
+
 #[derive(Default)]
 struct Rules {
     /// The seat, the port, and whose connections are dropped.
     closed: BTreeSet<(usize, u16, Source)>,
     /// The seats whose HAProxy binds [`SECOND_PORT`] too.
     with_second_port: BTreeSet<usize>,
+    bindings: BTreeMap<usize, Binding>,
 }
 
 /// The hosts' service ports and their firewalls. Cheap to clone.
@@ -51,8 +85,18 @@ impl Firewalls {
         seats.extend(is_bound.then_some(seat));
     }
 
+    pub fn set_binding(&self, seat: usize, binding: Binding) {
+        self.rules().bindings.insert(seat, binding);
+    }
+
+    pub fn binding(&self, seat: usize) -> Binding {
+        self.rules().bindings.get(&seat).copied().unwrap_or_default()
+    }
+
     pub fn ports_of(&self, seat: usize) -> impl Iterator<Item = u16> + use<> {
-        [SERVICE_PORT].into_iter().chain(self.rules().with_second_port.contains(&seat).then_some(SECOND_PORT))
+        let has_frontend = self.binding(seat) != Binding::Nothing;
+        let second = self.rules().with_second_port.contains(&seat).then_some(SECOND_PORT);
+        [SERVICE_PORT].into_iter().chain(second).filter(move |_| has_frontend)
     }
 
     pub fn close(&self, seat: usize, to: impl IntoIterator<Item = Source>) {
@@ -69,11 +113,13 @@ impl Firewalls {
 
     /// Whether `source` reaches every port.
     pub fn admits(&self, seat: usize, source: Source) -> bool {
-        self.ports_of(seat).all(|port| self.admits_to(seat, port, source))
+        self.binding(seat) != Binding::Nothing
+            && self.ports_of(seat).all(|port| self.admits_to(seat, port, source))
     }
 
     pub fn admits_to(&self, seat: usize, port: u16, source: Source) -> bool {
-        !self.rules().closed.contains(&(seat, port, source))
+        let is_bound = source != Source::Clients || self.binding(seat).covers_clients();
+        is_bound && !self.rules().closed.contains(&(seat, port, source))
     }
 }
 
@@ -85,7 +131,7 @@ pub struct SimProber {
     pub interfaces: Arc<[SimInterface]>,
 }
 
-/// Maps an address to its seat. Each member has its own subnet, and its HAProxy listens on all addresses.
+/// Maps an address to its seat. Each member has its own subnet.
 fn seat_at(address: SocketAddr) -> Option<usize> {
     let IpAddr::V4(ip) = address.ip() else { return None };
     Some(ip.octets()[2].into())
@@ -95,12 +141,15 @@ impl Prober for SimProber {
     async fn own_ports(&self, wanted: Wanted) -> OwnPorts {
         let ports =
             || self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
-        let binds: Vec<Bind> = ports().map(|port| Bind { ip: None, ports: port..=port }).collect();
-        let listener = |port| Listener { address: ([0; 4], port).into(), v6only: false, interface: None };
+        let ip = self.firewalls.binding(self.seat).ip(self.seat);
+        let binds: Vec<Bind> = ports().map(|port| Bind { ip, ports: port..=port }).collect();
+        let bound = ip.unwrap_or(IpAddr::from([0_u8; 4]));
+        let listener =
+            |port| Listener { address: SocketAddr::new(bound, port), v6only: false, interface: None };
         let network = Network { listeners: ports().map(listener).collect(), ..Network::default() };
         let vips = [VIPS[0].parse().expect("a VIP")];
         let service = Service { vips: &vips, has_elastic_ips: false, binds: &binds };
-        service.own_ports(&wanted, [10, 0, self.seat as u8, 10].into(), &network)
+        service.own_ports(&wanted, host_ip(self.seat), &network)
     }
 
     async fn is_open(&self, address: SocketAddr) -> bool {
@@ -114,7 +163,9 @@ impl Prober for SimProber {
             return pending().await;
         };
         runtime::sleep(there + back).await;
-        self.interfaces[to].has_listener() && self.firewalls.ports_of(to).any(|port| port == address.port())
+        self.interfaces[to].has_listener()
+            && self.firewalls.binding(to).ip(to).is_none_or(|ip| ip == address.ip())
+            && self.firewalls.ports_of(to).any(|port| port == address.port())
     }
 
     async fn is_answered(&self, address: SocketAddr, patience: Duration) -> Option<bool> {

@@ -1,6 +1,7 @@
 //! One simulated member: its daemon, and the disk, interface and clock that outlive the daemon. The daemon is assembled
 //! as in `bin/vipd/phases.rs`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use vipd_config::{Config, InForce};
 use vipd_datapath::probes;
 use vipd_engine::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, RelayPlan, RelayView, Stop};
 use vipd_model::route::Stamp;
-use vipd_model::{Checkup, EniId, Health, Observed, Routing, Vip};
+use vipd_model::{Checkup, EniId, Health, HostNotice, NoticeKind, Observed, Routing, Vip, WallMs};
 use vipd_node::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
 use vipd_node::metrics::Metrics;
 use vipd_node::relay_task;
@@ -35,7 +36,7 @@ use crate::haproxy::Backends;
 use crate::interface::SimInterface;
 use crate::kernels::Kernels;
 use crate::layout::Layout;
-use crate::ports::{Firewalls, SECOND_PORT, SERVICE_PORT, SimProber};
+use crate::ports::{Firewalls, SimProber};
 use crate::referee::{Life, Referee};
 use crate::wires::Wires;
 
@@ -98,6 +99,30 @@ pub struct Environment {
     pub uses_codec: bool,
 }
 
+/// The keys of a member's configuration file that routine work changes.
+#[derive(Default)]
+pub struct EditableKeys {
+    pub service_ports: BTreeSet<u16>,
+    pub required_backends: BTreeSet<String>,
+    /// Whether `aws.route_tables` has [`SPARE_TABLE`].
+    lists_spare_table: bool,
+}
+
+impl EditableKeys {
+    fn apply_to(&self, mut config: Config) -> Config {
+        config.health.service_ports.clone_from(&self.service_ports);
+        config.health.required_backends.clone_from(&self.required_backends);
+        if !self.required_backends.is_empty() {
+            // vipd ignores the names without a socket.
+            config.health.haproxy_socket = Some("/nowhere/haproxy.sock".into());
+        }
+        let tables = &mut config.aws.route_tables;
+        tables.retain(|table| table.as_str() != SPARE_TABLE);
+        tables.extend(self.lists_spare_table.then(|| SPARE_TABLE.parse().expect("a table's id")));
+        config
+    }
+}
+
 /// A host on which a member runs. Each run of its daemon, from start to exit, is called a life.
 pub struct Seat {
     pub index: usize,
@@ -108,8 +133,9 @@ pub struct Seat {
     pub base: Duration,
     pub health: Health,
     pub backends: Backends,
-    /// How often HAProxy has been reloaded. That number serves as its process id.
-    reloads: u32,
+    /// Each reload and each restart of HAProxy changes this id.
+    haproxy_process: u32,
+    pub keys: EditableKeys,
     /// `vip.routing` in this member's configuration file.
     pub routing: Routing,
     /// Whether the host is up, even if its daemon is not.
@@ -132,6 +158,7 @@ pub struct Process {
     health: watch::Sender<Checkup>,
     config: watch::Sender<InForce>,
     stop: watch::Sender<Option<Stop>>,
+    events: mpsc::Sender<Event>,
 }
 
 pub fn address(seat: usize) -> String {
@@ -173,9 +200,6 @@ fn config(env: &Environment, listed: usize, seat: usize, profile: Profile, routi
         setup.min_hold_s,
         format!("{:?}", setup.on_unreachable).to_lowercase(),
     );
-    if setup.names_ports {
-        text += &format!("[health]\nservice_ports = [{SERVICE_PORT}, {SECOND_PORT}]\n");
-    }
     if setup.layout == Layout::Configured {
         text += "[aws.table_zones]\n";
         for (table, id) in setup.tables().iter().enumerate() {
@@ -223,7 +247,8 @@ impl Seat {
             base,
             health: Health::Healthy,
             backends: Backends::default(),
-            reloads: 0,
+            haproxy_process: 0,
+            keys: EditableKeys::default(),
             routing,
             has_power: true,
             process: None,
@@ -235,18 +260,21 @@ impl Seat {
     /// Starts the daemon, unless the disk hangs.
     pub fn start(&mut self, env: &Environment) {
         assert!(self.process.is_none(), "the daemon is already running");
+        self.haproxy_process += u32::from(!self.has_power);
         self.has_power = true;
         if self.disk.hangs() {
             return;
         }
         let host = Host::new(self.fast_ppm, self.base);
         let listed = if self.lives == 0 { env.founders } else { env.names.len() };
-        let config = Arc::new(config(env, listed, self.index, self.profile, self.routing));
+        let config =
+            Arc::new(self.keys.apply_to(config(env, listed, self.index, self.profile, self.routing)));
         let (config_tx, reloads) = watch::channel(InForce::new(Arc::clone(&config)));
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
         let (group_tx, group_rx) = watch::channel(None);
         let (health_tx, health) = watch::channel(self.checkup());
         let (stop_tx, stop) = watch::channel(None);
+        let (events_tx, events) = mpsc::channel(EVENTS_MAX);
         let (index, life) = (self.index, self.lives);
         let (exits, host_of_disk) = (env.exits.clone(), host.clone());
         let store = self.disk.open(&host, move || {
@@ -268,6 +296,7 @@ impl Seat {
             queries,
             health,
             stop,
+            events: (events_tx.clone(), events),
             interface: self.interface.clone(),
             disk: self.disk.clone(),
         };
@@ -289,6 +318,7 @@ impl Seat {
             health: health_tx,
             config: config_tx,
             stop: stop_tx,
+            events: events_tx,
         });
         self.lives += 1;
     }
@@ -359,6 +389,7 @@ impl Seat {
 
     pub fn set_health(&mut self, health: Health) {
         let is_gone = matches!(health, Health::Absent(_)) || health == Health::Unhealthy(KILLED.to_owned());
+        self.haproxy_process += u32::from(!is_gone && !self.interface.has_listener());
         self.interface.set_listener(!is_gone);
         self.health = health;
         self.publish_checkup();
@@ -370,7 +401,7 @@ impl Seat {
     }
 
     pub fn reload_haproxy(&mut self) {
-        self.reloads += 1;
+        self.haproxy_process += 1;
         self.publish_checkup();
     }
 
@@ -394,21 +425,40 @@ impl Seat {
                 Duration::ZERO
             },
             busy: self.interface.is_full().then(|| "it has reached its global maxconn".to_owned()),
-            proxies_down: self.backends.reading().filter(|_| self.interface.has_listener()),
-            process: Some(self.reloads),
+            proxies_down: self
+                .backends
+                .reading(&self.keys.required_backends)
+                .filter(|_| self.interface.has_listener()),
+            process: Some(self.haproxy_process),
             ..self.health.clone().into()
         }
     }
 
-    /// Adds [`SPARE_TABLE`] to the running daemon's `aws.route_tables`, or removes it.
-    pub fn list_spare_table(&self, ec2: &Ec2, is_listed: bool) {
+    pub fn has_required_backend_down(&self) -> bool {
+        self.keys.required_backends.iter().any(|name| self.backends.is_down(name))
+    }
+
+    /// Adds [`SPARE_TABLE`] to `aws.route_tables`, or removes it.
+    pub fn list_spare_table(&mut self, ec2: &Ec2, is_listed: bool) {
         ec2.show_spare_table(self.index, is_listed);
+        self.edit_config(|keys| keys.lists_spare_table = is_listed);
+    }
+
+    /// Changes the member's file, and reloads the running daemon.
+    pub fn edit_config(&mut self, edit: impl FnOnce(&mut EditableKeys)) {
+        edit(&mut self.keys);
         self.process.as_ref().expect("a running daemon").config.send_modify(|in_force| {
-            let mut newer = Config::clone(&in_force.config);
-            newer.aws.route_tables.retain(|table| table.as_str() != SPARE_TABLE);
-            newer.aws.route_tables.extend(is_listed.then(|| SPARE_TABLE.parse().expect("a table's id")));
-            *in_force = in_force.reload(newer);
+            *in_force = in_force.reload(self.keys.apply_to(Config::clone(&in_force.config)));
         });
+        self.publish_checkup();
+    }
+
+    /// Gives the running daemon a notice from AWS, which takes effect after `lead_time` if that is known.
+    pub fn give_notice(&self, kind: NoticeKind, lead_time: Option<Duration>) {
+        let process = self.process.as_ref().expect("a running daemon");
+        let time = lead_time.map(|lead_time| WallMs(process.host.wall().0 + lead_time.as_millis() as u64));
+        let event = Event::HostNotices(vec![HostNotice::new(kind, time)]);
+        process.events.try_send(event).expect("room for an event");
     }
 
     /// Kills HAProxy without telling the daemon, as if no health check had run yet.
@@ -449,6 +499,7 @@ struct Daemon {
     queries: mpsc::Receiver<vipd_node::rpc::admin_handler::Query>,
     health: watch::Receiver<Checkup>,
     stop: watch::Receiver<Option<Stop>>,
+    events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
     interface: SimInterface,
     disk: Disk,
 }
@@ -477,7 +528,7 @@ impl Daemon {
                 number: self.life,
             },
         );
-        let (seen_tx, seen) = mpsc::channel(EVENTS_MAX);
+        let (seen_tx, seen) = self.events;
         let (events_tx, events) = mpsc::channel(EVENTS_MAX);
         if env.setup.elastic_ips > 0 && !env.setup.is_witness(index) {
             let found = (0..env.setup.elastic_ips).map(|number| private_ip(number, index)).collect();

@@ -41,6 +41,10 @@ impl World {
         if true_now() < self.wrong_verdicts.next_check {
             return;
         }
+        // The verdict learns of a wrong `bind` line from the doctor, which is not simulated.
+        if self.seats.iter().any(|seat| !self.env.firewalls.binding(seat.index).covers_clients()) {
+            return;
+        }
         let truth = self.do_shown_routes_serve();
         let owner_reads = || self.permit_holder().is_none_or(|owner| self.env.ec2.is_reached_by(owner));
         let limit = if self.comparison.is_some() && owner_reads() { NOTICED_WITHIN } else { READ_WITHIN };

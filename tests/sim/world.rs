@@ -25,7 +25,7 @@ use crate::invariants::healed::Member;
 use crate::kernels::Kernels;
 use crate::losses::{Losses, Meter};
 use crate::members::Changes;
-use crate::ports::{Firewalls, Source};
+use crate::ports::{Firewalls, SECOND_PORT, SERVICE_PORT, Source};
 use crate::referee::{Referee, Transcript, Violation};
 use crate::routine::Outcome;
 use crate::seat::{Environment, KILLED, Profile, Seat, TABLES, eni, seat_behind};
@@ -267,7 +267,7 @@ impl World {
         let ppm = RATES_APART_PPM / 2;
         let extreme = plan.clocks == Clocks::Extreme;
         let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965), plan.relay_limit);
-        let seats: Vec<Seat> = (0..names.len())
+        let mut seats: Vec<Seat> = (0..names.len())
             .map(|index| {
                 let base = Duration::from_secs(rng.random_range(100..1_000_000));
                 let fast_ppm = match rng.random_range(-ppm..=ppm) {
@@ -280,6 +280,9 @@ impl World {
                 Seat::new(index, rng.random(), profile, fast_ppm, base, interface, setup.routing)
             })
             .collect();
+        if setup.names_ports {
+            seats.iter_mut().for_each(|seat| seat.keys.service_ports = [SERVICE_PORT, SECOND_PORT].into());
+        }
         let interfaces = seats.iter().map(|seat| seat.interface.clone()).collect();
         let kernels = Kernels::new(&names, interfaces, wires.clone(), referee.clone());
         let (exits_tx, founders, uses_codec) = (exits_tx, plan.seats, plan.uses_codec);

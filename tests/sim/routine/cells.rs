@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use vipd_model::{OnUnreachable, Routing};
 
+use super::blocks::{Block, Topic};
 use super::observer::{Benefit, Harm};
 use crate::conditions::{Conditions, Setup};
 use crate::seat::Profile;
@@ -14,6 +15,7 @@ use crate::world::Plan;
 
 pub const OWNER: usize = 0;
 pub const STANDBY: usize = 1;
+pub const THIRD: usize = 2;
 
 fn name(seat: usize) -> &'static str {
     ["az-a", "az-b", "az-c"][seat]
@@ -27,14 +29,43 @@ pub struct Cluster {
     pub witnesses: usize,
 }
 
-pub const CLUSTERS: [Cluster; 4] = [
-    Cluster { name: "single routing", routing: Routing::Single, elastic_ips: 0, witnesses: 0 },
-    Cluster { name: "zonal routing", routing: Routing::Zonal, elastic_ips: 0, witnesses: 0 },
-    Cluster { name: "an Elastic IP", routing: Routing::Single, elastic_ips: 1, witnesses: 0 },
-    Cluster { name: "a witness", routing: Routing::Single, elastic_ips: 0, witnesses: 1 },
-];
+/// Something that is wrong with one host, although its HAProxy passes the health checks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flaw {
+    PortMissing,
+    BackendMissing,
+    BackendDown,
+    /// The `bind` lines have the host's own address.
+    WrongBind,
+    NoFrontend,
+}
 
-/// A state of one member in which all clients can be served. A state without a seat is the standby's.
+impl Flaw {
+    pub const ALL: [Self; 5] =
+        [Self::PortMissing, Self::BackendMissing, Self::BackendDown, Self::WrongBind, Self::NoFrontend];
+
+    pub fn cost(self) -> Benefit {
+        match self {
+            Self::PortMissing => Benefit::SecondPort,
+            Self::BackendMissing | Self::BackendDown => Benefit::App,
+            Self::WrongBind | Self::NoFrontend => Benefit::Connection,
+        }
+    }
+}
+
+impl fmt::Display for Flaw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::PortMissing => "lacks a declared port",
+            Self::BackendMissing => "lacks a required backend",
+            Self::BackendDown => "has a required backend down",
+            Self::WrongBind => "does not bind the VIP",
+            Self::NoFrontend => "has no frontend",
+        })
+    }
+}
+
+/// The state of the members before the action. A state that names no member is the standby's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
     Well,
@@ -53,36 +84,49 @@ pub enum State {
     SlowDisk(usize),
     Drained,
     Restarted,
+    BadStandby(Flaw),
+    BadStandbys(Flaw),
+    /// All members bind the VIP alone, so the probes cannot find that the standby lacks a port.
+    PortMissingOnVip,
+    /// Only the owner has the second port, and `health.service_ports` is not set.
+    UndeclaredPort,
+    /// Only the owner has the second port so far, and `health.service_ports` names it.
+    NewPort,
+    StandbysLackApi,
+    StandbysFull,
+    /// All members list a new table, and the IAM policy does not.
+    NewTableDenied,
+    /// The VIP has not rejoined the Elastic IP after a restart, because az-a has an undeclared backend down.
+    Separated,
 }
-
-pub const STATES: [State; 19] = [
-    State::Well,
-    State::NoHaproxy,
-    State::PortClosed,
-    State::PortReported,
-    State::PortMissing,
-    State::BackendMore(OWNER),
-    State::BackendMore(STANDBY),
-    State::BackendFewer(OWNER),
-    State::BackendFewer(STANDBY),
-    State::NoEc2(OWNER),
-    State::NoEc2(STANDBY),
-    State::Denied(OWNER),
-    State::Denied(STANDBY),
-    State::Full(OWNER),
-    State::Full(STANDBY),
-    State::SlowDisk(OWNER),
-    State::SlowDisk(STANDBY),
-    State::Drained,
-    State::Restarted,
-];
 
 impl State {
     /// Returns true if the state itself moves or disconnects the standby's own clients. The observer ignores that harm.
     pub fn upsets_clients(self) -> bool {
         matches!(
             self,
-            Self::NoHaproxy | Self::PortClosed | Self::PortReported | Self::Drained | Self::Restarted
+            Self::NoHaproxy
+                | Self::PortClosed
+                | Self::PortReported
+                | Self::Drained
+                | Self::Restarted
+                | Self::BadStandby(_)
+                | Self::BadStandbys(_)
+                | Self::Separated
+        )
+    }
+
+    /// Returns true if the state gives `vipctl in-service --all` no reason to fail.
+    pub fn is_sound(self) -> bool {
+        matches!(
+            self,
+            Self::Well
+                | Self::PortMissing
+                | Self::BackendMore(_)
+                | Self::BackendFewer(_)
+                | Self::Full(_)
+                | Self::Drained
+                | Self::Restarted
         )
     }
 }
@@ -103,6 +147,15 @@ impl fmt::Display for State {
             Self::SlowDisk(seat) => (seat, "has a slow disk"),
             Self::Drained => (STANDBY, "is drained"),
             Self::Restarted => (STANDBY, "has just restarted"),
+            Self::BadStandby(flaw) => return write!(f, "{} {flaw}", name(STANDBY)),
+            Self::BadStandbys(flaw) => return write!(f, "each standby {flaw}"),
+            Self::PortMissingOnVip => (STANDBY, "lacks a port, and all bind only the VIP"),
+            Self::UndeclaredPort => (OWNER, "alone has an undeclared port"),
+            Self::NewPort => (OWNER, "alone has a new declared port"),
+            Self::StandbysLackApi => return f.write_str("each standby has an undeclared backend down"),
+            Self::StandbysFull => return f.write_str("each standby is at maxconn"),
+            Self::NewTableDenied => return f.write_str("all are denied a new table"),
+            Self::Separated => (STANDBY, "has the VIP, and az-a the Elastic IP"),
         };
         write!(f, "{} {words}", name(seat))
     }
@@ -118,6 +171,8 @@ pub enum Change {
     /// The servers of the new backend do not run yet.
     AddBackend,
     RemoveBackend,
+    AddRequiredBackend,
+    RemoveRequiredBackend,
     AddTable,
     /// The IAM policy does not list the new table yet.
     AddDeniedTable,
@@ -128,6 +183,50 @@ pub enum Change {
 pub enum Order {
     OwnerFirst,
     OwnerLast,
+}
+
+impl Order {
+    pub fn hosts(self) -> [usize; 3] {
+        match self {
+            Self::OwnerFirst => [OWNER, STANDBY, THIRD],
+            Self::OwnerLast => [THIRD, STANDBY, OWNER],
+        }
+    }
+}
+
+impl fmt::Display for Order {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::OwnerFirst { "az-a first" } else { "az-a last" })
+    }
+}
+
+/// An ordinary fault of az-a. The first three end by themselves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// vipd stalls, and HAProxy goes on.
+    Stall,
+    HaproxyCrash,
+    PowerLoss,
+    RequiredBackend,
+    UndeclaredBackend,
+    /// HAProxy is reloaded without its second port.
+    PortLoss,
+}
+
+impl Fault {
+    /// Returns true if the clients get no service until vipd has moved them.
+    pub fn needs_failover(self) -> bool {
+        matches!(self, Self::HaproxyCrash | Self::PowerLoss | Self::RequiredBackend)
+    }
+}
+
+/// A notice from AWS for az-a. The host then goes down for good, unless the event is distant.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Notice {
+    Spot,
+    Termination,
+    NearEvent,
+    DistantEvent,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -144,19 +243,10 @@ pub enum Action {
     RestartAll(Order),
     Reboot(usize),
     Rollout(Change, Order),
-}
-
-pub fn actions() -> impl Iterator<Item = Action> + Clone {
-    use Change::*;
-    const ORDERS: [Order; 2] = [Order::OwnerFirst, Order::OwnerLast];
-    let on_one_host = [Action::Drain, Action::Restart, Action::Kill, Action::Reboot];
-    let changes =
-        [Reload, AddPort, RemovePort, AddBackend, RemoveBackend, AddTable, AddDeniedTable, RemoveTable];
-    [Action::None, Action::Pause, Action::Transfer(None), Action::Transfer(Some(STANDBY))]
-        .into_iter()
-        .chain(on_one_host.into_iter().flat_map(|action| [OWNER, STANDBY].map(action)))
-        .chain(ORDERS.map(Action::RestartAll))
-        .chain(changes.into_iter().flat_map(|change| ORDERS.map(|order| Action::Rollout(change, order))))
+    /// One host after another boots a new image, for as long as `vipctl in-service --all` passes.
+    NewImage(Option<Flaw>, Order),
+    Fault(Fault),
+    Notice(Notice),
 }
 
 impl fmt::Display for Action {
@@ -170,22 +260,37 @@ impl fmt::Display for Action {
             Self::Restart(seat) => return write!(f, "restart vipd on {}", name(seat)),
             Self::Kill(seat) => return write!(f, "kill vipd on {}", name(seat)),
             Self::Reboot(seat) => return write!(f, "reboot {}", name(seat)),
+            Self::Fault(Fault::Stall) => return f.write_str("vipd stalls on az-a"),
+            Self::Fault(Fault::HaproxyCrash) => return f.write_str("HAProxy crashes on az-a"),
+            Self::Fault(Fault::PowerLoss) => return f.write_str("az-a loses power"),
+            Self::Fault(Fault::RequiredBackend) => return f.write_str("az-a loses a required backend"),
+            Self::Fault(Fault::UndeclaredBackend) => return f.write_str("az-a loses an undeclared backend"),
+            Self::Fault(Fault::PortLoss) => return f.write_str("az-a loses one of two ports"),
+            Self::Notice(Notice::Spot) => return f.write_str("Spot interruption of az-a"),
+            Self::Notice(Notice::Termination) => return f.write_str("Auto Scaling terminates az-a"),
+            Self::Notice(Notice::NearEvent) => return f.write_str("event on az-a in two minutes"),
+            Self::Notice(Notice::DistantEvent) => return f.write_str("event on az-a in ten minutes"),
+            Self::NewImage(Some(flaw), order) => return write!(f, "an image that {flaw}, {order}"),
+            Self::NewImage(None, order) => ("a sound image", order),
             Self::RestartAll(order) => ("restart every vipd", order),
             Self::Rollout(Change::Reload, order) => ("reload HAProxy", order),
             Self::Rollout(Change::AddPort, order) => ("add a port", order),
             Self::Rollout(Change::RemovePort, order) => ("remove a port", order),
             Self::Rollout(Change::AddBackend, order) => ("add a backend", order),
             Self::Rollout(Change::RemoveBackend, order) => ("remove a backend", order),
+            Self::Rollout(Change::AddRequiredBackend, order) => ("add a required backend", order),
+            Self::Rollout(Change::RemoveRequiredBackend, order) => ("remove a required backend", order),
             Self::Rollout(Change::AddTable, order) => ("add a table", order),
             Self::Rollout(Change::AddDeniedTable, order) => ("add a denied table", order),
             Self::Rollout(Change::RemoveTable, order) => ("remove a table", order),
         };
-        write!(f, "{words}, az-a {}", if order == Order::OwnerFirst { "first" } else { "last" })
+        write!(f, "{words}, {order}")
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cell {
+    pub topic: Topic,
     pub cluster: Cluster,
     pub action: Action,
     pub state: State,
@@ -194,8 +299,35 @@ pub struct Cell {
 impl Cell {
     /// All cells, in the order of `outcomes.txt`.
     pub fn all() -> impl Iterator<Item = Self> {
-        let rows = CLUSTERS.into_iter().flat_map(|cluster| actions().map(move |action| (cluster, action)));
-        rows.flat_map(|(cluster, action)| STATES.map(|state| Self { cluster, action, state }))
+        Block::all().into_iter().flat_map(|block| block.cells())
+    }
+
+    /// The hosts that run HAProxy.
+    pub(super) fn servers(self, order: Order) -> impl Iterator<Item = usize> {
+        order.hosts().into_iter().filter(move |seat| *seat != THIRD || self.cluster.witnesses == 0)
+    }
+
+    /// Returns true if the action terminates the HAProxy of `seat`, and with it the connections there.
+    pub(super) fn terminates_haproxy(self, seat: usize) -> bool {
+        match self.action {
+            Action::Reboot(host) => seat == host,
+            Action::NewImage(None, _) => true,
+            Action::NewImage(Some(_), order) => self.servers(order).next() == Some(seat),
+            Action::Fault(Fault::HaproxyCrash | Fault::PowerLoss) => seat == OWNER,
+            Action::Notice(notice) => seat == OWNER && notice != Notice::DistantEvent,
+            _ => false,
+        }
+    }
+
+    /// What the operator takes away from the clients, by changing the file of their server.
+    pub(super) fn withdrawn_benefit(self) -> Option<Benefit> {
+        match self.action {
+            Action::Rollout(Change::RemovePort, _) | Action::Fault(Fault::PortLoss) => {
+                Some(Benefit::SecondPort)
+            }
+            Action::Rollout(Change::RemoveRequiredBackend, _) => Some(Benefit::App),
+            _ => None,
+        }
     }
 
     pub(super) fn plan(self) -> Plan {
@@ -220,7 +352,7 @@ impl Cell {
         let may_move_clients = !matches!(self.action, Action::None | Action::Pause | Action::Rollout(..));
         let has_no_heir = self.cluster.witnesses > 0
             && self.action == Action::Reboot(OWNER)
-            && matches!(self.state, State::NoHaproxy | State::PortClosed | State::Denied(STANDBY));
+            && self.state == State::Denied(STANDBY);
         let forgets_denial =
             self.action == Action::RestartAll(Order::OwnerFirst) && self.state == State::Denied(OWNER);
         match harm {
@@ -240,6 +372,6 @@ impl Cell {
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} / {} / {}", self.cluster.name, self.action, self.state)
+        write!(f, "{} / {} / {}", self.topic.title(self.cluster), self.action, self.state)
     }
 }

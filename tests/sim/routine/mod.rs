@@ -1,8 +1,9 @@
-//! The table of routine work: every set-up, with every harmless state of one member, under every action of an operator.
+//! The table of routine work: set-ups, crossed with states of the members and with actions of an operator or faults.
 //!
-//! `cells.rs` lists the three dimensions, `operator.rs` plays one cell, and `observer.rs` judges it by what the clients
-//! get. `outcomes.txt` has the results, so that a changed rule shows as a diff.
+//! `cells.rs` defines the three dimensions, and `blocks.rs` crosses them. `operator.rs` plays one cell, and `observer.rs`
+//! judges it by what the clients get. `outcomes.txt` has the results, so that a changed rule shows as a diff.
 
+mod blocks;
 mod cells;
 mod observer;
 mod operator;
@@ -13,6 +14,7 @@ use std::sync::Mutex;
 pub use cells::Cell;
 use observer::Harm;
 pub use observer::Outcome;
+use outcomes::Outcomes;
 
 use crate::referee::Transcript;
 use crate::world::run;
@@ -20,7 +22,7 @@ use crate::world::run;
 /// Every cell runs with this seed, so that a new row or column changes no other cell.
 const SEED: u64 = 1;
 
-/// A sample has one cell in this many. The numbers are primes, so each sample covers every set-up and every column.
+/// A sample has one cell in this many. The numbers are primes, so each sample covers every column of the large blocks.
 const SAMPLE_STEP: usize = 23;
 const SMALL_SAMPLE_STEP: usize = 113;
 
@@ -84,16 +86,14 @@ fn a_small_sample_of_the_table_holds() {
 fn assert_sample_holds(step: usize) {
     let played = play_all(Cell::all().step_by(step));
     assert_clean(&played);
-    for (cell, outcome) in played {
-        assert_eq!(Some(outcome.mark().as_str()), outcomes::stored_mark(cell), "{cell}");
-    }
+    Outcomes::read().assert_stored(&played);
 }
 
 #[test]
 #[ignore = "release: the default tier runs a sample"]
 fn the_whole_table_holds() {
     let played = play_all(Cell::all());
-    expect_test::expect_file!["outcomes.txt"].assert_eq(&outcomes::render(&played));
+    Outcomes::default().assert_stored(&played);
     assert_clean(&played);
 }
 
@@ -101,7 +101,11 @@ fn the_whole_table_holds() {
 #[ignore = "by hand: plays the cells whose name contains a text: ./cluster/scripts/sim.sh --routine TEXT"]
 fn replay() {
     let text = std::env::var("VIPD_SIM_CELL").expect("VIPD_SIM_CELL");
-    let cells: Vec<Cell> = Cell::all().filter(|cell| cell.to_string().contains(&text)).collect();
+    let is_selected = |cell: &Cell| text.split('|').any(|part| cell.to_string().contains(part));
+    let cells: Vec<Cell> = match Cell::all().find(|cell| cell.to_string() == text) {
+        Some(cell) => vec![cell],
+        None => Cell::all().filter(is_selected).collect(),
+    };
     let played = match cells[..] {
         [] => panic!(
             "no cell has {text:?} in its name; a name reads \"{}\"",
@@ -110,6 +114,13 @@ fn replay() {
         [cell] => vec![(cell, play(cell, Transcript::Lines))],
         _ => play_all(cells.into_iter()),
     };
-    played.iter().for_each(|(cell, outcome)| println!("{:4} {cell}", outcome.mark()));
+    let stored = Outcomes::read();
+    println!("now   stored");
+    for (cell, outcome) in &played {
+        println!("{:5} {:6} {cell}", outcome.mark(), stored.mark(*cell));
+    }
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        stored.assert_stored(&played);
+    }
     assert_clean(&played);
 }

@@ -1,22 +1,32 @@
 //! Judges one cell by what its clients get, compared with clients whose routes never move.
 //!
-//! 1. A route moves only as often as the action needs.
+//! 1. A route moves only as often as the action needs. A return that regains a declared part is needed.
 //! 2. A new connection gets everything that it would have got from the route's first server.
-//! 3. No connection is reset, except on a host that reboots.
+//! 3. No connection is reset, unless the action terminates its HAProxy.
 //! 4. A drain or a transfer is accepted if all is well, and moves the routes if it is accepted.
+//! 5. At the end, the clients have everything declared that they had before the action, if an eligible member can serve it
+//!    and the operator has not taken it away.
+//! 6. `vipctl in-service --all` passes during a sound rollout, and stops a broken one (`operator/rollouts.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use vipd_model::{RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
-use super::cells::{Action, Cell, Change, OWNER, State};
+use super::cells::{Action, Cell, Change, Fault, OWNER, STANDBY, State};
 use crate::kernels::Packet;
 use crate::ports::{SECOND_PORT, SERVICE_PORT, Source};
 use crate::seat::seat_behind;
 use crate::world::World;
 
-/// Some requests need the backend `API`. The server of `CANARY` passes its health check, but fails its requests.
+/// How long clients may go without service after a fault. vipd compares a backend for 3 s, and packets follow a route
+/// within another 3 s. `losses.rs` has the exact limits.
+const FAILOVER_TIME: Duration = Duration::from_secs(7);
+
+/// Some requests need the backend `APP`, and others `API`, which is never declared. The server of `CANARY` passes its health
+/// check, but fails its requests.
+pub const APP: &str = "app";
 pub const API: &str = "api";
 pub const CANARY: &str = "canary";
 
@@ -25,6 +35,7 @@ pub const CANARY: &str = "canary";
 pub enum Benefit {
     Connection,
     SecondPort,
+    App,
     Api,
     NoCanary,
     FreeSlot,
@@ -33,6 +44,10 @@ pub enum Benefit {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Harm {
     Lacks(Benefit),
+    /// The clients end without a declared part that they had, and that a member could give them.
+    Stranded,
+    /// `vipctl in-service --all` has stopped a sound rollout, or has passed a broken one.
+    WrongGate,
     Reset,
     NeedlessMove,
     /// A command was refused without a reason, or was accepted and moved nothing.
@@ -72,11 +87,31 @@ struct Route {
     first_benefits: Option<BTreeSet<Benefit>>,
     server: Option<usize>,
     moves: u32,
+    /// Whether the route has returned to its first server from a member that lacks a declared part.
+    has_regained: bool,
+}
+
+impl Route {
+    /// The declared benefits that the clients had before the action, and would get on `seat` now.
+    fn kept_at(&self, world: &World, cell: Cell, seat: Option<usize>) -> BTreeSet<Benefit> {
+        let Some((seat, had)) = seat.zip(self.first_benefits.as_ref()) else { return BTreeSet::new() };
+        let mut kept = &world.benefits_at(seat) & had;
+        kept.retain(|benefit| world.is_declared(*benefit) && cell.withdrawn_benefit() != Some(*benefit));
+        kept
+    }
+
+    /// Returns true if a move would give the clients a declared part back, and cost them no other.
+    fn would_regain(&self, world: &World, cell: Cell, from: Option<usize>, to: usize) -> bool {
+        let (here, there) = (self.kept_at(world, cell, from), self.kept_at(world, cell, Some(to)));
+        here != there && here.is_subset(&there)
+    }
 }
 
 pub struct Observer {
     cell: Cell,
     routes: BTreeMap<RouteKey, Route>,
+    /// Until this time the clients of az-a may lack anything.
+    failover_ends: Duration,
     pub outcome: Outcome,
 }
 
@@ -84,17 +119,30 @@ impl Observer {
     pub fn begin(world: &World, cell: Cell) -> Self {
         let follow = |(key, seen)| {
             let seat = seat_behind(&seen).expect("a route to a member");
-            (key, Route { first_server: seat, first_benefits: None, server: Some(seat), moves: 0 })
+            (
+                key,
+                Route {
+                    first_server: seat,
+                    first_benefits: None,
+                    server: Some(seat),
+                    moves: 0,
+                    has_regained: false,
+                },
+            )
         };
         world.env.clients.take_resets();
         Self {
             cell,
             routes: world.env.ec2.routes().into_iter().map(follow).collect(),
+            failover_ends: Duration::ZERO,
             outcome: Outcome::default(),
         }
     }
 
     pub fn on_action(&mut self, world: &World) {
+        if matches!(self.cell.action, Action::Fault(fault) if fault.needs_failover()) {
+            self.failover_ends = true_now() + FAILOVER_TIME;
+        }
         for route in self.routes.values_mut() {
             route.first_benefits = Some(world.benefits_at(route.first_server));
         }
@@ -104,29 +152,56 @@ impl Observer {
         let (shown, effective) = (world.env.ec2.routes(), world.env.ec2.effective_routes());
         for (key, route) in &mut self.routes {
             let server = seat_behind(&shown[key]);
-            route.moves += u32::from(std::mem::replace(&mut route.server, server) != server);
+            if server != route.server {
+                route.has_regained |= server == Some(route.first_server)
+                    && route.would_regain(world, self.cell, route.server, route.first_server);
+                route.moves += 1;
+                route.server = server;
+            }
+            if route.first_server == OWNER && true_now() < self.failover_ends {
+                continue;
+            }
             let end = seat_behind(&effective[key]).and_then(|entry| world.end_of_path(key, entry));
             let got = end.map(|seat| world.benefits_at(seat)).unwrap_or_default();
-            for lost in due_benefits(world, self.cell, key, route).difference(&got) {
+            let due = due_benefits(world, self.cell, key, route);
+            for lost in due.difference(&got).filter(|lost| self.cell.withdrawn_benefit() != Some(**lost)) {
                 let words =
                     format!("at {:.2?} the clients of {key} lack {lost:?} on seat {end:?}", true_now());
                 self.outcome.note(Harm::Lacks(*lost), words);
             }
         }
         for reset in world.env.clients.take_resets() {
-            if self.cell.action != Action::Reboot(reset.at) {
+            if !self.cell.terminates_haproxy(reset.at) {
                 let words = format!("at {:.2?} a connection to seat {} is reset", true_now(), reset.at);
                 self.outcome.note(Harm::Reset, words);
             }
         }
     }
 
-    pub fn end(mut self) -> Outcome {
-        if self.outcome.is_refused && self.cell.state == State::Well {
+    /// Describes the first route whose clients lack a declared part that they had, and could have again.
+    pub fn stranded_clients(&self, world: &World) -> Option<String> {
+        let effective = world.env.ec2.effective_routes();
+        self.routes.iter().find_map(|(key, route)| {
+            let end = seat_behind(&effective[key]).and_then(|entry| world.end_of_path(key, entry));
+            let better = eligible_seats(world, self.cell)
+                .find(|seat| route.would_regain(world, self.cell, end, *seat))?;
+            let lost = &route.kept_at(world, self.cell, Some(better)) - &route.kept_at(world, self.cell, end);
+            Some(format!(
+                "the clients of {key} end on seat {end:?} without {lost:?}, which seat {better} has"
+            ))
+        })
+    }
+
+    pub fn end(mut self, world: &World) -> Outcome {
+        if let Some(words) = self.stranded_clients(world) {
+            self.outcome.note(Harm::Stranded, words);
+        }
+        let is_command = !matches!(self.cell.action, Action::NewImage(..));
+        if is_command && self.outcome.is_refused && self.cell.state == State::Well {
             self.outcome.note(Harm::Disobeyed, "the command was refused".to_owned());
         }
         for (key, route) in &self.routes {
-            let needed = needed_moves(self.cell, key, route.first_server, self.outcome.is_refused);
+            let needed = needed_moves(self.cell, key, route, self.outcome.is_refused);
             if route.moves > needed {
                 self.outcome.note(
                     Harm::NeedlessMove,
@@ -149,20 +224,31 @@ impl Observer {
     }
 }
 
-/// The benefits that the clients of `route` must get now. If their host reboots, they must get what they had before,
+fn eligible_seats(world: &World, cell: Cell) -> impl Iterator<Item = usize> {
+    let is_drained = move |seat: usize| cell.state == State::Drained && seat == STANDBY;
+    (0..world.seats.len()).filter(move |seat| !world.env.setup.is_witness(*seat) && !is_drained(*seat))
+}
+
+/// Returns true if the action forces the route off `server`, even if all other members are worse.
+fn is_forced_off(cell: Cell, key: &RouteKey, server: usize) -> bool {
+    match cell.action {
+        Action::Fault(Fault::RequiredBackend) => server == OWNER,
+        // A silent owner looks like a lost host, and only an Elastic IP waits for the probes.
+        Action::Fault(Fault::Stall) => server == OWNER && !key.is_elastic(),
+        _ => cell.terminates_haproxy(server),
+    }
+}
+
+/// The benefits that the clients of `route` must get now. If they have to leave, they must get what they had before,
 /// provided that another member offers it and some member can change the route.
 fn due_benefits(world: &World, cell: Cell, key: &RouteKey, route: &Route) -> BTreeSet<Benefit> {
-    let Some(had) =
-        route.first_benefits.as_ref().filter(|_| cell.action == Action::Reboot(route.first_server))
-    else {
-        return world.benefits_at(route.first_server);
+    let had = match &route.first_benefits {
+        // The gate has to keep a sound host running at all times.
+        Some(had) if matches!(cell.action, Action::NewImage(..)) => return had.clone(),
+        Some(had) if is_forced_off(cell, key, route.first_server) => had,
+        _ => return world.benefits_at(route.first_server),
     };
-    let others = || {
-        let is_drained = |seat: usize| cell.state == State::Drained && seat == super::cells::STANDBY;
-        (0..world.seats.len()).filter(move |seat| {
-            *seat != route.first_server && !world.env.setup.is_witness(*seat) && !is_drained(*seat)
-        })
-    };
+    let others = || eligible_seats(world, cell).filter(|seat| *seat != route.first_server);
     let can_move = others().any(|seat| world.env.ec2.may_change(seat, &key.resource()));
     let offers = others().filter(|_| can_move).map(|seat| &world.benefits_at(seat) & had);
     offers.max_by_key(BTreeSet::len).unwrap_or_default()
@@ -172,6 +258,9 @@ fn due_benefits(world: &World, cell: Cell, key: &RouteKey, route: &Route) -> BTr
 fn moves_away(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u32 {
     let is_zonal = cell.cluster.routing == Routing::Zonal;
     match cell.action {
+        Action::NewImage(None, order) => cell.servers(order).count() as u32,
+        Action::NewImage(..) | Action::Fault(_) => u32::from(is_forced_off(cell, key, server)),
+        Action::Notice(_) => u32::from(server == OWNER),
         _ if is_refused => 0,
         Action::Drain(seat) | Action::Reboot(seat) => u32::from(seat == server),
         Action::Transfer(_) => u32::from(!is_zonal),
@@ -184,17 +273,22 @@ fn moves_away(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u3
     }
 }
 
-fn needed_moves(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u32 {
+fn needed_moves(cell: Cell, key: &RouteKey, route: &Route, is_refused: bool) -> u32 {
     let (away, is_zonal) =
-        (moves_away(cell, key, server, is_refused), cell.cluster.routing == Routing::Zonal);
+        (moves_away(cell, key, route.first_server, is_refused), cell.cluster.routing == Routing::Zonal);
     // A table returns to its zone, and the VIP returns to the member that has kept the Elastic IP.
     let has_left_elastic_ip = cell.cluster.elastic_ips > 0
         && matches!(
             cell.action,
-            Action::Restart(_) | Action::Kill(_) | Action::RestartAll(_) | Action::Rollout(..)
+            Action::Restart(_)
+                | Action::Kill(_)
+                | Action::RestartAll(_)
+                | Action::Rollout(..)
+                | Action::Fault(Fault::Stall)
         );
     let is_away = away > 0 || (is_zonal && cell.state == State::Restarted);
-    away + u32::from(is_away && !key.is_elastic() && (is_zonal || has_left_elastic_ip))
+    let has_home = !key.is_elastic() && (is_zonal || has_left_elastic_ip);
+    away + u32::from(is_away && (has_home || route.has_regained))
 }
 
 impl World {
@@ -206,7 +300,17 @@ impl World {
         end.filter(|end| self.seats[*end].interface.present().contains(&vip))
     }
 
-    fn benefits_at(&self, seat: usize) -> BTreeSet<Benefit> {
+    /// Returns true if the configuration of every member declares `benefit`. A connection needs no declaration.
+    fn is_declared(&self, benefit: Benefit) -> bool {
+        self.seats.iter().all(|seat| match benefit {
+            Benefit::Connection => true,
+            Benefit::SecondPort => seat.keys.service_ports.contains(&SECOND_PORT),
+            Benefit::App => seat.keys.required_backends.contains(APP),
+            Benefit::Api | Benefit::NoCanary | Benefit::FreeSlot => false,
+        })
+    }
+
+    pub(super) fn benefits_at(&self, seat: usize) -> BTreeSet<Benefit> {
         let (host, firewalls) = (&self.seats[seat], &self.env.firewalls);
         let accepts = host.serves()
             && !self.env.setup.is_witness(seat)
@@ -214,6 +318,7 @@ impl World {
         let all = [
             (Benefit::Connection, true),
             (Benefit::SecondPort, firewalls.ports_of(seat).any(|port| port == SECOND_PORT)),
+            (Benefit::App, host.backends.is_up(APP)),
             (Benefit::Api, host.backends.is_up(API)),
             (Benefit::NoCanary, !host.backends.is_up(CANARY)),
             (Benefit::FreeSlot, !host.interface.is_full()),

@@ -1,5 +1,8 @@
 //! Plays one cell: prepares the cluster, creates the state, and performs the action as an operator would.
 
+mod faults;
+mod rollouts;
+
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -10,12 +13,13 @@ use vipd_model::Health;
 use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::simulated::true_now;
 
-use super::cells::{Action, Cell, Change, OWNER, Order, STANDBY, State};
-use super::observer::{API, CANARY, Observer};
+use super::blocks::Topic;
+use super::cells::{Action, Cell, Change, Flaw, OWNER, Order, STANDBY, State, THIRD};
+use super::observer::{API, APP, CANARY, Observer};
 use crate::chaos::Act;
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::spare_route;
-use crate::ports::Source;
+use crate::ports::{Binding, Source};
 use crate::seat::seat_behind;
 use crate::stories::BrokenProperty;
 use crate::world::World;
@@ -38,6 +42,10 @@ const REBOOT: Duration = secs(10);
 /// How long the clients are watched after the action. It exceeds `policy.min_hold_s`, for which a move might wait.
 const AFTERMATH: Duration = secs(13);
 
+/// How much longer clients may take to regain a declared part. Their member may have to be healthy for twice
+/// `policy.min_hold_s`.
+const RETURN_TIMEOUT: Duration = secs(15);
+
 /// How long the members need to learn of a state. A member checks its first permission 10 s after a move.
 const LEARNING: Duration = secs(12);
 
@@ -46,6 +54,11 @@ const LEARNING_OF_EC2: Duration = secs(26);
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
+}
+
+/// Fails the cell if a state or a fault has not taken effect, because the cell would pass for the wrong reason.
+fn ensure(is_as_planned: bool, otherwise: &str) -> Result<(), BrokenProperty> {
+    if is_as_planned { Ok(()) } else { Err((AS_PLANNED, otherwise.to_owned())) }
 }
 
 impl World {
@@ -62,8 +75,10 @@ impl World {
             .on_action(operator.world);
         operator.act().await?;
         operator.wait(AFTERMATH).await;
+        operator.await_return().await;
         operator.check_new_table()?;
-        self.routine = operator.observer.map(Observer::end);
+        let observer = operator.observer;
+        self.routine = observer.map(|observer| observer.end(self));
         Ok(())
     }
 }
@@ -79,10 +94,13 @@ impl Operator<'_> {
     async fn prepare(&mut self) -> Result<(), BrokenProperty> {
         for seat in 0..self.world.seats.len() {
             self.world.seats[seat].change_backends(|backends| {
-                backends.set("app", true);
+                backends.set(APP, true);
                 backends.set(API, true);
                 backends.set(CANARY, false);
             });
+            if self.cell.topic != Topic::Routine {
+                self.declare_service(seat);
+            }
             if self.cell.state == State::PortMissing && seat != STANDBY {
                 self.change(Change::AddPort, seat);
             }
@@ -103,6 +121,23 @@ impl Operator<'_> {
         Ok(())
     }
 
+    /// Makes `APP` a required backend and binds both ports, unless the state needs other ports.
+    fn declare_service(&mut self, seat: usize) {
+        let state = self.cell.state;
+        self.world.seats[seat].edit_config(|keys| {
+            keys.required_backends.insert(APP.to_owned());
+            if state == State::UndeclaredPort {
+                keys.service_ports.clear();
+            }
+        });
+        if state == State::PortMissingOnVip {
+            self.world.env.firewalls.set_binding(seat, Binding::Vip);
+        }
+        if !matches!(state, State::UndeclaredPort | State::NewPort) {
+            self.change(Change::AddPort, seat);
+        }
+    }
+
     async fn bring_state_about(&mut self) -> Result<(), BrokenProperty> {
         let world = &mut *self.world;
         match self.cell.state {
@@ -121,10 +156,22 @@ impl Operator<'_> {
             State::SlowDisk(seat) => {
                 world.seats[seat].disk.set_trouble(Some(DiskTrouble::Slow(Duration::from_millis(150))));
             }
-            State::Drained => {
-                if !self.order(Command::Drain, STANDBY).await {
-                    return Err((AS_PLANNED, "az-b cannot be drained".to_owned()));
+            State::Drained => ensure(self.order(Command::Drain, STANDBY).await, "az-b cannot be drained")?,
+            State::BadStandby(flaw) => self.reload_with(flaw, STANDBY)?,
+            State::BadStandbys(flaw) => self.standbys().try_for_each(|seat| self.reload_with(flaw, seat))?,
+            State::PortMissingOnVip => self.reload_with(Flaw::PortMissing, STANDBY)?,
+            State::UndeclaredPort | State::NewPort => self.change(Change::AddPort, OWNER),
+            State::StandbysLackApi => self.standbys().try_for_each(|seat| self.fail_api(seat))?,
+            State::StandbysFull => self.standbys().for_each(|seat| self.world.seats[seat].fill_haproxy()),
+            State::NewTableDenied => {
+                for seat in Order::OwnerLast.hosts() {
+                    self.change(Change::AddDeniedTable, seat);
                 }
+            }
+            State::Separated => {
+                self.fail_api(OWNER)?;
+                self.wait(STEP).await;
+                self.restart(OWNER).await?;
             }
         }
         if matches!(self.cell.state, State::PortClosed | State::PortReported | State::NoHaproxy) {
@@ -137,7 +184,26 @@ impl Operator<'_> {
             self.restart(STANDBY).await?;
             self.wait(CHECK_INTERVAL).await;
         }
-        Ok(())
+        self.check_state()
+    }
+
+    fn standbys(&self) -> impl Iterator<Item = usize> + use<> {
+        self.cell.servers(Order::OwnerFirst).skip(1)
+    }
+
+    fn check_state(&self) -> Result<(), BrokenProperty> {
+        let ec2 = &self.world.env.ec2;
+        match self.cell.state {
+            State::NewTableDenied => ensure(ec2.faults().denied > 0, "nobody has tried the new table"),
+            State::Separated => {
+                let is_separated = ec2.routes().iter().all(|(key, seen)| {
+                    seat_behind(seen) == Some(if key.is_elastic() { OWNER } else { STANDBY })
+                });
+                ensure(is_separated, "the VIP is not on az-b, or the Elastic IP is not on az-a")
+            }
+            _ if self.cell.topic == Topic::Routine => Ok(()),
+            _ => ensure(self.world.permit_holder() == Some(OWNER), "az-a is no longer the owner"),
+        }
     }
 
     async fn act(&mut self) -> Result<(), BrokenProperty> {
@@ -162,23 +228,15 @@ impl Operator<'_> {
                 self.world.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None });
                 self.start_after(RESTART, seat).await;
             }
-            Action::RestartAll(order) => {
-                for seat in hosts(order) {
-                    self.until_all_in_service().await;
-                    self.restart(seat).await?;
-                }
-            }
+            Action::RestartAll(order) => self.restart_all(order).await?,
             Action::Reboot(seat) => {
-                self.stop(seat, Stop::Host).await?;
-                self.world.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
+                self.shut_down(seat).await?;
                 self.start_after(REBOOT, seat).await;
             }
-            Action::Rollout(change, order) => {
-                for seat in hosts(order) {
-                    self.change(change, seat);
-                    self.wait(STEP).await;
-                }
-            }
+            Action::Rollout(change, order) => self.roll_out(change, order).await,
+            Action::NewImage(flaw, order) => is_accepted = self.roll_out_image(flaw, order).await?,
+            Action::Fault(fault) => self.inject(fault).await?,
+            Action::Notice(notice) => self.give_notice(notice).await?,
         }
         self.observer.iter_mut().for_each(|observer| observer.outcome.is_refused = !is_accepted);
         Ok(())
@@ -188,19 +246,23 @@ impl Operator<'_> {
         self.world.env.referee.log(&format!("{change:?} on seat {seat}"));
         let (env, host) = (&self.world.env, &mut self.world.seats[seat]);
         match change {
-            Change::Reload => host.change_backends(|backends| backends.set(CANARY, true)),
+            Change::Reload => host.backends.set(CANARY, true),
             Change::AddPort | Change::RemovePort => {
                 env.firewalls.set_second_port(seat, change == Change::AddPort);
-                host.reload_haproxy();
             }
-            Change::AddBackend => host.change_backends(|backends| backends.set(REPORTS, false)),
-            Change::RemoveBackend => host.change_backends(|backends| backends.remove(REPORTS)),
+            Change::AddBackend => host.backends.set(REPORTS, false),
+            Change::RemoveBackend => host.backends.remove(REPORTS),
+            Change::AddRequiredBackend => host.backends.set(REPORTS, true),
+            Change::RemoveRequiredBackend => host.backends.remove(APP),
             Change::AddTable => host.list_spare_table(&env.ec2, true),
             Change::AddDeniedTable => {
                 (0..env.founders).for_each(|member| env.ec2.deny(&spare_route().resource(), member));
                 host.list_spare_table(&env.ec2, true);
             }
             Change::RemoveTable => host.list_spare_table(&env.ec2, false),
+        }
+        if !matches!(change, Change::AddTable | Change::AddDeniedTable | Change::RemoveTable) {
+            host.reload_haproxy();
         }
     }
 
@@ -213,7 +275,17 @@ impl Operator<'_> {
             Action::Rollout(Change::AddDeniedTable, _) => ec2.faults().denied > 0,
             _ => true,
         };
-        if has_been_tried { Ok(()) } else { Err((AS_PLANNED, "nobody has tried the new table".to_owned())) }
+        ensure(has_been_tried, "nobody has tried the new table")
+    }
+
+    /// Gives clients that still lack a declared part the time to regain it.
+    async fn await_return(&mut self) {
+        let end = true_now() + RETURN_TIMEOUT;
+        while true_now() < end
+            && self.observer.iter().any(|observer| observer.stranded_clients(self.world).is_some())
+        {
+            self.wait(STEP).await;
+        }
     }
 
     async fn wait(&mut self, time: Duration) {
@@ -228,6 +300,16 @@ impl Operator<'_> {
         self.stop(seat, Stop::Daemon).await?;
         self.start_after(RESTART, seat).await;
         Ok(())
+    }
+
+    async fn shut_down(&mut self, seat: usize) -> Result<(), BrokenProperty> {
+        self.stop(seat, Stop::Host).await?;
+        self.cut_power(seat);
+        Ok(())
+    }
+
+    fn cut_power(&mut self, seat: usize) {
+        self.world.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
     }
 
     async fn stop(&mut self, seat: usize, what: Stop) -> Result<(), BrokenProperty> {
@@ -249,17 +331,6 @@ impl Operator<'_> {
         self.world.act(Act::Start { seat });
     }
 
-    /// Waits like `vipctl in-service --all`, but goes on even if that fails.
-    async fn until_all_in_service(&mut self) {
-        let end = true_now() + STEP;
-        let are_all_in_service = |member: AdminHandler| async move {
-            let members = member.status(false).await.map(|status| status.members).unwrap_or_default();
-            members.len() == 3
-                && members.iter().all(|m| m.reachable && m.not_in_service.as_deref() == Some(""))
-        };
-        while !self.call(are_all_in_service).await && true_now() < end {}
-    }
-
     async fn transfer(&mut self, to: Option<usize>) -> bool {
         let to = to.map(|seat| self.world.env.names[seat].clone());
         let request = TransferLeaderRequest { to, ..TransferLeaderRequest::default() };
@@ -273,28 +344,21 @@ impl Operator<'_> {
         self.call(|member| async move { member.order(request).await.is_ok() }).await
     }
 
-    /// Runs a command on az-c, whose vipd is up whenever the operator gives one. Returns true if the command succeeded.
-    async fn call<F>(&mut self, command: impl FnOnce(AdminHandler) -> F) -> bool
+    /// Runs a command on az-c, whose vipd is up whenever the operator gives one.
+    async fn call<F>(&mut self, command: impl FnOnce(AdminHandler) -> F) -> F::Output
     where
-        F: Future<Output = bool> + Send + 'static,
+        F: Future<Output: 'static> + Send + 'static,
     {
-        let process = self.world.seats[2].process.as_ref().expect("vipd runs on az-c");
+        let process = self.world.seats[THIRD].process.as_ref().expect("vipd runs on az-c");
         let (response, (done, mut result)) = (command(process.handler.clone()), oneshot::channel());
         process.host.spawn(async move {
             let _ = done.send(response.await);
         });
         loop {
             self.wait(CHECK_INTERVAL).await;
-            if let Ok(has_succeeded) = result.try_recv() {
-                return has_succeeded;
+            if let Ok(output) = result.try_recv() {
+                return output;
             }
         }
-    }
-}
-
-fn hosts(order: Order) -> [usize; 3] {
-    match order {
-        Order::OwnerFirst => [OWNER, STANDBY, 2],
-        Order::OwnerLast => [2, STANDBY, OWNER],
     }
 }

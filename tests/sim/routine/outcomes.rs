@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cells::{Cell, STATES};
-use super::observer::Outcome;
+use expect_test::{ExpectFile, expect_file};
 
-const STORED: &str = include_str!("outcomes.txt");
+use super::blocks::Block;
+use super::cells::{Cell, State};
+use super::observer::Outcome;
 
 const LEGEND: &str = "\
 The table of routine work. To write it anew: UPDATE_EXPECT=1 ./cluster/scripts/sim.sh --routine
@@ -15,54 +16,109 @@ az-a is the owner at first, and az-b would be the next one. A witness is az-c.
   .  nothing has moved
   2  a route table has moved that often
   e  an Elastic IP has moved
-  r  the command was refused
+  r  the command was refused, or in-service has stopped the rollout
   !  the cell is not clean; the end of this file says why
-
-The columns:
-
 ";
 
-/// The width of a row's label, and of a cell.
-const LABEL: usize = 34;
-const WIDTH: usize = 4;
+const COLUMN_WIDTH: usize = 4;
 
-fn letter(column: usize) -> char {
-    char::from(b'A' + column as u8)
+/// The mark of a cell that has never been played.
+const UNPLAYED: &str = "?";
+
+fn file() -> ExpectFile {
+    expect_file!["outcomes.txt"]
 }
 
-fn row(label: &str, marks: impl Iterator<Item = String>) -> String {
-    let marks: Vec<String> = marks.map(|mark| format!("{mark:<0$}", WIDTH - 1)).collect();
-    format!("{label:<LABEL$}{}", marks.join(" ")).trim_end().to_owned() + "\n"
+/// The contents of the file. Both maps are keyed by the name of a cell.
+#[derive(Default)]
+pub struct Outcomes {
+    marks: BTreeMap<String, String>,
+    /// Why a cell is not clean.
+    reasons: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// `played` must have every cell, in the order of [`Cell::all`].
-pub fn render(played: &[(Cell, Outcome)]) -> String {
-    let mut text = LEGEND.to_owned();
-    text.extend(STATES.iter().enumerate().map(|(column, state)| format!("  {}  {state}\n", letter(column))));
-    for block in played.chunk_by(|(one, _), (next, _)| one.cluster == next.cluster) {
-        text += "\n";
-        text += &row(block[0].0.cluster.name, (0..STATES.len()).map(|column| letter(column).to_string()));
-        for cells in block.chunks(STATES.len()) {
-            text +=
-                &row(&format!("  {}", cells[0].0.action), cells.iter().map(|(_, outcome)| outcome.mark()));
+impl Outcomes {
+    pub fn read() -> Self {
+        let (text, mut outcomes) = (file().data(), Self::default());
+        let mut states = Vec::new();
+        for paragraph in text.split("\n\n") {
+            let mut lines = paragraph.lines().map(split_label);
+            if paragraph.starts_with("  A  ") {
+                states = lines.map(|(_, state)| state).collect();
+                continue;
+            }
+            let Some((heading, _)) = lines.next() else { continue };
+            for (label, marks) in lines {
+                if marks.is_empty() {
+                    outcomes.reasons.entry(label.to_owned()).or_default().insert(heading.to_owned());
+                }
+                for (state, mark) in states.iter().zip(marks.split_whitespace()) {
+                    outcomes.marks.insert(format!("{heading} / {label} / {state}"), mark.to_owned());
+                }
+            }
         }
+        outcomes
     }
-    let mut limits: BTreeMap<&str, Vec<Cell>> = BTreeMap::new();
-    for (cell, outcome) in played {
-        let reasons: BTreeSet<&str> =
-            outcome.harms.keys().map(|harm| cell.limit(*harm).unwrap_or("No reason is known.")).collect();
-        reasons.into_iter().for_each(|reason| limits.entry(reason).or_default().push(*cell));
+
+    pub fn mark(&self, cell: Cell) -> &str {
+        self.marks.get(&cell.to_string()).map_or(UNPLAYED, String::as_str)
     }
-    for (reason, cells) in limits {
-        text += &format!("\n{reason}\n");
-        text.extend(cells.iter().map(|cell| format!("  {cell}\n")));
+
+    /// Fails unless the file has the outcomes of `played`. With `UPDATE_EXPECT` it writes them, and keeps all others.
+    pub fn assert_stored(mut self, played: &[(Cell, Outcome)]) {
+        for (cell, outcome) in played {
+            let reasons = outcome.harms.keys().map(|harm| cell.limit(*harm).unwrap_or("No reason is known."));
+            self.reasons.insert(cell.to_string(), reasons.map(str::to_owned).collect());
+            self.marks.insert(cell.to_string(), outcome.mark());
+        }
+        file().assert_eq(&self.render());
     }
+
+    fn render(&self) -> String {
+        let mut text = LEGEND.to_owned();
+        for blocks in Block::all().chunk_by(|one, next| one.states == next.states) {
+            text += &render_columns(&blocks[0].states);
+            text.extend(blocks.iter().map(|block| self.render_block(block)));
+        }
+        let mut limits: BTreeMap<&String, Vec<Cell>> = BTreeMap::new();
+        for cell in Cell::all() {
+            for reason in self.reasons.get(&cell.to_string()).into_iter().flatten() {
+                limits.entry(reason).or_default().push(cell);
+            }
+        }
+        for (reason, cells) in limits {
+            text += &format!("\n{reason}\n");
+            text.extend(cells.iter().map(|cell| format!("  {cell}\n")));
+        }
+        text
+    }
+
+    fn render_block(&self, block: &Block) -> String {
+        let letters: Vec<String> = ('A'..='Z').take(block.states.len()).map(String::from).collect();
+        let mut rows = vec![(block.topic.title(block.cluster), letters)];
+        for action in &block.actions {
+            let marks = block.row(*action).map(|cell| self.mark(cell).to_owned());
+            rows.push((format!("  {action}"), marks.collect()));
+        }
+        let width = rows.iter().map(|(label, _)| label.len()).max().unwrap_or_default();
+        let mut text = "\n".to_owned();
+        for (label, marks) in rows {
+            let marks: Vec<String> =
+                marks.iter().map(|mark| format!("{mark:<0$}", COLUMN_WIDTH - 1)).collect();
+            text += &format!("{label:<width$}  {}\n", marks.join(" ").trim_end());
+        }
+        text
+    }
+}
+
+fn render_columns(states: &[State]) -> String {
+    let mut text = "\nThe columns:\n\n".to_owned();
+    text.extend(('A'..='Z').zip(states).map(|(letter, state)| format!("  {letter}  {state}\n")));
     text
 }
 
-pub fn stored_mark(cell: Cell) -> Option<&'static str> {
-    let label = |line: &'static str| line.get(..LABEL).unwrap_or_default().trim();
-    let mut block = STORED.lines().skip_while(|line| label(line) != cell.cluster.name);
-    let row = block.find(|line| label(line) == cell.action.to_string())?;
-    row[LABEL..].split_whitespace().nth(STATES.iter().position(|state| *state == cell.state)?)
+/// Splits a line at the two spaces that end its label.
+fn split_label(line: &str) -> (&str, &str) {
+    let line = line.trim();
+    line.split_once("  ").unwrap_or((line, ""))
 }

@@ -1,0 +1,184 @@
+//! Lists the blocks of the table. The first four cross all routine work with all harmless states. The others cross only
+//! what can interact, because each cell takes about a second.
+
+use vipd_model::Routing;
+
+use super::cells::{Action, Cell, Change, Cluster, Fault, Flaw, Notice, OWNER, Order, STANDBY, State, THIRD};
+
+const SINGLE: Cluster =
+    Cluster { name: "single routing", routing: Routing::Single, elastic_ips: 0, witnesses: 0 };
+const ZONAL: Cluster = Cluster { name: "zonal routing", routing: Routing::Zonal, ..SINGLE };
+const ELASTIC_IP: Cluster = Cluster { name: "an Elastic IP", elastic_ips: 1, ..SINGLE };
+const WITNESS: Cluster = Cluster { name: "a witness", witnesses: 1, ..SINGLE };
+const ZONAL_ELASTIC_IPS: Cluster = Cluster { name: "zones and Elastic IPs", elastic_ips: 3, ..ZONAL };
+
+const ORDERS: [Order; 2] = [Order::OwnerFirst, Order::OwnerLast];
+
+const HARMLESS_STATES: [State; 19] = [
+    State::Well,
+    State::NoHaproxy,
+    State::PortClosed,
+    State::PortReported,
+    State::PortMissing,
+    State::BackendMore(OWNER),
+    State::BackendMore(STANDBY),
+    State::BackendFewer(OWNER),
+    State::BackendFewer(STANDBY),
+    State::NoEc2(OWNER),
+    State::NoEc2(STANDBY),
+    State::Denied(OWNER),
+    State::Denied(STANDBY),
+    State::Full(OWNER),
+    State::Full(STANDBY),
+    State::SlowDisk(OWNER),
+    State::SlowDisk(STANDBY),
+    State::Drained,
+    State::Restarted,
+];
+
+/// What a block is about. With every topic but `Routine`, the members have a required backend and bind both ports.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Topic {
+    Routine,
+    Maintenance,
+    Targets,
+    Returns,
+    Differences,
+    Rollouts,
+    Bystanders,
+}
+
+impl Topic {
+    pub fn title(self, cluster: Cluster) -> String {
+        let topic = match self {
+            Self::Routine => return cluster.name.to_owned(),
+            Self::Maintenance => "maintenance",
+            Self::Targets => "targets",
+            Self::Returns => "returns",
+            Self::Differences => "differences",
+            Self::Rollouts => "rollouts",
+            Self::Bystanders => "bystanders",
+        };
+        format!("{topic}: {}", cluster.name)
+    }
+}
+
+/// One set-up, with a row for each action and a column for each state.
+pub struct Block {
+    pub topic: Topic,
+    pub cluster: Cluster,
+    pub actions: Vec<Action>,
+    pub states: Vec<State>,
+}
+
+impl Block {
+    /// All blocks, in the order of `outcomes.txt`.
+    pub fn all() -> Vec<Self> {
+        let topics =
+            [routine(), maintenance(), targets(), returns(), differences(), rollouts(), bystanders()];
+        topics.into_iter().flatten().collect()
+    }
+
+    fn new(topic: Topic, cluster: Cluster, actions: &[Action], states: &[State]) -> Self {
+        Self { topic, cluster, actions: actions.to_vec(), states: states.to_vec() }
+    }
+
+    pub fn cells(&self) -> Vec<Cell> {
+        self.actions.iter().flat_map(|action| self.row(*action)).collect()
+    }
+
+    pub fn row(&self, action: Action) -> impl Iterator<Item = Cell> {
+        self.states.iter().map(move |&state| Cell { topic: self.topic, cluster: self.cluster, action, state })
+    }
+}
+
+fn in_both_orders(change: Change) -> [Action; 2] {
+    ORDERS.map(|order| Action::Rollout(change, order))
+}
+
+fn routine() -> Vec<Block> {
+    use Change::*;
+    let on_one_host = [Action::Drain, Action::Restart, Action::Kill, Action::Reboot];
+    let changes =
+        [Reload, AddPort, RemovePort, AddBackend, RemoveBackend, AddTable, AddDeniedTable, RemoveTable];
+    let mut actions =
+        vec![Action::None, Action::Pause, Action::Transfer(None), Action::Transfer(Some(STANDBY))];
+    actions.extend(on_one_host.into_iter().flat_map(|action| [OWNER, STANDBY].map(action)));
+    actions.extend(ORDERS.map(Action::RestartAll));
+    actions.extend(changes.into_iter().flat_map(in_both_orders));
+    [SINGLE, ZONAL, ELASTIC_IP, WITNESS]
+        .map(|cluster| Block::new(Topic::Routine, cluster, &actions, &HARMLESS_STATES))
+        .into()
+}
+
+/// Routine work harms nobody where every member has a table and an Elastic IP.
+fn maintenance() -> Vec<Block> {
+    let on_one_host = [Action::Drain, Action::Restart, Action::Kill, Action::Reboot];
+    let mut actions = vec![Action::Transfer(None), Action::RestartAll(Order::OwnerFirst)];
+    actions.extend(on_one_host.into_iter().flat_map(|action| [OWNER, STANDBY].map(action)));
+    let states = [State::Well, State::BackendMore(STANDBY), State::Drained];
+    vec![Block::new(Topic::Maintenance, ZONAL_ELASTIC_IPS, &actions, &states)]
+}
+
+/// Clients that leave az-a avoid a broken az-b, and go to az-c.
+fn targets() -> Vec<Block> {
+    let few = [Action::Drain(OWNER), Action::Reboot(OWNER), Action::Fault(Fault::HaproxyCrash)];
+    let mut all = vec![Action::Transfer(Some(STANDBY)), Action::Kill(OWNER)];
+    all.extend(few);
+    all.extend([Fault::Stall, Fault::PowerLoss, Fault::RequiredBackend].map(Action::Fault));
+    let states = Flaw::ALL.map(State::BadStandby);
+    vec![
+        Block::new(Topic::Targets, SINGLE, &all, &[&states[..], &[State::PortMissingOnVip]].concat()),
+        Block::new(Topic::Targets, ZONAL_ELASTIC_IPS, &few, &states),
+    ]
+}
+
+/// Every standby is broken, so the clients stay on az-a or return to it.
+fn returns() -> Vec<Block> {
+    let few = [Action::Reboot(OWNER), Action::Fault(Fault::Stall), Action::Fault(Fault::HaproxyCrash)];
+    let all = [few, [Action::Fault(Fault::PowerLoss), Action::Drain(OWNER), Action::Restart(OWNER)]].concat();
+    let states = Flaw::ALL.map(State::BadStandbys);
+    vec![
+        Block::new(Topic::Returns, SINGLE, &all, &states),
+        Block::new(Topic::Returns, ELASTIC_IP, &few, &states),
+        Block::new(Topic::Returns, WITNESS, &few, &states),
+        Block::new(Topic::Returns, ZONAL_ELASTIC_IPS, &all, &states),
+    ]
+}
+
+/// A mere difference moves nobody, and holds nobody on a member that fails or is about to go down.
+fn differences() -> Vec<Block> {
+    use Fault::*;
+    let mut actions = Vec::from(
+        [Stall, HaproxyCrash, PowerLoss, RequiredBackend, UndeclaredBackend, PortLoss].map(Action::Fault),
+    );
+    actions.extend(
+        [Notice::Spot, Notice::Termination, Notice::NearEvent, Notice::DistantEvent].map(Action::Notice),
+    );
+    let states =
+        [State::Well, State::UndeclaredPort, State::NewPort, State::StandbysLackApi, State::StandbysFull];
+    [SINGLE, ZONAL_ELASTIC_IPS]
+        .map(|cluster| Block::new(Topic::Differences, cluster, &actions, &states))
+        .into()
+}
+
+/// `vipctl in-service --all` passes during a sound rollout, and stops a broken one after its first host.
+fn rollouts() -> Vec<Block> {
+    let mut actions =
+        [Change::AddRequiredBackend, Change::RemoveRequiredBackend].map(in_both_orders).concat();
+    let images = [None].into_iter().chain(Flaw::ALL.map(Some));
+    actions.extend(images.flat_map(|flaw| ORDERS.map(|order| Action::NewImage(flaw, order))));
+    [SINGLE, WITNESS, ZONAL_ELASTIC_IPS]
+        .map(|cluster| Block::new(Topic::Rollouts, cluster, &actions, &[State::Well]))
+        .into()
+}
+
+/// Work on one member does not move the clients of another.
+fn bystanders() -> Vec<Block> {
+    let on_one_host = [Action::Drain, Action::Restart, Action::Kill, Action::Reboot];
+    let actions = on_one_host.map(|action| [STANDBY, THIRD].map(action)).concat();
+    vec![
+        Block::new(Topic::Bystanders, SINGLE, &actions, &[State::NewTableDenied]),
+        Block::new(Topic::Bystanders, ELASTIC_IP, &actions, &[State::Separated]),
+    ]
+}

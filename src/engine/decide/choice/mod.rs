@@ -69,7 +69,7 @@ impl Facts<'_> {
 
     /// Returns true if the local member could not serve any clients, even if all routes pointed at it.
     fn serves_nobody(&self) -> bool {
-        self.service() == Service::Nothing
+        self.service() == Service::Down
     }
 
     /// Returns true if the group uses single routing and `name` serves an Elastic IP.

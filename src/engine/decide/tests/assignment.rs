@@ -25,8 +25,8 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
         standing: *standing,
         service: match standing {
             Takes(service) => *service,
-            Leaving => Service::Full,
-            InDoubt | Out => Service::Nothing,
+            Leaving => Service::Healthy,
+            InDoubt | Out => Service::Down,
         },
         departure: (*standing == Leaving).then_some(Departure::Forced),
         drawbacks: Drawbacks::NONE,

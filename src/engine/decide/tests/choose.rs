@@ -2,7 +2,7 @@
 //! tie.
 
 use super::world::*;
-use crate::decide::choice::evidence::drawbacks::Difference;
+use crate::decide::choice::evidence::drawbacks::Drawback;
 use crate::decide::choice::evidence::members::Departure;
 use crate::decide::choice::evidence::service::Service::{self, *};
 use crate::decide::choice::place::choose::*;
@@ -14,9 +14,9 @@ const FIT: Change = |_| {};
 const BARRED: Change = |offer| offer.obstacle = Obstacle::Barred;
 const LAST_RESORT: Change = |offer| offer.obstacle = Obstacle::LastResort;
 const UNKNOWN: Change = |offer| offer.service = Unknown;
-const AT_MAXCONN: Change = |offer| offer.drawback = Difference::AtMaxconn;
-const LACKS_PORT: Change = |offer| offer.drawback = Difference::MissingPort(443);
-const DENIED: Change = |offer| offer.drawback = Difference::Denied;
+const AT_MAXCONN: Change = |offer| offer.drawback = Drawback::AtMaxconn;
+const LACKS_PORT: Change = |offer| offer.drawback = Drawback::MissingPort(443);
+const DENIED: Change = |offer| offer.drawback = Drawback::Denied;
 const NOTICE: Change = |offer| offer.notice = Due;
 const JUST_FAILED: Change = |offer| offer.hold = secs(7);
 const HOME: Change = |offer| offer.home = Some(Home { priority: 1, wait: secs(0) });
@@ -26,9 +26,9 @@ const HOME: Change = |offer| offer.home = Some(Home { priority: 1, wait: secs(0)
 fn decision(source: Source, of_b: &[Change], of_c: &[Change]) -> String {
     let names = [name("b"), name("c")];
     let offer = |name, changes: &[Change]| {
-        let (obstacle, drawback) = (Obstacle::None, Difference::None);
+        let (obstacle, drawback) = (Obstacle::None, Drawback::None);
         let mut offer =
-            Offer { name, obstacle, service: Full, drawback, notice: Stays, hold: secs(0), home: None };
+            Offer { name, obstacle, service: Healthy, drawback, notice: Stays, hold: secs(0), home: None };
         changes.iter().for_each(|change| change(&mut offer));
         offer
     };
@@ -49,7 +49,7 @@ fn serving(service: Service) -> Source {
 #[test]
 fn clients_leave_a_failing_member() {
     for (service, other, expected) in [
-        (Full, FIT, "NoMotive"),
+        (Healthy, FIT, "NoMotive"),
         (Unknown, FIT, "NoMotive"),
         (Partial, AT_MAXCONN, "b for Failure"),
         (Partial, UNKNOWN, "[Service, Obstacle]"),
@@ -57,9 +57,9 @@ fn clients_leave_a_failing_member() {
         (Partial, LACKS_PORT, "[Drawback, Obstacle]"),
         (Absent, LACKS_PORT, "b for Failure"),
         (Absent, UNKNOWN, "[Service, Obstacle]"),
-        (Nothing, |offer| offer.service = Absent, "b for Failure"),
-        (Nothing, |offer| offer.service = Nothing, "[Service, Obstacle]"),
-        (Nothing, LAST_RESORT, "b for Failure"),
+        (Down, |offer| offer.service = Absent, "b for Failure"),
+        (Down, |offer| offer.service = Down, "[Service, Obstacle]"),
+        (Down, LAST_RESORT, "b for Failure"),
     ] {
         assert_eq!(decision(serving(service), &[other], &[BARRED]), expected, "{service:?}");
     }
@@ -67,7 +67,7 @@ fn clients_leave_a_failing_member() {
 
 #[test]
 fn a_planned_departure_accepts_no_loss() {
-    let [planned, forced] = [Departure::Planned, Departure::Forced].map(|how| serving(Full).leaving(how));
+    let [planned, forced] = [Departure::Planned, Departure::Forced].map(|how| serving(Healthy).leaving(how));
     let partial: Change = |offer| offer.service = Partial;
     assert_eq!(decision(planned, &[UNKNOWN], &[BARRED]), "b for Departure");
     assert_eq!(decision(planned, &[partial], &[AT_MAXCONN]), "[Service, Drawback]");
@@ -91,7 +91,7 @@ fn an_imminent_notice_lowers_the_demands() {
         (DENIED, "[Drawback, Obstacle]", "[Drawback, Obstacle]"),
         (LAST_RESORT, "[Obstacle, Obstacle]", "[Obstacle, Obstacle]"),
     ] {
-        let decide = |notice| decision(Source { notice, ..serving(Full) }, &[other], &[BARRED]);
+        let decide = |notice| decision(Source { notice, ..serving(Healthy) }, &[other], &[BARRED]);
         assert_eq!([decide(Due), decide(Imminent)], [when_due, when_imminent]);
     }
 }
@@ -100,23 +100,23 @@ fn an_imminent_notice_lowers_the_demands() {
 fn the_best_offer_wins() {
     let worst_first = [LAST_RESORT, LACKS_PORT, UNKNOWN, DENIED, AT_MAXCONN, NOTICE, JUST_FAILED, FIT];
     for pair in worst_first.windows(2) {
-        assert_eq!(decision(serving(Nothing), &pair[..1], &pair[1..]), "c for Failure");
+        assert_eq!(decision(serving(Down), &pair[..1], &pair[1..]), "c for Failure");
     }
 }
 
 /// A member with a notice would soon have to pass the clients on.
 #[test]
 fn clients_skip_a_member_with_a_notice() {
-    assert_eq!(decision(serving(Nothing), &[NOTICE], &[UNKNOWN]), "c for Failure");
-    assert_eq!(decision(serving(Nothing), &[NOTICE], &[UNKNOWN, JUST_FAILED]), "b for Failure");
+    assert_eq!(decision(serving(Down), &[NOTICE], &[UNKNOWN]), "c for Failure");
+    assert_eq!(decision(serving(Down), &[NOTICE], &[UNKNOWN, JUST_FAILED]), "b for Failure");
 }
 
 #[test]
 fn a_notice_moves_even_kept_clients() {
     let paused = |source| Source { keep: Some(Keep::Paused), ..source };
-    assert_eq!(decision(paused(serving(Nothing)), &[], &[]), "Kept(Paused)");
-    assert_eq!(decision(paused(serving(Full).leaving(Departure::Forced)), &[], &[]), "Kept(Paused)");
-    assert_eq!(decision(paused(Source { notice: Due, ..serving(Full) }), &[], &[]), "b for Notice");
+    assert_eq!(decision(paused(serving(Down)), &[], &[]), "Kept(Paused)");
+    assert_eq!(decision(paused(serving(Healthy).leaving(Departure::Forced)), &[], &[]), "Kept(Paused)");
+    assert_eq!(decision(paused(Source { notice: Due, ..serving(Healthy) }), &[], &[]), "b for Notice");
 }
 
 #[test]
@@ -128,19 +128,19 @@ fn clients_return_only_to_a_flawless_home() {
         (NOTICE, "[Notice]"),
         (LAST_RESORT, "[Obstacle]"),
     ] {
-        assert_eq!(decision(serving(Full), &[], &[HOME, flaw]), expected);
+        assert_eq!(decision(serving(Healthy), &[], &[HOME, flaw]), expected);
     }
 }
 
 #[test]
 fn clients_wait_for_the_best_home() {
     let best: Change = |offer| offer.home = Some(Home { priority: 2, wait: secs(3) });
-    assert_eq!(decision(serving(Full), &[HOME], &[best]), "c in 3s");
+    assert_eq!(decision(serving(Healthy), &[HOME], &[best]), "c in 3s");
 }
 
 #[test]
 fn only_served_clients_wait() {
     assert_eq!(decision(serving(Partial), &[JUST_FAILED], &[BARRED]), "b in 7s");
     assert_eq!(decision(serving(Partial), &[JUST_FAILED], &[AT_MAXCONN]), "c for Failure");
-    assert_eq!(decision(serving(Nothing), &[JUST_FAILED], &[BARRED]), "b for Failure");
+    assert_eq!(decision(serving(Down), &[JUST_FAILED], &[BARRED]), "b for Failure");
 }

@@ -24,7 +24,7 @@ struct Rank<'a> {
 
 fn rank<'a>(member: &MemberState<'a>) -> Rank<'a> {
     Rank {
-        cannot_get_clients: member.access == Access::NoTable || member.service() == Service::Nothing,
+        cannot_get_clients: member.access == Access::NoTable || member.service() == Service::Down,
         service: member.service(),
         access: member.access,
         notice: member.notice_urgency(),

@@ -27,7 +27,7 @@ pub struct Drawbacks {
 
 /// How a target compares with the member that has the clients. Variants are ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Difference {
+pub enum Drawback {
     None,
     /// That is no loss, but no proof of a gain either: the target may have forgotten that a server is in maintenance.
     FewerProxiesDown,
@@ -38,7 +38,7 @@ pub enum Difference {
     MissingPort(u16),
 }
 
-impl Difference {
+impl Drawback {
     /// The worst difference that is no loss.
     pub const HARMLESS: Self = Self::FewerProxiesDown;
     pub const WORST: Self = Self::MissingPort(u16::MAX);
@@ -53,7 +53,7 @@ impl Difference {
     }
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for Drawback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::None => f.write_str("nothing differs"),
@@ -85,21 +85,21 @@ impl Drawbacks {
     }
 
     /// Compares this member, as a target, with `source`, which has the clients.
-    pub fn compared_with(&self, source: &Self) -> Difference {
+    pub fn compared_with(&self, source: &Self) -> Drawback {
         // A lost host misses every port, which is no reason to accept a target that misses one.
         let is_shared = |port: &u16| source.is_reached && source.missing_ports.contains(*port);
         if let Some(port) = self.missing_ports.iter().find(|port| !is_shared(port)) {
-            return Difference::MissingPort(port);
+            return Drawback::MissingPort(port);
         }
         if self.is_full && !(source.is_full && source.serves) {
-            return Difference::AtMaxconn;
+            return Drawback::AtMaxconn;
         }
         // Clients that have to escape are best off where the fewest proxies are down.
         let usual = if source.serves { source.proxies_down } else { Some(0) };
         match self.proxies_down.zip(usual) {
-            Some((here, usual)) if here > usual => Difference::MoreProxiesDown(here - usual),
-            Some((here, usual)) if here < usual => Difference::FewerProxiesDown,
-            Some(_) | None => Difference::None,
+            Some((here, usual)) if here > usual => Drawback::MoreProxiesDown(here - usual),
+            Some((here, usual)) if here < usual => Drawback::FewerProxiesDown,
+            Some(_) | None => Drawback::None,
         }
     }
 }
@@ -117,9 +117,9 @@ impl Members<'_> {
     }
 
     /// Compares `target` with `source`, which has the clients.
-    pub fn difference(&self, target: &MemberState<'_>, source: &MemberState<'_>) -> Difference {
+    pub fn drawback(&self, target: &MemberState<'_>, source: &MemberState<'_>) -> Drawback {
         if target.name() == source.name() {
-            return Difference::None;
+            return Drawback::None;
         }
         self.drawbacks(target).compared_with(&self.drawbacks(source))
     }
@@ -132,8 +132,8 @@ impl Members<'_> {
         match &target.last_report()?.health {
             Health::Absent(why) => Some(without_haproxy(why)),
             Health::Unhealthy(why) if !source.service().is_matched_by(target.service()) => Some(why.clone()),
-            _ => Some(self.difference(target, source))
-                .filter(|difference| difference.is_loss())
+            _ => Some(self.drawback(target, source))
+                .filter(|drawback| drawback.is_loss())
                 .map(|loss| loss.to_string()),
         }
     }

@@ -78,7 +78,7 @@ impl Deref for Report<'_> {
 /// Returns true if `report` is current, and shows a member that could serve all clients as the owner.
 pub(crate) fn is_healthy(report: &Peer, access: Access) -> bool {
     let can_vote = !matches!(report.disk, Some(DiskProblem::Stalled(_)));
-    report.reachable && can_vote && access != Access::NoTable && Service::of(report) == Service::Full
+    report.reachable && can_vote && access != Access::NoTable && Service::of(report) == Service::Healthy
 }
 
 impl<'a> MemberState<'a> {
@@ -125,7 +125,7 @@ impl<'a> MemberState<'a> {
     pub fn serves(&self, vip: Option<Vip>) -> Service {
         let has_address =
             |report: &&Peer| vip.is_none_or(|vip| report.has_addresses && !report.refused.contains(&vip));
-        self.current_report().filter(has_address).map_or(Service::Nothing, Service::of)
+        self.current_report().filter(has_address).map_or(Service::Down, Service::of)
     }
 
     /// The member's health, with the reason in words. [`Self::service`] grades it.

@@ -8,7 +8,7 @@ use vipd_model::Health;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Service {
     /// HAProxy is healthy, or no check is configured.
-    Full,
+    Healthy,
     /// The health checks are inconclusive. HAProxy is probably running.
     Unknown,
     /// The member serves only some clients. For example, the kernel refuses some of the VIPs, or a required backend
@@ -17,24 +17,24 @@ pub enum Service {
     /// HAProxy has probably never started.
     Absent,
     /// HAProxy is unhealthy, the kernel refuses every VIP, or the member is not eligible.
-    Nothing,
+    Down,
 }
 
 impl Service {
     pub fn of(report: &Peer) -> Self {
         match Self::of_health(&report.health) {
-            _ if report.ineligible.is_some() => Service::Nothing,
-            Service::Nothing if report.serves_some => Service::Partial,
+            _ if report.ineligible.is_some() => Service::Down,
+            Service::Down if report.serves_some => Service::Partial,
             service => service,
         }
     }
 
     pub fn of_health(health: &Health) -> Self {
         match health {
-            Health::Healthy | Health::NotChecked => Service::Full,
+            Health::Healthy | Health::NotChecked => Service::Healthy,
             Health::Unknown(_) => Service::Unknown,
             Health::Absent(_) => Service::Absent,
-            Health::Unhealthy(_) => Service::Nothing,
+            Health::Unhealthy(_) => Service::Down,
         }
     }
 

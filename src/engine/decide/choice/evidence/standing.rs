@@ -1,5 +1,5 @@
 //! Tracks each member's *standing*, that is, how fit it is to serve clients, and when that standing last changed. This
-//! includes rule 4 of CHOICE-RULES.md, which says when a member is lost.
+//! includes rule 6 of CHOICE-RULES.md, which says when a member is lost.
 //!
 //! Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
 //! loss of a follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps
@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::drawbacks::{Difference, Drawbacks};
+use super::drawbacks::{Drawback, Drawbacks};
 use super::members::{Departure, MemberState};
 use super::poor_links::PoorLinks;
 use super::service::Service;
@@ -33,7 +33,7 @@ use vipd_model::{Health, Name, Routing, Time};
 /// What a member is good for in the assignment. The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Standing {
-    /// It may get resources. Its grade is never [`Service::Nothing`].
+    /// It may get resources. Its grade is never [`Service::Down`].
     Takes(Service),
     /// It is not yet known whether the member serves, or its version is too old. Meanwhile it keeps its resources, but
     /// gets no new ones.
@@ -44,16 +44,16 @@ pub(crate) enum Standing {
 }
 
 impl Standing {
-    pub(crate) const SERVING: Self = Self::Takes(Service::Full);
+    pub(crate) const SERVING: Self = Self::Takes(Service::Healthy);
 
     /// Whether the member may get resources.
     pub(crate) fn takes(self) -> bool {
         matches!(self, Self::Takes(_))
     }
 
-    fn lowered_by(self, difference: Difference) -> Self {
+    fn lowered_by(self, drawback: Drawback) -> Self {
         match self {
-            Self::Takes(service) => Self::Takes(difference.lowers(service)),
+            Self::Takes(service) => Self::Takes(drawback.lowers(service)),
             Self::InDoubt | Self::Leaving | Self::Out => self,
         }
     }
@@ -149,11 +149,11 @@ impl Standings {
     }
 
     /// The standing of `target` for the clients of `source`, and how the two members differ.
-    pub(crate) fn for_clients_of(&self, source: &Name, target: &Name) -> (Standing, Difference) {
-        let Some(record) = self.get(target) else { return (Standing::Out, Difference::None) };
+    pub(crate) fn for_clients_of(&self, source: &Name, target: &Name) -> (Standing, Drawback) {
+        let Some(record) = self.get(target) else { return (Standing::Out, Drawback::None) };
         let source = self.get(source).map_or(Drawbacks::NONE, |source| source.drawbacks);
-        let difference = record.drawbacks.compared_with(&source);
-        (record.standing.lowered_by(difference), difference)
+        let drawback = record.drawbacks.compared_with(&source);
+        (record.standing.lowered_by(drawback), drawback)
     }
 
     pub(crate) fn has_failed(&self, name: &Name) -> bool {
@@ -196,7 +196,7 @@ impl Standings {
             _ if record.lost_since.is_some() => Some(format!("{name} does not answer")),
             _ if record.is_missed
                 && record.standing == Standing::Out
-                && member.service() != Service::Nothing =>
+                && member.service() != Service::Down =>
             {
                 Some(format!("another member has heard that {name} does not serve"))
             }
@@ -265,7 +265,7 @@ impl Facts<'_> {
             Standing::Takes(Service::Absent) | Standing::Out => Standing::Out,
             _ => Standing::Leaving,
         };
-        record.service = if standing == Standing::Out { Service::Nothing } else { member.service() };
+        record.service = if standing == Standing::Out { Service::Down } else { member.service() };
         if standing != record.standing || is_back {
             (record.standing, record.since) = (standing, self.now);
         }
@@ -351,12 +351,12 @@ impl Facts<'_> {
             self.ledger.assignment.is_zonal || self.settings.tunable.routing == Routing::Zonal;
         match member.service() {
             _ if record.may_share_failure && report.ineligible.is_none() => Standing::InDoubt,
-            Service::Nothing => Standing::Out,
+            Service::Down => Standing::Out,
             // This state is short-lived: the member either adds the missing address at once, or reports that it is
             // unhealthy.
             _ if needs_addresses && !report.has_addresses => Standing::InDoubt,
             // No packets are forwarded to or from such a member, so every move would reset connections.
-            Service::Full | Service::Unknown if member.too_old().is_some() => Standing::InDoubt,
+            Service::Healthy | Service::Unknown if member.too_old().is_some() => Standing::InDoubt,
             service => Standing::Takes(service),
         }
     }
@@ -385,7 +385,7 @@ impl Facts<'_> {
         self.members.contacts_with(member.name()).filter_map(|contact| contact.serves).min()
     }
 
-    /// Returns how long `member` may go without acknowledging an append: 250 ms with the default timings (rule 4). The
+    /// Returns how long `member` may go without acknowledging an append: 250 ms with the default timings (rule 6). The
     /// timeout is longer than a lease, so that a stalled leader never declares a healthy follower lost. If the leader
     /// stalls for that long, its lease expires, and the measurement of the follower's silence starts over.
     fn timeout(&self, member: &MemberState<'_>) -> Duration {

@@ -56,10 +56,10 @@ impl Members<'_> {
             return Verdict::ProxiesDown;
         }
         match member.serves(vip) {
-            Service::Nothing if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
-            Service::Nothing => Verdict::Ineligible,
+            Service::Down if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
+            Service::Down => Verdict::Ineligible,
             _ if report.port_verdict == Some(PortVerdict::Unconfirmed) => Verdict::PortInDoubt,
-            Service::Full | Service::Partial => Verdict::Served,
+            Service::Healthy | Service::Partial => Verdict::Served,
             Service::Absent => Verdict::NoSocket,
             Service::Unknown => Verdict::Unknown,
         }
@@ -80,7 +80,8 @@ impl Members<'_> {
     /// Returns true if `member` would serve every client once it had the VIP. Ignores a drain.
     pub fn could_serve(&self, member: &MemberState<'_>) -> bool {
         let is_voting = member.is_voter && member.is_present();
-        let is_healthy = member.service() == Service::Full && self.verdict(member, None) == Verdict::Served;
+        let is_healthy =
+            member.service() == Service::Healthy && self.verdict(member, None) == Verdict::Served;
         is_voting && !member.agreed.witness && is_healthy
     }
 

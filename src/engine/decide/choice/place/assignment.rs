@@ -29,7 +29,7 @@ pub(crate) struct Pool {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Returns {
     Never,
-    /// When nothing speaks against that member (rule 7 of CHOICE-RULES.md).
+    /// When nothing speaks against that member (rule 5 of CHOICE-RULES.md).
     WhenFit,
     /// At once, because an operator wants the Elastic IPs on the owner.
     Forced,

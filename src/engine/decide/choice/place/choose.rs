@@ -1,15 +1,15 @@
 //! Decides whether clients leave a member, and where they go. [`choose`] is a pure function, and is the same for the VIP, a
 //! route table and an Elastic IP.
 //!
-//! The numbers are those of the rules in CHOICE-RULES.md.
+//! The numbers are those of the rules in CHOICE.md and CHOICE-RULES.md.
 //!
 //! | step | rules | here |
 //! |---|---|---|
-//! | Clients need a motive to leave: a failure, a departure, a notice or a return. | 1, 2, 7 | [`Source::motives`] |
-//! | A lost member counts as down. Trouble with EC2 is no motive. | 4, 6 | [`Source::service`], [`Motive`] |
-//! | A pause or a doubt keeps them, and so does an Elastic IP whose HAProxy answers. | 5 | [`Keep`] |
-//! | The motive sets limits for the target. | 1, 2, 7 | [`Source::limits`] |
-//! | Clients that are being served wait for a member that has just failed. | 7, 8 | [`Source::wait_for`] |
+//! | Clients need a motive to leave: a failure, a departure, a notice or a return. | 1, 2, 5 | [`Source::motives`] |
+//! | A lost member counts as down. Trouble with EC2 is no motive. | 6, 7 | [`Source::service`], [`Motive`] |
+//! | A pause or a doubt keeps them, and so does an Elastic IP whose HAProxy answers. | 4 | [`Keep`] |
+//! | The motive sets limits for the target. | 1, 2, 5 | [`Source::limits`] |
+//! | Clients that are being served wait for a member that has just failed. | 5, 8 | [`Source::wait_for`] |
 //! | They go to the best of the remaining members. | 3 | [`Offer::rank`], and then the caller's `tie` |
 //!
 //! What differs between the VIP and a resource comes in as data:
@@ -17,13 +17,13 @@
 //! | | the VIP | a route table or an Elastic IP |
 //! |---|---|---|
 //! | ties (rule 3) | priority, in `vip.rs` | zone and load, in `assignment.rs` |
-//! | who stays on a silent member (rule 5) | `elected.rs` | `possible_server.rs` |
-//! | who is a [`Home`] (rule 7) | `owner.rs` | `servers.rs` |
+//! | who stays on a silent member (rule 4) | `elected.rs` | `possible_server.rs` |
+//! | who is a [`Home`] (rule 5) | `owner.rs` | `servers.rs` |
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use crate::decide::choice::evidence::drawbacks::Difference;
+use crate::decide::choice::evidence::drawbacks::Drawback;
 use crate::decide::choice::evidence::members::Departure;
 use crate::decide::choice::evidence::service::Service;
 use vipd_model::{Name, NoticeUrgency};
@@ -69,7 +69,7 @@ fn decide<'a, T: Ord>(
 /// The member that has the clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Source {
-    /// What its clients get. That is nothing if the member is lost (rule 4, `evidence/standing.rs`).
+    /// What its clients get. That is nothing if the member is lost (rule 6, `evidence/standing.rs`).
     pub service: Service,
     pub departure: Option<Departure>,
     pub notice: NoticeUrgency,
@@ -102,13 +102,13 @@ impl Source {
     /// The worst offer that is still worth a move. The less the clients have to lose, the less they ask.
     fn limits(&self, motive: Motive) -> Limits {
         let no_loss =
-            Limits { service: self.service.worst_match(), drawback: Difference::HARMLESS, ..Limits::ANY };
+            Limits { service: self.service.worst_match(), drawback: Drawback::HARMLESS, ..Limits::ANY };
         match motive {
             // Rule 1. Clients that are partly served do not trade that for a member that lacks a port.
             Motive::Failure => Limits {
-                service: self.service.worst_replacement().unwrap_or(Service::Full),
-                drawback: if self.service.is_up() { Difference::Denied } else { Difference::WORST },
-                obstacle: if self.service == Service::Nothing { Obstacle::Refused } else { self.obstacle },
+                service: self.service.worst_replacement().unwrap_or(Service::Healthy),
+                drawback: if self.service.is_up() { Drawback::Denied } else { Drawback::WORST },
+                obstacle: if self.service == Service::Down { Obstacle::Refused } else { self.obstacle },
                 ..Limits::ANY
             },
             Motive::Refusal => Limits { obstacle: Obstacle::LastResort, ..Limits::ANY },
@@ -120,12 +120,12 @@ impl Source {
             // The target's host has to stay up longer. With minutes left, a small drawback is better than an outage.
             Motive::Notice if self.notice == NoticeUrgency::Imminent => Limits {
                 obstacle: Obstacle::None,
-                drawback: Difference::AtMaxconn,
+                drawback: Drawback::AtMaxconn,
                 notice: NoticeUrgency::Due,
                 ..no_loss
             },
             Motive::Notice => Limits { obstacle: Obstacle::None, notice: NoticeUrgency::Stays, ..no_loss },
-            // Rule 7. Nothing forces a return, so nothing may speak against it.
+            // Rule 5. Nothing forces a return, so nothing may speak against it.
             Motive::Return => Limits {
                 obstacle: Obstacle::None,
                 service: self.service,
@@ -135,7 +135,7 @@ impl Source {
         }
     }
 
-    /// Rules 7 and 8: how long the clients wait before they go to `offer`. A wait never prolongs an outage.
+    /// Rules 5 and 8: how long the clients wait before they go to `offer`. A wait never prolongs an outage.
     fn wait_for(&self, offer: &Offer<'_>, motive: Motive) -> Duration {
         match motive {
             Motive::Failure if self.service.is_up() => offer.hold,
@@ -151,9 +151,9 @@ impl Service {
     /// and only clients that get nothing go to a member that is not known to serve in full.
     fn worst_replacement(self) -> Option<Self> {
         match self {
-            Service::Full | Service::Unknown => None,
-            Service::Partial | Service::Absent => Some(Service::Full),
-            Service::Nothing => Some(Service::Absent),
+            Service::Healthy | Service::Unknown => None,
+            Service::Partial | Service::Absent => Some(Service::Healthy),
+            Service::Down => Some(Service::Absent),
         }
     }
 
@@ -168,7 +168,7 @@ pub(crate) struct Offer<'a> {
     pub name: &'a Name,
     pub obstacle: Obstacle,
     pub service: Service,
-    pub drawback: Difference,
+    pub drawback: Drawback,
     pub notice: NoticeUrgency,
     /// The rest of its waiting time, if the member has just failed. `evidence/strikes.rs` doubles that time (rule 8).
     pub hold: Duration,
@@ -190,7 +190,7 @@ impl Offer<'_> {
     }
 }
 
-/// Marks a member to which the clients return (rule 7).
+/// Marks a member to which the clients return (rule 5).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Home {
     /// The clients wait for the home with the highest priority, so that they move only once.
@@ -211,7 +211,7 @@ pub(crate) enum Obstacle {
     Barred,
 }
 
-/// Why clients should leave their member. The member's own trouble with EC2 is no such reason (rule 6). If that trouble
+/// Why clients should leave their member. The member's own trouble with EC2 is no such reason (rule 7). If that trouble
 /// leaves a route wrong, `stuck/turns.rs` lets another member try.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Motive {
@@ -223,7 +223,7 @@ pub(crate) enum Motive {
     Departure,
     /// Rule 2: AWS is going to take the member's host down.
     Notice,
-    /// Rule 7: the clients belong on another member.
+    /// Rule 5: the clients belong on another member.
     Return,
 }
 
@@ -234,7 +234,7 @@ pub(crate) enum Keep {
     Paused,
     /// The member might not have failed, or all members might have.
     InDoubt,
-    /// Rule 5: the member's HAProxy probably still serves an Elastic IP, whose move would reset every connection.
+    /// Rule 4: the member's HAProxy probably still serves an Elastic IP, whose move would reset every connection.
     /// `Facts::keeps_elastic_ips` in `possible_server.rs` limits the time.
     ElasticIp,
     /// The owner has got its turn only to move routes between other members, and has not finished.
@@ -246,15 +246,15 @@ pub(crate) enum Keep {
 struct Limits {
     obstacle: Obstacle,
     service: Service,
-    drawback: Difference,
+    drawback: Drawback,
     notice: NoticeUrgency,
 }
 
 impl Limits {
     const ANY: Self = Self {
         obstacle: Obstacle::Refused,
-        service: Service::Nothing,
-        drawback: Difference::WORST,
+        service: Service::Down,
+        drawback: Drawback::WORST,
         notice: NoticeUrgency::Imminent,
     };
 

@@ -140,7 +140,8 @@ impl Facts<'_> {
         }
         let home = Some(Home { priority: 0, wait: Duration::ZERO });
         let offer = Offer { home, ..self.offer(member, &TargetFilter::Server) };
-        member.is_drained || self.choose_owner(&Source::serving(Service::Full), &[offer]).moves_to().is_some()
+        member.is_drained
+            || self.choose_owner(&Source::serving(Service::Healthy), &[offer]).moves_to().is_some()
     }
 
     /// Returns the priority of `name`, if that is a reason for a failback.
@@ -189,6 +190,6 @@ impl Facts<'_> {
 fn is_sound(member: &MemberState<'_>) -> bool {
     member.is_present()
         && !member.is_stopping()
-        && member.service() == Service::Full
+        && member.service() == Service::Healthy
         && member.disk().is_none()
 }

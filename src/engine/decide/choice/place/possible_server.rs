@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::choose::{Home, Keep, Obstacle, Offer, Source, choose};
 use crate::decide::choice::Facts;
-use crate::decide::choice::evidence::drawbacks::{Difference, Drawbacks};
+use crate::decide::choice::evidence::drawbacks::{Drawback, Drawbacks};
 use crate::decide::choice::evidence::members::{Departure, MemberState};
 use crate::decide::choice::evidence::service::Service;
 use crate::decide::choice::evidence::standing::{Standing, StandingRecord, Standings};
@@ -52,7 +52,7 @@ impl PossibleServer {
     /// Describes `server` as the member that has the clients. Without a server, they get nothing.
     pub(crate) fn source(server: Option<&Self>) -> Source {
         let Some(&Self { service, departure, notice, keep, .. }) = server else {
-            return Source::serving(Service::Nothing);
+            return Source::serving(Service::Down);
         };
         Source { departure, notice, keep, obstacle: obstacle_of(service), service }
     }
@@ -60,7 +60,7 @@ impl PossibleServer {
     /// What the clients of `server` would get from this member.
     pub(crate) fn offer_to(&self, server: Option<&Self>) -> Offer<'_> {
         let drawback =
-            server.map_or(Difference::None, |server| self.drawbacks.compared_with(&server.drawbacks));
+            server.map_or(Drawback::None, |server| self.drawbacks.compared_with(&server.drawbacks));
         Offer {
             name: &self.name,
             obstacle: if self.standing.takes() { obstacle_of(self.service) } else { Obstacle::Barred },
@@ -110,7 +110,7 @@ impl Facts<'_> {
         }
     }
 
-    /// Rule 5 of CHOICE-RULES.md: returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them
+    /// Rule 4 of CHOICE-RULES.md: returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them
     /// while it is probably still serving their clients. The only immediate evidence of an outage is a failed health
     /// check, a closed service port, or an HAProxy that does not answer while its vipd is silent.
     pub(crate) fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {

@@ -6,7 +6,7 @@ use super::possible_server::PossibleServer;
 use crate::decide::Refusal;
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
-use crate::decide::choice::evidence::drawbacks::{Difference, without_haproxy};
+use crate::decide::choice::evidence::drawbacks::{Drawback, without_haproxy};
 use crate::decide::choice::evidence::members::MemberState;
 use crate::decide::choice::evidence::standing::Standings;
 use vipd_model::{Health, Name, Resource};
@@ -114,7 +114,7 @@ impl Facts<'_> {
             (Objection::Service, Some(Health::Absent(why))) => Refusal::Worse(name, without_haproxy(why)),
             (Objection::Service, Some(Health::Unknown(why))) => Refusal::HealthUnknown(name, why.clone()),
             (Objection::Service | Objection::Drawback, _) => match self.further_denial(member) {
-                Some(why) if offer.drawback == Difference::Denied => Refusal::Denied(name, why.to_owned()),
+                Some(why) if offer.drawback == Drawback::Denied => Refusal::Denied(name, why.to_owned()),
                 _ => Refusal::Worse(name, offer.drawback.to_string()),
             },
             (Objection::Notice, _) => Refusal::NoTarget(name, "AWS is going to take its host down"),

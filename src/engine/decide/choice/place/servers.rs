@@ -78,7 +78,7 @@ impl Facts<'_> {
             for_tables.push(server);
         }
         let listening = self.members.iter().filter(|member| {
-            let has_failed = self.is_known_to_fail(member) || member.service() == Service::Nothing;
+            let has_failed = self.is_known_to_fail(member) || member.service() == Service::Down;
             !has_failed && !member.is_drained && self.is_reached_by_probes(member.name())
         });
         let listening = listening.map(|member| member.name().clone()).collect();

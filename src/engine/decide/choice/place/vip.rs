@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use super::choose::{Decision, Obstacle, Offer, Source, choose};
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
-use crate::decide::choice::evidence::drawbacks::Difference;
+use crate::decide::choice::evidence::drawbacks::Drawback;
 use crate::decide::choice::evidence::members::{Access, Departure, MemberState};
 use crate::decide::choice::evidence::service::Service;
 use vipd_model::Name;
@@ -50,7 +50,7 @@ impl Facts<'_> {
     pub(super) fn offer<'s>(&self, member: &MemberState<'s>, filter: &TargetFilter) -> Offer<'s> {
         let obstacle = if self.refusal_of(member, filter).is_some() {
             Obstacle::Barred
-        } else if member.access == Access::NoTable || member.service() == Service::Nothing {
+        } else if member.access == Access::NoTable || member.service() == Service::Down {
             Obstacle::LastResort
         } else {
             Obstacle::None
@@ -72,12 +72,12 @@ impl Facts<'_> {
     }
 
     /// Compares `member` with the local one. If that can have no clients, compares it with the owner, which has had them.
-    fn drawback_of(&self, member: &MemberState<'_>) -> Difference {
+    fn drawback_of(&self, member: &MemberState<'_>) -> Drawback {
         let can_have_clients = self.service().is_up() && self.local.ineligible.is_none();
         let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
         let source = owner.filter(|_| !can_have_clients).unwrap_or(&self.members.local);
-        let denial = if self.is_denied_more(member) { Difference::Denied } else { Difference::None };
-        self.members.difference(member, source).max(denial)
+        let denial = if self.is_denied_more(member) { Drawback::Denied } else { Drawback::None };
+        self.members.drawback(member, source).max(denial)
     }
 
     fn tie<'s>(&self, member: &MemberState<'s>) -> Tie<'s> {
@@ -119,7 +119,7 @@ impl Facts<'_> {
         let lowest = keyed.iter().map(|(key, _)| key).min()?;
         let first = keyed.iter().filter(|(key, _)| key == lowest);
         let offers: Vec<_> = first.map(|(_, member)| self.offer(member, filter)).collect();
-        let source = Source::serving(Service::Full).leaving(Departure::Forced);
+        let source = Source::serving(Service::Healthy).leaving(Departure::Forced);
         self.choose_owner(&source, &offers).moves_to().cloned()
     }
 }

@@ -77,9 +77,9 @@ impl Facts<'_> {
         let service = |name: &Name| self.service_of(name, state.route.vip(), state.is_address_here);
         match &state.target {
             Target::Member(name) => service(name),
-            Target::Outside => Service::Nothing,
+            Target::Outside => Service::Down,
             // The route may lead to any of these members, so assume the worst service among them.
-            Target::OneOf(names) => names.iter().map(|name| service(name)).max().unwrap_or(Service::Nothing),
+            Target::OneOf(names) => names.iter().map(|name| service(name)).max().unwrap_or(Service::Down),
         }
     }
 
@@ -89,14 +89,14 @@ impl Facts<'_> {
         match self.members.get(name) {
             Some(member) if member.is_me && is_address_here => self.service_of_checks(),
             Some(member) if !member.is_me => member.serves(vip),
-            Some(_) | None => Service::Nothing,
+            Some(_) | None => Service::Down,
         }
     }
 
     /// Returns how well the local member serves the clients of a VIP, assuming that the VIP is on its interface.
     pub(crate) fn service_of_checks(&self) -> Service {
         let is_out = self.members.local.ineligibility().is_some() || self.members.local.has_closed_port();
-        if is_out { Service::Nothing } else { Service::of_health(self.local.health) }
+        if is_out { Service::Down } else { Service::of_health(self.local.health) }
     }
 
     /// Returns true if a stranded route still works, because its target host forwards the packets to a serving member.

@@ -1,4 +1,4 @@
-//! Turns, which are rule 6 of CHOICE-RULES.md: if the clients of a route have had no service for some seconds, the owner hands
+//! Turns, which are rule 7 of CHOICE-RULES.md: if the clients of a route have had no service for some seconds, the owner hands
 //! over, which gives another member a *turn* at restoring the service. This rule looks only at the result, so it also covers
 //! causes that no other rule detects.
 //!

@@ -9,6 +9,7 @@ pub fn report(notice: HostNotice) -> proto::HostNotice {
         kind: notice.kind.word().to_owned(),
         time: notice.time.map(WallMs::rfc3339),
         near: notice.is_near,
+        beginning: notice.is_beginning,
     }
 }
 
@@ -16,7 +17,12 @@ pub fn report(notice: HostNotice) -> proto::HostNotice {
 pub fn read_notice(member: &proto::Member) -> Option<HostNotice> {
     let notice = member.notice.as_ref()?;
     let time = notice.time.as_deref().and_then(WallMs::of_rfc3339);
-    Some(HostNotice { kind: NoticeKind::of_word(&notice.kind)?, time, is_near: notice.near })
+    Some(HostNotice {
+        kind: NoticeKind::of_word(&notice.kind)?,
+        time,
+        is_near: notice.near,
+        is_beginning: notice.beginning,
+    })
 }
 
 pub fn problem(member: &proto::Member, who: &Names) -> Option<Problem> {

@@ -1,10 +1,11 @@
-//! Converts the health, the backends and the disk in a member's report to and from the domain types.
+//! Converts the health, the declared parts and the disk in a member's report to and from the domain types.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::words::HealthState;
 use crate::proto;
-use vipd_model::{Backends, Disk, Health, ProxiesDown};
+use vipd_model::{Backends, Declared, DeclaredPart, Disk, Health, Lack, Part, PartState, ProxiesDown};
 
 /// Converts a `Health` to its wire format: a state and a reason string.
 pub fn health(health: &Health) -> (HealthState, &str) {
@@ -32,16 +33,54 @@ pub fn backends(down: &ProxiesDown) -> proto::Backends {
     proto::Backends { has_server, up, down: failed, missing, proxies_down: down.count }
 }
 
-/// Reads the backends from a report. Version 0.5 says only whether its HAProxy serves anything.
-pub fn read_backends(member: &proto::Member) -> Backends {
-    let Some(backends) = member.backends.clone() else {
-        return Backends {
-            has_server: member.proxies_down.map(|_| !member.all_proxies_down),
-            ..Backends::default()
+pub fn declared(declared: &Declared) -> proto::Declared {
+    let entry = |entry: &DeclaredPart| {
+        let (kind, name) = match &entry.part {
+            Part::Port(port) => ("port", port.to_string()),
+            Part::Backend(name) => ("backend", name.clone()),
+            Part::Vip(vip) => ("vip", vip.to_string()),
+            Part::ElasticIps => ("elastic-ips", String::new()),
         };
+        proto::DeclaredPart {
+            kind: kind.to_owned(),
+            name,
+            state: entry.state.word().to_owned(),
+            expected: entry.is_expected,
+        }
     };
-    let [up, down, missing] = [backends.up, backends.down, backends.missing].map(FromIterator::from_iter);
-    Backends { has_server: backends.has_server, up, down, missing }
+    proto::Declared { parts: declared.iter().map(entry).collect() }
+}
+
+/// Reads the declared parts from a report. Skips the kinds that this version does not know.
+pub fn read_declared(member: &proto::Member) -> Declared {
+    let Some(declared) = &member.declared else { return infer_declared(member) };
+    let read = |entry: &proto::DeclaredPart| {
+        let part = match entry.kind.as_str() {
+            "port" => Part::Port(entry.name.parse().ok()?),
+            "backend" => Part::Backend(entry.name.clone()),
+            "vip" => Part::Vip(entry.name.parse().ok()?),
+            "elastic-ips" => Part::ElasticIps,
+            _ => return None,
+        };
+        Some(DeclaredPart { part, state: PartState::of_word(&entry.state), is_expected: entry.expected })
+    };
+    declared.parts.iter().filter_map(read).collect()
+}
+
+/// Version 0.6 reports its required backends, its unbound ports, and the ports that listen on its own address.
+fn infer_declared(member: &proto::Member) -> Declared {
+    let proto::Backends { has_server, up, down, missing, .. } = member.backends.clone().unwrap_or_default();
+    let [up, down, missing] = [up, down, missing].map(FromIterator::from_iter);
+    let backends = Backends { has_server, up, down, missing };
+    let unbound = member.unbound_ports.iter().filter_map(|port| u16::try_from(*port).ok());
+    let unbound = unbound.map(|port| (Part::Port(port), PartState::Lacking(Lack::Unbound)));
+    let offered = member.service_ports.iter().filter_map(|address| address.parse::<SocketAddr>().ok());
+    let offered = offered.map(|address| (Part::Port(address.port()), PartState::HostOnly));
+    let all = unbound.chain(offered).chain(backends.parts());
+    let mut declared: Declared =
+        all.map(|(part, state)| DeclaredPart { part, state, is_expected: false }).collect();
+    declared.is_inferred = true;
+    declared
 }
 
 /// Reads how many frontends and backends are down, from a report of either version.

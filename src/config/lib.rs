@@ -334,6 +334,10 @@ pub struct HealthConfig {
 }
 
 impl HealthConfig {
+    pub fn reads_backends(&self) -> bool {
+        self.haproxy_socket.is_some() && self.haproxy_serving
+    }
+
     /// Whether any check is configured. Without one, the member always counts as healthy.
     pub fn has_check(&self) -> bool {
         self.haproxy_socket.is_some()

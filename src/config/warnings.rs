@@ -19,8 +19,7 @@ impl Config {
         if !self.health.has_check() {
             all.push("no health check: a member whose HAProxy is dead stays owner; set health.haproxy_socket, health.http or both".to_owned());
         }
-        let reads_backends = self.health.haproxy_socket.is_some() && self.health.haproxy_serving;
-        if !self.health.required_backends.is_empty() && !reads_backends {
+        if !self.health.required_backends.is_empty() && !self.health.reads_backends() {
             all.push("health.required_backends has no effect, because vipd does not read HAProxy's backends; set health.haproxy_socket, and do not set health.haproxy_serving = false".to_owned());
         }
         if self.tls.insecure {

@@ -14,7 +14,7 @@ use crate::error::{Error, Kind};
 use crate::render::{self, clean};
 use crate::{Output, duration};
 
-/// Succeed once the asked member votes, has caught up, can serve the VIP and could start again
+/// Succeed once the asked member votes, has caught up, can serve everything declared and could start again
 ///
 /// Run it after replacing or upgrading a host, before you move on to the next host. Until it succeeds, the cluster must
 /// not lose another member. If the member is not in service, the command prints the reason and exits 4. /in-service on
@@ -74,8 +74,7 @@ pub(crate) async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<St
         members.iter().filter_map(|m| Some(format!("{}: {}", m.name, lacks(m)?))).collect();
     if members.is_empty() || !lacking.is_empty() {
         let cause = format!("not in service: {}", lacking.join("; "));
-        let next =
-            "wait for it with --wait 5m before you replace or upgrade another host; vipctl status shows more";
+        let next = "repair it, or wait for it with --wait 5m, before you replace or upgrade another host; vipctl status shows more";
         return Err(Error::new(Kind::Refused, cause, next));
     }
     Ok(members.into_iter().map(|m| m.name.clone()).collect())

@@ -310,6 +310,7 @@ mod tests {
             contacts: Vec::new(),
             service_ports: Vec::new(),
             unbound_ports: Vec::new(),
+            declared: None,
             peer_port_refuses: false,
             closed_port: None,
             notice: None,

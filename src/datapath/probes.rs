@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use vipd_engine::decide::timing::{
     ANSWER_TIMEOUT, PORT_PROBE_INTERVAL, PORT_PROBE_MISSES, PORT_PROBE_TIMEOUT,
 };
-use vipd_engine::decide::{Ports, ProbePlan, ProbeView, Stalls};
+use vipd_engine::decide::{OwnSockets, Ports, ProbePlan, ProbeView, Stalls};
 use vipd_model::{Name, PortSet, Time};
 use vipd_net::ports::{Clients, Prober};
 use vipd_net::service::{OwnPorts, Wanted};
@@ -97,27 +97,29 @@ impl<P: Prober> Task<P> {
     /// members keep probing those ports and find them closed.
     async fn list_own_ports(&self) {
         let (mut plans, mut pause) = (self.plan.clone(), FIRST_LIST_INTERVAL);
+        let mut sockets = OwnSockets::default();
         let relevant = |plan: &ProbePlan| {
-            let wanted = Wanted { named: plan.named_ports, private_ips: plan.private_ips.clone() };
-            (plan.lists_ports, wanted, (plan.is_healthy, plan.haproxy_process, plan.suspected_ports))
+            let haproxy = (plan.is_healthy, plan.haproxy_process, plan.are_frontends_enabled);
+            (plan.lists_ports, plan.named_ports, plan.private_ips.clone(), haproxy, plan.suspected_ports)
         };
         loop {
-            let listed = relevant(&plans.borrow_and_update());
-            if let (true, wanted, (is_healthy, ..)) = listed.clone() {
-                let named = wanted.named;
-                let OwnPorts { mut addresses, unbound } = self.prober.own_ports(wanted).await;
-                // An HAProxy that has lost its last service port serves nobody. The others have to go on missing its ports.
-                if is_healthy && !named.is_empty() && unbound == named {
-                    addresses.clone_from(&self.view.borrow().own_ports);
-                }
+            let (plan, began) = (plans.borrow_and_update().clone(), clock::now());
+            let (listed, until_settled) = (relevant(&plan), sockets.follow(began, &plan));
+            if plan.lists_ports {
+                let wanted = Wanted { named: plan.named_ports, private_ips: plan.private_ips.clone() };
+                let OwnPorts { mut addresses, mut parts } = self.prober.own_ports(wanted).await;
+                sockets.correct(began, &plan, &mut addresses, &mut parts);
                 if !addresses.is_empty() {
                     pause = LIST_INTERVAL;
                 } else if !self.view.borrow().own_ports.is_empty() {
                     pause = FIRST_LIST_INTERVAL;
                 }
-                self.change_view(|view| (view.own_ports, view.unbound_ports) = (addresses, unbound));
+                // An HAProxy that does not pass its checks may not have bound its ports yet.
+                parts.retain(|_, state| plan.is_healthy || state.works());
+                self.change_view(|view| (view.own_ports, view.parts) = (addresses, parts));
             }
-            until(&mut plans, Some(pause), |plan| relevant(plan) != listed).await;
+            let wait = until_settled.map_or(pause, |left| left.min(pause));
+            until(&mut plans, Some(wait), |plan| relevant(plan) != listed).await;
             pause = (pause * 2).min(LIST_INTERVAL);
         }
     }

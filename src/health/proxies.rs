@@ -143,8 +143,9 @@ fn down(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> ProxiesDown {
     let mut down: Vec<&Proxy<'_>> = proxies.iter().filter(|proxy| proxy.is_down()).collect();
     // The reason of a move has to name its cause, so the required proxies come first.
     down.sort_by_key(|proxy| !required.contains(proxy.name));
-    let no_frontend = down.iter().any(|proxy| proxy.is_frontend)
-        && !proxies.iter().any(|proxy| proxy.is_frontend && !proxy.is_down());
+    let has_disabled_frontend = down.iter().any(|proxy| proxy.is_frontend);
+    let no_frontend =
+        has_disabled_frontend && !proxies.iter().any(|proxy| proxy.is_frontend && !proxy.is_down());
     let backends = backends(proxies, required);
     let mut named: Vec<String> = down.iter().take(NAMED_MAX).map(|proxy| proxy.why_down()).collect();
     if down.len() > NAMED_MAX {
@@ -153,6 +154,7 @@ fn down(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> ProxiesDown {
     ProxiesDown {
         count: u32::try_from(down.len()).unwrap_or(u32::MAX),
         is_total: no_frontend || backends.has_server == Some(false),
+        has_disabled_frontend,
         why: named.join(", "),
         backends,
     }

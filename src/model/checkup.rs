@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Health;
+use super::{Health, Lack, Part, PartState};
 
 /// The longest time by which one member may lag behind another in noticing that a backend server is down or has
 /// recovered. HAProxy checks a server every two seconds by default, and vipd reads the result once a second.
@@ -51,6 +51,7 @@ pub struct ProxiesDown {
     pub count: u32,
     /// True if all frontends are down or all backends are down. Backends configured without servers are ignored.
     pub is_total: bool,
+    pub has_disabled_frontend: bool,
     /// Describes the first few proxies that are down. Empty if none is down.
     pub why: String,
     pub backends: Backends,
@@ -68,6 +69,18 @@ pub struct Backends {
     pub up: BTreeSet<String>,
     pub down: BTreeSet<String>,
     pub missing: BTreeSet<String>,
+}
+
+impl Backends {
+    pub fn parts(&self) -> impl Iterator<Item = (Part, PartState)> {
+        let sets = [
+            (&self.up, PartState::Served),
+            (&self.down, PartState::Lacking(Lack::Down)),
+            (&self.missing, PartState::Lacking(Lack::Missing)),
+        ];
+        sets.into_iter()
+            .flat_map(|(names, state)| names.iter().map(move |name| (Part::Backend(name.clone()), state)))
+    }
 }
 
 impl From<Health> for Checkup {

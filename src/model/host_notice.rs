@@ -40,8 +40,10 @@ pub enum NoticeUrgency {
     /// There is no notice, or only a distant one.
     #[default]
     Stays,
-    /// A scheduled event is about to begin.
+    /// A scheduled event is near.
     Due,
+    /// A scheduled event begins within minutes, or may have begun.
+    Beginning,
     /// The host will go down within a few minutes.
     Imminent,
 }
@@ -50,6 +52,10 @@ impl NoticeUrgency {
     /// Returns true if the member should hand its clients over to another member.
     pub fn is_leaving(self) -> bool {
         self >= Self::Due
+    }
+
+    pub fn has_only_minutes_left(self) -> bool {
+        self >= Self::Beginning
     }
 }
 
@@ -61,15 +67,18 @@ pub struct HostNotice {
     /// True if `time` is coming up soon. The member that received the notice sets this flag by its own clock, so the
     /// other members' clocks do not matter.
     pub is_near: bool,
+    /// Like `is_near`, for the last minutes before `time`.
+    pub is_beginning: bool,
 }
 
 impl HostNotice {
     pub fn new(kind: NoticeKind, time: Option<WallMs>) -> Self {
-        Self { kind, time, is_near: false }
+        Self { kind, time, is_near: false, is_beginning: false }
     }
 
     pub fn urgency(self) -> NoticeUrgency {
         match self.kind {
+            NoticeKind::ScheduledEvent if self.is_beginning => NoticeUrgency::Beginning,
             NoticeKind::ScheduledEvent if self.is_near => NoticeUrgency::Due,
             NoticeKind::RebalanceRecommendation | NoticeKind::ScheduledEvent => NoticeUrgency::Stays,
             NoticeKind::SpotInterruption | NoticeKind::Termination => NoticeUrgency::Imminent,

@@ -13,6 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 mod checkup;
+mod declared;
 pub mod disk;
 mod host_notice;
 mod ineligible;
@@ -27,6 +28,7 @@ mod secret;
 mod shared_text;
 
 pub use checkup::{Backends, Checkup, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD};
+pub use declared::{Declared, DeclaredPart, Lack, Part, PartState};
 pub use disk::{Disk, DiskProblem};
 pub use host_notice::{HostNotice, NoticeKind, NoticeUrgency};
 pub use ineligible::Ineligible;

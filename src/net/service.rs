@@ -1,12 +1,12 @@
 //! Decides which ports are this member's service ports, and at which addresses the other members can probe them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use super::ports::is_of_a_host;
 use super::survey::Network;
-use vipd_model::{PORTS_MAX, PortSet, Vip};
+use vipd_model::{Lack, PORTS_MAX, Part, PartState, PortSet, Vip};
 
 /// An address in one of HAProxy's `bind` lines.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,8 +30,8 @@ pub struct Wanted {
 pub struct OwnPorts {
     /// Where the other members can probe them.
     pub addresses: Vec<SocketAddr>,
-    /// The named ports on which nothing listens for the clients. They are not probed.
-    pub unbound: PortSet,
+    /// What the sockets show of the declared parts. Empty if no port is named.
+    pub parts: BTreeMap<Part, PartState>,
 }
 
 /// What clients connect to.
@@ -56,25 +56,50 @@ impl Service<'_> {
         let all = wanted.private_ips.iter().chain([&peer]).chain(&network.addresses).copied();
         let own: Vec<IpAddr> = all.filter(|ip| is_of_a_host(ip) && !self.is_vip(*ip)).collect();
         let served = self.vips.iter().map(|vip| vip.ip()).chain(wanted.private_ips.iter().copied());
-        let versions: BTreeSet<bool> = served.clone().map(|ip| ip.is_ipv6()).collect();
-        let listens = |ip: IpAddr, port: u16| {
-            network.listeners.iter().any(|socket| socket.address.port() == port && socket.covers(ip))
-        };
+        let versions: BTreeSet<bool> = served.map(|ip| ip.is_ipv6()).collect();
         let addresses_of = |port: u16| {
             let first = |is_ipv6: &bool| {
-                own.iter()
-                    .find(|ip| ip.is_ipv6() == *is_ipv6 && listens(**ip, port) && self.may_bind(**ip, port))
+                own.iter().find(|ip| {
+                    ip.is_ipv6() == *is_ipv6 && network.listens(**ip, port) && self.may_bind(**ip, port)
+                })
             };
             versions.iter().filter_map(first).map(|ip| SocketAddr::new(*ip, port)).collect::<Vec<_>>()
         };
         let ports =
             if wanted.named.is_empty() { self.derived_ports() } else { wanted.named.iter().collect() };
         let found = ports.into_iter().map(addresses_of).filter(|addresses| !addresses.is_empty());
-        let is_unbound = |port: &u16| !served.clone().chain(own.iter().copied()).any(|ip| listens(ip, *port));
         OwnPorts {
             addresses: found.take(PORTS_MAX).flatten().collect(),
-            unbound: wanted.named.iter().filter(is_unbound).collect(),
+            parts: self.parts(wanted, &own, network),
         }
+    }
+
+    /// A named port needs at least one address, and an address for clients needs at least one named port.
+    fn parts(&self, wanted: &Wanted, own: &[IpAddr], network: &Network) -> BTreeMap<Part, PartState> {
+        if wanted.named.is_empty() {
+            return BTreeMap::new();
+        }
+        let for_clients = || self.vips.iter().map(|vip| vip.ip()).chain(wanted.private_ips.iter().copied());
+        let of_port = |port: u16| {
+            if for_clients().any(|ip| network.listens(ip, port)) {
+                PartState::Served
+            } else if own.iter().any(|ip| network.listens(*ip, port) && self.may_bind(*ip, port)) {
+                PartState::HostOnly
+            } else {
+                PartState::Lacking(Lack::Unbound)
+            }
+        };
+        let of_addresses = |ips: &[IpAddr]| {
+            let has_port = |ip: &IpAddr| wanted.named.iter().any(|port| network.listens(*ip, port));
+            if ips.iter().all(has_port) { PartState::Served } else { PartState::Lacking(Lack::Unbound) }
+        };
+        let mut parts: BTreeMap<_, _> =
+            wanted.named.iter().map(|port| (Part::Port(port), of_port(port))).collect();
+        parts.extend(self.vips.iter().map(|vip| (Part::Vip(*vip), of_addresses(&[vip.ip()]))));
+        if !wanted.private_ips.is_empty() {
+            parts.insert(Part::ElasticIps, of_addresses(&wanted.private_ips));
+        }
+        parts
     }
 
     fn is_vip(&self, ip: IpAddr) -> bool {
@@ -134,7 +159,24 @@ mod tests {
     fn a_port_without_a_socket_is_unbound() {
         let sockets = ["*:80", "127.0.0.1:443", "VIP:5432"];
         assert_eq!(offered(&[80, 443, 5432], &[], &sockets), [80]);
-        assert_eq!(Vec::from_iter(own_ports(&[80, 443, 5432], &[], &sockets).unbound.iter()), [443]);
+        assert_eq!(states(&[80, 443, 5432], &[], &sockets), ["served", "unbound", "served", "served"]);
+    }
+
+    /// The states of the named ports, and then that of the VIP.
+    fn states(named: &[u16], binds: &[&str], sockets: &[&str]) -> Vec<&'static str> {
+        own_ports(named, binds, sockets).parts.into_values().map(PartState::word).collect()
+    }
+
+    #[test]
+    fn a_vip_needs_one_named_port() {
+        assert_eq!(states(&[80, 7000], &[], &["*:80", "OWN:7000"]), ["served", "host-only", "served"]);
+        assert_eq!(states(&[80], &[], &["*:22", "OWN:80"]), ["host-only", "unbound"]);
+        assert!(states(&[], &["*:80"], &["*:80"]).is_empty());
+    }
+
+    #[test]
+    fn a_local_database_does_not_stand_in_for_haproxy() {
+        assert_eq!(states(&[5432], &["VIP:5432"], &["OWN:5432"]), ["unbound", "unbound"]);
     }
 
     #[test]

@@ -21,6 +21,12 @@ pub struct Network {
     pub addresses: Vec<IpAddr>,
 }
 
+impl Network {
+    pub fn listens(&self, ip: IpAddr, port: u16) -> bool {
+        self.listeners.iter().any(|socket| socket.address.port() == port && socket.covers(ip))
+    }
+}
+
 /// A TCP socket that listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listener {

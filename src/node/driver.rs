@@ -141,6 +141,13 @@ pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
         min_hold: config.policy.min_hold,
         on_unreachable: config.policy.on_unreachable,
         service_ports: config.health.service_ports.iter().copied().collect(),
+        required_backends: config
+            .health
+            .required_backends
+            .iter()
+            .filter(|_| config.health.reads_backends())
+            .cloned()
+            .collect(),
         shutdown_wait: config.policy.shutdown_wait,
     }
 }

@@ -62,6 +62,7 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
     let backends = report.backends.as_ref().map_or(0, |of| of.up.len() + of.down.len() + of.missing.len());
     let parts = report.rights.len()
         + backends
+        + report.declared.as_ref().map_or(0, |declared| declared.parts.len())
         + report.blockers.iter().map(|blocker| 1 + blocker.vips.len()).sum::<usize>()
         + report.second_hosts.len()
         + report.contacts.len()
@@ -113,7 +114,8 @@ fn truncate_report(mut mine: proto::Member) -> proto::Member {
             || mine.configured_health.pop().is_some()
             || mine.configured_table_zones.pop().is_some()
             || mine.configured_tables.pop().is_some()
-            || mine.configured_vips.pop().is_some())
+            || mine.configured_vips.pop().is_some()
+            || mine.declared.take().is_some())
     {}
     mine
 }
@@ -133,8 +135,7 @@ fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
     (fitness(old), state(old)) != (fitness(new), state(new))
         || (&old.health, &old.not_eligible, &old.cloud_error, &old.routing)
             != (&new.health, &new.not_eligible, &new.cloud_error, &new.routing)
-        || (&old.backends, &old.unbound_ports, &old.blockers)
-            != (&new.backends, &new.unbound_ports, &new.blockers)
+        || (&old.backends, &old.declared, &old.blockers) != (&new.backends, &new.declared, &new.blockers)
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
 }

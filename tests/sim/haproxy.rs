@@ -35,6 +35,7 @@ impl Backends {
         (!self.0.is_empty()).then(|| ProxiesDown {
             count: down.len() as u32,
             is_total: down.len() == self.0.len(),
+            has_disabled_frontend: false,
             why: down
                 .iter()
                 .map(|name| format!("backend {name} has no server"))

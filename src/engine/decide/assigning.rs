@@ -45,13 +45,17 @@ pub(super) struct Assigner {
 
 impl Assigner {
     /// Creates the state for a new claim. With single routing, the Elastic IPs follow the new owner if an operator
-    /// requested the move, or if the move is a failback that the policy requires.
+    /// requested the move, or if the move is a failback that the policy requires. A move that only has to take the clients
+    /// off the previous owner leaves the Elastic IPs of a third member alone.
     pub(super) fn begin(now: Time, claim: &Claim, ledger: &Ledger, fails_back: bool) -> Self {
         let assignment = &ledger.assignment;
         let cause =
             ledger.last_move().filter(|moved| moved.epoch == claim.epoch).and_then(|moved| moved.cause());
         let is_ordered = match cause {
-            Some(Cause::Operator | Cause::Drain | Cause::Membership) => true,
+            Some(Cause::Operator) => true,
+            Some(Cause::Drain | Cause::Membership | Cause::Return) => {
+                claim.previous.as_ref().is_some_and(|previous| assignment.has_server(previous))
+            }
             Some(Cause::Failback) => fails_back,
             Some(_) | None => false,
         };

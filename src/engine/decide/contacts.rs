@@ -15,7 +15,7 @@ use super::choice::evidence::reachability::PortVerdict;
 use super::choice::evidence::service::Service;
 use super::timing::{STALL_MEMORY, UNATTENDED_LIMIT};
 use super::{Effect, Engine, Peer};
-use vipd_model::{Health, Member, Name, OnUnreachable, PortSet, Time};
+use vipd_model::{Health, Member, Name, OnUnreachable, Part, PartState, PortSet, Time};
 
 /// What one member, the *observer*, knows about its connectivity to another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -79,6 +79,8 @@ pub struct ProbePlan {
     pub is_healthy: bool,
     /// HAProxy's process id. The task looks up the ports again when it changes, because a reload may add or remove one.
     pub haproxy_process: Option<u32>,
+    /// True if HAProxy is known to have no disabled frontend.
+    pub are_frontends_enabled: bool,
     /// The secondary addresses on which the Elastic IPs arrive.
     pub private_ips: Vec<IpAddr>,
     /// The local ports that the other members cannot connect to.
@@ -90,8 +92,8 @@ pub struct ProbePlan {
 pub struct ProbeView {
     /// Where the others can probe this member.
     pub own_ports: Vec<SocketAddr>,
-    /// The ports in `health.service_ports` on which nothing listens here.
-    pub unbound_ports: PortSet,
+    /// What this host's sockets show of the declared parts.
+    pub parts: BTreeMap<Part, PartState>,
     pub ports: BTreeMap<Name, Ports>,
     /// For the unattended members: whether HAProxy answers.
     pub haproxy_answers: BTreeMap<Name, bool>,
@@ -189,11 +191,13 @@ impl Engine {
     }
 
     pub(super) fn probe_plan(&self) -> ProbePlan {
-        if self.settings.tunable.on_unreachable == OnUnreachable::Off {
+        let named_ports = self.settings.tunable.service_ports;
+        let is_probing = self.settings.tunable.on_unreachable != OnUnreachable::Off;
+        // The declared parts need a list of the local sockets, also without probes.
+        if !is_probing && named_ports.is_empty() {
             return ProbePlan::default();
         }
-        let others = self.raft.members().filter(|(_, member)| member.name != self.settings.me);
-        let named_ports = self.settings.tunable.service_ports;
+        let others = self.raft.members().filter(|(_, member)| is_probing && member.name != self.settings.me);
         let targets = others.filter_map(|(_, member)| {
             let (name, report) = (&member.name, self.peers.get(&member.name));
             let mut ports =
@@ -218,6 +222,11 @@ impl Engine {
             lists_ports: !self.health().is_unhealthy() && !self.is_witness(&self.settings.me),
             is_healthy: matches!(self.health(), Health::Healthy | Health::NotChecked),
             haproxy_process: self.checkup.process,
+            are_frontends_enabled: self
+                .checkup
+                .proxies_down
+                .as_ref()
+                .is_some_and(|down| !down.has_disabled_frontend),
             private_ips: private_ips.map(IpAddr::V4).collect(),
             suspected_ports: self.reachability.suspected_ports(),
         }
@@ -261,13 +270,6 @@ impl Engine {
         } else {
             &self.contacts.view.own_ports
         }
-    }
-
-    /// The ports in `health.service_ports` on which nothing listens here, although HAProxy passes its checks.
-    pub fn unbound_ports(&self) -> PortSet {
-        let is_judged = matches!(self.health(), Health::Healthy | Health::NotChecked)
-            && self.settings.tunable.on_unreachable != OnUnreachable::Off;
-        if is_judged { self.contacts.view.unbound_ports } else { PortSet::default() }
     }
 
     /// Returns the local service port that no other member can reach, if any, with the verdict on that port.

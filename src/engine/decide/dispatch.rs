@@ -79,6 +79,8 @@ impl Engine {
             newer: &ledger,
             failing,
         });
+        self.losses =
+            self.losses.after_moves(&self.facts(), &self.standings, &ledger, self.managed_resources());
         self.relay.on_applied(now, &ledger, self.settings.relay_limit);
         let routing = self.routing();
         (self.ledger, self.applied) = (ledger, index);

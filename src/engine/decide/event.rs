@@ -14,8 +14,8 @@ use crate::decide::{Permit, PortVerdict, Tunable};
 use crate::ledger::{Command, Kind, Ledger, Phases, Reason, Reassignment};
 use vipd_model::route::{CloudError, Explanation, ObservedRoutes, Outcome, SubnetZones, Swap};
 use vipd_model::{
-    AllocationId, Backends, Checkup, Disk, DiskProblem, EniId, Epoch, Health, HostNotice, Incarnation,
-    Member, Name, PortSet, Release, Resource, RouteKey, Routing, Term, Time, UPGRADE_ADVICE, Vip, WallMs,
+    AllocationId, Checkup, Declared, Disk, DiskProblem, EniId, Epoch, Health, HostNotice, Incarnation,
+    Member, Name, Release, Resource, RouteKey, Routing, Term, Time, UPGRADE_ADVICE, Vip, WallMs,
 };
 
 /// The part of Raft's state that the engine needs.
@@ -128,7 +128,9 @@ pub struct Peer {
     pub proxies_down: Option<u32>,
     /// True if the peer's HAProxy has no open frontend or no backend server.
     pub are_all_proxies_down: bool,
-    pub backends: Backends,
+    /// Whether any of the peer's backends has a working server. `None` if no backend has servers at all.
+    pub has_server: Option<bool>,
+    pub declared: Declared,
     /// True if the peer's HAProxy is at a limit that keeps new clients waiting.
     pub is_full: bool,
     /// The VIPs that the peer's kernel rejects. Filled in only if the peer can still serve some clients.
@@ -171,8 +173,6 @@ pub struct Peer {
     pub contacts: BTreeMap<Name, Contact>,
     /// The addresses at which the peer can be probed.
     pub service_ports: Vec<SocketAddr>,
-    /// The ports in the peer's `health.service_ports` on which nothing listens.
-    pub unbound_ports: PortSet,
     /// The verdict on the peer's service port, if no other member can connect to that port.
     pub port_verdict: Option<PortVerdict>,
     /// The most urgent AWS notice for the peer's host.

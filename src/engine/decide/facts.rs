@@ -34,6 +34,7 @@ impl Engine {
             ledger: &self.ledger,
             members: self.members(),
             strikes: &self.strikes,
+            losses: &self.losses,
             local,
         }
     }
@@ -105,15 +106,10 @@ impl Engine {
             failure_spread: self.checkup.spread,
             proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
             are_all_proxies_down: self.checkup.proxies_down.as_ref().is_some_and(|down| down.is_total),
-            backends: self
-                .checkup
-                .proxies_down
-                .as_ref()
-                .map(|down| down.backends.clone())
-                .unwrap_or_default(),
+            has_server: self.checkup.proxies_down.as_ref().and_then(|down| down.backends.has_server),
+            declared: self.declared.clone(),
             is_full: self.checkup.busy.is_some(),
             service_ports: self.service_ports().to_vec(),
-            unbound_ports: self.unbound_ports(),
             ..Peer::default()
         }
     }

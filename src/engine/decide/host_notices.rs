@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::timing::SCHEDULED_EVENT_MARGIN;
+use super::timing::{SCHEDULED_EVENT_LAST_CALL, SCHEDULED_EVENT_MARGIN};
 use super::{Effect, Notice};
 use vipd_model::{HostNotice, WallMs};
 
@@ -26,10 +26,14 @@ impl HostNotices {
     /// within `relay_limit` plus a margin. This gives open connections the whole of `relay_limit` to finish after the
     /// move.
     pub(super) fn follow(&mut self, now: WallMs, relay_limit: Duration, out: &mut Vec<Effect>) {
-        let is_near = |time: WallMs| {
-            Duration::from_millis(time.0.saturating_sub(now.0)) <= relay_limit + SCHEDULED_EVENT_MARGIN
+        let is_within = |notice: &HostNotice, limit: Duration| {
+            notice.time.is_some_and(|time| Duration::from_millis(time.0.saturating_sub(now.0)) <= limit)
         };
-        let judged = self.all.iter().map(|one| HostNotice { is_near: one.time.is_some_and(is_near), ..*one });
+        let judged = self.all.iter().map(|notice| HostNotice {
+            is_near: is_within(notice, relay_limit + SCHEDULED_EVENT_MARGIN),
+            is_beginning: is_within(notice, SCHEDULED_EVENT_LAST_CALL),
+            ..*notice
+        });
         // Rank a termination above a Spot interruption, because a termination has a lifecycle hook waiting on it. The
         // sort key achieves this because a termination notice has no `time`, and `Reverse` ranks `None` highest.
         let worst = judged.max_by_key(|notice| (notice.urgency(), Reverse(notice.time.map(|time| time.0))));

@@ -1,4 +1,4 @@
-//! Whether this member is in service: it votes, has caught up with the leader, and can serve the VIP.
+//! Whether this member is in service: it votes, has caught up with the leader, and can serve everything declared.
 //!
 //! A rolling upgrade or replacement waits for this state before it moves on to the next host. Until then the group
 //! cannot afford to lose another member.
@@ -51,6 +51,10 @@ impl Engine {
         if self.is_witness(&self.settings.me) {
             return None;
         }
+        // A lost part can make the member unhealthy too, but only this reason says how to retire the part.
+        if let Some(why) = self.lacks_expected_part().filter(|_| !self.health().is_unhealthy()) {
+            return Some(why);
+        }
         match self.fitness() {
             Health::Unhealthy(why) => return Some(format!("it is unhealthy: {why}")),
             Health::Unknown(why) | Health::Absent(why) => {
@@ -61,6 +65,9 @@ impl Engine {
         if let Some(why) = self.ineligible_apart_from_drain() {
             return Some(format!("it is not allowed to become the owner: {why}"));
         }
+        if let Some(unseen) = self.declared.iter().find(|entry| entry.is_expected && !entry.state.works()) {
+            return Some(format!("it has not seen {unseen} work yet"));
+        }
         // A drain of the next host would be refused meanwhile.
         if let Some(port) = self.reachability.unjudged_port() {
             return Some(format!("the other members have not reached its port {port} yet"));
@@ -70,5 +77,13 @@ impl Engine {
             (None, None) => Some("EC2 has not answered it yet".to_owned()),
             (None, Some(_)) => None,
         }
+    }
+
+    fn lacks_expected_part(&self) -> Option<String> {
+        let lost = self.declared.lost().next()?;
+        Some(format!(
+            "it lacks {lost}, which the cluster used to serve; if that is intended, {}",
+            lost.part.how_to_retire()
+        ))
     }
 }

@@ -33,6 +33,7 @@ mod backoff;
 mod choice;
 mod claiming;
 mod contacts;
+mod declared;
 mod dispatch;
 mod doubts;
 mod ec2_access;
@@ -48,6 +49,7 @@ mod leader_died;
 mod membership;
 mod move_times;
 mod orders;
+mod own_sockets;
 mod owning;
 mod permissions;
 mod presence;
@@ -87,6 +89,7 @@ pub use fence::permit::{Gate, Permit};
 pub use fence::promise::{AppendVerdict, Promise};
 pub use fence::voter::{Abstention, Ballot, Voter};
 pub use membership::{Change, MEMBERS_MAX, MemberChange};
+pub use own_sockets::OwnSockets;
 pub use permissions::{Denied, Permission};
 pub use presence::absent_after;
 pub use relay_plan::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayView, Sockets};
@@ -98,6 +101,7 @@ pub use vipd_model::route::Fenced;
 
 use crate::ledger::Ledger;
 use address::Addresses;
+use choice::evidence::losses::Losses;
 use choice::evidence::reachability::Reachability;
 use choice::evidence::standing::Standings;
 use choice::evidence::strikes::Strikes;
@@ -120,7 +124,8 @@ use timing::{BUSY_TICK, IDLE_TICK, REST_TICK};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::Explanation;
 use vipd_model::{
-    Checkup, Disk, Epoch, Health, HostNotice, Incarnation, Ineligible, Name, Routing, Term, Time, Vip,
+    Checkup, Declared, Disk, Epoch, Health, HostNotice, Incarnation, Ineligible, Name, Routing, Term, Time,
+    Vip,
 };
 use zones::Zones;
 
@@ -137,6 +142,7 @@ pub struct Engine {
     ledger: Arc<Ledger>,
     applied: u64,
     checkup: Checkup,
+    declared: Declared,
     /// Since when this member has lacked a backend that works on another member.
     lacks_backend_since: Option<Time>,
     contacts: Contacts,
@@ -165,6 +171,7 @@ pub struct Engine {
     /// The epoch of this member's claim. Cleared once `Notice::MoveEnded` has been reported for it.
     moving: Option<Epoch>,
     strikes: Strikes,
+    losses: Losses,
     silence: Silence,
     standings: Standings,
     zones: Zones,
@@ -200,6 +207,7 @@ impl Engine {
             ledger: Arc::default(),
             applied: 0,
             checkup: Checkup::default(),
+            declared: Declared::default(),
             lacks_backend_since: None,
             contacts: Contacts::default(),
             reachability: Reachability::default(),
@@ -221,6 +229,7 @@ impl Engine {
             changing: Changing::new(now.time),
             moving: None,
             strikes: Strikes::default(),
+            losses: Losses::default(),
             silence: Silence::default(),
             standings: Standings::default(),
             zones: Zones::default(),

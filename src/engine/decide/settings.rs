@@ -1,6 +1,6 @@
 //! The engine's settings, from the configuration file and the host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use vipd_model::{
@@ -49,5 +49,7 @@ pub struct Tunable {
     pub on_unreachable: OnUnreachable,
     /// `health.service_ports`. Empty if the file does not name them.
     pub service_ports: PortSet,
+    /// `health.required_backends`. Empty if vipd does not read HAProxy's backends.
+    pub required_backends: BTreeSet<String>,
     pub shutdown_wait: Duration,
 }

@@ -9,43 +9,43 @@
 //! `health.required_backends` is down, or HAProxy serves nothing at all. In both cases it must work on another member.
 
 use super::{Engine, Peer};
-use vipd_model::{Backends, ProxiesDown, SERVER_SPREAD, Time};
+use vipd_model::{Declared, Lack, SERVER_SPREAD, Time};
 
 /// What one member's HAProxy serves.
 #[derive(Clone, Copy)]
 struct Proxies<'a> {
     are_all_down: bool,
-    backends: &'a Backends,
+    has_server: Option<bool>,
+    declared: &'a Declared,
 }
 
 impl<'a> Proxies<'a> {
-    fn of_reading(down: &'a ProxiesDown) -> Self {
-        Self { are_all_down: down.is_total, backends: &down.backends }
+    fn of_report(report: &'a Peer) -> Option<Self> {
+        let Peer { are_all_proxies_down: are_all_down, has_server, ref declared, .. } = *report;
+        report.proxies_down.map(|_| Self { are_all_down, has_server, declared })
     }
 
-    fn of_report(report: &'a Peer) -> Option<Self> {
-        report
-            .proxies_down
-            .map(|_| Self { are_all_down: report.are_all_proxies_down, backends: &report.backends })
+    /// Returns true if a required backend is down here, and works on `other`.
+    fn lack_backend_of(self, other: Self) -> bool {
+        self.declared.lacking_for(Lack::Down).any(|backend| other.declared.state(backend).works())
     }
 
     /// Returns true if `other` serves something that must work and has failed here, and lacks nothing in return. A
     /// backend that `other` does not have proves nothing.
     fn fall_short_of(self, other: Self) -> bool {
-        let (ours, theirs) = (self.backends, other.backends);
         if other.are_all_down {
             false
         } else if self.are_all_down {
-            ours.has_server != Some(false) || theirs.has_server == Some(true)
+            self.has_server != Some(false) || other.has_server == Some(true)
         } else {
-            !ours.down.is_disjoint(&theirs.up) && ours.up.is_disjoint(&theirs.down)
+            self.lack_backend_of(other) && !other.lack_backend_of(self)
         }
     }
 }
 
 impl Engine {
     pub(super) fn next_lacks_backend_since(&self, now: Time) -> Option<Time> {
-        let ours = self.checkup.proxies_down.as_ref().map(Proxies::of_reading)?;
+        let ours = self.own_proxies()?;
         self.is_outdone(ours).then(|| self.lacks_backend_since.unwrap_or(now))
     }
 
@@ -72,11 +72,20 @@ impl Engine {
     /// Returns true if `proxies` fall short of those of a healthy member that may own the VIP.
     fn is_outdone(&self, proxies: Proxies<'_>) -> bool {
         let counts_itself = || self.ineligible().is_none() && !self.health().is_unhealthy();
-        let ours = self.checkup.proxies_down.as_ref().map(Proxies::of_reading);
+        let ours = self.own_proxies();
         let mut theirs =
             self.rivals().filter(|peer| !peer.health.is_unhealthy()).filter_map(Proxies::of_report);
         theirs.any(|other| proxies.fall_short_of(other))
             || ours.is_some_and(|ours| proxies.fall_short_of(ours) && counts_itself())
+    }
+
+    fn own_proxies(&self) -> Option<Proxies<'_>> {
+        let down = self.checkup.proxies_down.as_ref()?;
+        Some(Proxies {
+            are_all_down: down.is_total,
+            has_server: down.backends.has_server,
+            declared: &self.declared,
+        })
     }
 
     /// Returns the other members that are reachable and eligible to own the VIP.

@@ -33,7 +33,12 @@ impl Engine {
         let is_heartbeat = matches!(event, Event::Acknowledged { .. });
         let is_report = matches!(event, Event::Peer(..));
         let is_routine = self.is_routine(&event);
+        let may_change_parts =
+            is_report || matches!(event, Event::Health(_) | Event::Probed(_) | Event::Configured(_));
         self.dispatch(now, event, &mut out);
+        if may_change_parts {
+            self.follow_declared(&mut out);
+        }
         if !is_routine {
             self.passed = now.time;
             self.run_passes(now, is_heartbeat, is_report, &mut out);
@@ -113,6 +118,17 @@ impl Engine {
         self.schedule_read(now, out);
         self.schedule_zone_read(now.time, out);
         self.schedule_dry_run(now.time, out);
+    }
+
+    fn follow_declared(&mut self, out: &mut Vec<Effect>) {
+        let declared = self.next_declared();
+        if declared != self.declared {
+            self.declared = declared;
+            out.push(Effect::Announce);
+        }
+        if !self.losses.is_empty() {
+            self.losses = self.losses.next(&self.facts());
+        }
     }
 
     /// Updates `reachability`, `standings` and `contacts`. Some of the work is skipped for heartbeat responses, which

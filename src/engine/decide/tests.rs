@@ -5,6 +5,7 @@ mod assignment;
 mod call_outcomes;
 mod choose;
 mod claiming;
+mod declared;
 mod directions;
 mod drawbacks;
 mod elastic;

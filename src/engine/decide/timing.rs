@@ -215,6 +215,14 @@ pub(super) const LAST_ROUTE_WAIT: Duration = Duration::from_secs(5);
 /// The margin allows for slow EC2 calls and clock errors.
 pub(super) const SCHEDULED_EVENT_MARGIN: Duration = Duration::from_secs(300);
 
+/// How long before a scheduled event the clients stop waiting for a member without a drawback. A Spot interruption gives
+/// the same time.
+pub(super) const SCHEDULED_EVENT_LAST_CALL: Duration = Duration::from_secs(120);
+const _: () = assert!(SCHEDULED_EVENT_LAST_CALL.as_secs() < SCHEDULED_EVENT_MARGIN.as_secs());
+
+/// How long after a reload the old HAProxy process may still listen.
+pub(super) const RELOAD_OVERLAP: Duration = Duration::from_secs(3);
+
 // Probes of the service ports
 
 /// How often each port is probed while all is well.

@@ -33,6 +33,8 @@ pub enum Cause {
     Operator,
     /// AWS has announced that it will interrupt or terminate the owner's instance.
     Notice,
+    /// An earlier move has cost the clients a declared part, which their former member serves.
+    Return,
 }
 
 /// Why an owner gives the VIP away.
@@ -64,7 +66,7 @@ impl Reason {
 const ASKED: &str = "asked by an operator";
 
 impl Cause {
-    pub const ALL: [Cause; 11] = [
+    pub const ALL: [Cause; 12] = [
         Cause::Health,
         Cause::Stop,
         Cause::Drain,
@@ -76,6 +78,7 @@ impl Cause {
         Cause::Membership,
         Cause::Operator,
         Cause::Notice,
+        Cause::Return,
     ];
 
     /// The label in metrics.
@@ -92,6 +95,7 @@ impl Cause {
             Cause::Membership => "membership",
             Cause::Operator => "operator",
             Cause::Notice => "notice",
+            Cause::Return => "return",
         }
     }
 
@@ -114,6 +118,8 @@ impl Cause {
             Cause::Membership => format!("{owner} leaves the group"),
             Cause::Operator => ASKED.to_owned(),
             Cause::Notice => format!("{owner} has a notice from AWS: {why}"),
+            // Version 0.6 reads this sentence as a failback.
+            Cause::Return => format!("failback: {owner} lacks {why}"),
         }
     }
 
@@ -132,6 +138,7 @@ impl Cause {
         }
         let with_details = [
             Cause::Health,
+            Cause::Return,
             Cause::Failback,
             Cause::Ec2,
             Cause::Ineligible,
@@ -238,7 +245,7 @@ mod tests {
 
     #[test]
     fn stored_cause_names_are_stable() {
-        let names = r#"["health","stop","drain","failback","ec2","ineligible","permission","unserved","membership","operator","notice"]"#;
+        let names = r#"["health","stop","drain","failback","ec2","ineligible","permission","unserved","membership","operator","notice","return"]"#;
         assert_eq!(serde_json::to_string(&Cause::ALL).unwrap(), names);
     }
 

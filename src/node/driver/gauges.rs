@@ -102,6 +102,11 @@ const ROWS: &[Row] = &[
         read: Always(|s| s.engine().checkup().proxies_down.as_ref().map_or(0, |down| down.count).into()),
     },
     Row {
+        name: "vipd_declared_parts_lost",
+        help: "Declared ports, backends and addresses that this member lacks, although the cluster used to serve them",
+        read: Always(|s| s.engine().declared().lost().count() as f64),
+    },
+    Row {
         name: "vipd_service_port_closed",
         help: "1 while neither another member nor a client is seen to connect to one of this member's service ports",
         read: Always(|s| s.engine().closed_port().is_some_and(|(_, verdict)| verdict.is_risk()).into()),

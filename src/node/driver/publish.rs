@@ -13,7 +13,7 @@ use vipd_runtime::clock;
 impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Updates the report to the other members, and the answers to health checks.
     pub(super) fn publish(&self) {
-        self.adapters.group.reports().set(self.view().report());
+        self.adapters.group.reports().set(self.view().me());
         let readiness = Readiness {
             ready: self.view().has_quorum(),
             owner: self.engine.owns(clock::now()),

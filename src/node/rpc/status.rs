@@ -1,8 +1,8 @@
 //! The state of the group as operators see it.
 
-mod backends;
 mod certificates;
 mod clients;
+mod declared;
 mod hindrances;
 mod history;
 mod hosts;

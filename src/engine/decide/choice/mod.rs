@@ -16,6 +16,7 @@ pub(super) mod evidence;
 pub(super) mod place;
 pub(super) mod stuck;
 
+use self::evidence::losses::Losses;
 use self::evidence::members::Members;
 use self::evidence::service::Service;
 use self::evidence::strikes::Strikes;
@@ -32,6 +33,7 @@ pub(super) struct Facts<'a> {
     pub ledger: &'a Ledger,
     pub members: Members<'a>,
     pub strikes: &'a Strikes,
+    pub losses: &'a Losses,
     pub local: Local<'a>,
 }
 

@@ -50,7 +50,17 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
     let before: Servers = known.map(|(resource, letter)| (resource, name(&letter.to_string()))).collect();
     let (obstacle, owner) = (|_: &_, _: &_| Obstacle::None, name("a"));
     let next = |before: &Servers| {
-        assign(&pools, &Candidates { members: &members, obstacle: &obstacle, owner: &owner, before }).servers
+        assign(
+            &pools,
+            &Candidates {
+                members: &members,
+                obstacle: &obstacle,
+                regain_wait: &|_, _| None,
+                owner: &owner,
+                before,
+            },
+        )
+        .servers
     };
     let after = next(&before);
     assert_eq!(next(&after), after, "a second round moves nothing");

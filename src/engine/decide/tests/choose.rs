@@ -6,7 +6,7 @@ use crate::decide::choice::evidence::drawbacks::Drawback;
 use crate::decide::choice::evidence::members::Departure;
 use crate::decide::choice::evidence::service::Service::{self, *};
 use crate::decide::choice::place::choose::*;
-use vipd_model::NoticeUrgency::{Due, Imminent, Stays};
+use vipd_model::NoticeUrgency::{Beginning, Due, Imminent, Stays};
 
 type Change = fn(&mut Offer<'_>);
 
@@ -16,7 +16,8 @@ const LAST_RESORT: Change = |offer| offer.obstacle = Obstacle::LastResort;
 const UNKNOWN: Change = |offer| offer.service = Unknown;
 const AT_MAXCONN: Change = |offer| offer.drawback = Drawback::AtMaxconn;
 const LACKS_PORT: Change = |offer| offer.drawback = Drawback::MissingPort(443);
-const DENIED: Change = |offer| offer.drawback = Drawback::Denied;
+const DENIED: Change = |offer| offer.is_denied = true;
+const LOSES_PART: Change = |offer| offer.drawback = Drawback::LosesParts(1);
 const NOTICE: Change = |offer| offer.notice = Due;
 const JUST_FAILED: Change = |offer| offer.hold = secs(7);
 const HOME: Change = |offer| offer.home = Some(Home { priority: 1, wait: secs(0) });
@@ -27,8 +28,17 @@ fn decision(source: Source, of_b: &[Change], of_c: &[Change]) -> String {
     let names = [name("b"), name("c")];
     let offer = |name, changes: &[Change]| {
         let (obstacle, drawback) = (Obstacle::None, Drawback::None);
-        let mut offer =
-            Offer { name, obstacle, service: Healthy, drawback, notice: Stays, hold: secs(0), home: None };
+        let mut offer = Offer {
+            name,
+            obstacle,
+            service: Healthy,
+            drawback,
+            notice: Stays,
+            hold: secs(0),
+            home: None,
+            is_denied: false,
+            regain_wait: None,
+        };
         changes.iter().for_each(|change| change(&mut offer));
         offer
     };
@@ -54,8 +64,9 @@ fn clients_leave_a_failing_member() {
         (Partial, AT_MAXCONN, "b for Failure"),
         (Partial, UNKNOWN, "[Service, Obstacle]"),
         (Partial, LAST_RESORT, "[Obstacle, Obstacle]"),
-        (Partial, LACKS_PORT, "[Drawback, Obstacle]"),
-        (Absent, LACKS_PORT, "b for Failure"),
+        (Partial, LACKS_PORT, "b for Failure"),
+        (Partial, LOSES_PART, "[Drawback, Obstacle]"),
+        (Absent, LOSES_PART, "b for Failure"),
         (Absent, UNKNOWN, "[Service, Obstacle]"),
         (Down, |offer| offer.service = Absent, "b for Failure"),
         (Down, |offer| offer.service = Down, "[Service, Obstacle]"),
@@ -88,7 +99,9 @@ fn an_imminent_notice_lowers_the_demands() {
         (NOTICE, "[Notice, Obstacle]", "b for Notice"),
         (AT_MAXCONN, "[Drawback, Obstacle]", "b for Notice"),
         (JUST_FAILED, "b in 7s", "b for Notice"),
-        (DENIED, "[Drawback, Obstacle]", "[Drawback, Obstacle]"),
+        (LACKS_PORT, "[Drawback, Obstacle]", "b for Notice"),
+        (LOSES_PART, "[Drawback, Obstacle]", "[Drawback, Obstacle]"),
+        (DENIED, "[Denial, Obstacle]", "[Denial, Obstacle]"),
         (LAST_RESORT, "[Obstacle, Obstacle]", "[Obstacle, Obstacle]"),
     ] {
         let decide = |notice| decision(Source { notice, ..serving(Healthy) }, &[other], &[BARRED]);
@@ -98,7 +111,8 @@ fn an_imminent_notice_lowers_the_demands() {
 
 #[test]
 fn the_best_offer_wins() {
-    let worst_first = [LAST_RESORT, LACKS_PORT, UNKNOWN, DENIED, AT_MAXCONN, NOTICE, JUST_FAILED, FIT];
+    let worst_first =
+        [LAST_RESORT, LOSES_PART, LACKS_PORT, UNKNOWN, DENIED, AT_MAXCONN, NOTICE, JUST_FAILED, FIT];
     for pair in worst_first.windows(2) {
         assert_eq!(decision(serving(Down), &pair[..1], &pair[1..]), "c for Failure");
     }
@@ -143,4 +157,19 @@ fn only_served_clients_wait() {
     assert_eq!(decision(serving(Partial), &[JUST_FAILED], &[BARRED]), "b in 7s");
     assert_eq!(decision(serving(Partial), &[JUST_FAILED], &[AT_MAXCONN]), "c for Failure");
     assert_eq!(decision(serving(Down), &[JUST_FAILED], &[BARRED]), "b for Failure");
+}
+
+/// Two hosts with the same event reach its last minutes a moment apart.
+#[test]
+fn a_scheduled_event_is_not_left_for_another() {
+    let source = Source { notice: Beginning, ..serving(Healthy) };
+    assert_eq!(decision(source, &[NOTICE], &[BARRED]), "[Notice, Obstacle]");
+}
+
+#[test]
+fn a_lost_part_outweighs_a_difference() {
+    let former: Change = |offer| offer.regain_wait = Some(secs(0));
+    for (flaw, expected) in [(LACKS_PORT, "c for Loss"), (LOSES_PART, "[Drawback]"), (NOTICE, "[Notice]")] {
+        assert_eq!(decision(serving(Healthy), &[], &[former, flaw]), expected);
+    }
 }

@@ -1,5 +1,6 @@
 //! Clients avoid a member that would serve them worse, unless they have to move. In most tests, b has the drawback.
 
+use super::declared::{UNBOUND, list};
 use super::host_notices::notice;
 use super::world::*;
 use super::zonal::dead;
@@ -39,7 +40,7 @@ impl Drawback {
         match self {
             Self::NoHaproxy => peer.health = Health::Absent("no such socket".into()),
             Self::ClosedPort => {}
-            Self::UnboundPort => peer.unbound_ports = [443].into_iter().collect(),
+            Self::UnboundPort => peer.declared = list([(Part::Port(443), UNBOUND)]),
             Self::BackendDown => peer.proxies_down = Some(1),
             Self::Full => peer.is_full = true,
         }
@@ -76,7 +77,10 @@ impl World {
             proxies_down: Some(ProxiesDown { count, ..ProxiesDown::default() }),
             ..own.health.into()
         }));
-        w.event(Event::Probed(ProbeView { unbound_ports: own.unbound_ports, ..ProbeView::default() }));
+        let service_ports = own.declared.unbound_ports().collect();
+        w.event(Event::Configured(Tunable { service_ports, ..super::reload::current_tunable(&w) }));
+        let parts = own.declared.iter().map(|entry| (entry.part.clone(), entry.state)).collect();
+        w.event(Event::Probed(ProbeView { parts, ..ProbeView::default() }));
         w.witness_probes(drawback, ports(&[80, 443], &[]));
         w.reports("b", |peer| {
             (peer.reachable, peer.proxies_down) = (false, Some(0));
@@ -300,4 +304,16 @@ fn an_imminent_notice_accepts_a_drawback() {
     assert_eq!(w.transfers(), []);
     w.gets_notice(notice(NoticeKind::SpotInterruption));
     assert_eq!(w.transfers().first(), Some(&B));
+}
+
+#[test]
+fn a_scheduled_event_accepts_a_difference_at_last() {
+    for drawback in [Drawback::UnboundPort, Drawback::BackendDown, Drawback::Full] {
+        let mut w = World::steady().with_drawback(drawback, dead);
+        w.gets_notice(HostNotice::new(NoticeKind::ScheduledEvent, Some(WallMs(w.wall().0 + 122_000))));
+        w.run(secs(1));
+        assert_eq!(w.transfers(), [], "{drawback:?}");
+        w.run(secs(1));
+        assert_eq!(w.transfers().first(), Some(&B), "{drawback:?}");
+    }
 }

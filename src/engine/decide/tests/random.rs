@@ -145,6 +145,7 @@ impl Chaos {
             min_hold: if dice.one_in(4) { ms(dice.below(1000)) } else { min_hold },
             on_unreachable: self.w.settings.tunable.on_unreachable,
             service_ports: Default::default(),
+            required_backends: Default::default(),
             shutdown_wait: self.w.settings.tunable.shutdown_wait,
         };
         self.w.event(Event::Configured(tunable));

@@ -306,7 +306,7 @@ fn fault_43_who_keeps_changing_a_route_is_shown() {
 
 fn has_every_backend(peer: &mut Peer) {
     (peer.applied, peer.proxies_down) = (u64::MAX, Some(0));
-    peer.backends.up.insert("app".into());
+    peer.declared = super::declared::list([(Part::Backend("app".into()), PartState::Served)]);
 }
 
 fn one_backend_down() -> Checkup {

@@ -3,6 +3,7 @@
 
 use std::net::Ipv4Addr;
 
+use super::declared::{UNBOUND, shop};
 use super::shared_failure::{checkup, has_down};
 use super::world::*;
 use super::zonal::{dead, zonal};
@@ -275,5 +276,33 @@ fn an_exited_vipd_is_no_stalled_host() {
             !stays || !w.engine.probe_plan().unattended.contains(&name("b")),
             "nobody has to ask its HAProxy"
         );
+    }
+}
+
+#[test]
+fn an_elastic_ip_returns_for_a_lost_part() {
+    let mut w = group();
+    reports(&mut w, "b", |peer| peer.declared = shop(PartState::Served));
+    reports(&mut w, "c", |peer| peer.declared = shop(UNBOUND));
+    w.declares(UNBOUND);
+    reports(&mut w, "b", |peer| {
+        dead(peer);
+        peer.declared = shop(PartState::Served);
+    });
+    w.run(secs(2));
+    reports(&mut w, "b", |peer| peer.declared = shop(PartState::Served));
+    w.run(secs(9));
+    assert_eq!(servers(&w), "ac");
+    w.run(secs(3));
+    assert_eq!(servers(&w), "bc");
+}
+
+#[test]
+fn a_drain_takes_only_its_members_elastic_ips() {
+    for (drained, expected) in [("b", "aa"), ("d", "bc")] {
+        let mut w = group_with(Routing::Single);
+        w.there_and_back_for(Some(crate::ledger::Cause::Drain), drained);
+        w.settle();
+        assert_eq!(servers(&w), expected, "{drained}");
     }
 }

@@ -13,6 +13,7 @@ fn reading(down: &str) -> ProxiesDown {
     ProxiesDown {
         count: down.split_whitespace().count() as u32,
         is_total,
+        has_disabled_frontend: false,
         why: format!("backend {down} has no server"),
         backends: Backends { has_server: Some(!is_total), up, down: failed, ..Backends::default() },
     }
@@ -24,7 +25,9 @@ pub(super) fn checkup(down: &str) -> Event {
 
 pub(super) fn has_down(peer: &mut Peer, down: &str) {
     let ProxiesDown { count, is_total, backends, .. } = reading(down);
-    (peer.proxies_down, peer.are_all_proxies_down, peer.backends) = (Some(count), is_total, backends);
+    (peer.proxies_down, peer.are_all_proxies_down, peer.has_server) =
+        (Some(count), is_total, backends.has_server);
+    peer.declared = super::declared::list(backends.parts());
 }
 
 fn failed_check() -> Event {

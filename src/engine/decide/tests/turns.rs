@@ -678,3 +678,13 @@ fn a_follower_checks_a_needed_permission_at_once() {
     assert_eq!(w.told(is_rehearsal).len(), 1, "once is enough");
     assert!(w.engine.permissions().contains_key(&table("rtb-2")));
 }
+
+/// c's report is from before b's vipd has stopped.
+#[test]
+fn a_denied_table_causes_no_detour() {
+    let mut w = with_new_table();
+    w.deny.insert(table("rtb-3"));
+    w.peer("c", |p| (p.applied, p.healthy_peers) = (u64::MAX, [name("b")].into()));
+    w.run(secs(15));
+    assert_eq!(w.transfers(), []);
+}

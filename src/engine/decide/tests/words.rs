@@ -138,6 +138,7 @@ fn settings() -> Settings {
             reconcile: secs(10),
             on_unreachable: OnUnreachable::Move,
             service_ports: Default::default(),
+            required_backends: ["app", "db"].map(String::from).into(),
             shutdown_wait: secs(30),
             on_quorum_loss: OnQuorumLoss::Hold,
             failback: false,

@@ -1,6 +1,7 @@
 //! What keeps a member from serving clients although it passes its health checks. vipd moves no client for these reasons, so
 //! the operator has to act.
 
+use super::declared::has_required_backend_down;
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
 use vipd_api::words::HealthState;
@@ -18,7 +19,7 @@ pub(super) fn hindrance<'a>(member: &'a proto::Member, vip: &proto::VipRoutes) -
     let applies = |blocker: &&proto::Blocker| {
         if vip.allocation.is_some() { blocker.elastic_ips } else { blocker.vips.contains(&vip.address) }
     };
-    let lacks_backend = member.backends.as_ref().is_some_and(|backends| !backends.down.is_empty());
+    let lacks_backend = has_required_backend_down(member);
     let blocker = member.blockers.iter().find(applies).map(Hindrance::Blocker);
     blocker.or(lacks_backend.then_some(Hindrance::RequiredBackend))
 }

@@ -2,8 +2,8 @@
 //! why the VIP is not moving. The remedy is the step that ends the outage soonest.
 
 use super::View;
-use super::backends::proxies_down;
 use super::clients::{JudgedRoute, Target};
+use super::declared::proxies_down;
 use super::hindrances::{self, Hindrance};
 use super::ports::closed_port;
 use super::problems::{cannot_serve, not_healthy};

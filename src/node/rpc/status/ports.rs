@@ -2,6 +2,7 @@
 
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
+use vipd_api::report::read_declared;
 use vipd_engine::decide::PortVerdict;
 
 const CHECK_FILTERS: &str = "check its firewall, its security group, rate limits that count the members' probes, and \
@@ -14,7 +15,8 @@ pub(super) fn port_verdict(member: &proto::Member) -> Option<PortVerdict> {
 pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem> {
     let cause = format!("no other member can connect to its port {}", member.closed_port?);
     let closed = |more: &str| {
-        let is_unbound = member.closed_port.is_some_and(|port| member.unbound_ports.contains(&port));
+        let is_unbound =
+            read_declared(member).unbound_ports().any(|port| member.closed_port == Some(port.into()));
         Problem::new(Kind::PortClosed, format!("{who} {} not accept clients", who.pick("does", "do")))
             .because(&format!("{cause}{more}"))
             .with_remedy(if is_unbound {
@@ -45,14 +47,5 @@ pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem
                     "allow the service ports between the members, and exempt the members from rate limits",
                 )
         }
-    })
-}
-
-pub(super) fn unbound_ports(member: &proto::Member, who: &Names) -> Option<Problem> {
-    let ports = Names::of(&member.unbound_ports);
-    (member.reachable && !member.unbound_ports.is_empty()).then(|| {
-        let summary = format!("nothing listens on {} {ports} on {who}", ports.pick("port", "ports"));
-        Problem::new(Kind::PortUnbound, summary)
-            .with_remedy("add a bind line to haproxy.cfg, or take the port out of health.service_ports")
     })
 }

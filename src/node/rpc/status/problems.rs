@@ -30,11 +30,10 @@ impl View<'_> {
         all.extend(per_member(members, |m, who| self.trouble(m, who)));
         all.extend(per_member(members, hindrances::blocked));
         all.extend(per_member(members, ports::closed_port));
-        all.extend(per_member(members, ports::unbound_ports));
         all.extend(per_member(members, notices::problem));
         all.extend(per_member(members, second_haproxy));
         all.extend(per_member(members, limited_haproxy));
-        all.extend(self.backend_warnings(members));
+        all.extend(self.service_warnings(members));
         all.extend(per_member(members, |m, _| self.sick_disk(m)));
         all.extend(differing_settings(status));
         all.extend(self.host_problems(members));

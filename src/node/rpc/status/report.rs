@@ -1,6 +1,5 @@
 //! A member's report about itself: how the sender writes it, and how the other members read it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::{View, millis};
@@ -8,10 +7,11 @@ use vipd_api::config_drift::health_settings;
 use vipd_api::errors;
 use vipd_api::notices::{self, read_notice};
 use vipd_api::proto;
-use vipd_api::report::{backends, health, read_backends, read_disk, read_health, read_proxies_down};
+use vipd_api::report::{
+    backends, declared, health, read_declared, read_disk, read_health, read_proxies_down,
+};
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
-use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_engine::decide::{Contact, Peer, Permission, PortVerdict, Ports, RelayReport, Role};
 use vipd_model::{
     EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Routing, Time,
@@ -20,22 +20,7 @@ use vipd_net::ports::ADDRESSES_MAX;
 use vipd_runtime::clock;
 
 impl View<'_> {
-    /// What this member sends to the others.
-    ///
-    /// A member of version 0.5 gives its clients to any healthy member that reports a lower `proxies_down`. So a healthy
-    /// member sends that field only while the HAProxy of such a member serves nothing.
-    pub fn report(&self) -> proto::Member {
-        let me = self.me();
-        let needs_count = |(at, other): &(Time, Arc<proto::Member>)| {
-            other.backends.is_none() && other.all_proxies_down && clock::now().since(*at) < REPORT_TIMEOUT
-        };
-        // A leader of version 0.5 moves an Elastic IP only if the count shows why its member is unhealthy.
-        let is_needed =
-            read_health(&me).is_unhealthy() || (!me.all_proxies_down && self.heard.values().any(needs_count));
-        proto::Member { proxies_down: me.proxies_down.filter(|_| is_needed), ..me }
-    }
-
-    /// This member's own state.
+    /// This member's own state, which it also sends to the others.
     pub fn me(&self) -> proto::Member {
         let d = self.engine;
         let name = &self.config.member;
@@ -139,7 +124,13 @@ impl View<'_> {
             wrong_routes: d.wrong_routes().map(wrong_route).collect(),
             contacts: d.contacts().into_iter().map(contact).collect(),
             service_ports: d.service_ports().iter().map(ToString::to_string).collect(),
-            unbound_ports: d.unbound_ports().iter().map(u32::from).collect(),
+            unbound_ports: d
+                .declared()
+                .unbound_ports()
+                .filter(|_| !d.health().is_unhealthy())
+                .map(u32::from)
+                .collect(),
+            declared: Some(declared(d.declared())),
             closed_port: d.closed_port().map(|(port, _)| port.into()),
             closed_port_verdict: d
                 .closed_port()
@@ -247,7 +238,8 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         has_addresses: member.vip_local || member.has_other_vips,
         serves_some: member.serves_some_vips,
         proxies_down: read_proxies_down(member),
-        backends: read_backends(member),
+        has_server: member.backends.as_ref().and_then(|backends| backends.has_server),
+        declared: read_declared(member),
         is_full: !member.haproxy_busy.is_empty(),
         are_all_proxies_down: member.all_proxies_down,
         refused: member.refused_vips.iter().filter_map(|vip| vip.parse().ok()).collect(),
@@ -283,7 +275,6 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
             .filter_map(|port| port.parse().ok())
             .take(ADDRESSES_MAX)
             .collect(),
-        unbound_ports: read_ports(&member.unbound_ports),
         port_verdict: PortVerdict::of_word(&member.closed_port_verdict),
         notice: read_notice(member),
     }

@@ -90,6 +90,7 @@ impl Scene {
                 reconcile: Duration::from_secs(10),
                 on_unreachable: vipd_model::OnUnreachable::Move,
                 service_ports: Default::default(),
+                required_backends: Default::default(),
                 shutdown_wait: std::time::Duration::ZERO,
                 on_quorum_loss: OnQuorumLoss::Hold,
                 failback: false,

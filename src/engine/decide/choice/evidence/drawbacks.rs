@@ -3,25 +3,30 @@
 //! A drawback never makes clients leave a member, because members differ during every rollout. It only counts against a
 //! member as the target of a move, and only if the member that has the clients does not share it.
 
-use std::fmt;
+use std::collections::BTreeMap;
 
 use super::members::{MemberState, Members};
 use super::reachability::PortVerdict;
 use super::service::Service;
-use vipd_model::{Health, PORTS_MAX, PortSet};
+use vipd_model::{Declared, Health, PORTS_MAX, Part, PortSet};
 
 /// What is known about a member's service, beyond its health checks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Drawbacks {
-    /// The service ports that answer on another member, but not on this one.
+    /// The declared parts that work on another member, but not on this one. The flag is true if the part is expected.
+    lacking: BTreeMap<Part, bool>,
+    /// The ports, declared or not, that the probes reach on another member, but not on this one.
     missing_ports: PortSet,
     /// Whether the probes reach any of its ports.
     is_reached: bool,
+    /// Whether it accepts no client, although another member does.
+    pub accepts_nobody: bool,
     /// Whether HAProxy is at its `maxconn`.
     is_full: bool,
     /// How many frontends and backends are down, if that is known.
     proxies_down: Option<u32>,
-    /// Whether the member serves in full. If not, its clients have nothing that they could lose.
+    are_all_proxies_down: bool,
+    /// Whether the member serves in full. If not, its clients are better off without its drawbacks.
     serves: bool,
 }
 
@@ -33,36 +38,27 @@ pub enum Drawback {
     FewerProxiesDown,
     MoreProxiesDown(u32),
     AtMaxconn,
-    /// The target would become the owner, and lacks a permission that the present one has.
-    Denied,
+    /// The target lacks a declared part that is still being added.
+    LacksNewPart,
     MissingPort(u16),
+    /// The target lacks this many expected parts, but the clients of a failing member do not get them now either.
+    LacksParts(usize),
+    /// The clients would lose this many expected parts.
+    LosesParts(usize),
+    /// The target accepts no client.
+    LosesAll,
 }
 
 impl Drawback {
     /// The worst difference that is no loss.
     pub const HARMLESS: Self = Self::FewerProxiesDown;
-    pub const WORST: Self = Self::MissingPort(u16::MAX);
+    /// The worst drawback that costs the clients nothing that is expected.
+    pub const TOLERABLE: Self = Self::LacksParts(usize::MAX);
+    pub const WORST: Self = Self::LosesAll;
 
-    fn is_loss(self) -> bool {
-        self > Self::HARMLESS
-    }
-
-    /// What clients would get from a target with this difference and the grade `service`.
+    /// What clients would get from a target with this drawback and the grade `service`.
     pub fn lowers(self, service: Service) -> Service {
-        if matches!(self, Self::MissingPort(_)) { service.max(Service::Partial) } else { service }
-    }
-}
-
-impl fmt::Display for Drawback {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::None => f.write_str("nothing differs"),
-            Self::FewerProxiesDown => f.write_str("fewer of its frontends and backends are down"),
-            Self::MoreProxiesDown(_) => f.write_str("more of its frontends or backends are down"),
-            Self::AtMaxconn => f.write_str("its HAProxy is at maxconn"),
-            Self::Denied => f.write_str("it lacks a permission"),
-            Self::MissingPort(port) => write!(f, "no other member can connect to its port {port}"),
-        }
+        if self >= Self::LacksNewPart { service.max(Service::Partial) } else { service }
     }
 }
 
@@ -73,19 +69,38 @@ pub(crate) fn without_haproxy(why: &str) -> String {
 
 impl Drawbacks {
     pub const NONE: Self = Self {
+        lacking: BTreeMap::new(),
         missing_ports: PortSet::EMPTY,
         is_reached: false,
+        accepts_nobody: false,
         is_full: false,
         proxies_down: None,
+        are_all_proxies_down: false,
         serves: false,
     };
 
-    pub fn misses_a_port(&self) -> bool {
-        !self.missing_ports.is_empty()
-    }
-
     /// Compares this member, as a target, with `source`, which has the clients.
     pub fn compared_with(&self, source: &Self) -> Drawback {
+        if self.accepts_nobody && !(source.accepts_nobody && source.serves) {
+            return Drawback::LosesAll;
+        }
+        self.in_declared_parts(source).max(self.in_anything_else(source))
+    }
+
+    fn in_declared_parts(&self, source: &Self) -> Drawback {
+        let is_shared = |part: &Part| source.lacking.contains_key(part);
+        let lacking = || self.lacking.iter().filter(|(part, _)| !(source.serves && is_shared(part)));
+        let expected = || lacking().filter(|(_, is_expected)| **is_expected);
+        let lost = expected().filter(|(part, _)| !is_shared(part) && !source.are_all_proxies_down);
+        match (lost.count(), expected().count(), lacking().count()) {
+            (0, 0, 0) => Drawback::None,
+            (0, 0, _) => Drawback::LacksNewPart,
+            (0, expected, _) => Drawback::LacksParts(expected),
+            (lost, _, _) => Drawback::LosesParts(lost),
+        }
+    }
+
+    fn in_anything_else(&self, source: &Self) -> Drawback {
         // A lost host misses every port, which is no reason to accept a target that misses one.
         let is_shared = |port: &u16| source.is_reached && source.missing_ports.contains(*port);
         if let Some(port) = self.missing_ports.iter().find(|port| !is_shared(port)) {
@@ -107,9 +122,20 @@ impl Drawbacks {
 impl Members<'_> {
     pub fn drawbacks(&self, member: &MemberState<'_>) -> Drawbacks {
         let report = member.last_report();
+        let missing_ports = self.missing_ports(member);
+        let lacking = self.lacking(member, missing_ports);
+        let is_reached = self.answers_probes(member.name());
+        let parts = || member.declared().into_iter().flat_map(Declared::iter);
+        let has_address = parts().any(|entry| entry.part.is_address() && entry.state.works());
+        // A member that binds only the VIP cannot be probed.
+        let is_vip_only = has_address && report.is_some_and(|report| report.service_ports.is_empty());
+        let is_closed = !is_reached && !missing_ports.is_empty() && !is_vip_only;
         Drawbacks {
-            missing_ports: self.missing_ports(member),
-            is_reached: self.answers_probes(member.name()),
+            accepts_nobody: is_closed || (!has_address && lacking.keys().any(Part::is_address)),
+            lacking,
+            missing_ports,
+            are_all_proxies_down: report.is_some_and(|report| report.are_all_proxies_down),
+            is_reached,
             is_full: report.is_some_and(|report| report.is_full),
             proxies_down: report.and_then(|report| report.proxies_down),
             serves: member.service() <= Service::Unknown,
@@ -133,9 +159,42 @@ impl Members<'_> {
             Health::Absent(why) => Some(without_haproxy(why)),
             Health::Unhealthy(why) if !source.service().is_matched_by(target.service()) => Some(why.clone()),
             _ => Some(self.drawback(target, source))
-                .filter(|drawback| drawback.is_loss())
-                .map(|loss| loss.to_string()),
+                .filter(|drawback| *drawback > Drawback::HARMLESS)
+                .map(|drawback| self.describe(drawback, target)),
         }
+    }
+
+    /// Puts a drawback of `target` into words.
+    pub fn describe(&self, drawback: Drawback, target: &MemberState<'_>) -> String {
+        let Drawbacks { lacking, missing_ports, .. } = self.drawbacks(target);
+        let listed = |part: &Part| target.declared()?.get(part).filter(|entry| entry.state.is_lacking());
+        let lacks = |entry| format!("it lacks {entry}");
+        let closed = |port| format!("no other member can connect to its port {port}");
+        match drawback {
+            Drawback::None => "nothing differs".to_owned(),
+            Drawback::FewerProxiesDown => "fewer of its frontends and backends are down".to_owned(),
+            Drawback::MoreProxiesDown(_) => "more of its frontends or backends are down".to_owned(),
+            Drawback::AtMaxconn => "its HAProxy is at maxconn".to_owned(),
+            Drawback::MissingPort(port) => listed(&Part::Port(port)).map_or_else(|| closed(port), lacks),
+            Drawback::LacksNewPart
+            | Drawback::LacksParts(_)
+            | Drawback::LosesParts(_)
+            | Drawback::LosesAll => {
+                let worst = lacking.keys().filter_map(listed).min_by_key(|entry| !entry.is_expected);
+                worst.map(lacks).or(missing_ports.iter().next().map(closed)).unwrap_or_default()
+            }
+        }
+    }
+
+    /// A part that works nowhere is left out, because it says nothing about where the clients are best off.
+    fn lacking(&self, member: &MemberState<'_>, missing_ports: PortSet) -> BTreeMap<Part, bool> {
+        let Some(declared) = member.declared() else { return BTreeMap::new() };
+        let works_somewhere =
+            |part: &Part| self.iter().filter_map(MemberState::declared).any(|list| list.state(part).works());
+        let listed = declared.lacking().map(|entry| entry.part.clone()).filter(works_somewhere);
+        // The probes find a closed port seconds before its member lists it.
+        let closed = missing_ports.iter().map(Part::Port).filter(|port| declared.get(port).is_some());
+        listed.chain(closed).map(|part| (part.clone(), self.is_expected(&part))).collect()
     }
 
     /// Reads the probes themselves. The member's own verdict on its ports comes seconds later, is lost when its vipd restarts,
@@ -153,7 +212,7 @@ impl Members<'_> {
         let is_missing = |port: &u16| {
             !views().any(|ports| ports.open.contains(*port))
                 && (views().any(|ports| ports.misses(*port))
-                    || report.unbound_ports.contains(*port)
+                    || report.declared.state(&Part::Port(*port)).is_lacking()
                     || (offered().all(|own| own != *port) && is_complete()))
         };
         self.reached_ports().filter(is_missing).collect()

@@ -7,7 +7,8 @@ use super::service::Service;
 use crate::decide::timing::REPORT_DEADLINE;
 use crate::decide::{Contact, Peer};
 use vipd_model::{
-    DiskProblem, Health, HostNotice, Member, Name, NoticeUrgency, Release, Resource, Time, Vip,
+    Declared, DiskProblem, Health, HostNotice, Member, Name, NoticeUrgency, Part, Release, Resource, Time,
+    Vip,
 };
 
 /// Which route tables a member can change. Variants are ordered from best to worst.
@@ -131,6 +132,11 @@ impl<'a> MemberState<'a> {
     /// The member's health, with the reason in words. [`Self::service`] grades it.
     pub fn health(&self) -> Option<&Health> {
         self.last_report().map(|report| &report.health)
+    }
+
+    /// The declared parts in the member's last report.
+    pub fn declared(&self) -> Option<&Declared> {
+        self.last_report().map(|report| &report.declared)
     }
 
     /// The index of the last log entry that the member has applied.
@@ -260,6 +266,11 @@ impl<'a> Members<'a> {
     /// Like `get`, but never returns the local member.
     pub fn other(&self, name: &Name) -> Option<&MemberState<'a>> {
         self.others.iter().find(|member| member.name() == name)
+    }
+
+    /// Returns true if the cluster used to serve `part` (`decide/declared.rs`).
+    pub fn is_expected(&self, part: &Part) -> bool {
+        self.iter().filter_map(MemberState::declared).any(|declared| declared.expects(part))
     }
 
     /// Returns what `observer` knows about its connectivity to `name`.

@@ -6,12 +6,14 @@
 //! | What is known of each member now? | [`members`] |
 //! | What do its clients get? | [`service`] |
 //! | What would clients lose there, compared with another member? | [`drawbacks`] |
+//! | What have clients lost by a move, and where did they have it? | [`losses`] |
 //! | Is it lost, and since when has it served? | [`standing`], with [`poor_links`] |
 //! | Do clients reach the local member? | [`reachability`] |
 //! | Has it failed lately, and how long does it wait? | [`strikes`] |
 //! | What does `status` say about its clients? | [`verdict`] |
 
 pub(crate) mod drawbacks;
+pub(crate) mod losses;
 pub(crate) mod members;
 mod poor_links;
 pub(crate) mod reachability;

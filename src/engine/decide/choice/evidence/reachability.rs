@@ -111,6 +111,12 @@ impl Reachability {
         verdicts.min_by_key(|(_, verdict)| *verdict)
     }
 
+    /// Returns true if `port` is known to be closed. A port that `was_closed` stays so when an observer is lost.
+    pub(crate) fn is_closed(&self, port: u16, was_closed: bool) -> bool {
+        let verdict = self.suspected.get(&port).and_then(|suspicion| suspicion.verdict);
+        verdict.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed || (was_closed && verdict.is_risk()))
+    }
+
     fn has_failed(&self) -> bool {
         self.verdict().is_some_and(|(_, verdict)| verdict == PortVerdict::Unreachable)
     }

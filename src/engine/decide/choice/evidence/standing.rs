@@ -70,7 +70,7 @@ enum Presence {
 }
 
 /// What is known of one voter.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct StandingRecord {
     pub standing: Standing,
     /// What its clients get, as far as is known. That is nothing if the standing is [`Standing::Out`].
@@ -151,7 +151,7 @@ impl Standings {
     /// The standing of `target` for the clients of `source`, and how the two members differ.
     pub(crate) fn for_clients_of(&self, source: &Name, target: &Name) -> (Standing, Drawback) {
         let Some(record) = self.get(target) else { return (Standing::Out, Drawback::None) };
-        let source = self.get(source).map_or(Drawbacks::NONE, |source| source.drawbacks);
+        let source = self.get(source).map_or(Drawbacks::NONE, |source| source.drawbacks.clone());
         let drawback = record.drawbacks.compared_with(&source);
         (record.standing.lowered_by(drawback), drawback)
     }
@@ -179,7 +179,7 @@ impl Standings {
         let poor_links = self.poor_links.next(facts, watched);
         let voters = facts.members.iter().filter(|member| member.is_voter && !member.agreed.witness);
         let next = |member: &MemberState<'_>| {
-            let record = self.get(member.name()).copied().unwrap_or(StandingRecord::NEW);
+            let record = self.get(member.name()).cloned().unwrap_or(StandingRecord::NEW);
             (member.name().clone(), facts.next_record(record, member, watched, &poor_links))
         };
         Self { records: voters.map(next).collect(), lease, poor_links }
@@ -304,11 +304,10 @@ impl Facts<'_> {
 
     /// Returns true if `member` would probably serve some clients.
     pub(crate) fn could_serve(&self, member: &MemberState<'_>) -> bool {
-        let is_reached = self.members.answers_probes(member.name());
         match member.service() {
             // Trust the probes here, because a running HAProxy also looks absent if its socket path is misconfigured.
-            Service::Absent => is_reached,
-            service => service.is_up() && (is_reached || !self.members.drawbacks(member).misses_a_port()),
+            Service::Absent => self.members.answers_probes(member.name()),
+            service => service.is_up() && !self.members.drawbacks(member).accepts_nobody,
         }
     }
 

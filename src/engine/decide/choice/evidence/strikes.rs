@@ -181,7 +181,8 @@ fn failure_behind(moved: &Move, known: Option<&Failure>) -> Option<Failure> {
             | Cause::Stop
             | Cause::Membership
             | Cause::Failback
-            | Cause::Notice,
+            | Cause::Notice
+            | Cause::Return,
         ) => None,
     }
 }

@@ -9,6 +9,7 @@
 //! 3. It returns to a local member if its server is not local, or has at least two more of the pool's resources.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::choose::{Decision, Obstacle, Offer, Source, choose};
 use super::possible_server::PossibleServer;
@@ -39,6 +40,8 @@ pub(crate) enum Returns {
 pub(crate) struct Candidates<'a> {
     pub members: &'a [PossibleServer],
     pub obstacle: &'a dyn Fn(&Resource, &Name) -> Obstacle,
+    /// See [`Offer::regain_wait`].
+    pub regain_wait: &'a dyn Fn(&Resource, &Name) -> Option<Duration>,
     pub owner: &'a Name,
     /// The current assignment. A resource that is missing here has no server yet.
     pub before: &'a Servers,
@@ -88,8 +91,10 @@ pub(crate) fn assign<'a>(pools: &'a [Pool], candidates: &Candidates<'a>) -> Assi
 impl<'a> Candidates<'a> {
     fn choose<T: Ord>(&self, resource: &Resource, tie: impl Fn(&Name) -> T) -> Decision<'a> {
         let server = self.server_of(resource);
-        let offers =
-            self.others(resource).map(|member| self.with_obstacle(resource, member.offer_to(server)));
+        let offers = self.others(resource).map(|member| Offer {
+            regain_wait: (self.regain_wait)(resource, &member.name),
+            ..self.with_obstacle(resource, member.offer_to(server))
+        });
         choose(&self.source(resource), &offers.collect::<Vec<_>>(), tie)
     }
 

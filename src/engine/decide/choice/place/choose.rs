@@ -5,7 +5,7 @@
 //!
 //! | step | rules | here |
 //! |---|---|---|
-//! | Clients need a motive to leave: a failure, a departure, a notice or a return. | 1, 2, 5 | [`Source::motives`] |
+//! | Clients need a motive to leave: a failure, a departure, a notice, a loss or a return. | 1, 2, 5 | [`Source::motives`] |
 //! | A lost member counts as down. Trouble with EC2 is no motive. | 6, 7 | [`Source::service`], [`Motive`] |
 //! | A pause or a doubt keeps them, and so does an Elastic IP whose HAProxy answers. | 4 | [`Keep`] |
 //! | The motive sets limits for the target. | 1, 2, 5 | [`Source::limits`] |
@@ -19,6 +19,8 @@
 //! | ties (rule 3) | priority, in `vip.rs` | zone and load, in `assignment.rs` |
 //! | who stays on a silent member (rule 4) | `elected.rs` | `possible_server.rs` |
 //! | who is a [`Home`] (rule 5) | `owner.rs` | `servers.rs` |
+//!
+//! `evidence/losses.rs` says for both where clients would regain a declared part (rule 5).
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -49,7 +51,7 @@ fn decide<'a, T: Ord>(
         return Decision::Stay(Stay::Kept(keep));
     }
     let limits = source.limits(motive);
-    let considered = || offers.iter().filter(|offer| motive != Motive::Return || offer.home.is_some());
+    let considered = || offers.iter().filter(|offer| offer.is_meant_by(motive));
     let acceptable = || considered().filter(|offer| limits.objection_to(offer).is_none());
     let lasting = acceptable().filter(|offer| !acceptable().any(|other| offer.would_pass_clients_to(other)));
     let best = lasting.min_by_key(|offer| {
@@ -94,20 +96,25 @@ impl Source {
             (Motive::Refusal, self.obstacle == Obstacle::Refused),
             (Motive::Departure, self.departure.is_some()),
             (Motive::Notice, self.notice.is_leaving()),
-            (Motive::Return, offers.iter().any(|offer| offer.home.is_some())),
+            (Motive::Loss, offers.iter().any(|offer| offer.is_meant_by(Motive::Loss))),
+            (Motive::Return, offers.iter().any(|offer| offer.is_meant_by(Motive::Return))),
         ];
         all.into_iter().filter_map(|(motive, applies)| applies.then_some(motive))
     }
 
     /// The worst offer that is still worth a move. The less the clients have to lose, the less they ask.
     fn limits(&self, motive: Motive) -> Limits {
-        let no_loss =
-            Limits { service: self.service.worst_match(), drawback: Drawback::HARMLESS, ..Limits::ANY };
+        let no_loss = Limits {
+            service: self.service.worst_match(),
+            drawback: Drawback::HARMLESS,
+            is_denied: false,
+            ..Limits::ANY
+        };
         match motive {
-            // Rule 1. Clients that are partly served do not trade that for a member that lacks a port.
+            // Rule 1. Clients that are partly served do not trade one expected part for another.
             Motive::Failure => Limits {
                 service: self.service.worst_replacement().unwrap_or(Service::Healthy),
-                drawback: if self.service.is_up() { Drawback::Denied } else { Drawback::WORST },
+                drawback: if self.service.is_up() { Drawback::TOLERABLE } else { Drawback::WORST },
                 obstacle: if self.service == Service::Down { Obstacle::Refused } else { self.obstacle },
                 ..Limits::ANY
             },
@@ -117,14 +124,23 @@ impl Source {
                 no_loss
             }
             Motive::Departure => Limits::ANY,
-            // The target's host has to stay up longer. With minutes left, a small drawback is better than an outage.
-            Motive::Notice if self.notice == NoticeUrgency::Imminent => Limits {
+            // The target's host has to stay up longer. With minutes left, a mere difference is better than an outage.
+            Motive::Notice => Limits {
                 obstacle: Obstacle::None,
-                drawback: Drawback::AtMaxconn,
-                notice: NoticeUrgency::Due,
+                drawback: if self.notice.has_only_minutes_left() {
+                    Drawback::TOLERABLE
+                } else {
+                    Drawback::HARMLESS
+                },
+                notice: if self.notice == NoticeUrgency::Imminent {
+                    NoticeUrgency::Beginning
+                } else {
+                    NoticeUrgency::Stays
+                },
                 ..no_loss
             },
-            Motive::Notice => Limits { obstacle: Obstacle::None, notice: NoticeUrgency::Stays, ..no_loss },
+            // Rule 5. A declared part outweighs any mere difference.
+            Motive::Loss => Limits { drawback: Drawback::TOLERABLE, ..self.limits(Motive::Return) },
             // Rule 5. Nothing forces a return, so nothing may speak against it.
             Motive::Return => Limits {
                 obstacle: Obstacle::None,
@@ -139,7 +155,8 @@ impl Source {
     fn wait_for(&self, offer: &Offer<'_>, motive: Motive) -> Duration {
         match motive {
             Motive::Failure if self.service.is_up() => offer.hold,
-            Motive::Notice if self.notice != NoticeUrgency::Imminent => offer.hold,
+            Motive::Notice if !self.notice.has_only_minutes_left() => offer.hold,
+            Motive::Loss => offer.regain_wait.unwrap_or_default(),
             Motive::Return => offer.home.map(|home| home.wait).unwrap_or_default(),
             Motive::Failure | Motive::Refusal | Motive::Departure | Motive::Notice => Duration::ZERO,
         }
@@ -169,16 +186,39 @@ pub(crate) struct Offer<'a> {
     pub obstacle: Obstacle,
     pub service: Service,
     pub drawback: Drawback,
+    /// The member would become the owner, and lacks a permission that the present one has.
+    pub is_denied: bool,
     pub notice: NoticeUrgency,
     /// The rest of its waiting time, if the member has just failed. `evidence/strikes.rs` doubles that time (rule 8).
     pub hold: Duration,
     pub home: Option<Home>,
+    /// Set if the clients would regain a declared part there: how much longer the member has to serve it first.
+    pub regain_wait: Option<Duration>,
 }
 
 impl Offer<'_> {
     /// Rule 3. The parts are compared in order, and lower is better.
     fn rank(&self) -> impl Ord + use<> {
-        (self.obstacle, self.drawback.lowers(self.service), self.drawback, self.notice, !self.hold.is_zero())
+        let service = self.drawback.lowers(self.service);
+        let costs_parts = self.drawback > Drawback::TOLERABLE;
+        (
+            self.obstacle,
+            service,
+            costs_parts,
+            self.is_denied,
+            self.drawback,
+            self.notice,
+            !self.hold.is_zero(),
+        )
+    }
+
+    /// Some motives draw the clients to a certain member. The others only drive them away.
+    fn is_meant_by(&self, motive: Motive) -> bool {
+        match motive {
+            Motive::Loss => self.regain_wait.is_some(),
+            Motive::Return => self.home.is_some(),
+            Motive::Failure | Motive::Refusal | Motive::Departure | Motive::Notice => true,
+        }
     }
 
     /// Returns true if a notice from AWS would move the clients on from this member to `other` at once.
@@ -223,6 +263,8 @@ pub(crate) enum Motive {
     Departure,
     /// Rule 2: AWS is going to take the member's host down.
     Notice,
+    /// Rule 5: a move that no operator asked for has cost the clients a declared part.
+    Loss,
     /// Rule 5: the clients belong on another member.
     Return,
 }
@@ -247,6 +289,7 @@ struct Limits {
     obstacle: Obstacle,
     service: Service,
     drawback: Drawback,
+    is_denied: bool,
     notice: NoticeUrgency,
 }
 
@@ -255,6 +298,7 @@ impl Limits {
         obstacle: Obstacle::Refused,
         service: Service::Down,
         drawback: Drawback::WORST,
+        is_denied: true,
         notice: NoticeUrgency::Imminent,
     };
 
@@ -265,6 +309,8 @@ impl Limits {
             Some(Objection::Service)
         } else if offer.obstacle > self.obstacle {
             Some(Objection::Obstacle)
+        } else if offer.is_denied && !self.is_denied {
+            Some(Objection::Denial)
         } else if offer.drawback > self.drawback {
             Some(Objection::Drawback)
         } else {
@@ -278,6 +324,7 @@ impl Limits {
 pub(crate) enum Objection {
     Obstacle,
     Service,
+    Denial,
     Drawback,
     Notice,
 }

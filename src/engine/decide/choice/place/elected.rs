@@ -178,7 +178,7 @@ impl Facts<'_> {
     /// win an election.
     fn owner_of_failed_handover(&self, election: &Election) -> Option<&MemberState<'_>> {
         let (me, handover) = (self.me(), self.ledger.handover.as_ref()?);
-        let gains_nothing = matches!(handover.cause(), Cause::Failback | Cause::Operator);
+        let gains_nothing = matches!(handover.cause(), Cause::Failback | Cause::Return | Cause::Operator);
         let is_bystander = handover.from != *me && handover.to != *me;
         let is_new = election.gave_back != Some(handover.term);
         let is_failed = gains_nothing && is_bystander && is_new && self.served_last(&handover.from);

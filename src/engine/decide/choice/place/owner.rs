@@ -64,10 +64,11 @@ impl Facts<'_> {
             return None;
         }
         let Decision::Move { to, motive } = self.decide_as_owner(state) else { return self.next_turn(state) };
-        let can_wait = matches!(motive, Motive::Notice | Motive::Return);
+        let can_wait = matches!(motive, Motive::Notice | Motive::Loss | Motive::Return);
         let turn = if can_wait { self.next_turn(state) } else { None };
-        let target =
-            Successor { name: to.name.clone(), filter: TargetFilter::Server, departure: Departure::Planned };
+        // A planned departure would be called off for a mere difference.
+        let departure = if motive == Motive::Loss { Departure::Forced } else { Departure::Planned };
+        let target = Successor { name: to.name.clone(), filter: TargetFilter::Server, departure };
         turn.or(Some(HandoverPlan { target, reason: self.reason_for(motive, &to) }))
     }
 
@@ -80,8 +81,9 @@ impl Facts<'_> {
     pub(crate) fn decide_as_owner(&self, state: &OwnerState<'_>) -> Decision<'_> {
         let source = Source { keep: self.why_owner_keeps(state), ..self.local_source() };
         let mut offers = self.offers(&TargetFilter::Server);
-        for offer in &mut offers {
+        for offer in offers.iter_mut().filter(|offer| self.may_return_to(offer)) {
             offer.home = self.home(offer, state);
+            offer.regain_wait = self.regain_with_vip(offer.name).map(|(wait, _)| wait);
         }
         self.choose_owner(&source, &offers)
     }
@@ -111,14 +113,16 @@ impl Facts<'_> {
         has_turn && is_unfinished && self.only_calls(&state.routes)
     }
 
-    /// The VIP returns to a member with a higher priority if `policy.failback` is on, and to the member that has kept the
-    /// Elastic IPs. The last move has to be finished.
-    fn home(&self, offer: &Offer<'_>, state: &OwnerState<'_>) -> Option<Home> {
+    /// The VIP returns only after the last move has finished.
+    fn may_return_to(&self, offer: &Offer<'_>) -> bool {
         let is_move_done = self.ledger.claim.as_ref().is_some_and(|claim| claim.done);
         let is_sound = self.members.get(offer.name).is_some_and(is_sound);
-        if self.is_paused() || !is_move_done || offer.obstacle == Obstacle::Barred || !is_sound {
-            return None;
-        }
+        !self.is_paused() && is_move_done && offer.obstacle != Obstacle::Barred && is_sound
+    }
+
+    /// The VIP returns to a member with a higher priority if `policy.failback` is on, and to the member that has kept the
+    /// Elastic IPs.
+    fn home(&self, offer: &Offer<'_>, state: &OwnerState<'_>) -> Option<Home> {
         let priority = match self.higher_priority(offer.name) {
             Some(priority) => priority,
             None if self.has_kept_elastic_ips(offer.name) => 0,
@@ -161,6 +165,12 @@ impl Facts<'_> {
         let (me, to, local) = (self.me(), to.name, &self.members.local);
         match (motive, local.notice(), self.higher_priority(to)) {
             (Motive::Notice, Some(notice), _) => Cause::Notice.reason(me, &notice.to_string()),
+            (Motive::Loss, ..) => {
+                let lost = self
+                    .regain_with_vip(to)
+                    .map(|(_, part)| format!("{part}, which the clients had on {to}"));
+                Cause::Return.reason(me, &lost.unwrap_or_default())
+            }
             (Motive::Return, _, Some(theirs)) => {
                 let ours = local.agreed.priority;
                 Cause::Failback.reason(me, &format!("{to} has priority {theirs}, {me} has {ours}"))

@@ -40,7 +40,7 @@ impl PossibleServer {
             standing: record.standing,
             service: record.service,
             departure: record.departure,
-            drawbacks: record.drawbacks,
+            drawbacks: record.drawbacks.clone(),
             notice: NoticeUrgency::Stays,
             keep: (record.standing == Standing::InDoubt).then_some(Keep::InDoubt),
             hold: Duration::ZERO,
@@ -66,9 +66,11 @@ impl PossibleServer {
             obstacle: if self.standing.takes() { obstacle_of(self.service) } else { Obstacle::Barred },
             service: self.service,
             drawback,
+            is_denied: false,
             notice: self.notice,
             hold: self.hold,
             home: None,
+            regain_wait: None,
         }
     }
 

@@ -6,7 +6,7 @@ use super::possible_server::PossibleServer;
 use crate::decide::Refusal;
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
-use crate::decide::choice::evidence::drawbacks::{Drawback, without_haproxy};
+use crate::decide::choice::evidence::drawbacks::without_haproxy;
 use crate::decide::choice::evidence::members::MemberState;
 use crate::decide::choice::evidence::standing::Standings;
 use vipd_model::{Health, Name, Resource};
@@ -113,10 +113,12 @@ impl Facts<'_> {
             (Objection::Service, Some(Health::Unhealthy(why))) => Refusal::Unhealthy(name, why.clone()),
             (Objection::Service, Some(Health::Absent(why))) => Refusal::Worse(name, without_haproxy(why)),
             (Objection::Service, Some(Health::Unknown(why))) => Refusal::HealthUnknown(name, why.clone()),
-            (Objection::Service | Objection::Drawback, _) => match self.further_denial(member) {
-                Some(why) if offer.drawback == Drawback::Denied => Refusal::Denied(name, why.to_owned()),
-                _ => Refusal::Worse(name, offer.drawback.to_string()),
-            },
+            (Objection::Denial, _) => {
+                Refusal::Denied(name, self.further_denial(member).unwrap_or_default().to_owned())
+            }
+            (Objection::Service | Objection::Drawback, _) => {
+                Refusal::Worse(name, self.members.describe(offer.drawback, member))
+            }
             (Objection::Notice, _) => Refusal::NoTarget(name, "AWS is going to take its host down"),
         }
     }
@@ -133,7 +135,7 @@ fn why_clients_stay(stay: &Stay<'_>, explain: impl Fn(&Offer<'_>, Objection) -> 
             "HAProxy there may still serve, and a move would reset every connection"
         }
         Stay::Kept(Keep::Calling) => "the owner first finishes moving the routes of other members",
-        Stay::NoTarget { motive: Motive::Return, .. } => {
+        Stay::NoTarget { motive: Motive::Loss | Motive::Return, .. } => {
             return Some(format!("the return waits, because {}", list(stay, ", and ", explain)));
         }
         Stay::NoTarget { .. } => return Some(list(stay, "; ", explain)),

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | a move costs | nothing: open connections are forwarded | seconds, and every open connection |
 //! | it leaves a member whose vipd is silent or stops | at once | when its HAProxy stops answering, or after `UNATTENDED_LIMIT` |
-//! | it returns by itself | yes | only with `policy.failback`, to balance the load |
+//! | it returns by itself | yes | only with `policy.failback`, to balance the load, or to regain a declared part |
 //! | it may go to | any member | any member. With single routing, it goes to the owner if the owner can receive it |
 //!
 //! `UNATTENDED_LIMIT` is 35 s, which covers a restart of vipd. Tables without a zone follow the owner.
@@ -150,9 +150,10 @@ impl Facts<'_> {
             Some((table.clone(), start?.clone()))
         });
         let before = &before.collect();
+        let regain_wait = &|table: &Resource, name: &Name| self.regain_wait(table, name);
         self.with_reasons(assign(
             &resources.zones,
-            &Candidates { members, obstacle: &obstacle, owner: self.me(), before },
+            &Candidates { members, obstacle: &obstacle, regain_wait, owner: self.me(), before },
         ))
     }
 
@@ -230,8 +231,17 @@ impl Facts<'_> {
         };
         let before =
             states().filter_map(|(address, state)| Some((address.clone(), start(members, state)?.clone())));
-        let candidates =
-            Candidates { members, obstacle: &obstacle, owner: self.me(), before: &before.collect() };
+        // With single routing, an Elastic IP returns to another member together with the VIP (`owner.rs`).
+        let regain_wait = &|address: &Resource, name: &Name| {
+            self.regain_wait(address, name).filter(|_| !is_single || name == self.me())
+        };
+        let candidates = Candidates {
+            members,
+            obstacle: &obstacle,
+            regain_wait,
+            owner: self.me(),
+            before: &before.collect(),
+        };
         let pools = [pool];
         let mut assigned = assign(&pools, &candidates);
         if is_single {

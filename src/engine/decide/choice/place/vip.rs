@@ -60,9 +60,11 @@ impl Facts<'_> {
             obstacle,
             service: member.service(),
             drawback: self.drawback_of(member),
+            is_denied: self.is_denied_more(member),
             notice: member.notice_urgency(),
             hold: self.hold_left(member.name()),
             home: None,
+            regain_wait: None,
         }
     }
 
@@ -76,8 +78,7 @@ impl Facts<'_> {
         let can_have_clients = self.service().is_up() && self.local.ineligible.is_none();
         let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
         let source = owner.filter(|_| !can_have_clients).unwrap_or(&self.members.local);
-        let denial = if self.is_denied_more(member) { Drawback::Denied } else { Drawback::None };
-        self.members.drawback(member, source).max(denial)
+        self.members.drawback(member, source)
     }
 
     fn tie<'s>(&self, member: &MemberState<'s>) -> Tie<'s> {

@@ -96,6 +96,9 @@ impl Facts<'_> {
         if outage.stranded.is_empty() {
             return None;
         }
+        // A member that is beyond our reach cannot have proved anything.
+        let is_worth_a_detour =
+            !outage.is_partial() || outage.stranded.iter().any(|state| !self.needs_proof(state));
         // Skip routes that already lead to their assigned server on another host, because a turn would not move them.
         // Only `detour` below can help those routes.
         outage.stranded.retain(|state| !self.is_with_other_server(state));
@@ -105,7 +108,7 @@ impl Facts<'_> {
             let reason = self.why_stranded(leads_there.or(needs_swap).unwrap_or(first), &to);
             return Some(turn(to, outage.filter(), reason));
         }
-        let to = self.detour(&outage)?;
+        let to = self.detour(&outage).filter(|_| is_worth_a_detour)?;
         let why = format!("it has lost touch with a healthy member, and {to} has not");
         Some(turn(to, TargetFilter::Voter, Cause::Unserved.reason(self.me(), &why)))
     }
@@ -183,11 +186,14 @@ impl Facts<'_> {
         })
     }
 
-    /// Returns true if the stranded route is worth moving working routes to `member`. All members probably share a denial, and a
-    /// new route has lost no client, so both need proof.
+    /// Returns true if the stranded route is worth moving working routes to `member`.
     fn justifies_move(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> bool {
-        let needs_proof = state.is_new || self.members.local.is_denied(&state.route.resource());
-        !needs_proof || self.has_proof(member, state) || state.is_right_for_owner(member.name())
+        !self.needs_proof(state) || self.has_proof(member, state) || state.is_right_for_owner(member.name())
+    }
+
+    /// All members probably share a denial, and a new route has lost no client.
+    fn needs_proof(&self, state: &RouteState<'_>) -> bool {
+        state.is_new || self.members.local.is_denied(&state.route.resource())
     }
 
     /// Returns true if nothing is known that would keep `member` from restoring this route.

@@ -203,7 +203,9 @@ fn a_down_backend_is_a_warning() {
     );
     let status = scene.view().status();
     assert_eq!((status.state.as_str(), status.members[1].proxies_down), ("steady", Some(1)));
-    for words in ["az-b cannot serve every request: backend api has no server", "haproxy.cfg has no shpo"] {
+    for words in
+        ["az-b cannot serve every request: backend api has no server", "haproxy.cfg has no backend shpo"]
+    {
         assert!(status.warnings.iter().any(|warning| warning.contains(words)), "{:?}", status.warnings);
     }
 }

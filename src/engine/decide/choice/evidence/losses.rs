@@ -1,0 +1,146 @@
+//! Remembers the declared parts that clients have lost by a move that no operator asked for, so that they can return to
+//! their former member (rule 5 of CHOICE-RULES.md).
+//!
+//! Only a part that the new server has lacked ever since the move counts. A part that the server loses later moves nobody.
+//! Every member keeps these records, so the next owner has them too, unless its vipd has started after the move.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::members::MemberState;
+use super::service::Service;
+use super::standing::{Standing, Standings};
+use crate::decide::choice::Facts;
+use crate::ledger::{Cause, Ledger, Move};
+use vipd_model::{Declared, Name, Part, PartState, Resource, Time};
+
+#[derive(Clone, Debug)]
+struct Loss {
+    /// The member on which the clients had `parts`.
+    former: Name,
+    /// The member that lacks them.
+    server: Name,
+    parts: Vec<Part>,
+    /// Since when `former` has been able to give the clients one of the parts back.
+    ready_since: Option<Time>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Losses(BTreeMap<Resource, Loss>);
+
+impl Losses {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds what the moves between `facts.ledger` and `newer` have cost.
+    pub(crate) fn after_moves(
+        &self,
+        facts: &Facts<'_>,
+        standings: &Standings,
+        newer: &Ledger,
+        resources: Vec<Resource>,
+    ) -> Self {
+        let loss_of = |resource: &Resource| {
+            let (from, to) = facts.ledger.server_of(resource).zip(newer.server_of(resource))?;
+            let earlier = self.0.get(resource);
+            if from == to || earlier.is_some_and(|loss| loss.former == *to) {
+                return earlier.cloned();
+            }
+            let is_assigned = newer.assignment.servers.contains_key(resource);
+            let is_unasked = if is_assigned {
+                facts.has_to_give_way(standings, from)
+            } else {
+                newer.last_move().is_some_and(is_unasked)
+            };
+            if !is_unasked || newer.drained.contains(from) {
+                return None;
+            }
+            let lasting = earlier.and_then(|loss| facts.rest_of(Loss { server: to.clone(), ..loss.clone() }));
+            lasting.or_else(|| facts.cost_of_move(from, to))
+        };
+        Self(
+            resources
+                .into_iter()
+                .filter_map(|resource| loss_of(&resource).map(|loss| (resource, loss)))
+                .collect(),
+        )
+    }
+
+    /// Drops the losses that have ended, and follows the former members.
+    pub(crate) fn next(&self, facts: &Facts<'_>) -> Self {
+        // The assignment would cancel a return that has lost its motive before EC2 has accepted it.
+        let has_returned = |resource: &Resource, loss: &Loss| {
+            facts.ledger.server_of(resource) == Some(&loss.former)
+                && !facts.ledger.assignment.unconfirmed.contains_key(resource)
+        };
+        let open = self.0.iter().filter(|(resource, loss)| !has_returned(resource, loss));
+        Self(
+            open.filter_map(|(resource, loss)| Some((resource.clone(), facts.rest_of(loss.clone())?)))
+                .collect(),
+        )
+    }
+}
+
+fn is_unasked(moved: &Move) -> bool {
+    !matches!(
+        moved.cause(),
+        Some(Cause::Operator | Cause::Drain | Cause::Membership | Cause::Failback | Cause::Return)
+    )
+}
+
+impl Facts<'_> {
+    /// If the clients of `resource` would regain a lost part on `name`, returns how much longer they have to wait.
+    pub(crate) fn regain_wait(&self, resource: &Resource, name: &Name) -> Option<Duration> {
+        let loss = self.losses.0.get(resource).filter(|loss| loss.former == *name && !self.is_paused())?;
+        Some(self.return_wait(name).saturating_sub(self.now.since(loss.ready_since?)))
+    }
+
+    /// Like [`Self::regain_wait`], for the clients that go where the VIP goes. Also returns one of the parts.
+    pub(crate) fn regain_with_vip(&self, name: &Name) -> Option<(Duration, &Part)> {
+        let assignment = &self.ledger.assignment;
+        let follows_vip =
+            |resource: &Resource| !assignment.is_zonal || !assignment.servers.contains_key(resource);
+        let here = self
+            .losses
+            .0
+            .iter()
+            .filter(|(resource, loss)| loss.server == *self.me() && follows_vip(resource));
+        here.filter_map(|(resource, loss)| self.regain_wait(resource, name).zip(loss.parts.first())).min()
+    }
+
+    /// The assignment stores no cause. But a member that serves, and stays, loses a resource only because somebody wants that.
+    fn has_to_give_way(&self, standings: &Standings, name: &Name) -> bool {
+        let has_notice = self.members.get(name).is_some_and(|member| member.notice_urgency().is_leaving());
+        has_notice || standings.of(name) != Standing::SERVING
+    }
+
+    fn cost_of_move(&self, from: &Name, to: &Name) -> Option<Loss> {
+        let has_failed = self.members.get(from)?.service() > Service::Unknown;
+        // The failure that has moved the clients may have taken the part a moment earlier.
+        let had = self.list_of(from)?.iter().filter(|entry| {
+            entry.state.works() || (entry.is_expected && (has_failed || entry.state == PartState::Unknown))
+        });
+        let parts = had.map(|entry| entry.part.clone()).collect();
+        self.rest_of(Loss { former: from.clone(), server: to.clone(), parts, ready_since: None })
+    }
+
+    /// Returns `loss` without the parts that its server has gained, or that the operator has retired.
+    fn rest_of(&self, mut loss: Loss) -> Option<Loss> {
+        let (there, here) = (self.list_of(&loss.former)?, self.list_of(&loss.server)?);
+        loss.parts.retain(|part| here.get(part).is_some_and(|entry| !entry.state.works()));
+        let is_fit = |member: &MemberState<'_>| {
+            member.is_reporting() && !member.is_stopping() && member.service() == Service::Healthy
+        };
+        let would_regain = |part: &Part| here.state(part).is_lacking() && there.state(part).works();
+        let is_ready =
+            self.members.get(&loss.former).is_some_and(is_fit) && loss.parts.iter().any(would_regain);
+        loss.ready_since = is_ready.then(|| loss.ready_since.unwrap_or(self.now));
+        (!loss.parts.is_empty()).then_some(loss)
+    }
+
+    /// A member that reports no list causes no move.
+    fn list_of(&self, name: &Name) -> Option<&Declared> {
+        self.members.get(name)?.declared().filter(|declared| !declared.is_inferred)
+    }
+}

@@ -1,0 +1,85 @@
+//! Builds this member's list of the declared parts, from its sockets, HAProxy's backends and the other members' probes.
+//!
+//! A part is *expected* once it has worked on every member, and until its name leaves the configuration. So a part that is
+//! still being added, or that never had a listener, is not. The members pass that knowledge on in their reports, which is how
+//! a new host learns what the cluster used to serve.
+
+use std::collections::BTreeMap;
+
+use super::{Engine, Peer};
+use vipd_model::{Declared, DeclaredPart, Lack, Part, PartState};
+
+impl Engine {
+    pub fn declared(&self) -> &Declared {
+        &self.declared
+    }
+
+    pub(super) fn next_declared(&self) -> Declared {
+        let backends = self.checkup.proxies_down.iter().flat_map(|down| down.backends.parts());
+        let backends: BTreeMap<Part, PartState> = backends.collect();
+        let judge = |part: Part| {
+            let seen = backends.get(&part).or_else(|| self.contacts.view().parts.get(&part));
+            let state = self.state_of(&part, seen.copied());
+            DeclaredPart { is_expected: self.is_expected(&part, state), part, state }
+        };
+        self.declared_parts().map(judge).collect()
+    }
+
+    fn declared_parts(&self) -> impl Iterator<Item = Part> {
+        let (settings, ports) = (&self.settings, self.settings.tunable.service_ports);
+        let backends = settings.tunable.required_backends.iter().cloned().map(Part::Backend);
+        let elastic_ips = settings.elastic_ips.first().map(|_| Part::ElasticIps);
+        let addresses = settings.vips.iter().copied().map(Part::Vip).chain(elastic_ips);
+        ports.iter().map(Part::Port).chain(backends).chain(addresses.filter(move |_| !ports.is_empty()))
+    }
+
+    /// `seen` is what the sockets or HAProxy show of `part`.
+    fn state_of(&self, part: &Part, seen: Option<PartState>) -> PartState {
+        let before = self.declared.state(part);
+        let was_closed = before == PartState::Lacking(Lack::Closed);
+        match (part, seen) {
+            _ if self.is_witness(&self.settings.me) => PartState::Unknown,
+            // The other members have to know what the clients of a dead HAProxy used to get.
+            (_, None) if self.health().is_unhealthy() => before,
+            (_, None) => PartState::Unknown,
+            (_, Some(PartState::HostOnly)) if self.is_meant_for_clients(part) => {
+                PartState::Lacking(Lack::BoundElsewhere)
+            }
+            (Part::Port(port), Some(PartState::Served)) if self.reachability.is_closed(*port, was_closed) => {
+                PartState::Lacking(Lack::Closed)
+            }
+            (_, Some(state)) => state,
+        }
+    }
+
+    /// Returns true if another member offers the port to clients. The answer stands while that member restarts.
+    fn is_meant_for_clients(&self, port: &Part) -> bool {
+        let was_meant = self.declared.state(port) == PartState::Lacking(Lack::BoundElsewhere);
+        let mut theirs = self.other_servers().flatten().filter_map(|peer| peer.declared.get(port));
+        theirs
+            .any(|entry| entry.state == PartState::Served || (was_meant && entry.state == PartState::Unknown))
+    }
+
+    fn is_expected(&self, part: &Part, state: PartState) -> bool {
+        let is_told = || self.peers.values().any(|peer| peer.reachable && peer.declared.expects(part));
+        let works_on = |peer: &Peer| peer.declared.state(part).works();
+        let works_everywhere = || {
+            let is_member = self.raft.is_voter(&self.settings.me);
+            is_member && state.works() && self.other_servers().all(|peer| peer.is_some_and(works_on))
+        };
+        // Version 0.6 cannot say what it expects, and the image that brings the upgrade may be the broken one.
+        let worked_before_upgrade = || {
+            let older = self.other_servers().filter(|peer| peer.is_none_or(|peer| peer.declared.is_inferred));
+            older.map(|peer| peer.is_some_and(works_on)).min() == Some(true)
+        };
+        self.declared.expects(part) || is_told() || works_everywhere() || worked_before_upgrade()
+    }
+
+    /// The last report of each other voter that is no witness.
+    fn other_servers(&self) -> impl Iterator<Item = Option<&Peer>> {
+        let servers = self.raft.members().map(|(_, member)| member).filter(|member| !member.witness);
+        let others =
+            servers.filter(|member| member.name != self.settings.me && self.raft.is_voter(&member.name));
+        others.map(|member| self.peers.get(&member.name))
+    }
+}

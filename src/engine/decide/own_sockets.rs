@@ -1,0 +1,113 @@
+//! Interprets the listings of this host's sockets, for the probe task.
+//!
+//! The kernel does not tell vipd which program has a socket. But an HAProxy process closes a listener only if that frontend
+//! is disabled. So a socket that closes beside an unchanged HAProxy was another program's. That happens if NAT leads the
+//! clients from the service port to HAProxy, while a local server has the service port itself.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::ProbePlan;
+use super::timing::RELOAD_OVERLAP;
+use vipd_model::{Part, PartState, Time};
+
+#[derive(Debug, Default)]
+pub struct OwnSockets {
+    /// HAProxy's process, and since when it has been known.
+    process: Option<(u32, Time)>,
+    /// The parts that have worked beside that process, after its predecessor had stopped listening.
+    settled: BTreeMap<Part, PartState>,
+    /// The last addresses at which the other members could probe this one.
+    offered: Vec<SocketAddr>,
+}
+
+impl OwnSockets {
+    /// Notes HAProxy's process. If that is new, returns the time after which the sockets have to be listed once more.
+    pub fn follow(&mut self, now: Time, plan: &ProbePlan) -> Option<Duration> {
+        let process = plan.haproxy_process.filter(|_| plan.is_healthy && !plan.named_ports.is_empty());
+        if process != self.process.map(|(id, _)| id) {
+            (self.process, self.settled) = (process.map(|id| (id, now)), BTreeMap::new());
+        }
+        let (_, since) = self.process?;
+        Some(RELOAD_OVERLAP.saturating_sub(now.since(since))).filter(|left| !left.is_zero())
+    }
+
+    /// Corrects a listing that began at `began`.
+    pub fn correct(
+        &mut self,
+        began: Time,
+        plan: &ProbePlan,
+        addresses: &mut Vec<SocketAddr>,
+        parts: &mut BTreeMap<Part, PartState>,
+    ) {
+        let is_settled = self.process.is_some_and(|(_, since)| began.since(since) >= RELOAD_OVERLAP);
+        for (part, state) in parts.iter_mut() {
+            if state.works() && is_settled {
+                self.settled.insert(part.clone(), *state);
+            } else if let Some(before) = self.settled.get(part).filter(|_| plan.are_frontends_enabled) {
+                *state = *before;
+            }
+        }
+        // An HAProxy that has lost its last service port serves nobody. The others have to go on missing its ports.
+        if plan.is_healthy && !parts.is_empty() && parts.values().all(|state| state.is_lacking()) {
+            addresses.clone_from(&self.offered);
+        } else if !addresses.is_empty() || !is_settled {
+            self.offered.clone_from(addresses);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipd_model::Lack;
+
+    fn plan(process: Option<u32>, are_frontends_enabled: bool) -> ProbePlan {
+        let named_ports = [80].into_iter().collect();
+        ProbePlan {
+            named_ports,
+            is_healthy: true,
+            haproxy_process: process,
+            are_frontends_enabled,
+            ..ProbePlan::default()
+        }
+    }
+
+    /// Lists the only service port, and returns whether the member then lacks it.
+    fn lacks_port(sockets: &mut OwnSockets, second: u64, plan: &ProbePlan, is_bound: bool) -> bool {
+        let now = Time::from_millis(second * 1000);
+        let state = if is_bound { PartState::Served } else { PartState::Lacking(Lack::Unbound) };
+        let mut addresses = Vec::from_iter(is_bound.then_some(([10, 0, 1, 10], 80).into()));
+        let mut parts = [(Part::Port(80), state)].into();
+        sockets.follow(now, plan);
+        sockets.correct(now, plan, &mut addresses, &mut parts);
+        let is_lacking = parts.values().any(|state| state.is_lacking());
+        assert_eq!(
+            !addresses.is_empty(),
+            is_bound || is_lacking,
+            "only a lost port is probed while it is closed"
+        );
+        is_lacking
+    }
+
+    #[test]
+    fn only_haproxy_loses_a_port() {
+        let first = plan(Some(1), true);
+        for later in [plan(Some(2), true), plan(Some(1), false), plan(None, true)] {
+            let mut sockets = OwnSockets::default();
+            for second in [0, 3] {
+                assert!(!lacks_port(&mut sockets, second, &first, true));
+            }
+            assert!(!lacks_port(&mut sockets, 9, &first, false), "HAProxy has not changed");
+            assert!(lacks_port(&mut sockets, 10, &later, false), "{later:?}");
+        }
+    }
+
+    #[test]
+    fn the_old_process_may_close_its_port_late() {
+        let (mut sockets, reloaded) = (OwnSockets::default(), plan(Some(2), true));
+        assert!(!lacks_port(&mut sockets, 0, &reloaded, true));
+        assert!(lacks_port(&mut sockets, 3, &reloaded, false));
+    }
+}

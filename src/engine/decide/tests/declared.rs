@@ -1,0 +1,211 @@
+//! The declared parts: when they are expected, and what follows for `in-service` and for moves. The tests declare one port.
+
+use super::reload::current_tunable;
+use super::world::*;
+use super::zonal::dead;
+use crate::decide::*;
+use crate::ledger::{Cause, Command};
+use vipd_model::PartState::{HostOnly, Lacking, Served, Unknown};
+use vipd_model::*;
+
+const SHOP: Part = Part::Port(8080);
+pub(super) const UNBOUND: PartState = Lacking(Lack::Unbound);
+
+pub(super) fn list(parts: impl IntoIterator<Item = (Part, PartState)>) -> Declared {
+    parts.into_iter().map(|(part, state)| DeclaredPart { part, state, is_expected: false }).collect()
+}
+
+pub(super) fn shop(state: PartState) -> Declared {
+    list([(SHOP, state)])
+}
+
+fn expected(state: PartState) -> Declared {
+    [DeclaredPart { part: SHOP, state, is_expected: true }].into_iter().collect()
+}
+
+fn of_version_0_6(state: PartState) -> Declared {
+    let mut declared = shop(state);
+    declared.is_inferred = true;
+    declared
+}
+
+impl World {
+    /// Declares the port, and lets the local sockets show it in `state`.
+    pub(super) fn declares(&mut self, state: PartState) {
+        self.names_ports(&[8080]);
+        self.event(Event::Probed(ProbeView { parts: [(SHOP, state)].into(), ..ProbeView::default() }));
+    }
+
+    fn names_ports(&mut self, ports: &[u16]) {
+        let service_ports = ports.iter().copied().collect();
+        self.event(Event::Configured(Tunable { service_ports, ..current_tunable(self) }));
+    }
+
+    fn lists(&mut self, who: &str, declared: Declared) {
+        self.peer(who, |peer| (peer.applied, peer.declared) = (u64::MAX, declared));
+    }
+
+    fn gate(&self) -> String {
+        self.engine.not_in_service(true, false).unwrap_or_default()
+    }
+
+    /// Returns an owner with the port in the state `here`, which has just got the VIP from b. c is dead.
+    fn after_move(cause: Option<Cause>, here: PartState, at_b: &Declared) -> Self {
+        let mut w = Self::new();
+        w.claimed_by("b", 1, &[]);
+        w.declares(here);
+        w.peer("c", dead);
+        w.peer("b", |peer| (peer.reachable, peer.declared) = (false, at_b.clone()));
+        if cause.is_some() {
+            w.hand_over_for(cause, "b", "a", 1);
+        }
+        w.lead(2);
+        w.settle();
+        assert_eq!(w.ledger.owner(), Some(&name("a")));
+        w
+    }
+
+    /// Lets b come back, and returns whether it gets the VIP after `policy.min_hold_s`.
+    fn returns_to(&mut self, at_b: Declared) -> bool {
+        self.lists("b", at_b);
+        self.run(ms(9_900));
+        assert_eq!(self.transfers(), []);
+        self.run(ms(300));
+        self.transfers().first() == Some(&B)
+    }
+}
+
+#[test]
+fn a_part_is_expected_until_it_is_retired() {
+    let mut w = World::steady();
+    w.declares(UNBOUND);
+    w.lists("b", shop(Served));
+    w.lists("c", shop(Served));
+    assert_eq!(w.gate(), "", "the port is still being added");
+    w.declares(Served);
+    w.lists("b", shop(UNBOUND));
+    w.declares(UNBOUND);
+    assert_eq!(
+        w.gate(),
+        "it lacks port 8080 (nothing listens there), which the cluster used to serve; if that is intended, take it out \
+         of health.service_ports"
+    );
+    w.run(secs(15));
+    assert_eq!(w.transfers(), []);
+    w.names_ports(&[]);
+    assert_eq!(w.gate(), "");
+}
+
+#[test]
+fn a_part_is_not_expected_before_every_member_has_it() {
+    let mut w = World::steady();
+    w.lists("b", shop(Served));
+    w.lists("c", shop(UNBOUND));
+    w.declares(Served);
+    w.declares(UNBOUND);
+    assert_eq!(w.gate(), "");
+}
+
+#[test]
+fn a_new_host_learns_what_is_expected() {
+    for theirs in [expected(Served), of_version_0_6(HostOnly)] {
+        let mut w = World::steady();
+        w.lists("b", theirs.clone());
+        w.lists("c", theirs);
+        for (state, words) in [(Unknown, "has not seen port 8080"), (UNBOUND, "lacks port 8080")] {
+            w.declares(state);
+            assert!(w.gate().contains(words), "{}", w.gate());
+        }
+        w.declares(Served);
+        assert_eq!(w.gate(), "");
+    }
+}
+
+#[test]
+fn a_port_may_be_meant_for_the_host_alone() {
+    let mut w = World::steady();
+    w.declares(HostOnly);
+    for (at_b, is_lacking) in [(Unknown, false), (Served, true), (Unknown, true), (HostOnly, false)] {
+        w.lists("b", expected(at_b));
+        assert_eq!(w.gate().contains("own address"), is_lacking, "{at_b:?}");
+    }
+}
+
+#[test]
+fn a_drain_avoids_a_member_that_lacks_a_part() {
+    for (part, lack) in [
+        (SHOP, Lack::Unbound),
+        (Part::Backend("app".into()), Lack::Missing),
+        (Part::Vip(vip()), Lack::Unbound),
+    ] {
+        let mut w = World::steady();
+        w.lists("b", list([(part.clone(), Lacking(lack))]));
+        w.lists("c", list([(part.clone(), Served)]));
+        w.ask(1, Some("b"), TransferMode::Do);
+        assert!(
+            matches!(&w.answers[..], [(_, Err(Refusal::Worse(_, why)))] if why.contains(&part.to_string()))
+        );
+        w.order(2, Directive::Drain(name("a")), WhilePaused::Refuse);
+        w.run(ms(100));
+        assert_eq!(w.transfers(), [C], "{part}");
+    }
+}
+
+#[test]
+fn a_part_that_works_nowhere_is_no_drawback() {
+    let mut w = World::steady();
+    w.lists("b", shop(UNBOUND));
+    w.ask(1, Some("b"), TransferMode::Do);
+    w.run(ms(100));
+    assert_eq!(w.transfers(), [B]);
+}
+
+#[test]
+fn clients_return_for_a_lost_part() {
+    for cause in [None, Some(Cause::Health), Some(Cause::Stop), Some(Cause::Notice)] {
+        let mut w = World::after_move(cause, UNBOUND, &shop(Served));
+        assert!(w.returns_to(shop(Served)), "{cause:?}");
+        assert_eq!(w.cause(), Cause::Return);
+    }
+}
+
+#[test]
+fn an_operators_move_is_not_undone() {
+    for cause in [Cause::Operator, Cause::Drain] {
+        assert!(
+            !World::after_move(Some(cause), UNBOUND, &shop(Served)).returns_to(shop(Served)),
+            "{cause:?}"
+        );
+    }
+}
+
+#[test]
+fn a_part_that_is_lost_after_the_move_moves_nobody() {
+    for at_the_move in [Served, UNBOUND] {
+        let mut w = World::after_move(None, at_the_move, &expected(Served));
+        w.declares(Served);
+        w.declares(UNBOUND);
+        assert!(!w.returns_to(expected(Served)), "{at_the_move:?}");
+    }
+}
+
+#[test]
+fn a_part_that_the_clients_never_had_moves_nobody() {
+    assert!(!World::after_move(None, UNBOUND, &shop(UNBOUND)).returns_to(shop(Served)));
+}
+
+#[test]
+fn a_member_without_a_list_causes_no_return() {
+    let older = of_version_0_6(HostOnly);
+    assert!(!World::after_move(None, UNBOUND, &older).returns_to(older));
+}
+
+#[test]
+fn a_pause_delays_the_return() {
+    let mut w = World::after_move(None, UNBOUND, &shop(Served));
+    w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+    assert!(!w.returns_to(shop(Served)));
+    w.apply(Term(2), &Command::Resume);
+    w.run(ms(100));
+    assert_eq!(w.transfers(), [B]);
+}

@@ -18,7 +18,7 @@ const CLIENTS: usize = 50;
 const LAG_MS: &str = "1500";
 
 /// The previous release, which is the only other version that works in a cluster with this one.
-const PREVIOUS: &str = "0.5";
+const PREVIOUS: &str = "0.6";
 
 /// Returns the path at which `cluster/setup.sh released` has put `program` of the previous release.
 fn released(program: &str) -> PathBuf {
@@ -172,7 +172,38 @@ fn a_zonal_upgrade_resets_no_connection() {
     }
 }
 
-/// Version 0.5 hands over to any member that reports fewer proxies down.
+/// Version 0.6 reports no list of its declared parts.
+#[test]
+#[ignore = "release: it needs the previous release"]
+fn a_member_without_a_list_causes_no_move() {
+    let declared =
+        ["--set", "health.service_ports=[8080,8443]", "--set", r#"health.required_backends=["vip"]"#];
+    let options = [&["--no-vipd"], &declared[..], &LONG_CHECK_TIMEOUT[..]].concat();
+    let lab = Lab::up_with("upgradeparts", &options);
+    lab.ok(&["install", "all", released("vipd").to_str().unwrap()]);
+    lab.start_with_frontends("frontend second\n bind *:8443\n http-request return status 200\n", |_| {});
+    let old = lab.steady();
+    let (new, before) = (others(&old)[0], lab.status(&old).unwrap());
+    lab.restart_with(new, &programs_dir().join("vipd"));
+    lab.assert_nothing_moves(&before);
+
+    // The leader writes the status, so the warning needs a leader of this version.
+    lab.assert_transfer(&old, new);
+    let before = lab.wait_for_status(new, "it warns of the older members", |s| {
+        s.state == "steady"
+            && MEMBERS.into_iter().all(|m| s.has_problem("backend-unchecked", m) == (m != new))
+    });
+    let (_, page) = lab.vipctl_json(new, &["status"]);
+    assert!(page.to_string().contains("in-service and returns ignore the declared ports"), "{page}");
+    lab.haproxy_command(new, "disable frontend second");
+    lab.gauge_is(new, "vipd_haproxy_proxies_down", Some("1"));
+    lab.assert_nothing_moves(&before);
+
+    // Both versions report their required backends, so the failure of one still moves the clients.
+    lab.haproxy_command(new, "disable frontend vip");
+    lab.wait_for_takeover_from(new);
+}
+
 #[test]
 #[ignore = "release: it needs the previous release"]
 fn a_disabled_frontend_moves_nothing_across_versions() {

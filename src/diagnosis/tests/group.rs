@@ -76,7 +76,7 @@ fn three_members_in_three_zones_pass() {
 #[test]
 fn an_outdated_member_is_the_only_finding() {
     let mut status = status(three_members());
-    for (member, version) in status.members.iter_mut().zip(["0.5.0", "0.5.0", "0.3.0"]) {
+    for (member, version) in status.members.iter_mut().zip(["0.6.0", "0.6.0", "0.3.0"]) {
         member.version = version.into();
     }
     vipd_api::advice::add_too_old(&mut status);

@@ -82,9 +82,9 @@ fn an_older_members_denial_is_shown_whole() {
 fn outdated_members_share_one_problem() {
     let mut scene = Scene::steady();
     let mut of_older_leader = scene.view().status();
-    for (name, version) in [("az-b", "0.5.0"), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
+    for (name, version) in [("az-b", "0.6.0"), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
         scene.receive_report(name, proto::Member { version: version.into(), ..standby(name) });
-        assert_eq!(scene.view().status().problems.is_empty(), version == "0.5.0");
+        assert_eq!(scene.view().status().problems.is_empty(), version == "0.6.0");
     }
     let (problem, status) = (scene.only_problem(), scene.view().status());
     assert_eq!((problem.key.as_str(), status.clients.as_str()), ("too-old", "served"));

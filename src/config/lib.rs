@@ -317,6 +317,8 @@ pub struct HealthConfig {
     pub haproxy_serving: bool,
     /// The backends and frontends whose failure on one member moves its clients.
     pub required_backends: BTreeSet<String>,
+    /// Whether the file sets `required_backends`. An empty list says that no backend is worth a move.
+    pub are_backends_given: bool,
     pub http: Option<String>,
     /// The `HOST:PORT` addresses for TCP health checks. All of them must accept connections.
     pub tcp: Vec<String>,

@@ -10,6 +10,7 @@ use vipd_config::HealthConfig;
 use vipd_model::{Checkup, Health, Name, ProxiesDown};
 
 const CHECK: &str = "haproxy";
+const BACKENDS_CHECK: &str = "backends";
 
 /// Reports the member's health. `checkup` holds the health check results, and `me` shows whether the kernel has refused
 /// to add the VIP.
@@ -64,6 +65,31 @@ fn proxies_down(down: &ProxiesDown) -> Finding {
         }
     };
     Finding::new(level, CHECK, down.why.clone(), why, format!("{repair}; {PROXIES_MAY_DIFFER}"))
+}
+
+/// Asks the operator to set `health.required_backends`. `working` has the backends that work now.
+pub fn undeclared_backends(working: &[String]) -> Finding {
+    // Never propose an empty list, which would end the warning.
+    let names = if working.is_empty() { r#"["NAME"]"#.to_owned() } else { format!("{working:?}") };
+    Finding::new(
+        Level::Warn,
+        BACKENDS_CHECK,
+        "HAProxy has several backends, and health.required_backends is not set",
+        "a member that loses its path to one backend keeps its clients",
+        format!(
+            "add required_backends = {names} to [health] for all members. Keep only the names that are worth a move; an \
+             empty list ends this warning"
+        ),
+    )
+}
+
+/// Keeps only one member's warning of [`undeclared_backends`], because one decision settles them all. Prefers that of the
+/// owner, whose backends the clients use now.
+pub fn ask_for_backends_once(findings: &mut Vec<proto::Finding>, owner: Option<&str>) {
+    let warnings = findings.iter().filter(|found| found.check == BACKENDS_CHECK);
+    let kept = warnings.min_by_key(|found| Some(found.member.as_str()) != owner).cloned();
+    findings.retain(|found| found.check != BACKENDS_CHECK);
+    findings.extend(kept);
 }
 
 pub fn second_process(member: &Name, checkup: &Checkup) -> Option<Finding> {

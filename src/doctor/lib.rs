@@ -320,8 +320,11 @@ impl Doctor {
         health_findings.extend(address(&status, &me));
         // Run the host checks and the EC2 checks concurrently, because either may be slow and the requesting member has
         // a timeout.
-        let (mut all, of_ec2) = tokio::join!(of_host, self.of_ec2_in_time(&status, &mut me));
+        let proposal = vipd_health::propose_backends(&config.health);
+        let (mut all, proposal, of_ec2) =
+            tokio::join!(of_host, proposal, self.of_ec2_in_time(&status, &mut me));
         all.extend(health_findings);
+        all.extend(proposal.as_deref().map(health::undeclared_backends));
         all.extend(of_ec2);
         all
     }
@@ -480,6 +483,7 @@ impl Examiner for Doctor {
             let of_ports = service_ports::judge(member, status, &examined);
             findings.extend(of_ports.into_iter().map(|finding| finding.of(name)));
         }
+        health::ask_for_backends_once(&mut findings, status.owner.as_deref());
         proto::Diagnosis { cluster: status.cluster.clone(), findings, set_up_by_init: status.set_up_by_init }
     }
 

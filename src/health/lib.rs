@@ -46,6 +46,7 @@ use self::http::HttpCheck;
 pub use self::http::{Target, UrlError};
 use self::judge::{Judge, Probe, Verdict};
 use self::proxies::Load;
+pub use self::proxies::propose_backends;
 use self::socket::RuntimeSocket;
 use self::tcp::TcpCheck;
 use vipd_config::{HealthConfig, InForce};

@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use vipd_model::{Backends, ProxiesDown};
+use vipd_config::HealthConfig;
+use vipd_model::{Backends, ProxiesDown, REQUIRED_BACKENDS_MAX};
 
 /// Both commands need only the `user` privilege level. The arguments of `show stat` select frontends and backends, but
 /// not servers (management guide, section 9.3).
@@ -73,6 +74,26 @@ pub(super) async fn read(path: &Path, required: &BTreeSet<String>) -> Option<Rea
     Some(reading)
 }
 
+/// Returns the backends that work now, if HAProxy has several and `health.required_backends` is absent. Returns `None` if the
+/// operator has nothing to decide, or if HAProxy does not respond.
+pub async fn propose_backends(config: &HealthConfig) -> Option<Vec<String>> {
+    if config.are_backends_given || !config.reads_backends() {
+        return None;
+    }
+    let answer = ask(config.haproxy_socket.as_deref()?, COMMANDS).await?;
+    proposal(&split(&answer)?.1)
+}
+
+/// A single backend needs no name, because clients leave an HAProxy that has no working backend.
+fn proposal(proxies: &[Proxy<'_>]) -> Option<Vec<String>> {
+    let backends = || proxies.iter().filter(|proxy| proxy.has_servers());
+    // A `listen` section has two rows, and is down if either is.
+    let down: BTreeSet<&str> =
+        proxies.iter().filter(|proxy| proxy.is_down()).map(|proxy| proxy.name).collect();
+    let working = backends().filter(|proxy| !down.contains(proxy.name)).take(REQUIRED_BACKENDS_MAX);
+    (backends().count() > 1).then(|| working.map(|proxy| proxy.name.to_owned()).collect())
+}
+
 async fn ask(path: &Path, commands: &[u8]) -> Option<String> {
     let exchange = async {
         let mut stream = UnixStream::connect(path).await.ok()?;
@@ -92,18 +113,21 @@ fn has_unchecked_server(servers: &str) -> bool {
     column.is_some_and(|column| rows.any(|mut row| matches!(row.nth(column), Some("INI" | "* INI"))))
 }
 
-/// Parses the responses to `show info` and `show stat`. Returns `None` unless both end with an empty line, because a
+/// Splits the responses to `show info` and `show stat`. Returns `None` unless both end with an empty line, because a
 /// truncated response could be missing some proxies.
-pub(super) fn parse(answer: &str, required: &BTreeSet<String>) -> Option<Reading> {
+fn split(answer: &str) -> Option<(Info<'_>, Vec<Proxy<'_>>)> {
     let (info, rest) = answer.split_once("\n\n")?;
     let (table, _) = rest.split_once("\n\n")?;
-    let info = Info(info);
+    let mut lines = table.lines();
+    let columns = Columns::of(lines.next()?.strip_prefix("# ")?)?;
+    Some((Info(info), lines.filter_map(|line| columns.proxy(line)).collect()))
+}
+
+pub(super) fn parse(answer: &str, required: &BTreeSet<String>) -> Option<Reading> {
+    let (info, proxies) = split(answer)?;
     if info.number("Stopping") == 1 {
         return None;
     }
-    let mut lines = table.lines();
-    let columns = Columns::of(lines.next()?.strip_prefix("# ")?)?;
-    let proxies: Vec<Proxy<'_>> = lines.filter_map(|line| columns.proxy(line)).collect();
     Some(Reading {
         load: load(&info, &proxies),
         is_idle: info.number("Idle_pct") >= IDLE_PERCENT,
@@ -161,8 +185,7 @@ fn down(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> ProxiesDown {
 }
 
 fn backends(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> Backends {
-    let with_servers =
-        proxies.iter().filter(|proxy| !proxy.is_frontend && (proxy.has_servers_up || proxy.is_down()));
+    let with_servers = proxies.iter().filter(|proxy| proxy.has_servers());
     let mut backends =
         Backends { has_server: with_servers.map(|proxy| !proxy.is_down()).max(), ..Backends::default() };
     for name in required {
@@ -225,6 +248,11 @@ impl Proxy<'_> {
     /// statistics page, for example) as `UP`.
     fn is_down(&self) -> bool {
         matches!(self.status, "DOWN" | "STOP" | "PAUSED")
+    }
+
+    /// Returns true for a backend with servers, whether they work or not.
+    fn has_servers(&self) -> bool {
+        !self.is_frontend && (self.has_servers_up || self.is_down())
     }
 
     fn why_down(&self) -> String {
@@ -347,6 +375,21 @@ mod tests {
         let states = [backends.up, backends.down, backends.missing].map(Vec::from_iter);
         assert_eq!(states, [["shop"], ["mail"], ["typo"]]);
         assert!(why.starts_with("frontend mail is disabled"), "{why}");
+    }
+
+    #[test]
+    fn the_working_ones_of_several_backends_are_proposed() {
+        let propose = |rows: &[&str]| {
+            let answer = format!("Pid: 1\n\n# {}\n{}\n\n", Columns::NAMES.join(","), rows.join("\n"));
+            let (_, proxies) = split(&answer).unwrap();
+            proposal(&proxies)
+        };
+        let (shop, mail) = ("shop,BACKEND,UP,0,1,0,,0,1,0", "mail,BACKEND,UP,0,1,0,,0,1,0");
+        assert_eq!(propose(&[shop, "stats,BACKEND,UP,0,1,0,,0,0,0"]), None);
+        assert_eq!(propose(&[shop, mail]).unwrap(), ["shop", "mail"]);
+        assert_eq!(propose(&[shop, "db,BACKEND,DOWN,0,1,0,,0,0,0"]).unwrap(), ["shop"]);
+        assert_eq!(propose(&[shop, mail, "mail,FRONTEND,PAUSED,0,9,0,0,,,"]).unwrap(), ["shop"]);
+        assert_eq!(propose(&[shop; 100]).unwrap().len(), REQUIRED_BACKENDS_MAX);
     }
 
     #[test]

@@ -143,8 +143,9 @@ fn an_outdated_bundle_needs_roll_back(operator: &Operator<'_>, host: &Booted) {
         |options: &str, dir: &str| format!("{INSTALL} --replace-all {options} - < {dir}/az-a.bundle");
     let refusal = "does not know this host's last change";
     operator.assert_refused(host, &install("", "outdated"), refusal);
-    operator
-        .ok("printf '[health]\\nfall = 7\\n' >>outdated/group.toml; vipctl init --dir outdated --offline");
+    operator.ok(
+        "sed -i '/^required_backends/a fall = 7' outdated/group.toml; vipctl init --dir outdated --offline",
+    );
     operator.assert_refused(host, &install("--discard-edits", "outdated"), refusal);
     assert!(operator.ok(&install("--roll-back", "outdated")).contains("policy.min_hold_s: removed 7"));
     operator.assert_refused(host, &install("", "edge"), refusal);

@@ -41,6 +41,7 @@ pub(super) fn health(c: &mut Checker, health: Option<&raw::Health>, has_socket: 
         haproxy_socket: socket.and_then(|v| c.haproxy_socket(v)),
         haproxy_serving: serving.is_none_or(|flag| *flag.get_ref()),
         required_backends: health.map(|h| required_backends(c, h)).unwrap_or_default(),
+        are_backends_given: health.is_some_and(|h| h.required_backends.is_some()),
         http: http.and_then(|v| {
             c.url(v, &["http://"], |value| Reason::NotUrl {
                 key: "health.http",

@@ -52,7 +52,7 @@ use crate::{Output, certs, iam_policy, render};
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 80 --port 443
+  vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 80 --port 443 --required-backend shop
   vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 443 --elastic-ip eipalloc-0a1b2c3d --clients 0.0.0.0/0
   vipctl init lb-1=10.0.1.10 lb-2=10.0.2.10 --witness 10.0.3.10 --vip 192.168.77.10 --route-table rtb-0a")]
 pub(crate) struct Arguments {
@@ -78,6 +78,9 @@ pub(crate) struct Arguments {
     #[arg(long = "port", value_name = "PORT", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     ports: Vec<u16>,
+    /// A backend in haproxy.cfg whose failure on one member moves that member's clients
+    #[arg(long = "required-backend", value_name = "NAME", value_delimiter = ',')]
+    required_backends: Vec<String>,
     /// Where the clients are; 0.0.0.0/0 is the internet [default for a VIP: the VPC's CIDRs]
     #[arg(long, value_name = "CIDR")]
     clients: Vec<Cidr>,

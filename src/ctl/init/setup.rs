@@ -220,6 +220,7 @@ impl Setup {
         add(&mut self.group.elastic_ips, &arguments.elastic_ips);
         add(&mut self.group.route_tables, &arguments.route_tables);
         add(&mut self.ports, &arguments.ports);
+        self.require_backends(&arguments.required_backends);
         add(&mut self.clients, &arguments.clients);
         self.untracked |= arguments.untracked;
         add(&mut self.operators, &arguments.operators);
@@ -231,6 +232,16 @@ impl Setup {
         if let Some(routing) = arguments.routing {
             self.group.is_zonal = routing == Routing::Zonal;
         }
+    }
+
+    /// Adds `names` to `health.required_backends`. Without any, an absent key stays absent, and an empty list stays empty.
+    fn require_backends(&mut self, names: &[String]) {
+        const KEY: &str = "health.required_backends";
+        let listed = self.group.settings.get(KEY).cloned();
+        let mut all: Vec<String> =
+            listed.and_then(|list| serde_json::from_value(list).ok()).unwrap_or_default();
+        add(&mut all, names);
+        self.group.settings.set_list(KEY, &all);
     }
 
     /// Drops the entries of `homes` that no longer apply, for instance because the user deleted a member or a table.

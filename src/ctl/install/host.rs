@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+use vipd_config::HealthConfig;
 use vipd_config::bundle::Bundle;
 use vipd_diagnosis::finding::Level;
 use vipd_diagnosis::host::Root;
-use vipd_diagnosis::{haproxy, host};
+use vipd_diagnosis::{haproxy, health, host};
 use vipd_model::Vip;
 use vipd_net::survey::{self, Network};
 
@@ -80,6 +81,16 @@ pub(super) fn missing_wildcard(network: &Network) -> Option<String> {
          bind *:PORT in haproxy.cfg"
             .to_owned()
     })
+}
+
+/// Returns a warning if the operator still has to set `health.required_backends`. Only the first member with HAProxy warns,
+/// so that a rollout shows the warning once.
+pub(super) async fn undeclared_backends(bundle: &Bundle, config: &HealthConfig) -> Option<String> {
+    if bundle.group.hosts.iter().find(|host| !host.is_witness)?.name != bundle.member {
+        return None;
+    }
+    let found = health::undeclared_backends(&vipd_health::propose_backends(config).await?);
+    Some(format!("{}, so {}. In group.toml, {}. Then run vipctl init", found.finding, found.why, found.mend))
 }
 
 /// Returns the first HAProxy runtime socket that responds and is accessible to vipd's systemd unit.

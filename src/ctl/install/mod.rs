@@ -119,6 +119,7 @@ pub(crate) async fn run(arguments: &Arguments, output: Output) -> Result<ExitCod
         let is_forced = arguments.roll_back || installed.is_none();
         plan.files.extend(revision::follow(&bundle, is_forced));
     }
+    page.warnings.extend(host::undeclared_backends(&bundle, &plan.config.health).await);
     let verb = if was_running && !plan.needs_restart { "reload" } else { "restart" };
     page.action = if was_running { verb } else { "start" };
     page.written = plan.files.iter().map(|change| change.path.clone()).collect();

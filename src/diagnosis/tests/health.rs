@@ -2,7 +2,7 @@
 
 use super::host::Host;
 use crate::finding::Level;
-use crate::health::{judge, missing_socket};
+use crate::health::{ask_for_backends_once, judge, missing_socket, undeclared_backends};
 use vipd_api::proto;
 use vipd_config::HealthConfig;
 use vipd_model::{Checkup, Health, ProxiesDown};
@@ -84,4 +84,15 @@ fn a_missing_socket_fails_without_other_checks() {
     assert_eq!(level(&host, SOCKET), Some(Level::Fail));
     assert_eq!(level(&host, &format!("{SOCKET}{TCP}")), Some(Level::Warn));
     assert_eq!(level(&host.with("run/haproxy/admin.sock", ""), SOCKET), None);
+}
+
+#[test]
+fn one_member_asks_for_the_backends() {
+    for (owner, line) in [(Some("az-b"), r#"= ["shop", "api"]"#), (None, r#"= ["NAME"]"#)] {
+        let working = ["shop", "api"].map(String::from);
+        let mut findings =
+            vec![undeclared_backends(&[]).of("az-a"), undeclared_backends(&working).of("az-b")];
+        ask_for_backends_once(&mut findings, owner);
+        assert!(findings.len() == 1 && findings[0].mend.contains(line), "{findings:?}");
+    }
 }

@@ -380,3 +380,22 @@ async fn init_warns_of_what_aws_will_refuse() {
     let page = machine.edit_and_init("\"rtb-0a\"", &tables.join(", ")).await;
     assert!(page["warnings"].to_string().contains("IAM allows"), "{page}");
 }
+
+#[tokio::test]
+async fn required_backends_reach_every_bundle() {
+    let refusal = Machine::new().refusal(&[&NAMED, &OFFLINE, &["--required-backend", "my shop"]]).await;
+    assert!(refusal.contains("not the name of a backend"), "{refusal}");
+
+    let machine = Machine::with_group().await;
+    assert!(!machine.configuration("az-a").health.are_backends_given);
+    for names in ["shop", "api,shop"] {
+        let (code, page) = machine.init(&[&["--offline", "--required-backend", names]]).await;
+        assert_eq!(code, 0, "{page}");
+        assert_eq!(short_steps(&page["next"]), INSTALLS);
+    }
+    assert_eq!(Vec::from_iter(machine.configuration("az-c").health.required_backends), ["api", "shop"]);
+
+    machine.edit_and_init(r#"required_backends = ["shop", "api"]"#, "required_backends = []").await;
+    let health = machine.configuration("az-b").health;
+    assert!(health.are_backends_given && health.required_backends.is_empty());
+}

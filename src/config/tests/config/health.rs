@@ -28,6 +28,8 @@ fn required_backends_are_a_set_of_names() {
     let named = health("[health]\nrequired_backends = [\"web\", \"db.eu:1\", \"web\"]");
     assert_eq!(Vec::from_iter(&named.required_backends), ["db.eu:1", "web"]);
     assert!(health("").required_backends.is_empty());
+    assert!(!health("[health]").are_backends_given);
+    assert!(health("[health]\nrequired_backends = []").are_backends_given);
 }
 
 #[test]

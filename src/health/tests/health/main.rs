@@ -149,6 +149,7 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
 fn config(socket: Option<&Path>, http: Option<String>) -> HealthConfig {
     HealthConfig {
         required_backends: Default::default(),
+        are_backends_given: false,
         service_ports: Default::default(),
         haproxy_socket: socket.map(Path::to_owned),
         http,

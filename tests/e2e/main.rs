@@ -34,6 +34,7 @@ mod chaos;
 mod clones;
 mod compare;
 mod crash_loop;
+mod declared;
 mod disk;
 mod doctor;
 mod doctor_ports;

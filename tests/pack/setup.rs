@@ -8,12 +8,18 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Output;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
+
+use serde_json::Value;
 
 use crate::booted::Booted;
 use crate::package::package;
 use crate::tools::{BOUND, holds, read, text, until};
-use crate::walk::{APPLICATION, MEMBERS, StopOnDrop, Vpc, install_haproxy, ip, run_application};
+use crate::walk::{
+    APPLICATION, MEMBERS, StopOnDrop, Vpc, install_haproxy, ip, run_application, run_client,
+    wait_for_responses, wait_until_served_by,
+};
 use crate::year::{edit_and_apply, remove_cluster};
 use vipd_testkit::tool::cache;
 
@@ -49,6 +55,16 @@ pub fn with_package(host: Booted) -> Booted {
     host.ok(&["dpkg", "--install", "/root/vipd.deb"]);
     host.put(LAB_EC2.0, LAB_EC2.1.as_bytes());
     host
+}
+
+fn boot_members(vpc: &Vpc) -> Vec<Booted> {
+    std::thread::scope(|scope| {
+        let boot = |member| {
+            vpc.ok(&["ec2", "eni", member, "--source-dest-check", "on"]);
+            scope.spawn(move || with_package(vpc.host(member)))
+        };
+        MEMBERS.map(boot).into_iter().map(|host| host.join().unwrap()).collect()
+    })
 }
 
 /// The operator's machine, which is a client too.
@@ -225,14 +241,7 @@ fn install_overwrites_nothing_unasked() {
 #[ignore = "release: it boots one more host"]
 fn the_readmes_commands_set_up_a_vip() {
     let vpc = Vpc::up("setup");
-    let hosts: Vec<_> = std::thread::scope(|scope| {
-        let vpc = &vpc;
-        let boot = |member| {
-            vpc.ok(&["ec2", "eni", member, "--source-dest-check", "on"]);
-            scope.spawn(move || with_package(vpc.host(member)))
-        };
-        MEMBERS.map(boot).into_iter().map(|host| host.join().unwrap()).collect()
-    });
+    let hosts = boot_members(&vpc);
     let (operator, over) = (Operator::new(&vpc, &hosts), AtomicBool::new(false));
     let listener = vpc.on_client(|| TcpListener::bind(APPLICATION).unwrap());
     listener.set_nonblocking(true).unwrap();
@@ -276,4 +285,67 @@ fn a_witness_is_installed_without_haproxy() {
         (host.show("vipd", "ActiveState"), host.show("vipd", "UnitFileState")),
         ("active".into(), "enabled".into())
     );
+}
+
+fn edit_haproxy_cfg(host: &Booted, script: &str) {
+    host.ok(&["sed", "-i", script, "/etc/haproxy/haproxy.cfg"]);
+    host.ok(&["systemctl", "restart", "haproxy.service"]);
+}
+
+fn status(host: &Booted) -> Value {
+    serde_json::from_slice(&host.run(&["vipctl", "-o", "json", "status"]).stdout).unwrap()
+}
+
+/// Sets up a cluster with a second backend and no required one, and checks that `install` warns once.
+fn set_up_with_canary(operator: &Operator<'_>, hosts: &[Booted]) {
+    for host in hosts {
+        install_haproxy(host);
+        edit_haproxy_cfg(host, &format!("$a backend canary\\n server canary {APPLICATION}"));
+    }
+    let lines = readme_lines().into_iter().take_while(|line| !line.starts_with("curl"));
+    let said: String =
+        lines.map(|line| operator.ok(&line.replace("--required-backend application", ""))).collect();
+    assert_eq!(said.matches(r#"required_backends = ["application", "canary"]"#).count(), 1, "{said}");
+}
+
+/// A mere stop of vipd would leave the clients on this host, whose VIP the removal then deletes.
+#[test]
+#[ignore = "release: it boots three more hosts"]
+fn removing_the_package_hands_over_despite_drawbacks() {
+    let vpc = Vpc::up("remove");
+    let hosts = boot_members(&vpc);
+    let (operator, over) = (Operator::new(&vpc, &hosts), AtomicBool::new(false));
+    let listener = vpc.on_client(|| TcpListener::bind(APPLICATION).unwrap());
+    listener.set_nonblocking(true).unwrap();
+    let seen = Mutex::new(Vec::new());
+    std::thread::scope(|scope| {
+        let _ends = StopOnDrop([&over, &over]);
+        scope.spawn(|| run_application(&listener, &over));
+        set_up_with_canary(&operator, &hosts);
+        let page = status(&hosts[0]);
+        let first = MEMBERS.into_iter().position(|member| page["owner"] == member).unwrap();
+        let (owner, standbys) = (&hosts[first], [&hosts[(first + 1) % 3], &hosts[(first + 2) % 3]]);
+        for standby in standbys {
+            edit_haproxy_cfg(standby, "s/server canary .*/& disabled/");
+        }
+        until("both standbys have a backend down", BOUND * 2, || {
+            let page = status(owner);
+            let count =
+                page["members"].as_array().into_iter().flatten().filter(|m| m["proxies_down"] == 1).count();
+            holds(count == 2, || page.to_string())
+        });
+        owner.ok(&["vipctl", "in-service", "--all", "--wait", "30s"]);
+        let drain = owner.run(&["vipctl", "drain", MEMBERS[first]]);
+        assert_eq!(drain.status.code(), Some(4), "{drain:?}");
+
+        vpc.on_client(|| wait_until_served_by(MEMBERS[first]));
+        scope.spawn(|| vpc.on_client(|| run_client(&over, &seen)));
+        wait_for_responses(&seen, MEMBERS[first]);
+        owner.ok(&["dpkg", "--remove", "vipd"]);
+        let page = status(standbys[0]);
+        assert_ne!(page["owner"], MEMBERS[first], "{page}");
+        wait_for_responses(&seen, page["owner"].as_str().unwrap());
+        let responses = seen.lock().unwrap().clone();
+        assert!(responses.iter().all(Result::is_ok), "{responses:?}");
+    });
 }

@@ -166,7 +166,7 @@ pub fn run_client(over: &AtomicBool, seen: &Mutex<Vec<Result<String, String>>>) 
 }
 
 /// Waits until `member` has served 50 more of the client's requests.
-fn wait_for_responses(seen: &Mutex<Vec<Result<String, String>>>, member: &str) {
+pub fn wait_for_responses(seen: &Mutex<Vec<Result<String, String>>>, member: &str) {
     let before = seen.lock().unwrap().len();
     until(&format!("{member} serves the client"), BOUND, || {
         let seen = seen.lock().unwrap();
@@ -329,7 +329,7 @@ fn start_all(hosts: &[Booted]) {
     }
 }
 
-fn wait_until_served_by(member: &str) {
+pub fn wait_until_served_by(member: &str) {
     until(&format!("the client is served by {member}"), BOUND, || {
         let answer = request_vip()?;
         holds(answer == ip(member), || answer)

@@ -1,0 +1,77 @@
+//! Clients get the ports and backends that the operator has declared.
+
+use serde_json::Value;
+
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, holds, until};
+use crate::status::others;
+
+const SECOND_FRONTEND: &str = "frontend second\n bind *:8443\n http-request return status 200\n";
+
+fn elements(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn reboot_without_second_port(lab: &Lab, member: &str) {
+    lab.ok(&["kill", member]);
+    let path = lab.dir.join(member).join("haproxy.cfg");
+    std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace(SECOND_FRONTEND, "")).unwrap();
+    lab.ok(&["start", member]);
+}
+
+#[test]
+fn a_lost_port_fails_in_service_and_clients_return() {
+    let options = ["--no-vipd", "--set", "health.service_ports=[8080,8443]", "--set", "policy.min_hold_s=1"];
+    let lab = Lab::up_with("lostport", &[&options[..], &LONG_CHECK_TIMEOUT[..]].concat());
+    lab.start_with_frontends(SECOND_FRONTEND, |_| {});
+    let owner = lab.steady();
+    lab.ok(&["vipctl", &owner, "--", "in-service", "--all", "--wait", "20s"]);
+    until("every member expects the second port", BOUND, || {
+        let (_, status) = lab.vipctl_json(&owner, &["status"]);
+        let parts = elements(&status["members"]).iter().flat_map(|m| elements(&m["declared"]["parts"]));
+        let count = parts.filter(|part| part["name"] == "8443" && part["expected"] == true).count();
+        holds(count == 3, || status.to_string())
+    });
+
+    // The operator ignores the first failure, so both standbys get the bad file.
+    for standby in others(&owner) {
+        reboot_without_second_port(&lab, standby);
+        until("in-service names the port, and how to retire it", BOUND * 2, || {
+            let (code, page) = lab.vipctl_json(&owner, &["in-service", "--all"]);
+            let said = page.to_string();
+            let is_named = said.contains(&format!("{standby}: it lacks port 8443"));
+            holds(code == 4 && is_named && said.contains("health.service_ports"), || said)
+        });
+        lab.ok(&["vipctl", &owner, "--", "in-service", "--all", "--votes", "--wait", "20s"]);
+    }
+    let request = || lab.get("client", &format!("{VIP}:8443"), "/");
+    until("the owner still serves the second port", BOUND, request);
+
+    lab.ok(&["kill", &owner]);
+    lab.wait_for_takeover_from(&owner);
+    assert!(request().is_err(), "the failover has to cost the second port");
+    lab.ok(&["start", &owner]);
+    until("the clients have the second port again", BOUND * 3, request);
+    lab.client_reaches(&owner);
+}
+
+#[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
+fn doctor_asks_for_the_backends_once() {
+    let backends =
+        "backend shop\n server one 127.0.0.1:8404\nbackend old\n server one 127.0.0.1:8404 disabled\n";
+    for (setting, count) in [("health.required_backends=", 1), ("health.required_backends=[]", 0)] {
+        let options = [&["--no-vipd", "--set", setting], &LONG_CHECK_TIMEOUT[..]].concat();
+        let lab = Lab::up_with(&format!("propose{count}"), &options);
+        lab.start_with_frontends(backends, |_| {});
+        let (_, page) = lab.vipctl_json(&lab.steady(), &["doctor"]);
+        let findings = page["findings"].as_array().unwrap();
+        let warnings: Vec<&Value> = findings.iter().filter(|found| found["check"] == "backends").collect();
+        assert_eq!(warnings.len(), count, "{page}");
+        for warning in warnings {
+            assert!(
+                warning["mend"].as_str().unwrap().contains(r#"required_backends = ["shop"]"#),
+                "{warning}"
+            );
+        }
+    }
+}

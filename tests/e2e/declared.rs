@@ -11,11 +11,18 @@ fn elements(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
+/// Names each process, because a lab with `--no-vipd` would not start vipd otherwise.
+fn boot(lab: &Lab, member: &str) {
+    for process in ["haproxy", "vipd"] {
+        lab.ok(&["start", member, "--only", process]);
+    }
+}
+
 fn reboot_without_second_port(lab: &Lab, member: &str) {
     lab.ok(&["kill", member]);
     let path = lab.dir.join(member).join("haproxy.cfg");
     std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace(SECOND_FRONTEND, "")).unwrap();
-    lab.ok(&["start", member]);
+    boot(lab, member);
 }
 
 #[test]
@@ -49,7 +56,7 @@ fn a_lost_port_fails_in_service_and_clients_return() {
     lab.ok(&["kill", &owner]);
     lab.wait_for_takeover_from(&owner);
     assert!(request().is_err(), "the failover has to cost the second port");
-    lab.ok(&["start", &owner]);
+    boot(&lab, &owner);
     until("the clients have the second port again", BOUND * 3, request);
     lab.client_reaches(&owner);
 }

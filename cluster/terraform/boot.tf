@@ -21,6 +21,7 @@ locals {
         assume_role_arn = var.assume_role_arn
         create_missing  = var.create_missing
         service_ports   = var.service_ports
+        backends        = var.required_backends
         operators       = length(var.operator_cidrs) > 0
         monitoring      = length(var.monitoring_cidrs) > 0
         crl             = var.crl_pem == null ? false : trimspace(var.crl_pem) != ""

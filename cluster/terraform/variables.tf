@@ -157,6 +157,16 @@ variable "service_ports" {
   default     = [80, 443]
 }
 
+variable "required_backends" {
+  description = "The backends in haproxy.cfg whose failure on one member moves its clients (health.required_backends). An empty list says that none is worth a move."
+  type        = list(string)
+  default     = null
+  validation {
+    condition     = var.required_backends == null ? true : length(var.required_backends) <= 64 && alltrue([for name in var.required_backends : can(regex("^[A-Za-z0-9_.:-]{1,100}$", name))])
+    error_message = "Set required_backends to at most 64 names from haproxy.cfg, each in a string of its own."
+  }
+}
+
 variable "operator_cidrs" {
   description = "Where vipctl asks from over the network (admin.listen in vipd.toml). None: the port stays closed."
   type        = list(string)

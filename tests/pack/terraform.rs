@@ -61,6 +61,7 @@ fn values(all: bool) -> Vec<(&'static str, &'static str)> {
         ("jsonencode(vips)", "[\"192.168.77.10/32\",\"fd00:77::10/128\"]"),
         ("jsonencode(elastic_ips)", "[\"eipalloc-0a1b2c3d\"]"),
         ("jsonencode(service_ports)", "[80,443]"),
+        ("jsonencode(backends)", "[\"shop\"]"),
         ("jsonencode(routing)", "\"zonal\""),
         ("table_zones", "\"rtb-0a1b2c3d\" = \"eu-west-1a\", \"rtb-0a1b2c3e\" = \"none\""),
         ("jsonencode(route_tables)", tables),
@@ -94,7 +95,7 @@ fn vipd_toml(all: bool) -> String {
                 is_included = all
             }
             Some("if routing != \"single\"" | "if table_zones != \"\"") => is_included = all,
-            Some("if length(elastic_ips) > 0") => is_included = all,
+            Some("if length(elastic_ips) > 0" | "if backends != null") => is_included = all,
             Some("if overlay" | "if length(service_ports) > 0" | "endif") => is_included = true,
             Some(other) => panic!("this test does not know the directive {other}"),
             None if is_included => *members.as_mut().unwrap_or(&mut text) += &format!("{line}\n"),
@@ -123,6 +124,7 @@ fn vipd_accepts_terraforms_file() {
         );
         assert_eq!(config.aws.route_tables.len(), if all { 0 } else { 2 });
         assert_eq!((config.aws.route_table_tag.is_some(), config.aws.create_missing), (all, all));
+        assert_eq!(config.health.required_backends.contains("shop"), all);
         assert_eq!(config.tls.crl.is_some(), all);
         assert_eq!(config.health.http, None, "an operator's haproxy.cfg need not have a health page");
     }

@@ -111,6 +111,7 @@ def check_single_owner(edge: dict[str, Any]) -> None:
     assert [(one["SourceDestCheck"], len(one["PrivateIpAddresses"])) for one in interfaces] == [(False, 1)] * 3, interfaces
     config = replaced_hosts_config("edge", edge)
     assert (list(config["vip"]), list(config["aws"])) == (["addresses"], ["route_tables", "create_missing"]), config
+    assert "required_backends" not in config["health"], config
     assert client_rules(edge) == {("10.0.0.0/16", 80), ("10.0.0.0/16", 443), ("10.0.9.0/24", 7401)}, client_rules(edge)
     statements = policy(edge, "bare")
     assert set(statements) == {"Look", "Swap"} and statements["Look"] == look("NetworkInterfaces", "RouteTables"), statements
@@ -143,6 +144,7 @@ def check_zonal(group: dict[str, Any], tables: list[str]) -> None:
     config, ids = replaced_hosts_config("zonal", group), group["elastic_ip_allocation_ids"]
     assert config["vip"] == {"addresses": ["192.168.77.20/32"], "elastic_ips": ids, "routing": "zonal"} and len(ids) == 2, config
     assert config["aws"]["table_zones"] == {tables[0]: "eu-west-1a", tables[1]: "none"}, config
+    assert config["health"]["required_backends"] == ["shop", "api"], config
     statements = policy(group, "booted")
     assert set(statements) == {"Look", "Swap", "MoveElasticIps"}, statements
     assert statements["Look"] == look("NetworkInterfaces", "RouteTables", "Subnets", "Addresses"), statements
@@ -163,6 +165,7 @@ def check_zonal(group: dict[str, Any], tables: list[str]) -> None:
 def check_elastic_ips_only(group: dict[str, Any]) -> None:
     config = replaced_hosts_config("public", group)
     assert config["vip"] == {"elastic_ips": group["elastic_ip_allocation_ids"], "routing": "zonal"} and not config["aws"], config
+    assert config["health"]["required_backends"] == [], config
     statements = policy(group, "replaced")
     assert set(statements) == {"Look", "MoveElasticIps"}, statements
     assert statements["Look"] == look("NetworkInterfaces", "RouteTables", "Addresses"), statements

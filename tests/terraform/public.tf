@@ -42,6 +42,7 @@ module "zonal" {
   elastic_ip_allocation_ids = [aws_eip.given.allocation_id]
   client_cidrs              = ["10.0.0.0/16"]
   internet_cidrs            = ["0.0.0.0/0", "10.0.0.0/16"]
+  required_backends         = ["shop", "api"]
   internet_ports            = [443]
   tags                      = { team = "zonal" }
 
@@ -74,6 +75,9 @@ module "public" {
   client_cidrs     = []
   internet_cidrs   = ["0.0.0.0/0"]
   tags             = { team = "public" }
+
+  required_backends = []
+
   members = {
     for index, name in ["bare", "replaced", "witness"] : name => {
       subnet_id           = aws_subnet.member[index].id

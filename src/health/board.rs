@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::judge::{Verdict, combine, combine_spreads};
+use super::liveness::Liveness;
 use super::proxies::{FIRST_CHECKS_S, Load, Reading};
 use vipd_model::{Checkup, Health, ProxiesDown};
 
@@ -34,6 +35,7 @@ pub(super) struct Entry {
     pub spread: Duration,
     /// Describes HAProxy's load if the latest probe got no response because HAProxy is busy. `None` otherwise.
     pub busy: Option<String>,
+    pub liveness: Liveness,
 }
 
 #[derive(Clone)]
@@ -81,8 +83,12 @@ impl Processes {
 
 impl Board {
     pub(super) fn new(tx: Arc<watch::Sender<Checkup>>, verdicts: Vec<Verdict>, counts_proxies: bool) -> Self {
-        let entries =
-            verdicts.into_iter().map(|verdict| Entry { verdict, spread: Duration::ZERO, busy: None });
+        let entries = verdicts.into_iter().map(|verdict| Entry {
+            verdict,
+            spread: Duration::ZERO,
+            busy: None,
+            liveness: Liveness::Unknown,
+        });
         let state = State { entries: entries.collect(), counts_proxies, ..State::default() };
         tx.send_replace(state.checkup());
         Self { tx, state: Arc::new(Mutex::new(state)) }
@@ -116,7 +122,7 @@ impl Board {
             state.idle_at = is_idle.then_some(now);
             state.load = load.map(|load| (now, load)).or(state.load.take());
             state.proxies_down = down.map(|down| (now, down)).or(state.proxies_down.take());
-        } else if state.checkup().is_haproxy_lost() {
+        } else if state.checkup().has_local_failure() {
             (state.proxies_down, state.processes.newest) = (None, None);
         }
         self.publish(&mut state);
@@ -180,7 +186,9 @@ impl State {
             Some(Load::Full(why)) => Some(why.clone()),
             Some(Load::Throttled(_)) | None => self.entries.iter().find_map(|entry| entry.busy.clone()),
         };
+        let liveness = self.entries.iter().map(|entry| entry.liveness).max();
         Checkup {
+            is_frozen: health.is_unhealthy() && liveness.is_some_and(Liveness::is_frozen),
             spread,
             busy,
             is_throttled,

@@ -28,6 +28,8 @@ pub(super) enum Probe {
     Failed(String),
     /// A failure: a new connection got no response in time. HAProxy is either frozen or busy.
     TimedOut(String),
+    /// A failure: a connection that HAProxy had accepted got no response in time. No connection limit explains that.
+    Stalled(String),
     /// A failure: the check ran and gave a negative result, such as an HTTP error status. The same cause may affect all
     /// members.
     Rejected(String),
@@ -107,7 +109,9 @@ impl Judge {
         match probe {
             Probe::Busy(_) if self.was_rejected && matches!(self.condition, Condition::Down(_)) => {}
             Probe::Passed | Probe::Busy(_) => self.passed(),
-            Probe::Failed(why) | Probe::TimedOut(why) | Probe::Rejected(why) => self.failed(why),
+            Probe::Failed(why) | Probe::TimedOut(why) | Probe::Stalled(why) | Probe::Rejected(why) => {
+                self.failed(why)
+            }
             Probe::Absent(why) | Probe::Refused(why) if self.seen_alive => {
                 self.down(why);
                 self.is_dead = true;

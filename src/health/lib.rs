@@ -25,6 +25,7 @@ mod board;
 pub mod external;
 mod http;
 mod judge;
+mod liveness;
 mod proxies;
 mod socket;
 mod tcp;
@@ -45,6 +46,7 @@ use self::board::{Board, Entry};
 use self::http::HttpCheck;
 pub use self::http::{Target, UrlError};
 use self::judge::{Judge, Probe, Verdict};
+use self::liveness::Liveness;
 use self::proxies::Load;
 pub use self::proxies::propose_backends;
 use self::socket::RuntimeSocket;
@@ -214,12 +216,13 @@ impl Runner {
             fault!(wait "health.probe");
             let probe = self.probe().await;
             let busy = if let Probe::Busy(why) = &probe { Some(why.clone()) } else { None };
+            let liveness = Liveness::of(&self.check, &probe);
             self.judge.note(probe);
             failing_since = self.judge.verdict().is_unhealthy().then(|| failing_since.unwrap_or(started));
             let failing = failing_since.map(|since| since.elapsed()).unwrap_or_default();
             let (verdict, spread) =
                 (self.check.verdict(&self.judge, failing), self.judge.spread(self.interval));
-            self.board.show(self.place, Entry { verdict, spread, busy });
+            self.board.show(self.place, Entry { verdict, spread, busy, liveness });
             if let Check::Socket(socket) = &self.check {
                 self.board.show_checked_process(socket.process());
             }

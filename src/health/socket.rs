@@ -180,7 +180,8 @@ impl RuntimeSocket {
         let what = format!("no answer within {} ms", self.timeout.as_millis());
         match &self.held {
             Some(held) if !held.is_served => self.full(&what),
-            Some(_) | None => Probe::Failed(self.says(&what)),
+            Some(_) => Probe::Stalled(self.says(&what)),
+            None => Probe::Failed(self.says(&what)),
         }
     }
 

@@ -15,6 +15,9 @@ pub struct Checkup {
     pub health: Health,
     /// True if one of the built-in HAProxy checks is not passing. External checks do not affect this field.
     pub blames_haproxy: bool,
+    /// True if HAProxy itself has stopped responding, so that its open connections hang. No other failure justifies
+    /// closing them: a running HAProxy still serves them, and the kernel closes those of a dead one.
+    pub is_frozen: bool,
     /// The extra time that other members may need to detect the same failure, if it affects them too. Zero for a dead
     /// or frozen HAProxy, because that failure is local to one host.
     pub spread: Duration,
@@ -38,9 +41,8 @@ impl Checkup {
         self.busy.is_some() || self.is_throttled
     }
 
-    /// Returns true if HAProxy can no longer serve its open connections. A negative check result, such as an HTTP error
-    /// status, is not enough to conclude that.
-    pub fn is_haproxy_lost(&self) -> bool {
+    /// Returns true if a check has failed for a reason that the other members cannot share.
+    pub fn has_local_failure(&self) -> bool {
         self.health.is_unhealthy() && self.spread.is_zero()
     }
 }

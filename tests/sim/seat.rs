@@ -430,6 +430,7 @@ impl Seat {
                 .reading(&self.keys.required_backends)
                 .filter(|_| self.interface.has_listener()),
             process: Some(self.haproxy_process),
+            is_frozen: matches!(&self.health, Health::Unhealthy(why) if why != KILLED && why != REJECTS),
             ..self.health.clone().into()
         }
     }

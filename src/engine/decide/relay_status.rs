@@ -34,7 +34,7 @@ impl Engine {
         if let Some(why) = &view.problem {
             return Some(format!("{me} cannot keep them: {why}"));
         }
-        if self.checkup.is_haproxy_lost() {
+        if self.checkup.is_frozen {
             return Some(format!("HAProxy on {me} is unhealthy"));
         }
         if let Some(why) = self.ineligible_apart_from_drain() {
@@ -146,7 +146,7 @@ impl Engine {
             !peer.reachable || (is_able && !is_cut_off)
         });
         let serves = !self.addresses.is_empty()
-            && !relay.has_haproxy_failed(now)
+            && !relay.has_haproxy_stayed_frozen(now)
             && self.ineligible_apart_from_drain().is_none();
         let takes_part = relay.view().problem.is_none() && self.raft.removed.is_none() && owner_takes_part;
         (serves && takes_part && relay.connections(me) != Some(0)).then_some(until)

@@ -230,7 +230,7 @@ impl Engine {
             peers: &self.peers,
             has_address: !self.addresses.is_empty(),
             serves: !self.serves_nobody() && self.has_other_vips(),
-            is_haproxy_lost: self.checkup.is_haproxy_lost(),
+            is_haproxy_frozen: self.checkup.is_frozen,
             unrouted_since: self.unrouted_since(),
         };
         self.relay.follow(&situation, out);

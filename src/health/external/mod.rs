@@ -60,7 +60,7 @@ pub fn serve(
     Ok(rx)
 }
 
-fn together(own: &Checkup, external: &Verdicts) -> Checkup {
+pub(super) fn together(own: &Checkup, external: &Verdicts) -> Checkup {
     let failing = std::iter::once(own).chain(external.values()).filter(|check| check.health.is_unhealthy());
     let spread = combine_spreads(failing.map(|check| check.spread), own.proxies_down.as_ref());
     Checkup { health: worst(&own.health, external), spread, ..own.clone() }

@@ -120,7 +120,7 @@ pub(super) struct Situation<'a> {
     pub(super) has_address: bool,
     /// Whether this host would answer a new connection.
     pub(super) serves: bool,
-    pub(super) is_haproxy_lost: bool,
+    pub(super) is_haproxy_frozen: bool,
     /// When this member, a former owner, learned that no route leads here any more.
     pub(super) unrouted_since: Option<Time>,
 }
@@ -148,8 +148,8 @@ pub(super) struct Relay {
     last_silent: BTreeMap<Name, Time>,
     /// When the plan switched to `Sockets::Count`.
     counting_since: Option<Time>,
-    /// When HAProxy was first seen to be dead or frozen.
-    haproxy_lost: Option<Time>,
+    /// When HAProxy was first seen to be frozen.
+    frozen_since: Option<Time>,
     /// When the last client packet arrived here after a move, and how late it was. The delay is measured from the
     /// moment this member learned that no route leads here any more.
     route_lag: Option<(Time, Duration)>,
@@ -299,7 +299,7 @@ impl Relay {
         if s.owner.is_none_or(|owner| owner == s.me) {
             return Sockets::Ignore;
         }
-        let are_useless = !s.has_address || self.has_haproxy_failed(s.now);
+        let are_useless = !s.has_address || self.has_haproxy_stayed_frozen(s.now);
         let has_owned_lately =
             self.former_owners.get(s.me).is_some_and(|me| s.now < me.until + ROUTE_LAG_MAX);
         match self.connections(s.me) {
@@ -333,8 +333,8 @@ impl Relay {
         self.former_owners.get(me).is_none_or(|former| at >= former.since).then_some(count)
     }
 
-    pub(super) fn has_haproxy_failed(&self, now: Time) -> bool {
-        self.haproxy_lost.is_some_and(|since| now.since(since) >= STALL_GRACE)
+    pub(super) fn has_haproxy_stayed_frozen(&self, now: Time) -> bool {
+        self.frozen_since.is_some_and(|since| now.since(since) >= STALL_GRACE)
     }
 
     /// Computes the plan, and publishes it if it has changed.
@@ -342,7 +342,7 @@ impl Relay {
         if s.raft.heard.is_some() || s.raft.role == Role::Leader {
             self.former_owners.on_leader(s.raft.term);
         }
-        self.haproxy_lost = s.is_haproxy_lost.then(|| self.haproxy_lost.unwrap_or(s.now));
+        self.frozen_since = s.is_haproxy_frozen.then(|| self.frozen_since.unwrap_or(s.now));
         self.measure_route_lag(s.me, s.unrouted_since);
         self.zonal_since = s.ledger.assignment.is_zonal.then(|| self.zonal_since.unwrap_or(s.now));
         let plan = if s.ledger.assignment.is_zonal { self.follow_zones(s) } else { self.plan(s) };

@@ -165,7 +165,7 @@ impl Relay {
     }
 
     fn zonal_sockets(&self, s: &Situation<'_>, directions: &Directions) -> Sockets {
-        if self.has_haproxy_failed(s.now) && directions.new.is_some() {
+        if self.has_haproxy_stayed_frozen(s.now) && directions.new.is_some() {
             Sockets::Close
         } else if self.unassigned_since.is_some() || self.predecessors.is_recent(s.now, s.me) {
             Sockets::Count

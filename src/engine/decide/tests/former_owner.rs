@@ -56,6 +56,10 @@ impl World {
         self.relay_finds(|view| view.connections = view.connections.map(|(at, _)| (at, connections)));
     }
 
+    pub(super) fn haproxy_freezes(&mut self) -> Vec<Effect> {
+        self.event(Event::Health(Checkup { is_frozen: true, ..Health::Unhealthy("down".into()).into() }))
+    }
+
     fn reported_connections(&self) -> Option<u64> {
         self.engine.relay_report(self.now).map(|report| report.open)
     }
@@ -134,7 +138,7 @@ fn a_move_predicts_connection_resets() {
              packets on the interface vipd7400",
             |w| w.relay_finds(silent("b", secs(3))),
         ),
-        ("HAProxy on a is unhealthy", |w| drop(w.unhealthy())),
+        ("HAProxy on a is unhealthy", |w| drop(w.haproxy_freezes())),
         ("the answers of a would not arrive: its source/dest check is on", |w| {
             w.event(Event::Ineligible(Some("its source/dest check is on".into())));
         }),
@@ -192,7 +196,7 @@ fn the_address_outlasts_brief_packet_loss() {
 fn connections_outlast_a_brief_stall() {
     let mut w = World::former_owner();
     for _ in 0..3 {
-        w.unhealthy();
+        w.haproxy_freezes();
         w.run(ms(1_400));
         assert_eq!((w.reported_connections(), w.relay_plan().sockets), (Some(5), Sockets::Count));
         w.event(Event::Health(Health::Healthy.into()));
@@ -202,10 +206,9 @@ fn connections_outlast_a_brief_stall() {
 }
 
 #[test]
-fn connections_outlast_a_failed_external_check() {
+fn connections_outlast_a_failed_check() {
     let mut w = World::former_owner();
-    let health = Health::Unhealthy("external check maintenance: exit status: 1".into());
-    w.event(Event::Health(vipd_model::Checkup { spread: secs(1), ..health.into() }));
+    w.unhealthy();
     w.run(secs(5));
     assert_eq!(w.reported_connections(), Some(5));
     assert_eq!(w.present.len(), 1);
@@ -215,7 +218,7 @@ fn connections_outlast_a_failed_external_check() {
 #[test]
 fn a_frozen_haproxys_connections_are_closed() {
     let mut w = owner();
-    w.unhealthy();
+    w.haproxy_freezes();
     w.apply_all();
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
@@ -229,7 +232,7 @@ fn a_frozen_haproxys_connections_are_closed() {
 #[test]
 fn a_frozen_haproxy_releases_the_address() {
     let mut w = World::former_owner();
-    w.unhealthy();
+    w.haproxy_freezes();
     w.run(secs(2));
     assert!(w.present.is_empty());
 }
@@ -344,7 +347,7 @@ fn a_deposed_owner_serves_its_connections_too() {
 #[test]
 fn an_unfit_former_owner_releases_its_address() {
     let cases: [fn(&mut World); 6] = [
-        |w| drop(w.unhealthy()),
+        |w| drop(w.haproxy_freezes()),
         |w| drop(w.event(Event::Ineligible(Some("its source/dest check is on".into())))),
         |w| w.relay_finds(silent("b", secs(15))),
         |w| w.relay_finds(|view| view.problem = Some("the table is gone".to_owned())),

@@ -247,7 +247,8 @@ impl Chaos {
 
     fn change_health(&mut self) {
         let health = self.random_health();
-        self.w.event(Event::Health(health.into()));
+        self.w
+            .event(Event::Health(vipd_model::Checkup { is_frozen: health.is_unhealthy(), ..health.into() }));
     }
 
     fn deliver_report(&mut self) {

@@ -56,6 +56,7 @@ async fn a_full_haproxy_is_healthy_until_frozen() {
         haproxy.signal(Signal::STOP);
         let frozen = wait_for_checkup(&mut checkups, |c| c.health.is_unhealthy()).await;
         assert_eq!(frozen.spread, Duration::ZERO, "no other member shares this failure");
+        wait_for_checkup(&mut checkups, |c| c.is_frozen).await;
     }
 }
 
@@ -152,7 +153,7 @@ async fn an_idle_haproxy_is_never_busy() {
     wait_for_checkup(&mut with_socket, |c| c.health == Health::Healthy && c.proxies_down.is_some()).await;
     is_closed.store(true, Ordering::Relaxed);
     let failed = wait_for_checkup(&mut with_socket, |c| c.health.is_unhealthy()).await;
-    assert!(failed.busy.is_none() && !failed.is_haproxy_lost(), "open connections still work: {failed:?}");
+    assert!(failed.busy.is_none() && !failed.is_frozen, "open connections still work: {failed:?}");
     wait_for_checkup(&mut without, |c| c.busy.is_some()).await;
 }
 
@@ -206,4 +207,17 @@ async fn a_second_haproxy_process_is_reported() {
     drop(first);
     let after = wait_for_checkup(&mut checkups, |c| c.two_processes.is_none()).await;
     assert_eq!(after.health, Health::Healthy);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "test.sh: it needs HAProxy"]
+async fn the_socket_tells_a_freeze_from_an_exit() {
+    for (signal, is_frozen) in [(Signal::STOP, true), (Signal::USR1, false), (Signal::KILL, false)] {
+        let haproxy = Haproxy::start(&[]);
+        let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), None));
+        wait_for_checkup(&mut checkups, |c| c.health == Health::Healthy).await;
+        haproxy.signal(signal);
+        let failed = wait_for_checkup(&mut checkups, |c| c.health.is_unhealthy()).await;
+        assert_eq!(failed.is_frozen, is_frozen, "{failed:?}");
+    }
 }

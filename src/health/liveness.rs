@@ -1,0 +1,138 @@
+//! Tells a frozen HAProxy from every other failure of a check, because only a freeze justifies closing connections.
+
+use super::Check;
+use super::judge::Probe;
+
+/// What the latest probe of one check shows about HAProxy's process. The strongest evidence comes last, and wins. The
+/// runtime socket outranks the HTTP check, whose URL may depend on another program.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Liveness {
+    Unknown,
+    HttpHangs,
+    SocketResponds,
+    SocketHangs,
+}
+
+impl Liveness {
+    pub(super) fn of(check: &Check, probe: &Probe) -> Self {
+        match (check, probe) {
+            (Check::Socket(_), Probe::Stalled(_)) => Self::SocketHangs,
+            (Check::Socket(_), Probe::Passed) => Self::SocketResponds,
+            (Check::Http(_), Probe::TimedOut(_)) => Self::HttpHangs,
+            // A TCP check never reaches the process, because the kernel handles the handshake.
+            (Check::Socket(_) | Check::Http(_) | Check::Tcp(_), _) => Self::Unknown,
+        }
+    }
+
+    pub(super) fn is_frozen(self) -> bool {
+        matches!(self, Self::HttpHangs | Self::SocketHangs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use tokio::sync::watch;
+
+    use super::Liveness;
+    use crate::board::{Board, Entry};
+    use crate::external::together;
+    use crate::http::HttpCheck;
+    use crate::judge::{Judge, Probe};
+    use crate::socket::RuntimeSocket;
+    use crate::tcp::TcpCheck;
+    use crate::{BUSY_MAX, Check};
+    use vipd_model::Checkup;
+
+    #[derive(PartialEq, Eq, Debug)]
+    enum Connections {
+        Survive,
+        SurviveIfSocketResponds,
+        AreClosed,
+    }
+
+    /// The table of expectations. `None` is an external check. No row has a wildcard, so a new kind of check or of
+    /// failure does not compile without its row.
+    fn expected(check: Option<&Check>, probe: &Probe) -> Connections {
+        use Check::{Http, Socket, Tcp};
+        use Probe::{Absent, Busy, Failed, Mute, Passed, Refused, Rejected, Silent, Stalled, TimedOut};
+        match (check, probe) {
+            (Some(Socket(_)), Stalled(_)) => Connections::AreClosed,
+            (Some(Http(_)), TimedOut(_)) => Connections::SurviveIfSocketResponds,
+            (Some(Http(_) | Tcp(_)) | None, Stalled(_)) => Connections::Survive,
+            (Some(Socket(_) | Tcp(_)) | None, TimedOut(_)) => Connections::Survive,
+            (
+                Some(Socket(_) | Http(_) | Tcp(_)) | None,
+                Passed | Failed(_) | Rejected(_) | Busy(_) | Absent(_) | Refused(_) | Silent(_) | Mute(_),
+            ) => Connections::Survive,
+        }
+    }
+
+    fn judge(probe: &Probe) -> Judge {
+        let mut judge = Judge::new(1, 1);
+        judge.note(Probe::Passed);
+        judge.note(probe.clone());
+        judge
+    }
+
+    /// Combines the latest probes of several checks as the daemon does.
+    fn checkup(probes: &[(Option<&Check>, &Probe)]) -> Checkup {
+        let mut entries: Vec<Entry> = Vec::new();
+        let mut external = BTreeMap::new();
+        for &(check, probe) in probes {
+            if let Some(check) = check {
+                let verdict = check.verdict(&judge(probe), BUSY_MAX);
+                entries.push(Entry {
+                    verdict,
+                    spread: Duration::ZERO,
+                    busy: None,
+                    liveness: Liveness::of(check, probe),
+                });
+            } else {
+                external.insert("disk".to_owned(), Checkup::from(judge(probe).verdict()));
+            }
+        }
+        let (tx, rx) = watch::channel(Checkup::default());
+        let board =
+            Board::new(Arc::new(tx), entries.iter().map(|entry| entry.verdict.clone()).collect(), false);
+        for (place, entry) in entries.into_iter().enumerate() {
+            board.show(place, entry);
+        }
+        together(&rx.borrow(), &external)
+    }
+
+    #[test]
+    fn connections_survive_every_failure_but_a_freeze() {
+        let socket = Check::Socket(RuntimeSocket::new("admin.sock".into(), Duration::ZERO));
+        let http = Check::Http(HttpCheck::new("http://localhost/", Duration::ZERO, false));
+        let tcp = Check::Tcp(TcpCheck::new("localhost:80", Duration::ZERO, false));
+        let failures: [fn(String) -> Probe; 9] = [
+            Probe::Failed,
+            Probe::TimedOut,
+            Probe::Stalled,
+            Probe::Rejected,
+            Probe::Busy,
+            Probe::Absent,
+            Probe::Refused,
+            Probe::Silent,
+            Probe::Mute,
+        ];
+        for (kind, check) in
+            [("socket", Some(&socket)), ("http", Some(&http)), ("tcp", Some(&tcp)), ("external", None)]
+        {
+            for probe in failures.map(|failure| failure(kind.to_owned())) {
+                let found = if checkup(&[(check, &probe), (Some(&socket), &Probe::Passed)]).is_frozen {
+                    Connections::AreClosed
+                } else if checkup(&[(check, &probe)]).is_frozen {
+                    Connections::SurviveIfSocketResponds
+                } else {
+                    Connections::Survive
+                };
+                assert_eq!(found, expected(check, &probe), "{probe:?}");
+            }
+        }
+    }
+}

@@ -10,6 +10,7 @@
 //! [`zonal`] has the plan for zonal routing.
 
 mod former_owners;
+mod holders;
 mod predecessors;
 mod view;
 mod zonal;
@@ -17,13 +18,12 @@ mod zonal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use self::former_owners::{FormerOwner, FormerOwners};
+use self::former_owners::FormerOwners;
 use self::predecessors::Predecessors;
 pub use self::view::{HostState, Probed, RelayReport, RelayView};
 use super::choice::evidence::standing::Standings;
 use super::timing::{
-    ADDRESS_LINGER, FAILOVER_PROBE_WAIT, FAST_PROBE_INTERVAL, PROBE_INTERVAL, RELAY_START_WAIT,
-    ROUTE_LAG_MAX, STALL_GRACE,
+    ADDRESS_LINGER, FAST_PROBE_INTERVAL, PROBE_INTERVAL, RELAY_START_WAIT, ROUTE_LAG_MAX, STALL_GRACE,
 };
 use super::{Effect, Notice, Now, Peer, RaftView, Role};
 use crate::ledger::Ledger;
@@ -77,7 +77,7 @@ pub struct Directions {
     pub spare: Option<Name>,
     /// The members that may have open connections.
     pub holders: BTreeSet<Name>,
-    /// The members of `holders` that have served this host's clients. They are tried first.
+    /// The members of `holders` that have served this host's clients, or may do so as its `spare`. They are tried first.
     pub likely: BTreeSet<Name>,
     /// True if a move has just brought another member's clients to this host. If false, the host does not search the
     /// other members for a connection until its own kernel has tried to reset that connection. This costs the client
@@ -146,6 +146,8 @@ pub(super) struct Relay {
     zonal_since: Option<Time>,
     /// With zonal routing: when each member's vipd was last silent. An entry expires after `DIRECTIONS_LAG`.
     last_silent: BTreeMap<Name, Time>,
+    /// With zonal routing: when each member last had a route, or was the substitute of a host.
+    last_routed: BTreeMap<Name, Time>,
     /// When the plan switched to `Sockets::Count`.
     counting_since: Option<Time>,
     /// When HAProxy was first seen to be frozen.
@@ -243,10 +245,7 @@ impl Relay {
     fn directions(&self, s: &Situation<'_>) -> Directions {
         let Some(owner) = s.owner else { return Directions::default() };
         let is_there = owner == s.me || self.view.answers(owner);
-        let former = self
-            .former_owners
-            .iter()
-            .filter(|(name, former)| *name != owner && self.is_holder(s, name, former));
+        let former = self.former_owners.iter().filter(|(name, _)| *name != owner && self.may_hold(s, name));
         let holders: BTreeSet<Name> =
             is_there.then_some(owner).into_iter().chain(former.map(|(name, _)| name)).cloned().collect();
         Directions {
@@ -268,30 +267,6 @@ impl Relay {
             // The owner's vipd is silent, and its HAProxy may be dead too. Forward to the owner only if this host
             // cannot serve.
             _ => !s.serves && self.view.state_of(owner).is_some_and(|state| state.has_address),
-        }
-    }
-
-    /// Returns true if a former owner may still have open connections. We check whether the VIP is still on its
-    /// interface, because a former owner keeps the VIP while it has connections. Its kernel reports this in probe
-    /// responses even if its vipd is not running.
-    fn is_holder(&self, s: &Situation<'_>, name: &Name, former: &FormerOwner) -> bool {
-        if s.now >= former.until || s.raft.member(name).is_none() {
-            return false;
-        }
-        if name == s.me {
-            return s.has_address;
-        }
-        if mutant::on(Mutant::ForwardToTheDead) {
-            return true;
-        }
-        if s.peers.get(name).is_some_and(cannot_serve) {
-            return false;
-        }
-        let Some(probed) = self.view.probed.get(name) else { return true };
-        match probed.state.filter(|_| probed.heard > former.since) {
-            _ if probed.is_silent() => false,
-            Some(state) => state.has_address,
-            None => former.was_planned || probed.asked < former.since + FAILOVER_PROBE_WAIT,
         }
     }
 
@@ -352,12 +327,6 @@ impl Relay {
             out.push(Effect::Relay(plan));
         }
     }
-}
-
-/// Whether forwarding to `peer` is useless, because its relay is off or it is ineligible. EC2 may drop the responses of
-/// an ineligible host. A drained member can still serve, because a drain does not set `ineligible`.
-fn cannot_serve(peer: &Peer) -> bool {
-    peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none())
 }
 
 /// Returns true if the tunnel works from `host` to `other` and back. Uses the report from `host`, because its probes

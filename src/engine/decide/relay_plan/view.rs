@@ -78,6 +78,11 @@ impl RelayView {
         self.probed.len() > 1 && self.probed.keys().all(|name| self.is_late(name))
     }
 
+    /// Like `is_isolated`, but for more than one round of probes, which a slow network does not explain.
+    pub(super) fn stays_isolated(&self) -> bool {
+        self.is_isolated() && self.probed.values().all(|probed| probed.misses > 1)
+    }
+
     /// Whether `name` has not answered the newest probe yet.
     fn is_late(&self, name: &Name) -> bool {
         self.probed.get(name).is_some_and(|probed| probed.silence() >= PROBE_LATE)

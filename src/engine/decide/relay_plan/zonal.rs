@@ -10,9 +10,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{Directions, Relay, RelayPlan, Situation, Sockets, are_linked, cannot_serve};
+use super::{Directions, Relay, RelayPlan, Situation, Sockets, are_linked};
 use crate::decide::choice::evidence::standing::{Standing, StandingRecord};
-use crate::decide::timing::{CUT_OFF_GRACE, DIRECTIONS_LAG, FAILOVER_PROBE_WAIT};
+use crate::decide::timing::DIRECTIONS_LAG;
 use crate::decide::{Peer, Role};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Time};
@@ -21,6 +21,7 @@ impl Relay {
     pub(super) fn follow_zones(&mut self, s: &Situation<'_>) -> RelayPlan {
         let is_assigned = s.owner == Some(s.me) || s.ledger.assignment.has_server(s.me);
         self.unassigned_since = (!is_assigned).then(|| self.unassigned_since.unwrap_or(s.now));
+        self.note_routes(s);
         let members = s.raft.members().map(|(_, member)| &member.name);
         let holders: BTreeSet<Name> = members.filter(|name| self.may_hold(s, name)).cloned().collect();
         self.note_predecessors(s);
@@ -67,7 +68,8 @@ impl Relay {
             new: substitute.filter(|substitute| gives_way(s, host, substitute)).cloned(),
             spare: substitute.filter(|_| !mutant::on(Mutant::Spare)).cloned(),
             holders: holders.clone(),
-            likely: recent().chain(self.predecessors.newest(host)).cloned().collect(),
+            // Ask the spare before bystanders, whose sockets in TIME-WAIT would swallow the packets of a reused port.
+            likely: recent().chain(self.predecessors.newest(host)).chain(substitute).cloned().collect(),
             // Turn the search on even if the predecessor is dead. No member has its connections any more, so the search
             // resets them at once. Without a search, the resets would be delayed.
             has_moved: recent().any(|member| !self.is_idle(s, member)),
@@ -104,30 +106,6 @@ impl Relay {
             .connections
             .zip(self.counting_since)
             .is_some_and(|((at, count), since)| at >= since && count == 0)
-    }
-
-    /// Returns true if `name` may have open connections. Must return false for a dead host. A search offers a packet to
-    /// one member at a time, and a dead host would never send the packet back for the remaining members to try.
-    fn may_hold(&self, s: &Situation<'_>, name: &Name) -> bool {
-        let peer = s.peers.get(name);
-        if name == s.me {
-            return s.has_address;
-        }
-        if peer.is_some_and(cannot_serve) || s.raft.member(name).is_some_and(|member| member.witness) {
-            return false;
-        }
-        let Some(probed) = self.view.probed.get(name) else { return true };
-        // If no member answers, this host is probably cut off itself, so assume for a while that the others still have
-        // their connections. Otherwise this host would reset those connections as soon as its network is back.
-        if self.view.is_isolated() && probed.silence() < CUT_OFF_GRACE {
-            return probed.state.is_none_or(|state| state.has_address);
-        }
-        let lost_since = s.standings.get(name).and_then(|record| record.lost_since);
-        let is_gone =
-            lost_since.is_some_and(|lost| probed.heard < lost && probed.asked >= lost + FAILOVER_PROBE_WAIT);
-        let has_address = probed.state.is_none_or(|state| state.has_address)
-            || peer.is_some_and(|peer| peer.reachable && peer.has_addresses);
-        has_address && !is_gone && !probed.is_silent()
     }
 
     /// Picks the best member to take over the clients of `host`. To spread the load, a tie goes to the member whose

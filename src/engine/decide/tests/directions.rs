@@ -368,3 +368,30 @@ fn a_throttled_but_forwarded_route_starts_no_turn() {
         assert_eq!(!w.transfers().is_empty(), hands_over);
     }
 }
+
+/// In the first case, the responses of c are only slow.
+#[test]
+fn an_isolated_owner_keeps_its_holders_briefly() {
+    let mut w = third_owner();
+    w.run(secs(20));
+    for (b, c, holders) in [(5, 1, 2), (5, 5, 3), (16, 16, 1)] {
+        w.relay_finds(|view| {
+            silent("b", secs(b))(view);
+            silent("c", secs(c))(view);
+        });
+        assert_eq!(w.holders().len(), holders, "silent for {b} s and {c} s");
+    }
+}
+
+/// Like a witness, c has never answered a probe.
+#[test]
+fn a_host_without_a_relay_proves_no_isolation() {
+    let mut w = third_owner();
+    w.run(secs(20));
+    w.relay_finds(|view| {
+        silent("b", secs(5))(view);
+        silent("c", secs(20))(view);
+        view.probed.get_mut(&name("c")).unwrap().state = None;
+    });
+    assert_eq!(w.holders(), ["a"]);
+}

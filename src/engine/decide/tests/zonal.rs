@@ -654,7 +654,7 @@ fn a_host_searches_only_after_gaining_tables() {
             directions.likely.iter().map(Name::to_string).collect::<String>(),
         )
     };
-    assert_eq!(state(&w), (false, String::new()), "a has given tables away, and got none");
+    assert_eq!(state(&w), (false, "b".into()), "a has got no table, so only its spare is likely");
 
     let reports_idle = |w: &mut World, is_idle| {
         w.reports("c", |peer| {
@@ -896,4 +896,19 @@ fn a_flapping_member_stops_getting_its_table() {
         w.run_by(secs(16), ms(100));
     }
     assert_eq!(w.swaps().len(), 3, "it leaves, returns once, and leaves");
+}
+
+#[test]
+fn a_silent_member_without_routes_holds_longer() {
+    for (is_drained, silence, holds) in [(false, 2, false), (true, 2, true), (true, 3, false)] {
+        let mut w = with_relay();
+        if is_drained {
+            w.apply(Term(1), &Command::Drain { member: name("b") });
+        }
+        w.run(secs(5));
+        w.run_with(&[C], secs(silence));
+        w.relay_finds(super::former_owner::silent("b", secs(silence)));
+        let holders = w.relay_plan().directions.holders;
+        assert_eq!(holders.contains(&name("b")), holds, "drained: {is_drained}, silent for {silence} s");
+    }
 }

@@ -75,9 +75,14 @@ impl Upkeep {
             return self.reconcile(&mut state).await.map(drop);
         }
         self.remove_other_ports().await?;
+        // The device and the rules of an earlier process may still carry connections, so a failure must leave them.
+        let is_inherited =
+            device::find(self.port()).await?.is_some() || !own_tables(self.port()).await.is_empty();
         if let Err(error) = self.reconcile(&mut state).await {
-            // Ignore a cleanup error. The installation error is the one that explains what went wrong.
-            let _ = remove(self.port()).await;
+            if !is_inherited {
+                // Ignore a cleanup error. The installation error is the one that explains what went wrong.
+                let _ = remove(self.port()).await;
+            }
             return Err(error);
         }
         state.watcher.spawn(watch(Arc::downgrade(self)));

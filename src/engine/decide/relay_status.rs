@@ -143,12 +143,15 @@ impl Engine {
             let is_able = peer.relay.as_ref().is_some_and(|report| report.problem.is_none());
             let is_cut_off =
                 relay.view().probed.get(owner).is_some_and(|probed| probed.silence() >= CUT_OFF_GRACE);
-            !peer.reachable || (is_able && !is_cut_off)
+            // If the local setup has failed, the rules of an earlier process may still work. The owner's probes show that.
+            let lacks_rules = relay.view().problem.is_some()
+                && peer.relay.as_ref().is_some_and(|report| report.unreached.contains(me));
+            !peer.reachable || (is_able && !is_cut_off && !lacks_rules)
         });
         let serves = !self.addresses.is_empty()
             && !relay.has_haproxy_stayed_frozen(now)
             && self.ineligible_apart_from_drain().is_none();
-        let takes_part = relay.view().problem.is_none() && self.raft.removed.is_none() && owner_takes_part;
+        let takes_part = self.raft.removed.is_none() && owner_takes_part;
         (serves && takes_part && relay.connections(me) != Some(0)).then_some(until)
     }
 

@@ -226,3 +226,19 @@ fn forwarding_works_without_tproxy() {
         assert!(std::path::Path::new("/run/refused").exists());
     });
 }
+
+#[test]
+fn a_failed_start_keeps_inherited_rules() {
+    isolated("upkeep::a_failed_start_keeps_inherited_rules", || {
+        let mut group = Group::new();
+        let held = group.connect("a");
+        group.move_to("b", &["a"]);
+        group.route_to("b");
+        group.relays.clear();
+        // This nft loads no rules, but can still delete tables.
+        replace_nft("rules=$(cat); case $rules in *chain*) exit 1;; esac; echo \"$rules\" | /run/nft -f -");
+        let [a, b, c] = &group.network.members[..] else { panic!("three members") };
+        prepare(a, &a.relay(false), &[b, c]).unwrap_err();
+        group.assert_served(held, "a");
+    });
+}

@@ -192,6 +192,15 @@ fn the_address_outlasts_brief_packet_loss() {
     assert_eq!(w.present.len(), 1);
 }
 
+/// The owner's probes are answered, so the rules of an earlier process still work.
+#[test]
+fn the_address_outlasts_a_failed_setup() {
+    let mut w = World::former_owner();
+    w.relay_finds(|view| view.problem = Some("nft timed out".to_owned()));
+    w.run(secs(5));
+    assert_eq!(w.present.len(), 1);
+}
+
 #[test]
 fn connections_outlast_a_brief_stall() {
     let mut w = World::former_owner();
@@ -350,7 +359,11 @@ fn an_unfit_former_owner_releases_its_address() {
         |w| drop(w.haproxy_freezes()),
         |w| drop(w.event(Event::Ineligible(Some("its source/dest check is on".into())))),
         |w| w.relay_finds(silent("b", secs(15))),
-        |w| w.relay_finds(|view| view.problem = Some("the table is gone".to_owned())),
+        |w| {
+            w.relay_finds(|view| view.problem = Some("the table is gone".to_owned()));
+            let report = RelayReport { unreached: [name("a")].into(), ..RelayReport::default() };
+            w.peer("b", |p| p.relay = Some(report));
+        },
         |w| drop(w.peer("b", |p| p.relay = None)),
         |w| drop(w.raft(|v| v.removed = Some(99))),
     ];

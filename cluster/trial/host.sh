@@ -33,8 +33,10 @@ defaults
     timeout connect 2s
     timeout client 1h
     timeout server 10s
-    # The trial has to see whether connections hang.
-    no option clitcpka
+    option clitcpka
+    clitcpka-idle 10s
+    clitcpka-intvl 5s
+    clitcpka-cnt 4
 frontend trial
     bind *:80
     http-request return status 200 content-type text/plain string "vipd trial\n"

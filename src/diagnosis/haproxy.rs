@@ -8,7 +8,6 @@
 //! the `bind` line has the `transparent` option (bind(2), ip(7)). Neither is needed to bind a wildcard address.
 
 mod config;
-mod keepalives;
 mod launch;
 mod purpose;
 
@@ -19,7 +18,6 @@ use std::ops::RangeInclusive;
 
 use self::config::Bind;
 pub use self::config::sockets;
-pub(crate) use self::keepalives::keepalives;
 use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
 use vipd_api::proto;

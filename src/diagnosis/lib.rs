@@ -79,10 +79,6 @@ fn host_prerequisites(
         }
         Err(error) => all.push(haproxy::unlisted(error)),
     }
-    // A move of an Elastic IP breaks its connections in any case.
-    if !config.vip.addresses.is_empty() {
-        all.extend(haproxy::keepalives(root));
-    }
     all.extend(health::missing_socket(root, &config.health));
     all.extend(host::rp_filter(root, &config.vip.addresses));
     all.extend(agents::agents(root, &config.vip.interface));

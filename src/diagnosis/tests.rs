@@ -4,7 +4,6 @@ mod bind_lines;
 mod group;
 mod health;
 mod host;
-mod keepalives;
 mod own_ports;
 mod service_ports;
 

@@ -24,7 +24,6 @@ defaults
     timeout server 10s
     timeout http-request 5s
     timeout http-keep-alive 1h
-    no option clitcpka
 
 frontend vip
     bind *:{VIP_PORT}{v6}

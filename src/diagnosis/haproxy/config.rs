@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
-use super::keepalives::Keepalives;
 use super::launch::{self, Launch, Variables};
 use super::purpose::Purposes;
 use crate::host::Root;
@@ -32,7 +31,6 @@ pub(super) struct Bind {
     pub transparent: bool,
     /// True if a `.if` condition determines whether HAProxy uses the line.
     pub is_conditional: bool,
-    pub keepalives: Keepalives,
     /// The number of the line's section in [`Purposes`].
     section: usize,
 }
@@ -80,13 +78,14 @@ struct Parser {
     /// How many `.if` blocks enclose the line.
     depth: usize,
     section: Section,
-    /// The settings of the current section. They are final only at its end, because they may follow the `bind` lines.
-    settings: Settings,
+    /// Whether the current section is enabled. This is final only at the end of the section, because `disabled` may
+    /// come after the `bind` lines.
+    state: State,
     /// The `bind` lines of the current section.
     pending: Vec<Bind>,
-    /// The settings of the most recent `defaults` section. `named_defaults` has those of every such section, by name.
-    latest_defaults: Settings,
-    named_defaults: BTreeMap<String, Settings>,
+    /// The state of the most recent `defaults` section. `named_defaults` has the state of every such section, by name.
+    latest_defaults: State,
+    named_defaults: BTreeMap<String, State>,
     finished: Vec<Bind>,
     sockets: Vec<String>,
     purposes: Purposes,
@@ -98,13 +97,6 @@ enum Section {
     Frontend,
     Defaults(String),
     Other,
-}
-
-/// What a frontend inherits from a `defaults` section.
-#[derive(Clone, Copy, Default)]
-struct Settings {
-    state: State,
-    keepalives: Keepalives,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -119,7 +111,6 @@ enum State {
 impl Parser {
     fn line(&mut self, words: &[&str], place: impl Fn() -> String) {
         self.purposes.line(words);
-        self.settings.keepalives.line(words);
         match words {
             [".if", ..] => self.depth += 1,
             [".endif", ..] => self.depth = self.depth.saturating_sub(1),
@@ -136,11 +127,11 @@ impl Parser {
             // its own `disabled`, and the `bind` lines of `peers` and `log-forward` are not for clients.
             ["backend" | "peers" | "log-forward", ..] => {
                 self.end_section();
-                self.begin(Section::Other, Settings::default());
+                self.begin(Section::Other, State::Enabled);
             }
-            ["enabled" | "disabled"] if self.depth > 0 => self.settings.state = State::Conditional,
-            ["enabled"] => self.settings.state = State::Enabled,
-            ["disabled"] => self.settings.state = State::Disabled,
+            ["enabled" | "disabled"] if self.depth > 0 => self.state = State::Conditional,
+            ["enabled"] => self.state = State::Enabled,
+            ["disabled"] => self.state = State::Disabled,
             ["presetenv", name, _] if self.variables.contains_key(*name) => {}
             ["setenv" | "presetenv", name, value] => {
                 // Inside a `.if` block, we cannot tell whether HAProxy sets the variable. Treat its value as unknown,
@@ -166,7 +157,6 @@ impl Parser {
                         ports,
                         transparent: options.contains(&"transparent"),
                         is_conditional: self.depth > 0,
-                        keepalives: Keepalives::default(),
                         section: self.purposes.current(),
                     });
                 }
@@ -175,29 +165,28 @@ impl Parser {
         }
     }
 
-    /// If the section header ends in `from NAME`, returns the settings of the `defaults` section with that name.
-    fn inherited(&self, arguments: &[&str]) -> Option<Settings> {
+    /// If the section header ends in `from NAME`, returns the state of the `defaults` section with that name.
+    fn inherited(&self, arguments: &[&str]) -> Option<State> {
         let [.., "from", name] = arguments else { return None };
         self.named_defaults.get(*name).copied()
     }
 
-    fn begin(&mut self, section: Section, settings: Settings) {
-        (self.section, self.settings) = (section, settings);
+    fn begin(&mut self, section: Section, state: State) {
+        (self.section, self.state) = (section, state);
     }
 
     fn end_section(&mut self) {
         let pending = std::mem::take(&mut self.pending);
         match &self.section {
-            Section::Frontend if self.settings.state != State::Disabled => {
+            Section::Frontend if self.state != State::Disabled => {
                 for mut bind in pending {
-                    bind.is_conditional |= self.settings.state == State::Conditional;
-                    bind.keepalives = self.settings.keepalives;
+                    bind.is_conditional |= self.state == State::Conditional;
                     self.finished.push(bind);
                 }
             }
             Section::Defaults(name) => {
-                self.latest_defaults = self.settings;
-                self.named_defaults.insert(name.clone(), self.settings);
+                self.latest_defaults = self.state;
+                self.named_defaults.insert(name.clone(), self.state);
             }
             Section::Frontend | Section::Other => {}
         }

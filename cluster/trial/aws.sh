@@ -243,6 +243,7 @@ untrack() { [[ "$(open_rules)" == 1 ]] || everywhere authorize; }
 
 kill_haproxy() { on "$1" systemctl kill --signal KILL haproxy; }
 start_haproxy() { on "$1" systemctl start haproxy; }
+restart_haproxy() { within 60 on "$1" systemctl restart haproxy; }
 
 block_ec2() {
     local member rule='table inet trial { chain out { type filter hook output priority 0; tcp dport 443 drop; }; }'

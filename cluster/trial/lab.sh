@@ -57,6 +57,7 @@ track() { lab security-groups track; }
 untrack() { lab security-groups untrack; }
 kill_haproxy() { lab kill "$1" --only haproxy; }
 start_haproxy() { lab start "$1" --only haproxy; }
+restart_haproxy() { kill_haproxy "$1" && start_haproxy "$1"; }
 block_ec2() { for member in "${MEMBERS[@]}"; do lab cut "$member" --from ec2; done; }
 unblock_ec2() { for member in "${MEMBERS[@]}"; do lab heal "$member"; done; }
 isolate_host() { lab cut "$1"; }

@@ -249,7 +249,8 @@ step_crash() {
 
 step_isolation() {
     own az-b
-    afterwards 'reconnect_host az-b'
+    # az-b misses the resets of its clients. Its dead sockets would swallow later connections from the same ports.
+    afterwards 'reconnect_host az-b; restart_haproxy az-b || true'
     measure isolation '.longest_gap_ms <= 4000' "$WATCH_S" isolate_host az-b
 }
 

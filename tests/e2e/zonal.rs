@@ -197,9 +197,8 @@ fn losing_the_leaders_zone_spares_the_others() {
 }
 
 #[test]
-#[ignore = "release: it needs the whole machine"]
+#[ignore = "release: a variant of a case in the default tier"]
 fn the_kernel_bypasses_a_killed_haproxy() {
-    machine::whole("on an overloaded machine a request can time out while HAProxy starts");
     let (lab, _) = Lab::zonal("zonekernel", &[]);
     until("the kernel of az-b knows a substitute", BOUND, || {
         let rules = lab.exec_in("az-b", &["nft", "list", "ruleset"]);

@@ -85,8 +85,8 @@ fn connect_internet(spec: &Spec, router: &str) -> anyhow::Result<()> {
 fn set_client_sysctls() -> anyhow::Result<()> {
     disable_rp_filter_and_dad()?;
     // A client opens a connection every few milliseconds for minutes, and must not run out of ports.
-    ns::sysctl("ipv4/ip_local_port_range", "1024 65535")?;
-    ns::sysctl("ipv4/ip_local_reserved_ports", &format!("{}-{}", held::FIRST_PORT, held::LAST_PORT))
+    // The range must have no hole. Linux skips to the first port after a hole, so clients would often reuse that port.
+    ns::sysctl("ipv4/ip_local_port_range", &format!("{} 65535", held::LAST_PORT + 1))
 }
 
 fn disable_rp_filter_and_dad() -> anyhow::Result<()> {

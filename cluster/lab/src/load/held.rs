@@ -25,10 +25,10 @@ const HANG_TIMEOUT: Duration = Duration::from_millis(3_500);
 /// At most this many connections are opened at once, or send their last request at once. HAProxy's accept queue is
 /// longer.
 const MAX_CONCURRENT: usize = 256;
-/// The range of source ports for held connections. The clients' hosts reserve it, so short requests never use these
-/// ports.
-pub(crate) const FIRST_PORT: usize = 10_000;
-pub(crate) const LAST_PORT: u16 = 32_000;
+/// The range of source ports for held connections. The ephemeral range of the clients' hosts begins above it, so short
+/// requests never use these ports.
+const FIRST_PORT: usize = 1_024;
+pub(crate) const LAST_PORT: u16 = 23_023;
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n";
 
 /// Connections to one address.

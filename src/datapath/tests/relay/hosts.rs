@@ -89,8 +89,10 @@ fn forwarded_packets_arrive_on_the_primary_interface() {
 fn forwarded_packets_arrive_on_the_vips_interface() {
     isolated("hosts::forwarded_packets_arrive_on_the_vips_interface", || {
         let mut group = Group::on(Network::new(&["a", "b"]), false);
-        group.relays.pop();
+        let first = group.relays.pop().unwrap();
         let [a, b] = &group.network.members[..] else { panic!("two members") };
+        // A relay that is only dropped may finish a repair, and redirect the filter of the next relay.
+        b.run(async move { first.close().await }).unwrap();
         b.sh("ip link add eth1 type veth peer name other; ip addr add 10.5.0.1/24 dev eth1; ip link set eth1 up
               ip link set other up; ip route replace default via 10.5.0.2; ip route add 10.9.0.0/16 via 10.0.0.1");
         let relay = KernelRelay::new(Host { interface: "eth0".to_owned(), ..b.settings(false) });

@@ -85,12 +85,25 @@ pub fn too_old(members: &[proto::Member]) -> Vec<Problem> {
     })
 }
 
-/// Adds the members that are too old to the leader's status. A leader that runs an older version does not report them.
-pub fn add_too_old(status: &mut proto::Status) {
+/// Says what stays off for the members of the previous release.
+pub fn not_upgraded(members: &[proto::Member]) -> Vec<Problem> {
+    per_member(members, |m, who| {
+        (Release::of(&m.version) == Some(Release::PREVIOUS) && !m.witness).then(|| {
+            let summary = format!("in-service and returns ignore the declared ports and backends of {who}");
+            Problem::new(Kind::BackendUnchecked, summary)
+                .because("vipd 0.6 does not report which of them it lacks")
+                .with_remedy("upgrade vipd there")
+        })
+    })
+}
+
+/// Adds the members of older versions to the leader's status. A leader that runs an older version does not report them.
+pub fn add_older_members(status: &mut proto::Status) {
     for problem in too_old(&status.members) {
         status.add_problem(problem);
         if status.state() == GroupState::Steady {
             status.state = GroupState::Degraded.into();
         }
     }
+    not_upgraded(&status.members).into_iter().for_each(|warning| status.add_problem(warning));
 }

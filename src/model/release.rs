@@ -23,7 +23,7 @@ impl Release {
         Self::of(version).filter(|release| *release < Self::PREVIOUS)
     }
 
-    fn of(version: &str) -> Option<Self> {
+    pub fn of(version: &str) -> Option<Self> {
         let mut numbers = version.split('.').map(|number| number.parse().ok());
         Some(Self { major: numbers.next()??, minor: numbers.next()?? })
     }

@@ -187,7 +187,7 @@ fn a_member_without_a_list_causes_no_move() {
     lab.restart_with(new, &programs_dir().join("vipd"));
     lab.assert_nothing_moves(&before);
 
-    // The leader writes the status, so the warning needs a leader of this version.
+    assert!(lab.status(new).unwrap().has_problem("backend-unchecked", &old), "also under an older leader");
     lab.assert_transfer(&old, new);
     let before = lab.wait_for_status(new, "it warns of the older members", |s| {
         s.state == "steady"

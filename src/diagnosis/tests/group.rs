@@ -79,7 +79,7 @@ fn an_outdated_member_is_the_only_finding() {
     for (member, version) in status.members.iter_mut().zip(["0.6.0", "0.6.0", "0.3.0"]) {
         member.version = version.into();
     }
-    vipd_api::advice::add_too_old(&mut status);
+    vipd_api::advice::add_older_members(&mut status);
     let found = problems(&status);
     let [(Level::Fail, "configuration", finding)] = &found[..] else { panic!("{found:?}") };
     assert!(finding.starts_with("az-c runs vipd 0.3"), "{finding}");

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::delegated;
 use crate::metrics::Gauge;
-use vipd_api::advice::add_too_old;
+use vipd_api::advice::add_older_members;
 use vipd_api::proto;
 use vipd_api::routes;
 use vipd_api::words::FailureKind;
@@ -373,7 +373,7 @@ impl AdminHandler {
         if !local {
             let verb = raft::Verb::Status(proto::StatusRequest { local: true });
             if let Ok(raft::Answer::Status(mut status)) = self.delegate(verb, LEADER_TIMEOUT).await {
-                add_too_old(&mut status);
+                add_older_members(&mut status);
                 return Ok(status);
             }
         }

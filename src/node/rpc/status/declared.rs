@@ -1,24 +1,20 @@
 //! Warns of the declared parts that a member lacks, and of other backends that are down.
 
-use super::View;
+use vipd_api::advice::not_upgraded;
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
 use vipd_api::report::read_declared;
 use vipd_api::words::HealthState;
 use vipd_model::{Lack, Part, PartState};
 
-impl View<'_> {
-    pub(super) fn service_warnings(&self, members: &[proto::Member]) -> Vec<Problem> {
-        let healthy = || members.iter().filter(|m| m.reachable && m.health() == HealthState::Healthy);
-        let mut all = per_member(members.iter().filter(|m| m.reachable && !m.haproxy_blamed), unbound_ports);
-        all.extend(per_member(healthy(), wrong_bind));
-        all.extend(per_member(healthy(), proxies_down));
-        all.extend(per_member(healthy(), missing_backends));
-        if self.engine.declared().iter().next().is_some() {
-            all.extend(per_member(healthy(), reports_no_list));
-        }
-        all
-    }
+pub(super) fn warnings(members: &[proto::Member]) -> Vec<Problem> {
+    let healthy = || members.iter().filter(|m| m.reachable && m.health() == HealthState::Healthy);
+    let mut all = per_member(members.iter().filter(|m| m.reachable && !m.haproxy_blamed), unbound_ports);
+    all.extend(per_member(healthy(), wrong_bind));
+    all.extend(per_member(healthy(), proxies_down));
+    all.extend(per_member(healthy(), missing_backends));
+    all.extend(not_upgraded(members));
+    all
 }
 
 pub(super) fn has_required_backend_down(m: &proto::Member) -> bool {
@@ -69,14 +65,5 @@ fn missing_backends(m: &proto::Member, who: &Names) -> Option<Problem> {
         Problem::new(Kind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
             .because(&format!("haproxy.cfg has no {}", Names::of(&missing)))
             .with_remedy("correct the name in health.required_backends, or add the backend to haproxy.cfg")
-    })
-}
-
-fn reports_no_list(m: &proto::Member, who: &Names) -> Option<Problem> {
-    (m.declared.is_none() && !m.witness).then(|| {
-        let summary = format!("in-service and returns ignore the declared ports and backends of {who}");
-        Problem::new(Kind::BackendUnchecked, summary)
-            .because("vipd 0.6 does not report which of them it lacks")
-            .with_remedy("upgrade vipd there")
     })
 }

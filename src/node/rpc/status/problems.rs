@@ -2,7 +2,7 @@
 //! are shared with `doctor`.
 
 use super::certificates::{expired_certificates, expiry, lifetime};
-use super::{View, hindrances, ports, unmanaged};
+use super::{View, declared, hindrances, ports, unmanaged};
 use vipd_api::advice::{NO_QUORUM, PROXIES_MAY_DIFFER, disk_remedy, held, lingering, too_old, two_haproxys};
 use vipd_api::config_drift::{Difference, differences};
 use vipd_api::problem::{Kind, Names, per_member};
@@ -33,7 +33,7 @@ impl View<'_> {
         all.extend(per_member(members, notices::problem));
         all.extend(per_member(members, second_haproxy));
         all.extend(per_member(members, limited_haproxy));
-        all.extend(self.service_warnings(members));
+        all.extend(declared::warnings(members));
         all.extend(per_member(members, |m, _| self.sick_disk(m)));
         all.extend(differing_settings(status));
         all.extend(self.host_problems(members));

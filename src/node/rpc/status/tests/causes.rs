@@ -93,7 +93,7 @@ fn outdated_members_share_one_problem() {
 
     of_older_leader.members.clone_from(&status.members);
     for mut completed in [of_older_leader, status.clone()] {
-        vipd_api::advice::add_too_old(&mut completed);
+        vipd_api::advice::add_older_members(&mut completed);
         assert_eq!((completed.state.as_str(), &completed.problems), ("degraded", &status.problems));
     }
 }

@@ -168,6 +168,7 @@ mod tests {
 
     /// An empty field takes only two bytes on the wire, but much more memory once it is decoded.
     #[test]
+    #[ignore = "release: it encodes millions of fields, which takes half a minute"]
     fn fault_66_field_floods_are_refused_before_decoding() {
         for bytes in [[0x22, 0], [0x08, 0], [0x2a, 0]].map(|field| field.repeat(2 << 20)) {
             assert!(check::<proto::AppendRequest>(&bytes).is_err(), "{:x?}", &bytes[..2]);

@@ -47,7 +47,6 @@ impl Backends {
                 down: required_with(Some(false)),
                 missing: required_with(None),
             },
-            ..Default::default()
         })
     }
 }

@@ -114,7 +114,12 @@ fn lost(last: &RelayState, member: &Member) -> String {
         _ if last.connections == 0 => return String::new(),
         _ if is_near_the_limit => "relay.limit_s had passed",
         Member { reachable: false, .. } => "it does not answer any more",
-        member if member.health() == HealthState::Unhealthy => "its HAProxy is unhealthy",
+        member if member.health() == HealthState::Unhealthy => {
+            return format!(
+                "; {} may have been reset: its HAProxy is unhealthy",
+                render::connections(last.connections)
+            );
+        }
         Member { resets_connections: Some(why), .. } if !why.is_empty() => {
             return format!("; {} may have been reset: {why}", render::connections(last.connections));
         }
@@ -188,7 +193,7 @@ mod tests {
             (
                 saw(3, Some(400)),
                 &member(true, "unhealthy"),
-                "; reset: 3 connections, because its HAProxy is unhealthy",
+                "; 3 connections may have been reset: its HAProxy is unhealthy",
             ),
             (
                 saw(3, Some(400)),

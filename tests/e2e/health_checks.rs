@@ -3,7 +3,11 @@
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
-use crate::lab::{Lab, MEMBERS, programs_dir};
+use vip_lab::load::held::Clients;
+
+use crate::clients::Expect as _;
+use crate::lab::{BOUND, Lab, MEMBERS, holds, programs_dir, until};
+use crate::relay::end_later;
 use crate::status::{Status, others};
 
 /// A checker whose command fails while the file `MEMBER.down` is in the lab's directory.
@@ -32,6 +36,13 @@ fn reason_of_last_move(lab: &Lab, owner: &str) -> String {
     status.last_move.unwrap()["reason"].to_string()
 }
 
+/// Watches the connections for twice the time after which vipd closes those of a frozen HAProxy.
+fn assert_survive(lab: &Lab, clients: Clients, what: &str) {
+    let end_ns = lab.now_ns() + 3_000_000_000;
+    until("the check has failed for 3 s", BOUND, || holds(lab.now_ns() >= end_ns, || "not yet".into()));
+    end_later(clients).assert_none_broke(what);
+}
+
 #[test]
 fn the_vip_follows_an_external_check() {
     let check = "health.checks.app={ interval_ms = 200, timeout_ms = 5000 }";
@@ -57,12 +68,15 @@ fn the_vip_follows_an_external_check() {
     let reason = reason_of_last_move(&lab, &second);
     assert!(reason.contains("external check app: the command failed (exit status: 1)"), "{reason}");
 
+    lab.wait_until_moves_keep_connections(&second);
+    let clients = lab.clients(20);
     checkers.retain(|(member, _)| *member != second);
     lab.wait_for_status(&second, "its checker is missing", |s| s.member(&second).health == "unhealthy");
     let third = lab.wait_for_takeover_from(&second);
     assert_ne!(third, first, "its check still fails");
     let reason = reason_of_last_move(&lab, &third);
     assert!(reason.contains("no checker reports"), "{reason}");
+    assert_survive(&lab, clients, "a stopped checker");
 }
 
 #[test]
@@ -78,10 +92,13 @@ fn a_failed_tcp_check_moves_the_vip() {
     MEMBERS.into_iter().for_each(|member| lab.reload(member));
     let first = lab.steady();
 
+    lab.wait_until_moves_keep_connections(&first);
+    let clients = lab.clients(20);
     listeners.retain(|(member, _)| *member != first);
     let second = lab.wait_for_takeover_from(&first);
     let reason = reason_of_last_move(&lab, &second);
     assert!(reason.contains("tcp check 127.0.0.1:2525: connecting failed"), "{reason}");
+    assert_survive(&lab, clients, "a failed TCP check");
     let _listener = lab.in_namespace(&first, || TcpListener::bind("127.0.0.1:2525").unwrap());
     lab.wait_for_status(&second, "the port is open again", |s| s.member(&first).health == "healthy");
 }

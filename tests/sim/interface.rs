@@ -112,6 +112,10 @@ impl SimInterface {
     }
 
     pub fn set_listener(&self, listens: bool) {
+        // The kernel closes the connections of a program that has exited.
+        if !listens {
+            self.clients.close_sockets_on(self.seat);
+        }
         self.lock().has_no_listener = !listens;
     }
 

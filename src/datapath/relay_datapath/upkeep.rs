@@ -75,9 +75,12 @@ impl Upkeep {
             return self.reconcile(&mut state).await.map(drop);
         }
         self.remove_other_ports().await?;
-        // The device and the rules of an earlier process may still carry connections, so a failure must leave them.
-        let is_inherited =
-            device::find(self.port()).await?.is_some() || !own_tables(self.port()).await.is_empty();
+        // The rules of an earlier process may still carry connections, so a failure must leave them. A device without
+        // rules carries none, and its filter would drop every reset.
+        let is_inherited = match netfilter::tables().await {
+            Ok(tables) => tables.iter().any(|table| rules::port(&table.name) == Some(self.port())),
+            Err(_) => device::find(self.port()).await?.is_some(),
+        };
         if let Err(error) = self.reconcile(&mut state).await {
             if !is_inherited {
                 // Ignore a cleanup error. The installation error is the one that explains what went wrong.

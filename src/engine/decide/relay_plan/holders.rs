@@ -36,18 +36,21 @@ impl Relay {
         // With zonal routing a member serves as soon as it has the VIP, which its report may show before a probe does.
         let has_address = state.is_none_or(|state| state.has_address)
             || (is_zonal && peer.is_some_and(|peer| peer.reachable && peer.has_addresses));
-        // If no member answers, this host is probably cut off itself, so assume for a while that the others still have
-        // their connections. Otherwise this host would reset those connections as soon as its network is back.
-        // A witness never answers, so its silence must not delay the resets for a lost former owner.
-        let known_hosts = self.view.probed.values().filter(|other| other.state.is_some()).count();
-        let may_wait = is_zonal || (is_current && known_hosts > 1);
-        if may_wait && self.view.stays_isolated() && probed.silence() < CUT_OFF_GRACE {
+        if is_current && self.is_cut_off(s) && probed.silence() < CUT_OFF_GRACE {
             return has_address;
         }
         let is_lost = self.failed_while_routed(s, name, probed).is_some_and(|failed| {
             (state.is_none() || probed.heard < failed) && probed.asked >= failed + FAILOVER_PROBE_WAIT
         });
         has_address && !is_lost && !probed.is_silent()
+    }
+
+    /// Returns true if no member answers, so that this host is probably the one that is cut off. It then assumes for a while
+    /// that the others still have their connections, or it would reset those as soon as its network is back.
+    fn is_cut_off(&self, s: &Situation<'_>) -> bool {
+        // A witness never answers. With single routing, its silence must not delay the resets for a lost former owner.
+        let known_hosts = self.view.probed.values().filter(|other| other.state.is_some()).count();
+        self.view.stays_isolated() && (known_hosts > 1 || s.ledger.assignment.is_zonal)
     }
 
     /// Returns when `name` was declared lost, if it had a route when it fell silent. Its clients are waiting for their

@@ -63,14 +63,12 @@ impl Engine {
     fn is_expected(&self, part: &Part, state: PartState) -> bool {
         let is_told = || self.peers.values().any(|peer| peer.reachable && peer.declared.expects(part));
         let works_on = |peer: &Peer| peer.declared.state(part).works();
-        let works_everywhere = || {
-            let is_member = self.raft.is_voter(&self.settings.me);
-            is_member && state.works() && self.other_servers().all(|peer| peer.is_some_and(works_on))
-        };
+        let works_on_others = || self.other_servers().all(|peer| peer.is_some_and(works_on));
+        let works_everywhere = || self.raft.is_voter(&self.settings.me) && state.works() && works_on_others();
         // Version 0.6 cannot say what it expects, and the image that brings the upgrade may be the broken one.
         let worked_before_upgrade = || {
-            let older = self.other_servers().filter(|peer| peer.is_none_or(|peer| peer.declared.is_inferred));
-            older.map(|peer| peer.is_some_and(works_on)).min() == Some(true)
+            let has_older = self.other_servers().flatten().any(|peer| peer.declared.is_inferred);
+            has_older && works_on_others()
         };
         self.declared.expects(part) || is_told() || works_everywhere() || worked_before_upgrade()
     }

@@ -5,12 +5,12 @@
 //! clients from the service port to HAProxy, while a local server has the service port itself.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::ProbePlan;
 use super::timing::RELOAD_OVERLAP;
-use vipd_model::{Part, PartState, Time};
+use vipd_model::{Part, PartState, PortSet, Time};
 
 #[derive(Debug, Default)]
 pub struct OwnSockets {
@@ -18,6 +18,10 @@ pub struct OwnSockets {
     process: Option<(u32, Time)>,
     /// The parts that have worked beside that process, after its predecessor had stopped listening.
     settled: BTreeMap<Part, PartState>,
+    /// The named ports and the secondary addresses for which `settled` holds.
+    wanted: (PortSet, Vec<IpAddr>),
+    /// Since when the listings have offered no address, although HAProxy has lost nothing.
+    empty_since: Option<Time>,
     /// The last addresses at which the other members could probe this one.
     offered: Vec<SocketAddr>,
 }
@@ -28,6 +32,10 @@ impl OwnSockets {
         let process = plan.haproxy_process.filter(|_| plan.is_healthy && !plan.named_ports.is_empty());
         if process != self.process.map(|(id, _)| id) {
             (self.process, self.settled) = (process.map(|id| (id, now)), BTreeMap::new());
+        }
+        let wanted = (plan.named_ports, plan.private_ips.clone());
+        if wanted != self.wanted {
+            (self.wanted, self.settled) = (wanted, BTreeMap::new());
         }
         let (_, since) = self.process?;
         Some(RELOAD_OVERLAP.saturating_sub(now.since(since))).filter(|left| !left.is_zero())
@@ -52,7 +60,11 @@ impl OwnSockets {
         // An HAProxy that has lost its last service port serves nobody. The others have to go on missing its ports.
         if plan.is_healthy && !parts.is_empty() && parts.values().all(|state| state.is_lacking()) {
             addresses.clone_from(&self.offered);
-        } else if !addresses.is_empty() || !is_settled {
+            return;
+        }
+        // Keep the last offer for a moment, because the news of a reload may come after the listing that shows its effect.
+        self.empty_since = (is_settled && addresses.is_empty()).then(|| self.empty_since.unwrap_or(began));
+        if self.empty_since.is_none_or(|since| began.since(since) >= RELOAD_OVERLAP) {
             self.offered.clone_from(addresses);
         }
     }
@@ -102,6 +114,15 @@ mod tests {
             assert!(!lacks_port(&mut sockets, 9, &first, false), "HAProxy has not changed");
             assert!(lacks_port(&mut sockets, 10, &later, false), "{later:?}");
         }
+    }
+
+    #[test]
+    fn a_later_reload_does_not_offer_another_programs_port() {
+        let mut sockets = OwnSockets::default();
+        for (second, is_bound) in [(0, true), (3, true), (9, false), (12, false)] {
+            assert!(!lacks_port(&mut sockets, second, &plan(Some(1), true), is_bound));
+        }
+        assert_eq!(sockets.offered, []);
     }
 
     #[test]

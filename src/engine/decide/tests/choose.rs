@@ -173,3 +173,9 @@ fn a_lost_part_outweighs_a_difference() {
         assert_eq!(decision(serving(Healthy), &[], &[former, flaw]), expected);
     }
 }
+
+#[test]
+fn served_clients_wait_for_a_complete_member() {
+    let incomplete: Change = |offer| offer.drawback = Drawback::SharesLack(1);
+    assert_eq!(decision(serving(Partial), &[incomplete], &[JUST_FAILED]), "c in 7s");
+}

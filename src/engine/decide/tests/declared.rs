@@ -209,3 +209,25 @@ fn a_pause_delays_the_return() {
     w.run(ms(100));
     assert_eq!(w.transfers(), [B]);
 }
+
+#[test]
+fn a_new_leader_prefers_a_difference_to_its_own_lack() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.declares(UNBOUND);
+    w.peer("b", |peer| {
+        (peer.reachable, peer.proxies_down, peer.declared) = (false, Some(0), expected(Served))
+    });
+    w.peer("c", |peer| (peer.proxies_down, peer.declared) = (Some(1), expected(Served)));
+    w.lead(2);
+    assert_eq!((w.claims(), w.transfers()), (0, vec![C]));
+}
+
+#[test]
+fn the_last_older_member_may_be_ahead_in_a_rollout() {
+    let mut w = World::steady();
+    w.lists("b", of_version_0_6(HostOnly));
+    w.lists("c", shop(UNBOUND));
+    w.declares(UNBOUND);
+    assert_eq!(w.gate(), "");
+}

@@ -42,7 +42,7 @@ pub enum Drawback {
     LacksNewPart,
     MissingPort(u16),
     /// The target lacks this many expected parts, but the clients of a failing member do not get them now either.
-    LacksParts(usize),
+    SharesLack(usize),
     /// The clients would lose this many expected parts.
     LosesParts(usize),
     /// The target accepts no client.
@@ -53,8 +53,12 @@ impl Drawback {
     /// The worst difference that is no loss.
     pub const HARMLESS: Self = Self::FewerProxiesDown;
     /// The worst drawback that costs the clients nothing that is expected.
-    pub const TOLERABLE: Self = Self::LacksParts(usize::MAX);
+    pub const TOLERABLE: Self = Self::SharesLack(usize::MAX);
     pub const WORST: Self = Self::LosesAll;
+
+    pub fn lacks_expected_part(self) -> bool {
+        self >= Self::SharesLack(0)
+    }
 
     /// What clients would get from a target with this drawback and the grade `service`.
     pub fn lowers(self, service: Service) -> Service {
@@ -95,7 +99,7 @@ impl Drawbacks {
         match (lost.count(), expected().count(), lacking().count()) {
             (0, 0, 0) => Drawback::None,
             (0, 0, _) => Drawback::LacksNewPart,
-            (0, expected, _) => Drawback::LacksParts(expected),
+            (0, expected, _) => Drawback::SharesLack(expected),
             (lost, _, _) => Drawback::LosesParts(lost),
         }
     }
@@ -123,8 +127,9 @@ impl Members<'_> {
     pub fn drawbacks(&self, member: &MemberState<'_>) -> Drawbacks {
         let report = member.last_report();
         let missing_ports = self.missing_ports(member);
-        let lacking = self.lacking(member, missing_ports);
         let is_reached = self.answers_probes(member.name());
+        // A lost host misses every port, which says nothing about what its clients had.
+        let lacking = self.lacking(member, if is_reached { missing_ports } else { PortSet::EMPTY });
         let parts = || member.declared().into_iter().flat_map(Declared::iter);
         let has_address = parts().any(|entry| entry.part.is_address() && entry.state.works());
         // A member that binds only the VIP cannot be probed.
@@ -177,7 +182,7 @@ impl Members<'_> {
             Drawback::AtMaxconn => "its HAProxy is at maxconn".to_owned(),
             Drawback::MissingPort(port) => listed(&Part::Port(port)).map_or_else(|| closed(port), lacks),
             Drawback::LacksNewPart
-            | Drawback::LacksParts(_)
+            | Drawback::SharesLack(_)
             | Drawback::LosesParts(_)
             | Drawback::LosesAll => {
                 let worst = lacking.keys().filter_map(listed).min_by_key(|entry| !entry.is_expected);

@@ -56,7 +56,9 @@ fn decide<'a, T: Ord>(
     let lasting = acceptable().filter(|offer| !acceptable().any(|other| offer.would_pass_clients_to(other)));
     let best = lasting.min_by_key(|offer| {
         let priority = offer.home.filter(|_| motive == Motive::Return).map(|home| home.priority);
-        (Reverse(priority), source.wait_for(offer, motive), offer.rank(), tie(offer.name))
+        // Clients that are partly served rather wait for a member that has everything.
+        let is_incomplete = source.service == Service::Partial && offer.drawback.lacks_expected_part();
+        (Reverse(priority), is_incomplete, source.wait_for(offer, motive), offer.rank(), tie(offer.name))
     });
     let Some(&to) = best else {
         let objections = considered().filter_map(|offer| Some((*offer, limits.objection_to(offer)?)));

@@ -3,7 +3,7 @@
 use super::choose::{Decision, Obstacle, Source};
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
-use crate::decide::choice::evidence::members::{Departure, MemberState};
+use crate::decide::choice::evidence::members::{Access, Departure, MemberState};
 use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT, UNATTENDED_LIMIT};
 use crate::ledger::{Cause, Handover};
 use vipd_model::{Name, Term, Time};
@@ -83,7 +83,9 @@ impl Facts<'_> {
         if let Some(better) = self.better_member() {
             return Some((self.why_not_serving().text, Some(better.clone())));
         }
-        self.fitter_member(election).map(|(why, fitter)| (why, Some(fitter)))
+        self.fitter_member(election)
+            .or_else(|| self.complete_member())
+            .map(|(why, fitter)| (why, Some(fitter)))
     }
 
     /// Returns the member to which the clients would go on at once, because the local one fails. Only an owner that has been
@@ -122,6 +124,22 @@ impl Facts<'_> {
         let fitter = self.members.others.iter().filter(is_fitter);
         let offers: Vec<_> = fitter.map(|member| self.offer(member, &TargetFilter::Server)).collect();
         Some((why, self.give_up_vip(Departure::Planned, &offers).moves_to()?.clone()))
+    }
+
+    /// If this leader lacks an expected part, returns what that is, and a member that lacks none, whatever else differs there.
+    fn complete_member(&self) -> Option<(String, Name)> {
+        let (owner, local) = (self.previous_owner().filter(|_| !self.was_chosen())?, &self.members.local);
+        let ours = Some(self.members.drawback(local, owner)).filter(|ours| ours.lacks_expected_part())?;
+        let is_complete = |member: &MemberState<'_>| {
+            let is_able =
+                member.access == Access::AllTables && self.service().is_matched_by(member.service());
+            member.name() != owner.name()
+                && is_able
+                && !self.members.drawback(member, owner).lacks_expected_part()
+        };
+        let why =
+            format!("{} would serve the clients worse: {}", self.me(), self.members.describe(ours, local));
+        Some((why, self.best_where(&TargetFilter::Server, is_complete)?))
     }
 
     /// Explains why `member` would be a worse owner than `owner` was.

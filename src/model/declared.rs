@@ -162,6 +162,16 @@ impl Declared {
         self.get(part).is_some_and(|entry| entry.is_expected)
     }
 
+    /// Takes the unknown states from the member's `earlier` list. A vipd that has just restarted knows less about its HAProxy
+    /// than the other members do.
+    pub fn fill_in(&mut self, earlier: &Self) {
+        for entry in
+            Arc::make_mut(&mut self.parts).iter_mut().filter(|entry| entry.state == PartState::Unknown)
+        {
+            entry.state = earlier.state(&entry.part);
+        }
+    }
+
     pub fn lacking(&self) -> impl Iterator<Item = &DeclaredPart> {
         self.iter().filter(|entry| entry.state.is_lacking())
     }

@@ -52,12 +52,9 @@ impl Engine {
         }
     }
 
-    /// Returns true if another member offers the port to clients. The answer stands while that member restarts.
+    /// Returns true if another member offers the port to clients.
     fn is_meant_for_clients(&self, port: &Part) -> bool {
-        let was_meant = self.declared.state(port) == PartState::Lacking(Lack::BoundElsewhere);
-        let mut theirs = self.other_servers().flatten().filter_map(|peer| peer.declared.get(port));
-        theirs
-            .any(|entry| entry.state == PartState::Served || (was_meant && entry.state == PartState::Unknown))
+        self.other_servers().flatten().any(|peer| peer.declared.state(port) == PartState::Served)
     }
 
     fn is_expected(&self, part: &Part, state: PartState) -> bool {

@@ -162,6 +162,7 @@ impl Engine {
             self.routes.read_by(now.time);
         }
         if let Some(before) = self.peers.get(&name) {
+            peer.declared.fill_in(&before.declared);
             // A vipd that has just started may not have discovered HAProxy's ports yet. Keep probing the ports from its
             // previous report, in case that vipd exits again.
             if peer.quarantined && peer.service_ports.is_empty() {

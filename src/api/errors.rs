@@ -28,6 +28,10 @@ impl proto::Member {
         read(&self.cloud_error, self.cloud_error_parts.as_ref())
     }
 
+    pub fn explain_ec2_failure(&self) -> Option<Explanation> {
+        self.ec2_failure.as_ref().map(|parts| read("", Some(parts)))
+    }
+
     pub fn explain_ineligibility(&self) -> Explanation {
         read(&self.not_eligible, self.not_eligible_parts.as_ref())
     }

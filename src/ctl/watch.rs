@@ -311,6 +311,7 @@ mod tests {
             service_ports: Vec::new(),
             unbound_ports: Vec::new(),
             declared: None,
+            ec2_failure: None,
             peer_port_refuses: false,
             closed_port: None,
             notice: None,

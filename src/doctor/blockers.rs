@@ -1,16 +1,18 @@
 //! Passes the findings that keep clients from being served on to `status`, so that both commands have the same facts.
 //!
 //! A finding is a *blocker* if [`Finding::blocks`] is set. Every examination updates the blockers, and they go into the
-//! member's report. The check of the `bind` lines also runs by itself, because a reload of HAProxy can break them at any
-//! time. The checks that call EC2 are repeated only while they fail. No blocker moves a client.
+//! member's report. These checks also run by themselves, so that `status` does not depend on whether somebody has run
+//! `doctor`. No blocker moves a client.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Doctor, ec2, network, private_ips};
 use vipd_api::proto::Blocker;
+use vipd_config::{Config, SourceDestCheck};
 use vipd_diagnosis::finding::{Blocked, Finding};
 use vipd_diagnosis::haproxy;
+use vipd_model::route::CloudError;
 use vipd_model::{Checkup, Health, Vip, cut};
 use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::until;
@@ -21,6 +23,11 @@ const BLOCKED_BIND_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often the checks that call EC2 are repeated while they fail.
 const BLOCKED_EC2_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often they are repeated otherwise. Elastic IPs depend on a route that somebody else manages. The other checks concern
+/// only the host's own interfaces, which rarely change.
+const GATEWAY_INTERVAL: Duration = Duration::from_secs(60);
+const INTERFACES_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The limits keep a report small. `doctor` prints all findings in full.
 const BLOCKERS_MAX: usize = 4;
@@ -57,11 +64,8 @@ impl Doctor {
         let (mut health, mut blockers) = (self.health.clone(), self.blockers.subscribe());
         let state = |checkup: &Checkup| (checkup.process, may_listen(checkup));
         loop {
-            let seen @ (process, _) = state(&health.borrow_and_update());
-            // Without its runtime socket, the host might not run an HAProxy at all. Only `doctor` may say so then.
-            if process.is_some() || Checks::Bind.have_failed(&blockers.borrow()) {
-                self.check_binds(handler).await;
-            }
+            let seen = state(&health.borrow_and_update());
+            self.check_binds(handler).await;
             let is_blocked = Checks::Bind.have_failed(&blockers.borrow_and_update());
             let pause = if is_blocked { BLOCKED_BIND_INTERVAL } else { BIND_INTERVAL };
             tokio::select! {
@@ -88,12 +92,16 @@ impl Doctor {
     }
 
     async fn watch_ec2(&self) {
-        let mut blockers = self.blockers.subscribe();
+        let (mut blockers, mut is_denied) = (self.blockers.subscribe(), false);
         loop {
-            until(&mut blockers, None, |all| Checks::Ec2.have_failed(all)).await;
+            let pause =
+                ec2_interval(&self.config(), is_denied).map(|all| all.saturating_sub(BLOCKED_EC2_INTERVAL));
+            until(&mut blockers, pause, |all| Checks::Ec2.have_failed(all)).await;
             tokio::time::sleep(BLOCKED_EC2_INTERVAL).await;
             let Some(place) = self.place.get() else { continue };
-            let (seen, of_elastic_ips) = tokio::join!(self.look(place, &[]), self.of_elastic_ips(place));
+            let (seen, of_elastic_ips) =
+                tokio::join!(self.look_at_interfaces(place), self.of_elastic_ips(place));
+            is_denied = matches!(seen.interface, Some(Err(CloudError::Unauthorized { .. })));
             self.set_ec2_blockers(&seen, &[ec2::judge(&self.config(), &seen), of_elastic_ips].concat());
         }
     }
@@ -120,6 +128,18 @@ impl Doctor {
             next.sort_by(|one, other| one.check.cmp(&other.check));
             std::mem::replace(blockers, next) != *blockers
         });
+    }
+}
+
+/// The time between two rounds of the checks that call EC2, while they pass. With `aws.source_dest_check = "ignore"` the role
+/// may lack the permission on purpose, and each denied call would raise an alert.
+pub(super) fn ec2_interval(config: &Config, is_denied: bool) -> Option<Duration> {
+    if !config.vip.elastic_ips.is_empty() {
+        Some(GATEWAY_INTERVAL)
+    } else if is_denied && config.aws.source_dest_check == SourceDestCheck::Ignore {
+        None
+    } else {
+        Some(INTERFACES_INTERVAL)
     }
 }
 

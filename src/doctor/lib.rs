@@ -182,6 +182,22 @@ impl Doctor {
     }
 
     async fn look(&self, place: &Place, members: &[proto::Member]) -> ec2::Seen {
+        let (cloud, stamp) = (&place.cloud, self.stamp());
+        let (tables, unmanaged, seen) =
+            tokio::join!(cloud.survey(stamp), cloud.unmanaged_routes(stamp), self.look_at_interfaces(place));
+        ec2::Seen {
+            tables,
+            unmanaged,
+            members: members.iter().map(|m| m.eni.clone()).collect(),
+            foreign: cloud.foreign_tables(),
+            reached: cloud.reached(),
+            clock_ahead: cloud.clock_ahead(),
+            ..seen
+        }
+    }
+
+    /// Like [`Self::look`], but reads no route table.
+    async fn look_at_interfaces(&self, place: &Place) -> ec2::Seen {
         let stamp = self.stamp();
         let interface = async {
             let eni = place.eni.as_ref()?;
@@ -194,9 +210,7 @@ impl Doctor {
             };
             Some((facts, all))
         };
-        let (tables, unmanaged, interface) =
-            tokio::join!(place.cloud.survey(stamp), place.cloud.unmanaged_routes(stamp), interface);
-        let (interface, enis) = interface.unzip();
+        let (interface, enis) = interface.await.unzip();
         let answers_by = host::outside(&self.root).into_iter().next().and_then(|name| {
             let mac = self.root.read(&format!("sys/class/net/{name}/address"))?.trim().to_ascii_lowercase();
             enis.unwrap_or_default().into_iter().find(|eni| eni.mac == mac).map(|eni| (name, eni))
@@ -204,9 +218,9 @@ impl Doctor {
         ec2::Seen {
             region: place.cloud.region().map(str::to_owned),
             eni: place.eni.clone(),
-            tables,
-            members: members.iter().map(|m| m.eni.clone()).collect(),
-            unmanaged,
+            tables: Ok(Vec::new()),
+            members: Vec::new(),
+            unmanaged: Ok(Vec::new()),
             foreign: place.cloud.foreign_tables(),
             interface,
             answers_by,

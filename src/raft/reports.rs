@@ -110,6 +110,7 @@ fn truncate_report(mut mine: proto::Member) -> proto::Member {
         && (mine.unresolved.pop().is_some()
             || mine.rights.pop().is_some()
             || mine.blockers.pop().is_some()
+            || mine.ec2_failure.take().is_some()
             || mine.restart_for.pop().is_some()
             || mine.configured_health.pop().is_some()
             || mine.configured_table_zones.pop().is_some()

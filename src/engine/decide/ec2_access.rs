@@ -2,7 +2,7 @@
 //! network interface must exist (FAULTS 41). An owner that cannot change routes keeps the VIP until a route needs a change.
 
 use super::Engine;
-use super::timing::{INTERFACE_GONE_PERIOD, REPORT_DEADLINE};
+use super::timing::{EC2_FAILURE_SPAN, INTERFACE_GONE_PERIOD, REPORT_DEADLINE};
 use vipd_model::route::{CloudError, Explanation, ObservedRoutes};
 use vipd_model::{EniId, Observed, Time};
 
@@ -16,6 +16,7 @@ pub(super) struct Ec2Access {
     /// When a read from EC2 last succeeded.
     seen: Option<Time>,
     lost: Option<Lost>,
+    errors: Option<Errors>,
     no_interface: Option<(Time, String)>,
 }
 
@@ -30,16 +31,27 @@ struct Lost {
     why: Explanation,
 }
 
+/// The errors that EC2 itself has returned since the last successful read.
+#[derive(Debug)]
+struct Errors {
+    /// When the first and the latest of those reads began.
+    since: Time,
+    latest: Time,
+    why: Explanation,
+}
+
 impl Ec2Access {
     pub(super) fn answered(&mut self, now: Time) {
         self.seen = Some(now);
-        self.lost = None;
+        (self.lost, self.errors) = (None, None);
     }
 
     pub(super) fn failed(&mut self, asked: Time, error: &CloudError) {
         if !error.is_own() {
             // The error came from EC2 itself, which proves that EC2 is reachable.
             self.lost = None;
+            let since = self.errors.as_ref().map_or(asked, |errors| errors.since);
+            self.errors = Some(Errors { since, latest: asked, why: error.explain() });
             return;
         }
         let first =
@@ -103,6 +115,13 @@ impl Engine {
     /// Why this member cannot reach EC2; `None` if it can, as far as is known.
     pub fn cut_off(&self) -> Option<&Explanation> {
         self.ec2_access.cut_off().map(|lost| &lost.why)
+    }
+
+    /// The latest error, if EC2 answers this member only with errors. No decision reads this, because another member would
+    /// get the same errors.
+    pub fn ec2_failure(&self) -> Option<&Explanation> {
+        let errors = self.ec2_access.errors.as_ref()?;
+        (errors.latest.since(errors.since) >= EC2_FAILURE_SPAN).then_some(&errors.why)
     }
 
     /// Returns when this member last read from EC2 successfully.

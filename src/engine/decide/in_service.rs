@@ -72,10 +72,10 @@ impl Engine {
         if let Some(port) = self.reachability.unjudged_port() {
             return Some(format!("the other members have not reached its port {port} yet"));
         }
-        match (self.cut_off(), self.reached()) {
+        match (self.cut_off(), self.ec2_failure()) {
             (Some(why), _) => Some(format!("it does not reach EC2: {why}")),
-            (None, None) => Some("EC2 has not answered it yet".to_owned()),
-            (None, Some(_)) => None,
+            (None, Some(why)) => Some(format!("EC2 answers it only with errors: {why}")),
+            (None, None) => self.reached().is_none().then(|| "EC2 has not answered it yet".to_owned()),
         }
     }
 

@@ -297,6 +297,9 @@ pub(super) const FOLLOWER_READ_INTERVAL: Duration = Duration::from_secs(20);
 /// may be the only one that can take over.
 pub(super) const CUT_OFF_READ_INTERVAL: Duration = Duration::from_secs(5);
 
+/// EC2 counts as failing once its errors span this time. A follower needs two reads for that, so it knows within 40 s.
+pub(super) const EC2_FAILURE_SPAN: Duration = Duration::from_secs(10);
+
 /// The read intervals right after a claim. They are short because the move is waiting for a read to confirm it. In each
 /// pair `(age, interval)`, the interval applies until the claim reaches that age.
 pub(super) const FIRST_READS: [(Duration, Duration); 2] = [

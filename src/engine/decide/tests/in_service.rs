@@ -61,6 +61,12 @@ fn each_problem_takes_a_member_out_of_service() {
         "does not reach EC2",
         |w| w.run(secs(11)),
     );
+    let throttled = vipd_model::route::CloudError::Throttled { action: "DescribeRouteTables" };
+    w.assert_out_of_service_while(
+        |w| w.looks_fail(secs(45), &throttled),
+        "only with errors",
+        |w| w.run(secs(21)),
+    );
     let behind = w.index + 65;
     w.assert_out_of_service_while(
         |w| drop(w.peer("b", |p| p.applied = behind)),

@@ -15,6 +15,8 @@ use vipd_engine::decide::{PortVerdict, Staying};
 use vipd_model::{DiskProblem, Name, truncate};
 use vipd_runtime::clock;
 
+pub(super) const WAIT_FOR_EC2: &str = "wait for EC2, and do not stop or reboot a host until it works again";
+
 impl View<'_> {
     /// Returns all problems and warnings, most serious first. The caller must have filled in every field of `status`
     /// except the problems, the warnings and the state.
@@ -171,6 +173,10 @@ impl View<'_> {
         if !m.cloud_error.is_empty() {
             let summary = format!("{who} {} not reach EC2", who.pick("does", "do"));
             return Some(Problem::new(Kind::Ec2Unreachable, summary).because_of(&m.explain_cloud_error()));
+        }
+        if let Some(error) = m.explain_ec2_failure() {
+            let problem = Problem::new(Kind::Ec2Unreachable, format!("EC2 answers {who} only with errors"));
+            return Some(problem.with_remedy(WAIT_FOR_EC2).because_of(&error));
         }
         let denied = || m.rights.iter().filter(|right| !right.allowed);
         let tables = || denied().map(|right| truncate(&right.route_table));

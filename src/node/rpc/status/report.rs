@@ -71,6 +71,7 @@ impl View<'_> {
             quarantined: self.quarantined,
             cloud_error: errors::text(d.cut_off()),
             cloud_error_parts: errors::parts(d.cut_off()),
+            ec2_failure: errors::parts(d.ec2_failure()),
             config_refused: self.refused.unwrap_or_default().to_owned(),
             restart_for: self.restart.iter().map(ToString::to_string).collect(),
             cloud_seen_ms: d.reached().map(|at| millis(self.now.since(at))),

@@ -43,6 +43,14 @@ route_tables = ["rtb-0a"]
 insecure = true
 "#;
 
+fn unavailable() -> CloudError {
+    CloudError::Other {
+        action: "DescribeRouteTables",
+        code: "Unavailable".into(),
+        message: "overloaded".into(),
+    }
+}
+
 /// Returns true if another member would accept the report.
 fn is_accepted(report: &proto::Member) -> bool {
     let (envelope, member) = (Some(proto::Envelope::default()), Some(report.clone()));

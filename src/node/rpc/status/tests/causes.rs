@@ -5,7 +5,7 @@ use super::*;
 use vipd_api::problem::Kind;
 
 impl Scene {
-    fn steady() -> Self {
+    pub(super) fn steady() -> Self {
         let mut scene = Self::of_three();
         scene.read_routes(&[active("eni-0a"), active("eni-0a")]);
         scene.renew_lease();
@@ -220,4 +220,16 @@ fn an_unbound_port_is_a_warning() {
         status.warnings.iter().any(|line| line.starts_with("nothing listens on port 443 on az-b")),
         "{status:?}"
     );
+}
+
+#[test]
+fn lasting_errors_of_ec2_are_a_problem() {
+    let mut scene = Scene::steady();
+    for is_shown in [false, true] {
+        scene.complete_read(Err(unavailable()));
+        scene.renew_lease();
+        let all = scene.view().status().problems.join("\n");
+        assert_eq!(all.contains("EC2 answers az-a only with errors"), is_shown, "{all}");
+    }
+    assert_eq!(scene.view().me().cloud_error, "", "the other members decide by this field");
 }

@@ -20,6 +20,7 @@ use self::config::Bind;
 pub use self::config::sockets;
 use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
+use vipd_api::problem::Names;
 use vipd_api::proto;
 use vipd_model::Vip;
 use vipd_net::service;
@@ -45,9 +46,15 @@ pub fn bind_for_ports(
     vips: &[Vip],
     service_ports: &BTreeSet<u16>,
 ) -> Vec<Finding> {
-    let binds = config::binds(root);
+    let (binds, unread) = config::binds_and_unread_files(root);
     let judge = |vip: &Vip| {
-        Listeners::new(*vip, vips, &binds, network).judge(binds_foreign_addresses(root, *vip), service_ports)
+        let listeners = Listeners::new(*vip, vips, &binds, network);
+        let is_refused = listeners.is_refused(service_ports, unread.is_empty());
+        let mut found = listeners.judge(binds_foreign_addresses(root, *vip), service_ports, is_refused);
+        if !unread.is_empty() {
+            found.finding = format!("{}; vipd has not read {}", found.finding, Names::of(&unread));
+        }
+        if is_refused { found.blocking(Blocked::Address(*vip)) } else { found }
     };
     vips.iter().map(judge).collect()
 }
@@ -70,6 +77,11 @@ pub fn client_binds(root: &Root) -> Vec<service::Bind> {
         Some(service::Bind { ip: bind.ip.filter(|ip| !ip.is_unspecified()), ports: bind.ports? })
     };
     config::service_binds(root).into_iter().filter(is_public).filter_map(known).collect()
+}
+
+/// Returns true if `bind` has a declared port, or if no port is declared.
+fn is_wanted(bind: &Bind, service_ports: &BTreeSet<u16>) -> bool {
+    service_ports.is_empty() || service_ports.iter().any(|port| bind.has_port(*port))
 }
 
 fn is_public(bind: &Bind) -> bool {
@@ -146,16 +158,23 @@ impl<'a> Listeners<'a> {
         bind.ports.clone().is_some_and(|mut ports| ports.all(|port| self.answered.contains(&port)))
     }
 
-    /// Marks `finding` as an outage, if this host shows a socket on one of HAProxy's ports. Without one, HAProxy may be
-    /// serving behind NAT, as in a container.
-    fn blocking(&self, finding: Finding) -> Finding {
-        let is_haproxys =
-            |socket: &Listener| self.binds.iter().any(|bind| bind.has_port(socket.address.port()));
-        if self.network.listeners.iter().any(is_haproxys) {
-            finding.blocking(Blocked::Address(self.vip))
-        } else {
-            finding
+    /// Returns true if the sockets show that all clients of the VIP are refused: HAProxy listens on a port for clients, but on
+    /// none for this VIP. Without any such socket, HAProxy may be serving behind NAT, as in a container.
+    fn is_refused(&self, service_ports: &BTreeSet<u16>, are_all_files_read: bool) -> bool {
+        let lines = || self.binds.iter().filter(|bind| is_wanted(bind, service_ports));
+        let is_haproxys = |socket: &Listener| lines().any(|bind| bind.has_port(socket.address.port()));
+        if !self.network.listeners.iter().any(is_haproxys) {
+            return false;
         }
+        if service_ports.is_empty() {
+            // If all lines are bound elsewhere, whatever listens for the VIP is another program.
+            return self.answered.is_empty()
+                || (are_all_files_read && lines().all(|bind| self.is_bound_elsewhere(bind)));
+        }
+        // A socket on the VIP itself is meant for clients, even if its port is not declared.
+        !self.serving().any(|socket| {
+            service_ports.contains(&socket.address.port()) || socket.address.ip() == self.vip.ip()
+        })
     }
 
     /// Returns true if HAProxy has loaded `bind`, and the VIP is answered on none of its ports.
@@ -207,18 +226,17 @@ impl<'a> Listeners<'a> {
     }
 
     /// Returns the finding for this VIP. `nonlocal_bind` is true if the `ip_nonlocal_bind` sysctl is set.
-    fn judge(&self, nonlocal_bind: bool, service_ports: &BTreeSet<u16>) -> Finding {
+    fn judge(mut self, nonlocal_bind: bool, service_ports: &BTreeSet<u16>, is_refused: bool) -> Finding {
         let vip = self.vip;
         if !nonlocal_bind && let Some(bind) = self.binds.iter().find(|bind| self.needs_the_vip(bind)) {
-            let (finding, serves) =
-                (cannot_bind(vip, bind), self.binds.iter().any(|bind| self.is_answered(bind)));
-            return if serves { finding } else { self.blocking(finding) };
+            return cannot_bind(vip, bind);
         }
-        // If all lines are bound elsewhere, whatever listens for the VIP is another program.
-        let are_all_elsewhere =
-            !self.binds.is_empty() && self.binds.iter().all(|bind| self.is_bound_elsewhere(bind));
-        if self.answered.is_empty() || are_all_elsewhere {
-            return self.blocking(self.nobody());
+        // A line for an undeclared port is never at fault.
+        let mut binds = std::mem::take(&mut self.binds);
+        binds.retain(|bind| is_wanted(bind, service_ports) || (!is_refused && self.is_answered(bind)));
+        self.binds = binds;
+        if self.answered.is_empty() || is_refused {
+            return self.nobody();
         }
         let (good, bad): (Vec<&Bind>, Vec<&Bind>) =
             self.binds.iter().partition(|bind| self.is_answered(bind));
@@ -230,10 +248,7 @@ impl<'a> Listeners<'a> {
         };
         let ports = shown(&good.iter().filter_map(|bind| bind.ports.clone()).flatten().collect());
         if !bad.is_empty() {
-            let is_for_clients = |bind: &Bind| service_ports.iter().any(|port| bind.has_port(*port));
-            let is_refused = bad.iter().any(|bind| is_for_clients(bind) && self.is_bound_elsewhere(bind));
-            let level = if is_refused { Level::Fail } else { Level::Warn };
-            return self.blocking(Finding { level, ..self.partly(&ports, &bad) });
+            return self.partly(&ports, &bad);
         }
         if let Some((bind, deaf)) = good.iter().find_map(|bind| Some((bind, self.deaf_interface(bind)?))) {
             return tied(bind, deaf);

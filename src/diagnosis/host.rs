@@ -38,6 +38,11 @@ impl Root {
         matches!(self.0.join(path.strip_prefix("/").unwrap_or(path)).try_exists(), Ok(false))
     }
 
+    /// Returns true for a directory that vipd may read, even if it is empty.
+    pub fn can_list(&self, path: &str) -> bool {
+        std::fs::read_dir(self.0.join(path)).is_ok()
+    }
+
     /// The names in a directory, sorted.
     pub fn names(&self, path: &str) -> Vec<String> {
         let Ok(entries) = std::fs::read_dir(self.0.join(path)) else { return vec![] };

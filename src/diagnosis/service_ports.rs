@@ -187,7 +187,7 @@ fn not_probed(listed: &proto::ServicePorts) -> Finding {
     Finding::new(Level::Warn, CHECK, format!("{cause}: not checked"), why, remedy)
 }
 
-/// Reports the ports that the owner listens on but this member does not.
+/// Reports the ports that the owner listens on but this member does not. If ports are declared, only those count.
 fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePorts) -> Option<Finding> {
     if listed.omitted > 0 {
         return None;
@@ -195,8 +195,13 @@ fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePor
     let has = |port: &proto::ServicePort| {
         listed.ports.iter().any(|own| own.vip == port.vip && (own.first..=own.last).contains(&port.first))
     };
-    let (shared, lacking): (Vec<_>, Vec<_>) =
+    let (shared, mut lacking): (Vec<_>, Vec<_>) =
         served.ports.iter().filter(|port| port.configured).partition(|port| has(port));
+    if !served.derived && !served.to_probe.is_empty() {
+        lacking.retain(|port| {
+            served.to_probe.iter().any(|declared| (port.first..=port.last).contains(declared))
+        });
+    }
     if lacking.is_empty() {
         return None;
     }

@@ -18,6 +18,9 @@ const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mpt
 /// the length of a value.
 const EXPANDED_MAX_BYTES: usize = 4096;
 
+/// The maximum number of HAProxy configuration files to read.
+const FILES_MAX: usize = 64;
+
 /// A TCP address in a `bind` line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Bind {
@@ -46,6 +49,12 @@ pub(super) fn binds(root: &Root) -> Vec<Bind> {
     parse(root).finished
 }
 
+/// Like [`binds`], and also returns the files that were not read.
+pub(super) fn binds_and_unread_files(root: &Root) -> (Vec<Bind>, Vec<String>) {
+    let Parser { finished, unread, .. } = parse(root);
+    (finished, unread)
+}
+
 /// Like [`binds`], without the frontends that only show statistics or health.
 pub(super) fn service_binds(root: &Root) -> Vec<Bind> {
     let Parser { mut finished, purposes, .. } = parse(root);
@@ -61,8 +70,13 @@ pub fn sockets(root: &Root) -> Vec<String> {
 fn parse(root: &Root) -> Parser {
     let Launch { files, variables } = launch::find(root);
     let mut parser = Parser { variables, ..Parser::default() };
-    for file in files {
-        for (number, line) in (1..).zip(root.read(&file).unwrap_or_default().lines()) {
+    for (index, file) in files.into_iter().enumerate() {
+        let text = if index < FILES_MAX { root.read(&file) } else { None };
+        let Some(text) = text else {
+            parser.unread.push(Root::shown(&file));
+            continue;
+        };
+        for (number, line) in (1..).zip(text.lines()) {
             let words = words(line);
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             parser.line(&words, || format!("{}:{number}", Root::shown(&file)));
@@ -88,6 +102,7 @@ struct Parser {
     named_defaults: BTreeMap<String, State>,
     finished: Vec<Bind>,
     sockets: Vec<String>,
+    unread: Vec<String>,
     purposes: Purposes,
 }
 

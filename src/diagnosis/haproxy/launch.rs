@@ -7,9 +7,6 @@ use crate::host::Root;
 /// The maximum number of processes to scan when looking for HAProxy.
 const PROCESSES_MAX: usize = 10_000;
 
-/// The maximum number of HAProxy configuration files to read.
-const FILES_MAX: usize = 64;
-
 /// The directories in which systemd looks for units.
 const UNITS: [&str; 4] =
     ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
@@ -33,9 +30,9 @@ pub(super) fn find(root: &Root) -> Launch {
     let in_folder = |file: String| {
         let names = root.names(&file).into_iter().filter(|name| name.ends_with(".cfg"));
         let inside: Vec<_> = names.map(|name| format!("{file}/{name}")).collect();
-        if inside.is_empty() { vec![file] } else { inside }
+        if root.can_list(&file) { inside } else { vec![file] }
     };
-    Launch { files: files.into_iter().flat_map(in_folder).take(FILES_MAX).collect(), variables }
+    Launch { files: files.into_iter().flat_map(in_folder).collect(), variables }
 }
 
 /// Reads the command line and environment of the newest HAProxy process in this network namespace. Older processes are

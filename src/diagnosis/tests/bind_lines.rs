@@ -2,7 +2,7 @@
 
 use super::host::{Host, check_bind, haproxy_host, vip};
 use crate::finding::Level;
-use crate::service_ports;
+use crate::{haproxy, service_ports};
 
 /// Returns a host that serves port 80 and has the additional configuration `more`.
 fn web_host(more: &str, sockets: &[&str]) -> Host {
@@ -100,4 +100,32 @@ fn only_ports_serving_the_vip_are_listed() {
     let ports: Vec<_> = listed.ports.iter().map(|port| (port.first, port.last, port.vip_only)).collect();
     assert_eq!(ports, [(80, 80, false), (81, 82, true)]);
     assert_eq!(listed.addresses, ["10.0.1.10"]);
+}
+
+#[test]
+fn only_a_vip_without_any_declared_port_is_blocked() {
+    let judge = |host: &Host, ports: &[u16]| {
+        let found =
+            haproxy::bind_for_ports(&host.root(), &host.1, &[vip()], &ports.iter().copied().collect())
+                .remove(0);
+        (found.level, found.blocks.is_some())
+    };
+    let host = web_host(" bind 10.0.1.10:81", &["10.0.1.10:81"]);
+    assert_eq!(judge(&host, &[80]), (Level::Ok, false));
+    assert_eq!(judge(&host, &[80, 81]), (Level::Warn, false));
+    assert_eq!(judge(&host, &[81]), (Level::Fail, true));
+    let with_own_port = web_host(" bind 10.0.1.10:81", &["10.0.1.10:81", "192.168.77.10:82"]);
+    assert_eq!(judge(&with_own_port, &[81]), (Level::Warn, false));
+}
+
+#[test]
+fn an_unread_file_is_named_and_proves_no_outage() {
+    let host = haproxy_host("bind 10.0.1.10:81", &["10.0.1.10:81", "0.0.0.0:80"])
+        .with("proc/7/cmdline", "haproxy\0-f\0/etc/haproxy/haproxy.cfg\0-f\0/srv/more\0");
+    let found = check_bind(&host);
+    assert!(found.level == Level::Warn && found.finding.ends_with("has not read /srv/more"), "{found:?}");
+    let host = host.with("srv/more/README", "");
+    assert!(check_bind(&host).blocks.is_some(), "the directory has no file for HAProxy");
+    let host = (10..74).fold(host, |host, n| host.with(&format!("srv/more/{n}.cfg"), ""));
+    assert!(check_bind(&host).finding.ends_with("has not read /srv/more/73.cfg"));
 }

@@ -103,3 +103,13 @@ fn findings_name_the_source_and_unprobed_ports() {
     with(&[80], false).assert_finding("b", Level::Ok, "service ports: 80, from health.service_ports");
     with(&[80, 5432, 5433], true).assert_finding("b", Level::Warn, "port 5432, 5433 cannot be probed");
 }
+
+#[test]
+fn a_standby_may_lack_an_undeclared_port() {
+    let owners = proto::ServicePorts { to_probe: vec![80], ..port_list(VIP, [80, 9101]) };
+    Group::new().with_probe("a", "b").with_ports("a", Some(owners)).assert_finding(
+        "b",
+        Level::Ok,
+        "connected",
+    );
+}

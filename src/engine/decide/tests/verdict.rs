@@ -47,3 +47,27 @@ fn a_drained_member_is_the_last_caller() {
     w.peer("b", |_| {});
     assert_eq!(w.engine.members().drained_caller(), None, "b reaches EC2");
 }
+
+#[test]
+fn the_probes_vouch_only_for_an_elastic_ip() {
+    type Change = fn(&mut Peer);
+    let cases: [(Change, bool); 3] = [
+        (|p| p.ineligible = Some("the source/dest check is on".into()), true),
+        (|p| (p.reachable, p.has_exited) = (false, true), true),
+        (|p| (p.reachable, p.has_exited) = (false, false), false),
+    ];
+    for (change, can_serve) in cases {
+        let mut w = World::steady();
+        w.peer("b", change);
+        let mut members = w.engine.members();
+        for is_open in [false, true] {
+            for other in &mut members.others {
+                (other.knows_private_ips, other.contact) = (true, Contact::default());
+                other.contact.ports.open = is_open.then_some(80_u16).into_iter().collect();
+            }
+            let b = members.named("b").expect("a member");
+            assert_eq!(members.verdict(b, None) == Verdict::Served, can_serve && is_open);
+            assert_ne!(members.verdict(b, route("rtb-1").vip()), Verdict::Served);
+        }
+    }
+}

@@ -42,8 +42,11 @@ impl Verdict {
 impl Members<'_> {
     /// Judges what the clients of `vip` get from `member`. Pass `None` for an Elastic IP.
     pub fn verdict(&self, member: &MemberState<'_>, vip: Option<Vip>) -> Verdict {
+        let is_reached = vip.is_none() && self.answers_for_elastic_ips(member);
         let Some(report) = member.current_report().filter(|_| !self.has_vanished(member)) else {
-            return Verdict::Silent;
+            // The kernel of a stalled host answers probes too, so they count only if vipd is known to have exited.
+            let is_stopped = member.has_exited() && !self.is_still_heard(member.name());
+            return if is_reached && is_stopped { Verdict::Served } else { Verdict::Silent };
         };
         if report.port_verdict.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed) {
             return Verdict::PortClosed;
@@ -57,12 +60,19 @@ impl Members<'_> {
         }
         match member.serves(vip) {
             Service::Down if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
-            Service::Down => Verdict::Ineligible,
+            Service::Down if !is_reached => Verdict::Ineligible,
             _ if report.port_verdict == Some(PortVerdict::Unconfirmed) => Verdict::PortInDoubt,
-            Service::Healthy | Service::Partial => Verdict::Served,
+            Service::Healthy | Service::Partial | Service::Down => Verdict::Served,
             Service::Absent => Verdict::NoSocket,
             Service::Unknown => Verdict::Unknown,
         }
+    }
+
+    /// Returns true if the probes reach an HAProxy that was healthy at the last report. An Elastic IP arrives at one of the
+    /// host's own addresses, as the probes do. So it needs neither a running vipd, nor the source/dest check turned off.
+    fn answers_for_elastic_ips(&self, member: &MemberState<'_>) -> bool {
+        let was_healthy = member.health().map(Service::of_health) == Some(Service::Healthy);
+        was_healthy && member.knows_private_ips && self.answers_probes(member.name())
     }
 
     /// Returns true if `member` responds neither to the leader nor to probes. In that case even a recent report from

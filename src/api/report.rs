@@ -88,6 +88,18 @@ pub fn read_proxies_down(member: &proto::Member) -> Option<u32> {
     member.backends.as_ref().map(|backends| backends.proxies_down).or(member.proxies_down)
 }
 
+/// Version 0.6 reads no counters, so its rejections are inferred from the proxies that are down.
+pub fn read_rejections(member: &proto::Member) -> proto::Rejections {
+    member.rejections.clone().unwrap_or_else(|| {
+        let required_down = member.backends.as_ref().map_or(0, |backends| backends.down.len());
+        proto::Rejections {
+            failing_backends: u32::try_from(required_down).unwrap_or(u32::MAX),
+            serves_nobody: member.all_proxies_down,
+            ..proto::Rejections::default()
+        }
+    })
+}
+
 /// Reads the state of the disk from a report. Returns `None` if the member's version of vipd does not report it.
 pub fn read_disk(member: &proto::Member) -> Option<Disk> {
     Some(Disk {

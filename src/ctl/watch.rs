@@ -312,6 +312,7 @@ mod tests {
             unbound_ports: Vec::new(),
             declared: None,
             ec2_failure: None,
+            rejections: None,
             peer_port_refuses: false,
             closed_port: None,
             notice: None,

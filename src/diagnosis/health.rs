@@ -25,7 +25,7 @@ pub fn judge(config: &HealthConfig, me: &proto::Member, checkup: &Checkup) -> Fi
         return Finding::new(Level::Fail, "address", me.health_reason.clone(), why, "remove the named cause");
     }
     if let Some(down) = checkup.proxies_down.as_ref().filter(|down| down.count > 0) {
-        return proxies_down(down);
+        return proxies_down(down, me.rejections.as_ref().map_or(down.is_total, |own| own.serves_nobody));
     }
     if let Some(limit) = &checkup.busy {
         return Finding::new(
@@ -51,9 +51,9 @@ pub fn judge(config: &HealthConfig, me: &proto::Member, checkup: &Checkup) -> Fi
     }
 }
 
-fn proxies_down(down: &ProxiesDown) -> Finding {
+fn proxies_down(down: &ProxiesDown, serves_nobody: bool) -> Finding {
     let repair = "enable the frontends and repair the servers (`show stat` on HAProxy's runtime socket lists their states)";
-    let (level, why) = match (down.is_total, down.backends.down.is_empty()) {
+    let (level, why) = match (serves_nobody, down.backends.down.is_empty()) {
         (true, _) => (Level::Fail, "HAProxy runs, but would serve no client on this member"),
         (false, false) => {
             (Level::Warn, "a required backend is down, so the clients go to a member on which it works")

@@ -18,6 +18,9 @@ const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// reading is late, or happens to find a free connection slot.
 const LOAD_MEMORY: Duration = Duration::from_millis(1_500);
 
+/// How long HAProxy counts as having no free slot. A few readings in a row may each find one that a client has just left.
+const NO_SLOT_MEMORY: Duration = Duration::from_millis(3_500);
+
 /// How long the last `proxies_down` count stays valid. After HAProxy reloads, no new count is available until it has
 /// checked its servers. The old count bridges that gap. Otherwise each reload would reset the timer that tracks how
 /// long this member has lacked a backend that another member has.
@@ -51,6 +54,8 @@ struct State {
     idle_at: Option<Instant>,
     /// The newest load, and when it was read.
     load: Option<(Instant, Load)>,
+    /// When a reading last found no free slot.
+    no_slot_at: Option<Instant>,
     /// The latest count of proxies that are down, and when it was read.
     proxies_down: Option<(Instant, ProxiesDown)>,
     /// Whether to report the proxies that are down (`health.haproxy_serving`).
@@ -117,9 +122,10 @@ impl Board {
     /// HAProxy is down, the proxy count and the PID are cleared.
     pub(super) fn show_reading(&self, reading: Option<Reading>) {
         let (mut state, now) = (self.lock(), Instant::now());
-        if let Some(Reading { load, is_idle, down, process }) = reading {
+        if let Some(Reading { load, has_no_slot, is_idle, down, process }) = reading {
             state.processes.newest = process;
             state.idle_at = is_idle.then_some(now);
+            state.no_slot_at = has_no_slot.then_some(now).or(state.no_slot_at);
             state.load = load.map(|load| (now, load)).or(state.load.take());
             state.proxies_down = down.map(|down| (now, down)).or(state.proxies_down.take());
         } else if state.checkup().has_local_failure() {
@@ -187,7 +193,10 @@ impl State {
             Some(Load::Throttled(_)) | None => self.entries.iter().find_map(|entry| entry.busy.clone()),
         };
         let liveness = self.entries.iter().map(|entry| entry.liveness).max();
+        let was_full = self.no_slot_at.is_some_and(|at| at.elapsed() < NO_SLOT_MEMORY);
         Checkup {
+            // If no reading shows a load, `busy` means that a check's new connection gets no response.
+            has_no_slot: busy.is_some() && (was_full || self.load().is_none()),
             is_frozen: health.is_unhealthy() && liveness.is_some_and(Liveness::is_frozen),
             spread,
             busy,

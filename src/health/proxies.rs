@@ -2,7 +2,8 @@
 //!
 //! Each query opens its own connection, so that a large response never delays the liveness check on the same socket.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -38,9 +39,14 @@ const IDLE_PERCENT: u64 = 10;
 const NAMED_MAX: usize = 3;
 const NAME_MAX: usize = 48;
 
+/// The maximum number of backends whose counters are passed on, because each health check copies them.
+const COUNTERS_MAX: usize = 64;
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Reading {
     pub load: Option<Load>,
+    /// A limit on connections is used up completely.
+    pub has_no_slot: bool,
     /// HAProxy has processor time to spare.
     pub is_idle: bool,
     /// The proxies that are down. `None` until a newly started HAProxy has checked all its backend servers.
@@ -88,8 +94,11 @@ pub async fn propose_backends(config: &HealthConfig) -> Option<Vec<String>> {
 fn proposal(proxies: &[Proxy<'_>]) -> Option<Vec<String>> {
     let backends = || proxies.iter().filter(|proxy| proxy.has_servers());
     // A `listen` section has two rows, and is down if either is.
-    let down: BTreeSet<&str> =
-        proxies.iter().filter(|proxy| proxy.is_down()).map(|proxy| proxy.name).collect();
+    let down: BTreeSet<&str> = proxies
+        .iter()
+        .filter(|proxy| proxy.is_down() || proxy.is_unpublished())
+        .map(|proxy| proxy.name)
+        .collect();
     let working = backends().filter(|proxy| !down.contains(proxy.name)).take(REQUIRED_BACKENDS_MAX);
     (backends().count() > 1).then(|| working.map(|proxy| proxy.name.to_owned()).collect())
 }
@@ -129,21 +138,23 @@ pub(super) fn parse(answer: &str, required: &BTreeSet<String>) -> Option<Reading
         return None;
     }
     Some(Reading {
-        load: load(&info, &proxies),
+        load: load(&info, &proxies, REACHED_PERCENT),
+        has_no_slot: matches!(load(&info, &proxies, 100), Some(Load::Full(_))),
         is_idle: info.number("Idle_pct") >= IDLE_PERCENT,
         down: Some(down(&proxies, required)),
         process: info.process(),
     })
 }
 
-fn load(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<Load> {
+/// Describes the first limit of which at least `percent` are used.
+fn load(info: &Info<'_>, proxies: &[Proxy<'_>], percent: u64) -> Option<Load> {
     let global = |used, limit, setting| {
         let usage = Usage { used: info.number(used), limit: info.number(limit) };
-        usage.reached().map(|limit| format!("it has reached its global {setting} of {limit}"))
+        usage.reached(percent).map(|limit| format!("it has reached its global {setting} of {limit}"))
     };
     let frontend = |usage: fn(&Proxy<'_>) -> Usage, setting| {
         let mut frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
-        let (proxy, limit) = frontends.find_map(|proxy| Some((proxy, usage(proxy).reached()?)))?;
+        let (proxy, limit) = frontends.find_map(|proxy| Some((proxy, usage(proxy).reached(percent)?)))?;
         Some(format!("frontend {} has reached its {setting} of {limit}", proxy.shown_name()))
     };
     let queue = || {
@@ -175,13 +186,29 @@ fn down(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> ProxiesDown {
     if down.len() > NAMED_MAX {
         named.push(format!("and {} more are down", down.len() - NAMED_MAX));
     }
+    let unpublished = || proxies.iter().filter(|proxy| proxy.is_unpublished());
+    named.extend(
+        unpublished().take(NAMED_MAX).map(|proxy| format!("backend {} is unpublished", proxy.shown_name())),
+    );
     ProxiesDown {
         count: u32::try_from(down.len()).unwrap_or(u32::MAX),
         is_total: no_frontend || backends.has_server == Some(false),
         has_disabled_frontend,
         why: named.join(", "),
         backends,
+        turned_away: turned_away(proxies),
+        unpublished: unpublished().filter_map(|proxy| required.get(proxy.name)).cloned().collect(),
     }
+}
+
+/// The highest counters of the backends that do not work.
+fn turned_away(proxies: &[Proxy<'_>]) -> BTreeMap<String, u64> {
+    let mut backends: Vec<&Proxy<'_>> = proxies
+        .iter()
+        .filter(|proxy| !proxy.is_frontend && (proxy.is_down() || proxy.is_unpublished()))
+        .collect();
+    backends.sort_by_key(|proxy| Reverse(proxy.turned_away));
+    backends.iter().take(COUNTERS_MAX).map(|proxy| (proxy.name.to_owned(), proxy.turned_away)).collect()
 }
 
 fn backends(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> Backends {
@@ -226,8 +253,8 @@ struct Usage {
 
 impl Usage {
     /// The limit, if it is reached.
-    fn reached(self) -> Option<u64> {
-        let is_reached = self.used.saturating_mul(100) >= self.limit.saturating_mul(REACHED_PERCENT);
+    fn reached(self, percent: u64) -> Option<u64> {
+        let is_reached = self.used.saturating_mul(100) >= self.limit.saturating_mul(percent);
         (self.limit > 0 && is_reached).then_some(self.limit)
     }
 }
@@ -240,6 +267,7 @@ struct Proxy<'a> {
     sessions: Usage,
     rate: Usage,
     queued: u64,
+    turned_away: u64,
     has_servers_up: bool,
 }
 
@@ -248,6 +276,11 @@ impl Proxy<'_> {
     /// statistics page, for example) as `UP`.
     fn is_down(&self) -> bool {
         matches!(self.status, "DOWN" | "STOP" | "PAUSED")
+    }
+
+    /// Returns true for the states `UP (UNPUB)` and `DOWN (UNPUB)`. HAProxy's rules skip such a backend.
+    fn is_unpublished(&self) -> bool {
+        self.status.ends_with("(UNPUB)")
     }
 
     /// Returns true for a backend with servers, whether they work or not.
@@ -271,14 +304,14 @@ impl Proxy<'_> {
 
 /// The indexes of the needed columns in the answer to `show stat`. Splitting at commas is safe, because these columns
 /// come before any column that may contain a comma.
-struct Columns([usize; 10]);
+struct Columns([usize; 11]);
 
 impl Columns {
-    const NAMES: [&'static str; 10] =
-        ["pxname", "svname", "status", "scur", "slim", "rate", "rate_lim", "qcur", "act", "bck"];
+    const NAMES: [&'static str; 11] =
+        ["pxname", "svname", "status", "scur", "slim", "rate", "rate_lim", "qcur", "act", "bck", "econ"];
 
     fn of(header: &str) -> Option<Self> {
-        let mut places = [0; 10];
+        let mut places = [0; 11];
         for (place, name) in places.iter_mut().zip(Self::NAMES) {
             *place = header.split(',').position(|column| column == name)?;
         }
@@ -289,7 +322,7 @@ impl Columns {
         let cells: Vec<&str> = line.split(',').take(self.0.iter().max()? + 1).collect();
         let [name, kind, status, numbers @ ..] =
             self.0.map(|place| cells.get(place).copied().unwrap_or_default());
-        let [sessions, sessions_limit, rate, rate_limit, queued, active, backups] =
+        let [sessions, sessions_limit, rate, rate_limit, queued, active, backups, turned_away] =
             numbers.map(|cell| cell.parse::<u64>().unwrap_or_default());
         matches!(kind, "FRONTEND" | "BACKEND").then_some(Proxy {
             name,
@@ -298,6 +331,7 @@ impl Columns {
             sessions: Usage { used: sessions, limit: sessions_limit },
             rate: Usage { used: rate, limit: rate_limit },
             queued,
+            turned_away,
             has_servers_up: active > 0 || backups > 0,
         })
     }
@@ -361,6 +395,29 @@ mod tests {
             assert_eq!(found, (count, is_total, has_server, why), "{rows:?}");
         }
         assert!(reading("Pid: 1", &[empty; 500]).down.unwrap().why.ends_with("and 497 more are down"));
+    }
+
+    #[test]
+    fn a_nearly_full_haproxy_has_a_slot() {
+        let has_no_slot = |info| reading(info, &["web,FRONTEND,OPEN,3,100,0,0,,,"]).has_no_slot;
+        assert!(!has_no_slot("Maxconn: 100\nCurrConns: 99") && has_no_slot("Maxconn: 100\nCurrConns: 100"));
+    }
+
+    #[test]
+    fn only_backends_that_are_down_have_a_counter() {
+        let rows = ["db,BACKEND,DOWN,0,1,0,,0,0,0,5", "shop,BACKEND,UP,0,1,0,,0,1,0,7"];
+        assert_eq!(
+            Vec::from_iter(reading("Pid: 1", &rows).down.unwrap().turned_away),
+            [("db".to_owned(), 5)]
+        );
+    }
+
+    #[test]
+    fn unpublished_backends_are_named() {
+        let rows = ["db,BACKEND,DOWN (UNPUB),0,1,0,,0,0,0", "shop,BACKEND,UP (UNPUB),0,1,0,,0,1,0"];
+        let down = reading("Pid: 1", &rows).down.unwrap();
+        assert_eq!(down.why, "backend db is unpublished, backend shop is unpublished");
+        assert_eq!(Vec::from_iter(down.unpublished), ["shop"]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The combined results of the health checks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Health, Lack, Part, PartState};
@@ -24,6 +24,8 @@ pub struct Checkup {
     /// If HAProxy is too busy to accept new clients, describes the limit that it has reached. A busy HAProxy counts as
     /// healthy, because a move would only put the same load on another member.
     pub busy: Option<String>,
+    /// HAProxy has no free slot for a new client. `busy` is already set shortly before that.
+    pub has_no_slot: bool,
     /// A rate limit or a backend's queue delays clients. This is normal in some deployments, so it is not treated as a
     /// problem.
     pub is_throttled: bool,
@@ -54,9 +56,13 @@ pub struct ProxiesDown {
     /// True if all frontends are down or all backends are down. Backends configured without servers are ignored.
     pub is_total: bool,
     pub has_disabled_frontend: bool,
-    /// Describes the first few proxies that are down. Empty if none is down.
+    /// Describes the first few proxies that are down or unpublished. Empty if there is none.
     pub why: String,
     pub backends: Backends,
+    /// For the backends that are down, how many clients each has turned away since HAProxy's last reload (`econ`).
+    pub turned_away: BTreeMap<String, u64>,
+    /// The required backends that get no traffic, because they are unpublished (HAProxy 3.4).
+    pub unpublished: BTreeSet<String>,
 }
 
 /// The maximum number of names in `health.required_backends`. Every report carries them.

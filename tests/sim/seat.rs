@@ -425,6 +425,7 @@ impl Seat {
                 Duration::ZERO
             },
             busy: self.interface.is_full().then(|| "it has reached its global maxconn".to_owned()),
+            has_no_slot: self.interface.is_full(),
             proxies_down: self
                 .backends
                 .reading(&self.keys.required_backends)

@@ -96,3 +96,9 @@ fn one_member_asks_for_the_backends() {
         assert!(findings.len() == 1 && findings[0].mend.contains(line), "{findings:?}");
     }
 }
+
+#[test]
+fn backends_that_turn_nobody_away_only_warn() {
+    let me = proto::Member { rejections: Some(proto::Rejections::default()), ..member("healthy") };
+    assert_eq!(judge(&config(SOCKET), &me, &with_proxies_down(1, true)).level, Level::Warn);
+}

@@ -31,7 +31,10 @@ impl Engine {
             }
             Event::Applied { ledger, index } => self.on_applied(now, ledger, index, out),
             Event::ProposalFailed(command) => self.proposal_failed(now, &command),
-            Event::Health(checkup) => self.checkup = checkup,
+            Event::Health(checkup) => {
+                self.rejections.on_checkup(now.time, &checkup);
+                self.checkup = checkup;
+            }
             Event::Disk(disk) => self.disk = disk,
             Event::Addresses(present) => {
                 self.addresses.on_present(present, &self.address_situation(now), &self.settings, out)

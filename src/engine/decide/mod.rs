@@ -54,6 +54,7 @@ mod owning;
 mod permissions;
 mod presence;
 mod proposal;
+mod rejections;
 mod relay_plan;
 mod relay_status;
 mod routes;
@@ -116,6 +117,7 @@ use orders::Orders;
 use owning::Owning;
 use permissions::Permissions;
 use presence::PastLeaders;
+use rejections::Rejections;
 use relay_plan::Relay;
 use routes::Routes;
 use silence::Silence;
@@ -142,6 +144,7 @@ pub struct Engine {
     ledger: Arc<Ledger>,
     applied: u64,
     checkup: Checkup,
+    rejections: Rejections,
     declared: Declared,
     /// Since when this member has lacked a backend that works on another member.
     lacks_backend_since: Option<Time>,
@@ -207,6 +210,7 @@ impl Engine {
             ledger: Arc::default(),
             applied: 0,
             checkup: Checkup::default(),
+            rejections: Rejections::default(),
             declared: Declared::default(),
             lacks_backend_since: None,
             contacts: Contacts::default(),

@@ -300,6 +300,13 @@ pub(super) const CUT_OFF_READ_INTERVAL: Duration = Duration::from_secs(5);
 /// EC2 counts as failing once its errors span this time. A follower needs two reads for that, so it knows within 40 s.
 pub(super) const EC2_FAILURE_SPAN: Duration = Duration::from_secs(10);
 
+/// How long HAProxy has to turn clients away before `status` counts them as harmed. A short burst changes no verdict.
+pub(super) const REJECTION_SPAN: Duration = Duration::from_secs(4);
+
+/// A backend has stopped turning clients away once its counter has rested for this long. The time bridges a reload, and is
+/// too short for one burst to raise an alert, which takes 30 s.
+pub(super) const REJECTION_MEMORY: Duration = Duration::from_secs(15);
+
 /// The read intervals right after a claim. They are short because the move is waiting for a read to confirm it. In each
 /// pair `(age, interval)`, the interval applies until the claim reaches that age.
 pub(super) const FIRST_READS: [(Duration, Duration); 2] = [

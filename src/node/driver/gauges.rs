@@ -102,6 +102,11 @@ const ROWS: &[Row] = &[
         read: Always(|s| s.engine().checkup().proxies_down.as_ref().map_or(0, |down| down.count).into()),
     },
     Row {
+        name: "vipd_haproxy_backends_failing",
+        help: "Backends that are down on this member, and are either required or keep turning clients away",
+        read: Always(|s| s.engine().failing_backends().len() as f64),
+    },
+    Row {
         name: "vipd_declared_parts_lost",
         help: "Declared ports, backends and addresses that this member lacks, although the cluster used to serve them",
         read: Always(|s| s.engine().declared().lost().count() as f64),
@@ -138,7 +143,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_clients_served",
-        help: "1 if every route points to a member that serves, 0 if one does not; absent if this member cannot know",
+        help: "1 if every route points to a member that serves all its clients, 0 if one does not; absent if this member cannot know",
         read: IfKnown(|s| Clients::of(&s.status).are_served().map(f64::from)),
     },
     Row {

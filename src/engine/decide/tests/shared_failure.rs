@@ -16,6 +16,7 @@ fn reading(down: &str) -> ProxiesDown {
         has_disabled_frontend: false,
         why: format!("backend {down} has no server"),
         backends: Backends { has_server: Some(!is_total), up, down: failed, ..Backends::default() },
+        ..ProxiesDown::default()
     }
 }
 

@@ -6,6 +6,7 @@ use super::{View, millis};
 use vipd_api::config_drift::health_settings;
 use vipd_api::errors;
 use vipd_api::notices::{self, read_notice};
+use vipd_api::problem::Names;
 use vipd_api::proto;
 use vipd_api::report::{
     backends, declared, health, read_declared, read_disk, read_health, read_proxies_down,
@@ -14,7 +15,7 @@ use vipd_api::words::MemberRole;
 use vipd_config::Config;
 use vipd_engine::decide::{Contact, Peer, Permission, PortVerdict, Ports, RelayReport, Role};
 use vipd_model::{
-    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Routing, Time,
+    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Routing, Time, truncate,
 };
 use vipd_net::ports::ADDRESSES_MAX;
 use vipd_runtime::clock;
@@ -99,6 +100,12 @@ impl View<'_> {
             proxies_down_reason: down.map(|down| down.why.clone()).unwrap_or_default(),
             all_proxies_down: down.is_some_and(|down| down.is_total),
             backends: down.map(backends),
+            rejections: Some(proto::Rejections {
+                stays_full: d.stays_full(),
+                backends: truncate(&Names::of(d.rejecting_backends()).to_string()),
+                failing_backends: u32::try_from(d.failing_backends().len()).unwrap_or(u32::MAX),
+                serves_nobody: d.is_haproxy_useless(),
+            }),
             healthy_peers: d.healthy_peers().into_iter().map(ToString::to_string).collect(),
             disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
             disk_pending_ms: Some(millis(d.disk().pending)),

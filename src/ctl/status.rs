@@ -34,7 +34,7 @@ The state of the cluster, the first that applies:
 
 What the clients get:
   served               every route points to a member that serves
-  partly-served        some routes point to no member that serves
+  partly-served        some routes point to no member that serves, or some requests fail there
   not-served           no route points to a member that serves
   probably-not-served  a route points to a target that seems unable to serve (in JSON: unknown, and outage_suspected)
   unknown              vipd cannot tell, so try the VIP from a client

@@ -74,8 +74,9 @@ fn reaching_maxconn_moves_nothing() {
         lab.in_namespace("client", || (0..40).map(|_| TcpStream::connect((VIP, 8080)).unwrap()).collect());
     lab.wait_for_status(&owner, "it names the limit", |s| has_problem_text(s, "its global maxconn of 20"));
     lab.gauge_is(&owner, "vipd_haproxy_busy", Some("1"));
-    assert!(lab.screen(&owner).contains(" is busy"));
     lab.assert_nothing_moves(&before);
+    lab.gauge_is(&owner, "vipd_clients_served", Some("0"));
+    assert!(lab.screen(&owner).contains("next: raise the limit"));
     served.end().unwrap().assert_none_broke("a rush of clients");
     drop(waiting);
     assert_eq!(lab.steady(), owner);
@@ -117,9 +118,16 @@ fn a_backend_down_everywhere_moves_nothing() {
         lab.haproxy_command(member, "disable server app/one");
     }
     lab.wait_for_status(&owner, "it names the backend", |s| {
-        s.clients == "unknown" && has_problem_text(s, "backend app has no server")
+        s.clients == "served" && s.warnings.concat().contains("backend app has no server")
     });
-    assert_eq!(lab.get("client", &format!("{VIP}:8080"), "/").unwrap().0, 503);
+    lab.gauge_is(&owner, "vipd_haproxy_backends_failing", Some("0"));
+    until("failing requests change the verdict", BOUND * 2, || {
+        assert_eq!(lab.get("client", &format!("{VIP}:8080"), "/")?.0, 503);
+        let status = lab.status(&owner)?;
+        let is_shown = status.clients == "unknown" && has_problem_text(&status, "backend app has no server");
+        holds(is_shown, || format!("{status:?}"))
+    });
+    lab.gauge_is(&owner, "vipd_haproxy_backends_failing", Some("1"));
     lab.assert_nothing_moves(&before);
 
     lab.haproxy_command(standbys[1], "enable server app/one");

@@ -47,6 +47,7 @@ fn status_blames_a_refused_swap() {
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
     let line = lab.wait_for_outage(next, "cannot change the route: ReplaceRoute");
     assert!(line.contains(&format!("points to {owner}, which is unhealthy")), "{line}");
+    assert!(!line.contains("rescue"), "its script would get the same error: {line}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use vipd_api::clients::Clients;
 use vipd_runtime::simulated::true_now;
 
-use crate::seat::seat_behind;
+use crate::seat::{Seat, seat_behind};
 use crate::stories::BrokenProperty;
 use crate::world::World;
 
@@ -48,9 +48,10 @@ impl World {
         let truth = self.do_shown_routes_serve();
         let owner_reads = || self.permit_holder().is_none_or(|owner| self.env.ec2.is_reached_by(owner));
         let limit = if self.comparison.is_some() && owner_reads() { NOTICED_WITHIN } else { READ_WITHIN };
+        let is_excused = self.may_claim(!truth);
         let wrong = &mut self.wrong_verdicts;
         wrong.next_check = true_now() + CHECK_INTERVAL;
-        if std::mem::replace(&mut wrong.truth, truth) != truth {
+        if std::mem::replace(&mut wrong.truth, truth) != truth || is_excused {
             wrong.time_left.clear();
         }
         for seat in &self.seats {
@@ -74,11 +75,39 @@ impl World {
         let handler = process.handler.clone();
         let status = process.host.run(async move { handler.status(true).await }).await;
         let Ok(Ok(status)) = status else { return Ok(()) };
-        if Clients::of(&status).are_served().is_none_or(|claim| claim == self.do_shown_routes_serve()) {
+        if Clients::of(&status)
+            .are_served()
+            .is_none_or(|claim| claim == self.do_shown_routes_serve() || self.may_claim(claim))
+        {
             return Ok(());
         }
         let routes = self.env.ec2.routes();
         Err((TRUTH, format!("it says {}: {:?}; the routes are {routes:?}", status.clients, status.problems)))
+    }
+
+    /// Returns true if the verdict `is_served` is acceptable, whether or not the routes lead to hosts that accept clients.
+    fn may_claim(&self, is_served: bool) -> bool {
+        if !is_served {
+            // `routine/operator/verdict.rs` judges these cases exactly.
+            return self.seats.iter().any(|seat| self.serves_only_partly(seat));
+        }
+        // While a member's vipd is down, only the probes judge its Elastic IP. They miss an HAProxy that hangs.
+        let is_unattended =
+            |seat: &Seat| seat.has_power && seat.process.is_none() && seat.interface.has_listener();
+        self.env.ec2.routes().iter().all(|(route, seen)| {
+            seat_behind(seen).is_some_and(|entry| {
+                self.is_accepted_behind(route, entry)
+                    || (route.is_elastic() && is_unattended(&self.seats[entry]))
+            })
+        })
+    }
+
+    fn serves_only_partly(&self, seat: &Seat) -> bool {
+        let ports = |seat: &Seat| self.env.firewalls.ports_of(seat.index).count();
+        seat.interface.is_full()
+            || seat.backends.has_turned_clients_away()
+            || seat.keys.required_backends.iter().any(|name| !seat.backends.is_up(name))
+            || self.seats.iter().any(|other| ports(other) > ports(seat))
     }
 
     fn do_shown_routes_serve(&self) -> bool {

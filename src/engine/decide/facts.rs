@@ -6,7 +6,7 @@ use super::choice::eligible::objections::TargetFilter;
 use super::choice::evidence::members::{Access, MemberState, Members, Report, is_healthy};
 use super::choice::evidence::strikes::Failure;
 use super::choice::place::owner::{OwnerState, Waits};
-use super::choice::place::reasons::Staying;
+use super::choice::place::reasons::{Hold, Staying};
 use super::choice::stuck::stranded::{RouteState, Target};
 use super::choice::{Facts, Local};
 use super::owning::Owning;
@@ -264,6 +264,11 @@ impl Engine {
         let follows_owner = |resource: &Resource| !self.ledger.assignment.servers.contains_key(resource);
         let vip = facts.staying_vip(&state).filter(|_| self.managed_resources().iter().any(follows_owner));
         vip.into_iter().chain(owning.assigner().staying().iter().cloned()).collect()
+    }
+
+    /// What holds the clients of `resource` on a member that fails. Only the owner knows.
+    pub fn hold(&self, resource: &Resource) -> Option<Hold> {
+        if self.is_owner() { self.facts().hold_of(&self.standings, resource) } else { None }
     }
 
     /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if

@@ -77,7 +77,7 @@ pub use choice::evidence::members::Members;
 pub use choice::evidence::reachability::PortVerdict;
 pub use choice::evidence::verdict::Verdict;
 pub use choice::place::owner::Waits;
-pub use choice::place::reasons::Staying;
+pub use choice::place::reasons::{Hold, Staying};
 pub use contacts::{Contact, Ports, ProbePlan, ProbeView};
 pub use elections::Elections;
 pub use event::{

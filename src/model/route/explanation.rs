@@ -4,6 +4,10 @@ use std::fmt;
 
 use super::{CloudError, denial};
 
+/// The codes with which EC2 reports a failure of its own.
+const SERVER_ERRORS: [&str; 5] =
+    ["InternalError", "InternalFailure", "ServerInternal", "ServiceUnavailable", "Unavailable"];
+
 /// Why a call to EC2 has failed or a route is wrong, and what to do about it. Displays as `reason; remedy`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Explanation {
@@ -24,6 +28,11 @@ impl Explanation {
     /// An error of which only the text is known.
     pub fn of_text(text: impl Into<String>) -> Self {
         Self::new(text, "")
+    }
+
+    /// Returns true if EC2 itself fails, so that the same call would fail from any machine.
+    pub fn is_failure_of_ec2(&self) -> bool {
+        self.cause.rsplit_once('/').is_some_and(|(_, code)| SERVER_ERRORS.contains(&code))
     }
 }
 

@@ -3,7 +3,7 @@
 mod certificates;
 mod clients;
 mod declared;
-mod hindrances;
+mod harm;
 mod history;
 mod hosts;
 mod outage;
@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use self::harm::Impact;
 pub use self::history::a_move;
 use vipd_api::clients::Clients;
 use vipd_api::problem::Severity;
@@ -86,17 +87,24 @@ impl View<'_> {
         let d = self.engine;
         let members = self.members();
         let vips = self.vips();
-        let routes = self.judge_routes(&members, &vips);
+        let of_members = self.member_problems(&members);
+        let routes = self.judge_routes(&members, &vips, &of_members);
         let (mut clients, mut outage, mut outage_suspected) = (Clients::Unknown, None, false);
         // A host outside the group receives no reports, so it cannot tell whether clients are served.
         if !self.is_outside() {
             let may_be_outdated = d.may_have_missed_a_move(self.has_quorum());
             clients = if may_be_outdated { Clients::Unknown } else { clients::summarize(&routes) };
-            outage = self.outage(&members, &routes, may_be_outdated);
+            outage = self.outage(&members, &routes, &of_members, may_be_outdated);
             // A member that is merely behind with its log leaves the suspicion to the others.
             let is_behind = may_be_outdated && self.has_quorum();
-            outage_suspected =
-                clients == Clients::Unknown && !is_behind && routes.iter().any(|route| route.is_suspect);
+            outage_suspected = clients == Clients::Unknown
+                && !is_behind
+                && routes.iter().any(|route| route.impact >= Impact::Suspected);
+            if outage.is_none()
+                && let Some(unmanaged) = self.unmanaged_outage(&members)
+            {
+                (clients, outage, outage_suspected) = (Clients::Unknown, Some(unmanaged), true);
+            }
         }
         let claim = d.ledger().claim.as_ref();
         let paused_since = d.ledger().paused.map(WallMs::rfc3339);
@@ -122,7 +130,7 @@ impl View<'_> {
             lease_remaining_ms: d.open_permit().map(|p| millis(p.deadline().since(self.now))),
             ..proto::Status::default()
         };
-        let mut problems = self.problems(&status, outage);
+        let mut problems = self.problems(&status, outage, of_members);
         let is_degraded = problems.iter().any(|problem| problem.severity() == Severity::Error);
         status.state = self.state(is_degraded).into();
         // Suggest `vipctl doctor` if the first problem has no remedy. Skip this if the host is outside the group,

@@ -80,3 +80,15 @@ fn a_partly_served_table_waits_for_min_hold() {
     w.run(secs(2));
     assert_eq!((w.targets(), staying(&w)), ("acc".into(), vec![]));
 }
+
+#[test]
+fn a_pause_holds_a_table_that_the_owner_could_serve() {
+    let mut w = World::in_zones();
+    w.apply(Term(1), &Command::Drain { member: name("c") });
+    w.run(secs(2));
+    w.apply(Term(1), &Command::Pause { at: WallMs(1) });
+    w.reports("b", dead);
+    w.run(secs(2));
+    assert_eq!(w.engine.hold(&route("rtb-2").resource()), Some(Hold::Pause { target: name("a") }));
+    assert_eq!(w.engine.hold(&route("rtb-1").resource()), None);
+}

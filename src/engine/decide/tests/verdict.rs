@@ -8,7 +8,7 @@ use vipd_model::*;
 #[test]
 fn a_verdict_follows_the_report() {
     type Change = fn(&mut Peer);
-    let cases: [(Change, Verdict); 13] = [
+    let cases: [(Change, Verdict); 12] = [
         (|_| {}, Verdict::Served),
         (|p| p.port_verdict = Some(PortVerdict::Vetoed), Verdict::Served),
         (|p| p.port_verdict = Some(PortVerdict::Unanswered), Verdict::Served),
@@ -19,7 +19,6 @@ fn a_verdict_follows_the_report() {
         (|p| p.health = Health::Absent("no socket".into()), Verdict::NoSocket),
         (|p| p.health = Health::Unknown("no access".into()), Verdict::Unknown),
         (|p| p.has_addresses = false, Verdict::NoAddress),
-        (|p| p.are_all_proxies_down = true, Verdict::ProxiesDown),
         (|p| p.ineligible = Some("no interface".into()), Verdict::Ineligible),
         (|p| p.reachable = false, Verdict::Silent),
     ];

@@ -1,24 +1,21 @@
 //! Warns of the declared parts that a member lacks, and of other backends that are down.
 
+use super::problems::may_serve;
 use vipd_api::advice::not_upgraded;
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
-use vipd_api::report::read_declared;
-use vipd_api::words::HealthState;
+use vipd_api::report::{read_declared, read_rejections};
 use vipd_model::{Lack, Part, PartState};
 
 pub(super) fn warnings(members: &[proto::Member]) -> Vec<Problem> {
-    let healthy = || members.iter().filter(|m| m.reachable && m.health() == HealthState::Healthy);
-    let mut all = per_member(members.iter().filter(|m| m.reachable && !m.haproxy_blamed), unbound_ports);
-    all.extend(per_member(healthy(), wrong_bind));
-    all.extend(per_member(healthy(), proxies_down));
-    all.extend(per_member(healthy(), missing_backends));
+    let serving = || members.iter().filter(|m| may_serve(m));
+    let running = members.iter().filter(|m| (m.reachable || may_serve(m)) && !m.haproxy_blamed);
+    let mut all = per_member(running, unbound_ports);
+    all.extend(per_member(serving(), wrong_bind));
+    all.extend(per_member(serving(), proxies_down));
+    all.extend(per_member(serving(), missing_backends));
     all.extend(not_upgraded(members));
     all
-}
-
-pub(super) fn has_required_backend_down(m: &proto::Member) -> bool {
-    read_declared(m).lacking_for(Lack::Down).next().is_some()
 }
 
 fn unbound_ports(m: &proto::Member, who: &Names) -> Option<Problem> {
@@ -46,11 +43,13 @@ fn wrong_bind(m: &proto::Member, who: &Names) -> Option<Problem> {
 }
 
 /// An HAProxy that serves nothing at all has a problem of its own.
-pub(super) fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let is_optional = !has_required_backend_down(m);
+fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
+    let is_optional = m.proxies_down > Some(0)
+        && !m.all_proxies_down
+        && read_declared(m).lacking_for(Lack::Down).next().is_none();
     let remark =
         is_optional.then(|| "this moves no client unless health.required_backends has the name".to_owned());
-    (m.proxies_down > Some(0) && !m.all_proxies_down).then(|| {
+    (!m.proxies_down_reason.is_empty() && !read_rejections(m).serves_nobody).then(|| {
         let problem = Problem::new(Kind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
         Problem { remarks: Vec::from_iter(remark), ..problem }
             .because(&m.proxies_down_reason)

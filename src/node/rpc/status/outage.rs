@@ -3,18 +3,16 @@
 
 use super::View;
 use super::clients::{JudgedRoute, Target};
-use super::declared::proxies_down;
-use super::hindrances::{self, Hindrance};
+use super::harm::{self, Impact};
 use super::ports::closed_port;
-use super::problems::{cannot_serve, not_healthy};
+use super::problems::{WAIT_FOR_EC2, not_healthy};
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
 use vipd_api::rescue;
 use vipd_api::routes::{CREATE_BY_SCRIPT, in_words, key};
 use vipd_api::words::RouteState;
 use vipd_config::OnQuorumLoss;
-use vipd_engine::decide::Verdict;
-use vipd_model::Name;
+use vipd_engine::decide::{Hold, Verdict};
 use vipd_model::route::Explanation;
 
 const NO_ALTERNATIVE: &str = "no other member can serve, so a move would not help";
@@ -27,17 +25,23 @@ impl View<'_> {
     }
 
     /// Returns a problem if the clients of any route are not served, or might not be. `may_be_outdated` is true if the
-    /// local member may have missed a move.
+    /// local member may have missed a move. `problems` are those of the members.
     pub(super) fn outage(
         &self,
         members: &[proto::Member],
         routes: &[JudgedRoute<'_>],
+        problems: &[Problem],
         may_be_outdated: bool,
     ) -> Option<Problem> {
-        let failing = routes.iter().filter(|route| route.is_failure()).count();
-        let is_suspected = routes.iter().any(|route| route.is_suspect);
+        let failing = routes.iter().filter(|route| route.impact == Impact::Outage).count();
+        let impact = routes.iter().map(|route| route.impact).max()?;
         let (kind, result) = match (failing, routes.len()) {
-            (0, _) if is_suspected => (Kind::MaybeNotServed, "clients are probably not served".to_owned()),
+            (0, _) if impact == Impact::Suspected => {
+                (Kind::MaybeNotServed, "clients are probably not served".to_owned())
+            }
+            (0, _) if impact == Impact::Partial && !may_be_outdated => {
+                (Kind::NotServed, "some requests fail".to_owned())
+            }
             // The missing quorum matters more than a faint doubt.
             (0, _) if !self.has_quorum() => return None,
             (0, _) => (Kind::MaybeNotServed, "clients may get no answer".to_owned()),
@@ -48,10 +52,7 @@ impl View<'_> {
             (_, all) if failing == all => (Kind::NotServed, "nobody serves the VIP".to_owned()),
             (_, all) => (Kind::NotServed, format!("nobody serves the VIP on {failing} of {all} routes")),
         };
-        let is_worst = |route: &&JudgedRoute<'_>| {
-            if failing > 0 { route.is_failure() } else { route.is_suspect == is_suspected }
-        };
-        let worst = routes.iter().filter(is_worst);
+        let worst = routes.iter().filter(|route| route.impact == impact);
         let ends: Vec<_> = worst.filter_map(|route| Some((route, self.end_of(kind, route)?))).collect();
         let (first, end) = ends.first()?;
         let alike = || ends.iter().filter(|(_, other)| other.summary == end.summary).map(|(route, _)| route);
@@ -59,28 +60,25 @@ impl View<'_> {
         let subject = if routes.len() > 1 && alike().count() == routes.len() {
             "every route".to_owned()
         } else {
-            in_words(first.vip, &Names::of(tables()))
+            let named = in_words(first.vip, &Names::of(tables()));
+            match alike().find(|r| r.vip.allocation.is_some() && r.vip.address != first.vip.address) {
+                Some(other) => format!("{named}, like {},", in_words(other.vip, &Names::default())),
+                None => named,
+            }
         };
         let summary = format!("{result}: {subject} {}", end.summary);
-        Some(self.with_obstacle(Problem { summary, ..end.clone() }.of_resources(tables()), members, first))
+        let outage = Problem { summary, ..end.clone() }.of_resources(tables());
+        Some(self.with_obstacle(outage, members, &self.better_members(members, problems, first), first))
     }
 
     /// Describes what is wrong with a route's target. The summary is a predicate, whose subject is the route.
     fn end_of(&self, kind: Kind, judged: &JudgedRoute<'_>) -> Option<Problem> {
-        let nameless = Names::default();
         let route = |predicate: &str| Problem::new(kind, predicate);
-        Some(match judged.target {
+        Some(match &judged.target {
             Target::Member(member, verdict) | Target::Presumed(member, verdict) => {
-                self.end_at_member(kind, judged, member, verdict)?
+                self.end_at_member(kind, judged, member, *verdict)?
             }
-            Target::Hindered(member, Hindrance::Blocker(blocker)) => {
-                points_to(kind, member, "which does not answer them")
-                    .like(hindrances::problem(blocker, &nameless))
-            }
-            Target::Hindered(member, Hindrance::RequiredBackend) => {
-                points_to(kind, member, "where a required backend is down")
-                    .like(proxies_down(member, &nameless)?)
-            }
+            Target::Harmed(member, harm) => points_to(kind, member, &harm.clause).like(harm.problem.clone()),
             Target::Nothing if judged.route.state() == RouteState::Missing => route("points to nothing"),
             Target::Nothing => route(&format!("points to nothing ({})", judged.route.state)),
             Target::Foreign => {
@@ -108,9 +106,6 @@ impl View<'_> {
             Verdict::NoSocket => at("where HAProxy may not be running").like(not_healthy(m, &nameless)),
             Verdict::PortClosed => at("which does not accept clients").like(closed_port(m, &nameless)?),
             Verdict::PortInDoubt => at("which may not accept clients").like(closed_port(m, &nameless)?),
-            Verdict::ProxiesDown => {
-                at("where HAProxy has no open frontend or no server").like(cannot_serve(m, &nameless))
-            }
             // Do not advise adding the address by hand, because vipd would remove it again.
             Verdict::NoAddress
                 if !self.has_quorum() && self.config.policy.on_quorum_loss == OnQuorumLoss::Release =>
@@ -156,54 +151,55 @@ impl View<'_> {
         &self,
         mut outage: Problem,
         members: &[proto::Member],
+        better: &[&proto::Member],
         judged: &JudgedRoute<'_>,
     ) -> Problem {
+        // The same clients would fill the next HAProxy.
+        if matches!(&judged.target, Target::Harmed(_, harm) if harm.problem.kind() == Kind::HaproxyBusy) {
+            return outage;
+        }
         if !self.has_quorum() {
-            return self.without_majority(outage, members, judged);
+            return self.without_majority(outage, members, better, judged);
         }
         if self.is_contended(judged.vip, judged.route) {
             return Problem { remarks: Vec::new(), ..outage }
                 .with_remedy("stop the program that keeps changing the route");
         }
-        if let Target::Hindered(member, _) = judged.target {
-            return match self.step_off(member, members, judged) {
-                Some(step) => outage.first(&step),
-                None => outage.with_remark(NO_ALTERNATIVE),
-            };
-        }
-        // Suggest a move only if it can help. Changing the owner does not create a missing route, nor does it move a
-        // table that is routed by zone.
-        let follows_owner = judged.route.zone.is_none() || self.engine.ledger().paused.is_some();
-        let can_move = follows_owner && !matches!(judged.target, Target::Nothing | Target::Foreign);
-        let alternative = self.alternative(members, judged).filter(|_| can_move);
-        let owner = self.engine.ledger().owner().map(Name::as_str);
-        let leads_to_owner = outage.members.iter().any(|name| Some(name.as_str()) == owner);
+        // A move does not create a missing route.
+        let movable = key(judged.vip, judged.route)
+            .filter(|_| !matches!(judged.target, Target::Nothing | Target::Foreign));
+        let hold = movable.and_then(|key| self.engine.hold(&key.resource()));
+        let release = hold.as_ref().and_then(release_step);
         let Some((action, error)) = self.ec2_error(judged) else {
-            let step = match alternative {
-                Some(Alternative::Held(step) | Alternative::Free(step)) => step,
-                None if can_move && leads_to_owner => return outage.with_remark(NO_ALTERNATIVE),
-                None => return outage,
-            };
-            // If the target merely lacks the VIP address, keep the `ip address add` advice too. That fix is as quick as
-            // a move.
-            return if matches!(judged.target, Target::Member(_, Verdict::NoAddress)) {
-                outage.then(&step)
-            } else {
-                Problem { remarks: Vec::new(), ..outage }.with_remedy(step)
+            return match (release, &judged.target) {
+                // Adding the address is as quick as a move.
+                (Some(step), Target::Member(_, Verdict::NoAddress)) => outage.then(&step),
+                (Some(step), _) => Problem { remarks: Vec::new(), ..outage }.with_remedy(step),
+                (None, Target::Harmed(member, _) | Target::Member(member, Verdict::PortClosed)) => {
+                    match self.step_off(member, members, better) {
+                        Some(step) => outage.first(&step),
+                        None => outage.with_remark(NO_ALTERNATIVE),
+                    }
+                }
+                (None, _) if hold.is_some() => outage.with_remark(NO_ALTERNATIVE),
+                (None, _) => outage,
             };
         };
         if !self.awaits_new_route(judged) {
             outage.summary.push_str(&format!("; {} cannot {action}", self.config.member));
         }
+        if error.is_failure_of_ec2() {
+            return outage.because_of(error).then(WAIT_FOR_EC2);
+        }
         let outage = self.with_manual_change(outage.because_of(error), members, judged);
         // With zonal routing, a member can make the calls without serving any client.
         let is_zonal = self.engine.ledger().assignment.is_zonal;
-        match (alternative, self.engine.members().drained_caller().filter(|_| is_zonal)) {
-            (Some(Alternative::Held(step)), _) => outage.then(&step),
-            (_, Some(name)) => outage
+        match (release, self.engine.members().drained_caller().filter(|_| is_zonal)) {
+            (Some(step), _) => outage.then(&step),
+            (None, Some(name)) => outage
                 .then(&format!("{name} reaches EC2, but an operator has drained it: vipctl undrain {name}")),
             // The operator need not move the VIP, because another member gets a turn within seconds.
-            (Some(Alternative::Free(_)) | None, None) => outage,
+            (None, None) => outage,
         }
     }
 
@@ -212,17 +208,23 @@ impl View<'_> {
         &self,
         outage: Problem,
         members: &[proto::Member],
+        better: &[&proto::Member],
         judged: &JudgedRoute<'_>,
     ) -> Problem {
-        if matches!(judged.target, Target::Member(_, Verdict::NoAddress)) {
+        let is_best_place = judged.impact == Impact::Partial && better.is_empty();
+        if is_best_place || matches!(judged.target, Target::Member(_, Verdict::NoAddress)) {
             return outage;
+        }
+        if self.engine.read_error().is_some_and(Explanation::is_failure_of_ec2) {
+            return outage.then("start one of the lost hosts; no route can change while EC2 itself fails");
         }
         let is_survivor = |m: &&proto::Member| {
             self.reports(&m.name) && rescue::can_serve(m) && !outage.members.contains(&m.name)
         };
         let survivors = members.iter().filter(is_survivor);
-        let survivor =
-            survivors.min_by_key(|m| (!self.could_serve(m, judged), m.name != self.config.member.as_str()));
+        let survivor = survivors.min_by_key(|m| {
+            (!better.iter().any(|other| other.name == m.name), m.name != self.config.member.as_str())
+        });
         let Some(step) = survivor.map(|survivor| rescue::without_majority(&survivor.name)) else {
             return outage
                 .then("start one of the lost hosts, or repair a running one and run vipctl rescue there");
@@ -250,25 +252,24 @@ impl View<'_> {
         outage
     }
 
-    /// Returns the step that moves the clients off `hindered`, if another member could serve them. The engine does not know
-    /// which members are hindered, so the step names the target where that matters.
+    /// Returns the command that moves the clients off `server`, where the engine sees no motive to move them. The engine does
+    /// not know every harm, so the command names the target unless all other members are `better`.
     fn step_off(
         &self,
-        hindered: &proto::Member,
+        server: &proto::Member,
         members: &[proto::Member],
-        judged: &JudgedRoute<'_>,
+        better: &[&proto::Member],
     ) -> Option<String> {
-        let others = || members.iter().filter(|m| m.name != hindered.name);
-        let target = others().filter(|m| self.could_serve(m, judged)).min_by_key(|m| m.drained)?;
+        let target = better.iter().min_by_key(|m| m.drained)?;
         let ledger = self.engine.ledger();
         let force = if ledger.paused.is_some() { " --force" } else { "" };
-        let is_another_hindered = others().any(|m| hindrances::hindrance(m, judged.vip).is_some());
+        let others = members.iter().filter(|m| m.name != server.name && m.reachable && rescue::can_serve(m));
         Some(if target.drained {
-            format!("{0} could serve, but an operator has drained it: vipctl undrain {0}", target.name)
-        } else if is_another_hindered && !ledger.assignment.is_zonal {
+            undrain_step(&target.name)
+        } else if others.count() > better.len() && !ledger.assignment.is_zonal {
             format!("vipctl transfer-leader --to {}{force}", target.name)
         } else {
-            format!("vipctl drain {}{force}", hindered.name)
+            format!("vipctl drain {}{force}", server.name)
         })
     }
 
@@ -278,11 +279,26 @@ impl View<'_> {
         is_missing && !self.config.aws.create_missing
     }
 
-    /// Returns true if `member` would serve every client of the route. Ignores a drain.
-    fn could_serve(&self, member: &proto::Member, judged: &JudgedRoute<'_>) -> bool {
+    /// Returns the members that would serve every client of the route. Ignores a drain.
+    fn better_members<'m>(
+        &self,
+        members: &'m [proto::Member],
+        problems: &[Problem],
+        judged: &JudgedRoute<'_>,
+    ) -> Vec<&'m proto::Member> {
         let states = self.engine.members();
-        states.named(&member.name).is_some_and(|state| states.could_serve(state))
-            && hindrances::hindrance(member, judged.vip).is_none()
+        // A member without clients turns none away, even if the same backend is down there.
+        let may_share_fault = |m: &proto::Member| match &judged.target {
+            Target::Harmed(server, harm)
+                if harm.impact == Impact::Partial && harm.problem.kind() == Kind::ProxiesDown =>
+            {
+                m.proxies_down.is_none() || m.proxies_down >= server.proxies_down
+            }
+            _ => false,
+        };
+        let healthy =
+            members.iter().filter(|m| states.named(&m.name).is_some_and(|state| states.could_serve(state)));
+        healthy.filter(|m| harm::worst(problems, m, judged.vip).is_none() && !may_share_fault(m)).collect()
     }
 
     /// If an EC2 error is blocking the owner, returns the failed action ("change the route" or "read the routes") and
@@ -292,37 +308,23 @@ impl View<'_> {
         let read = self.engine.read_error().filter(|_| self.engine.is_owner() && !judged.route.in_sync);
         swap.or(read.map(|error| ("read the routes", error)))
     }
-
-    /// Finds a member that could take over from the owner, and returns advice on how to move the VIP to it.
-    fn alternative(&self, members: &[proto::Member], judged: &JudgedRoute<'_>) -> Option<Alternative> {
-        let ledger = self.engine.ledger();
-        let is_owner = |m: &proto::Member| ledger.owner().is_some_and(|owner| owner.as_str() == m.name);
-        let others = || members.iter().filter(|m| !is_owner(m) && self.could_serve(m, judged));
-        // The leader sets `unfit` for each member that it would refuse as the target of a transfer.
-        let is_target = |m: &&proto::Member| !m.drained && m.unfit.as_deref().is_none_or(str::is_empty);
-        if let Some(proto::Member { name, .. }) = others().find(is_target) {
-            return Some(if ledger.paused.is_some() {
-                Alternative::Held(format!("{name} could serve, but the cluster is paused: vipctl resume"))
-            } else {
-                Alternative::Free(format!(
-                    "if the VIP does not move within seconds: vipctl transfer-leader --to {name}"
-                ))
-            });
-        }
-        let name = &others().find(|m| m.drained)?.name;
-        Some(Alternative::Held(format!(
-            "{name} could serve, but an operator has drained it: vipctl undrain {name}"
-        )))
-    }
 }
 
 fn points_to(kind: Kind, member: &proto::Member, state: &str) -> Problem {
     Problem::new(kind, format!("points to {}, {state}", member.name)).of_members([&member.name])
 }
 
-/// Advice to the operator on how to move the VIP to another member.
-enum Alternative {
-    /// A member could serve, but an operator's order (a pause or a drain) prevents the move.
-    Held(String),
-    Free(String),
+/// Returns the step that lets the engine move the clients, if an operator's order holds them.
+fn release_step(hold: &Hold) -> Option<String> {
+    match hold {
+        Hold::Pause { target } => {
+            Some(format!("{target} could serve, but the cluster is paused: vipctl resume"))
+        }
+        Hold::Drain { target } => Some(undrain_step(target.as_str())),
+        Hold::NoTarget => None,
+    }
+}
+
+fn undrain_step(name: &str) -> String {
+    format!("{name} could serve, but an operator has drained it: vipctl undrain {name}")
 }

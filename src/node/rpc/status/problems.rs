@@ -2,12 +2,12 @@
 //! are shared with `doctor`.
 
 use super::certificates::{expired_certificates, expiry, lifetime};
-use super::{View, declared, hindrances, ports, unmanaged};
+use super::{View, declared, ports, unmanaged};
 use vipd_api::advice::{NO_QUORUM, PROXIES_MAY_DIFFER, disk_remedy, held, lingering, too_old, two_haproxys};
 use vipd_api::config_drift::{Difference, differences};
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
-use vipd_api::report::read_disk;
+use vipd_api::report::{read_disk, read_rejections};
 use vipd_api::words::HealthState;
 use vipd_api::{notices, relay, routes};
 use vipd_config::OnQuorumLoss;
@@ -20,7 +20,12 @@ pub(super) const WAIT_FOR_EC2: &str = "wait for EC2, and do not stop or reboot a
 impl View<'_> {
     /// Returns all problems and warnings, most serious first. The caller must have filled in every field of `status`
     /// except the problems, the warnings and the state.
-    pub(super) fn problems(&self, status: &proto::Status, outage: Option<Problem>) -> Vec<Problem> {
+    pub(super) fn problems(
+        &self,
+        status: &proto::Status,
+        outage: Option<Problem>,
+        of_members: Vec<Problem>,
+    ) -> Vec<Problem> {
         let members = &status.members;
         let mut all: Vec<Problem> = outage.into_iter().chain(self.why_outside_group(members)).collect();
         // A host outside the group does not know where the routes should lead.
@@ -29,14 +34,7 @@ impl View<'_> {
             all.extend(routes::out_of_sync(status));
         }
         all.extend(self.why_nothing_moves());
-        all.extend(per_member(members, |m, who| self.trouble(m, who)));
-        all.extend(per_member(members, hindrances::blocked));
-        all.extend(per_member(members, ports::closed_port));
-        all.extend(per_member(members, notices::problem));
-        all.extend(per_member(members, second_haproxy));
-        all.extend(per_member(members, limited_haproxy));
-        all.extend(declared::warnings(members));
-        all.extend(per_member(members, |m, _| self.sick_disk(m)));
+        all.extend(of_members);
         all.extend(differing_settings(status));
         all.extend(self.host_problems(members));
         all.extend(relay::problems(status));
@@ -54,6 +52,19 @@ impl View<'_> {
         all.extend(routes::crossing(status, |route| route.zone.is_some()));
         all.extend(lingering(status));
         all.sort_by_key(Problem::kind);
+        all
+    }
+
+    /// The problems with the members' health and service. The verdict about the clients follows from these (`harm.rs`).
+    pub(super) fn member_problems(&self, members: &[proto::Member]) -> Vec<Problem> {
+        let mut all = per_member(members, |m, who| self.trouble(m, who));
+        all.extend(per_member(members, blocked));
+        all.extend(per_member(members, ports::closed_port));
+        all.extend(per_member(members, notices::problem));
+        all.extend(per_member(members, second_haproxy));
+        all.extend(per_member(members, limited_haproxy));
+        all.extend(declared::warnings(members));
+        all.extend(per_member(members, |m, _| self.sick_disk(m)));
         all
     }
 
@@ -360,11 +371,30 @@ fn second_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
     Some(two_haproxys([processes.older, processes.newer], who))
 }
 
+/// Returns false if `m` is silent or serves no client. That problem then explains more than any detail of its HAProxy.
+pub(super) fn may_serve(m: &proto::Member) -> bool {
+    match m.health() {
+        HealthState::Healthy => true,
+        HealthState::Unhealthy => m.serves_some_vips,
+        HealthState::Unknown => m.reachable,
+    }
+}
+
+fn blocked(m: &proto::Member, who: &Names) -> Option<Problem> {
+    let blocker = m.blockers.first().filter(|_| may_serve(m) && !read_rejections(m).serves_nobody)?;
+    Some(blocker_problem(blocker, who))
+}
+
+pub(super) fn blocker_problem(blocker: &proto::Blocker, who: &Names) -> Problem {
+    let summary = format!("clients would get no answer from {who}");
+    Problem::new(Kind::CannotAnswer, summary).because(&blocker.reason).with_remedy(&blocker.remedy)
+}
+
 /// Reports an HAProxy that passes its health checks, but is too busy to accept clients or has all its proxies down.
 fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
-    if !m.reachable || m.health() != HealthState::Healthy {
+    if !may_serve(m) {
         None
-    } else if m.all_proxies_down {
+    } else if read_rejections(m).serves_nobody {
         Some(cannot_serve(m, who))
     } else if !m.haproxy_busy.is_empty() {
         let problem =
@@ -376,7 +406,7 @@ fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
     }
 }
 
-pub(super) fn cannot_serve(m: &proto::Member, who: &Names) -> Problem {
+fn cannot_serve(m: &proto::Member, who: &Names) -> Problem {
     Problem::new(Kind::HaproxyCannotServe, format!("HAProxy on {who} runs, but cannot serve"))
         .because(&m.proxies_down_reason)
         .with_remedy("check the application, or enable the frontends")

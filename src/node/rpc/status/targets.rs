@@ -2,7 +2,7 @@
 
 use super::View;
 use super::clients::{JudgedRoute, Target};
-use super::hindrances::hindrance;
+use super::harm::{self, Impact};
 use vipd_api::proto;
 use vipd_api::relay::{forwards_to, has_failing_handshakes};
 use vipd_api::routes::key;
@@ -15,22 +15,23 @@ impl View<'_> {
         &self,
         members: &'a [proto::Member],
         vips: &'a [proto::VipRoutes],
+        problems: &[proto::Problem],
     ) -> Vec<JudgedRoute<'a>> {
         let states = self.engine.members();
         let mut judged = Vec::new();
         for vip in vips {
             for route in &vip.routes {
                 let target = match self.target(&states, members, vip, route) {
-                    served @ Target::Member(member, Verdict::Served | Verdict::Unknown) => {
-                        match hindrance(member, vip) {
-                            Some(hindrance) => Target::Hindered(member, hindrance),
+                    Target::Member(member, verdict @ (Verdict::Served | Verdict::Unknown)) => {
+                        match harm::worst(problems, member, vip) {
+                            Some(harm) => Target::Harmed(member, Box::new(harm)),
                             None if self.is_contended(vip, route) => Target::Contended,
-                            None => served,
+                            None => Target::Member(member, verdict),
                         }
                     }
                     target => target,
                 };
-                judged.push(JudgedRoute { vip, route, target, is_suspect: is_suspect(&states, target) });
+                judged.push(JudgedRoute { vip, route, impact: impact(&states, &target), target });
             }
         }
         judged
@@ -140,19 +141,24 @@ impl View<'_> {
     }
 }
 
-/// Returns true if the clients behind `target` are not served, or probably not.
-fn is_suspect(states: &Members<'_>, target: Target<'_>) -> bool {
-    let (member, verdict) = match target {
-        Target::Member(member, verdict) | Target::Presumed(member, verdict) => (member, verdict),
-        Target::Nothing | Target::Hindered(..) | Target::Foreign => return true,
-        Target::Contended | Target::Unknown => return false,
-    };
-    match verdict {
-        Verdict::Served | Verdict::Unknown => false,
-        // vipd knows nothing about this HAProxy, but the probes may show that it works.
-        Verdict::Silent | Verdict::NoSocket => states.named(&member.name).is_none_or(|state| {
-            !states.answers_probes(state.name()) || states.has_silent_haproxy(state.name())
-        }),
-        _ => true,
+fn impact(states: &Members<'_>, target: &Target<'_>) -> Impact {
+    match target {
+        Target::Member(_, verdict) if verdict.is_failure() => Impact::Outage,
+        Target::Member(member, verdict) | Target::Presumed(member, verdict) => match verdict {
+            Verdict::Served | Verdict::Unknown => Impact::None,
+            // vipd knows nothing about this HAProxy, but the probes may show that it works.
+            Verdict::Silent | Verdict::NoSocket if seems_to_answer(states, member) => Impact::None,
+            _ => Impact::Suspected,
+        },
+        Target::Harmed(_, harm) => harm.impact,
+        Target::Nothing => Impact::Outage,
+        Target::Foreign => Impact::Suspected,
+        Target::Contended | Target::Unknown => Impact::None,
     }
+}
+
+pub(super) fn seems_to_answer(states: &Members<'_>, member: &proto::Member) -> bool {
+    states
+        .named(&member.name)
+        .is_some_and(|state| states.answers_probes(state.name()) && !states.has_silent_haproxy(state.name()))
 }

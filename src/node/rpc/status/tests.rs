@@ -2,6 +2,7 @@
 
 mod causes;
 mod clients;
+mod harms;
 mod way_out;
 
 use std::collections::BTreeMap;

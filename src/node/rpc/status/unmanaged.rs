@@ -2,13 +2,38 @@
 
 use std::collections::BTreeSet;
 
+use super::View;
+use super::targets::seems_to_answer;
 use vipd_api::problem::Kind;
-use vipd_api::proto::Problem;
+use vipd_api::proto::{self, Problem};
 use vipd_config::Config;
 use vipd_model::route::UnmanagedRoute;
 
 /// The maximum number of tables that a message lists by id. For the rest, it shows only a count.
 const NAMED_MAX: usize = 8;
+
+impl View<'_> {
+    /// Reports the unmanaged tables that point to a lost member. vipd does not know whether their subnets have clients.
+    pub(super) fn unmanaged_outage(&self, members: &[proto::Member]) -> Option<Problem> {
+        let all = self.unmanaged.borrow();
+        if all.is_empty() || !self.has_quorum() {
+            return None;
+        }
+        let states = self.engine.members();
+        let mut lost = members.iter().filter(|m| !self.reports(&m.name) && !seems_to_answer(&states, m));
+        lost.find_map(|m| {
+            let eni = self.eni_of(states.named(&m.name)?.name())?;
+            let routes: Vec<_> = all.iter().filter(|route| route.target == eni).collect();
+            let table = &routes.first()?.table;
+            let summary = format!(
+                "clients are probably not served: the unmanaged table {table} points to {}, which is silent",
+                m.name
+            );
+            let problem = Problem::new(Kind::MaybeNotServed, summary).of_members([&m.name]);
+            Some(problem.of_resources([table]).with_remedy(manage(&routes, self.config)))
+        })
+    }
+}
 
 /// Returns up to two problems for `status`. The first lists the tables whose subnets cannot reach the VIP now. The
 /// second lists the tables whose subnets will lose the VIP at the next move. `owner` and `members` are ENI ids.

@@ -18,9 +18,6 @@ pub enum Verdict {
     PortClosed,
     /// Like `PortClosed`, but the evidence is weak.
     PortInDoubt,
-    /// HAProxy is running, but has no open frontend or no backend server. Clients may still get a response that needs
-    /// no backend, such as a redirect.
-    ProxiesDown,
     /// The member is not sending reports. Clients may still be served, because HAProxy can run without vipd.
     Silent,
     /// The member is not eligible to own the VIP. Clients may still be served, because ineligibility does not always
@@ -54,9 +51,6 @@ impl Members<'_> {
         let is_refused = vip.is_some_and(|vip| report.refused.contains(&vip));
         if report.health.is_unhealthy() && (is_refused || !report.serves_some) {
             return Verdict::Unhealthy;
-        }
-        if report.are_all_proxies_down {
-            return Verdict::ProxiesDown;
         }
         match member.serves(vip) {
             Service::Down if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
@@ -92,7 +86,8 @@ impl Members<'_> {
         let is_voting = member.is_voter && member.is_present();
         let is_healthy =
             member.service() == Service::Healthy && self.verdict(member, None) == Verdict::Served;
-        is_voting && !member.agreed.witness && is_healthy
+        let has_proxies = member.last_report().is_some_and(|report| !report.are_all_proxies_down);
+        is_voting && !member.agreed.witness && is_healthy && has_proxies
     }
 
     /// Returns a drained member that can change the routes, if neither the local member nor any undrained one can. A

@@ -21,7 +21,45 @@ pub struct Staying {
     pub why: String,
 }
 
+/// What holds clients on a member that fails. `target` would take them otherwise.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Hold {
+    Pause { target: Name },
+    Drain { target: Name },
+    NoTarget,
+}
+
 impl Facts<'_> {
+    /// Asks [`choose`] as if the cluster were not paused, because a resume helps only if the clients have somewhere to go.
+    pub(crate) fn hold_of(&self, standings: &Standings, resource: &Resource) -> Option<Hold> {
+        let Some(name) = self.ledger.assignment.servers.get(resource) else {
+            return self
+                .hold_in(&self.choose_owner(&self.local_source(), &self.offers(&TargetFilter::Server)));
+        };
+        let servers: Vec<_> =
+            standings.iter().map(|(name, record)| PossibleServer::of(name, record)).collect();
+        let server = servers.iter().find(|server| server.name == *name);
+        let others = servers.iter().filter(|other| other.name != *name);
+        let offers: Vec<_> = others.map(|other| other.offer_to(server)).collect();
+        let hold = self.hold_in(&choose(&PossibleServer::source(server), &offers, |_| ()))?;
+        (!matches!(hold, Hold::Pause { .. }) || standings.get(name)?.stays_in_pause()).then_some(hold)
+    }
+
+    fn hold_in(&self, decision: &Decision<'_>) -> Option<Hold> {
+        match decision {
+            Decision::Move { to, motive: Motive::Failure }
+            | Decision::Wait { to, motive: Motive::Failure, .. } => {
+                (self.is_paused() && to.service.is_up()).then(|| Hold::Pause { target: to.name.clone() })
+            }
+            Decision::Stay(Stay::NoTarget { motive: Motive::Failure | Motive::Departure, objections }) => {
+                let mut rejected = objections.iter().filter_map(|(offer, _)| self.members.get(offer.name));
+                let drained = rejected.find(|member| member.is_drained && self.members.could_serve(member));
+                Some(drained.map_or(Hold::NoTarget, |member| Hold::Drain { target: member.name().clone() }))
+            }
+            Decision::Move { .. } | Decision::Wait { .. } | Decision::Stay(_) => None,
+        }
+    }
+
     /// Explains why the owner keeps the VIP, if the VIP has a motive to move.
     pub(crate) fn staying_vip(&self, state: &OwnerState<'_>) -> Option<Staying> {
         let Decision::Stay(stay) = self.decide_as_owner(state) else { return None };

@@ -111,3 +111,15 @@ fn advice_for_init_groups_edits_no_host() {
         assert!(by_hand.iter().all(|words| all.contains(words) != is_set_up_by_init), "{all}");
     }
 }
+
+#[test]
+fn a_failing_ec2_rules_out_a_rescue() {
+    for (error, is_advised) in [(UNREACHABLE, true), (unavailable(), false)] {
+        let mut scene = Scene::following_az_b();
+        scene.read_routes(&[active("eni-0b")]);
+        ["az-b", "az-c"].into_iter().for_each(|name| scene.silence(name));
+        scene.complete_read(Err(error));
+        let line = scene.suspicion().1;
+        assert_eq!(line.contains("vipctl rescue"), is_advised, "{line}");
+    }
+}

@@ -49,7 +49,8 @@ impl Facts<'_> {
         match decision {
             Decision::Move { to, motive: Motive::Failure }
             | Decision::Wait { to, motive: Motive::Failure, .. } => {
-                (self.is_paused() && to.service.is_up()).then(|| Hold::Pause { target: to.name.clone() })
+                let could_serve = self.members.could_serve(self.members.get(to.name)?);
+                (self.is_paused() && could_serve).then(|| Hold::Pause { target: to.name.clone() })
             }
             Decision::Stay(Stay::NoTarget { motive: Motive::Failure | Motive::Departure, objections }) => {
                 let mut rejected = objections.iter().filter_map(|(offer, _)| self.members.get(offer.name));

@@ -450,3 +450,12 @@ fn findings_that_status_cannot_see_become_blockers() {
     };
     assert_eq!(blocked("", answers_elsewhere), [(2, false)]);
 }
+
+#[test]
+fn a_check_that_is_denied_on_purpose_is_not_repeated() {
+    let repeats = |aws: &str, is_denied| {
+        super::blockers::ec2_interval(&config(&format!("{TWO_TABLES}\n{aws}")), is_denied).is_some()
+    };
+    let ignore = "source_dest_check = \"ignore\"";
+    assert!(repeats("", true) && repeats(ignore, false) && !repeats(ignore, true));
+}

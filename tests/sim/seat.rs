@@ -105,7 +105,7 @@ pub struct EditableKeys {
     pub service_ports: BTreeSet<u16>,
     pub required_backends: BTreeSet<String>,
     /// Whether `aws.route_tables` has [`SPARE_TABLE`].
-    lists_spare_table: bool,
+    pub lists_spare_table: bool,
 }
 
 impl EditableKeys {

@@ -48,6 +48,8 @@ pub enum Harm {
     Stranded,
     /// `vipctl in-service --all` has stopped a sound rollout, or has passed a broken one.
     WrongGate,
+    /// At the end, `status` contradicts what the clients get (`operator/verdict.rs`).
+    WrongVerdict,
     Reset,
     NeedlessMove,
     /// A command was refused without a reason, or was accepted and moved nothing.
@@ -293,7 +295,7 @@ fn needed_moves(cell: Cell, key: &RouteKey, route: &Route, is_refused: bool) -> 
 
 impl World {
     /// The host that accepts a new connection on the route `key`, if its packets enter at `entry`.
-    fn end_of_path(&self, key: &RouteKey, entry: usize) -> Option<usize> {
+    pub(super) fn end_of_path(&self, key: &RouteKey, entry: usize) -> Option<usize> {
         let Some(vip) = key.vip() else { return Some(entry) };
         let end =
             self.env.kernels.path(entry, Packet::Opening).seat().filter(|_| self.seats[entry].has_power);

@@ -2,6 +2,7 @@
 
 mod faults;
 mod rollouts;
+mod verdict;
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use vipd_runtime::simulated::true_now;
 
 use super::blocks::Topic;
 use super::cells::{Action, Cell, Change, Flaw, OWNER, Order, STANDBY, State, THIRD};
-use super::observer::{API, APP, CANARY, Observer};
+use super::observer::{API, APP, CANARY, Harm, Observer};
 use crate::chaos::Act;
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::spare_route;
@@ -77,8 +78,11 @@ impl World {
         operator.wait(AFTERMATH).await;
         operator.await_return().await;
         operator.check_new_table()?;
-        let observer = operator.observer;
-        self.routine = observer.map(|observer| observer.end(self));
+        let mut outcome = operator.observer.take().expect("an observer").end(operator.world);
+        if let Some(words) = operator.wrong_verdict().await {
+            outcome.note(Harm::WrongVerdict, words);
+        }
+        self.routine = Some(outcome);
         Ok(())
     }
 }

@@ -139,8 +139,11 @@ impl Drop for Monitor {
     }
 }
 
+/// Returns the dashboard's panels, with each row replaced by the panels that it holds.
 fn panels() -> Vec<Value> {
-    serde_json::from_str::<Value>(DASHBOARD).unwrap()["panels"].as_array().unwrap().clone()
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let entries = dashboard["panels"].as_array().unwrap().iter();
+    entries.flat_map(|p| p["panels"].as_array().cloned().unwrap_or_else(|| vec![p.clone()])).collect()
 }
 
 fn colour(panel: &Value, value: f64) -> &Value {

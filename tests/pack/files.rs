@@ -50,6 +50,23 @@ fn every_alert_links_the_runbook() {
     }
 }
 
+/// Returns the dashboard's panels, with each row replaced by the panels that it holds.
+fn panels() -> Vec<Value> {
+    let dashboard: Value = serde_json::from_str(&read("cluster/deploy/grafana/vipd.json")).unwrap();
+    let entries = dashboard["panels"].as_array().unwrap().iter();
+    entries.flat_map(|p| p["panels"].as_array().cloned().unwrap_or_else(|| vec![p.clone()])).collect()
+}
+
+/// promtool cannot read the dashboard, so its tests have a copy of the query that says whether clients are served.
+#[test]
+fn promtool_tests_the_first_panels() {
+    let tests = read("cluster/deploy/prometheus/vipd-alerts.test.yml");
+    for panel in &panels()[..2] {
+        let query = panel["targets"][0]["expr"].as_str().unwrap().replace("$job", "vipd-edge");
+        assert!(tests.contains(&format!("&served '{query}'")), "{query}");
+    }
+}
+
 /// The metrics that no panel shows. The leader is also the owner, and a closed lifeline shows up as a move.
 const LEFT_OUT: [&str; 2] = ["vipd_is_leader", "vipd_lifelines"];
 
@@ -59,8 +76,7 @@ fn the_dashboard_shows_every_metric() {
     let source = read("src/node/metrics.rs") + &read("src/node/driver/gauges.rs");
     let names: BTreeSet<_> = source.split('"').filter(|word| word.starts_with("vipd_")).collect();
     assert!(names.len() >= 20, "{names:?}");
-    let dashboard: Value = serde_json::from_str(&read("cluster/deploy/grafana/vipd.json")).unwrap();
-    let panels = dashboard["panels"].as_array().unwrap();
+    let panels = panels();
     let expressions =
         panels.iter().flat_map(|p| p["targets"].as_array().unwrap()).map(|t| t["expr"].as_str());
     let shown: String = expressions.map(|e| format!("{} ", e.unwrap())).collect();

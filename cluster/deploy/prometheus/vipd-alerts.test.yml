@@ -222,7 +222,8 @@ tests:
       - eval_time: 3m
         alertname: VipdRouteOutOfSync
         exp_alerts:
-          - exp_labels: {job: 'vipd-edge', instance: 'az-a', vip: '192.168.77.10/32', route_table: 'rtb-0b', severity: 'critical'}
+          - &VipdRouteOutOfSync
+            exp_labels: {job: 'vipd-edge', vip: '192.168.77.10/32', route_table: 'rtb-0b', severity: 'critical'}
             exp_annotations:
               summary: '192.168.77.10/32 in rtb-0b does not point to the member to which it is assigned'
               description: 'Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error. If the cluster cannot reach EC2 or lacks the permission, run vipctl rescue.'
@@ -309,14 +310,15 @@ tests:
       - {series: 'vipd_ec2_requests_total{job="vipd-edge",instance="az-a",operation="DescribeRouteTables",outcome="ok"}', values: '50x120'}
       - {series: 'vipd_ec2_requests_total{job="vipd-edge",instance="az-b",operation="DescribeRouteTables",outcome="ok"}', values: '0+1x120'}
     alert_rule_test:
-      - {eval_time: 4m, alertname: VipdEc2Unreachable}
+      - {eval_time: 20s, alertname: VipdEc2Unreachable}
       - eval_time: 12m
         alertname: VipdEc2Unreachable
         exp_alerts:
-          - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
+          - &VipdEc2Unreachable
+            exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
-              summary: 'az-a gets no answer from EC2'
-              description: 'Each of its requests for five minutes has failed. It could not move a route or an Elastic IP.'
+              summary: 'az-a gets only errors or no answer from EC2'
+              description: 'All recent requests of this member have failed, so it could not move a route or an Elastic IP. vipctl status shows the error.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses'
   - name: 'EC2 throttles'
     interval: 10s
@@ -623,7 +625,7 @@ tests:
               summary: 'The configuration of az-a was refused'
               description: 'It goes on with the one before, and would not start with this one. vipd --check names line and column; then reload.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-runs-but-would-not-start-again'
-  - name: 'a backend is down on the member that serves, and on a standby'
+  - name: 'a backend is down on a member of 0.6 that serves, and on a standby'
     interval: 10s
     input_series:
       - {series: 'vipd_haproxy_proxies_down{job="vipd-edge",instance="az-a"}', values: '0x5 1x30'}
@@ -635,7 +637,8 @@ tests:
       - eval_time: 4m
         alertname: VipdBackendDown
         exp_alerts:
-          - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
+          - &VipdBackendDown
+            exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
               summary: 'A backend or a frontend is down on az-a, which serves clients'
               description: 'The requests that need it fail. vipctl status names it.'
@@ -651,10 +654,11 @@ tests:
       - eval_time: 4m
         alertname: VipdClientsNotServed
         exp_alerts:
-          - exp_labels: {job: 'vipd-edge', severity: 'critical'}
+          - &VipdClientsNotServed
+            exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
-              summary: 'A route of vipd-edge points to nobody who serves the VIP'
-              description: 'Its clients get no answer. The first line of vipctl status that begins with ! names the cause and the next step.'
+              summary: 'Clients of vipd-edge are not served'
+              description: 'Some or all requests fail. The first line of vipctl status that begins with ! names the cause and the next step.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
   - name: 'one disk fills up, another hangs for a moment, and a log is blocked'
     interval: 10s
@@ -714,7 +718,8 @@ tests:
       - eval_time: 3m
         alertname: VipdElasticIpOutOfSync
         exp_alerts:
-          - exp_labels: {job: 'vipd-edge', instance: 'az-a', vip: '203.0.113.10/32', route_table: 'eipalloc-01', severity: 'critical'}
+          - &VipdElasticIpOutOfSync
+            exp_labels: {job: 'vipd-edge', vip: '203.0.113.10/32', route_table: 'eipalloc-01', severity: 'critical'}
             exp_annotations:
               summary: 'The Elastic IP 203.0.113.10/32 (eipalloc-01) is not at the member to which it is assigned'
               description: 'Clients on the internet reach another host, or none. vipctl routes shows where the address is, and the last error (ELASTIC-IPS.md).'
@@ -833,14 +838,15 @@ tests:
       - {series: 'vipd_has_leader{job="vipd-edge",instance="az-b"}', values: '1x41 0x18'}
     alert_rule_test:
       - {eval_time: 90s, alertname: VipdClientsProbablyNotServed}
-      - {eval_time: 6m, alertname: VipdClientsProbablyNotServed}
+      - {eval_time: 370s, alertname: VipdClientsProbablyNotServed}
       - eval_time: 4m
         alertname: VipdClientsProbablyNotServed
         exp_alerts:
-          - exp_labels: {job: 'vipd-edge', severity: 'critical'}
+          - &VipdClientsProbablyNotServed
+            exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'Clients of vipd-edge are probably not served'
-              description: 'A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the cluster cannot change the routes, that is vipctl rescue.'
+              description: 'A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
       - eval_time: 8m
         alertname: VipdClientsProbablyNotServed
@@ -848,5 +854,136 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'Clients of vipd-edge are probably not served'
-              description: 'A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the cluster cannot change the routes, that is vipctl rescue.'
+              description: 'A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
+  - name: 'an outage pages on time and without a break while the members take turns'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-a"}', values: '1 0 stale _x6 0 1x9'}
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-b"}', values: '_x4 0 stale'}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: VipdClientsNotServed}
+      - {eval_time: 40s, alertname: VipdClientsNotServed, exp_alerts: [*VipdClientsNotServed]}
+      - {eval_time: 60s, alertname: VipdClientsNotServed, exp_alerts: [*VipdClientsNotServed]}
+      - {eval_time: 80s, alertname: VipdClientsNotServed, exp_alerts: [*VipdClientsNotServed]}
+      - {eval_time: 90s, alertname: VipdClientsNotServed, exp_alerts: [*VipdClientsNotServed]}
+      - {eval_time: 100s, alertname: VipdClientsNotServed}
+  - name: 'a suspected outage pages without a break while the members take turns'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-a"}', values: '0 1 0x6 1 0x9'}
+      - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-b"}', values: '0x3 1 0x14'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-a"}', values: '1x20'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-b"}', values: '1x20'}
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-a"}', values: '_x10 1x9'}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: VipdClientsProbablyNotServed}
+      - {eval_time: 40s, alertname: VipdClientsProbablyNotServed, exp_alerts: [*VipdClientsProbablyNotServed]}
+      - {eval_time: 60s, alertname: VipdClientsProbablyNotServed, exp_alerts: [*VipdClientsProbablyNotServed]}
+      - {eval_time: 80s, alertname: VipdClientsProbablyNotServed, exp_alerts: [*VipdClientsProbablyNotServed]}
+      - {eval_time: 90s, alertname: VipdClientsProbablyNotServed, exp_alerts: [*VipdClientsProbablyNotServed]}
+      - {eval_time: 100s, alertname: VipdClientsProbablyNotServed}
+  - name: 'a short failover does not page'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-a"}', values: '1 0 0 stale'}
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-b"}', values: '_x4 1x9'}
+      - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-b"}', values: '0 0 1 1 0x9'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-b"}', values: '1x13'}
+    alert_rule_test:
+      - {eval_time: 40s, alertname: VipdClientsNotServed}
+      - {eval_time: 50s, alertname: VipdClientsNotServed}
+      - {eval_time: 50s, alertname: VipdClientsProbablyNotServed}
+      - {eval_time: 60s, alertname: VipdClientsProbablyNotServed}
+  - name: 'one bad scrape does not page, even if no value follows'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-a"}', values: '1 0 stale'}
+    alert_rule_test:
+      - {eval_time: 40s, alertname: VipdClientsNotServed}
+      - {eval_time: 50s, alertname: VipdClientsNotServed}
+  - name: 'a wrong route and a misplaced Elastic IP page while the members take turns'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_is_owner{job="vipd-edge",instance="az-a"}', values: '1 1 0 0 0 0 1x3'}
+      - {series: 'vipd_is_owner{job="vipd-edge",instance="az-b"}', values: '0 0 0 1 1 0x4'}
+      - {series: 'vipd_route_in_sync{job="vipd-edge",instance="az-a",vip="192.168.77.10/32",route_table="rtb-0b"}', values: '1 0x6 1'}
+      - {series: 'vipd_route_in_sync{job="vipd-edge",instance="az-b",vip="192.168.77.10/32",route_table="rtb-0b"}', values: '1 0x6 1'}
+      - {series: 'vipd_route_in_sync{job="vipd-edge",instance="az-a",vip="203.0.113.10/32",route_table="eipalloc-01"}', values: '1 0x6 1'}
+      - {series: 'vipd_route_in_sync{job="vipd-edge",instance="az-b",vip="203.0.113.10/32",route_table="eipalloc-01"}', values: '1 0x6 1'}
+    alert_rule_test:
+      - {eval_time: 40s, alertname: VipdRouteOutOfSync, exp_alerts: [*VipdRouteOutOfSync]}
+      - {eval_time: 50s, alertname: VipdRouteOutOfSync, exp_alerts: [*VipdRouteOutOfSync]}
+      - {eval_time: 60s, alertname: VipdRouteOutOfSync, exp_alerts: [*VipdRouteOutOfSync]}
+      - {eval_time: 80s, alertname: VipdRouteOutOfSync}
+      - {eval_time: 40s, alertname: VipdElasticIpOutOfSync, exp_alerts: [*VipdElasticIpOutOfSync]}
+      - {eval_time: 50s, alertname: VipdElasticIpOutOfSync, exp_alerts: [*VipdElasticIpOutOfSync]}
+      - {eval_time: 60s, alertname: VipdElasticIpOutOfSync, exp_alerts: [*VipdElasticIpOutOfSync]}
+      - {eval_time: 80s, alertname: VipdElasticIpOutOfSync}
+  - name: 'a backend that is down raises no alert until clients need it'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_haproxy_proxies_down{job="vipd-edge",instance="az-a"}', values: '1x30'}
+      - {series: 'vipd_haproxy_backends_failing{job="vipd-edge",instance="az-a"}', values: '0x12 1x17'}
+      - {series: 'vipd_is_server{job="vipd-edge",instance="az-a"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 120s, alertname: VipdBackendDown}
+      - {eval_time: 190s, alertname: VipdBackendDown, exp_alerts: [*VipdBackendDown]}
+  - name: 'EC2 fails az-a from 60 s to 180 s, and az-b for two requests'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_ec2_requests_total{job="vipd-edge",instance="az-a",operation="DescribeRouteTables",outcome="ok"}', values: '0+1x6 6x11 7+1x5'}
+      - {series: 'vipd_ec2_requests_total{job="vipd-edge",instance="az-a",operation="DescribeRouteTables",outcome="error"}', values: '_x7 1+1x11 12x5'}
+      - {series: 'vipd_ec2_requests_total{job="vipd-edge",instance="az-b",operation="DescribeRouteTables",outcome="ok"}', values: '0+1x6 6 6 7+1x15'}
+      - {series: 'vipd_ec2_requests_total{job="vipd-edge",instance="az-b",operation="DescribeRouteTables",outcome="error"}', values: '0x6 1 2x16'}
+    alert_rule_test:
+      - {eval_time: 90s, alertname: VipdEc2Unreachable}
+      - {eval_time: 110s, alertname: VipdEc2Unreachable, exp_alerts: [*VipdEc2Unreachable]}
+      - {eval_time: 180s, alertname: VipdEc2Unreachable, exp_alerts: [*VipdEc2Unreachable]}
+      - {eval_time: 190s, alertname: VipdEc2Unreachable}
+  - name: 'a failing EC2 is noticed with one scrape a minute'
+    interval: 1m
+    input_series:
+      - {series: 'vipd_ec2_requests_total{job="vipd-edge",instance="az-a",operation="DescribeRouteTables",outcome="ok"}', values: '0 6x10'}
+      - {series: 'vipd_ec2_requests_total{job="vipd-edge",instance="az-a",operation="DescribeRouteTables",outcome="error"}', values: '0 0+6x10'}
+    alert_rule_test:
+      - {eval_time: 60s, alertname: VipdEc2Unreachable}
+      - {eval_time: 420s, alertname: VipdEc2Unreachable, exp_alerts: [*VipdEc2Unreachable]}
+  - name: 'first panel: a good probe does not hide the outage of another zone'
+    interval: 10s
+    input_series:
+      - {series: 'probe_success{job="probe-vipd-edge",instance="az-a"}', values: '1x20'}
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-a"}', values: '1 stale _x4 0 stale'}
+      - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-a"}', values: '0 1 0x18'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-a"}', values: '1x20'}
+    promql_expr_test:
+      # tests/pack/files.rs checks that this is the dashboard's query.
+      - eval_time: 0s
+        expr: &served 'min(probe_success{job="probe-vipd-edge"}) == 0 or min(1 - vipd_outage_suspected{job="vipd-edge"} and vipd_has_leader{job="vipd-edge"} == scalar(max(vipd_has_leader{job="vipd-edge"}))) == 0 or min(vipd_clients_served{job="vipd-edge"}) or min(min_over_time(vipd_clients_served{job="vipd-edge"}[30s])) == 0 or min(1 - max_over_time(vipd_outage_suspected{job="vipd-edge"}[30s]) and vipd_has_leader{job="vipd-edge"} == scalar(max(vipd_has_leader{job="vipd-edge"}))) == 0'
+        exp_samples: [{labels: '{}', value: 1}]
+      - {eval_time: 10s, expr: *served, exp_samples: [{labels: '{}', value: 0}]}
+      - {eval_time: 20s, expr: *served, exp_samples: [{labels: '{}', value: 0}]}
+      - {eval_time: 60s, expr: *served, exp_samples: [{labels: '{}', value: 0}]}
+      - {eval_time: 70s, expr: *served, exp_samples: [{labels: '{}', value: 0}]}
+      - {eval_time: 120s, expr: *served, exp_samples: []}
+  - name: 'first panel: a member that is cut off does not count, but a failed probe does'
+    interval: 10s
+    input_series:
+      - {series: 'probe_success{job="probe-vipd-edge",instance="az-a"}', values: '1 1 1 0'}
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-a"}', values: '1x3'}
+      - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-a"}', values: '0x3'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-a"}', values: '1x3'}
+      - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-b"}', values: '1 1 0 0'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-b"}', values: '0 0 1 1'}
+    promql_expr_test:
+      - {eval_time: 10s, expr: *served, exp_samples: [{labels: '{}', value: 1}]}
+      - {eval_time: 20s, expr: *served, exp_samples: [{labels: '{}', value: 1}]}
+      - {eval_time: 30s, expr: *served, exp_samples: [{labels: '{}', value: 0}]}
+  - name: 'first panel: without a majority, every member counts'
+    interval: 10s
+    input_series:
+      - {series: 'probe_success{job="probe-vipd-edge",instance="az-a"}', values: '1'}
+      - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-a"}', values: '1'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-a"}', values: '0'}
+    promql_expr_test:
+      - {eval_time: 0s, expr: *served, exp_samples: [{labels: '{}', value: 0}]}

@@ -16,22 +16,25 @@ groups:
           description: "Clients near the probe get no answer. If vipctl status is steady, look at their route table, the security groups and the firewall of the member that serves them."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#clients-get-no-answer-but-status-is-steady"
       - alert: VipdClientsNotServed
-        expr: min by (job) (vipd_clients_served) == 0
+        # While the owner changes, no member may have a value. Only then do older values count, so a finished failover
+        # resets the wait. The first range is shorter than the wait, so that one bad scrape cannot page. The second one
+        # keeps a firing alert from resolving. (Prometheus before 2.42 would refuse keep_firing_for.)
+        expr: (min by (job) (vipd_clients_served) or min by (job) (min_over_time(vipd_clients_served[29s])) or min by (job) (min_over_time(vipd_clients_served[1m])) and on (job) ALERTS{alertname="VipdClientsNotServed", alertstate="firing"}) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "A route of {{ $labels.job }} points to nobody who serves the VIP"
-          description: "Its clients get no answer. The first line of vipctl status that begins with ! names the cause and the next step."
+          summary: "Clients of {{ $labels.job }} are not served"
+          description: "Some or all requests fail. The first line of vipctl status that begins with ! names the cause and the next step."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
       - alert: VipdClientsProbablyNotServed
-        # A member without a leader may merely be cut off, so it counts only if no member has one. The range bridges a
-        # change of the leader.
-        expr: max by (job) (max_over_time(vipd_outage_suspected[20s]) and vipd_has_leader == on (job) group_left max by (job) (vipd_has_leader)) == 1
+        # A member without a leader may merely be cut off, so it counts only if no member has one. The ranges bridge a
+        # change of the owner, as above, unless a member knows that the clients are served.
+        expr: max by (job) ((vipd_outage_suspected == 1 or (max_over_time(vipd_outage_suspected[29s]) == 1 or max_over_time(vipd_outage_suspected[1m]) == 1 and on (job) ALERTS{alertname="VipdClientsProbablyNotServed", alertstate="firing"}) unless on (job) min by (job) (vipd_clients_served) == 1) and vipd_has_leader == on (job) group_left max by (job) (vipd_has_leader))
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "Clients of {{ $labels.job }} are probably not served"
-          description: "A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the cluster cannot change the routes, that is vipctl rescue."
+          description: "A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
       - alert: VipdNoLeader
         expr: max by (job) (vipd_has_leader) == 0
@@ -59,7 +62,9 @@ groups:
           description: "For a moment two scrapes straddle a move; for a minute the job holds two clusters, or the fence is broken. Compare vipd_term."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#two-members-own-the-vip"
       - alert: VipdRouteOutOfSync
-        expr: vipd_route_in_sync{route_table!~"eipalloc-.*"} == 0 and on (job, instance) vipd_is_owner == 1
+        # The owner's view counts. Between two owners, all members have to agree. The alert has no label instance,
+        # because each new owner would restart the wait.
+        expr: (min by (job, vip, route_table) (vipd_route_in_sync{route_table!~"eipalloc-.*"} and on (job, instance) vipd_is_owner == 1) or max by (job, vip, route_table) (vipd_route_in_sync{route_table!~"eipalloc-.*"}) and on (job) max_over_time(vipd_is_owner[29s]) == 1) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -67,8 +72,8 @@ groups:
           description: "Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error. If the cluster cannot reach EC2 or lacks the permission, run vipctl rescue."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdElasticIpOutOfSync
-        # The label route_table of an Elastic IP is its allocation id.
-        expr: vipd_route_in_sync{route_table=~"eipalloc-.*"} == 0 and on (job, instance) vipd_is_owner == 1
+        # As above. The label route_table of an Elastic IP is its allocation id.
+        expr: (min by (job, vip, route_table) (vipd_route_in_sync{route_table=~"eipalloc-.*"} and on (job, instance) vipd_is_owner == 1) or max by (job, vip, route_table) (vipd_route_in_sync{route_table=~"eipalloc-.*"}) and on (job) max_over_time(vipd_is_owner[29s]) == 1) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -151,7 +156,8 @@ groups:
           description: "No check of it has an answer, so that its death would move nothing. vipctl status shows why: often the path of the runtime socket, or its permissions."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdBackendDown
-        expr: vipd_haproxy_proxies_down > 0 and on (job, instance) vipd_is_server == 1
+        # Members of 0.6 lack the first metric. The second one also counts unused backends, and frontends.
+        expr: (vipd_haproxy_backends_failing or vipd_haproxy_proxies_down) > 0 and on (job, instance) vipd_is_server == 1
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -285,12 +291,13 @@ groups:
           description: "This member could not make the call, and may be unable to move the VIP. unauthorized: a policy denies the call, and the end of the message in vipctl status says what to do; credentials: there are none, or they have expired; clock: set it; not-found: a route table, route, Elastic IP or network interface is gone."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdEc2Unreachable
-        expr: sum by (job, instance) (rate(vipd_ec2_requests_total[5m])) > 0 unless sum by (job, instance) (rate(vipd_ec2_requests_total{outcome="ok"}[5m])) > 0
-        for: 5m
+        # Several requests have failed, and none has succeeded. The long range is for rare scrapes or a high aws.reconcile_s.
+        expr: (sum by (job, instance) (increase(vipd_ec2_requests_total[40s])) > 2 unless sum by (job, instance) (increase(vipd_ec2_requests_total{outcome="ok"}[40s])) > 0) or (sum by (job, instance) (increase(vipd_ec2_requests_total[5m])) > 2 unless sum by (job, instance) (increase(vipd_ec2_requests_total{outcome="ok"}[5m])) > 0)
+        for: 10s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} gets no answer from EC2"
-          description: "Each of its requests for five minutes has failed. It could not move a route or an Elastic IP."
+          summary: "{{ $labels.instance }} gets only errors or no answer from EC2"
+          description: "All recent requests of this member have failed, so it could not move a route or an Elastic IP. vipctl status shows the error."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdEc2Throttled
         expr: sum by (job, instance) (increase(vipd_ec2_requests_total{outcome="throttled"}[10m])) > 5

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Doctor, ec2, network, private_ips};
+use super::{Doctor, network, private_ips};
 use vipd_api::proto::Blocker;
 use vipd_config::{Config, SourceDestCheck};
 use vipd_diagnosis::finding::{Blocked, Finding};
@@ -99,17 +99,8 @@ impl Doctor {
             until(&mut blockers, pause, |all| Checks::Ec2.have_failed(all)).await;
             tokio::time::sleep(BLOCKED_EC2_INTERVAL).await;
             let Some(place) = self.place.get() else { continue };
-            let (seen, of_elastic_ips) =
-                tokio::join!(self.look_at_interfaces(place), self.of_elastic_ips(place));
+            let (seen, _) = self.judge_ec2(place, self.look_at_interfaces(place)).await;
             is_denied = matches!(seen.interface, Some(Err(CloudError::Unauthorized { .. })));
-            self.set_ec2_blockers(&seen, &[ec2::judge(&self.config(), &seen), of_elastic_ips].concat());
-        }
-    }
-
-    /// A failed read proves no repair, so it leaves the blockers as they are.
-    pub(super) fn set_ec2_blockers(&self, seen: &ec2::Seen, findings: &[Finding]) {
-        if matches!(seen.interface, Some(Ok(_))) {
-            self.set_blockers(Checks::Ec2, findings);
         }
     }
 

@@ -163,9 +163,7 @@ impl Doctor {
     /// during the first failover (FAULTS 47).
     pub async fn tell_of_ec2(&self) {
         let Some(place) = self.place.get() else { return };
-        let (seen, of_elastic_ips) = tokio::join!(self.look(place, &[]), self.of_elastic_ips(place));
-        let findings = [ec2::judge(&self.config(), &seen), of_elastic_ips].concat();
-        self.set_ec2_blockers(&seen, &findings);
+        let (_, findings) = self.judge_ec2(place, self.look(place, &[])).await;
         for found in findings {
             if found.level == Level::Fail {
                 tracing::error!(check = found.check, why = %found.why, fix = %found.mend, "{}", found.finding);
@@ -173,12 +171,27 @@ impl Doctor {
         }
     }
 
-    async fn of_elastic_ips(&self, place: &Place) -> Vec<Finding> {
+    /// Judges the result of `look` and the Elastic IPs, and updates the blockers. A failed read proves no repair, so it leaves the blockers
+    /// as they are.
+    async fn judge_ec2(
+        &self,
+        place: &Place,
+        look: impl Future<Output = ec2::Seen>,
+    ) -> (ec2::Seen, Vec<Finding>) {
         let config = self.config();
-        match place.eni.as_ref().filter(|_| !config.vip.elastic_ips.is_empty()) {
-            Some(eni) => elastic::judge(&config, &elastic::read(&*place.cloud, eni, self.stamp()).await),
-            None => Vec::new(),
+        let read_elastic_ips = async {
+            let eni = place.eni.as_ref().filter(|_| !config.vip.elastic_ips.is_empty())?;
+            Some(elastic::read(&*place.cloud, eni, self.stamp()).await)
+        };
+        let (seen, of_elastic_ips) = tokio::join!(look, read_elastic_ips);
+        let mut findings = ec2::judge(&config, &seen);
+        findings.extend(of_elastic_ips.iter().flat_map(|seen| elastic::judge(&config, seen)));
+        let are_elastic_ips_read =
+            of_elastic_ips.is_none_or(|seen| seen.elastic_ips.is_ok() && seen.default_route.is_ok());
+        if matches!(seen.interface, Some(Ok(_))) && are_elastic_ips_read {
+            self.set_blockers(Checks::Ec2, &findings);
         }
+        (seen, findings)
     }
 
     async fn look(&self, place: &Place, members: &[proto::Member]) -> ec2::Seen {
@@ -362,11 +375,8 @@ impl Doctor {
         all: &mut Vec<Finding>,
     ) {
         self.read_interface.notify_one();
-        let (seen, of_elastic_ips) =
-            tokio::join!(self.look(place, &status.members), self.of_elastic_ips(place));
-        all.extend(ec2::judge(&self.config(), &seen));
-        all.extend(of_elastic_ips);
-        self.set_ec2_blockers(&seen, all);
+        let (seen, findings) = self.judge_ec2(place, self.look(place, &status.members)).await;
+        all.extend(findings);
         if let Ok(tables) = &seen.tables {
             let tables: Vec<_> = tables.iter().map(|t| Resource::Table(t.id.clone())).collect();
             let elastic_ips: Vec<_> =

@@ -65,10 +65,11 @@ pub enum Lack {
     Closed,
     Down,
     Missing,
+    Unpublished,
 }
 
 impl PartState {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Unknown,
         Self::Served,
         Self::HostOnly,
@@ -77,6 +78,7 @@ impl PartState {
         Self::Lacking(Lack::Closed),
         Self::Lacking(Lack::Down),
         Self::Lacking(Lack::Missing),
+        Self::Lacking(Lack::Unpublished),
     ];
 
     pub fn works(self) -> bool {
@@ -98,6 +100,7 @@ impl PartState {
             Self::Lacking(Lack::Closed) => "closed",
             Self::Lacking(Lack::Down) => "down",
             Self::Lacking(Lack::Missing) => "missing",
+            Self::Lacking(Lack::Unpublished) => "unpublished",
         }
     }
 
@@ -114,6 +117,7 @@ impl fmt::Display for Lack {
             Self::Closed => "no other member can connect to it",
             Self::Down => "down in HAProxy",
             Self::Missing => "not in haproxy.cfg",
+            Self::Unpublished => "unpublished in HAProxy",
         })
     }
 }

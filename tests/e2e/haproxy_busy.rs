@@ -120,14 +120,13 @@ fn a_backend_down_everywhere_moves_nothing() {
     lab.wait_for_status(&owner, "it names the backend", |s| {
         s.clients == "served" && s.warnings.concat().contains("backend app has no server")
     });
-    lab.gauge_is(&owner, "vipd_haproxy_backends_failing", Some("0"));
+    lab.gauge_is(&owner, "vipd_haproxy_backends_failing", Some("1"));
     until("failing requests change the verdict", BOUND * 2, || {
         assert_eq!(lab.get("client", &format!("{VIP}:8080"), "/")?.0, 503);
         let status = lab.status(&owner)?;
         let is_shown = status.clients == "unknown" && has_problem_text(&status, "backend app has no server");
         holds(is_shown, || format!("{status:?}"))
     });
-    lab.gauge_is(&owner, "vipd_haproxy_backends_failing", Some("1"));
     lab.assert_nothing_moves(&before);
 
     lab.haproxy_command(standbys[1], "enable server app/one");

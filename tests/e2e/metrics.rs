@@ -129,7 +129,9 @@ fn promtool_takes_the_metrics_and_none_is_missing() {
         samples.iter().filter_map(|s| s.split(['{', ' ']).next()).map(str::to_owned).collect();
     let dashboard: Value = serde_json::from_str(&read("cluster/deploy/grafana/vipd.json")).unwrap();
     let mut used = BTreeSet::new();
-    for panel in dashboard["panels"].as_array().unwrap() {
+    let entries = dashboard["panels"].as_array().unwrap().iter();
+    for panel in entries.flat_map(|entry| entry["panels"].as_array().cloned().unwrap_or(vec![entry.clone()]))
+    {
         let expressions: Vec<_> =
             panel["targets"].as_array().unwrap().iter().map(|t| t["expr"].as_str().unwrap()).collect();
         assert!(!expressions.is_empty(), "{} shows nothing", panel["title"]);

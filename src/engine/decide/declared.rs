@@ -15,8 +15,12 @@ impl Engine {
     }
 
     pub(super) fn next_declared(&self) -> Declared {
-        let backends = self.checkup.proxies_down.iter().flat_map(|down| down.backends.parts());
-        let backends: BTreeMap<Part, PartState> = backends.collect();
+        let mut backends = BTreeMap::new();
+        if let Some(down) = &self.checkup.proxies_down {
+            let unpublished = down.unpublished.iter().cloned().map(Part::Backend);
+            backends.extend(down.backends.parts());
+            backends.extend(unpublished.map(|backend| (backend, PartState::Lacking(Lack::Unpublished))));
+        }
         let judge = |part: Part| {
             let seen = backends.get(&part).or_else(|| self.contacts.view().parts.get(&part));
             let state = self.state_of(&part, seen.copied());

@@ -2,7 +2,7 @@
 //! network interface must exist (FAULTS 41). An owner that cannot change routes keeps the VIP until a route needs a change.
 
 use super::Engine;
-use super::timing::{EC2_FAILURE_SPAN, INTERFACE_GONE_PERIOD, REPORT_DEADLINE};
+use super::timing::{EC2_FAILURE_SPAN, EC2_THROTTLING_SPAN, INTERFACE_GONE_PERIOD, REPORT_DEADLINE};
 use vipd_model::route::{CloudError, Explanation, ObservedRoutes};
 use vipd_model::{EniId, Observed, Time};
 
@@ -37,6 +37,7 @@ struct Errors {
     /// When the first and the latest of those reads began.
     since: Time,
     latest: Time,
+    is_throttled: bool,
     why: Explanation,
 }
 
@@ -51,7 +52,8 @@ impl Ec2Access {
             // The error came from EC2 itself, which proves that EC2 is reachable.
             self.lost = None;
             let since = self.errors.as_ref().map_or(asked, |errors| errors.since);
-            self.errors = Some(Errors { since, latest: asked, why: error.explain() });
+            let is_throttled = matches!(error, CloudError::Throttled { .. });
+            self.errors = Some(Errors { since, latest: asked, is_throttled, why: error.explain() });
             return;
         }
         let first =
@@ -121,7 +123,8 @@ impl Engine {
     /// get the same errors.
     pub fn ec2_failure(&self) -> Option<&Explanation> {
         let errors = self.ec2_access.errors.as_ref()?;
-        (errors.latest.since(errors.since) >= EC2_FAILURE_SPAN).then_some(&errors.why)
+        let span = if errors.is_throttled { EC2_THROTTLING_SPAN } else { EC2_FAILURE_SPAN };
+        (errors.latest.since(errors.since) >= span).then_some(&errors.why)
     }
 
     /// Returns when this member last read from EC2 successfully.

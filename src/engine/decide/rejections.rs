@@ -83,6 +83,17 @@ impl Engine {
         required.chain(self.rejecting_backends()).collect()
     }
 
+    /// The number of frontends and backends that deserve a warning. No counter shows whom a disabled frontend refuses, and an
+    /// HAProxy without any working backend is unlikely to be idle on purpose.
+    pub fn failing_proxies(&self) -> usize {
+        let is_suspect = self
+            .checkup
+            .proxies_down
+            .as_ref()
+            .is_some_and(|down| down.is_total || down.has_disabled_frontend);
+        self.failing_backends().len().max(is_suspect.into())
+    }
+
     /// Returns true if HAProxy runs, but serves nobody. That all backends are down does not prove it: a backend whose
     /// servers have the weight 0 is down too, and `use-server` still reaches them.
     pub fn is_haproxy_useless(&self) -> bool {

@@ -300,6 +300,9 @@ pub(super) const CUT_OFF_READ_INTERVAL: Duration = Duration::from_secs(5);
 /// EC2 counts as failing once its errors span this time. A follower needs two reads for that, so it knows within 40 s.
 pub(super) const EC2_FAILURE_SPAN: Duration = Duration::from_secs(10);
 
+/// The same for throttling. A follower needs three reads, because two in a row are throttled in many a busy account.
+pub(super) const EC2_THROTTLING_SPAN: Duration = Duration::from_secs(30);
+
 /// How long HAProxy has to turn clients away before `status` counts them as harmed. A short burst changes no verdict.
 pub(super) const REJECTION_SPAN: Duration = Duration::from_secs(4);
 

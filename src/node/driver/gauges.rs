@@ -103,8 +103,9 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_haproxy_backends_failing",
-        help: "Backends that are down on this member, and are either required or keep turning clients away",
-        read: Always(|s| s.engine().failing_backends().len() as f64),
+        help: "Backends that are down on this member, and are either required or keep turning clients away. At least 1 \
+               if all are down, or if a frontend is disabled",
+        read: Always(|s| s.engine().failing_proxies() as f64),
     },
     Row {
         name: "vipd_declared_parts_lost",

@@ -100,7 +100,7 @@ impl View<'_> {
             outage_suspected = clients == Clients::Unknown
                 && !is_behind
                 && routes.iter().any(|route| route.impact >= Impact::Suspected);
-            if outage.is_none()
+            if routes.iter().all(|route| route.impact == Impact::None)
                 && let Some(unmanaged) = self.unmanaged_outage(&members)
             {
                 (clients, outage, outage_suspected) = (Clients::Unknown, Some(unmanaged), true);

@@ -231,3 +231,18 @@ fn the_last_older_member_may_be_ahead_in_a_rollout() {
     w.declares(UNBOUND);
     assert_eq!(w.gate(), "");
 }
+
+#[test]
+fn an_unpublished_backend_is_lacking_and_moves_nobody() {
+    let mut w = World::steady();
+    for other in ["b", "c"] {
+        w.peer(other, |peer| super::shared_failure::has_down(peer, ""));
+    }
+    for unpublished in [[].into(), ["app".to_owned()].into()] {
+        let backends = Backends { up: ["app".to_owned()].into(), ..Backends::default() };
+        let proxies_down = Some(ProxiesDown { backends, unpublished, ..ProxiesDown::default() });
+        w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+    }
+    w.run(secs(5));
+    assert!(w.gate().contains("backend app (unpublished") && w.transfers().is_empty(), "{}", w.gate());
+}

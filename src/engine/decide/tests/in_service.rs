@@ -127,3 +127,13 @@ fn drained_members_and_witnesses_are_in_service() {
 fn an_owner_is_in_service() {
     assert_eq!(World::steady().why_not_in_service(), None);
 }
+
+#[test]
+fn brief_throttling_leaves_a_member_in_service() {
+    let (mut w, throttled) =
+        (World::steady(), route::CloudError::Throttled { action: "DescribeRouteTables" });
+    w.looks_fail(secs(29), &throttled);
+    assert_eq!(w.why_not_in_service(), None);
+    w.looks_fail(secs(30), &throttled);
+    assert!(w.why_not_in_service().is_some_and(|why| why.contains("only with errors")));
+}

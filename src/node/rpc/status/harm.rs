@@ -32,7 +32,8 @@ pub(super) fn worst(problems: &[Problem], member: &proto::Member, vip: &proto::V
     own.rev().filter_map(|problem| harm(problem, member, vip)).max_by_key(|harm| harm.impact)
 }
 
-/// The `match` has no default, so that every new kind of problem needs an answer.
+/// The `match` has no default, so that every new kind of problem needs an answer. It gets only the problems of members.
+/// A problem of the path to a member has to change the route's `Target` instead.
 fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Option<Harm> {
     let (impact, clause) = match problem.kind() {
         Kind::CannotAnswer => return blocked(member, vip),

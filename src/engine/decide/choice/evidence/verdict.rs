@@ -43,7 +43,14 @@ impl Members<'_> {
         let Some(report) = member.current_report().filter(|_| !self.has_vanished(member)) else {
             // The kernel of a stalled host answers probes too, so they count only if vipd is known to have exited.
             let is_stopped = member.has_exited() && !self.is_still_heard(member.name());
-            return if is_reached && is_stopped { Verdict::Served } else { Verdict::Silent };
+            let had_everything = member.last_report().is_some_and(|last| {
+                !last.are_all_proxies_down && !last.is_full && last.declared.lost().next().is_none()
+            });
+            return if is_reached && is_stopped && had_everything {
+                Verdict::Served
+            } else {
+                Verdict::Silent
+            };
         };
         if report.port_verdict.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed) {
             return Verdict::PortClosed;

@@ -63,9 +63,14 @@ impl Engine {
 
     fn is_expected(&self, part: &Part, state: PartState) -> bool {
         let is_told = || self.peers.values().any(|peer| peer.reachable && peer.declared.expects(part));
-        let works_on = |peer: &Peer| peer.declared.state(part).works();
+        // Clients have never had a port that is only on the hosts' own addresses. Version 0.6 does not say where a port is.
+        let works_on = |peer: &Peer| match peer.declared.state(part) {
+            PartState::HostOnly => peer.declared.is_inferred,
+            state => state == PartState::Served,
+        };
         let works_on_others = || self.other_servers().all(|peer| peer.is_some_and(works_on));
-        let works_everywhere = || self.raft.is_voter(&self.settings.me) && state.works() && works_on_others();
+        let works_everywhere =
+            || self.raft.is_voter(&self.settings.me) && state == PartState::Served && works_on_others();
         // Version 0.6 cannot say what it expects, and the image that brings the upgrade may be the broken one.
         let worked_before_upgrade = || {
             let has_older = self.other_servers().flatten().any(|peer| peer.declared.is_inferred);

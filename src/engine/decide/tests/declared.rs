@@ -246,3 +246,13 @@ fn an_unpublished_backend_is_lacking_and_moves_nobody() {
     w.run(secs(5));
     assert!(w.gate().contains("backend app (unpublished") && w.transfers().is_empty(), "{}", w.gate());
 }
+
+#[test]
+fn widening_a_bind_passes_the_gate() {
+    let mut w = World::steady();
+    w.declares(HostOnly);
+    for (who, state) in [("b", HostOnly), ("c", HostOnly), ("c", Served)] {
+        w.lists(who, shop(state));
+    }
+    assert_eq!(w.gate(), "");
+}

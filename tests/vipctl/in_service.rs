@@ -31,7 +31,7 @@ async fn in_service_checks_one_member_or_all() {
     let output = vipctl(&[&endpoint], &["in-service", "--all"]).await;
     let said = text(&output.stderr);
     assert_eq!(code(output.status), 4, "{said}");
-    assert!(said.contains("error: not in service: az-b: it does not vote yet\nnext: wait for it"), "{said}");
+    assert!(said.contains("error: not in service: az-b: it does not vote yet\nnext: repair it"), "{said}");
     set_reasons(&fake, Some(""), Some(""));
     let output = vipctl(&[&endpoint], &["-o", "json", "in-service", "--all"]).await;
     assert_eq!(json(&output), json!({"in_service": ["az-a", "az-b", "az-c"]}));

@@ -61,9 +61,8 @@ fn each_problem_takes_a_member_out_of_service() {
         "does not reach EC2",
         |w| w.run(secs(11)),
     );
-    let throttled = vipd_model::route::CloudError::Throttled { action: "DescribeRouteTables" };
     w.assert_out_of_service_while(
-        |w| w.looks_fail(secs(45), &throttled),
+        |w| w.looks_fail(secs(45), &super::turns::unavailable()),
         "only with errors",
         |w| w.run(secs(21)),
     );

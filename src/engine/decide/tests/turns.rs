@@ -6,7 +6,7 @@ use crate::ledger::{Cause, Command};
 use vipd_model::route::{CloudError, Outcome};
 use vipd_model::*;
 
-fn unavailable() -> CloudError {
+pub(super) fn unavailable() -> CloudError {
     CloudError::Other { action: "ReplaceRoute", code: "Unavailable".into(), message: "try again".into() }
 }
 

@@ -133,6 +133,9 @@ pub struct Peer {
     pub declared: Declared,
     /// True if the peer's HAProxy is at a limit that keeps new clients waiting.
     pub is_full: bool,
+    /// True if a backend that matters is down there, or `doctor` knows that the Elastic IPs get no answer. Only the verdict
+    /// reads this.
+    pub fails_clients: bool,
     /// The VIPs that the peer's kernel rejects. Filled in only if the peer can still serve some clients.
     pub refused: BTreeSet<Vip>,
     /// When the peer last got a response from EC2, converted to the local clock.

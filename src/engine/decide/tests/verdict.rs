@@ -50,7 +50,8 @@ fn a_drained_member_is_the_last_caller() {
 #[test]
 fn the_probes_vouch_only_for_an_elastic_ip() {
     type Change = fn(&mut Peer);
-    let cases: [(Change, bool); 4] = [
+    let cases: [(Change, bool); 5] = [
+        (|p| (p.reachable, p.has_exited, p.fails_clients) = (false, true, true), false),
         (|p| (p.reachable, p.has_exited, p.are_all_proxies_down) = (false, true, true), false),
         (|p| p.ineligible = Some("the source/dest check is on".into()), true),
         (|p| (p.reachable, p.has_exited) = (false, true), true),

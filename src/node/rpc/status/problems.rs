@@ -41,7 +41,10 @@ impl View<'_> {
         all.extend(too_old(members));
         all.extend(held(status));
         let owner = self.engine.ledger().owner().and_then(|name| self.eni_of(name));
-        let enis: Vec<&str> = members.iter().map(|m| m.eni.as_str()).collect();
+        // The entry of a silent member has no interface, but its last report had one.
+        let last: Vec<String> =
+            self.engine.raft().members().filter_map(|(_, m)| self.eni_of(&m.name)).collect();
+        let enis: Vec<&str> = members.iter().map(|m| &m.eni).chain(&last).map(String::as_str).collect();
         all.extend(unmanaged::problems(&self.unmanaged.borrow(), owner.as_deref(), &enis, self.config));
         all.extend(per_member(members, |m, who| refused_file(m, who, status.set_up_by_init)));
         all.extend(per_member(members, needs_restart));

@@ -9,7 +9,7 @@ use vipd_api::notices::{self, read_notice};
 use vipd_api::problem::Names;
 use vipd_api::proto;
 use vipd_api::report::{
-    backends, declared, health, read_declared, read_disk, read_health, read_proxies_down,
+    backends, declared, health, read_declared, read_disk, read_health, read_proxies_down, read_rejections,
 };
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
@@ -248,6 +248,8 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         proxies_down: read_proxies_down(member),
         has_server: member.backends.as_ref().and_then(|backends| backends.has_server),
         declared: read_declared(member),
+        fails_clients: read_rejections(member).failing_backends > 0
+            || member.blockers.iter().any(|blocker| blocker.elastic_ips),
         is_full: !member.haproxy_busy.is_empty(),
         are_all_proxies_down: member.all_proxies_down,
         refused: member.refused_vips.iter().filter_map(|vip| vip.parse().ok()).collect(),

@@ -44,7 +44,8 @@ impl Members<'_> {
             // The kernel of a stalled host answers probes too, so they count only if vipd is known to have exited.
             let is_stopped = member.has_exited() && !self.is_still_heard(member.name());
             let had_everything = member.last_report().is_some_and(|last| {
-                !last.are_all_proxies_down && !last.is_full && last.declared.lost().next().is_none()
+                let has_trouble = last.are_all_proxies_down || last.is_full || last.fails_clients;
+                !has_trouble && last.declared.lost().next().is_none()
             });
             return if is_reached && is_stopped && had_everything {
                 Verdict::Served

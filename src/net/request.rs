@@ -182,7 +182,9 @@ pub async fn set(
     }
     let mut lifetime = CacheInfo::default();
     lifetime.ifa_valid = if lifetime_s == 0 { FOREVER } else { lifetime_s };
-    lifetime.ifa_preferred = lifetime.ifa_valid;
+    // The VIP must not become the source of the host's own connections, because their responses follow it to the next owner.
+    // IPv6 avoids a deprecated address as a source (RFC 6724, rule 3), and still accepts connections to it.
+    lifetime.ifa_preferred = if vip.ip().is_ipv6() { 0 } else { lifetime.ifa_valid };
     message.attributes.push(AddressAttribute::CacheInfo(lifetime));
     request.execute().await.map_err(|e| Asked::Add(vip, interface).failed(e))
 }

@@ -330,6 +330,38 @@ fn a_renewal_keeps_the_prefix_length_and_adds_no_second_entry() {
     });
 }
 
+/// Of two usable addresses, the kernel prefers the one that shares more bits with the destination.
+#[test]
+fn an_ipv6_vip_is_no_source_address() {
+    isolated("an_ipv6_vip_is_no_source_address", || async {
+        outside_and_container();
+        ip("link set other0 up");
+        ip("addr add 2001:db8:1::10/64 dev eth0 nodad");
+        ip("route add default via 2001:db8:1::1 dev eth0");
+        let source = || {
+            let socket = std::net::UdpSocket::bind("[::]:0").unwrap();
+            socket.connect("[2001:db8:77::99]:53").unwrap();
+            socket.local_addr().unwrap().ip().to_string()
+        };
+        let a = vip("2001:db8:77::10/128");
+        for lifetime_s in [0, 30] {
+            let (addresses, _shown) = Addresses::open("eth0", vec![a], lifetime_s).await.unwrap();
+            addresses.add(a, &permit()).await.unwrap();
+            assert_eq!(source(), "2001:db8:1::10");
+
+            // An older vipd leaves the address as a preferred one.
+            ip(&format!("addr replace {a} dev eth0 nodad"));
+            assert_eq!(source(), "2001:db8:77::10");
+            addresses.renew(a).await.unwrap();
+            assert_eq!(source(), "2001:db8:1::10");
+
+            let listener = std::net::TcpListener::bind((a.ip(), 0)).unwrap();
+            std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            addresses.remove(a).await.unwrap();
+        }
+    });
+}
+
 #[test]
 fn ipv6_that_is_switched_off_is_named() {
     isolated("ipv6_that_is_switched_off_is_named", || async {

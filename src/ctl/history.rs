@@ -36,7 +36,10 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) 
     let deadline = client.deadline();
     let mut session = client.connect(deadline).await?;
     let request = HistoryRequest { limit: arguments.limit };
-    let moves = session.history(request, deadline).await?.moves;
+    let mut moves = session.history(request, deadline).await?.moves;
+    for m in &mut moves {
+        m.at = render::time_ms(&m.at);
+    }
     match output {
         Output::Table => render::print(&(seen_by(session.local.as_ref()) + &page(&moves)))?,
         Output::Json => render::print(&render::json(&moves)?)?,

@@ -13,7 +13,7 @@ use serde::Serialize;
 use textwrap::core::display_width;
 use textwrap::{Options, WordSplitter};
 use vipd_api::proto::Move;
-use vipd_model::MoveKind;
+use vipd_model::{MoveKind, WallMs};
 
 use crate::error::{Error, Kind};
 use crate::reader;
@@ -145,6 +145,11 @@ pub(crate) fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<Strin
         drawn.set_cell_alignment(*side);
     }
     format!("{}\n", table.trim_fmt())
+}
+
+/// Writes a member's time with three decimals. Members leave out trailing zeros.
+pub(crate) fn time_ms(rfc3339: &str) -> String {
+    WallMs::of_rfc3339(rfc3339).map_or_else(|| clean(rfc3339), WallMs::rfc3339_ms)
 }
 
 // Returns true if `ms` is a plausible duration, between zero and about eleven days. Any other value comes from a broken

@@ -93,8 +93,16 @@ pub struct WallMs(pub u64);
 impl WallMs {
     /// RFC 3339, in UTC.
     pub fn rfc3339(self) -> String {
-        let ms = i64::try_from(self.0).unwrap_or(i64::MAX);
-        jiff::Timestamp::from_millisecond(ms).map(|t| t.to_string()).unwrap_or_default()
+        self.timestamp().map(|time| time.to_string()).unwrap_or_default()
+    }
+
+    /// Like [`rfc3339`](Self::rfc3339), but always with three decimals, so that times line up and sort as text.
+    pub fn rfc3339_ms(self) -> String {
+        self.timestamp().map(|time| format!("{time:.3}")).unwrap_or_default()
+    }
+
+    fn timestamp(self) -> Option<jiff::Timestamp> {
+        jiff::Timestamp::from_millisecond(self.0.try_into().ok()?).ok()
     }
 
     pub fn of_rfc3339(text: &str) -> Option<Self> {

@@ -351,9 +351,9 @@ async fn history_newest_first_with_a_waterfall_each() {
     let table = [
         "edge   seen by az-b",
         "",
-        "WHEN                  KIND        FROM  TO    TERM   TOTAL  REASON",
-        "2026-11-22T10:00:00Z  switchover  az-b  az-a     8   63 ms  asked for",
-        "2026-11-22T10:00:00Z  failover    az-a  az-b     7  212 ms  leader lost",
+        "WHEN                      KIND        FROM  TO    TERM   TOTAL  REASON",
+        "2026-11-22T10:00:00.000Z  switchover  az-b  az-a     8   63 ms  asked for",
+        "2026-11-22T10:00:00.000Z  failover    az-a  az-b     7  212 ms  leader lost",
     ];
     assert_eq!(lines[..5], table);
     assert_eq!(lines.iter().filter(|line| line.starts_with("  route ")).count(), 2);
@@ -365,6 +365,7 @@ async fn history_newest_first_with_a_waterfall_each() {
     let moves = json(&vipctl(&[&endpoint], &["history", "-o", "json"]).await);
     let kinds: Vec<&Value> = moves.as_array().unwrap().iter().map(|m| &m["kind"]).collect();
     assert_eq!(kinds, ["switchover", "failover"]);
+    assert_eq!(moves[1]["at"], "2026-11-22T10:00:00.000Z");
     assert_eq!(moves[1]["request_ids"], serde_json::json!(["req-1", "req-2"]));
     assert_eq!(
         (&moves[0]["request_ids_left_out"], &moves[1]["request_ids_left_out"]),

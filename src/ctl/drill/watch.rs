@@ -213,7 +213,7 @@ fn timeline(page: &Page) -> String {
         return String::new();
     }
     events.sort_by_key(|(at, ..)| WallMs::of_rfc3339(at));
-    let rows = events.into_iter().map(|(at, who, what)| vec![render::clean(at), who.to_owned(), what]);
+    let rows = events.into_iter().map(|(at, who, what)| vec![render::time_ms(at), who.to_owned(), what]);
     render::Width::of_stdout().table(&["WHEN", "SEEN BY", "WHAT"].map(Column::left), rows.collect()) + "\n"
 }
 

@@ -118,6 +118,10 @@ fn the_offered_commands_end_the_tracking() {
     let rules = &moto.script("init.py", &["show"])["rules"];
     assert!(["x", "y"].iter().all(|group| rules[group].to_string().contains("tcp 80 0.0.0.0/0")), "{rules}");
     assert!(rules["x"].to_string().contains("tcp 80 10.0.0.0/16"), "{rules}");
+    // `init` does not take the open rule of `aws.sh` for a present client.
+    let said = run_as_operator(&lab, &INIT);
+    assert!(said.contains("reject if { dst_port 80 } !{ src 10.0.0.0/16 "), "{said}");
+    assert!(!said.contains("may reject present clients"), "{said}");
     // A new directory has no setup.json from the first run, so `init` judges only by the rules in EC2.
     let said = run_as_operator(&lab, &[&init[..], &["--dir", "other"]].concat());
     let warns_of_tracking = said.lines().any(|line| line.starts_with("warning") && line.contains("track"));

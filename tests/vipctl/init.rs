@@ -12,6 +12,7 @@ use super::*;
 
 mod changes;
 mod directory;
+mod filter;
 mod undo;
 mod untracked;
 

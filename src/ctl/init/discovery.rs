@@ -66,8 +66,8 @@ pub(super) struct Subnet {
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Interface {
     pub network_interface_id: String,
-    /// The primary address.
-    pub private_ip_address: Ipv4Addr,
+    /// The primary address. An interface in an IPv6-only subnet has none.
+    pub private_ip_address: Option<Ipv4Addr>,
     /// The security groups. `aws.sh` adds its rules to the first one.
     #[serde(default)]
     pub groups: Vec<GroupReference>,
@@ -132,10 +132,10 @@ pub(super) fn address_of(instance: &str, cli: &Cli) -> Result<Ipv4Addr, Error> {
     let is_primary =
         |to: &Attachment| to.instance_id.as_deref() == Some(instance) && to.device_index == Some(0);
     let primary = interfaces.iter().find(|interface| interface.attachment.as_ref().is_some_and(is_primary));
-    primary.map(|interface| interface.private_ip_address).ok_or_else(|| {
+    primary.and_then(|interface| interface.private_ip_address).ok_or_else(|| {
         Error::new(
             Kind::Usage,
-            format!("EC2 knows no instance {instance}"),
+            format!("EC2 knows no instance {instance} with an IPv4 address"),
             "check the id, --profile and --region",
         )
     })
@@ -156,7 +156,7 @@ pub(super) fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc
     let mut filters = vec![format!("Name=private-ip-address,Values={}", addresses.join(","))];
     filters.extend(vpc.map(|id| format!("Name=vpc-id,Values={id}")));
     let interfaces: Vec<Interface> = describe(cli, "network-interfaces", &filters, "NetworkInterfaces")?;
-    let exists = |host: &Sought| interfaces.iter().any(|one| one.private_ip_address == host.address);
+    let exists = |host: &Sought| interfaces.iter().any(|one| one.has_primary(host.address));
     // If no host exists, the region or the account is probably wrong.
     let is_gone = |host: &Sought| host.may_be_gone && !exists(host) && !interfaces.is_empty();
     let servers: Vec<Ipv4Addr> =
@@ -166,9 +166,11 @@ pub(super) fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc
         describe(cli, "route-tables", &[format!("Name=vpc-id,Values={id}")], "RouteTables")?;
 
     let interfaces: Vec<Interface> = interfaces.into_iter().filter(|one| one.vpc_id == id).collect();
-    let of_server = interfaces.iter().find(|one| servers.contains(&one.private_ip_address));
-    let zones: BTreeMap<_, _> =
-        interfaces.iter().map(|one| (one.private_ip_address, one.availability_zone.clone())).collect();
+    let of_server = interfaces.iter().find(|one| servers.iter().any(|server| one.has_primary(*server)));
+    let zones: BTreeMap<_, _> = interfaces
+        .iter()
+        .filter_map(|one| Some((one.private_ip_address?, one.availability_zone.clone())))
+        .collect();
     let routes = || tables.iter().flat_map(|table| &table.routes);
     let local = routes().filter(|route| route.gateway_id.as_deref() == Some("local"));
     // Skip route tables that are associated only with a gateway. Such tables do not accept a destination outside the
@@ -195,7 +197,7 @@ pub(super) fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc
 impl Vpc {
     /// The interface of the host with this primary address.
     pub(super) fn interface(&self, address: Ipv4Addr) -> Option<&Interface> {
-        self.interfaces.iter().find(|interface| interface.private_ip_address == address)
+        self.interfaces.iter().find(|interface| interface.has_primary(address))
     }
 
     pub(super) fn has_table(&self, id: &RouteTableId) -> bool {
@@ -215,7 +217,7 @@ impl Vpc {
     /// The address of the host with this interface.
     pub(super) fn host_with(&self, eni: &str) -> Option<Ipv4Addr> {
         let interface = self.interfaces.iter().find(|interface| interface.network_interface_id == eni)?;
-        Some(interface.private_ip_address)
+        interface.private_ip_address
     }
 
     /// Reads the security groups of the hosts' interfaces.
@@ -265,9 +267,7 @@ impl Vpc {
 /// Returns the VPC that contains all `addresses`. Fails unless exactly one VPC matches. Several can match, because the
 /// VPCs of an account often have the same CIDR.
 fn common_vpc<'a>(addresses: &[Ipv4Addr], interfaces: &'a [Interface]) -> Result<&'a str, Error> {
-    let has = |vpc: &str, address| {
-        interfaces.iter().any(|one| one.vpc_id == vpc && one.private_ip_address == address)
-    };
+    let has = |vpc: &str, address| interfaces.iter().any(|one| one.vpc_id == vpc && one.has_primary(address));
     let vpcs: BTreeSet<&str> = interfaces.iter().map(|interface| interface.vpc_id.as_str()).collect();
     let fitting: Vec<&str> =
         vpcs.iter().copied().filter(|vpc| addresses.iter().all(|address| has(vpc, *address))).collect();
@@ -297,6 +297,10 @@ impl Cli {
 }
 
 impl Interface {
+    pub(super) fn has_primary(&self, address: Ipv4Addr) -> bool {
+        self.private_ip_address == Some(address)
+    }
+
     pub(super) fn has_public_ipv4(&self) -> bool {
         self.association.is_some()
             || self.private_ip_addresses.iter().any(|address| address.association.is_some())

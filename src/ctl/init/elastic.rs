@@ -46,8 +46,7 @@ fn out_of_reach(ip: &ElasticIp, group: &Group, vpc: &Vpc) -> Option<String> {
 fn in_use(ip: &ElasticIp, vpc: &Vpc) -> Option<String> {
     let (id, public_ip, eni) =
         (&ip.allocation_id, ip.public_ip, ip.network_interface_id.as_ref().filter(|eni| !eni.is_empty())?);
-    let interface = vpc.interfaces.iter().find(|interface| interface.network_interface_id == *eni);
-    match interface.map(|interface| interface.private_ip_address) {
+    match vpc.host_with(eni) {
         None => Some(format!(
             "{id} ({public_ip}) is associated with {eni}, which is not a member's. vipd takes that traffic over"
         )),

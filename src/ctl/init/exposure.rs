@@ -30,7 +30,7 @@ impl Exposure {
             Err(error) => (Vec::new(), Some(error)),
         };
         let name = |interface: &Interface| {
-            let host = setup.group.hosts.iter().find(|host| host.address == interface.private_ip_address);
+            let host = setup.group.hosts.iter().find(|host| interface.has_primary(host.address));
             host.map_or_else(|| interface.network_interface_id.clone(), |host| host.name.to_string())
         };
         let reasons = |kind: &str, has: fn(&Interface) -> bool, assigns: fn(&Subnet) -> bool| {

@@ -6,6 +6,7 @@
 //! These rules widen access, so this module only suggests them to the operator.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
@@ -48,6 +49,7 @@ pub(super) struct Offer {
 /// A host with HAProxy, and its security groups.
 struct Server<'a> {
     name: &'a Name,
+    address: Ipv4Addr,
     interface: &'a Interface,
     groups: Vec<&'a SecurityGroup>,
 }
@@ -73,7 +75,7 @@ fn servers<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Resu
         let groups =
             interface.groups.iter().map(|own| all.iter().find(|group| group.group_id == own.group_id));
         let groups = groups.collect::<Option<_>>().ok_or_else(unknown)?;
-        servers.push(Server { name: &host.name, interface, groups });
+        servers.push(Server { name: &host.name, address: host.address, interface, groups });
     }
     Ok(servers)
 }
@@ -193,7 +195,7 @@ impl Server<'_> {
 
     fn has_tunnel_to(&self, other: &Self, port: u16) -> bool {
         let allowed = self.outbound(Protocol::Udp, port..=port);
-        allowed.includes_host(other.interface.private_ip_address.into(), &other.interface.groups)
+        allowed.includes_host(other.address.into(), &other.interface.groups)
     }
 }
 
@@ -214,7 +216,8 @@ fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
 fn caution(opens_inbound: bool, opens_outbound: bool) -> String {
     let inbound = opens_inbound.then_some(
         "every network with a route to the VPC then reaches the service's ports of every instance in these groups, unless \
-         a network ACL stops it. So does the internet once one of them gets a public address",
+         a network ACL stops it. So does the internet, once one of them gets a public address or is the target of an \
+         internet-facing Network Load Balancer",
     );
     let outbound = opens_outbound.then_some("every instance in these groups may then connect to any address");
     Vec::from_iter(inbound.into_iter().chain(outbound)).join("; ")

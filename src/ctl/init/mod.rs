@@ -12,6 +12,7 @@ mod elastic;
 mod exposure;
 mod fault;
 mod files;
+mod filter;
 mod groups;
 mod history;
 mod revisions;
@@ -35,6 +36,7 @@ use vipd_model::{AllocationId, Name, RouteTableId, Routing, Vip};
 
 use self::description::Description;
 use self::discovery::Vpc;
+use self::filter::Filter;
 use self::groups::Review;
 use self::history::{History, Run};
 use self::setup::{Cidr, Completed, HostArgument, Setup};
@@ -138,7 +140,7 @@ struct Page<'a> {
     setup: &'a Setup,
     #[serde(skip_serializing_if = "Option::is_none")]
     security_groups: Option<&'a Review>,
-    /// The line for `haproxy.cfg` that admits only the clients. Set if the security groups no longer do that.
+    /// The lines for `haproxy.cfg` that admit only the clients. Set if the security groups no longer do that.
     #[serde(skip_serializing_if = "Option::is_none")]
     haproxy_filter: Option<String>,
     /// The configuration keys that have changed since the last run.
@@ -168,8 +170,10 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     }
     let vpc = read_vpc(&setup, vpc, arguments);
     untracked::check(&setup, last.map(|run| &run.setup), vpc.as_ref().map_err(String::as_str), dir_word)?;
+    let filter = vpc.as_ref().map(|vpc| Filter::read(&setup, vpc, dir)).unwrap_or_default();
     let Survey { review, owner, gone } = survey(&setup, vpc, last.map(|run| &run.setup), arguments, dir_word);
     warnings.extend(review.iter().flat_map(|review| review.warnings.clone()));
+    warnings.extend(filter.warnings);
     warnings.extend(script::warnings(&setup));
 
     files::write(dir, &setup, &text, &history, owner.as_ref())?;
@@ -193,7 +197,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         dir,
         setup: &run.setup,
         security_groups: review.as_ref(),
-        haproxy_filter: untracked::haproxy_filter(&run.setup),
+        haproxy_filter: (!filter.lines.is_empty()).then(|| filter.lines.join("\n")),
         changes: last.map(changes).unwrap_or_default(),
         warnings,
         if_unfinished: commands(&history.reminders(&next)),
@@ -369,8 +373,14 @@ fn summary(page: &Page<'_>) -> String {
     }
     if let Some(filter) = haproxy_filter {
         lines.push(format!(
-            "\nthe security groups admit everybody, so each frontend in haproxy.cfg needs this line before you run aws.sh:\n  {filter}"
+            "\naws.sh opens the ports to everybody. First add this to each frontend that binds port {} in haproxy.cfg:",
+            words(&setup.ports)
         ));
+        lines.extend(filter.lines().map(|line| format!("  {line}")));
+        lines.push(
+            "If an internet-facing Network Load Balancer sends clients to these hosts, only that filter keeps the internet out."
+                .to_owned(),
+        );
     }
     lines.join("\n") + "\n"
 }

@@ -24,7 +24,7 @@ pub(super) struct GroupReference {
     pub group_id: String,
 }
 
-/// A security group rule. Prefix lists are not resolved, and are treated as empty.
+/// A security group rule. Prefix lists are not resolved.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Rule {
@@ -37,6 +37,22 @@ pub(super) struct Rule {
     ipv6_ranges: Vec<Range>,
     #[serde(default)]
     user_id_group_pairs: Vec<GroupReference>,
+    #[serde(default)]
+    prefix_list_ids: Vec<PrefixList>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct PrefixList {
+    prefix_list_id: String,
+}
+
+/// What an inbound rule admits.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    Network(IpNet),
+    Group(String),
+    PrefixList(String),
 }
 
 #[derive(Deserialize)]
@@ -51,7 +67,8 @@ pub(super) enum Protocol {
     Udp,
 }
 
-/// The networks and security groups allowed by a set of rules, for one protocol and port range.
+/// The networks and security groups allowed by a set of rules, for one protocol and port range. Prefix lists
+/// count as empty.
 pub(super) struct Allowed<'a> {
     networks: Vec<IpNet>,
     groups: Vec<&'a str>,
@@ -89,7 +106,41 @@ impl<'a> Allowed<'a> {
     }
 }
 
+impl SecurityGroup {
+    /// The sources that this group admits to a TCP port, without the rules in `added`, which is the text of `aws.added`.
+    pub(super) fn sources_except(&self, port: u16, added: &str) -> Vec<Source> {
+        let mut sources = Vec::new();
+        for rule in self.inbound.iter().filter(|rule| rule.applies_to(Protocol::Tcp, &(port..=port))) {
+            let is_added = |source: &Source| {
+                let record = format!("rule {} {}", self.group_id, rule.shorthand(source));
+                added.lines().any(|line| line == record)
+            };
+            sources.extend(rule.sources().filter(|source| !is_added(source)));
+        }
+        sources
+    }
+}
+
 impl Rule {
+    fn sources(&self) -> impl Iterator<Item = Source> {
+        let networks = self.ip_ranges.iter().chain(&self.ipv6_ranges).map(|one| Source::Network(one.cidr.0));
+        let groups = self.user_id_group_pairs.iter().map(|one| Source::Group(one.group_id.clone()));
+        let lists = self.prefix_list_ids.iter().map(|one| Source::PrefixList(one.prefix_list_id.clone()));
+        networks.chain(groups).chain(lists)
+    }
+
+    /// This rule for one of its sources, in the AWS CLI's shorthand, as `allow` in `aws.sh` records it.
+    fn shorthand(&self, source: &Source) -> String {
+        let source = match source {
+            Source::Network(IpNet::V4(network)) => format!("IpRanges=[{{CidrIp={network}}}]"),
+            Source::Network(IpNet::V6(network)) => format!("Ipv6Ranges=[{{CidrIpv6={network}}}]"),
+            Source::Group(id) => format!("UserIdGroupPairs=[{{GroupId={id}}}]"),
+            Source::PrefixList(id) => format!("PrefixListIds=[{{PrefixListId={id}}}]"),
+        };
+        let (from, to) = (self.from_port.unwrap_or(-1), self.to_port.unwrap_or(-1));
+        format!("IpProtocol={},FromPort={from},ToPort={to},{source}", self.ip_protocol)
+    }
+
     fn applies_to(&self, protocol: Protocol, ports: &RangeInclusive<u16>) -> bool {
         let has_ports = self.from_port.is_some_and(|from| from <= i32::from(*ports.start()))
             && self.to_port.is_some_and(|to| to >= i32::from(*ports.end()));

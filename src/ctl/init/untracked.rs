@@ -1,8 +1,6 @@
 //! The option `--untracked`, which ends the connection tracking by opening the service's ports to every address. The
 //! operator still means only the clients, so the option must never open a port to the internet.
 
-use std::net::{IpAddr, Ipv4Addr};
-
 use super::discovery::Vpc;
 use super::exposure::Exposure;
 use super::setup::Setup;
@@ -50,19 +48,4 @@ pub(super) fn check(
         return Err(Error::new(Kind::Refused, cause, next));
     }
     exposure.subnets_unread.map_or(Ok(()), |error| Err(unknown(&error.to_string())))
-}
-
-/// The line for HAProxy's frontends that does what the security groups no longer do. It also admits the members' probes
-/// and the local health checks.
-pub(super) fn haproxy_filter(setup: &Setup) -> Option<String> {
-    if setup.opened().is_empty() {
-        return None;
-    }
-    let clients = || setup.clients.iter().map(|cidr| cidr.0);
-    let hosts =
-        setup.group.hosts.iter().map(|host| host.address).chain([Ipv4Addr::LOCALHOST]).map(IpAddr::V4);
-    let others = hosts.filter(|host| !clients().any(|network| network.contains(host)));
-    let sources: Vec<String> =
-        clients().map(|network| network.to_string()).chain(others.map(|host| host.to_string())).collect();
-    Some(format!("tcp-request connection reject unless {{ src {} }}", sources.join(" ")))
 }

@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 
 use super::{HOSTS, Machine, OFFLINE, rule};
 
-const UNTRACKED: [&str; 2] = ["--port=80", "--untracked"];
+pub(super) const UNTRACKED: [&str; 2] = ["--port=80", "--untracked"];
 
 /// Returns a machine with a VPC whose security groups track connections, and in which no host has a public address.
-fn private_vpc() -> Machine {
+pub(super) fn private_vpc() -> Machine {
     let machine = Machine::new().with_vpcs(&["vpc-1"], "abd", "0.0.0.0/0");
     machine.set_rules(&[], &[rule("-1", 0, 0, "0.0.0.0/0"), rule("-1", 0, 0, "::/0")], &[]);
     machine.set_answer("describe-subnets", &json!([subnet("MapPublicIpOnLaunch", false)]));
@@ -53,12 +53,13 @@ async fn untracked_is_offered_but_not_default() {
 }
 
 #[tokio::test]
-async fn the_filter_admits_clients_and_probes() {
-    let (_, page) = private_vpc().init(&[&HOSTS, &UNTRACKED, &["--clients=10.0.2.0/23"]]).await;
-    assert_eq!(
-        page["haproxy_filter"],
-        "tcp-request connection reject unless { src 10.0.2.0/23 10.0.1.10 127.0.0.1 }"
-    );
+async fn a_neighbour_needs_no_ipv4_address() {
+    let machine = private_vpc();
+    let neighbour = json!({"NetworkInterfaceId": "eni-0f", "AvailabilityZone": "eu-west-1a", "VpcId": "vpc-1",
+        "Ipv6Addresses": [{"Ipv6Address": "2001:db8::9"}]});
+    machine.set_answer("neighbours", &json!([neighbour]));
+    let (code, page) = machine.init(&[&HOSTS, &UNTRACKED]).await;
+    assert!(code == 0 && page["security_groups"]["tracks_clients"] == false, "{page}");
 }
 
 #[tokio::test]

@@ -429,7 +429,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
               summary: 'The certificate of az-a ends in 29d 23h 45m 0s'
-              description: 'Then the other members refuse it within the hour. Renew it.'
+              description: 'Then the other members refuse it within about an hour. Renew it.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires'
       - {eval_time: 25m, alertname: VipdCertificateEndsSoon}
   - name: 'certificates that end soon, or have ended'
@@ -446,12 +446,12 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'critical'}
             exp_annotations:
               summary: 'The certificate of az-a ends in 1h 45m 0s'
-              description: 'With an expired one, vipd does not start, and the other members refuse it within the hour. Renew it now.'
+              description: 'With an expired one, vipd does not start, and the other members refuse it within about an hour. Renew it now.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires'
           - exp_labels: {job: 'vipd-edge', instance: 'az-b', severity: 'critical'}
             exp_annotations:
               summary: 'The certificate of az-b has expired'
-              description: 'With an expired one, vipd does not start, and the other members refuse it within the hour. Renew it now.'
+              description: 'With an expired one, vipd does not start, and the other members refuse it within about an hour. Renew it now.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires'
   - name: 'a CA that ends'
     interval: 1m

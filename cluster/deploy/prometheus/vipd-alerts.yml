@@ -95,7 +95,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The certificate of {{ $labels.instance }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
-          description: "With an expired one, vipd does not start, and the other members refuse it within the hour. Renew it now."
+          description: "With an expired one, vipd does not start, and the other members refuse it within about an hour. Renew it now."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires"
       - alert: VipdCaEndsSoon
         expr: min by (job) (vipd_ca_expiry_seconds < 30 * 86400 unless vipd_ca_expiry_seconds >= vipd_ca_lifetime_seconds / 12)
@@ -336,7 +336,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
-          description: "Then the other members refuse it within the hour. Renew it."
+          description: "Then the other members refuse it within about an hour. Renew it."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires"
       - alert: VipdCaEnds
         expr: min by (job) (vipd_ca_expiry_seconds < 180 * 86400 unless vipd_ca_expiry_seconds >= vipd_ca_lifetime_seconds / 4)

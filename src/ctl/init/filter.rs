@@ -1,6 +1,6 @@
 //! The lines for `haproxy.cfg` that limit the clients once `--untracked` has opened the service's ports to every address.
 //!
-//! A line may reject only what the open rule adds. So it names its ports, and lists every source that reaches them today.
+//! The filter may reject only what the open rule adds. So it names its ports, and lists every source that reaches them today.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::discovery::Vpc;
+use super::discovery::{Interface, Vpc};
 use super::rules::{SecurityGroup, Source};
 use super::setup::Setup;
 use super::words;
@@ -21,9 +21,12 @@ const LOOPBACK: [IpNet; 2] = [
 /// The global and the unique local IPv6 addresses. They stand for `::/0`, which in HAProxy matches IPv4 clients too.
 const ALL_IPV6: &str = "2000::/3 fc00::/7";
 
+/// HAProxy refuses a line of more than 64 words. This leaves room for the keywords and the ports.
+const PATTERNS_PER_LINE: usize = 32;
+
 #[derive(Default)]
 pub(super) struct Filter {
-    /// One line for each set of ports that have the same clients.
+    /// One rule for each set of ports that have the same clients.
     pub lines: Vec<String>,
     /// The present clients that `lines` cannot list.
     pub warnings: Vec<String>,
@@ -38,16 +41,17 @@ impl Filter {
         }
         let groups = server_groups(setup, vpc).unwrap_or_else(|why| {
             filter.warnings.push(format!(
-                "the line for haproxy.cfg may reject present clients, because the security groups were not read: {why}. \
-                 Add the networks that they admit to the line"
+                "the filter for haproxy.cfg may reject present clients, because the security groups were not read: {why}. \
+                 Add the networks that they admit to the filter"
             ));
             Vec::new()
         });
-        // The rules that aws.sh has added say nothing new, and one of them admits everybody.
+        let listed = groups_within(&own_networks(setup), &groups, vpc);
         let added = std::fs::read_to_string(dir.join("aws.added")).unwrap_or_default();
         let mut ports_by_sources = BTreeMap::<BTreeSet<Source>, Vec<u16>>::new();
         for port in &setup.ports {
-            let sources = groups.iter().flat_map(|group| group.sources_except(*port, &added));
+            let sources = groups.iter().flat_map(|group| group.sources(*port, &added));
+            let sources = sources.filter(|source| !listed.contains(source));
             ports_by_sources.entry(sources.collect()).or_default().push(*port);
         }
         for (sources, ports) in ports_by_sources {
@@ -56,14 +60,14 @@ impl Filter {
         filter
     }
 
-    /// Adds the line for `ports`, to which the operator's own rules admit `sources`.
+    /// Adds the rule for `ports`, to which the security groups admit `sources`.
     fn add(&mut self, setup: &Setup, ports: &str, sources: &BTreeSet<Source>) {
         let mut networks = own_networks(setup);
         if setup.opened().into_iter().all(|everywhere| sources.contains(&Source::Network(everywhere))) {
             self.warnings.push(format!(
-                "haproxy.cfg gets no line for port {ports}, because a rule that aws.sh did not add admits everybody already. \
-                 If you limit the clients there, admit at least {}",
-                patterns(&networks)
+                "haproxy.cfg gets no filter for port {ports}, because any address may be a client: a rule that aws.sh did \
+                 not add admits everybody to at least one host. If you write a filter, admit at least {}",
+                words(&patterns(&networks))
             ));
             return;
         }
@@ -74,18 +78,41 @@ impl Filter {
                 Source::Group(id) | Source::PrefixList(id) => references.push(id),
             }
         }
-        self.lines.push(format!(
-            "tcp-request connection reject if {{ dst_port {ports} }} !{{ src {} }}",
-            patterns(&networks)
-        ));
+        self.lines.extend(reject(ports, &patterns(&networks)));
         if !references.is_empty() {
             self.warnings.push(format!(
-                "the line for haproxy.cfg may reject present clients, because the security groups also admit {} to port \
-                 {ports}. Check that the line has their networks, and add the missing ones with --clients",
+                "the filter for haproxy.cfg may reject present clients, because the security groups also admit {} to port \
+                 {ports}. Add their networks with --clients, unless the filter has them. For a Network Load Balancer's \
+                 group, add the networks of that load balancer's clients",
                 words(&references)
             ));
         }
     }
+}
+
+/// The lines that reject a connection to `ports` unless its source matches one of `patterns`.
+fn reject(ports: &str, patterns: &[String]) -> Vec<String> {
+    let rule = |clients: &str| format!("tcp-request connection reject if {{ dst_port {ports} }} !{clients}");
+    if patterns.len() <= PATTERNS_PER_LINE {
+        return vec![rule(&format!("{{ src {} }}", words(patterns)))];
+    }
+    let name = format!("vipd_clients_{}", ports.replace(' ', "_"));
+    let lists = patterns.chunks(PATTERNS_PER_LINE).map(|some| format!("acl {name} src {}", words(some)));
+    lists.chain([rule(&name)]).collect()
+}
+
+/// Those of `groups` whose interfaces all have their primary address in `networks`. A rule for such a group adds no client.
+fn groups_within(networks: &[IpNet], groups: &[SecurityGroup], vpc: &Vpc) -> BTreeSet<Source> {
+    let is_within = |interface: &Interface| {
+        let address = interface.private_ip_address.map(IpAddr::V4);
+        address.is_some_and(|address| networks.iter().any(|network| network.contains(&address)))
+    };
+    let mut ids: BTreeSet<&str> = groups.iter().map(|group| group.group_id.as_str()).collect();
+    let Ok(interfaces) = vpc.interfaces_in(&ids) else { return BTreeSet::new() };
+    for group in interfaces.iter().filter(|one| !is_within(one)).flat_map(|one| &one.groups) {
+        ids.remove(group.group_id.as_str());
+    }
+    ids.into_iter().map(|id| Source::Group(id.to_owned())).collect()
 }
 
 /// The security groups of the hosts with HAProxy.
@@ -107,11 +134,11 @@ fn own_networks(setup: &Setup) -> Vec<IpNet> {
 }
 
 /// Writes `networks` as the patterns of HAProxy's `src`.
-fn patterns(networks: &Vec<IpNet>) -> String {
+fn patterns(networks: &Vec<IpNet>) -> Vec<String> {
     let pattern = |network: IpNet| match network {
         IpNet::V6(_) if network.prefix_len() == 0 => ALL_IPV6.to_owned(),
         _ if network.prefix_len() == network.max_prefix_len() => network.addr().to_string(),
         _ => network.to_string(),
     };
-    words(&Vec::from_iter(IpNet::aggregate(networks).into_iter().map(pattern)))
+    IpNet::aggregate(networks).into_iter().map(pattern).collect()
 }

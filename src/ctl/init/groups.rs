@@ -15,7 +15,7 @@ use vipd_model::Name;
 
 use super::discovery::{Interface, Vpc};
 use super::exposure::Exposure;
-use super::rules::{Allowed, Protocol, SecurityGroup};
+use super::rules::{self, Allowed, Protocol, SecurityGroup};
 use super::setup::Setup;
 use super::shell_word;
 
@@ -200,10 +200,7 @@ impl Server<'_> {
 }
 
 fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
-    let ranges = match everywhere {
-        IpNet::V4(_) => format!("IpRanges=[{{CidrIp={everywhere}}}]"),
-        IpNet::V6(_) => format!("Ipv6Ranges=[{{CidrIpv6={everywhere}}}]"),
-    };
+    let ranges = rules::ranges(everywhere);
     let options = setup.cli().options();
     format!(
         "aws ec2 authorize-security-group-egress{} --group-id {} --ip-permissions 'IpProtocol=-1,{ranges}'",

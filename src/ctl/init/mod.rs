@@ -372,13 +372,14 @@ fn summary(page: &Page<'_>) -> String {
         lines.extend(offer.commands.iter().map(|command| format!("  {}", render::clean(command))));
     }
     if let Some(filter) = haproxy_filter {
-        lines.push(format!(
-            "\naws.sh opens the ports to everybody. First add this to each frontend that binds port {} in haproxy.cfg:",
-            words(&setup.ports)
-        ));
+        lines.push(
+            "\naws.sh opens the ports to everybody. First add this filter to each frontend that serves a port in dst_port:"
+                .to_owned(),
+        );
         lines.extend(filter.lines().map(|line| format!("  {line}")));
         lines.push(
-            "If an internet-facing Network Load Balancer sends clients to these hosts, only that filter keeps the internet out."
+            "Behind an internet-facing Network Load Balancer, only the filter keeps the internet out.\n\
+             If the hosts run containers, adapt the filter: docs/FORWARDING.md, \"Security groups\"."
                 .to_owned(),
         );
     }

@@ -107,15 +107,17 @@ impl<'a> Allowed<'a> {
 }
 
 impl SecurityGroup {
-    /// The sources that this group admits to a TCP port, without the rules in `added`, which is the text of `aws.added`.
-    pub(super) fn sources_except(&self, port: u16, added: &str) -> Vec<Source> {
+    /// The sources that this group admits to a TCP port, apart from the open rule of `--untracked`. `added` is the text of
+    /// `aws.added`, which tells that rule from an operator's.
+    pub(super) fn sources(&self, port: u16, added: &str) -> Vec<Source> {
         let mut sources = Vec::new();
         for rule in self.inbound.iter().filter(|rule| rule.applies_to(Protocol::Tcp, &(port..=port))) {
-            let is_added = |source: &Source| {
-                let record = format!("rule {} {}", self.group_id, rule.shorthand(source));
+            let is_untracked = |source: &Source| {
+                let Source::Network(network) = source else { return false };
+                let record = format!("untracked rule {} {}", self.group_id, rule.shorthand(*network));
                 added.lines().any(|line| line == record)
             };
-            sources.extend(rule.sources().filter(|source| !is_added(source)));
+            sources.extend(rule.sources().filter(|source| !is_untracked(source)));
         }
         sources
     }
@@ -129,16 +131,10 @@ impl Rule {
         networks.chain(groups).chain(lists)
     }
 
-    /// This rule for one of its sources, in the AWS CLI's shorthand, as `allow` in `aws.sh` records it.
-    fn shorthand(&self, source: &Source) -> String {
-        let source = match source {
-            Source::Network(IpNet::V4(network)) => format!("IpRanges=[{{CidrIp={network}}}]"),
-            Source::Network(IpNet::V6(network)) => format!("Ipv6Ranges=[{{CidrIpv6={network}}}]"),
-            Source::Group(id) => format!("UserIdGroupPairs=[{{GroupId={id}}}]"),
-            Source::PrefixList(id) => format!("PrefixListIds=[{{PrefixListId={id}}}]"),
-        };
+    /// This rule for one of its networks, as `allow` in `aws.sh` records it.
+    fn shorthand(&self, network: IpNet) -> String {
         let (from, to) = (self.from_port.unwrap_or(-1), self.to_port.unwrap_or(-1));
-        format!("IpProtocol={},FromPort={from},ToPort={to},{source}", self.ip_protocol)
+        format!("IpProtocol={},FromPort={from},ToPort={to},{}", self.ip_protocol, ranges(network))
     }
 
     fn applies_to(&self, protocol: Protocol, ports: &RangeInclusive<u16>) -> bool {
@@ -149,5 +145,13 @@ impl Rule {
             ("tcp" | "6", Protocol::Tcp) | ("udp" | "17", Protocol::Udp) => has_ports,
             _ => false,
         }
+    }
+}
+
+/// A rule's network in the AWS CLI's shorthand.
+pub(super) fn ranges(network: IpNet) -> String {
+    match network {
+        IpNet::V4(_) => format!("IpRanges=[{{CidrIp={network}}}]"),
+        IpNet::V6(_) => format!("Ipv6Ranges=[{{CidrIpv6={network}}}]"),
     }
 }

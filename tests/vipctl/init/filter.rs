@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::untracked::{UNTRACKED, private_vpc};
-use super::{HOSTS, Machine, rule};
+use super::untracked::{UNTRACKED, add_neighbour, private_vpc};
+use super::{HOSTS, Machine, command, rule};
 
 const LOCAL: &str = "127.0.0.0/8 192.168.77.10 ::1";
 
@@ -58,11 +58,32 @@ async fn sources_without_a_network_are_named() {
 }
 
 #[tokio::test]
+async fn a_shared_group_is_named_if_it_adds_clients() {
+    let machine = admitting(&[rule("tcp", 80, 80, "sg-1")]);
+    add_neighbour(&machine, "Groups", &json!([{"GroupId": "sg-1"}]));
+    let (_, page) = machine.init(&[&HOSTS, &UNTRACKED, &["--clients=10.0.2.0/23"]]).await;
+    assert!(page["warnings"].to_string().contains("also admit sg-1 to port 80"), "{page}");
+    let (_, page) = machine.init(&[&["--clients=10.0.1.0/24"]]).await;
+    assert!(!page["warnings"].to_string().contains("haproxy.cfg"), "{page}");
+}
+
+#[tokio::test]
+async fn the_load_balancers_risk_is_named() {
+    let machine = private_vpc();
+    for option in ["--port=80", "--untracked"] {
+        let mut init = command(&[], &[&["init", option], &HOSTS[..]].concat());
+        let output = init.env("PATH", machine.0.path()).current_dir(machine.0.path()).output().await.unwrap();
+        let page = String::from_utf8_lossy(&output.stdout);
+        assert!(page.contains("an internet-facing Network Load Balancer"), "{output:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_port_that_was_open_gets_no_line() {
     let machine = admitting(&[rule("tcp", 80, 80, "0.0.0.0/0")]);
     let (_, page) = machine.init(&[&HOSTS, &UNTRACKED]).await;
     assert!(page["haproxy_filter"].is_null(), "{page}");
-    assert!(page["warnings"].to_string().contains("no line for port 80"), "{page}");
+    assert!(page["warnings"].to_string().contains("no filter for port 80"), "{page}");
 }
 
 #[tokio::test]
@@ -72,8 +93,7 @@ async fn the_rules_of_aws_sh_change_no_line() {
 
     let sources = ["10.8.0.0/16", "0.0.0.0/0", "sg-1"];
     set_inbound(&machine, &sources.map(|source| rule("tcp", 80, 80, source)));
-    let added = "rule sg-1 IpProtocol=tcp,FromPort=80,ToPort=80,IpRanges=[{CidrIp=0.0.0.0/0}]\n\
-                 rule sg-1 IpProtocol=tcp,FromPort=80,ToPort=80,UserIdGroupPairs=[{GroupId=sg-1}]\n";
+    let added = "untracked rule sg-1 IpProtocol=tcp,FromPort=80,ToPort=80,IpRanges=[{CidrIp=0.0.0.0/0}]\n";
     std::fs::write(machine.0.path().join("edge/aws.added"), added).unwrap();
     let (_, second) = machine.init(&[]).await;
     assert_eq!(second["haproxy_filter"], first["haproxy_filter"]);
@@ -114,7 +134,14 @@ done
 #[tokio::test]
 #[ignore = "test.sh: it needs root and HAProxy"]
 async fn haproxy_rejects_only_what_the_open_rule_adds() {
-    let machine = admitting(&[rule("tcp", 80, 80, "172.16.0.0/16"), rule("tcp", 80, 80, "::/0")]);
+    assert_filters(&[]).await;
+    let more_than_a_line = (0..70).map(|n| rule("tcp", 80, 80, &format!("100.64.{}.0/24", 2 * n)));
+    assert_filters(&Vec::from_iter(more_than_a_line)).await;
+}
+
+async fn assert_filters(other_rules: &[Value]) {
+    let rules = [rule("tcp", 80, 80, "172.16.0.0/16"), rule("tcp", 80, 80, "::/0")];
+    let machine = admitting(&[&rules, other_rules].concat());
     let (_, page) = machine.init(&[&HOSTS, &UNTRACKED]).await;
     let configuration = CHAINED.replace("FILTER", page["haproxy_filter"].as_str().unwrap());
     std::fs::write(machine.0.path().join("haproxy.cfg"), configuration).unwrap();

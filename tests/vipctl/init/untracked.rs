@@ -22,7 +22,7 @@ fn subnet(attribute: &str, value: bool) -> Value {
     json!({"SubnetId": "subnet-a", "AvailabilityZone": "eu-west-1a", attribute: value})
 }
 
-fn add_neighbour(machine: &Machine, attribute: &str, value: &Value) {
+pub(super) fn add_neighbour(machine: &Machine, attribute: &str, value: &Value) {
     let neighbour = json!({"NetworkInterfaceId": "eni-0f", "PrivateIpAddress": "10.0.1.99",
         "AvailabilityZone": "eu-west-1a", "VpcId": "vpc-1", attribute: value});
     machine.set_answer("neighbours", &json!([neighbour]));

@@ -180,8 +180,9 @@ fn associate(server: &Member, allocation: &str) -> Result<String, Error> {
 /// the address may have on a former owner.
 fn add_address(me: &Member, vip: &VipRoutes) -> String {
     let interface = if me.vip_interface.is_empty() { "lo" } else { &me.vip_interface };
-    let without_dad = if vip.address.contains(':') { &["nodad"][..] } else { &[] };
-    in_shell(&[&["ip", "address", "replace", &vip.address, "dev", interface], without_dad].concat())
+    // As with vipd's own IPv6 address: it is usable at once, and is no source for the host's connections.
+    let options = if vip.address.contains(':') { &["nodad", "preferred_lft", "0"][..] } else { &[] };
+    in_shell(&[&["ip", "address", "replace", &vip.address, "dev", interface], options].concat())
 }
 
 /// Builds the rescue script. The script continues after an error, so that one failing route table does not block the

@@ -51,7 +51,10 @@ async fn rescue_prints_route_and_address_commands() {
         ),
     ]);
     assert_eq!((code, &page["aws"]), (0, &aws), "{page}");
-    assert_eq!(page["host"], serde_json::json!(["ip address replace fd00:77::10/128 dev vip0 nodad"]));
+    assert_eq!(
+        page["host"],
+        serde_json::json!(["ip address replace fd00:77::10/128 dev vip0 nodad preferred_lft 0"])
+    );
 }
 
 #[tokio::test]

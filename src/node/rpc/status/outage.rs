@@ -114,9 +114,10 @@ impl View<'_> {
                     .with_remedy(rescue::keep_the_address(self.config.is_set_up_by_init))
             }
             Verdict::NoAddress => at("which lacks the address").with_remedy(format!(
-                "run there: ip address add {} dev {}",
+                "run there: ip address add {} dev {}{}",
                 judged.vip.address,
-                self.vip_interface_of(m)
+                self.vip_interface_of(m),
+                if judged.vip.address.contains(':') { " nodad preferred_lft 0" } else { "" }
             )),
             // The port of a frozen HAProxy answers too, and only an operator can tell the difference.
             Verdict::Silent if self.keeps_table_while_silent(m, judged.route) => at("which is silent")

@@ -143,7 +143,8 @@ pub(crate) fn page(status: &Status) -> String {
         let reason = if has_room { last.reason.clone() } else { cut(&last.reason, BRIEF_REASON_MAX) };
         let words = render::move_in_words(&Move { reason, ..last.clone() });
         page.push('\n');
-        page.push_str(&width.paragraph("last move  ", &format!("{}  {words}", tone(Tone::Dim, &last.at))));
+        let at = tone(Tone::Dim, &render::time_ms(&last.at));
+        page.push_str(&width.paragraph("last move  ", &format!("{at}  {words}")));
         if has_room {
             page.push_str(&render::waterfall(last));
         }

@@ -98,7 +98,7 @@ VIP               ROUTE TABLE  TARGET  MEMBER  STATE   IN SYNC
 192.168.77.10/32  rtb-0a       eni-0b  az-b    active  yes
 192.168.77.10/32  rtb-0b       eni-0b  az-b    active  yes
 
-last move  2026-11-22T10:00:00Z  failover az-a -> az-b in 212 ms, term 7: leader lost
+last move  2026-11-22T10:00:00.000Z  failover az-a -> az-b in 212 ms, term 7: leader lost
   detect  {}    170 ms
   elect   {}    4.0 ms
   claim   {}    3.0 ms

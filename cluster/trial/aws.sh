@@ -76,10 +76,8 @@ apply() {
             next_word=$((SECONDS + 60))
         fi
     done
-    if ! wait $!; then
-        if grep -q 'request send failed' "$dir/logs/boot.log"; then break_off "Terraform did not reach AWS: see logs/boot.log"; fi
-        give_up "Terraform could not create the hosts: see logs/boot.log"
-    fi
+    # Many of AWS's errors are transient, and no list of them is complete, so every failure gets the step's second attempt.
+    wait $! || break_off "Terraform could not create the hosts: see logs/boot.log"
     trap 'exit $INTERRUPTED' INT TERM HUP
 }
 
@@ -103,10 +101,9 @@ make_certificates() {
 
 site_create() {
     local private="$dir/private"
+    site_await_api
     # A second attempt keeps the CA and the deadline, because some hosts may have them already.
-    if [[ -e "$private/trial/terraform.tfstate" ]]; then
-        site_await_api
-    else
+    if [[ ! -e "$private/trial/terraform.tfstate" ]]; then
         make_certificates
         write_variables
     fi

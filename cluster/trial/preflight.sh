@@ -1,17 +1,21 @@
 # shellcheck shell=bash disable=SC2154,SC2034,SC2016
 # What the trial checks before it builds or creates anything in AWS: this machine, the credentials, and the account.
+# It refuses only what is certain to fail. All that it infers about the account is a guess, which leads to a warning at most.
 
 HOSTS=4 ELASTIC_IPS=4
 # The time that the build of the package may take.
 BUILD_S=1800
 # The instance families that share the quota "Running On-Demand Standard instances".
 STANDARD_TYPE='^([acdhimrtz]|im|is)[0-9]'
-
-warn() { echo "warning: $1" >&2; }
+# The longest chain of `source_profile` that the trial follows. A profile may name itself.
+MAX_SOURCE_PROFILES=5
+# The exit code of a check that has found a problem. The AWS CLI does not use it.
+DOUBTED=98
+GO_ON="go on: if the creation fails, the trial removes what it has created"
 
 # Checks all that needs no file, and asks the user.
 site_prepare() {
-    local answer builders=()
+    local answer builders=() warnings=()
     [[ "$region" =~ ^[a-z]+(-[a-z]+)+-[0-9]+$ ]] || refuse "the trial needs a region" "$0 --region eu-west-1"
     if [[ -z "$package" ]]; then builders=(cargo cc dpkg-architecture); fi
     log_in dpkg-deb "${builders[@]}"
@@ -19,12 +23,14 @@ site_prepare() {
         refuse "$package is not vipd's package for amd64" "name its .deb, or leave --package out to build one"
     fi
     account="$(cut -d: -f5 <<<"$caller")"
-    check_credentials
-    check_quotas
-    check_instance_type
-    check_disk_key
     ssh_from="${ssh_from:-$(curl --silent --max-time 10 https://checkip.amazonaws.com || true)}"
     [[ "$ssh_from" =~ ^([0-9]{1,3}\.){3}[0-9]{1,3}$ ]] || refuse "this machine's public IPv4 address is unknown" "name it with --ssh-from"
+    check_credentials
+    guess "$region has room for $ELASTIC_IPS Elastic IPs" check_addresses
+    guess "$region has room for one VPC" check_vpcs
+    guess "$region offers $instance_type and has vCPUs for $HOSTS of them" check_vcpus
+    guess "EC2 would launch the hosts" check_launch
+    guess "Auto Scaling may use the default key for disks" check_disk_key
     keep_awake
     cat >&2 <<END
 account   $account, as $caller
@@ -36,47 +42,106 @@ needs     this machine and the credentials for two hours${builders:+, after half
 costs     about 0.60 USD with c7i.large, in about 80 minutes. It then removes everything.
           If it is killed, the instances stop by themselves after two hours.
 END
+    if ((${#warnings[@]} > 0)); then printf '%s\n' "${warnings[@]}" >&2; fi
     if ((!yes)); then
         read -rp 'Go on? [y/N] ' answer || true
         [[ "$answer" == [yY] || "$answer" == yes ]] || refuse "nothing was created" "answer y, or add --yes"
     fi
 }
 
-# A profile renews its credentials, but those in the environment end.
+# warn PROBLEM NEXT_STEP: keeps a warning, which the user sees right above the prompt.
+warn() { warnings+=("warning: $1"$'\n'"next: $2"); }
+
+# doubt PROBLEM NEXT_STEP: ends a guess with a warning.
+doubt() {
+    printf '\n%s\n%s' "$1" "$2"
+    exit "$DOUBTED"
+}
+
+# guess CLAIM CHECK: runs the check in a subshell, which stops at its first error. However the check ends, the trial goes on.
+# Bash would ignore the check's errors if a caller tested this function's result.
+guess() {
+    local output code lines
+    set +e
+    output="$(set -e && "$2" 2>&1 </dev/null)"
+    code=$?
+    set -e
+    if ((code == DOUBTED)); then
+        mapfile -t lines <<<"$output"
+        warn "${lines[-2]}" "${lines[-1]}"
+    elif ((code != 0)); then
+        warn "the trial could not check that $1: $(one_line "${output:-exit code $code}")" "check that yourself, or $GO_ON"
+    fi
+}
+
+# Prints an error of the AWS CLI on one line, without the encoded part that would fill the screen.
+one_line() { awk '{ sub(/ *Encoded authorization failure message.*/, "") } NF { printf "%s%s", gap, $0; gap = " " }' <<<"$1"; }
+
+# Nothing renews a session token that is stored in the environment or in a profile. Keys in the environment take precedence.
 check_credentials() {
-    local end needed="$LIFETIME_S"
-    [[ -n "${AWS_SESSION_TOKEN:-}" ]] || return 0
+    local end needed="$LIFETIME_S" risk="They often last only one hour. If they expire, the hosts stay until you run --destroy"
+    local renewing="set AWS_PROFILE to a profile that renews its credentials through SSO, a role or credential_process"
+    if [[ -z "${AWS_ACCESS_KEY_ID:+set}" ]]; then
+        if profile_stores_token; then warn "the credentials that are pasted into your AWS profile are temporary. $risk" "$renewing"; fi
+        return
+    fi
+    [[ -n "${AWS_SESSION_TOKEN:+set}" ]] || return 0
+    renewing="unset AWS_ACCESS_KEY_ID and AWS_SESSION_TOKEN, and $renewing"
     if [[ -z "$package" ]]; then needed=$((needed + BUILD_S)); fi
     if [[ -z "${AWS_CREDENTIAL_EXPIRATION:-}" ]] || ! end="$(date -d "$AWS_CREDENTIAL_EXPIRATION" +%s 2>/dev/null)"; then
-        warn "the credentials in the environment are temporary, and often last only one hour. A profile renews its own."
+        warn "the credentials in the environment are temporary. $risk" "$renewing"
     elif ((end < $(date +%s) + needed)); then
-        refuse "the credentials end at $AWS_CREDENTIAL_EXPIRATION, and the trial needs them for $((needed / 60)) minutes" \
-            "unset AWS_ACCESS_KEY_ID and AWS_SESSION_TOKEN, and set AWS_PROFILE to a profile that renews them"
+        refuse "the credentials end at $AWS_CREDENTIAL_EXPIRATION, and the trial needs them for $((needed / 60)) minutes" "$renewing"
     fi
+}
+
+# A role can be renewed only as long as the credentials of its source profile last, so the last profile of the chain decides.
+profile_stores_token() {
+    local hop source profile=()
+    for ((hop = 0; hop < MAX_SOURCE_PROFILES; hop++)); do
+        source="$(aws configure get source_profile "${profile[@]}" 2>/dev/null || true)"
+        [[ -n "$source" ]] || break
+        profile=(--profile "$source")
+    done
+    # Only the count leaves the pipe, so not even `bash -x` shows the token.
+    (($(aws configure get aws_session_token "${profile[@]}" 2>/dev/null | wc -w) > 0))
 }
 
 # check_quota SERVICE CODE WHAT IN_USE NEEDED
 check_quota() {
     local quota
-    quota="$(aws service-quotas get-service-quota --service-code "$1" --quota-code "$2" --query Quota.Value 2>/dev/null || true)"
+    quota="$(aws service-quotas get-service-quota --service-code "$1" --quota-code "$2" --query Quota.Value)"
     quota="${quota%.*}"
-    if [[ ! "$quota" =~ ^[0-9]+$ ]]; then
-        warn "AWS does not tell the quota of $3. The trial needs $5, and $4 are in use."
+    if [[ ! "$quota $4" =~ ^[0-9]+\ [0-9]+$ ]]; then
+        echo "AWS reports a quota of \"$quota\", and \"$4\" in use" >&2
+        return 1
     elif (($4 + $5 > quota)); then
-        refuse "$region allows $quota $3, $4 are in use, and the trial needs $5" \
-            "choose another --region, or raise the quota $2 of $1 in Service Quotas"
+        doubt "$region allows $quota $3, $4 are in use, and the trial needs $5" \
+            "choose another --region, raise the quota $2 of $1 in Service Quotas, or $GO_ON"
     fi
 }
 
-check_quotas() {
-    local addresses vpcs vcpus running
-    addresses="$(aws ec2 describe-addresses --query 'length(Addresses)')" ||
-        refuse "$caller may not read EC2 in $region" "use an administrator's credentials"
+# The quota leaves out the addresses that a service manages, such as a load balancer's, and those from the customer's own pools.
+count_addresses() {
+    aws ec2 describe-addresses \
+        --query "length(Addresses[?!ServiceManaged && !CustomerOwnedIp && (!PublicIpv4Pool || PublicIpv4Pool == 'amazon')])"
+}
+
+check_addresses() {
+    local addresses
+    addresses="$(count_addresses)"
     check_quota ec2 L-0263D0A3 "Elastic IPs" "$addresses" "$ELASTIC_IPS"
+}
+
+check_vpcs() {
+    local vpcs
     vpcs="$(aws ec2 describe-vpcs --filters "Name=owner-id,Values=$account" --query 'Vpcs[].VpcId' | wc -w)"
     check_quota vpc L-F678F1CE VPCs "$vpcs" 1
-    vcpus="$(aws ec2 describe-instance-types --instance-types "$instance_type" --query 'InstanceTypes[0].VCpuInfo.DefaultVCpus')" ||
-        refuse "$region does not offer $instance_type" "choose another --instance-type or --region"
+}
+
+check_vcpus() {
+    local vcpus running
+    vcpus="$(aws ec2 describe-instance-types --instance-types "$instance_type" --query 'InstanceTypes[0].VCpuInfo.DefaultVCpus')"
     [[ "$instance_type" =~ $STANDARD_TYPE ]] || return 0
     running="$(aws ec2 describe-instances --filters Name=instance-state-name,Values=pending,running \
         --query 'Reservations[].Instances[?!InstanceLifecycle][].[InstanceType, CpuOptions.CoreCount, CpuOptions.ThreadsPerCore]' |
@@ -84,26 +149,45 @@ check_quotas() {
     check_quota ec2 L-1216C47A vCPUs "$running" $((HOSTS * ${vcpus:-2}))
 }
 
-# A dry run shows the limits of the account's plan, and a verification that is still pending.
-check_instance_type() {
-    local image answer
-    image="$(aws ec2 describe-images --owners 136693071363 --filters 'Name=name,Values=debian-13-amd64-2*' --query 'Images[0].ImageId')"
-    if answer="$(aws ec2 run-instances --dry-run --image-id "$image" --instance-type "$instance_type" \
-        --metadata-options HttpTokens=required 2>&1)"; then return 0; fi
+# A dry run can show an organization's policy, the limits of the account's plan, and a verification that is still pending.
+# It asks for what main.tf and the module launch: the client's public address, the members' hop limit, and for all hosts the
+# newest image, the tags, and an encrypted root disk with the image's type and size.
+check_launch() {
+    local newest image device answer tag="{Key=vipd-trial,Value=$id}"
+    newest="$(aws ec2 describe-images --owners 136693071363 --filters 'Name=name,Values=debian-13-amd64-2*' \
+        --query 'sort_by(Images, &CreationDate)[-1].[ImageId, RootDeviceName]')"
+    read -r image device <<<"$newest"
+    if [[ "$image" == None ]]; then
+        doubt "EC2 lists no image of Debian 13 in $region" "choose another --region, or allow the images of Debian's account 136693071363"
+    fi
+    if answer="$(aws ec2 run-instances --dry-run --image-id "$image" --instance-type "$instance_type" --associate-public-ip-address \
+        --block-device-mappings "DeviceName=$device,Ebs={Encrypted=true}" \
+        --metadata-options HttpEndpoint=enabled,HttpTokens=required,HttpPutResponseHopLimit=2 \
+        --tag-specifications "ResourceType=instance,Tags=[$tag,{Key=Name,Value=vipd-$id-client}]" "ResourceType=volume,Tags=[$tag]" \
+        2>&1)"; then return 0; fi
     case "$answer" in
     *DryRunOperation*) ;;
-    # The dry run uses the default VPC, which the trial itself does not need.
-    *VPCIdNotSpecified* | *MissingInput*) warn "$instance_type was not checked, because $region has no default VPC." ;;
-    *"Free Tier"*) refuse "the account's free plan does not allow $instance_type" "add --instance-type c7i-flex.large" ;;
-    *) refuse "EC2 would not start $instance_type: ${answer//$'\n'/}" "choose another --instance-type, --region or account" ;;
+    *VPCIdNotSpecified* | *MissingInput*)
+        doubt "the trial could not check that EC2 would launch the hosts, because the dry run needs a default VPC in $region" \
+            "go on: the trial itself needs no default VPC"
+        ;;
+    *"Free Tier"*) doubt "the account's free plan does not seem to allow $instance_type" "add --instance-type c7i-flex.large, or $GO_ON" ;;
+    # The trial's VPC, key pair and roles do not exist yet, so a policy that demands them denies only the dry run.
+    *)
+        doubt "the dry run of a launch of $instance_type failed: $(one_line "$answer")" \
+            "choose another --instance-type, --region or account, or $GO_ON"
+        ;;
     esac
 }
 
 check_disk_key() {
-    local key
-    key="$(aws ec2 get-ebs-default-kms-key-id --query KmsKeyId 2>/dev/null)" || return 0
-    if [[ "$(aws kms describe-key --key-id "$key" --query KeyMetadata.KeyManager 2>/dev/null)" == CUSTOMER ]]; then
-        warn "disks in $region are encrypted with $key. The trial fails unless AWSServiceRoleForAutoScaling may use that key."
+    local key manager
+    key="$(aws ec2 get-ebs-default-kms-key-id --query KmsKeyId)"
+    [[ "$key" != *alias/aws/ebs ]] || return 0
+    manager="$(aws kms describe-key --key-id "$key" --query KeyMetadata.KeyManager)"
+    if [[ "$manager" == CUSTOMER ]]; then
+        doubt "disks in $region are encrypted with $key. The trial fails unless AWSServiceRoleForAutoScaling may use that key" \
+            "allow that in the key's policy, or choose another --region"
     fi
 }
 
@@ -117,7 +201,7 @@ keep_awake() {
             return
         fi
     done
-    warn "the trial cannot keep this machine awake. If it is a laptop, turn its automatic sleep off."
+    warn "the trial cannot keep this machine awake" "if it is a laptop, turn its automatic sleep off"
 }
 
 # Lets Terraform plan the creation, and only then builds the package.

@@ -10,7 +10,7 @@
 #   --instance-type TYPE   an x86-64 type [default: c7i.large]
 #   --ssh-from ADDRESS     this machine's public IPv4 address [default: from checkip.amazonaws.com]
 #   --steps "STEP..."      only these steps, after boot
-#   --yes                  do not ask
+#   --yes                  do not ask, even after a warning
 #
 # The exit code is 0 if every assumption of the steps holds, 1 if one does not or was not measured, 2 if the trial did not
 # start, and 3 if something is left in the account.
@@ -131,6 +131,8 @@ fi
 # shellcheck source=cluster/trial/aws.sh
 source "$here/$site.sh"
 id="trial-$(od -An -N4 -tx1 /dev/urandom | tr -d ' ')" account='' began="$(date -u '+%F %R UTC')"
+# The AWS CLI catches ^C, and a check would take that for one more failed call and go on.
+trap 'exit 2' INT
 site_prepare
 mkdir -p "$dir"/{logs,reports,results}
 mkdir -m 700 "$dir/private"

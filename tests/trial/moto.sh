@@ -9,6 +9,7 @@ trap 'echo "error: line $LINENO has failed" >&2' ERR
 trap '(($? == 0)) || { set +e; trap - ERR; tail -n 15 said ./*/logs/{boot,destroy,scripts}.log >&2; kill -KILL -- "-$running"; }' EXIT
 trial="$(cd "$(dirname "$0")/../../cluster/trial" && pwd)"
 package="$1"
+"$(dirname "$0")/cli.sh"
 cd "$(mktemp -d -p .)"
 export AWS_DEFAULT_OUTPUT=text
 export PATH="$PWD/bin:$PATH"
@@ -62,6 +63,7 @@ echo "trial: it creates nothing without a yes, or without credentials"
 exits 2 "${options[@]}" <<<n
 grep -q 'account   123456789012' said
 grep -q 'USD' said
+if grep -e 'dry run' -e 'would launch' -e 'no image' said; then false; fi
 AWS_ENDPOINT_URL=http://127.0.0.1:1 AWS_MAX_ATTEMPTS=1 exits 2 "${options[@]}" --yes
 grep -q 'no credentials that work' said
 [[ ! -e vipd-trial ]]

@@ -5,6 +5,8 @@ call="${0##*/} $*"
 echo "$call" >>"$WORLD/calls"
 # first NAME COUNT: succeeds for the first COUNT calls with this NAME.
 first() { echo >>"$WORLD/$1" && (($(wc -l <"$WORLD/$1") <= $2)); }
+# Presses ^C, which signals the caller's process group. The stand-in survives that, as the AWS CLI does.
+press_ctrl_c() { trap '' INT && kill -INT -- "-$(cut -d' ' -f5 "/proc/$PPID/stat")"; }
 # shellcheck source=/dev/null
 source "$WORLD/before.sh"
 
@@ -13,9 +15,10 @@ case "$call" in
 "aws service-quotas "*) echo 32.0 ;;
 "aws ec2 describe-instance-types "*) echo 2 ;;
 "aws ec2 describe-addresses --query length"* | "aws ec2 describe-security-groups "*) echo 0 ;;
+"aws ec2 describe-images "*) printf 'ami-0a\t/dev/xvda\n' ;;
 "aws ec2 run-instances --dry-run "*) echo "An error occurred (DryRunOperation)" >&2 && exit 254 ;;
 "dpkg-deb --show "*) echo vipd amd64 ;;
-"dpkg-deb --extract "*) mkdir -p "$3/usr/bin" && ln -s "$VIPCTL" "$3/usr/bin" ;;
+"dpkg-deb --extract "*) mkdir -p "$3/usr/bin" && ln -sf "$VIPCTL" "$3/usr/bin" ;;
 "tofu "*" apply "*) touch "${1#-chdir=}/terraform.tfstate" ;;
 "tofu "*" output "*)
     jq -n '{client: "10.0.9.10", security_group: "sg-0a", group: "group",

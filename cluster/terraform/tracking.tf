@@ -23,9 +23,19 @@ locals {
   ]
   exposed_interfaces = [for id in distinct(flatten(values(data.aws_network_interfaces.public)[*].ids)) : "${id} has a public address"]
 
-  # The members' probes and the local health checks have to pass too.
-  haproxy_sources = concat(var.client_cidrs, local.internet_cidrs, [for member in values(var.members) : member.private_ip], ["127.0.0.1"])
-  haproxy_filter  = "tcp-request connection reject unless { src ${join(" ", distinct(local.haproxy_sources))} }"
+  # The members' probes and the host's own connections have to pass too. In HAProxy, ::/0 would match IPv4 clients as well.
+  haproxy_sources = distinct([
+    for source in concat(var.client_cidrs, local.internet_cidrs, values(var.members)[*].private_ip, var.vips, ["127.0.0.0/8", "::1"]) :
+    source == "::/0" ? "2000::/3 fc00::/7" : source
+  ])
+  # dst_port spares the other ports, and a frontend on a local socket. Terraform cannot plan a read of another security
+  # group's rules before that group exists, so the line only names those groups.
+  haproxy_filter = join(" ", concat(
+    ["tcp-request connection reject if { dst_port ${join(" ", var.service_ports)} } !{ src ${join(" ", local.haproxy_sources)} }"],
+    length(var.additional_security_group_ids) == 0 ? [] : [
+      "# INCOMPLETE unless client_cidrs has each network that reaches these ports through ${join(", ", var.additional_security_group_ids)}"
+    ],
+  ))
 }
 
 # Somebody may have given a member an address by hand, or put another instance into the security group.
@@ -49,7 +59,7 @@ check "clients_are_not_tracked" {
       "The security group tracks the clients' connections, so open connections may hang when the VIP moves.",
       length(local.exposed_by_arguments) > 0
       ? "Ending the tracking would open service_ports to the internet: ${join("; ", local.exposed_by_arguments)}."
-      : "untracked = true ends that, unless it finds a public address. It opens service_ports to every network with a route to the members, so first add the output haproxy_filter to HAProxy's frontends.",
+      : "untracked = true ends that, unless it finds a public address. It opens service_ports to every network with a route to the members, and to the clients of an internet-facing load balancer. So first list all present clients in client_cidrs, and add the output haproxy_filter to the frontends that serve those ports.",
       "If vipctl drill shows that connections survive a move, accept_connection_tracking = true ends this warning.",
     ])
   }

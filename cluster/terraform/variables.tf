@@ -138,7 +138,7 @@ variable "client_cidrs" {
 }
 
 variable "untracked" {
-  description = "true ends the security group's connection tracking: service_ports are also opened to 0.0.0.0/0, or ::/0 for an IPv6 VIP. First add the output haproxy_filter to HAProxy's frontends. Terraform refuses this while an interface in the security group has or would get a public address."
+  description = "true ends the security group's connection tracking: service_ports are also opened to 0.0.0.0/0, or ::/0 for an IPv6 VIP. First add the output haproxy_filter to the frontends that serve those ports. Terraform refuses this while an interface in the security group has or would get a public address, but does not notice an internet-facing load balancer."
   type        = bool
   default     = false
   nullable    = false

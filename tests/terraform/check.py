@@ -70,7 +70,7 @@ def look(*nouns: str) -> tuple[set[str], set[str]]:
 
 def inbound_rules(group: dict[str, Any]) -> list[dict[str, Any]]:
     ids = [one["GroupId"] for one in interface(group["network_interfaces"]["replaced"])["Groups"]]
-    return ec2.describe_security_groups(GroupIds=ids)["SecurityGroups"][0]["IpPermissions"]
+    return [rule for one in ec2.describe_security_groups(GroupIds=ids)["SecurityGroups"] for rule in one["IpPermissions"]]
 
 
 def client_rules(group: dict[str, Any]) -> set[tuple[str, int]]:
@@ -202,10 +202,14 @@ def kept(file: str, count: str) -> None:
 
 
 def untracked(file: str) -> None:
-    edge = json.loads(Path(file).read_text())["groups"]["value"]["edge"]
+    groups = json.loads(Path(file).read_text())["groups"]["value"]
+    edge = groups["edge"]
     for port in (80, 443):
         assert {("10.0.0.0/16", port), ("0.0.0.0/0", port)} <= client_rules(edge), client_rules(edge)
-    assert edge["haproxy_filter"].startswith("tcp-request connection reject unless { src 10.0.0.0/16 10.0."), edge
+    sources = "10.0.0.0/16 10.0.3.10 10.0.1.10 10.0.2.10 192.168.77.10/32 127.0.0.0/8 ::1"
+    assert edge["haproxy_filter"] == f"tcp-request connection reject if {{ dst_port 80 443 }} !{{ src {sources} }}", edge
+    assert "{ src 2000::/3 fc00::/7 0.0.0.0/0 10." in groups["public"]["haproxy_filter"], groups["public"]
+    assert " } # INCOMPLETE unless client_cidrs has" in groups["public"]["haproxy_filter"], groups["public"]
     member = interface(edge["network_interfaces"]["bare"])
     neighbour = ec2.create_network_interface(SubnetId=member["SubnetId"], Groups=[member["Groups"][0]["GroupId"]])["NetworkInterface"]
     allocation = ec2.allocate_address(Domain="vpc")["AllocationId"]

@@ -60,6 +60,10 @@ module "zonal" {
   }
 }
 
+resource "aws_security_group" "additional" {
+  vpc_id = aws_vpc.all.id
+}
+
 # Elastic IPs only, on two hosts and a witness.
 module "public" {
   source           = "../../cluster/terraform"
@@ -72,11 +76,12 @@ module "public" {
   vips             = []
   routing          = "zonal"
   elastic_ip_count = var.elastic_ip_count
-  client_cidrs     = []
+  client_cidrs     = ["::/0"]
   internet_cidrs   = ["0.0.0.0/0"]
   tags             = { team = "public" }
 
-  required_backends = []
+  required_backends             = []
+  additional_security_group_ids = [aws_security_group.additional.id]
 
   members = {
     for index, name in ["bare", "replaced", "witness"] : name => {

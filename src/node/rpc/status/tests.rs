@@ -77,7 +77,11 @@ impl Scene {
     }
 
     fn with_eni(eni: Option<EniId>) -> Self {
-        let config = Config::parse(FILE.as_bytes(), "test", None).unwrap();
+        Self::configured(FILE, eni)
+    }
+
+    fn configured(file: &str, eni: Option<EniId>) -> Self {
+        let config = Config::parse(file.as_bytes(), "test", None).unwrap();
         let settings = Settings {
             elastic_ips: Vec::new(),
             zone_id: None,

@@ -122,6 +122,17 @@ fn a_missing_address_outranks_a_lost_quorum() {
 }
 
 #[test]
+fn the_advice_adds_an_ipv6_vip_as_deprecated() {
+    let file = FILE.replace("192.168.77.10/32", "fd00:77::10/128");
+    let mut scene = Scene::configured(&file, Some("eni-0a".parse().unwrap()));
+    scene.become_owner();
+    scene.read_routes(&[active("eni-0a")]);
+    scene.step(Event::Addresses([].into()));
+    let line = scene.first_problem("not-served");
+    assert!(line.contains("ip address add fd00:77::10/128 dev lo nodad preferred_lft 0"), "{line}");
+}
+
+#[test]
 fn a_missing_route_is_a_partial_outage() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a"), Observed::Missing]);

@@ -1,12 +1,14 @@
 //! The lines for `haproxy.cfg` that limit the clients once `--untracked` has opened the service's ports to every address.
 //!
-//! The filter may reject only what the open rule adds. So it names its ports, and lists every source that reaches them today.
+//! The filter may reject only what the open rule adds. So it names its ports, and lists every source that the other rules
+//! admit once `aws.sh --prune` has run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use vipd_config::bundle::Host;
 
 use super::discovery::{Interface, Vpc};
 use super::rules::{SecurityGroup, Source};
@@ -46,7 +48,7 @@ impl Filter {
             ));
             Vec::new()
         });
-        let listed = groups_within(&own_networks(setup), &groups, vpc);
+        let listed = groups_within(&own_networks(setup), group_ids(setup.group.hosts.iter(), vpc), vpc);
         let added = std::fs::read_to_string(dir.join("aws.added")).unwrap_or_default();
         let mut ports_by_sources = BTreeMap::<BTreeSet<Source>, Vec<u16>>::new();
         for port in &setup.ports {
@@ -101,13 +103,12 @@ fn reject(ports: &str, patterns: &[String]) -> Vec<String> {
     lists.chain([rule(&name)]).collect()
 }
 
-/// Those of `groups` whose interfaces all have their primary address in `networks`. A rule for such a group adds no client.
-fn groups_within(networks: &[IpNet], groups: &[SecurityGroup], vpc: &Vpc) -> BTreeSet<Source> {
+/// Those groups of `ids` whose interfaces all have their primary address in `networks`. A rule for such a group adds no client.
+fn groups_within(networks: &[IpNet], mut ids: BTreeSet<&str>, vpc: &Vpc) -> BTreeSet<Source> {
     let is_within = |interface: &Interface| {
         let address = interface.private_ip_address.map(IpAddr::V4);
         address.is_some_and(|address| networks.iter().any(|network| network.contains(&address)))
     };
-    let mut ids: BTreeSet<&str> = groups.iter().map(|group| group.group_id.as_str()).collect();
     let Ok(interfaces) = vpc.interfaces_in(&ids) else { return BTreeSet::new() };
     for group in interfaces.iter().filter(|one| !is_within(one)).flat_map(|one| &one.groups) {
         ids.remove(group.group_id.as_str());
@@ -117,12 +118,15 @@ fn groups_within(networks: &[IpNet], groups: &[SecurityGroup], vpc: &Vpc) -> BTr
 
 /// The security groups of the hosts with HAProxy.
 fn server_groups(setup: &Setup, vpc: &Vpc) -> Result<Vec<SecurityGroup>, String> {
-    let servers = setup.group.hosts.iter().filter(|host| !host.is_witness);
-    let references = servers.filter_map(|host| vpc.interface(host.address)).flat_map(|one| &one.groups);
-    let ids: BTreeSet<&str> = references.map(|group| group.group_id.as_str()).collect();
+    let ids = group_ids(setup.group.hosts.iter().filter(|host| !host.is_witness), vpc);
     let mut groups = vpc.security_groups().map_err(|error| error.to_string())?;
     groups.retain(|group| ids.contains(group.group_id.as_str()));
     Ok(groups)
+}
+
+fn group_ids<'a>(hosts: impl Iterator<Item = &'a Host>, vpc: &'a Vpc) -> BTreeSet<&'a str> {
+    let references = hosts.filter_map(|host| vpc.interface(host.address)).flat_map(|one| &one.groups);
+    references.map(|group| group.group_id.as_str()).collect()
 }
 
 /// The declared clients, the members, which probe each other, and the host itself. A host's connection to a VIP that it

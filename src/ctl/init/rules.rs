@@ -107,17 +107,17 @@ impl<'a> Allowed<'a> {
 }
 
 impl SecurityGroup {
-    /// The sources that this group admits to a TCP port, apart from the open rule of `--untracked`. `added` is the text of
-    /// `aws.added`, which tells that rule from an operator's.
+    /// The sources that this group admits to a TCP port, without the networks that `aws.sh` has added. Which of those are
+    /// still clients is for `setup.clients` to say. `added` is the text of `aws.added`.
     pub(super) fn sources(&self, port: u16, added: &str) -> Vec<Source> {
         let mut sources = Vec::new();
         for rule in self.inbound.iter().filter(|rule| rule.applies_to(Protocol::Tcp, &(port..=port))) {
-            let is_untracked = |source: &Source| {
+            let is_added = |source: &Source| {
                 let Source::Network(network) = source else { return false };
-                let record = format!("untracked rule {} {}", self.group_id, rule.shorthand(*network));
+                let record = format!("rule {} {}", self.group_id, rule.shorthand(*network));
                 added.lines().any(|line| line == record)
             };
-            sources.extend(rule.sources().filter(|source| !is_untracked(source)));
+            sources.extend(rule.sources().filter(|source| !is_added(source)));
         }
         sources
     }

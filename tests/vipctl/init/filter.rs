@@ -18,6 +18,12 @@ fn set_inbound(machine: &Machine, inbound: &[Value]) {
     machine.set_rules(inbound, &[rule("-1", 0, 0, "0.0.0.0/0")], &[]);
 }
 
+/// Records the rule that admits `network` to port 80, as `aws.sh` does.
+fn record_as_added(machine: &Machine, network: &str) {
+    let record = format!("rule sg-1 IpProtocol=tcp,FromPort=80,ToPort=80,IpRanges=[{{CidrIp={network}}}]\n");
+    std::fs::write(machine.0.path().join("edge/aws.added"), record).unwrap();
+}
+
 fn line(ports: &str, sources: &str) -> String {
     format!("tcp-request connection reject if {{ dst_port {ports} }} !{{ src {sources} }}")
 }
@@ -93,11 +99,33 @@ async fn the_rules_of_aws_sh_change_no_line() {
 
     let sources = ["10.8.0.0/16", "0.0.0.0/0", "sg-1"];
     set_inbound(&machine, &sources.map(|source| rule("tcp", 80, 80, source)));
-    let added = "untracked rule sg-1 IpProtocol=tcp,FromPort=80,ToPort=80,IpRanges=[{CidrIp=0.0.0.0/0}]\n";
-    std::fs::write(machine.0.path().join("edge/aws.added"), added).unwrap();
+    record_as_added(&machine, "0.0.0.0/0");
     let (_, second) = machine.init(&[]).await;
     assert_eq!(second["haproxy_filter"], first["haproxy_filter"]);
     assert!(!second["warnings"].to_string().contains("haproxy.cfg"), "{second}");
+}
+
+#[tokio::test]
+async fn a_former_client_leaves_the_filter() {
+    for former in ["10.8.0.0/16", "0.0.0.0/0"] {
+        let machine = private_vpc();
+        machine.init(&[&HOSTS, &["--port=80", "--clients", former]]).await;
+        set_inbound(&machine, &[rule("tcp", 80, 80, former)]);
+        record_as_added(&machine, former);
+
+        let path = machine.0.path().join("edge/group.toml");
+        let description = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(path, description.replace(former, "10.0.0.0/16")).unwrap();
+        let (_, page) = machine.init(&[&["--untracked"]]).await;
+        assert_eq!(page["haproxy_filter"], line("80", &format!("10.0.0.0/16 {LOCAL}")), "{former}: {page}");
+    }
+}
+
+#[tokio::test]
+async fn a_witness_group_adds_no_client() {
+    let machine = admitting(&[rule("tcp", 80, 80, "sg-d")]);
+    let (code, page) = machine.init(&[&HOSTS[..2], &["--witness", HOSTS[2]], &UNTRACKED]).await;
+    assert!(code == 0 && !page["warnings"].to_string().contains("haproxy.cfg"), "{page}");
 }
 
 /// The line stands in every frontend, and port 80 passes its clients to a second frontend on a local socket.

@@ -79,19 +79,20 @@ one_line() { awk '{ sub(/ *Encoded authorization failure message.*/, "") } NF { 
 
 # Nothing renews a session token that is stored in the environment or in a profile. Keys in the environment take precedence.
 check_credentials() {
-    local end needed="$LIFETIME_S" risk="They often last only one hour. If they expire, the hosts stay until you run --destroy"
+    local end needed="$LIFETIME_S" risk="If they expire, the hosts stay until you run --destroy"
+    local temporary="are temporary. They often last only one hour. $risk"
     local renewing="set AWS_PROFILE to a profile that renews its credentials through SSO, a role or credential_process"
     if [[ -z "${AWS_ACCESS_KEY_ID:+set}" ]]; then
-        if profile_stores_token; then warn "the credentials that are pasted into your AWS profile are temporary. $risk" "$renewing"; fi
+        if profile_stores_token; then warn "the credentials that are pasted into your AWS profile $temporary" "$renewing"; fi
         return
     fi
     [[ -n "${AWS_SESSION_TOKEN:+set}" ]] || return 0
     renewing="unset AWS_ACCESS_KEY_ID and AWS_SESSION_TOKEN, and $renewing"
     if [[ -z "$package" ]]; then needed=$((needed + BUILD_S)); fi
     if [[ -z "${AWS_CREDENTIAL_EXPIRATION:-}" ]] || ! end="$(date -d "$AWS_CREDENTIAL_EXPIRATION" +%s 2>/dev/null)"; then
-        warn "the credentials in the environment are temporary. $risk" "$renewing"
+        warn "the credentials in the environment $temporary" "$renewing"
     elif ((end < $(date +%s) + needed)); then
-        refuse "the credentials end at $AWS_CREDENTIAL_EXPIRATION, and the trial needs them for $((needed / 60)) minutes" "$renewing"
+        warn "the credentials end at $AWS_CREDENTIAL_EXPIRATION, and the trial may need them for $((needed / 60)) minutes. $risk" "$renewing"
     fi
 }
 

@@ -247,13 +247,13 @@ fn a_failed_plan_is_refused() {
 }
 
 #[test]
-fn short_credentials_are_refused() {
+fn short_credentials_get_a_warning() {
     let ending = [
         ("AWS_ACCESS_KEY_ID", "key"),
         ("AWS_SESSION_TOKEN", "token"),
         ("AWS_CREDENTIAL_EXPIRATION", "1 hour"),
     ];
-    trial("", &ending).assert_refused("needs them for 120 minutes");
+    trial_answering("n\n", "", &ending).assert_warned("may need them for 120 minutes");
     trial_answering("n\n", "", &ending[..2]).assert_warned("in the environment are temporary");
     // The AWS CLI ignores a token that has no key.
     trial_answering("n\n", "", &ending[1..]).assert_refused("nothing was created");

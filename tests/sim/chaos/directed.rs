@@ -382,6 +382,14 @@ pub fn emptied_newcomer(rng: &mut SmallRng, seats: usize, from: Duration, _: Dur
     s
 }
 
+/// The last member starts again with an empty data directory, as it does on a new host.
+pub fn new_host(rng: &mut SmallRng, seats: usize, from: Duration, _: Duration) -> Schedule {
+    let mut s = Schedule::default();
+    s.add(from, Act::Wipe { seat: seats - 1 });
+    s.add(from + ms(rng, 1, 100), Act::Start { seat: seats - 1 });
+    s
+}
+
 /// Routes are changed by hand, one after another.
 pub fn manual_route_changes(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();

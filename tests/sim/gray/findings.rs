@@ -7,12 +7,12 @@ use vipd_runtime::simulated::true_now;
 
 use super::{Gray, ONE_LINK, Scenario};
 use crate::budget;
-use crate::chaos::{Act, OrderKind};
+use crate::chaos::{self, Act, OrderKind};
 use crate::conditions::{Conditions, LastFault};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
 use crate::judge::{AT_REST, SERVED, SERVED_WITHIN};
-use crate::runner::{assert_holds, assert_holds_with_effect};
+use crate::runner::{assert_all_seeds_hold, assert_holds, assert_holds_with_effect};
 use crate::seat::{Profile, TABLES, seat_behind};
 use crate::stories::{BrokenProperty, Storyline, none};
 use crate::wires::{LinkTrouble, NetworkQuality};
@@ -157,6 +157,16 @@ fn a_table_leaves_before_the_address_expires() {
         c.gray.iter_mut().for_each(|scenario| scenario.recovers = true);
     });
     assert_holds(3 * SEEDS, &plan);
+}
+
+/// The owner has had no acknowledgements under the new host's name for ten seconds, although their link is sound.
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn a_new_host_delays_no_failover() {
+    // The last fault comes soon after the new host has its table back, and hits the other follower in a third of the seeds.
+    let plan = with(zonal(gray_plan(&[], LastFault::Power)), |c| c.setup.min_hold_s = 3);
+    let tally = assert_all_seeds_hold(2 * SEEDS, &Plan { faults: chaos::new_host, ..plan });
+    assert_eq!(tally.count("wipe"), tally.seeds, "{tally}");
 }
 
 #[test]

@@ -239,6 +239,19 @@ fn a_restart_makes_no_link_poor() {
 }
 
 #[test]
+fn a_replacement_inherits_no_poor_link() {
+    let (mut w, new) = (after_c_was_late(secs(1)), Incarnation(4));
+    w.acknowledge_by(new);
+    w.raft(|view| {
+        let member = view.nodes.remove(&C).expect("c is a member");
+        view.nodes.insert(new, member);
+        view.configs = vec![[ME, B, new].into()];
+    });
+    w.run_with(&[new], ms(400));
+    assert_eq!(w.targets(), "aac");
+}
+
+#[test]
 fn failed_probes_override_poor_links() {
     let mut w = after_c_was_late(secs(1));
     w.run_with(&[C], ms(500));

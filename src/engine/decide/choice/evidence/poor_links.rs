@@ -11,11 +11,12 @@ use super::members::MemberState;
 use crate::decide::Role;
 use crate::decide::choice::Facts;
 use crate::decide::timing::{LINK_PROBATION, REPORT_TIMEOUT};
-use vipd_model::{Name, Time};
+use vipd_model::{Incarnation, Name, Time};
 
-/// The voters that have lately been slow to acknowledge an append, and when each last was.
+/// The voters that have lately been slow to acknowledge an append, and when each last was. The key is the incarnation, so
+/// that a new host is not blamed for the silence of the host that it replaces.
 #[derive(Debug, Default)]
-pub(super) struct PoorLinks(BTreeMap<Name, Time>);
+pub(super) struct PoorLinks(BTreeMap<Incarnation, Time>);
 
 impl PoorLinks {
     /// `watched` is how long this leader has had its lease without a gap.
@@ -23,11 +24,12 @@ impl PoorLinks {
         let mut links = self.0.clone();
         links.retain(|_, late| facts.now.since(*late) < LINK_PROBATION);
         for member in &facts.members.others {
+            let Some(voter) = facts.raft.incarnation_of(member.name()) else { continue };
             if member.is_quarantined() {
                 // Its vipd has just started, so it was late because it was down.
-                links.remove(member.name());
-            } else if member.is_voter && member.current_report().is_some() && facts.is_late(member, watched) {
-                links.insert(member.name().clone(), facts.now);
+                links.remove(&voter);
+            } else if member.current_report().is_some() && facts.is_late(member, watched) {
+                links.insert(voter, facts.now);
             }
         }
         Self(links)
@@ -51,7 +53,8 @@ impl PoorLinks {
 
     /// Returns true if we would have received a response from `observer`, or if its probes of `silent` fail.
     fn confirms_loss(&self, facts: &Facts<'_>, observer: &Name, silent: &Name) -> bool {
-        !self.0.contains_key(observer) || facts.members.contact(observer, silent).ports.are_all_closed()
+        let is_poor = facts.raft.incarnation_of(observer).is_some_and(|voter| self.0.contains_key(&voter));
+        !is_poor || facts.members.contact(observer, silent).ports.are_all_closed()
     }
 }
 

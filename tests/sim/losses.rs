@@ -9,7 +9,7 @@ use vipd_runtime::simulated::true_now;
 
 use crate::budget::{Class, Faults};
 use crate::conditions::LastFault;
-use crate::seat::seat_behind;
+use crate::seat::{Seat, seat_behind};
 use crate::stories::{BrokenProperty, ELECTIONS_MAX, PROBES_TAKE};
 use crate::world::World;
 
@@ -39,8 +39,8 @@ pub struct Loss {
     /// How long they could not connect, or only over a lossy link.
     pub outage: Duration,
     /// The part of the outage for which vipd is responsible. It excludes faults of the clients' own links, and VIPs
-    /// that every kernel refuses. Unless the routed host can forward, it also excludes the time spent waiting for EC2,
-    /// which either refuses all members or has not made the new route effective yet.
+    /// that every kernel refuses. Unless the routed host can forward, it also excludes a pause, and the time spent
+    /// waiting for EC2, which either refuses all members or has not made the new route effective yet.
     pub own_share: Duration,
     /// The connections that were reset, on all routes.
     pub resets: u64,
@@ -76,8 +76,14 @@ impl World {
                 continue;
             }
             let is_refused = |vip| self.seats.iter().all(|seat| seat.interface.refuses(vip));
-            let is_own =
-                !is_accepted && !self.waits_for_ec2(&route, entry) && !route.vip().is_some_and(is_refused);
+            let waits_for_resume = !is_accepted && self.waits_for_resume(&route, entry);
+            if waits_for_resume {
+                self.env.referee.count("outage held by a pause");
+            }
+            let is_own = !is_accepted
+                && !waits_for_resume
+                && !self.waits_for_ec2(&route, entry)
+                && !route.vip().is_some_and(is_refused);
             let loss = meter.routes.entry(route).or_default();
             loss.outage += passed;
             loss.own_share += passed * u32::from(is_own);
@@ -88,13 +94,24 @@ impl World {
     /// Whether only EC2 can end the outage of `route`, whose packets enter at the host `entry`.
     fn waits_for_ec2(&self, route: &RouteKey, entry: Option<usize>) -> bool {
         let ec2 = &self.env.ec2;
-        let can_forward = entry.is_some_and(|entry| self.seats[entry].has_power)
-            && !route.is_elastic()
-            && !self.env.relay_limit.is_zero();
         let shown = ec2.routes().get(route).and_then(seat_behind);
         let is_changed = shown.is_some_and(|shown| self.is_accepted_behind(route, shown));
         let is_refused = !(0..self.seats.len()).any(|seat| ec2.may_change(seat, &route.resource()));
-        !can_forward && (is_changed || is_refused)
+        !self.can_forward(route, entry) && (is_changed || is_refused)
+    }
+
+    /// CHOICE.md: a pause keeps the clients on a member whose HAProxy has exited, unless that member is lost. Only
+    /// with zonal routing does the host forward their new connections.
+    fn waits_for_resume(&self, route: &RouteKey, entry: Option<usize>) -> bool {
+        let lacks_only_haproxy = |seat: &Seat| seat.process.is_some() && !seat.interface.has_listener();
+        let forwards = self.routing == Routing::Zonal && self.can_forward(route, entry);
+        self.is_paused && entry.is_some_and(|entry| lacks_only_haproxy(&self.seats[entry])) && !forwards
+    }
+
+    fn can_forward(&self, route: &RouteKey, entry: Option<usize>) -> bool {
+        entry.is_some_and(|entry| self.seats[entry].has_power)
+            && !route.is_elastic()
+            && !self.env.relay_limit.is_zero()
     }
 
     /// Ends the metering, and keeps its result for the report. Fails if a single fault has cost more than the manual

@@ -12,6 +12,7 @@ use crate::conditions::{Conditions, LastFault};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
 use crate::judge::{AT_REST, SERVED, SERVED_WITHIN};
+use crate::moves::LONG_LIMIT;
 use crate::runner::{assert_all_seeds_hold, assert_holds, assert_holds_with_effect};
 use crate::seat::{Profile, TABLES, seat_behind};
 use crate::stories::{BrokenProperty, Storyline, none};
@@ -167,6 +168,18 @@ fn a_new_host_delays_no_failover() {
     let plan = with(zonal(gray_plan(&[], LastFault::Power)), |c| c.setup.min_hold_s = 3);
     let tally = assert_all_seeds_hold(2 * SEEDS, &Plan { faults: chaos::new_host, ..plan });
     assert_eq!(tally.count("wipe"), tally.seeds, "{tally}");
+}
+
+/// With forwarding, the zone's clients must be served at once. Without it, they wait for `vipctl resume`.
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn a_paused_host_without_haproxy_forwards_if_it_can() {
+    let plan = zonal(gray_plan(&[Gray::Pause, Gray::NoHaproxy(1)], LastFault::None));
+    for relay_limit in [LONG_LIMIT, Duration::ZERO] {
+        assert_holds_with_effect(SEEDS, &Plan { relay_limit, ..plan.clone() }, |tally| {
+            tally.has_happened("outage held by a pause") == relay_limit.is_zero()
+        });
+    }
 }
 
 #[test]

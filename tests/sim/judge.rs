@@ -117,7 +117,7 @@ impl World {
 
     /// Returns true if a pause keeps this route on a dead HAProxy, which needs that member's daemon to be running. With
     /// single routing, all routes must lead to that member.
-    fn is_held_by_pause(&self, seen: &Observed) -> bool {
+    pub fn is_held_by_pause(&self, seen: &Observed) -> bool {
         let holder = if self.routing == Routing::Zonal { seat_behind(seen) } else { self.routed_to() };
         let holder = holder.filter(|_| self.is_paused);
         holder.is_some_and(|seat| self.seats[seat].process.is_some() && !self.has_haproxy(&self.seats[seat]))

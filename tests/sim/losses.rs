@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use vipd_model::{RouteKey, Routing};
+use vipd_model::{Observed, RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
 use crate::budget::{Class, Faults};
 use crate::conditions::LastFault;
-use crate::seat::{Seat, seat_behind};
+use crate::seat::seat_behind;
 use crate::stories::{BrokenProperty, ELECTIONS_MAX, PROBES_TAKE};
 use crate::world::World;
 
@@ -76,7 +76,7 @@ impl World {
                 continue;
             }
             let is_refused = |vip| self.seats.iter().all(|seat| seat.interface.refuses(vip));
-            let waits_for_resume = !is_accepted && self.waits_for_resume(&route, entry);
+            let waits_for_resume = !is_accepted && self.waits_for_resume(&route, &seen);
             if waits_for_resume {
                 self.env.referee.count("outage held by a pause");
             }
@@ -100,12 +100,13 @@ impl World {
         !self.can_forward(route, entry) && (is_changed || is_refused)
     }
 
-    /// CHOICE.md: a pause keeps the clients on a member whose HAProxy has exited, unless that member is lost. Only
-    /// with zonal routing does the host forward their new connections.
-    fn waits_for_resume(&self, route: &RouteKey, entry: Option<usize>) -> bool {
-        let lacks_only_haproxy = |seat: &Seat| seat.process.is_some() && !seat.interface.has_listener();
-        let forwards = self.routing == Routing::Zonal && self.can_forward(route, entry);
-        self.is_paused && entry.is_some_and(|entry| lacks_only_haproxy(&self.seats[entry])) && !forwards
+    /// CHOICE.md: a pause keeps the clients on a member whose HAProxy has exited. Only with zonal routing does that
+    /// host forward their new connections.
+    fn waits_for_resume(&self, route: &RouteKey, seen: &Observed) -> bool {
+        let entry = seat_behind(seen);
+        let has_exited = entry.is_some_and(|entry| !self.seats[entry].interface.has_listener());
+        let must_forward = self.routing == Routing::Zonal && self.can_forward(route, entry);
+        self.is_held_by_pause(seen) && has_exited && !must_forward
     }
 
     fn can_forward(&self, route: &RouteKey, entry: Option<usize>) -> bool {

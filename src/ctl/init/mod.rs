@@ -373,8 +373,8 @@ fn summary(page: &Page<'_>) -> String {
     }
     if let Some(filter) = haproxy_filter {
         lines.push(
-            "\naws.sh opens the ports to everybody. First add this filter to each frontend that serves a port in dst_port,\n\
-             in place of any earlier filter:"
+            "\naws.sh opens the ports to everybody. First add this filter to each frontend that serves a port in dst_port.\n\
+             If init has printed one before, replace that one, and keep your own changes to it:"
                 .to_owned(),
         );
         lines.extend(filter.lines().map(|line| format!("  {line}")));

@@ -11,6 +11,7 @@ use vipd_engine::decide::Directions;
 
 use crate::group::{Group, name, owned_by};
 use crate::network::{Network, SILENCE_TIMEOUT, eventually, isolated, vips};
+use crate::nft;
 
 /// Asserts that every connection stays on the member that accepted it. Each member becomes the owner in turn, and for
 /// each owner the routes point to each member in turn.
@@ -24,6 +25,8 @@ fn assert_moves_keep_connections(group: &Group) {
                 .into_iter()
                 .map(|(server, streams)| (server, group.assert_served(streams, server)))
                 .collect();
+            // The directions for new connections may have expired, because each old one can need a retransmission.
+            group.move_to(owner, former_owners);
             held.push((owner, group.connect(owner)));
         }
     }
@@ -181,10 +184,10 @@ fn the_owners_directions_take_precedence_briefly() {
     isolated("forwarding::the_owners_directions_take_precedence_briefly", || {
         let group = Group::new();
         group.move_to("b", &[]);
-        group.relay("a").suggest(&owned_by("c", &[]));
+        group.suggest("a", &owned_by("c", &[]));
         group.connect("b");
         std::thread::sleep(OWNER_PRECEDENCE);
-        group.relay("a").suggest(&owned_by("c", &[]));
+        group.suggest("a", &owned_by("c", &[]));
         group.connect("c");
         group.direct("b", &Directions { holders: [name("c")].into(), ..Directions::default() });
         group.probe("b");

@@ -41,7 +41,8 @@ impl Group {
         Self::on(Network::new(&["a", "b", "c"]), false)
     }
 
-    /// Prepares a relay on every member of `network`. The tunnel uses IPv6 if `v6` is true.
+    /// Prepares a relay on every member of `network`. The tunnel uses IPv6 if `v6` is true. Waits until the rules have
+    /// settled, so that a test meets the same rules on a fast machine as on a slow one.
     pub fn on(network: Network, v6: bool) -> Self {
         let prepared = |member: &Host| {
             let others: Vec<_> = network.members.iter().filter(|other| other.name != member.name).collect();
@@ -51,7 +52,9 @@ impl Group {
         };
         let relays = network.members.iter().map(prepared).collect();
         network.route_to(&network.members[0]);
-        Self { network, relays }
+        let group = Self { network, relays };
+        group.network.members.iter().for_each(|member| group.wait_until_settled(member.name));
+        group
     }
 
     pub fn host(&self, name: &str) -> &Host {
@@ -81,9 +84,9 @@ impl Group {
 
     /// Waits until the rules of `host` have settled. New rules suppress every reset.
     pub fn wait_until_settled(&self, host: &str) {
-        let listing =
-            || self.host(host).sh("nft list set ip vipd_7400 settling; nft list set ip6 vipd_7400 settling");
-        eventually("the rules let resets pass", || !listing().contains("expires"));
+        // A host without IPv6 has no table for it.
+        let list = "nft list set ip vipd_7400 settling; nft list set ip6 vipd_7400 settling || true";
+        eventually("the rules let resets pass", || !self.host(host).sh(list).contains("expires"));
     }
 
     pub fn direct(&self, sender: &str, directions: &Directions) {

@@ -24,6 +24,8 @@ fn a_stall_lasts_until_a_handshake_completes() {
             client.connect(vip, 5000).unwrap_err();
         }
         assert_eq!(is_stalled(&group), [false, false], "one connection proves nothing");
+        // Renew the directions, because the failed attempts have used up much of their lifetime.
+        group.move_to("b", &["a"]);
         client.connect(vip, 5001).unwrap_err();
         eventually("both know", || is_stalled(&group) == [true, true]);
 
@@ -45,8 +47,8 @@ fn rare_and_refused_connections_do_not_stall() {
     isolated("handshakes::rare_and_refused_connections_do_not_stall", || {
         let group = Group::new();
         let (client, vip) = (&group.network.client, vips()[0].ip());
-        group.move_to("b", &["a"]);
         for round in 0..4 {
+            group.move_to("b", &["a"]);
             if round < 2 {
                 group.connect("b");
             }

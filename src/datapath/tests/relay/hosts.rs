@@ -5,7 +5,8 @@ use std::time::Duration;
 use vipd_datapath::relay_datapath::{Host, KernelRelay, Relay as _};
 
 use crate::group::{Group, owned_by, prepare};
-use crate::network::{Network, eventually, isolated, sh, vips};
+use crate::network::{BOUND, Network, eventually, isolated, sh, vips};
+use crate::nft;
 
 /// Longer than `HANDSHAKE_LIFETIME` (5 s), so that the rules no longer treat a connection as a handshake.
 const PAST_HANDSHAKE: Duration = Duration::from_millis(5_500);
@@ -28,9 +29,10 @@ fn a_firewall_reload_resets_no_busy_connection() {
     isolated("hosts::a_firewall_reload_resets_no_busy_connection", || {
         let group = Group::new();
         let (b, relay) = (group.host("b"), group.relay("b"));
-        let mut held = group.connect("a");
+        let held = group.connect("a");
         group.move_to("b", &["a"]);
         group.route_to("b");
+        let held = group.assert_served(held, "a");
         // Repeat the directions after each reload of the rules, as vipd's relay task does.
         b.spawn(async move {
             loop {
@@ -38,14 +40,17 @@ fn a_firewall_reload_resets_no_busy_connection() {
                 relay.suggest(&owned_by("b", &["a"]));
             }
         });
-        std::thread::scope(|scope| {
-            let reloading = scope.spawn(|| b.sh("nft flush ruleset"));
-            while !reloading.is_finished() {
-                held = group.assert_served(std::mem::take(&mut held), "a");
-            }
+        let release = nft::hold_loading();
+        b.sh("nft flush ruleset");
+        // Each client sends a request while b has no rules, and retransmits it until the rules are back.
+        held.iter().for_each(|stream| assert_eq!(stream.try_write(b"?").unwrap(), 1));
+        eventually("both requests have met the host without its rules", || {
+            Group::counter(b, "TcpOutRsts") >= 2
         });
-        group.assert_served(held, "a");
-        assert!(Group::counter(b, "TcpOutRsts") > 0, "no packet has met the host without its rules");
+        release();
+        for stream in held {
+            assert_eq!(group.network.client.exchange_within(BOUND, stream, 1).1.unwrap(), "a");
+        }
     });
 }
 
@@ -54,15 +59,15 @@ fn new_rules_suppress_resets_until_directed() {
     isolated("hosts::new_rules_suppress_resets_until_directed", || {
         let group = Group::new();
         let (b, relay, client) = (group.host("b"), group.relay("b"), &group.network.client);
-        let mut held = group.connect("a").remove(0);
+        let held = group.connect("a").remove(0);
         group.route_to("b");
+        nft::keep_rules_new();
         b.sh("nft flush ruleset");
         eventually("the rules are back", || b.sh("nft list tables").contains("vipd"));
-        let answer;
-        (held, answer) = client.exchange_within(Duration::from_millis(50), held, 1);
+        held.try_write(b"?").unwrap();
+        eventually("b has tried to reset the connection", || Group::counter(b, "TcpOutRsts") > 0);
         relay.suggest(&owned_by("b", &["a"]));
-        assert_eq!(answer.map_err(|error| error.kind()), Err(std::io::ErrorKind::TimedOut));
-        assert_eq!(client.exchange(held, 1).1.unwrap(), "a");
+        assert_eq!(client.exchange_within(BOUND, held, 1).1.unwrap(), "a");
     });
 }
 
@@ -120,6 +125,9 @@ fn translated_connections_survive_and_are_counted() {
             host.sh("nft 'table inet nat { chain pre { type nat hook prerouting priority -100; tcp dport 80 redirect to :8080; }; }'");
         }
         let held = group.connect("a");
+        eventually("a's rules know of the NAT", || {
+            group.host("a").sh("nft list ruleset").contains("ct status dnat")
+        });
         std::thread::sleep(PAST_HANDSHAKE);
         group.move_to("b", &["a"]);
         let (held, new) = (group.assert_served(held, "a"), group.connect("b"));

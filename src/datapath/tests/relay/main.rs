@@ -8,6 +8,7 @@ mod guards;
 mod handshakes;
 mod hosts;
 mod network;
+mod nft;
 mod probes;
 mod search;
 mod upkeep;

@@ -66,7 +66,6 @@ fn a_suppressed_reset_starts_a_search() {
         let group = Group::new();
         group.route_to("c");
         let held = group.connect("c");
-        group.wait_until_settled("a");
         group.suggest("a", &at_rest(&["b", "c"]));
         group.route_to("a");
         group.assert_served(held, "c");
@@ -106,7 +105,6 @@ fn a_host_without_holders_suppresses_no_reset() {
     isolated("search::a_host_without_holders_suppresses_no_reset", || {
         let group = Group::new();
         let lost = group.connect("a");
-        group.wait_until_settled("b");
         group.move_to("b", &["a"]);
         group.move_to("b", &[]);
         group.route_to("b");
@@ -123,7 +121,6 @@ fn a_suppressed_reset_is_remembered_for_minutes() {
         let (b, client) = (group.host("b"), &group.network.client);
         let mut held = client.connect(vips()[0].ip(), 0).unwrap();
         group.move_to("b", &["a"]);
-        group.wait_until_settled("b");
         group.route_to("b");
         client.sh("nft 'table ip once { chain out { type filter hook output priority 0; tcp dport 8080 limit rate over 1/hour burst 1 packets drop; }; }'");
         let _held = client.run(async move { held.write_all(b"?").await.map(|()| held) }).unwrap();
@@ -137,7 +134,6 @@ fn an_undirected_member_returns_the_packet() {
         let group = Group::new();
         group.route_to("c");
         let held = group.connect("c");
-        group.wait_until_settled("a");
         let visits = count_visits(group.host("a"));
         group.suggest("b", &after_a_move(&["a", "c"], &["a", "c"]));
         group.route_to("b");
@@ -171,7 +167,6 @@ fn a_search_finds_an_unlikely_holder() {
             group.route_to(server);
             vips().map(|vip| group.network.client.connect(vip.ip(), 0).unwrap())
         });
-        group.wait_until_settled("a");
         // The directions of the other members do not affect the search.
         group.suggest("b", &owned_by("c", &["a", "d"]));
         group.suggest("c", &owned_by("b", &["a", "e"]));
@@ -195,7 +190,6 @@ fn a_handshake_completes_across_a_move() {
         let group = Group::on(Network::new(&["a", "b"]), false);
         let (a, client) = (group.host("a"), &group.network.client);
         let _wire = group.network.allow_any_number_of_hops();
-        ["a", "b"].into_iter().for_each(|host| group.wait_until_settled(host));
         for (cookies, entry) in [(1, "a"), (1, "b"), (2, "a"), (2, "b")] {
             a.sh(&format!("echo {cookies} > /proc/sys/net/ipv4/tcp_syncookies"));
             group.move_to("a", &[]);
@@ -256,8 +250,8 @@ fn fragments_reach_a_former_owner() {
         };
         route_to("a");
         let mut held = client.connect(vips()[0].ip(), 0).unwrap();
-        group.move_to("b", &["a"]);
         for entry in ["a", "b", "c"] {
+            group.move_to("b", &["a"]);
             route_to(entry);
             let answer;
             (held, answer) = client.exchange(held, 3000);
@@ -277,7 +271,6 @@ fn a_move_mid_search_skips_no_holder() {
         let wire = group.network.allow_any_number_of_hops();
         group.route_to("b");
         let held = client.connect(vips()[0].ip(), 0).unwrap();
-        group.wait_until_settled("c");
         group.suggest("c", &owned_by("a", &["b"]));
         group.route_to("c");
         let (held, answer) = client.exchange(held, 1);
@@ -333,7 +326,7 @@ fn a_search_finds_a_new_member() {
 
         group.route_to("c");
         let held = group.connect("c");
-        group.wait_until_settled("b");
+        ["a", "b"].into_iter().for_each(|host| group.wait_until_settled(host));
         group.suggest("a", &after_a_move(&["b", "c"], &["b", "c"]));
         group.route_to("a");
         group.assert_served(held, "c");

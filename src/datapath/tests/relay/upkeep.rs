@@ -4,6 +4,7 @@ use vipd_datapath::relay_datapath::{self, KernelRelay, Peer, Relay as _, RelayEr
 
 use crate::group::Group;
 use crate::network::{Host, Network, PEER_PORT, eventually, isolated, isolated_with, settings};
+use crate::nft;
 
 fn prepare(host: &Host, relay: &KernelRelay, others: &[&Host]) -> Result<(), RelayError> {
     crate::group::prepare(host, relay, others, false)
@@ -194,19 +195,10 @@ fn a_port_in_use_is_reported() {
     });
 }
 
-/// Replaces nft by a script, in this test's mount namespace only. The real program stays available as `/run/nft`.
-fn replace_nft(script: &str) {
-    std::fs::write("/run/script", format!("#!/bin/sh\n{script}\n")).unwrap();
-    crate::network::sh(
-        "nft=$(readlink -f \"$(command -v nft)\"); cp \"$nft\" /run/nft; chmod +x /run/script
-         mount --bind /run/script \"$nft\"",
-    );
-}
-
 #[test]
 fn an_nft_crash_names_signal_and_version() {
     isolated("upkeep::an_nft_crash_names_signal_and_version", || {
-        replace_nft("[ $1 = --version ] && echo nftables v0.9.8 || kill -SEGV $$");
+        nft::replace("[ $1 = --version ] && echo nftables v0.9.8 || kill -SEGV $$");
         let said = prepare_error().to_string();
         assert!(said.starts_with("nft (nftables v0.9.8) was terminated by signal 11"), "{said}");
     });
@@ -215,7 +207,7 @@ fn an_nft_crash_names_signal_and_version() {
 #[test]
 fn forwarding_works_without_tproxy() {
     isolated("upkeep::forwarding_works_without_tproxy", || {
-        replace_nft(
+        nft::replace(
             "rules=$(cat); case $rules in *tproxy*) touch /run/refused; exit 1;; esac; echo \"$rules\" | /run/nft -f -",
         );
         let group = Group::new();
@@ -236,7 +228,7 @@ fn a_failed_start_keeps_inherited_rules() {
         group.route_to("b");
         group.relays.clear();
         // This nft loads no rules, but can still delete tables.
-        replace_nft("rules=$(cat); case $rules in *chain*) exit 1;; esac; echo \"$rules\" | /run/nft -f -");
+        nft::replace("rules=$(cat); case $rules in *chain*) exit 1;; esac; echo \"$rules\" | /run/nft -f -");
         let [a, b, c] = &group.network.members[..] else { panic!("three members") };
         prepare(a, &a.relay(false), &[b, c]).unwrap_err();
         group.assert_served(held, "a");

@@ -15,12 +15,13 @@ impl Table<'_> {
         let flow = format!("{ip} daddr . tcp dport . {ip} saddr . tcp sport");
         // Suppress only resets without the ACK flag. A program that aborts a connection sends RST with ACK, which must
         // get through. Setting the window to 1 marks a reset as approved, so that it passes `filters::guard_resets`.
+        // `settling` comes after `suppress`, because it records no connection, so the retransmission would be lost too.
         let response = format!(
             "tcp flags & (syn | ack) == (syn | ack) goto handshake\n\
              tcp flags != rst accept\n\
-             meta protocol @settling drop\n\
              meta protocol @unsure jump suppress\n\
              meta protocol @{SEARCHING} jump suppress\n\
+             meta protocol @settling drop\n\
              tcp window set 1\n"
         );
         // If the set `elsewhere` is full, the `update` rule fails. The last rule then turns on `SEARCHING`, which

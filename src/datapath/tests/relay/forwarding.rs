@@ -55,6 +55,26 @@ fn moves_keep_connections_with_a_vip_listener() {
     });
 }
 
+/// b's listener takes the first packet of a's connection by mistake. b has to learn from that even while its rules are
+/// new. Otherwise the client would back off for seconds.
+#[test]
+fn new_rules_forward_past_a_vip_listener() {
+    isolated("forwarding::new_rules_forward_past_a_vip_listener", || {
+        let group = Group::on(Network::listening_on(&vips().map(|vip| vip.ip()), &["a", "b"]), false);
+        let (b, held) = (group.host("b"), group.connect("a"));
+        nft::keep_rules_new();
+        b.sh("nft flush ruleset");
+        eventually("the rules are back", || b.sh("nft list tables").contains("vipd"));
+        eventually("b has directions", || {
+            group.move_to("b", &["a"]);
+            b.sh("nft list set ip6 vipd_7400 holds-a").contains("expires")
+        });
+        group.route_to("b");
+        group.assert_served(held, "a");
+        assert!(b.sh("nft list set ip vipd_7400 settling").contains("expires"), "the rules have settled");
+    });
+}
+
 #[test]
 fn a_listener_without_the_vip_captures_nothing() {
     isolated("forwarding::a_listener_without_the_vip_captures_nothing", || {

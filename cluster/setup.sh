@@ -80,6 +80,7 @@ setup_venv() {
     if [[ "$(cat "$dir/version" 2>/dev/null)" == "$3" && -x "$dir/bin/$2" ]]; then
         return 0
     fi
+    setup_packages python3-venv
     echo "setup: installing $4 from PyPI in $dir (about a minute)" >&2
     rm -rf "$dir"
     mkdir -p "$(dirname "$dir")"

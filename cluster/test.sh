@@ -14,15 +14,18 @@ QUICK=(format build lints units)
 DEFAULT=(tools "${QUICK[@]}" simulation adapters demo packages e2e)
 RELEASE=("${DEFAULT[@]}" programs slow-e2e terraform trial site benchmarks dependencies fuzz)
 
+# A test may use only the tools of its own tier (tests/common/tool.rs).
+DEFAULT_TOOLS=(haproxy iproute2 nftables ethtool ca-certificates util-linux procps curl jq python3 systemd systemd-container
+    dpkg-dev promtool awscli)
+RELEASE_TOOLS=("${DEFAULT_TOOLS[@]}" moto rpm firewalls keepalived)
+
 step_tools() {
     if ((EUID != 0)); then
         echo "error: the tests make network namespaces and mounts, which needs root" >&2
         echo "next: run it as root, or ./cluster/test.sh quick" >&2
         exit 2
     fi
-    setup haproxy iproute2 nftables ethtool ca-certificates util-linux procps curl jq python3 systemd systemd-container \
-        dpkg-dev promtool
-    if [[ "$VIPD_TIER" == release ]]; then setup python3-venv moto awscli rpm firewalls keepalived; fi
+    setup "${tools[@]}"
 }
 
 step_format() { cargo fmt --all -- --check; }
@@ -35,7 +38,7 @@ step_lints() {
 }
 
 # Plain `cargo test`, as a user without privileges.
-step_units() { env VIPD_MARKS= "$runner=cluster/scripts/unprivileged.sh" cargo test --no-fail-fast; }
+step_units() { env VIPD_MARKS= VIPD_TOOLS= "$runner=cluster/scripts/unprivileged.sh" cargo test --no-fail-fast; }
 
 step_simulation() { ./cluster/scripts/sim.sh; }
 
@@ -74,7 +77,7 @@ step_e2e() { VIPD_MARKS='' run_e2e; }
 
 step_slow-e2e() {
     step_programs || echo "a program is missing, so the tests that need it will fail" >&2
-    VIPD_IGNORED=--ignored run_e2e
+    VIPD_TOOLS="$VIPD_TOOLS released" VIPD_IGNORED=--ignored run_e2e
 }
 
 step_terraform() { ./cluster/scripts/terraform.sh; }
@@ -153,13 +156,14 @@ summary() {
 }
 
 export VIPD_TIER='' VIPD_MARKS=test.sh VIPD_IGNORED=''
-is_quick=0
+is_quick=0 tools=("${DEFAULT_TOOLS[@]}")
 case "${1:-}" in
 quick) known=("${QUICK[@]}") is_quick=1 && shift ;;
-release) known=("${RELEASE[@]}") VIPD_TIER=release VIPD_MARKS='test.sh|release' && shift ;;
+release) known=("${RELEASE[@]}") tools=("${RELEASE_TOOLS[@]}") VIPD_TIER=release VIPD_MARKS='test.sh|release' && shift ;;
 all) known=("${DEFAULT[@]}") && shift ;;
 *) known=("${DEFAULT[@]}") ;;
 esac
+export VIPD_TOOLS="${tools[*]}"
 if (($#)); then steps=("$@"); else steps=("${known[@]}"); fi
 for step in "${steps[@]}"; do
     if [[ " ${known[*]} " != *" $step "* || "$step" == *' '* ]]; then

@@ -109,6 +109,14 @@ fn every_ignored_test_says_who_runs_it() {
     }
 }
 
+/// A test that built the cache's path by itself could use a tool that its tier does not install.
+#[test]
+fn only_one_file_knows_the_cache_of_tools() {
+    let grep = ["grep", "-lE", r#"var(_os)?\("XDG_CACHE_HOME|"\.cache"#, "--", "*.rs"];
+    let found = std::process::Command::new("git").args(grep).current_dir(ROOT).output().expect("git runs");
+    assert_eq!(String::from_utf8_lossy(&found.stdout), "tests/common/tool.rs\n");
+}
+
 /// A crate that logs needs a row in `log/targets.rs`, or the users' filters would miss it.
 #[test]
 fn every_crate_that_logs_has_a_name_for_users() {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
+use vipd_testkit::tool::tool;
 
 use crate::clients::Expect as _;
 use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, print_measurement, text, until};
@@ -198,7 +199,13 @@ impl<'a> Firewall<'a> {
             std::fs::create_dir_all(dir.join(part)).unwrap();
         }
         assert!(
-            Command::new("cp").arg("-a").arg(unpacked().join("etc")).arg(&dir).status().unwrap().success()
+            Command::new("cp")
+                .arg("-a")
+                .arg(tool("firewalls").join("etc"))
+                .arg(&dir)
+                .status()
+                .unwrap()
+                .success()
         );
         let mut firewall = Self { lab, member, program, dir, daemons: Vec::new() };
         until("the port answers without a firewall", BOUND, || {
@@ -284,7 +291,7 @@ impl<'a> Firewall<'a> {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.lab.namespace(self.member)));
         command.args(["unshare", "--mount", "--propagation", "private", "sh", "-ec", WITH_OWN_MOUNTS, "sh"]);
-        command.arg(unpacked()).arg(&self.dir).args(line.split(' ')).stdin(Stdio::null());
+        command.arg(tool("firewalls")).arg(&self.dir).args(line.split(' ')).stdin(Stdio::null());
         command
     }
 }
@@ -296,17 +303,4 @@ impl Drop for Firewall<'_> {
             let _ = daemon.wait();
         }
     }
-}
-
-/// The directory into which `cluster/setup.sh` has unpacked the programs.
-fn unpacked() -> PathBuf {
-    let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
-    let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
-    let dir = cache.join("vipd/tools/firewalls");
-    assert!(
-        dir.is_dir(),
-        "firewalld and ufw are missing from {}: ./cluster/setup.sh firewalls",
-        dir.display()
-    );
-    dir
 }

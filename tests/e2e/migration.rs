@@ -5,6 +5,7 @@
 //! `./cluster/setup.sh keepalived awscli`.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -12,6 +13,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use vip_lab::control::Request;
 use vip_lab::spec::LINK;
+use vipd_testkit::tool::tool;
 
 use crate::lab::{BOUND, Lab, holds, text, until};
 
@@ -56,7 +58,7 @@ impl Hosts<'_> {
         dir
     }
 
-    fn command(&self, host: &str, program: &str) -> Command {
+    fn command(&self, host: &str, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         let environment = crate::pilot::environment(self.lab);
         command.env_clear().envs(environment.iter().map(|pair| pair.split_once('=').unwrap()));
@@ -82,15 +84,14 @@ impl Hosts<'_> {
     }
 
     fn start_keepalived(&mut self, host: &'static str) {
-        let (dir, mut command) = (self.dir(host), self.command(host, "/usr/sbin/keepalived"));
+        let (dir, mut command) = (self.dir(host), self.command(host, tool("keepalived")));
         let log = std::fs::File::create(dir.join("keepalived.log")).unwrap();
         command
             .args(["--dont-fork", "--log-console", "--vrrp", "--use-file"])
             .arg(dir.join("keepalived.conf"));
         command.arg("--pid").arg(dir.join("keepalived.pid")).arg("--vrrp_pid").arg(dir.join("vrrp.pid"));
         command.stdout(log.try_clone().unwrap()).stderr(log);
-        let child = self.lab.in_namespace(host, || command.spawn());
-        let child = child.unwrap_or_else(|error| panic!("{error}: ./cluster/setup.sh keepalived"));
+        let child = self.lab.in_namespace(host, || command.spawn()).unwrap();
         self.keepalived.insert(host, child);
     }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use serde_json::Value;
+use vipd_testkit::tool::tool;
 
 use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 use crate::status::others;
@@ -20,18 +21,14 @@ pub struct Moto<'a> {
 
 impl<'a> Moto<'a> {
     pub fn start(lab: &'a Lab) -> Self {
-        let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-        let cache = cache.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"))).unwrap();
-        let bin = cache.join("vipd/moto/bin");
-        let program = bin.join("moto_server");
-        assert!(program.exists(), "{} is missing: ./cluster/setup.sh python3-venv moto", program.display());
+        let python = tool("moto-python");
         let log = std::fs::File::create(lab.dir.join("moto.log")).unwrap();
         let mut command = lab.command(&["ns", "router", "--"]);
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/moto_server.py");
         // -I keeps moto.py of that directory from hiding the package.
-        command.arg(bin.join("python")).args(["-I", script, "-H", "10.0.0.2", "-p", PORT]);
+        command.arg(&python).args(["-I", script, "-H", "10.0.0.2", "-p", PORT]);
         let server = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        let moto = Self { lab, server, python: bin.join("python") };
+        let moto = Self { lab, server, python };
         // Python starts slowly.
         until("moto listens", BOUND + BOUND, || lab.get("router", "10.0.0.2:5555", "/moto-api/data.json"));
         moto

@@ -1,8 +1,6 @@
 //! Runs the AWS CLI commands of docs/INSTALL.md and docs/PILOT.md verbatim against the lab's EC2.
-//!
-//! The test needs `./cluster/setup.sh awscli`.
 
-use std::path::PathBuf;
+use vipd_testkit::tool::tool;
 
 use crate::calls::Call;
 use crate::lab::{Lab, MEMBERS, text};
@@ -19,12 +17,9 @@ fn commands(page: &str) -> Vec<String> {
 
 /// Returns an environment that confines the AWS CLI to the lab. It has fake credentials, and none of the user's files.
 pub fn environment(lab: &Lab) -> Vec<String> {
-    let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
-    let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
-    let bin = cache.join("vipd/awscli/bin");
-    assert!(bin.join("aws").exists(), "{} is missing: ./cluster/setup.sh python3-venv awscli", bin.display());
+    let aws = tool("aws");
     vec![
-        format!("PATH={}:/usr/bin:/bin", bin.display()),
+        format!("PATH={}:/usr/bin:/bin", aws.parent().unwrap().display()),
         format!("HOME={}", lab.dir.display()),
         "AWS_ENDPOINT_URL=http://10.0.0.2:5000".to_owned(),
         "AWS_ACCESS_KEY_ID=AKIDLAB".to_owned(),

@@ -6,6 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
+use vipd_testkit::tool::tool;
 
 use crate::clients::Expect as _;
 use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
@@ -22,9 +23,7 @@ const PREVIOUS: &str = "0.6";
 
 /// Returns the path at which `cluster/setup.sh released` has put `program` of the previous release.
 fn released(program: &str) -> PathBuf {
-    let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
-    let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
-    let path = cache.join("vipd/released").join(PREVIOUS).join(program);
+    let path = tool("released").join(PREVIOUS).join(program);
     assert!(path.exists(), "{} is missing: ./cluster/setup.sh released", path.display());
     path
 }

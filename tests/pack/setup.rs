@@ -21,7 +21,7 @@ use crate::walk::{
     wait_for_responses, wait_until_served_by,
 };
 use crate::year::{edit_and_apply, remove_cluster};
-use vipd_testkit::tool::cache;
+use vipd_testkit::tool::tool;
 
 /// A wrapper for the AWS CLI, which takes seconds to start. If `~/answers` exists, the wrapper caches the descriptions
 /// of interfaces there. Only a test that changes no interface may create that directory.
@@ -102,7 +102,7 @@ impl<'a> Operator<'a> {
 
     pub fn run(&self, line: &str) -> Output {
         let home = self.home.display();
-        let (path, aws) = (format!("PATH={home}:/usr/bin"), cache().join("awscli/bin/aws"));
+        let (path, aws) = (format!("PATH={home}:/usr/bin"), tool("aws"));
         let (own, aws) = (format!("HOME={home}"), format!("REAL_AWS={}", aws.display()));
         let lab = [
             "AWS_ENDPOINT_URL=http://10.0.0.2:5000",

@@ -23,6 +23,7 @@ use anyhow::{Context as _, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use vip_lab::control::Request;
 use vip_lab::ns;
+use vipd_testkit::tool::try_tool;
 
 use crate::bed::{self, Testbed, wait_until};
 use crate::daemons::Daemons;
@@ -40,15 +41,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The AWS CLI that `cluster/setup.sh awscli` installs.
 pub fn aws() -> anyhow::Result<PathBuf> {
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"));
-    let aws = cache.or_else(home).context("HOME is not set")?.join("vipd/awscli/bin/aws");
-    ensure!(
-        aws.exists(),
-        "{} is missing: ./cluster/setup.sh keepalived curl python3-venv awscli",
-        aws.display()
-    );
-    Ok(aws)
+    try_tool("aws").map_err(anyhow::Error::msg)
 }
 
 /// The daemons of the three members.

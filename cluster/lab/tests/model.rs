@@ -1,9 +1,9 @@
 //! Checks the lab's EC2 against the published model of EC2's API. The model comes with moto, which
-//! `./cluster/setup.sh python3-venv moto` installs.
+//! `./cluster/setup.sh moto` installs.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use vip_lab::clock::boot_ns;
@@ -14,6 +14,7 @@ use vip_lab::ec2::state::State;
 use vip_lab::ec2::state::netlink::Fib;
 use vip_lab::serve;
 use vip_lab::spec::Spec;
+use vipd_testkit::tool::tool;
 
 /// One example of each call that vipd or an operator makes. `MaxResults=5` forces a second page.
 const REQUESTS: &[&str] = &[
@@ -35,14 +36,6 @@ const REQUESTS: &[&str] = &[
     "Action=DisassociateAddress&AssociationId=eipassoc-00000001",
 ];
 
-fn python() -> PathBuf {
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"))).unwrap();
-    let python = cache.join("vipd/moto/bin/python");
-    assert!(python.exists(), "{} is missing: ./cluster/setup.sh python3-venv moto", python.display());
-    python
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "release: it needs moto"]
 async fn the_api_matches_the_published_model() {
@@ -60,7 +53,7 @@ async fn the_api_matches_the_published_model() {
     let actions: BTreeMap<_, _> = ACTIONS.into_iter().collect();
     let given = serde_json::json!({"endpoint": endpoint, "actions": actions, "requests": REQUESTS});
     let checked = tokio::task::spawn_blocking(move || {
-        let mut command = Command::new(python());
+        let mut command = Command::new(tool("moto-python"));
         command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/model.py"));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(given.to_string().as_bytes()).unwrap();

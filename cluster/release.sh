@@ -12,7 +12,7 @@ source cluster/setup.sh
 version="$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)"
 if [[ -n "$*" && "$*" != deb && "$*" != "v$version" ]]; then
     echo "error: \"$*\" is not this checkout's version, v$version" >&2
-    echo "next: set the version in Cargo.toml before you tag, or run ./cluster/release.sh without an argument" >&2
+    echo "next: set the version with ./cluster/scripts/version.sh before you tag, or run ./cluster/release.sh without an argument" >&2
     exit 2
 fi
 

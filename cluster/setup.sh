@@ -24,7 +24,7 @@ CARGO_FUZZ_VERSION=0.13.2
 MDBOOK_VERSION=0.5.2
 # The previous release and its commit. No older version works in a group with this one.
 declare -gA RELEASED=(
-    [0.6]=a67cbcf42528d6e097c012e73b1e64b5256f59cd
+    [0.7]=6aadd0085de7ab919aa277af4badf951094ed365
 )
 
 # True if what the package is needed for exists, however it was installed.

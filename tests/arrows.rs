@@ -117,6 +117,26 @@ fn only_one_file_knows_the_cache_of_tools() {
     assert_eq!(String::from_utf8_lossy(&found.stdout), "tests/common/tool.rs\n");
 }
 
+#[test]
+fn one_script_sets_the_version() {
+    let (copy, version) = (tempfile::tempdir().expect("a directory"), env!("CARGO_PKG_VERSION"));
+    let script = format!(
+        "git ls-files -z Cargo.toml '*Cargo.lock' README.md docs cluster/scripts/version.sh | xargs -0 cp --parents -t \"$0\"
+         cd \"$0\"; cluster/scripts/version.sh 91.2.3 >&2
+         grep -rnwF {version} Cargo.toml README.md docs || true
+         grep -h -A1 '^name = \"vip' Cargo.lock tests/fuzz/Cargo.lock | grep -F '\"{version}\"' || true
+         grep -h -B1 -F '\"91.2.3\"' Cargo.lock | grep '^name' | grep -v '\"vip' || true"
+    );
+    let mut shell = std::process::Command::new("sh");
+    let output = shell.args(["-ec", &script]).arg(copy.path()).current_dir(ROOT).output().expect("sh runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "",
+        "the script has missed these lines, or changed them wrongly"
+    );
+}
+
 /// A crate that logs needs a row in `log/targets.rs`, or the users' filters would miss it.
 #[test]
 fn every_crate_that_logs_has_a_name_for_users() {

@@ -85,14 +85,19 @@ pub fn too_old(members: &[proto::Member]) -> Vec<Problem> {
     })
 }
 
-/// Says what stays off for the members of the previous release.
-pub fn not_upgraded(members: &[proto::Member]) -> Vec<Problem> {
+/// Says what stays off for a member whose report has no list of its declared parts, if another member declares any.
+pub fn without_declared_parts(members: &[proto::Member]) -> Vec<Problem> {
+    let is_declared = members.iter().any(|m| m.declared.as_ref().is_some_and(|list| !list.parts.is_empty()));
     per_member(members, |m, who| {
-        (Release::of(&m.version) == Some(Release::PREVIOUS) && !m.witness).then(|| {
+        let has_reported = !m.version.is_empty();
+        (is_declared && has_reported && m.declared.is_none() && !m.witness).then(|| {
             let summary = format!("in-service and returns ignore the declared ports and backends of {who}");
             Problem::new(Kind::BackendUnchecked, summary)
-                .because("vipd 0.6 does not report which of them it lacks")
+                .because("the report does not list them")
                 .with_remedy("upgrade vipd there")
+                .with_remark(
+                    "if vipd is up to date, the list does not fit into a report, so declare fewer parts",
+                )
         })
     })
 }
@@ -105,5 +110,5 @@ pub fn add_older_members(status: &mut proto::Status) {
             status.state = GroupState::Degraded.into();
         }
     }
-    not_upgraded(&status.members).into_iter().for_each(|warning| status.add_problem(warning));
+    without_declared_parts(&status.members).into_iter().for_each(|warning| status.add_problem(warning));
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
+use vipd_model::Release;
 use vipd_testkit::tool::tool;
 
 use crate::clients::Expect as _;
@@ -18,12 +19,9 @@ const CLIENTS: usize = 50;
 /// How late the routes take effect during a rolling upgrade.
 const LAG_MS: &str = "1500";
 
-/// The previous release, which is the only other version that works in a cluster with this one.
-const PREVIOUS: &str = "0.6";
-
 /// Returns the path at which `cluster/setup.sh released` has put `program` of the previous release.
 fn released(program: &str) -> PathBuf {
-    let path = tool("released").join(PREVIOUS).join(program);
+    let path = tool("released").join(Release::PREVIOUS.to_string()).join(program);
     assert!(path.exists(), "{} is missing: ./cluster/setup.sh released", path.display());
     path
 }
@@ -171,10 +169,9 @@ fn a_zonal_upgrade_resets_no_connection() {
     }
 }
 
-/// Version 0.6 reports no list of its declared parts.
 #[test]
 #[ignore = "release: it needs the previous release"]
-fn a_member_without_a_list_causes_no_move() {
+fn declared_parts_work_across_versions() {
     let declared =
         ["--set", "health.service_ports=[8080,8443]", "--set", r#"health.required_backends=["vip"]"#];
     let options = [&["--no-vipd"], &declared[..], &LONG_CHECK_TIMEOUT[..]].concat();
@@ -186,14 +183,10 @@ fn a_member_without_a_list_causes_no_move() {
     lab.restart_with(new, &programs_dir().join("vipd"));
     lab.assert_nothing_moves(&before);
 
-    assert!(lab.status(new).unwrap().has_problem("backend-unchecked", &old), "also under an older leader");
     lab.assert_transfer(&old, new);
-    let before = lab.wait_for_status(new, "it warns of the older members", |s| {
-        s.state == "steady"
-            && MEMBERS.into_iter().all(|m| s.has_problem("backend-unchecked", m) == (m != new))
+    let before = lab.wait_for_status(new, "it has no warning about the older members", |s| {
+        s.state == "steady" && MEMBERS.into_iter().all(|m| !s.has_problem("backend-unchecked", m))
     });
-    let (_, page) = lab.vipctl_json(new, &["status"]);
-    assert!(page.to_string().contains("in-service and returns ignore the declared ports"), "{page}");
     lab.haproxy_command(new, "disable frontend second");
     lab.gauge_is(new, "vipd_haproxy_proxies_down", Some("1"));
     lab.assert_nothing_moves(&before);
@@ -238,7 +231,7 @@ fn the_previous_vipctl_drives_this_version() {
         assert!(output.status.success(), "vipctl {arguments:?}: {output:?}");
         text(&output.stdout)
     };
-    assert!(vipctl(&["--version"]).starts_with(&format!("vipctl {PREVIOUS}.")));
+    assert!(vipctl(&["--version"]).starts_with(&format!("vipctl {}.", Release::PREVIOUS)));
     vipctl(&["in-service", "--all", "--wait", "30s"]);
     vipctl(&["transfer-leader", "--to", target]);
     lab.client_reaches(target);

@@ -229,8 +229,8 @@ pub fn install_haproxy(host: &Booted) {
 
 /// Follows docs/INSTALL.md, and the member's steps in docs/CERTIFICATES.md.
 fn install(admin: &Admin<'_>, host: &Booted, member: &str) {
-    host.put("/root/vipd_0.7.0-1_amd64.deb", &std::fs::read(package()).unwrap());
-    host.ok(&["dpkg", "--install", "/root/vipd_0.7.0-1_amd64.deb"]);
+    host.put("/root/vipd.deb", &std::fs::read(package()).unwrap());
+    host.ok(&["dpkg", "--install", "/root/vipd.deb"]);
     install_haproxy(host);
     host.ok(&["cp", &format!("/usr/share/doc/vipd/examples/{member}.toml"), "/etc/vipd/vipd.toml"]);
     // A user would make these changes in an editor.

@@ -13,13 +13,14 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-const RELEASES: [(&str, &[u8]); 6] = [
+const RELEASES: [(&str, &[u8]); 7] = [
     ("0.1", include_bytes!("released/0.1.binpb")),
     ("0.2", include_bytes!("released/0.2.binpb")),
     ("0.3", include_bytes!("released/0.3.binpb")),
     ("0.4", include_bytes!("released/0.4.binpb")),
     ("0.5", include_bytes!("released/0.5.binpb")),
     ("0.6", include_bytes!("released/0.6.binpb")),
+    ("0.7", include_bytes!("released/0.7.binpb")),
 ];
 
 /// Returns one line for each method, message, field and enum value.

@@ -1,7 +1,7 @@
 //! Warns of the declared parts that a member lacks, and of other backends that are down.
 
 use super::problems::may_serve;
-use vipd_api::advice::not_upgraded;
+use vipd_api::advice::without_declared_parts;
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
 use vipd_api::report::{read_declared, read_rejections};
@@ -14,7 +14,7 @@ pub(super) fn warnings(members: &[proto::Member]) -> Vec<Problem> {
     all.extend(per_member(serving(), wrong_bind));
     all.extend(per_member(serving(), proxies_down));
     all.extend(per_member(serving(), missing_backends));
-    all.extend(not_upgraded(members));
+    all.extend(without_declared_parts(members));
     all
 }
 

@@ -82,9 +82,10 @@ fn an_older_members_denial_is_shown_whole() {
 fn outdated_members_share_one_problem() {
     let mut scene = Scene::steady();
     let mut of_older_leader = scene.view().status();
-    for (name, version) in [("az-b", "0.6.0"), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
+    let previous = format!("{}.0", vipd_model::Release::PREVIOUS);
+    for (name, version) in [("az-b", previous.as_str()), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
         scene.receive_report(name, proto::Member { version: version.into(), ..standby(name) });
-        assert_eq!(scene.view().status().problems.is_empty(), version == "0.6.0");
+        assert_eq!(scene.view().status().problems.is_empty(), version == previous);
     }
     let (problem, status) = (scene.only_problem(), scene.view().status());
     assert_eq!((problem.key.as_str(), status.clients.as_str()), ("too-old", "served"));
@@ -95,6 +96,26 @@ fn outdated_members_share_one_problem() {
     for mut completed in [of_older_leader, status.clone()] {
         vipd_api::advice::add_older_members(&mut completed);
         assert_eq!((completed.state.as_str(), &completed.problems), ("degraded", &status.problems));
+    }
+}
+
+#[test]
+fn only_a_missing_list_of_declared_parts_is_a_warning() {
+    let port =
+        proto::DeclaredPart { kind: "port".into(), name: "443".into(), ..proto::DeclaredPart::default() };
+    let list = |parts: &[proto::DeclaredPart]| Some(proto::Declared { parts: parts.to_vec() });
+    let (some, none) = (list(&[port]), list(&[]));
+    for (at_b, at_c, is_warned) in [(None, &some, true), (some.clone(), &some, false), (None, &none, false)] {
+        let mut scene = Scene::steady();
+        let version = format!("{}.0", vipd_model::Release::PREVIOUS);
+        scene.receive_report("az-b", proto::Member { declared: at_b, version, ..standby("az-b") });
+        scene.receive_report("az-c", proto::Member { declared: at_c.clone(), ..standby("az-c") });
+        let warnings = scene.view().status().warnings.join("\n");
+        assert_eq!(
+            warnings.contains("ignore the declared ports and backends of az-b"),
+            is_warned,
+            "{warnings}"
+        );
     }
 }
 

@@ -453,9 +453,13 @@ fn findings_that_status_cannot_see_become_blockers() {
 
 #[test]
 fn a_check_that_is_denied_on_purpose_is_not_repeated() {
-    let repeats = |aws: &str, is_denied| {
-        super::blockers::ec2_interval(&config(&format!("{TWO_TABLES}\n{aws}")), is_denied).is_some()
+    let seconds = |aws: &str, is_denied| {
+        let interval = super::blockers::ec2_interval(&config(&format!("{TWO_TABLES}\n{aws}")), is_denied);
+        interval.map(|interval| interval.as_secs())
     };
     let ignore = "source_dest_check = \"ignore\"";
-    assert!(repeats("", true) && repeats(ignore, false) && !repeats(ignore, true));
+    assert_eq!(
+        [seconds("", true), seconds(ignore, false), seconds(ignore, true)],
+        [Some(600), Some(600), None]
+    );
 }

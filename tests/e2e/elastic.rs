@@ -231,6 +231,26 @@ fn the_policy_covers_unknown_interfaces() {
     assert!(policy.contains("123456789012:network-interface/*"), "{policy}");
 }
 
+/// Nobody runs `doctor`. Each member checks the gateway once a minute, and every 10 s while it is gone.
+#[test]
+fn status_notices_a_lost_gateway() {
+    let (lab, owner) = Lab::with_elastic_ip("eipgateway", &LONG_CHECK_TIMEOUT);
+    lab.wait_for_status(&owner, "served", |status| status.clients == "served");
+    lab.ok(&["ec2", "gateway", "off"]);
+    assert!(lab.get("internet", &format!("{}:8080", ELASTIC_IPS[0]), "/").is_err());
+    until("status suspects an outage, and names the gateway", BOUND * 9, || {
+        let (_, status) = lab.vipctl_json(&owner, &["status"]);
+        let is_named = status["problems"][0].as_str().is_some_and(|first| first.contains("internet gateway"));
+        holds(status["outage_suspected"] == true && is_named, || status["problems"].to_string())
+    });
+    lab.ok(&["ec2", "gateway", "on"]);
+    lab.reaches("internet", ELASTIC_IPS[0], &owner);
+    until("status says that the clients are served", BOUND * 3, || {
+        let status = lab.status(&owner)?;
+        holds(status.clients == "served", || status.problems.join("\n"))
+    });
+}
+
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn doctor_checks_the_elastic_ip_setup() {

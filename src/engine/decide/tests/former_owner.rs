@@ -239,10 +239,12 @@ fn a_frozen_haproxys_connections_are_closed() {
 }
 
 #[test]
-fn a_frozen_haproxy_releases_the_address() {
+fn a_brief_freeze_keeps_the_address() {
     let mut w = World::former_owner();
     w.haproxy_freezes();
-    w.run(secs(2));
+    w.run(ms(1_400));
+    assert_eq!((w.present.len(), w.reported_connections()), (1, Some(5)));
+    w.run(ms(200));
     assert!(w.present.is_empty());
 }
 

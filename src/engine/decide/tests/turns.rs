@@ -686,5 +686,6 @@ fn a_denied_table_causes_no_detour() {
     w.deny.insert(table("rtb-3"));
     w.peer("c", |p| (p.applied, p.healthy_peers) = (u64::MAX, [name("b")].into()));
     w.run(secs(15));
+    assert!(w.engine.route_error(&route("rtb-3")).is_some_and(|error| error.reason.contains("not allowed")));
     assert_eq!(w.transfers(), []);
 }

@@ -38,11 +38,12 @@ pub fn held(status: &proto::Status) -> Vec<Problem> {
         )
         .with_remedy("vipctl resume")
     });
-    let waits = status.waiting.as_ref().map(|proto::Waiting { to, left_ms, reason }| {
+    let waits = status.waiting.as_ref().map(|proto::Waiting { to, left_ms, reason, remedy }| {
         let (left, on) = (left_ms.div_ceil(1000), &status.seen_by);
         let summary =
             format!("the VIP waits {left} s on {on} (policy.min_hold_s) before it goes back to {to}");
-        let remedy = format!("vipctl transfer-leader --to {to} moves it now");
+        let remedy =
+            remedy.clone().unwrap_or_else(|| format!("vipctl transfer-leader --to {to} moves it now"));
         Problem::new(Kind::MoveWaits, summary).because(reason).of_members([on, to]).with_remedy(remedy)
     });
     paused.into_iter().chain(waits).collect()

@@ -223,7 +223,12 @@ mod tests {
             lease_remaining_ms: Some(tick),
             paused: false,
             paused_since: None,
-            waiting: Some(Waiting { to: "az-b".to_owned(), left_ms: tick, reason: "failback".to_owned() }),
+            waiting: Some(Waiting {
+                to: "az-b".to_owned(),
+                left_ms: tick,
+                reason: "failback".to_owned(),
+                remedy: None,
+            }),
         }
     }
 

@@ -14,9 +14,11 @@
 
 mod failures;
 pub mod gauges;
+mod held_moves;
 mod inputs;
 mod lease_low;
 mod log;
+mod parts;
 mod publish;
 mod reports;
 
@@ -28,10 +30,12 @@ use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::failures::Failures;
+use self::held_moves::HeldMoves;
 pub use self::inputs::Inputs;
 use self::inputs::Update;
 use self::lease_low::LeaseLow;
 use self::log::Lasting;
+use self::parts::Parts;
 use crate::metrics::Metrics;
 use crate::rpc::admin_handler::Query;
 use crate::rpc::http::Readiness;
@@ -115,6 +119,8 @@ pub struct Driver<C, N> {
     state_logged: vipd_model::Time,
     /// The target of the last move that was logged as waiting. Used to avoid logging the same move twice.
     waits_for: Option<Name>,
+    held_moves: HeldMoves,
+    parts: Parts,
     without_majority: Lasting,
     /// The members that do not answer, by name.
     silent: BTreeMap<Name, Lasting>,
@@ -213,6 +219,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             shown_in_quarantine: false,
             state_logged: clock::now(),
             waits_for: None,
+            held_moves: HeldMoves::default(),
+            parts: Parts::default(),
             without_majority: Lasting::default(),
             silent: BTreeMap::new(),
             failures: Failures::default(),
@@ -294,6 +302,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.exit = None;
         self.failures.observe(&event);
         let effects = self.engine.step(now, event);
+        // A change of the parts comes first in the journal, because it may be the reason for a move in the same step.
+        if effects.contains(&Effect::Announce) {
+            self.parts.log_changes(now.time, &self.engine);
+        }
         let has_effects = effects
             .iter()
             .any(|effect| !is_heartbeat || matches!(effect, Effect::Announce | Effect::Report(_)));
@@ -329,7 +341,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Update::Relay(view) => Event::Relay(view),
             Update::Health(checkup) => {
                 self.log_health(&checkup.health);
-                self.log_proxies(&checkup);
+                self.log_busy(&checkup);
                 Event::Health(checkup)
             }
             Update::Probes(view) => Event::Probed(view),

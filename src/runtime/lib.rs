@@ -5,6 +5,7 @@
 
 #![warn(unreachable_pub)]
 
+pub mod change_log;
 pub mod clock;
 pub mod dns;
 pub mod fault;

@@ -59,6 +59,16 @@ fn a_lost_port_fails_in_service_and_clients_return() {
     boot(&lab, &owner);
     until("the clients have the second port again", BOUND * 3, request);
     lab.client_reaches(&owner);
+
+    for standby in others(&owner) {
+        lab.wait_for_log(standby, r#"a declared part has changed parts="port 8443" from=none to=unbound"#);
+    }
+    let journals = others(&owner).into_iter().map(|standby| lab.vipd_log(standby)).collect::<String>();
+    let reason = format!("lacks port 8443, which the clients had on {owner} passed_over=");
+    assert!(
+        journals.lines().any(|line| line.contains("handing over") && line.contains(&reason)),
+        "{journals}"
+    );
 }
 
 #[test]

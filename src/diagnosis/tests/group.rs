@@ -76,7 +76,9 @@ fn three_members_in_three_zones_pass() {
 #[test]
 fn an_outdated_member_is_the_only_finding() {
     let mut status = status(three_members());
-    for (member, version) in status.members.iter_mut().zip(["0.6.0", "0.6.0", "0.3.0"]) {
+    for (member, version) in
+        status.members.iter_mut().zip([env!("CARGO_PKG_VERSION"), env!("CARGO_PKG_VERSION"), "0.3.0"])
+    {
         member.version = version.into();
     }
     vipd_api::advice::add_older_members(&mut status);
@@ -205,8 +207,12 @@ fn fault_62_differing_policies_and_delayed_moves_warn() {
         m.min_hold_s = Some(10);
     }
     members[1].min_hold_s = Some(0);
-    let waiting =
-        proto::Waiting { to: "az-b".into(), left_ms: 6001, reason: "failback: it is better".into() };
+    let waiting = proto::Waiting {
+        to: "az-b".into(),
+        left_ms: 6001,
+        reason: "failback: it is better".into(),
+        remedy: None,
+    };
     let found =
         problems(&proto::Status { waiting: Some(waiting), seen_by: "az-a".into(), ..status(members) });
     let waits =

@@ -5,15 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::Facts;
-use super::choice::evidence::standing::Standing;
+use super::choice::evidence::standing::{Standing, Standings};
 use super::choice::place::assignment::{Pool, Returns, Servers};
+use super::choice::place::next_servers::NextServers;
 use super::choice::place::reasons::Staying;
-use super::choice::place::servers::{NextServers, PossibleServers, ResourceState, Resources};
+use super::choice::place::servers::{PossibleServers, ResourceState, Resources};
 use super::owning::Owning;
 use super::proposal::Proposal;
 use super::swaps::record::Progress;
 use super::timing::{ASSIGNMENT_REVIEW_INTERVAL, FIRST_ASSIGNMENT_WAIT, OWNER_WAIT};
-use super::{Effect, Engine, Notice, Now};
+use super::{Effect, Engine, Notice, Now, Rationale};
 use crate::ledger::{Assignment, Cause, Claim, Command, Kind, Layout, Ledger, Reason};
 use vipd_model::{Epoch, Name, Observed, Resource, RouteKey, RouteTableId, Routing, Time, cut};
 
@@ -28,8 +29,8 @@ pub(super) struct Assigner {
     /// When the claim was applied. If this owner has to propose `AllUpgraded` first, `since` is reset at that point.
     since: Time,
     is_first: bool,
-    /// True from the time an operator requests a move of the Elastic IPs until EC2 accepts the new associations.
-    is_ordered: bool,
+    /// Why the Elastic IPs have to leave working servers. Set from the request until EC2 accepts the new associations.
+    order: Option<String>,
     /// The version and the servers of the last adopted assignment. The owner points the routes at these servers.
     followed: (u64, Servers),
     /// The time of the last review of the assignment, and the state of the members at that time.
@@ -38,6 +39,8 @@ pub(super) struct Assigner {
     is_outdated: bool,
     /// The resources that the last review left in place, although they have a motive to move.
     staying: Vec<Staying>,
+    /// The moves of the proposals since the last adopted assignment, by resource and target.
+    proposed: BTreeMap<(Resource, Name), Rationale>,
     upgrade: Proposal,
     assign: Proposal,
     confirm: Proposal,
@@ -49,9 +52,8 @@ impl Assigner {
     /// off the previous owner leaves the Elastic IPs of a third member alone.
     pub(super) fn begin(now: Time, claim: &Claim, ledger: &Ledger, fails_back: bool) -> Self {
         let assignment = &ledger.assignment;
-        let cause =
-            ledger.last_move().filter(|moved| moved.epoch == claim.epoch).and_then(|moved| moved.cause());
-        let is_ordered = match cause {
+        let moved = ledger.last_move().filter(|moved| moved.epoch == claim.epoch);
+        let is_ordered = match moved.and_then(|moved| moved.cause()) {
             Some(Cause::Operator) => true,
             Some(Cause::Drain | Cause::Membership | Cause::Return) => {
                 claim.previous.as_ref().is_some_and(|previous| assignment.has_server(previous))
@@ -63,11 +65,12 @@ impl Assigner {
             epoch: claim.epoch,
             since: now,
             is_first: claim.kind == Kind::First,
-            is_ordered: is_ordered && !assignment.is_zonal,
+            order: moved.filter(|_| is_ordered && !assignment.is_zonal).map(|moved| moved.reason.clone()),
             followed: (assignment.version, assignment.servers.clone()),
             reviewed: None,
             is_outdated: false,
             staying: Vec::new(),
+            proposed: BTreeMap::new(),
             upgrade: Proposal::new(now),
             assign: Proposal::new(now),
             confirm: Proposal::new(now),
@@ -83,7 +86,7 @@ impl Assigner {
     }
 
     pub(super) fn order(&mut self) {
-        (self.is_ordered, self.reviewed) = (true, None);
+        (self.order, self.reviewed) = (Some(Reason::asked().text), None);
     }
 
     /// Forces the assignment to be recomputed. Called when a swap or a read completes, because the result may change
@@ -112,9 +115,20 @@ impl Assigner {
         }
         let (version, before) = std::mem::replace(&mut self.followed, (newer.version, newer.servers.clone()));
         (self.reviewed, self.assign, self.confirm) = (None, Proposal::new(now), Proposal::new(now));
-        let news = newer.history.iter().filter(|entry| entry.version > version);
-        out.extend(news.map(|entry| Effect::Report(Notice::Reassigned(entry.clone()))));
-        Some(changes(&before, &newer.servers, me).map(|(resource, _)| resource.clone()).collect())
+        let is_in_history = newer.history.back().is_some_and(|entry| entry.version > version);
+        let mut moves: BTreeMap<(&Name, &Name), Vec<Resource>> = BTreeMap::new();
+        for Change { resource, from, to } in changes(&before, &newer.servers, me) {
+            moves.entry((from, to)).or_default().push(resource.clone());
+        }
+        let (proposed, changed) =
+            (std::mem::take(&mut self.proposed), moves.values().flatten().cloned().collect());
+        for ((from, to), resources) in moves {
+            let why =
+                merge(resources.iter().filter_map(|resource| proposed.get(&(resource.clone(), to.clone()))));
+            let (from, to) = (from.clone(), to.clone());
+            out.push(Effect::Report(Notice::Reassigned { from, to, resources, why, is_in_history }));
+        }
+        Some(changed)
     }
 
     /// Proposes a `Confirm` log entry, which records that EC2 shows each of `resources` pointing at its assigned
@@ -128,17 +142,37 @@ impl Assigner {
     }
 }
 
-/// Returns each resource whose server differs between `before` and `after`, paired with its previous server.
-fn changes<'a>(
-    before: &'a Servers,
-    after: &'a Servers,
-    owner: &'a Name,
-) -> impl Iterator<Item = (&'a Resource, &'a Name)> {
-    let losers = before
-        .keys()
-        .chain(after.keys())
-        .map(move |resource| (resource, before.get(resource).unwrap_or(owner)));
-    losers.filter(move |(resource, from)| after.get(*resource).unwrap_or(owner) != *from)
+/// A resource that goes from one member to another.
+struct Change<'a> {
+    resource: &'a Resource,
+    from: &'a Name,
+    to: &'a Name,
+}
+
+/// Compares two assignments. A resource that is not assigned follows the owner.
+fn changes<'a>(before: &'a Servers, after: &'a Servers, owner: &'a Name) -> impl Iterator<Item = Change<'a>> {
+    let resources: BTreeSet<&Resource> = before.keys().chain(after.keys()).collect();
+    let server = move |servers: &'a Servers, resource| servers.get(resource).unwrap_or(owner);
+    let change =
+        move |resource| Change { resource, from: server(before, resource), to: server(after, resource) };
+    resources.into_iter().map(change).filter(|change| change.from != change.to)
+}
+
+/// Joins the rationales of several resources, without repeating a sentence.
+fn merge<'a>(rationales: impl Iterator<Item = &'a Rationale>) -> Rationale {
+    let (mut reasons, mut passed_over) = (BTreeSet::new(), BTreeSet::new());
+    for rationale in rationales {
+        reasons.insert(rationale.reason.as_str());
+        passed_over.extend(rationale.passed_over.iter().cloned());
+    }
+    Rationale { reason: Vec::from_iter(reasons).join("; "), passed_over: Vec::from_iter(passed_over) }
+}
+
+/// The assignment that the ledger should have.
+pub(super) struct Review {
+    routing: Routing,
+    zones: BTreeMap<RouteTableId, Name>,
+    pub(super) next: NextServers,
 }
 
 impl Engine {
@@ -171,60 +205,77 @@ impl Engine {
         if assigner.reviewed.as_ref().is_some_and(is_reviewed) && !must_propose_again {
             return;
         }
-        let (command, staying) = self.next_assignment(now, facts, owning, &members);
+        let mut review = self.review(facts, &self.standings, owning, &members);
         let is_moving = (owning.swaps().unconfirmed())
             .any(|(route, record)| route.is_elastic() && record.progress() == Some(Progress::NotAccepted));
-        let assigner = owning.assigner_mut();
+        let (assigner, current) = (owning.assigner_mut(), &self.ledger.assignment);
         assigner.reviewed = Some((now.time, members));
-        (assigner.is_outdated, assigner.staying) = (command.is_some(), staying);
-        assigner.is_ordered &= assigner.is_outdated || is_moving;
-        if let Some(command) = command.filter(|_| assigner.assign.is_due(now.time)) {
-            out.push(assigner.assign.propose(now.time, command));
+        assigner.is_outdated = (review.routing, &review.zones, &review.next.servers)
+            != (self.routing(), &current.zones, &current.servers);
+        assigner.staying = std::mem::take(&mut review.next.staying);
+        if !assigner.is_outdated && !is_moving {
+            assigner.order = None;
+        }
+        if assigner.is_outdated && assigner.assign.is_due(now.time) {
+            out.push(self.propose_assignment(now, assigner, &review));
         }
     }
 
-    /// Returns the command that updates the ledger, if it is outdated, and the resources that stay in spite of a motive.
-    fn next_assignment(
+    /// Computes the next assignment. `facts` and `standings` may describe the cluster as an operator's order would leave it.
+    pub(super) fn review(
         &self,
-        now: Now,
         facts: &Facts<'_>,
+        standings: &Standings,
         owning: &Owning,
         members: &PossibleServers,
-    ) -> (Option<Command>, Vec<Staying>) {
-        let assigner = owning.assigner();
-        let (current, routing) = (&self.ledger.assignment, self.next_routing(facts, assigner));
+    ) -> Review {
+        let routing = self.next_routing(facts, owning.assigner());
         let zones = if routing == Routing::Zonal { self.table_zones() } else { BTreeMap::new() };
-        let NextServers { mut servers, staying } =
-            facts.next_servers(routing, members, &self.resources(routing, &zones, owning));
+        let mut next =
+            facts.next_servers(routing, standings, members, &self.resources(routing, &zones, owning));
         let adopted =
             if routing == Routing::Zonal { self.adopted_elastic_ips(owning) } else { Servers::new() };
-        servers.extend(adopted.clone());
-        if (routing, &zones, &servers) == (self.routing(), &current.zones, &current.servers) {
-            return (None, staying);
+        for (address, server) in adopted {
+            let from = self.ledger.server_of(&address).unwrap_or(&self.settings.me);
+            let reason = format!("somebody has moved an Elastic IP from {from} to another serving member");
+            next.moves.insert(address.clone(), Rationale::without_choice(reason));
+            next.servers.insert(address, server);
         }
-        let reason = |from: &Name| match self.standings.why_not_serving(facts, from) {
-            _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.word()),
-            Some(why) => why,
-            None if adopted.keys().any(|address| current.servers.get(address) == Some(from)) => {
-                format!("somebody has moved an Elastic IP from {from} to another serving member")
-            }
-            None if assigner.is_ordered => Reason::asked().text,
-            None if owning.refused().includes(from) => format!("EC2 refuses {from} as the target"),
-            None if !self.can_receive_elastic_ips(from) => format!("{from} cannot receive every Elastic IP"),
-            None if zones != current.zones => "the route tables or their zones have changed".to_owned(),
-            None => format!("{from} has stood in for another member"),
-        };
-        let losers: BTreeSet<&Name> =
-            changes(&current.servers, &servers, &self.settings.me).map(|(_, from)| from).collect();
+        Review { routing, zones, next }
+    }
+
+    /// The log entry has one reason for each member that loses resources. The journal gets the rest once the entry is applied.
+    fn propose_assignment(&self, now: Now, assigner: &mut Assigner, review: &Review) -> Effect {
+        let (Review { routing, zones, next }, current) = (review, &self.ledger.assignment);
+        let mut losses: BTreeMap<&Name, Vec<Rationale>> = BTreeMap::new();
+        for Change { resource, from, to } in changes(&current.servers, &next.servers, &self.settings.me) {
+            let dropped = || Rationale::without_choice(self.describe_change(resource, *routing));
+            let why = next.moves.get(resource).cloned().unwrap_or_else(dropped);
+            assigner.proposed.insert((resource.clone(), to.clone()), why.clone());
+            losses.entry(from).or_default().push(why);
+        }
+        let reason = |all: &[Rationale]| cut(&merge(all.iter()).reason, REASON_MAX);
         let command = Command::Assign {
             epoch: assigner.epoch,
             version: current.version,
             at: now.wall,
-            reasons: losers.into_iter().map(|from| (from.clone(), cut(&reason(from), REASON_MAX))).collect(),
-            layout: (routing == Routing::Zonal).then(|| Layout::new(&zones, &servers)),
-            elastic_ips: if routing == Routing::Single { servers.clone() } else { Servers::new() },
+            reasons: losses.iter().map(|(from, all)| ((*from).clone(), reason(all))).collect(),
+            layout: (*routing == Routing::Zonal).then(|| Layout::new(zones, &next.servers)),
+            elastic_ips: if *routing == Routing::Single { next.servers.clone() } else { Servers::new() },
         };
-        (Some(command), staying)
+        assigner.assign.propose(now.time, command)
+    }
+
+    /// The reason for a resource that enters the assignment, leaves it, or has another zone.
+    fn describe_change(&self, resource: &Resource, routing: Routing) -> String {
+        match resource {
+            _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.word()),
+            Resource::Table(_) => "the route tables or their zones have changed".to_owned(),
+            Resource::ElasticIp(_) if self.ledger.assignment.servers.contains_key(resource) => {
+                "the Elastic IP has left vip.elastic_ips".to_owned()
+            }
+            Resource::ElasticIp(_) => "the Elastic IP has had no member yet".to_owned(),
+        }
     }
 
     /// Returns the routing mode for the next assignment. The mode changes only when all reachable members, except
@@ -273,18 +324,24 @@ impl Engine {
                 .collect(),
             returns: Returns::WhenFit,
         };
-        let mut states = BTreeMap::new();
+        let (mut states, current) = (BTreeMap::new(), &self.ledger.assignment);
         for route in self.managed_routes() {
-            let is_assigned = match &route {
-                RouteKey::Overlay { table, .. } => zones.contains_key(table),
-                RouteKey::Elastic { .. } => self.can_assign(&route, routing, owning),
+            let (is_assigned, has_new_zone) = match &route {
+                RouteKey::Overlay { table, .. } => {
+                    (zones.contains_key(table), zones.get(table) != current.zones.get(table))
+                }
+                RouteKey::Elastic { .. } => (self.can_assign(&route, routing, owning), false),
             };
             if is_assigned {
-                states.entry(route.resource()).or_insert_with(|| self.resource_state(&route, owning));
+                states.entry(route.resource()).or_insert_with_key(|resource| {
+                    let is_changed = has_new_zone || !current.servers.contains_key(resource);
+                    let change = is_changed.then(|| self.describe_change(resource, routing));
+                    ResourceState { change, ..self.resource_state(&route, owning) }
+                });
             }
         }
         let zones = zones.values().collect::<BTreeSet<_>>().into_iter().map(pool).collect();
-        Resources { states, zones, is_ordered: owning.assigner().is_ordered }
+        Resources { states, zones, order: owning.assigner().order.clone() }
     }
 
     fn resource_state(&self, route: &RouteKey, owning: &Owning) -> ResourceState {
@@ -305,7 +362,7 @@ impl Engine {
         let blocked =
             server.filter(|server| self.is_read(route, owning) && self.is_undeliverable(route, server));
         let is_waiting = owning.swaps().is_waiting_for_ec2(&resource) || blocked.is_some();
-        let is_open = is_current && is_waiting && !owning.assigner().is_ordered;
+        let is_open = is_current && is_waiting && owning.assigner().order.is_none();
         let members = self.standings.iter().map(|(name, _)| name);
         // Ignore EC2's refusal of a member if the Elastic IP is still associated with that member. Leaving the address
         // in place needs no API call, so the refusal is no reason to move it.
@@ -320,6 +377,8 @@ impl Engine {
                 .filter(|name| route.is_elastic() && !self.can_receive(route, name))
                 .cloned()
                 .collect(),
+            is_undeliverable: blocked.is_some(),
+            change: None,
         }
     }
 

@@ -2,10 +2,11 @@
 //! leadership to a better owner.
 
 use super::choice::place::elected::{Elected, Election};
+use super::choice::place::passed_over::Pick;
 use super::move_times::MoveTimes;
 use super::owning::Owning;
 use super::proposal::Proposal;
-use super::{Effect, Engine, Notice, Now, RaftView, Stage};
+use super::{Effect, Engine, Notice, Now, RaftView, Rationale, Stage};
 use crate::ledger::{Claim, Command};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Time};
@@ -75,8 +76,11 @@ impl Engine {
         match self.facts().as_new_leader(&election) {
             Elected::Wait => {}
             Elected::Decline { reason, to } => {
-                let to = to.or_else(|| self.successor());
-                return self.yield_to(now, claiming, reason, to, out);
+                let (to, passed_over) = match to {
+                    Some(Pick { name, passed_over }) => (Some(name), passed_over),
+                    None => (self.successor(), Vec::new()),
+                };
+                return self.yield_to(now, claiming, Rationale { reason, passed_over }, to, out);
             }
             Elected::AwaitOwner => {
                 claiming.has_awaited_owner = true;
@@ -84,12 +88,16 @@ impl Engine {
                     let reason =
                         "the previous owner may still serve clients, and this member would serve them worse"
                             .to_owned();
-                    out.push(Effect::Report(Notice::NotClaiming { reason, to: None }));
+                    out.push(Effect::Report(Notice::NotClaiming {
+                        why: Rationale::without_choice(reason),
+                        to: None,
+                    }));
                 }
             }
             Elected::Claim => {
                 if !std::mem::replace(&mut claiming.reported_claiming, true) {
-                    out.push(Effect::Report(Notice::Claiming { term: self.term() }));
+                    let passed_over = self.facts().passed_over_by_claim();
+                    out.push(Effect::Report(Notice::Claiming { term: self.term(), passed_over }));
                 }
                 let (member, routes) = (me.clone(), self.managed_routes());
                 let claim = Command::Claim { member, term: self.term(), at: now.wall, routes };
@@ -103,7 +111,7 @@ impl Engine {
         &mut self,
         now: Now,
         mut claiming: Claiming,
-        reason: String,
+        why: Rationale,
         to: Option<Name>,
         out: &mut Vec<Effect>,
     ) -> Stage {
@@ -116,7 +124,7 @@ impl Engine {
         let target = to.as_ref().and_then(|n| self.raft.incarnation_of(n));
         if target.is_some() || !claiming.reported_not_claiming {
             claiming.reported_not_claiming = true;
-            out.push(Effect::Report(Notice::NotClaiming { reason, to }));
+            out.push(Effect::Report(Notice::NotClaiming { why, to }));
         }
         match target {
             Some(id) => {

@@ -127,9 +127,9 @@ impl Engine {
             Requested::Transfer { to, reason, mode: TransferMode::Do, by } => {
                 self.on_transfer_requested(now, request, to.as_ref(), reason, *by, out)
             }
-            Requested::Order(directive) => {
-                self.check_order(now, request, directive).map(|()| self.orders.add(now, request, directive))
-            }
+            Requested::Order(directive) => self
+                .check_order(now.time, request, directive)
+                .map(|()| self.orders.add(now, request, directive)),
             Requested::Rebalance => self.on_rebalance_requested(now, request, out),
             Requested::Members(change) => self.check_change(now, request, change).map(|next| match next {
                 Next::Change(change) => out.push(self.changing.begin(change, Some(request.id))),

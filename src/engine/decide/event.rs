@@ -10,8 +10,8 @@ use crate::decide::contacts::{Contact, ProbePlan, ProbeView};
 use crate::decide::membership::{Change, MemberChange};
 use crate::decide::relay_plan::{RelayPlan, RelayReport, RelayView};
 use crate::decide::stop::{Exit, Stop};
-use crate::decide::{Permit, PortVerdict, Tunable};
-use crate::ledger::{Command, Kind, Ledger, Phases, Reason, Reassignment};
+use crate::decide::{Permit, PortVerdict, Rationale, Tunable};
+use crate::ledger::{Command, Kind, Ledger, Phases, Reason};
 use vipd_model::route::{CloudError, Explanation, ObservedRoutes, Outcome, SubnetZones, Swap};
 use vipd_model::{
     AllocationId, Checkup, Declared, Disk, DiskProblem, EniId, Epoch, Health, HostNotice, Incarnation,
@@ -701,8 +701,10 @@ pub enum Notice {
     FallingSilent {
         term: Term,
     },
+    /// `passed_over` is empty unless an election moves the VIP.
     Claiming {
         term: Term,
+        passed_over: Vec<String>,
     },
     Owning {
         term: Term,
@@ -710,13 +712,15 @@ pub enum Notice {
     },
     /// This member leads, but does not claim the VIP.
     NotClaiming {
-        reason: String,
+        why: Rationale,
         to: Option<Name>,
     },
     HandingOver {
         to: Name,
-        reason: String,
+        why: Rationale,
     },
+    /// The handover is cancelled, because its target is no longer fit.
+    CalledOff(Refusal),
     TransferTriggered {
         to: Name,
     },
@@ -729,8 +733,15 @@ pub enum Notice {
         route: RouteKey,
         words: String,
     },
-    /// This owner's new assignment is in the ledger.
-    Reassigned(Reassignment),
+    /// This owner's new assignment is in the ledger, and takes `resources` from one member to another.
+    Reassigned {
+        from: Name,
+        to: Name,
+        resources: Vec<Resource>,
+        why: Rationale,
+        /// False for Elastic IPs that follow a move of the VIP, because the history has that move.
+        is_in_history: bool,
+    },
     /// The active routing mode has changed.
     Routing(Routing),
     /// EC2 does not allow this member to change a resource.

@@ -6,7 +6,7 @@ use super::choice::eligible::objections::TargetFilter;
 use super::choice::evidence::members::{Access, MemberState, Members, Report, is_healthy};
 use super::choice::evidence::strikes::Failure;
 use super::choice::place::owner::{OwnerState, Waits};
-use super::choice::place::reasons::{Hold, Staying};
+use super::choice::place::reasons::Staying;
 use super::choice::stuck::stranded::{RouteState, Target};
 use super::choice::{Facts, Local};
 use super::owning::Owning;
@@ -266,9 +266,14 @@ impl Engine {
         vip.into_iter().chain(owning.assigner().staying().iter().cloned()).collect()
     }
 
-    /// What holds the clients of `resource` on a member that fails. Only the owner knows.
-    pub fn hold(&self, resource: &Resource) -> Option<Hold> {
-        if self.is_owner() { self.facts().hold_of(&self.standings, resource) } else { None }
+    /// Like [`Self::staying`], but also covers a leader that must not own the VIP, and has nobody to give it to.
+    pub fn held_moves(&self, now: Time) -> Vec<Staying> {
+        let (Stage::Claiming(_), Some(why)) = (&self.stage, self.nobody_may_own()) else {
+            return self.staying(now);
+        };
+        let on = self.ledger.owner().unwrap_or(&self.settings.me).clone();
+        let motive = self.facts().why_not_serving().text;
+        vec![Staying { on, resources: Vec::new(), motive, why, has_own_problem: true }]
     }
 
     /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if

@@ -11,8 +11,8 @@ use super::elections::transfer_delay;
 use super::owning::Owning;
 use super::timing::{CALL_END_MARGIN, TRANSFER_INTERVAL};
 use super::{
-    Answer, Effect, Engine, Notice, Now, RaftView, Refusal, Request, RequestId, RequestedBy, Stage,
-    WhilePaused,
+    Answer, Effect, Engine, Notice, Now, RaftView, Rationale, Refusal, Request, RequestId, RequestedBy,
+    Stage, WhilePaused,
 };
 use crate::ledger::{Command, Kind, Reason};
 use vipd_model::mutant::{self, Mutant};
@@ -107,7 +107,7 @@ impl Engine {
         to: Option<&Name>,
         out: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
-        let to = self.target(now, to, request)?.name;
+        let to = self.target(now.time, to, request)?.name;
         let would = Answer::Would { from: self.ledger.owner().cloned(), to };
         out.push(Effect::Answer(request.id, Ok(would)));
         Ok(())
@@ -122,7 +122,7 @@ impl Engine {
         by: RequestedBy,
         out: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
-        let target = self.target(now, to, request)?;
+        let target = self.target(now.time, to, request)?;
         let left = self.too_soon(now);
         if by == RequestedBy::Operator && !left.is_zero() {
             let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -154,7 +154,7 @@ impl Engine {
     /// member.
     pub(super) fn target(
         &self,
-        now: Now,
+        now: Time,
         to: Option<&Name>,
         request: &Request,
     ) -> Result<Successor, Refusal> {
@@ -163,12 +163,12 @@ impl Engine {
     }
 
     /// Checks that a requested move or rebalance can start now.
-    fn may_move_now(&self, now: Now, while_paused: WhilePaused) -> Result<(), Refusal> {
+    fn may_move_now(&self, now: Time, while_paused: WhilePaused) -> Result<(), Refusal> {
         if let Some(w) = &self.transfers.watching {
             return Err(Refusal::UnderWay(w.to.clone()));
         }
         match &self.stage {
-            Stage::Owning(_) if self.has_lease(now.time) => {}
+            Stage::Owning(_) if self.has_lease(now) => {}
             Stage::Owning(_) => return Err(Refusal::NoQuorum),
             Stage::HandingOver(h) => return Err(Refusal::UnderWay(h.to.name.clone())),
             Stage::Idle => return Err(Refusal::NotLeader),
@@ -188,7 +188,7 @@ impl Engine {
         request: &Request,
         out: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
-        self.may_move_now(now, request.while_paused)?;
+        self.may_move_now(now.time, request.while_paused)?;
         if let Stage::Owning(owning) = &mut self.stage {
             owning.assigner_mut().order();
         }
@@ -207,7 +207,8 @@ impl Engine {
         // Close the gate first, so that no EC2 request can send any more of its body.
         self.published = None;
         out.insert(0, Effect::Gate(None));
-        out.push(Effect::Report(Notice::HandingOver { to: to.name.clone(), reason: reason.text.clone() }));
+        let why = Rationale { reason: reason.text.clone(), passed_over: to.passed_over.clone() };
+        out.push(Effect::Report(Notice::HandingOver { to: to.name.clone(), why }));
         let handover = HandingOver { owning, to, reason, since: now.time, recorded: None, failed: false };
         self.continue_handover(now, Box::new(handover), out)
     }
@@ -252,7 +253,7 @@ impl Engine {
         // report may predate them.
         let is_lag = |refusal: &Refusal| matches!(refusal, Refusal::Lagging(..));
         if let Some(refusal) = self.facts().check_successor(&h.to).err().filter(|refusal| !is_lag(refusal)) {
-            out.push(Effect::Report(Notice::NotClaiming { reason: refusal.to_string(), to: None }));
+            out.push(Effect::Report(Notice::CalledOff(refusal)));
             return self.call_off(now, *h, "the target is no longer fit", out);
         }
         match self.raft.incarnation_of(&h.to.name) {
@@ -314,8 +315,11 @@ impl Engine {
         // Prefer members that we have not tried yet.
         let was_asked =
             |name: &Name| self.raft.incarnation_of(name).is_some_and(|id| self.transfers.asked.contains(&id));
-        let unasked = facts.best_where(&TargetFilter::Any, |member| !was_asked(member.name()));
-        if let Some(to) = owner.or(unasked).or_else(|| facts.best(&TargetFilter::Any))
+        let best = |wanted: &dyn Fn(&Name) -> bool| {
+            facts.best_where(&TargetFilter::Any, |member| wanted(member.name()), "has been asked already")
+        };
+        let other = || best(&|name| !was_asked(name)).or_else(|| best(&|_| true));
+        if let Some(to) = owner.or_else(|| Some(other()?.name))
             && let Some(id) = self.raft.incarnation_of(&to)
         {
             self.trigger(id, out);

@@ -253,7 +253,7 @@ impl Engine {
         change: Change,
     ) -> Result<Next, Refusal> {
         if *leaver == self.settings.me {
-            self.target(now, None, request)?;
+            self.target(now.time, None, request)?;
             return Ok(Next::HandOver(request.as_transfer(Cause::Membership.reason(leaver, ""))));
         }
         // Refuse to remove the previous owner while this leader has not claimed the VIP. The routes still lead to that

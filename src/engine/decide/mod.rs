@@ -28,6 +28,7 @@
 //! methods for queries that span several parts. Only `step.rs`, `dispatch.rs` and the three stages mutate the engine.
 
 mod address;
+mod advice;
 mod assigning;
 mod backoff;
 mod choice;
@@ -73,9 +74,11 @@ mod zones;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use advice::{Advice, Force, Step, WayOut};
 pub use choice::evidence::members::Members;
 pub use choice::evidence::reachability::PortVerdict;
 pub use choice::evidence::verdict::Verdict;
+pub use choice::place::motives::Rationale;
 pub use choice::place::owner::Waits;
 pub use choice::place::reasons::{Hold, Staying};
 pub use contacts::{Contact, Ports, ProbePlan, ProbeView};

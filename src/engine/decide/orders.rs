@@ -122,14 +122,14 @@ impl Orders {
 impl Engine {
     pub(super) fn check_order(
         &self,
-        now: Now,
+        now: Time,
         request: &Request,
         directive: &Directive,
     ) -> Result<(), Refusal> {
         if self.raft.role != Role::Leader {
             return Err(Refusal::NotLeader);
         }
-        if !self.has_lease(now.time) {
+        if !self.has_lease(now) {
             return Err(Refusal::NoQuorum);
         }
         if self.orders.pending.len() >= PENDING_MAX {
@@ -170,7 +170,7 @@ impl Engine {
         // Ignore a pause here, because `check_order` already checked for one when the order arrived.
         let transfer =
             Request { while_paused: WhilePaused::Move, ..request.as_transfer(Cause::Drain.reason(me, "")) };
-        match self.target(now, None, &transfer) {
+        match self.target(now.time, None, &transfer) {
             Ok(_) => Ok(Some(transfer)),
             Err(refusal @ Refusal::UnderWay(_)) => Err(refusal),
             Err(refusal) => Err(Refusal::StillOwns(me.clone(), refusal.to_string())),

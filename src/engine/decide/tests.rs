@@ -1,6 +1,7 @@
 //! Tests of the engine in virtual time, one for each rule. `invariants` checks every step of every test.
 
 mod address;
+mod advice;
 mod assignment;
 mod call_outcomes;
 mod choose;
@@ -23,6 +24,7 @@ mod orders;
 mod permissions;
 mod random;
 mod ranking;
+mod rationale;
 mod reachability;
 mod reaching;
 mod recall;

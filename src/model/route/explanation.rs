@@ -34,6 +34,13 @@ impl Explanation {
     pub fn is_failure_of_ec2(&self) -> bool {
         self.cause.rsplit_once('/').is_some_and(|(_, code)| SERVER_ERRORS.contains(&code))
     }
+
+    /// Returns true if the account has used up a rate limit, which holds for calls from any machine.
+    pub fn is_throttling(&self) -> bool {
+        self.cause
+            .split_once('/')
+            .is_some_and(|(label, _)| label == CloudError::Throttled { action: "" }.label())
+    }
 }
 
 impl From<&str> for Explanation {
@@ -121,7 +128,9 @@ impl CloudError {
 
     fn remedy(&self) -> String {
         let remedy = match self {
-            Self::Throttled { action } => return format!("find in CloudTrail what else calls {action}"),
+            Self::Throttled { action } => {
+                return format!("find in CloudTrail what else calls {action}, and slow that program down");
+            }
             Self::Unauthorized { action, resource, message } => {
                 return denial::advice(action, resource, message);
             }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::Driver;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
-use vipd_engine::decide::{Change, Exit, Notice, Refusal, Waits};
-use vipd_engine::ledger::{Kind, Phases, Reassignment, cause};
+use vipd_engine::decide::{Change, Exit, Notice, Rationale, Refusal, Waits};
+use vipd_engine::ledger::{Kind, Phases, cause};
 use vipd_model::route::{Outcome, Swap};
 use vipd_model::{Checkup, EniId, Health, Member, Name, Observed, Resource, RouteKey, UPGRADE_ADVICE};
 
@@ -33,6 +33,18 @@ impl Lasting {
 /// omitted.
 pub(super) fn fields(route: &RouteKey) -> (impl tracing::Value, impl tracing::Value) {
     (tracing::field::display(route.resource()), route.vip().map(tracing::field::display))
+}
+
+/// The most route tables and Elastic IPs that one line names.
+const RESOURCES_NAMED: usize = 8;
+
+pub(super) fn first_of(resources: &[Resource]) -> Vec<&str> {
+    resources.iter().take(RESOURCES_NAMED).map(Resource::as_str).collect()
+}
+
+/// Joins `all` into the value of one field. The line omits the field if there is no sentence.
+fn sentences(all: &[String]) -> Option<String> {
+    (!all.is_empty()).then(|| all.join("; "))
 }
 
 fn noun(route: &RouteKey) -> &'static str {
@@ -120,21 +132,11 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
     }
 
-    /// Logs when HAProxy becomes busy, and when the number of proxies that are down changes.
-    pub(super) fn log_proxies(&self, newer: &Checkup) {
-        let before = self.engine.checkup();
-        match (&before.busy, &newer.busy) {
+    pub(super) fn log_busy(&self, newer: &Checkup) {
+        match (&self.engine.checkup().busy, &newer.busy) {
             (None, Some(why)) => tracing::warn!(%why, "HAProxy is busy, and new clients wait"),
             (Some(_), None) => tracing::info!("HAProxy is no longer busy"),
             (None, None) | (Some(_), Some(_)) => {}
-        }
-        let count = before.proxies_down.as_ref().map_or(0, |down| down.count);
-        match newer.proxies_down.as_ref().filter(|down| down.count != count) {
-            Some(down) if down.count > 0 => {
-                tracing::warn!(why = %down.why, "HAProxy cannot serve every client")
-            }
-            Some(_) => tracing::info!("every frontend and backend of HAProxy is up"),
-            None => {}
         }
     }
 
@@ -159,18 +161,23 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     "clients' packets have followed the routes: the last one entered here this long after EC2 showed the change"
                 );
             }
-            Notice::Claiming { term } => tracing::info!(%term, "elected: claiming the VIP"),
+            Notice::Claiming { term, passed_over } => {
+                tracing::info!(%term, passed_over = sentences(&passed_over), "elected: claiming the VIP");
+            }
             Notice::LeaderDied { term, place } => {
                 tracing::info!(%term, place, "the owner's vipd has exited: asking for votes");
             }
             Notice::Owning { term, epoch } => tracing::info!(%term, %epoch, "this member owns the VIP"),
-            Notice::NotClaiming { reason, to: Some(to) } => {
-                tracing::warn!(%reason, %to, "not claiming the VIP: handing over");
+            Notice::NotClaiming { why: Rationale { reason, passed_over }, to: Some(to) } => {
+                tracing::warn!(%reason, %to, passed_over = sentences(&passed_over), "not claiming the VIP: handing over");
             }
-            Notice::NotClaiming { reason, to: None } => {
+            Notice::NotClaiming { why: Rationale { reason, .. }, to: None } => {
                 tracing::warn!(%reason, "not claiming the VIP, although no other member is allowed to own it")
             }
-            Notice::HandingOver { to, reason } => tracing::info!(%to, %reason, "handing over"),
+            Notice::HandingOver { to, why: Rationale { reason, passed_over } } => {
+                tracing::info!(%to, %reason, passed_over = sentences(&passed_over), "handing over");
+            }
+            Notice::CalledOff(reason) => tracing::warn!(%reason, "the handover is called off"),
             Notice::TransferTriggered { to } => tracing::info!(%to, "the next owner is being elected"),
             Notice::Repair { swap } => {
                 self.adapters.metrics.repairs.inc();
@@ -200,10 +207,17 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Notice::Denied { resource: Resource::ElasticIp(allocation), why } => {
                 tracing::error!(%allocation, %why, "EC2 does not let this member associate an Elastic IP");
             }
-            Notice::Reassigned(Reassignment { from, to, resources, count, reason, .. }) => {
-                self.adapters.metrics.reassignments.inc();
-                let first: Vec<&str> = resources.iter().map(Resource::as_str).collect();
-                tracing::info!(%from, %to, count, ?first, %reason, "routes go to another member");
+            Notice::Reassigned {
+                from,
+                to,
+                resources,
+                why: Rationale { reason, passed_over },
+                is_in_history,
+            } => {
+                self.adapters.metrics.reassignments.inc_by(is_in_history.into());
+                let (count, first, passed_over) =
+                    (resources.len(), first_of(&resources), sentences(&passed_over));
+                tracing::info!(%from, %to, count, ?first, %reason, passed_over, "routes go to another member");
             }
             Notice::Routing(routing) => tracing::info!(routing = routing.word(), "the routing has changed"),
             Notice::Contended { route, times } => {

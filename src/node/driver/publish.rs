@@ -29,14 +29,16 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.adapters.stamp.send_if_modified(|old| std::mem::replace(old, stamp) != stamp);
     }
 
-    /// Logs delayed moves, loss of quorum and unresponsive members, at most once a second.
+    /// Logs changed parts, delayed moves, loss of quorum and unresponsive members, at most once a second.
     pub(super) fn log_state(&mut self) {
         let now = clock::now();
         if now.since(self.state_logged) < Duration::from_secs(1) {
             return;
         }
         self.state_logged = now;
+        self.parts.log_changes(now, &self.engine);
         self.log_waiting_move(now);
+        self.held_moves.log_changes(now, &self.engine);
         self.failures.follow_routes(&self.engine);
         self.measure_move();
         self.log_silence();

@@ -1,5 +1,6 @@
 //! The state of the group as operators see it.
 
+mod advice;
 mod certificates;
 mod clients;
 mod declared;
@@ -126,7 +127,7 @@ impl View<'_> {
             route_repairs: d.repairs(),
             paused: paused_since.is_some(),
             paused_since,
-            waiting: d.waits(self.now).map(waiting),
+            waiting: d.waits(self.now).map(|waits| self.waiting(waits)),
             lease_remaining_ms: d.open_permit().map(|p| millis(p.deadline().since(self.now))),
             ..proto::Status::default()
         };
@@ -261,11 +262,15 @@ impl View<'_> {
         }
         self.engine.peers().get(name)?.eni.as_ref().map(ToString::to_string)
     }
-}
 
-fn waiting(waits: Waits) -> proto::Waiting {
-    let Waits { to, left, reason } = waits;
-    proto::Waiting { to: to.to_string(), left_ms: millis(left), reason }
+    fn waiting(&self, Waits { to, left, reason }: Waits) -> proto::Waiting {
+        proto::Waiting {
+            remedy: Some(self.end_of_wait(&to)),
+            to: to.to_string(),
+            left_ms: millis(left),
+            reason,
+        }
+    }
 }
 
 fn millis(d: Duration) -> u64 {

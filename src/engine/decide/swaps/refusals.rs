@@ -40,10 +40,6 @@ impl RefusedTargets {
         self.0.is_empty()
     }
 
-    pub(crate) fn includes(&self, target: &Name) -> bool {
-        self.0.keys().any(|(_, refused)| refused == target)
-    }
-
     pub(crate) fn of(&self, now: Time, resource: &Resource) -> BTreeSet<Name> {
         let counts = |(count, last): &(u32, Time)| {
             *count >= REFUSALS_IN_A_ROW && now.since(*last) < TARGET_RETRY && !mutant::on(Mutant::NextTarget)

@@ -42,12 +42,13 @@ fn decision(source: Source, of_b: &[Change], of_c: &[Change]) -> String {
         changes.iter().for_each(|change| change(&mut offer));
         offer
     };
-    match choose(&source, &[offer(&names[0], of_b), offer(&names[1], of_c)], Clone::clone) {
-        Decision::Move { to, motive } => format!("{} for {motive:?}", to.name),
+    match choose(&source, &[offer(&names[0], of_b), offer(&names[1], of_c)], |_| ()) {
+        Decision::Move { to, motive, .. } => format!("{} for {motive:?}", to.name),
         Decision::Wait { to, left, .. } => format!("{} in {left:?}", to.name),
         Decision::Stay(Stay::NoTarget { objections, .. }) => {
             format!("{:?}", objections.iter().map(|(_, objection)| objection).collect::<Vec<_>>())
         }
+        Decision::Stay(Stay::Kept { keep, .. }) => format!("Kept({keep:?})"),
         Decision::Stay(stay) => format!("{stay:?}"),
     }
 }

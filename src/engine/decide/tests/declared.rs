@@ -19,7 +19,7 @@ pub(super) fn shop(state: PartState) -> Declared {
     list([(SHOP, state)])
 }
 
-fn expected(state: PartState) -> Declared {
+pub(super) fn expected(state: PartState) -> Declared {
     [DeclaredPart { part: SHOP, state, is_expected: true }].into_iter().collect()
 }
 

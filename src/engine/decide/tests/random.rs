@@ -486,7 +486,7 @@ fn kind_of(effect: &Effect) -> &'static str {
         Effect::Answer(_, Err(Refusal::Elsewhere(..))) => "elsewhere",
         Effect::Answer(_, Err(_)) => "refused",
         Effect::Report(Notice::Repair { .. }) => "repair",
-        Effect::Report(Notice::HandingOver { reason, .. }) if reason.starts_with("failback") => "failback",
+        Effect::Report(Notice::HandingOver { why, .. }) if why.reason.starts_with("failback") => "failback",
         Effect::LimitAddress(..) => "limit address",
         Effect::Relay(_) | Effect::Probe(_) | Effect::Announce => "relay",
         Effect::RestoreAddress(_) => "restore address",

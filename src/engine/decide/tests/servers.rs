@@ -19,7 +19,7 @@ fn private_ips(who: &str) -> [Ipv4Addr; 2] {
     [11, 12].map(|host| Ipv4Addr::new(10, 0, who.as_bytes()[0], host))
 }
 
-fn reports(w: &mut World, who: &str, change: impl FnOnce(&mut Peer)) {
+pub(super) fn reports(w: &mut World, who: &str, change: impl FnOnce(&mut Peer)) {
     w.reports(who, |peer| {
         peer.private_ips = allocations().into_iter().zip(private_ips(who)).collect();
         change(peer);
@@ -27,7 +27,7 @@ fn reports(w: &mut World, who: &str, change: impl FnOnce(&mut Peer)) {
 }
 
 /// Returns one letter for each associated Elastic IP: the member at which EC2 shows it.
-fn servers(w: &World) -> String {
+pub(super) fn servers(w: &World) -> String {
     let enis = w.cloud.elastic_ips.values().filter_map(|ip| Some(&ip.association.as_ref()?.eni));
     enis.map(|eni| eni.as_str().trim_start_matches("eni-")).collect()
 }
@@ -36,11 +36,11 @@ fn unknown(peer: &mut Peer) {
     peer.health = Health::Unknown("no verdict".into());
 }
 
-fn group() -> World {
+pub(super) fn group() -> World {
     group_with(Routing::Zonal)
 }
 
-fn group_with(routing: Routing) -> World {
+pub(super) fn group_with(routing: Routing) -> World {
     let mut w = World::with(|setup| {
         zonal(setup);
         (setup.elastic_ips, setup.tunable.routing) = (allocations().into(), routing);

@@ -8,7 +8,7 @@ use crate::ledger::Command;
 use vipd_model::*;
 
 fn staying(w: &World) -> Vec<String> {
-    let line = |Staying { on, resources, why }| {
+    let line = |Staying { on, resources, why, .. }| {
         let ids: Vec<String> = resources.iter().map(Resource::to_string).collect();
         format!("[{}] on {on}: {why}", ids.join(", "))
     };
@@ -33,7 +33,8 @@ fn an_unhealthy_owner_names_each_objection() {
     w.unhealthy();
     assert_eq!(staying(&w), ["[] on a: b is unhealthy; c is drained"]);
     w.apply(Term(2), &Command::Pause { at: WallMs(1) });
-    assert!(staying(&w).is_empty(), "status reports the pause itself");
+    assert_eq!(staying(&w), ["[] on a: the cluster is paused"]);
+    assert!(w.engine.staying(w.now)[0].has_own_problem, "status reports the pause itself");
 }
 
 #[test]

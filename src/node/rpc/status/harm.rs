@@ -25,6 +25,15 @@ pub(super) struct Harm {
     pub problem: Problem,
 }
 
+impl Harm {
+    /// Returns true if the clients of `server` may meet this harm on `other` too, although `other` does not show it. A member
+    /// without clients turns none away, even if the same backend is down there.
+    pub(super) fn may_recur(&self, server: &proto::Member, other: &proto::Member) -> bool {
+        let is_rejection = self.impact == Impact::Partial && self.problem.kind() == Kind::ProxiesDown;
+        is_rejection && (other.proxies_down.is_none() || other.proxies_down >= server.proxies_down)
+    }
+}
+
 /// Returns the worst harm that `problems` do to the clients of `vip` on `member`.
 pub(super) fn worst(problems: &[Problem], member: &proto::Member, vip: &proto::VipRoutes) -> Option<Harm> {
     let own = problems.iter().filter(|problem| problem.members.contains(&member.name));

@@ -2,8 +2,9 @@
 //! why the VIP is not moving. The remedy is the step that ends the outage soonest.
 
 use super::View;
+use super::advice::{NO_ALTERNATIVE, command, release_step, undrain_step};
 use super::clients::{JudgedRoute, Target};
-use super::harm::{self, Impact};
+use super::harm::Impact;
 use super::ports::closed_port;
 use super::problems::{WAIT_FOR_EC2, not_healthy};
 use vipd_api::problem::{Kind, Names};
@@ -12,10 +13,9 @@ use vipd_api::rescue;
 use vipd_api::routes::{CREATE_BY_SCRIPT, in_words, key};
 use vipd_api::words::RouteState;
 use vipd_config::OnQuorumLoss;
-use vipd_engine::decide::{Hold, Verdict};
+use vipd_engine::decide::{Advice, Force, Verdict, WayOut};
+use vipd_model::Name;
 use vipd_model::route::Explanation;
-
-const NO_ALTERNATIVE: &str = "no other member can serve, so a move would not help";
 
 impl View<'_> {
     /// Returns the error from this member's failed attempt to change `route`. Returns `None` if this member is not the
@@ -68,7 +68,7 @@ impl View<'_> {
         };
         let summary = format!("{result}: {subject} {}", end.summary);
         let outage = Problem { summary, ..end.clone() }.of_resources(tables());
-        Some(self.with_obstacle(outage, members, &self.better_members(members, problems, first), first))
+        Some(self.with_obstacle(outage, members, &self.refuges(members, problems, first), first))
     }
 
     /// Describes what is wrong with a route's target. The summary is a predicate, whose subject is the route.
@@ -119,10 +119,9 @@ impl View<'_> {
                 self.vip_interface_of(m),
                 if judged.vip.address.contains(':') { " nodad preferred_lft 0" } else { "" }
             )),
-            // The port of a frozen HAProxy answers too, and only an operator can tell the difference.
-            Verdict::Silent if self.keeps_table_while_silent(m, judged.route) => at("which is silent")
-                .with_remedy(format!("if its clients fail: vipctl drain {}", m.name))
-                .with_remark("its service port still answers"),
+            Verdict::Silent if self.keeps_table_while_silent(m, judged.route) => {
+                at("which is silent").with_remark("its service port still answers")
+            }
             Verdict::Silent => at("which is silent"),
             Verdict::Ineligible => {
                 at("which is not allowed to become the owner").because_of(&m.explain_ineligibility())
@@ -152,7 +151,7 @@ impl View<'_> {
         &self,
         mut outage: Problem,
         members: &[proto::Member],
-        better: &[&proto::Member],
+        refuges: &[Name],
         judged: &JudgedRoute<'_>,
     ) -> Problem {
         // The same clients would fill the next HAProxy.
@@ -160,7 +159,7 @@ impl View<'_> {
             return outage;
         }
         if !self.has_quorum() {
-            return self.without_majority(outage, members, better, judged);
+            return self.without_majority(outage, members, refuges, judged);
         }
         if self.is_contended(judged.vip, judged.route) {
             return Problem { remarks: Vec::new(), ..outage }
@@ -177,9 +176,18 @@ impl View<'_> {
                 (Some(step), Target::Member(_, Verdict::NoAddress)) => outage.then(&step),
                 (Some(step), _) => Problem { remarks: Vec::new(), ..outage }.with_remedy(step),
                 (None, Target::Harmed(member, _) | Target::Member(member, Verdict::PortClosed)) => {
-                    match self.step_off(member, members, better) {
-                        Some(step) => outage.first(&step),
-                        None => outage.with_remark(NO_ALTERNATIVE),
+                    with_way_out(outage, self.way_out(judged, member, refuges), judged)
+                }
+                // The port of a frozen HAProxy answers too, and only an operator can tell the difference.
+                (
+                    None,
+                    Target::Member(member, Verdict::Silent) | Target::Presumed(member, Verdict::Silent),
+                ) if self.keeps_table_while_silent(member, judged.route) => {
+                    match self.way_out(judged, member, refuges) {
+                        Some(WayOut::Command(advice)) => {
+                            outage.first(&format!("if its clients fail: {}", command(&advice, "")))
+                        }
+                        way_out => with_way_out(outage, way_out, judged),
                     }
                 }
                 (None, _) if hold.is_some() => outage.with_remark(NO_ALTERNATIVE),
@@ -192,7 +200,7 @@ impl View<'_> {
         if error.is_failure_of_ec2() {
             return outage.because_of(error).then(WAIT_FOR_EC2);
         }
-        let outage = self.with_manual_change(outage.because_of(error), members, judged);
+        let outage = self.with_manual_change(outage.because_of(error), members, judged, error);
         // With zonal routing, a member can make the calls without serving any client.
         let is_zonal = self.engine.ledger().assignment.is_zonal;
         match (release, self.engine.members().drained_caller().filter(|_| is_zonal)) {
@@ -209,10 +217,10 @@ impl View<'_> {
         &self,
         outage: Problem,
         members: &[proto::Member],
-        better: &[&proto::Member],
+        refuges: &[Name],
         judged: &JudgedRoute<'_>,
     ) -> Problem {
-        let is_best_place = judged.impact == Impact::Partial && better.is_empty();
+        let is_best_place = judged.impact == Impact::Partial && refuges.is_empty();
         if is_best_place || matches!(judged.target, Target::Member(_, Verdict::NoAddress)) {
             return outage;
         }
@@ -224,7 +232,7 @@ impl View<'_> {
         };
         let survivors = members.iter().filter(is_survivor);
         let survivor = survivors.min_by_key(|m| {
-            (!better.iter().any(|other| other.name == m.name), m.name != self.config.member.as_str())
+            (!refuges.iter().any(|name| name.as_str() == m.name), m.name != self.config.member.as_str())
         });
         let Some(step) = survivor.map(|survivor| rescue::without_majority(&survivor.name)) else {
             return outage
@@ -232,74 +240,39 @@ impl View<'_> {
         };
         // The fault may be on our side, and the others may serve the clients beyond a partition.
         let condition = if outage.kind() == Kind::NotServed { "" } else { "if clients get no answer, " };
-        outage.first(&format!("{condition}{step}"))
+        let outage = outage.first(&format!("{condition}{step}"));
+        match self.engine.read_error().filter(|error| error.is_throttling()) {
+            Some(error) => outage.first(&format!("EC2 throttles the account: {}", error.remedy)),
+            None => outage,
+        }
     }
 
-    /// Advises first to make the change by hand that the owner cannot make.
+    /// Advises first to make the change by hand that the owner cannot make, unless EC2 would throttle that call too.
     fn with_manual_change(
         &self,
         outage: Problem,
         members: &[proto::Member],
         judged: &JudgedRoute<'_>,
+        error: &Explanation,
     ) -> Problem {
         if self.awaits_new_route(judged) {
             // The error already has the command that creates the route.
             return if self.config.is_set_up_by_init { outage.first(CREATE_BY_SCRIPT) } else { outage };
         }
         let server = members.iter().find(|m| Some(&m.name) == judged.route.member.as_ref());
-        if server.is_some_and(|m| m.reachable && rescue::can_serve(m)) {
-            return outage.first(rescue::WITH_MAJORITY);
-        }
-        outage
-    }
-
-    /// Returns the command that moves the clients off `server`, where the engine sees no motive to move them. The engine does
-    /// not know every harm, so the command names the target unless all other members are `better`.
-    fn step_off(
-        &self,
-        server: &proto::Member,
-        members: &[proto::Member],
-        better: &[&proto::Member],
-    ) -> Option<String> {
-        let target = better.iter().min_by_key(|m| m.drained)?;
-        let ledger = self.engine.ledger();
-        let force = if ledger.paused.is_some() { " --force" } else { "" };
-        let others = members.iter().filter(|m| m.name != server.name && m.reachable && rescue::can_serve(m));
-        Some(if target.drained {
-            undrain_step(&target.name)
-        } else if others.count() > better.len() && !ledger.assignment.is_zonal {
-            format!("vipctl transfer-leader --to {}{force}", target.name)
+        if !server.is_some_and(|m| m.reachable && rescue::can_serve(m)) {
+            outage
+        } else if error.is_throttling() {
+            outage.then(rescue::WHILE_THROTTLED)
         } else {
-            format!("vipctl drain {}{force}", server.name)
-        })
+            outage.first(rescue::WITH_MAJORITY)
+        }
     }
 
     /// Returns true if the route is missing, and only an operator may create it.
     fn awaits_new_route(&self, judged: &JudgedRoute<'_>) -> bool {
         let is_missing = judged.route.state() == RouteState::Missing && judged.vip.allocation.is_none();
         is_missing && !self.config.aws.create_missing
-    }
-
-    /// Returns the members that would serve every client of the route. Ignores a drain.
-    fn better_members<'m>(
-        &self,
-        members: &'m [proto::Member],
-        problems: &[Problem],
-        judged: &JudgedRoute<'_>,
-    ) -> Vec<&'m proto::Member> {
-        let states = self.engine.members();
-        // A member without clients turns none away, even if the same backend is down there.
-        let may_share_fault = |m: &proto::Member| match &judged.target {
-            Target::Harmed(server, harm)
-                if harm.impact == Impact::Partial && harm.problem.kind() == Kind::ProxiesDown =>
-            {
-                m.proxies_down.is_none() || m.proxies_down >= server.proxies_down
-            }
-            _ => false,
-        };
-        let healthy =
-            members.iter().filter(|m| states.named(&m.name).is_some_and(|state| states.could_serve(state)));
-        healthy.filter(|m| harm::worst(problems, m, judged.vip).is_none() && !may_share_fault(m)).collect()
     }
 
     /// If an EC2 error is blocking the owner, returns the failed action ("change the route" or "read the routes") and
@@ -315,17 +288,20 @@ fn points_to(kind: Kind, member: &proto::Member, state: &str) -> Problem {
     Problem::new(kind, format!("points to {}, {state}", member.name)).of_members([&member.name])
 }
 
-/// Returns the step that lets the engine move the clients, if an operator's order holds them.
-fn release_step(hold: &Hold) -> Option<String> {
-    match hold {
-        Hold::Pause { target } => {
-            Some(format!("{target} could serve, but the cluster is paused: vipctl resume"))
+/// Adds the engine's advice for clients that it sees no motive to move.
+fn with_way_out(outage: Problem, way_out: Option<WayOut>, judged: &JudgedRoute<'_>) -> Problem {
+    let is_backend =
+        matches!(&judged.target, Target::Harmed(_, harm) if harm.problem.kind() == Kind::ProxiesDown);
+    match way_out {
+        // vipd moves clients by itself for a required backend. Any other one may matter less than what the move costs.
+        Some(WayOut::Command(advice @ Advice { force: Force::Costs(_), .. })) if is_backend => {
+            outage.then(&command(&advice, ""))
         }
-        Hold::Drain { target } => Some(undrain_step(target.as_str())),
-        Hold::NoTarget => None,
+        Some(WayOut::Command(advice)) => outage.first(&command(&advice, "")),
+        Some(WayOut::Undrain(name)) => outage.first(&undrain_step(&name)),
+        Some(WayOut::Refused { target, why }) => outage
+            .with_remark(format!("{target} could serve, but no command moves the clients there now: {why}")),
+        Some(WayOut::Nowhere) => outage.with_remark(NO_ALTERNATIVE),
+        None => outage,
     }
-}
-
-fn undrain_step(name: &str) -> String {
-    format!("{name} could serve, but an operator has drained it: vipctl undrain {name}")
 }

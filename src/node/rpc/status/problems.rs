@@ -74,7 +74,8 @@ impl View<'_> {
     /// Explains why clients stay on a member that they should leave.
     fn why_nothing_moves(&self) -> Vec<Problem> {
         let Some(why) = self.engine.nobody_may_own() else {
-            return self.engine.staying(self.now).into_iter().map(staying).collect();
+            let all = self.engine.staying(self.now).into_iter();
+            return all.filter(|clients| !clients.has_own_problem).map(staying).collect();
         };
         let summary = "no member is allowed to own the VIP, so the routes stay as they are";
         let problem = Problem::new(Kind::NoEligibleOwner, summary);
@@ -283,7 +284,7 @@ impl View<'_> {
     }
 }
 
-fn staying(Staying { on, resources, why }: Staying) -> Problem {
+fn staying(Staying { on, resources, why, .. }: Staying) -> Problem {
     let ids = Names::of(&resources);
     let subject = if resources.is_empty() { "the VIP".to_owned() } else { ids.to_string() };
     let summary = format!("{subject} {} on {on}", ids.pick("stays", "stay"));

@@ -106,7 +106,21 @@ impl Facts<'_> {
             .0
             .iter()
             .filter(|(resource, loss)| loss.server == *self.me() && follows_vip(resource));
-        here.filter_map(|(resource, loss)| self.regain_wait(resource, name).zip(loss.parts.first())).min()
+        let regain = |resource| Some((self.regain_wait(resource, name)?, self.lost_part(resource)?.0));
+        here.filter_map(|(resource, _)| regain(resource)).min()
+    }
+
+    /// A part that the clients of `resource` have lost, and the member on which they had it. Prefers a part that they would
+    /// regain there.
+    pub(crate) fn lost_part(&self, resource: &Resource) -> Option<(&Part, &Name)> {
+        let loss = self.losses.0.get(resource)?;
+        let part = loss.parts.iter().min_by_key(|part| !self.would_regain(loss, part))?;
+        Some((part, &loss.former))
+    }
+
+    fn would_regain(&self, loss: &Loss, part: &Part) -> bool {
+        let lists = self.list_of(&loss.former).zip(self.list_of(&loss.server));
+        lists.is_some_and(|(there, here)| here.state(part).is_lacking() && there.state(part).works())
     }
 
     /// The assignment stores no cause. But a member that serves, and stays, loses a resource only because somebody wants that.
@@ -127,12 +141,12 @@ impl Facts<'_> {
 
     /// Returns `loss` without the parts that its server has gained, or that the operator has retired.
     fn rest_of(&self, mut loss: Loss) -> Option<Loss> {
-        let (there, here) = (self.list_of(&loss.former)?, self.list_of(&loss.server)?);
+        let (_, here) = self.list_of(&loss.former).zip(self.list_of(&loss.server))?;
         loss.parts.retain(|part| here.get(part).is_some_and(|entry| !entry.state.works()));
         let is_fit = |member: &MemberState<'_>| {
             member.is_reporting() && !member.is_stopping() && member.service() == Service::Healthy
         };
-        let would_regain = |part: &Part| here.state(part).is_lacking() && there.state(part).works();
+        let would_regain = |part: &Part| self.would_regain(&loss, part);
         let is_ready =
             self.members.get(&loss.former).is_some_and(is_fit) && loss.parts.iter().any(would_regain);
         loss.ready_since = is_ready.then(|| loss.ready_since.unwrap_or(self.now));

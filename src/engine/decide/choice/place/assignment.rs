@@ -11,7 +11,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::choose::{Decision, Obstacle, Offer, Source, choose};
+use super::choose::{Decision, Motive, Obstacle, Offer, Source, choose};
+use super::passed_over::{Demerit, Tie};
 use super::possible_server::PossibleServer;
 use crate::decide::choice::evidence::members::Departure;
 use vipd_model::{Name, Resource};
@@ -49,47 +50,55 @@ pub(crate) struct Candidates<'a> {
 
 pub(crate) struct Assigned<'a> {
     pub servers: Servers,
-    /// Why each resource that keeps its server does so.
-    pub kept: Vec<(&'a Resource, Decision<'a>)>,
+    /// The decision by which each resource has got its server, or keeps it.
+    pub decisions: BTreeMap<&'a Resource, Decision<'a>>,
 }
+
+const MORE_LOAD: &str = "it has more to serve already";
 
 /// Computes the next assignment.
 pub(crate) fn assign<'a>(pools: &'a [Pool], candidates: &Candidates<'a>) -> Assigned<'a> {
     let resources = || pools.iter().flat_map(|pool| &pool.resources);
     let served = resources().filter(|resource| candidates.server_of(resource).is_some());
-    let mut kept: Vec<_> = served.map(|resource| (resource, candidates.choose(resource, |_| ()))).collect();
-    kept.retain(|(_, decision)| decision.moves_to().is_none());
-    let before = kept.iter().filter_map(|(resource, _)| candidates.before.get_key_value(*resource));
+    let mut decisions: BTreeMap<_, _> =
+        served.map(|resource| (resource, candidates.choose(resource, |_| ()))).collect();
+    decisions.retain(|_, decision| decision.moves_to().is_none());
+    let before = decisions.keys().filter_map(|resource| candidates.before.get_key_value(*resource));
     let mut servers: Servers = before.map(|(resource, server)| (resource.clone(), server.clone())).collect();
     // Local members come first, because the remaining resources are spread by each member's total load.
     for pool in pools {
         let mut state = PoolState::new(pool, candidates, &servers);
-        state.place(candidates);
+        state.place(candidates, &mut decisions);
         state.balance();
+        state.record_returns(candidates, &mut decisions);
         let placed = pool.resources.iter().zip(state.servers);
         servers.extend(placed.filter_map(|(resource, server)| Some((resource.clone(), server?))));
     }
     let mut loads = count(servers.values());
     for resource in resources() {
+        if servers.contains_key(resource) {
+            continue;
+        }
         // A new resource already leads to the owner, so it stays there if no member is better.
         let is_new = !candidates.before.contains_key(resource);
-        let tie = |name: &Name| {
-            let is_with_owner = is_new && name == candidates.owner;
-            (!is_with_owner, !candidates.is_settled(name), loads.get(name).copied())
-        };
-        if !servers.contains_key(resource)
-            && let Some(to) = candidates.choose(resource, tie).moves_to()
-        {
+        let decision = candidates.choose(resource, |name| {
+            [
+                (usize::from(!(is_new && name == candidates.owner)), "the route leads to the owner already"),
+                (usize::from(!candidates.is_settled(name)), "it has not been healthy for as long"),
+                (loads.get(name).copied().unwrap_or_default(), MORE_LOAD),
+            ]
+        });
+        if let Some(to) = decision.moves_to() {
             servers.insert(resource.clone(), to.clone());
             *loads.entry(to.clone()).or_default() += 1;
+            decisions.insert(resource, decision);
         }
     }
-    kept.retain(|(resource, _)| servers.get(*resource) == candidates.before.get(*resource));
-    Assigned { servers, kept }
+    Assigned { servers, decisions }
 }
 
 impl<'a> Candidates<'a> {
-    fn choose<T: Ord>(&self, resource: &Resource, tie: impl Fn(&Name) -> T) -> Decision<'a> {
+    fn choose<T: Tie>(&self, resource: &Resource, tie: impl Fn(&Name) -> T) -> Decision<'a> {
         let server = self.server_of(resource);
         let offers = self.others(resource).map(|member| Offer {
             regain_wait: (self.regain_wait)(resource, &member.name),
@@ -98,10 +107,10 @@ impl<'a> Candidates<'a> {
         choose(&self.source(resource), &offers.collect::<Vec<_>>(), tie)
     }
 
-    /// The local members to which `resource` could return now.
-    fn homes(&self, resource: &Resource, pool: &Pool) -> Vec<&'a Name> {
+    /// Decides for each local member whether `resource` could return to it now.
+    fn homes(&self, resource: &Resource, pool: &Pool) -> Homes<'a> {
         let source = match pool.returns {
-            Returns::Never => return Vec::new(),
+            Returns::Never => return Homes::new(),
             Returns::WhenFit => self.source(resource),
             Returns::Forced => self.source(resource).leaving(Departure::Forced),
         };
@@ -109,7 +118,26 @@ impl<'a> Candidates<'a> {
         let locals = self.others(resource).filter(|member| pool.locals.contains(&member.name));
         let offers = locals.filter_map(|member| member.return_offer_to(server));
         let offers = offers.map(|offer| self.with_obstacle(resource, offer));
-        offers.filter_map(|offer| choose(&source, &[offer], |_| ()).moves_to()).collect()
+        offers.map(|offer| (offer.name, choose(&source, &[offer], |_| ()))).collect()
+    }
+
+    /// Completes the decision that returns `resource` to `home` by the members that it passes over.
+    fn return_to(&self, home: &Name, resource: &Resource, homes: &Homes<'a>) -> Option<Decision<'a>> {
+        let &Decision::Move { to, motive, .. } = homes.get(home)? else { return None };
+        let why_not = |member: &'a PossibleServer| {
+            let offer = self.with_obstacle(resource, member.offer_to(self.server_of(resource)));
+            let demerit = match homes.get(&member.name) {
+                Some(Decision::Move { .. }) => Demerit::Tie("it has no less to serve"),
+                Some(Decision::Wait { .. }) => Demerit::Wait,
+                Some(Decision::Stay(stay)) => {
+                    stay.objections().first().map_or(Demerit::Wait, |(_, part)| Demerit::Objection(*part))
+                }
+                None => Demerit::NotMeant,
+            };
+            (offer, demerit)
+        };
+        let passed_over = self.others(resource).filter(|member| member.name != *home).map(why_not).collect();
+        Some(Decision::Move { to, motive, passed_over })
     }
 
     fn source(&self, resource: &Resource) -> Source {
@@ -147,12 +175,15 @@ fn count<'a>(servers: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, usize> {
     loads
 }
 
+/// The decision about a resource's return, for each local member to which resources return at present.
+type Homes<'a> = BTreeMap<&'a Name, Decision<'a>>;
+
 /// The working state for assigning one pool. `servers` and `homes` are indexed like `pool.resources`. `loads` counts each
 /// member's resources in this pool.
 struct PoolState<'a> {
     pool: &'a Pool,
     servers: Vec<Option<Name>>,
-    homes: Vec<Vec<&'a Name>>,
+    homes: Vec<Homes<'a>>,
     loads: BTreeMap<Name, usize>,
 }
 
@@ -161,7 +192,7 @@ impl<'a> PoolState<'a> {
     fn new(pool: &'a Pool, candidates: &Candidates<'a>, kept: &Servers) -> Self {
         let servers: Vec<_> = pool.resources.iter().map(|resource| kept.get(resource).cloned()).collect();
         let homes = |resource| {
-            if kept.contains_key(resource) { candidates.homes(resource, pool) } else { Vec::new() }
+            if kept.contains_key(resource) { candidates.homes(resource, pool) } else { Homes::new() }
         };
         Self {
             pool,
@@ -172,14 +203,40 @@ impl<'a> PoolState<'a> {
     }
 
     /// Assigns each resource without a server, if a local member is among the best.
-    fn place(&mut self, candidates: &Candidates<'a>) {
+    fn place(&mut self, candidates: &Candidates<'a>, decisions: &mut BTreeMap<&'a Resource, Decision<'a>>) {
         for (position, resource) in self.pool.resources.iter().enumerate() {
+            if self.servers.get(position) != Some(&None) {
+                continue;
+            }
             let is_local = |name: &Name| self.pool.locals.contains(name);
-            let tie = |name: &Name| (!is_local(name), self.load(name), !self.prefers(position, name));
-            if self.servers.get(position) == Some(&None)
-                && let Some(to) = candidates.choose(resource, tie).moves_to().filter(|to| is_local(to))
-            {
+            let decision = candidates.choose(resource, |name| {
+                [
+                    (usize::from(!is_local(name)), "it is in another zone"),
+                    (self.load(name), MORE_LOAD),
+                    (usize::from(!self.prefers(position, name)), "it has no less to serve"),
+                ]
+            });
+            if let Some(to) = decision.moves_to().filter(|to| is_local(to)) {
                 self.give(position, to);
+                decisions.insert(resource, decision);
+            }
+        }
+    }
+
+    /// Records the decision for each resource that has returned to a local member, or that only waits for its return.
+    fn record_returns(
+        &self,
+        candidates: &Candidates<'a>,
+        decisions: &mut BTreeMap<&'a Resource, Decision<'a>>,
+    ) {
+        for ((resource, server), homes) in self.pool.resources.iter().zip(&self.servers).zip(&self.homes) {
+            let Some(server) = server else { continue };
+            let has_motive = decisions.get(resource).and_then(Decision::motive).is_some();
+            let is_held = !self.pool.locals.contains(server) && !has_motive;
+            let wishes = homes.values().filter(|wish| is_held && wish.motive() == Some(Motive::Return));
+            let held = || wishes.min_by_key(|wish| wish.precedence()).cloned();
+            if let Some(decision) = candidates.return_to(server, resource, homes).or_else(held) {
+                decisions.insert(resource, decision);
             }
         }
     }
@@ -197,7 +254,7 @@ impl<'a> PoolState<'a> {
         for (position, (server, homes)) in self.servers.iter().zip(&self.homes).enumerate() {
             let Some(server) = server else { continue };
             let is_local = self.pool.locals.contains(server);
-            for &receiver in homes {
+            for receiver in homes.values().filter_map(Decision::moves_to) {
                 if !is_local || self.load(server) > self.load(receiver) + 1 {
                     // Prefer to move resources whose server is in another zone. Otherwise a local member could lose a
                     // resource only to get it back in a later iteration.

@@ -10,7 +10,7 @@
 //! | A pause or a doubt keeps them, and so does an Elastic IP whose HAProxy answers. | 4 | [`Keep`] |
 //! | The motive sets limits for the target. | 1, 2, 5 | [`Source::limits`] |
 //! | Clients that are being served wait for a member that has just failed. | 5, 8 | [`Source::wait_for`] |
-//! | They go to the best of the remaining members. | 3 | [`Offer::rank`], and then the caller's `tie` |
+//! | They go to the best of the remaining members. | 3 | [`Rank`], and then the caller's `tie` |
 //!
 //! What differs between the VIP and a resource comes in as data:
 //!
@@ -25,6 +25,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use super::passed_over::{Demerit, PassedOver, Tie};
 use crate::decide::choice::evidence::drawbacks::Drawback;
 use crate::decide::choice::evidence::members::Departure;
 use crate::decide::choice::evidence::service::Service;
@@ -32,7 +33,7 @@ use vipd_model::{Name, NoticeUrgency};
 
 /// Decides what happens to the clients of `source`. `offers` are the other members. Among equal offers, the one with the
 /// lowest `tie` wins.
-pub(crate) fn choose<'a, T: Ord>(
+pub(crate) fn choose<'a, T: Tie>(
     source: &Source,
     offers: &[Offer<'a>],
     tie: impl Fn(&Name) -> T,
@@ -41,32 +42,37 @@ pub(crate) fn choose<'a, T: Ord>(
     decisions.min_by_key(Decision::precedence).unwrap_or(Decision::Stay(Stay::NoMotive))
 }
 
-fn decide<'a, T: Ord>(
+fn decide<'a, T: Tie>(
     source: &Source,
     motive: Motive,
     offers: &[Offer<'a>],
     tie: impl Fn(&Name) -> T,
 ) -> Decision<'a> {
     if let (Some(keep), Motive::Failure | Motive::Departure) = (source.keep, motive) {
-        return Decision::Stay(Stay::Kept(keep));
+        return Decision::Stay(Stay::Kept { motive, keep });
     }
     let limits = source.limits(motive);
     let considered = || offers.iter().filter(|offer| offer.is_meant_by(motive));
     let acceptable = || considered().filter(|offer| limits.objection_to(offer).is_none());
-    let lasting = acceptable().filter(|offer| !acceptable().any(|other| offer.would_pass_clients_to(other)));
-    let best = lasting.min_by_key(|offer| {
-        let priority = offer.home.filter(|_| motive == Motive::Return).map(|home| home.priority);
-        // Clients that are partly served rather wait for a member that has everything.
-        let is_incomplete = source.service == Service::Partial && offer.drawback.lacks_expected_part();
-        (Reverse(priority), is_incomplete, source.wait_for(offer, motive), offer.rank(), tie(offer.name))
-    });
+    let is_lasting = |offer: &Offer<'_>| !acceptable().any(|other| offer.would_pass_clients_to(other));
+    let lasting = acceptable().filter(|offer| is_lasting(offer));
+    let best = lasting.min_by_key(|offer| (source.rank(offer, motive), tie(offer.name)));
     let Some(&to) = best else {
         let objections = considered().filter_map(|offer| Some((*offer, limits.objection_to(offer)?)));
         return Decision::Stay(Stay::NoTarget { motive, objections: objections.collect() });
     };
+    let demerit = |offer: &Offer<'_>| match limits.objection_to(offer) {
+        _ if !offer.is_meant_by(motive) => Demerit::NotMeant,
+        Some(objection) => Demerit::Objection(objection),
+        None if !is_lasting(offer) => Demerit::Objection(Objection::Notice),
+        None => (source.rank(offer, motive).behind(&source.rank(&to, motive)))
+            .unwrap_or_else(|| Demerit::Tie(tie(offer.name).behind(&tie(to.name)))),
+    };
+    let others = offers.iter().filter(|offer| offer.name != to.name);
+    let passed_over = others.map(|offer| (*offer, demerit(offer))).collect();
     match source.wait_for(&to, motive) {
-        Duration::ZERO => Decision::Move { to, motive },
-        left => Decision::Wait { to, motive, left },
+        Duration::ZERO => Decision::Move { to, motive, passed_over },
+        left => Decision::Wait { to, motive, left, passed_over },
     }
 }
 
@@ -153,6 +159,21 @@ impl Source {
         }
     }
 
+    fn rank(&self, offer: &Offer<'_>, motive: Motive) -> Rank {
+        Rank {
+            priority: Reverse(offer.home.filter(|_| motive == Motive::Return).map(|home| home.priority)),
+            is_incomplete: self.service == Service::Partial && offer.drawback.lacks_expected_part(),
+            wait: self.wait_for(offer, motive),
+            obstacle: offer.obstacle,
+            service: offer.drawback.lowers(offer.service),
+            costs_parts: offer.drawback > Drawback::TOLERABLE,
+            is_denied: offer.is_denied,
+            drawback: offer.drawback,
+            notice: offer.notice,
+            has_just_failed: !offer.hold.is_zero(),
+        }
+    }
+
     /// Rules 5 and 8: how long the clients wait before they go to `offer`. A wait never prolongs an outage.
     fn wait_for(&self, offer: &Offer<'_>, motive: Motive) -> Duration {
         match motive {
@@ -199,21 +220,6 @@ pub(crate) struct Offer<'a> {
 }
 
 impl Offer<'_> {
-    /// Rule 3. The parts are compared in order, and lower is better.
-    fn rank(&self) -> impl Ord + use<> {
-        let service = self.drawback.lowers(self.service);
-        let costs_parts = self.drawback > Drawback::TOLERABLE;
-        (
-            self.obstacle,
-            service,
-            costs_parts,
-            self.is_denied,
-            self.drawback,
-            self.notice,
-            !self.hold.is_zero(),
-        )
-    }
-
     /// Some motives draw the clients to a certain member. The others only drive them away.
     fn is_meant_by(&self, motive: Motive) -> bool {
         match motive {
@@ -229,6 +235,41 @@ impl Offer<'_> {
         self.notice.is_leaving()
             && source.limits(Motive::Notice).objection_to(other).is_none()
             && source.wait_for(other, Motive::Notice).is_zero()
+    }
+}
+
+/// Rule 3. The fields are compared in order, and lower is better.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    priority: Reverse<Option<u32>>,
+    /// Clients that are partly served rather wait for a member that has everything.
+    is_incomplete: bool,
+    wait: Duration,
+    obstacle: Obstacle,
+    service: Service,
+    costs_parts: bool,
+    is_denied: bool,
+    drawback: Drawback,
+    notice: NoticeUrgency,
+    has_just_failed: bool,
+}
+
+impl Rank {
+    /// The first field that puts this rank behind `best`, or `None` if they are equal.
+    fn behind(&self, best: &Self) -> Option<Demerit> {
+        let differences = [
+            (self.priority != best.priority, Demerit::Tie("it has a lower priority")),
+            (self.is_incomplete != best.is_incomplete, Demerit::Objection(Objection::Drawback)),
+            (self.wait != best.wait, Demerit::Wait),
+            (self.obstacle != best.obstacle, Demerit::Objection(Objection::Obstacle)),
+            (self.service != best.service, Demerit::Objection(Objection::Service)),
+            (self.costs_parts != best.costs_parts, Demerit::Objection(Objection::Drawback)),
+            (self.is_denied != best.is_denied, Demerit::Objection(Objection::Denial)),
+            (self.drawback != best.drawback, Demerit::Objection(Objection::Drawback)),
+            (self.notice != best.notice, Demerit::Objection(Objection::Notice)),
+            (self.has_just_failed != best.has_just_failed, Demerit::Wait),
+        ];
+        differences.into_iter().find_map(|(differs, demerit)| differs.then_some(demerit))
     }
 }
 
@@ -333,8 +374,8 @@ pub(crate) enum Objection {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Decision<'a> {
-    Move { to: Offer<'a>, motive: Motive },
-    Wait { to: Offer<'a>, motive: Motive, left: Duration },
+    Move { to: Offer<'a>, motive: Motive, passed_over: PassedOver<'a> },
+    Wait { to: Offer<'a>, motive: Motive, left: Duration, passed_over: PassedOver<'a> },
     Stay(Stay<'a>),
 }
 
@@ -342,7 +383,7 @@ pub(crate) enum Decision<'a> {
 #[derive(Clone, Debug)]
 pub(crate) enum Stay<'a> {
     NoMotive,
-    Kept(Keep),
+    Kept { motive: Motive, keep: Keep },
     NoTarget { motive: Motive, objections: Vec<(Offer<'a>, Objection)> },
 }
 
@@ -350,7 +391,7 @@ impl<'a> Stay<'a> {
     pub(crate) fn objections(&self) -> &[(Offer<'a>, Objection)] {
         match self {
             Self::NoTarget { objections, .. } => objections,
-            Self::NoMotive | Self::Kept(_) => &[],
+            Self::NoMotive | Self::Kept { .. } => &[],
         }
     }
 }
@@ -372,9 +413,23 @@ impl<'a> Decision<'a> {
         }
     }
 
+    /// Why the clients leave, or would like to.
+    pub(crate) fn motive(&self) -> Option<Motive> {
+        match self {
+            Self::Move { motive, .. }
+            | Self::Wait { motive, .. }
+            | Self::Stay(Stay::Kept { motive, .. } | Stay::NoTarget { motive, .. }) => Some(*motive),
+            Self::Stay(Stay::NoMotive) => None,
+        }
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        matches!(self, Self::Stay(Stay::Kept { keep: Keep::Paused, .. }))
+    }
+
     /// Of several motives, the one that moves the clients soonest decides. If none moves them, an operator who has ordered
     /// a departure wants to know what stops that.
-    fn precedence(&self) -> (Duration, bool) {
+    pub(super) fn precedence(&self) -> (Duration, bool) {
         match self {
             Self::Move { .. } => (Duration::ZERO, false),
             Self::Wait { left, .. } => (*left, false),

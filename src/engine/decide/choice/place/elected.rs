@@ -1,6 +1,7 @@
 //! Decides whether a new leader claims the VIP, passes the leadership to a better owner, or waits for more information.
 
 use super::choose::{Decision, Obstacle, Source};
+use super::passed_over::Pick;
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
 use crate::decide::choice::evidence::members::{Access, Departure, MemberState};
@@ -31,7 +32,7 @@ pub(crate) enum Elected {
     /// This leader does not claim. `to` is the member that it prefers as the owner, if there is one.
     Decline {
         reason: String,
-        to: Option<Name>,
+        to: Option<Pick>,
     },
     /// This leader would serve the clients worse, so it leaves the routes pointing at the previous owner.
     AwaitOwner,
@@ -54,7 +55,7 @@ impl Facts<'_> {
 
     /// Returns the reason why this leader should not claim the VIP, and the member that should own it instead, if there is
     /// one. Returns `None` if this leader should claim.
-    fn reason_not_to_claim(&self, election: &Election) -> Option<(String, Option<Name>)> {
+    fn reason_not_to_claim(&self, election: &Election) -> Option<(String, Option<Pick>)> {
         // While the group is paused, the owner keeps the VIP even if it is unhealthy.
         if self.is_owner() && self.ledger.paused.is_some() && election.may_claim {
             return None;
@@ -65,23 +66,26 @@ impl Facts<'_> {
             && let Some(owner) = self.ledger.owner().filter(|owner| self.can_own_soon(owner))
         {
             let why = ineligible.unwrap_or_else(|| "the owner before the restart is running".to_owned());
-            return Some((why, Some(owner.clone())));
+            return Some((why, Some(self.pick_owner(owner))));
         }
         if let Some(owner) = self.owner_after_failed_handover(election) {
             let why = "a planned move has failed, and the owner still has the connections".to_owned();
-            return Some((why, Some(owner)));
+            return Some((why, Some(self.pick_owner(&owner))));
         }
         if (self.has_turn() || self.was_named()) && ineligible.is_none() {
             return None;
         }
         if let Some(owner) = self.owner_serves_alone() {
-            return Some(("only the previous owner serves clients".to_owned(), Some(owner)));
+            return Some((
+                "only the previous owner serves clients".to_owned(),
+                Some(self.pick_owner(&owner)),
+            ));
         }
         if let Some(why) = ineligible {
             return Some((why, self.owner_instead().ok()));
         }
         if let Some(better) = self.better_member() {
-            return Some((self.why_not_serving().text, Some(better.clone())));
+            return Some((self.why_not_serving().text, Some(better)));
         }
         self.fitter_member(election)
             .or_else(|| self.complete_member())
@@ -90,44 +94,69 @@ impl Facts<'_> {
 
     /// Returns the member to which the clients would go on at once, because the local one fails. Only an owner that has been
     /// elected again waits for a member that has just failed. Any other leader is in the middle of a failover.
-    fn better_member(&self) -> Option<&Name> {
-        match self.choose_owner(&Source::serving(self.service()), &self.offers(&TargetFilter::Server)) {
-            Decision::Wait { to, .. } if !self.is_owner() => Some(to.name),
-            decision => decision.moves_to(),
-        }
+    fn better_member(&self) -> Option<Pick> {
+        let filter = TargetFilter::Server;
+        let decision = self.choose_owner(&Source::serving(self.service()), &self.offers(&filter));
+        let waits = matches!(decision, Decision::Wait { .. }) && self.is_owner();
+        self.pick_among_all(&decision, &filter).ok().filter(|_| !waits)
+    }
+
+    fn pick_owner(&self, owner: &Name) -> Pick {
+        self.pick_outright(owner, |other| format!("{} is not the previous owner", other.name()))
+    }
+
+    /// Says why this leader claims the VIP, instead of passing the leadership on to another member. The list is empty if the
+    /// VIP stays, or if the previous owner has made the choice.
+    pub(crate) fn passed_over_by_claim(&self) -> Vec<String> {
+        let Some(owner) = self.previous_owner().filter(|_| !self.was_chosen()) else { return Vec::new() };
+        let why_not = |member: &MemberState<'_>| {
+            let (name, refusal) = (member.name(), self.refusal_of(member, &TargetFilter::Server));
+            match refusal.map(|refusal| refusal.to_string()) {
+                Some(refusal) => refusal,
+                None if name == owner.name() => format!("{name} has lost the leadership"),
+                None => (self.why_unfit(member, owner))
+                    .unwrap_or_else(|| format!("{name} has not won the election, and would serve no better")),
+            }
+        };
+        self.pick_outright(self.me(), why_not).passed_over
     }
 
     /// Returns the member that should own the VIP because the local one must not, or else why there is none. An owner that
     /// still serves its clients gives them only to a member on which they lose nothing. For example, a drained owner keeps
     /// the VIP if every other HAProxy is dead.
-    pub(crate) fn owner_instead(&self) -> Result<Name, String> {
+    pub(crate) fn owner_instead(&self) -> Result<Pick, String> {
         let (filter, departure) = if self.is_owner() && !self.serves_nobody() {
             (TargetFilter::Server, Departure::Planned)
         } else {
             (TargetFilter::Any, Departure::Forced)
         };
         let decision = self.give_up_vip(departure, &self.offers(&filter));
-        decision.target().map(|to| to.name.clone()).map_err(|stay| self.why_nobody(stay, &filter))
+        self.pick_among_all(&decision, &filter).map_err(|stay| self.why_nobody(stay, &filter))
     }
 
     /// An election knows nothing of the clients. So if they would lose something here, this returns what that is, and a
     /// member on which they would lose nothing.
-    fn fitter_member(&self, election: &Election) -> Option<(String, Name)> {
+    fn fitter_member(&self, election: &Election) -> Option<(String, Pick)> {
         let owner = self.previous_owner().filter(|_| !self.was_chosen())?;
         let why = self.why_unfit(&self.members.local, owner)?;
         if election.has_awaited_owner && owner.served_last() && self.can_own_soon(owner.name()) {
-            return Some((why, owner.name().clone()));
+            return Some((why, self.pick_owner(owner.name())));
         }
         let is_fitter = |member: &&MemberState<'_>| {
             member.name() != owner.name() && self.why_unfit(member, owner).is_none()
         };
         let fitter = self.members.others.iter().filter(is_fitter);
         let offers: Vec<_> = fitter.map(|member| self.offer(member, &TargetFilter::Server)).collect();
-        Some((why, self.give_up_vip(Departure::Planned, &offers).moves_to()?.clone()))
+        let left_out = |member: &MemberState<'_>| {
+            self.why_unfit(member, owner)
+                .unwrap_or_else(|| format!("{} has lost the leadership", member.name()))
+        };
+        let decision = self.give_up_vip(Departure::Planned, &offers);
+        Some((why, self.pick(&decision, &TargetFilter::Server, left_out).ok()?))
     }
 
     /// If this leader lacks an expected part, returns what that is, and a member that lacks none, whatever else differs there.
-    fn complete_member(&self) -> Option<(String, Name)> {
+    fn complete_member(&self) -> Option<(String, Pick)> {
         let (owner, local) = (self.previous_owner().filter(|_| !self.was_chosen())?, &self.members.local);
         let ours = Some(self.members.drawback(local, owner)).filter(|ours| ours.lacks_expected_part())?;
         let is_complete = |member: &MemberState<'_>| {
@@ -139,7 +168,8 @@ impl Facts<'_> {
         };
         let why =
             format!("{} would serve the clients worse: {}", self.me(), self.members.describe(ours, local));
-        Some((why, self.best_where(&TargetFilter::Server, is_complete)?))
+        let otherwise = "has lost the leadership, or lacks a declared part, its health or a permission";
+        Some((why, self.best_where(&TargetFilter::Server, is_complete, otherwise)?))
     }
 
     /// Explains why `member` would be a worse owner than `owner` was.

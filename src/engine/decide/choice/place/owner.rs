@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::choose::{Decision, Home, Keep, Motive, Obstacle, Offer, Source};
+use super::passed_over::Pick;
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
 use crate::decide::choice::evidence::members::{Departure, MemberState};
@@ -12,7 +13,7 @@ use crate::decide::choice::evidence::service::Service;
 use crate::decide::choice::stuck::stranded::RouteState;
 use crate::decide::choice::stuck::turns::StrandedTimers;
 use crate::ledger::{Cause, Reason};
-use vipd_model::{Health, Name, Time};
+use vipd_model::{Name, Time};
 
 /// What the owner has observed since it claimed the VIP.
 pub(crate) struct OwnerState<'a> {
@@ -55,6 +56,8 @@ pub(crate) struct Successor {
     pub name: Name,
     pub filter: TargetFilter,
     pub departure: Departure,
+    /// One sentence for each other member.
+    pub passed_over: Vec<String>,
 }
 
 impl Facts<'_> {
@@ -63,19 +66,22 @@ impl Facts<'_> {
         if self.waits_for_other_checks() {
             return None;
         }
-        let Decision::Move { to, motive } = self.decide_as_owner(state) else { return self.next_turn(state) };
+        let decision = self.decide_as_owner(state);
+        let Decision::Move { motive, .. } = decision else { return self.next_turn(state) };
         let can_wait = matches!(motive, Motive::Notice | Motive::Loss | Motive::Return);
         let turn = if can_wait { self.next_turn(state) } else { None };
         // A planned departure would be called off for a mere difference.
         let departure = if motive == Motive::Loss { Departure::Forced } else { Departure::Planned };
-        let target = Successor { name: to.name.clone(), filter: TargetFilter::Server, departure };
-        turn.or(Some(HandoverPlan { target, reason: self.reason_for(motive, &to) }))
+        let filter = TargetFilter::Server;
+        let Pick { name, passed_over } = self.pick_among_all(&decision, &filter).ok()?;
+        let reason = self.why_vip_leaves(motive, &name);
+        turn.or(Some(HandoverPlan { target: Successor { name, filter, departure, passed_over }, reason }))
     }
 
     /// Returns the move for which the owner is waiting, if any.
     pub(crate) fn waiting_move(&self, state: &OwnerState<'_>) -> Option<Waits> {
-        let Decision::Wait { to, motive, left } = self.decide_as_owner(state) else { return None };
-        Some(Waits { to: to.name.clone(), left, reason: self.reason_for(motive, &to).text })
+        let Decision::Wait { to, motive, left, .. } = self.decide_as_owner(state) else { return None };
+        Some(Waits { to: to.name.clone(), left, reason: self.why_vip_leaves(motive, to.name).text })
     }
 
     pub(crate) fn decide_as_owner(&self, state: &OwnerState<'_>) -> Decision<'_> {
@@ -149,7 +155,7 @@ impl Facts<'_> {
     }
 
     /// Returns the priority of `name`, if that is a reason for a failback.
-    fn higher_priority(&self, name: &Name) -> Option<u32> {
+    pub(super) fn higher_priority(&self, name: &Name) -> Option<u32> {
         let theirs = self.members.get(name)?.agreed.priority;
         (self.settings.tunable.failback && theirs > self.members.local.agreed.priority).then_some(theirs)
     }
@@ -158,41 +164,6 @@ impl Facts<'_> {
     fn has_kept_elastic_ips(&self, name: &Name) -> bool {
         let is_at_rest = self.ledger.assignment.unconfirmed.is_empty() && !self.ledger.is_out_of_sync();
         self.has_elastic_ips(name) && !self.has_elastic_ips(self.me()) && is_at_rest
-    }
-
-    /// The reason that the ledger stores for a handover.
-    fn reason_for(&self, motive: Motive, to: &Offer<'_>) -> Reason {
-        let (me, to, local) = (self.me(), to.name, &self.members.local);
-        match (motive, local.notice(), self.higher_priority(to)) {
-            (Motive::Notice, Some(notice), _) => Cause::Notice.reason(me, &notice.to_string()),
-            (Motive::Loss, ..) => {
-                let lost = self
-                    .regain_with_vip(to)
-                    .map(|(_, part)| format!("{part}, which the clients had on {to}"));
-                Cause::Return.reason(me, &lost.unwrap_or_default())
-            }
-            (Motive::Return, _, Some(theirs)) => {
-                let ours = local.agreed.priority;
-                Cause::Failback.reason(me, &format!("{to} has priority {theirs}, {me} has {ours}"))
-            }
-            (Motive::Return, _, None) => Cause::Failback.reason(me, &format!("{to} serves the Elastic IPs")),
-            _ => self.why_not_serving(),
-        }
-    }
-
-    /// Explains why the local member is not serving clients.
-    pub(crate) fn why_not_serving(&self) -> Reason {
-        let (me, local) = (self.me(), &self.local);
-        let reported = self.members.local.health().filter(|_| local.address_problem.is_none());
-        match (&local.ineligible, reported.unwrap_or(local.health), &local.address_problem) {
-            (Some(why), _, _) => Reason::ineligible(me, why),
-            (None, Health::Unhealthy(why), _) => Cause::Health.reason(me, why),
-            (None, _, Some(why)) => Cause::Ineligible.reason(me, why),
-            (None, Health::Unknown(why) | Health::Absent(why), None) => Cause::Health.reason(me, why),
-            (None, Health::Healthy | Health::NotChecked, None) => {
-                Cause::Unserved.reason(me, "the VIP is not on its interface")
-            }
-        }
     }
 }
 

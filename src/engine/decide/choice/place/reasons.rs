@@ -1,8 +1,9 @@
-//! Puts the results of [`choose`](super::choose::choose) into words, for a refused command and for `status`.
+//! Puts the results of [`choose`](super::choose::choose) into words, for a refused command, `status` and the journal.
 
 use super::choose::{Decision, Keep, Motive, Objection, Obstacle, Offer, Stay, choose};
 use super::owner::OwnerState;
 use super::possible_server::PossibleServer;
+use super::servers::Hindrance;
 use crate::decide::Refusal;
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
@@ -17,8 +18,12 @@ pub struct Staying {
     pub on: Name,
     /// Their route tables or Elastic IPs. Empty for the VIP itself.
     pub resources: Vec<Resource>,
+    /// Why they would like to leave.
+    pub motive: String,
     /// One short phrase for each other member. `status` shows that member's own problem in a line of its own.
     pub why: String,
+    /// True if `status` reports the cause anyway, as it does for a pause and for a table that is served from another zone.
+    pub has_own_problem: bool,
 }
 
 /// What holds clients on a member that fails. `target` would take them otherwise.
@@ -30,57 +35,47 @@ pub enum Hold {
 }
 
 impl Facts<'_> {
-    /// Asks [`choose`] as if the cluster were not paused, because a resume helps only if the clients have somewhere to go.
-    pub(crate) fn hold_of(&self, standings: &Standings, resource: &Resource) -> Option<Hold> {
-        let Some(name) = self.ledger.assignment.servers.get(resource) else {
-            return self
-                .hold_in(&self.choose_owner(&self.local_source(), &self.offers(&TargetFilter::Server)));
-        };
-        let servers: Vec<_> =
-            standings.iter().map(|(name, record)| PossibleServer::of(name, record)).collect();
-        let server = servers.iter().find(|server| server.name == *name);
-        let others = servers.iter().filter(|other| other.name != *name);
-        let offers: Vec<_> = others.map(|other| other.offer_to(server)).collect();
-        let hold = self.hold_in(&choose(&PossibleServer::source(server), &offers, |_| ()))?;
-        (!matches!(hold, Hold::Pause { .. }) || standings.get(name)?.stays_in_pause()).then_some(hold)
-    }
-
-    fn hold_in(&self, decision: &Decision<'_>) -> Option<Hold> {
+    /// Reads from `decision` which order of an operator could hold the clients. The decision has to be made as if the cluster
+    /// were not paused, because a resume helps only if the clients have somewhere to go. `is_barred` is true for a member that
+    /// would not get the clients even without its drain.
+    pub(super) fn hold_in(&self, decision: &Decision<'_>, is_barred: impl Fn(&Name) -> bool) -> Option<Hold> {
         match decision {
-            Decision::Move { to, motive: Motive::Failure }
+            Decision::Move { to, motive: Motive::Failure, .. }
             | Decision::Wait { to, motive: Motive::Failure, .. } => {
                 let could_serve = self.members.could_serve(self.members.get(to.name)?);
-                (self.is_paused() && could_serve).then(|| Hold::Pause { target: to.name.clone() })
+                could_serve.then(|| Hold::Pause { target: to.name.clone() })
             }
             Decision::Stay(Stay::NoTarget { motive: Motive::Failure | Motive::Departure, objections }) => {
                 let mut rejected = objections.iter().filter_map(|(offer, _)| self.members.get(offer.name));
-                let drained = rejected.find(|member| member.is_drained && self.members.could_serve(member));
+                let drained = rejected.find(|member| {
+                    member.is_drained && self.members.could_serve(member) && !is_barred(member.name())
+                });
                 Some(drained.map_or(Hold::NoTarget, |member| Hold::Drain { target: member.name().clone() }))
             }
             Decision::Move { .. } | Decision::Wait { .. } | Decision::Stay(_) => None,
         }
     }
 
+    /// Like [`Self::hold_in`], for the clients that go where the VIP goes.
+    pub(crate) fn hold_of_vip(&self) -> Option<Hold> {
+        self.hold_in(&self.choose_owner(&self.local_source(), &self.offers(&TargetFilter::Server)), |_| false)
+    }
+
     /// Explains why the owner keeps the VIP, if the VIP has a motive to move.
     pub(crate) fn staying_vip(&self, state: &OwnerState<'_>) -> Option<Staying> {
-        let Decision::Stay(stay) = self.decide_as_owner(state) else { return None };
+        let decision = self.decide_as_owner(state);
+        let Decision::Stay(stay) = &decision else { return None };
         let explain = |offer: &Offer<'_>, objection| {
             self.explain_for_vip(offer, objection, &TargetFilter::Server).without_quote()
         };
-        Some(Staying { on: self.me().clone(), resources: Vec::new(), why: why_clients_stay(&stay, explain)? })
-    }
-
-    /// Explains why a route table or an Elastic IP stays on its server, if it has a motive to move.
-    pub(super) fn why_resource_stays(&self, decision: &Decision<'_>) -> Option<String> {
-        match decision {
-            Decision::Move { .. } => None,
-            Decision::Wait { to, .. } => {
-                Some(format!("{} has failed, and has to stay healthy first (policy.min_hold_s)", to.name))
-            }
-            Decision::Stay(stay) => why_clients_stay(stay, |offer, objection| {
-                self.explain_for_resource(offer, objection).without_quote()
-            }),
-        }
+        let wanted = stay.objections().first().map_or(self.me(), |(offer, _)| offer.name);
+        Some(Staying {
+            on: self.me().clone(),
+            resources: Vec::new(),
+            motive: self.why_vip_leaves(decision.motive()?, wanted).text,
+            why: why_clients_stay(stay, explain)?,
+            has_own_problem: decision.is_paused(),
+        })
     }
 
     /// Explains why a route table on `server` has not returned to `home`, the member in the table's zone.
@@ -113,7 +108,7 @@ impl Facts<'_> {
         list(stay, "; ", |offer, objection| {
             let problem =
                 standings.why_not_serving(self, offer.name).filter(|_| objection == Objection::Obstacle);
-            problem.unwrap_or_else(|| self.explain_for_resource(offer, objection).to_string())
+            problem.unwrap_or_else(|| self.explain_for_resource(offer, objection, None).to_string())
         })
     }
 
@@ -128,10 +123,16 @@ impl Facts<'_> {
         })
     }
 
-    fn explain_for_resource(&self, offer: &Offer<'_>, objection: Objection) -> Refusal {
+    pub(super) fn explain_for_resource(
+        &self,
+        offer: &Offer<'_>,
+        objection: Objection,
+        hindrance: Hindrance,
+    ) -> Refusal {
+        let hindered = hindrance.map(|(_, words)| Refusal::NoTarget(offer.name.clone(), words));
         self.explain(offer, objection, |member| match offer.obstacle {
-            Obstacle::Refused => Some(Refusal::NoTarget(offer.name.clone(), "EC2 refuses it as the target")),
-            _ => self.why_no_server(member),
+            Obstacle::Refused => hindered.clone(),
+            _ => self.why_no_server(member).or(hindered.clone()),
         })
     }
 
@@ -163,17 +164,37 @@ impl Facts<'_> {
     }
 }
 
-/// Returns `None` if the clients have no motive to leave, or if `status` says elsewhere why they stay.
+/// Explains why a route table or an Elastic IP stays on its server, if it has a motive to move.
+pub(super) fn why_resource_stays(
+    decision: &Decision<'_>,
+    explain: impl Fn(&Offer<'_>, Objection) -> String,
+) -> Option<String> {
+    match decision {
+        Decision::Move { .. } => None,
+        Decision::Wait { to, motive: Motive::Return, .. } => {
+            Some(format!("{} has to stay healthy first (policy.min_hold_s)", to.name))
+        }
+        Decision::Wait { to, .. } => {
+            Some(format!("{} has failed, and has to stay healthy first (policy.min_hold_s)", to.name))
+        }
+        Decision::Stay(stay) => why_clients_stay(stay, explain),
+    }
+}
+
+/// Returns `None` if the clients have no motive to leave.
 fn why_clients_stay(stay: &Stay<'_>, explain: impl Fn(&Offer<'_>, Objection) -> String) -> Option<String> {
     let why = match stay {
-        Stay::NoMotive | Stay::Kept(Keep::Paused) => return None,
-        Stay::Kept(Keep::InDoubt) => {
+        Stay::NoMotive => return None,
+        Stay::Kept { keep: Keep::Paused, .. } => "the cluster is paused",
+        Stay::Kept { keep: Keep::InDoubt, .. } => {
             "vipd is not yet sure that this member has failed, and that no other has"
         }
-        Stay::Kept(Keep::ElasticIp) => {
+        Stay::Kept { keep: Keep::ElasticIp, .. } => {
             "HAProxy there may still serve, and a move would reset every connection"
         }
-        Stay::Kept(Keep::Calling) => "the owner first finishes moving the routes of other members",
+        Stay::Kept { keep: Keep::Calling, .. } => {
+            "the owner first finishes moving the routes of other members"
+        }
         Stay::NoTarget { motive: Motive::Loss | Motive::Return, .. } => {
             return Some(format!("the return waits, because {}", list(stay, ", and ", explain)));
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::choose::{Decision, Objection, Offer, Stay, choose};
 use super::owner::Successor;
+use super::passed_over::Pick;
 use super::possible_server::PossibleServer;
 use crate::decide::Refusal;
 use crate::decide::choice::Facts;
@@ -21,7 +22,9 @@ impl Facts<'_> {
         departure: Departure,
     ) -> Result<Successor, Refusal> {
         if let Some(name) = named {
-            let named = Successor { name: name.clone(), filter: TargetFilter::Named, departure };
+            let Pick { name, passed_over } =
+                self.pick_outright(name, |other| format!("{} was not named by the operator", other.name()));
+            let named = Successor { name, filter: TargetFilter::Named, departure, passed_over };
             return self.check_successor(&named).map(|()| named);
         }
         let filter = TargetFilter::Server;
@@ -30,15 +33,16 @@ impl Facts<'_> {
         for offer in offers.iter_mut().filter(|offer| self.has_elastic_ips(offer.name)) {
             offer.hold = Duration::ZERO;
         }
-        match self.give_up_vip(departure, &offers).target() {
-            Ok(to) => Ok(Successor { name: to.name.clone(), filter, departure }),
+        let decision = self.give_up_vip(departure, &offers);
+        match self.pick_among_all(&decision, &filter) {
+            Ok(Pick { name, passed_over }) => Ok(Successor { name, filter, departure, passed_over }),
             Err(stay) => Err(nobody(stay, self.why_nobody(stay, &filter))),
         }
     }
 
     pub(crate) fn check_successor(
         &self,
-        Successor { name, filter, departure }: &Successor,
+        Successor { name, filter, departure, .. }: &Successor,
     ) -> Result<(), Refusal> {
         let member = self.members.get(name).ok_or_else(|| Refusal::Unknown(name.clone()))?;
         let decision = self.give_up_vip(*departure, &[self.offer(member, filter)]);

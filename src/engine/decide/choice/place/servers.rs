@@ -16,10 +16,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::assignment::{Assigned, Candidates, Pool, Returns, Servers, assign};
+use super::assignment::{Candidates, Pool, Returns, assign};
 use super::choose::{Keep, Obstacle};
+use super::next_servers::{Grounds, NextServers};
 use super::possible_server::PossibleServer;
-use super::reasons::Staying;
 use crate::decide::choice::Facts;
 use crate::decide::choice::evidence::service::Service;
 use crate::decide::choice::evidence::standing::{Standing, Standings};
@@ -40,6 +40,10 @@ pub(crate) struct ResourceState {
     pub refused: BTreeSet<Name>,
     /// The members that have no free secondary address for this Elastic IP.
     pub barred: BTreeSet<Name>,
+    /// True if `refused` has the assigned server because vipd cannot attempt the association.
+    pub is_undeliverable: bool,
+    /// Describes the change if the resource is new to the assignment, or has another zone.
+    pub change: Option<String>,
 }
 
 /// The resources that need a server.
@@ -48,9 +52,9 @@ pub(crate) struct Resources {
     pub states: BTreeMap<Resource, ResourceState>,
     /// The tables, by zone.
     pub zones: Vec<Pool>,
-    /// Whether an operator has asked to move the Elastic IPs. Single routing moves them to the owner. Zonal routing
+    /// The reason, if the Elastic IPs have to leave working servers. Single routing moves them to the owner. Zonal routing
     /// spreads them over the members.
-    pub is_ordered: bool,
+    pub order: Option<String>,
 }
 
 /// The candidate servers, listed separately for route tables and for Elastic IPs.
@@ -62,10 +66,13 @@ pub(crate) struct PossibleServers {
     listening: Vec<Name>,
 }
 
-pub(crate) struct NextServers {
-    pub servers: Servers,
-    /// The resources that stay although they have a motive to leave their server.
-    pub staying: Vec<Staying>,
+/// What stands between one resource and one member, and the words for that.
+pub(super) type Hindrance = Option<(Obstacle, &'static str)>;
+
+const REFUSED: Hindrance = Some((Obstacle::Refused, "EC2 refuses it as the target"));
+
+fn obstacle_of(hindrance: Hindrance) -> Obstacle {
+    hindrance.map_or(Obstacle::None, |(obstacle, _)| obstacle)
 }
 
 impl Facts<'_> {
@@ -89,31 +96,17 @@ impl Facts<'_> {
     pub(crate) fn next_servers(
         &self,
         routing: Routing,
+        standings: &Standings,
         members: &PossibleServers,
         resources: &Resources,
     ) -> NextServers {
-        let mut next = self.assign_tables(&members.for_tables, &members.listening, resources);
-        let mut elastic = self.assign_elastic_ips(routing, &members.for_elastic_ips, resources);
-        next.servers.append(&mut elastic.servers);
-        next.staying.append(&mut elastic.staying);
-        next
-    }
-
-    /// Groups the resources that stay on the same member for the same reason.
-    fn with_reasons(&self, Assigned { servers, kept }: Assigned<'_>) -> NextServers {
-        let mut groups: BTreeMap<(&Name, String), Vec<Resource>> = BTreeMap::new();
-        for (resource, decision) in kept {
-            if let Some(key) = servers.get(resource).zip(self.why_resource_stays(&decision)) {
-                groups.entry(key).or_default().push(resource.clone());
-            }
-        }
-        let staying =
-            groups.into_iter().map(|((on, why), resources)| Staying { on: on.clone(), resources, why });
-        NextServers { staying: staying.collect(), servers }
+        let tables = self.assign_tables(standings, &members.for_tables, &members.listening, resources);
+        tables.and(self.assign_elastic_ips(routing, standings, &members.for_elastic_ips, resources))
     }
 
     fn assign_tables(
         &self,
+        standings: &Standings,
         members: &[PossibleServer],
         listening: &[Name],
         resources: &Resources,
@@ -138,12 +131,17 @@ impl Facts<'_> {
             current.is_some_and(|current| current != name && listening.contains(current))
                 && self.is_out_of_reach(name, locals(table))
         };
-        let obstacle = |table: &Resource, name: &Name| match resources.states.get(table) {
-            Some(state) if would_lose_clients(table, state, name) => Obstacle::Barred,
-            Some(state) if state.refused.contains(name) && !is_returning(table, state) => Obstacle::Refused,
-            _ if self.is_cut_off_from(name, locals(table)) => Obstacle::LastResort,
-            _ => Obstacle::None,
+        let hindrance = &|table: &Resource, name: &Name| match resources.states.get(table) {
+            Some(state) if would_lose_clients(table, state, name) => {
+                Some((Obstacle::Barred, "it is cut off from their zone"))
+            }
+            Some(state) if state.refused.contains(name) && !is_returning(table, state) => REFUSED,
+            _ if self.is_cut_off_from(name, locals(table)) => {
+                Some((Obstacle::LastResort, "it has lost contact with their zone"))
+            }
+            _ => None,
         };
+        let obstacle = &|table: &Resource, name: &Name| obstacle_of(hindrance(table, name));
         let before = resources.states.iter().filter_map(|(table, state)| {
             let start =
                 if is_returning(table, state) { state.server.as_ref() } else { start(members, state) };
@@ -151,10 +149,9 @@ impl Facts<'_> {
         });
         let before = &before.collect();
         let regain_wait = &|table: &Resource, name: &Name| self.regain_wait(table, name);
-        self.with_reasons(assign(
-            &resources.zones,
-            &Candidates { members, obstacle: &obstacle, regain_wait, owner: self.me(), before },
-        ))
+        let candidates = Candidates { members, obstacle, regain_wait, owner: self.me(), before };
+        let assigned = assign(&resources.zones, &candidates);
+        Grounds { facts: self, standings, resources, before, hindrance }.explain(&resources.zones, assigned)
     }
 
     /// Returns true if the link from `name` to one of a zone's members (`locals`) is down: `name` cannot reach that
@@ -189,33 +186,36 @@ impl Facts<'_> {
     fn assign_elastic_ips(
         &self,
         routing: Routing,
+        standings: &Standings,
         members: &[PossibleServer],
         resources: &Resources,
     ) -> NextServers {
         let states =
             || resources.states.iter().filter(|(resource, _)| matches!(resource, Resource::ElasticIp(_)));
         let is_single = routing == Routing::Single;
-        let obstacle = |address: &Resource, name: &Name| match resources.states.get(address) {
-            Some(state) if state.refused.contains(name) && state.server.as_ref() == Some(name) => {
-                Obstacle::Refused
-            }
+        let hindrance = &|address: &Resource, name: &Name| match resources.states.get(address) {
+            Some(state) if state.refused.contains(name) && state.server.as_ref() == Some(name) => REFUSED,
             Some(state) if is_single && name != self.me() && !state.barred.contains(self.me()) => {
-                Obstacle::Barred
+                Some((Obstacle::Barred, "with single routing, an Elastic IP goes to the owner"))
             }
-            Some(state) if state.barred.contains(name) => Obstacle::Barred,
-            Some(state) if state.refused.contains(name) => Obstacle::Refused,
+            Some(state) if state.barred.contains(name) => {
+                Some((Obstacle::Barred, "it has no free secondary address for the Elastic IP"))
+            }
+            Some(state) if state.refused.contains(name) => REFUSED,
             _ if self.members.get(name).is_some_and(|member| member.is_denied(address)) => {
-                Obstacle::LastResort
+                Some((Obstacle::LastResort, "it lacks the permission for the Elastic IP"))
             }
-            _ => Obstacle::None,
+            _ => None,
         };
+        let obstacle = &|address: &Resource, name: &Name| obstacle_of(hindrance(address, name));
+        let is_ordered = resources.order.is_some();
         let settled = |member: &PossibleServer| PossibleServer {
             hold: Duration::ZERO,
             return_wait: Some(Duration::ZERO),
             ..member.clone()
         };
         let all_settled: Vec<PossibleServer> = members.iter().map(settled).collect();
-        let members = if resources.is_ordered { &all_settled } else { members };
+        let members = if is_ordered { &all_settled } else { members };
         let pool = Pool {
             resources: states().map(|(address, _)| address.clone()).collect(),
             locals: members
@@ -224,8 +224,8 @@ impl Facts<'_> {
                 .filter(|name| !is_single || name == self.me())
                 .collect(),
             returns: match routing {
-                Routing::Single if resources.is_ordered => Returns::Forced,
-                Routing::Zonal if resources.is_ordered || self.settings.tunable.failback => Returns::WhenFit,
+                Routing::Single if is_ordered => Returns::Forced,
+                Routing::Zonal if is_ordered || self.settings.tunable.failback => Returns::WhenFit,
                 Routing::Single | Routing::Zonal => Returns::Never,
             },
         };
@@ -235,13 +235,8 @@ impl Facts<'_> {
         let regain_wait = &|address: &Resource, name: &Name| {
             self.regain_wait(address, name).filter(|_| !is_single || name == self.me())
         };
-        let candidates = Candidates {
-            members,
-            obstacle: &obstacle,
-            regain_wait,
-            owner: self.me(),
-            before: &before.collect(),
-        };
+        let before = &before.collect();
+        let candidates = Candidates { members, obstacle, regain_wait, owner: self.me(), before };
         let pools = [pool];
         let mut assigned = assign(&pools, &candidates);
         if is_single {
@@ -257,11 +252,10 @@ impl Facts<'_> {
                 };
                 if server.is_none_or(is_lost) {
                     assigned.servers.insert(address.clone(), self.me().clone());
-                    assigned.kept.retain(|(kept, _)| *kept != address);
                 }
             }
         }
-        self.with_reasons(assigned)
+        Grounds { facts: self, standings, resources, before, hindrance }.explain(&pools, assigned)
     }
 
     fn is_silent(&self, name: &Name) -> bool {

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use super::choose::{Decision, Obstacle, Offer, Source, choose};
+use super::passed_over::{LATER_NAME, Pick, Tie};
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
 use crate::decide::choice::evidence::drawbacks::Drawback;
@@ -12,7 +13,7 @@ use vipd_model::Name;
 
 /// Orders the members that would serve the clients equally well. Fields are compared in order, and lower is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Tie<'a> {
+struct OwnerTie<'a> {
     /// The member is the owner, and has just handed over to the local member.
     is_giving_up: bool,
     access: Access,
@@ -25,6 +26,23 @@ struct Tie<'a> {
     priority: Reverse<u32>,
     applied: Reverse<u64>,
     name: &'a Name,
+}
+
+impl Tie for Option<OwnerTie<'_>> {
+    fn behind(&self, best: &Self) -> &'static str {
+        let (Some(own), Some(best)) = (self, best) else { return LATER_NAME };
+        let differences = [
+            (own.is_giving_up != best.is_giving_up, "it has just handed the VIP over"),
+            (own.access != best.access, "it can change fewer routes"),
+            (own.lacks_elastic_ips != best.lacks_elastic_ips, "the Elastic IPs would have to move to it"),
+            (own.is_too_old != best.is_too_old, "its vipd is too old"),
+            (own.has_sick_disk != best.has_sick_disk, "its disk is slow or full"),
+            (own.is_quarantined != best.is_quarantined, "its vipd has just started"),
+            (own.priority != best.priority, "it has a lower priority"),
+            (own.applied != best.applied, "its last report showed fewer log entries"),
+        ];
+        differences.into_iter().find(|(differs, _)| *differs).map_or(LATER_NAME, |(_, words)| words)
+    }
 }
 
 impl Facts<'_> {
@@ -81,8 +99,8 @@ impl Facts<'_> {
         self.members.drawback(member, source)
     }
 
-    fn tie<'s>(&self, member: &MemberState<'s>) -> Tie<'s> {
-        Tie {
+    fn tie<'s>(&self, member: &MemberState<'s>) -> OwnerTie<'s> {
+        OwnerTie {
             is_giving_up: self.was_chosen() && self.ledger.owner() == Some(member.name()),
             access: member.access,
             lacks_elastic_ips: !self.has_elastic_ips(member.name()),
@@ -95,32 +113,34 @@ impl Facts<'_> {
         }
     }
 
-    /// Returns the best member that passes `filter`, for a leader that has to pass the leadership on.
-    pub(crate) fn best(&self, filter: &TargetFilter) -> Option<Name> {
-        self.best_where(filter, |_| true)
-    }
-
-    /// Like [`Self::best`], but only among the members that are `wanted`.
+    /// Returns the best of the `wanted` members that pass `filter`, for a leader that has to pass the leadership on.
+    /// `otherwise` is the predicate for a member that is not wanted.
     pub(crate) fn best_where(
         &self,
         filter: &TargetFilter,
         wanted: impl Fn(&MemberState<'_>) -> bool,
-    ) -> Option<Name> {
-        self.best_by(filter, |member| wanted(member).then_some(()))
+        otherwise: &'static str,
+    ) -> Option<Pick> {
+        self.best_by(filter, |member| if wanted(member) { Ok(()) } else { Err(otherwise) })
     }
 
-    /// Like [`Self::best`], but only among the members with the lowest `key`. A member without a key is skipped.
-    pub(crate) fn best_by<K: Ord>(
+    /// Like [`Self::best_where`], but only among the members with the lowest `key`. For a member that is not wanted, `key`
+    /// returns the predicate.
+    pub(crate) fn best_by<K: Tie>(
         &self,
         filter: &TargetFilter,
-        key: impl Fn(&MemberState<'_>) -> Option<K>,
-    ) -> Option<Name> {
+        key: impl Fn(&MemberState<'_>) -> Result<K, &'static str>,
+    ) -> Option<Pick> {
         let passing = self.members.others.iter().filter(|member| self.refusal_of(member, filter).is_none());
-        let keyed: Vec<_> = passing.filter_map(|member| Some((key(member)?, member))).collect();
+        let keyed: Vec<_> = passing.filter_map(|member| Some((key(member).ok()?, member))).collect();
         let lowest = keyed.iter().map(|(key, _)| key).min()?;
         let first = keyed.iter().filter(|(key, _)| key == lowest);
         let offers: Vec<_> = first.map(|(_, member)| self.offer(member, filter)).collect();
         let source = Source::serving(Service::Healthy).leaving(Departure::Forced);
-        self.choose_owner(&source, &offers).moves_to().cloned()
+        let left_out = |member: &MemberState<'_>| match key(member) {
+            Ok(key) => format!("{} comes later, because {}", member.name(), key.behind(lowest)),
+            Err(predicate) => format!("{} {predicate}", member.name()),
+        };
+        self.pick(&self.choose_owner(&source, &offers), filter, left_out).ok()
     }
 }

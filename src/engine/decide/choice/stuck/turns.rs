@@ -18,6 +18,7 @@ use crate::decide::choice::eligible::objections::TargetFilter;
 use crate::decide::choice::evidence::members::{Departure, MemberState};
 use crate::decide::choice::evidence::service::Service;
 use crate::decide::choice::place::owner::{HandoverPlan, OwnerState, Successor};
+use crate::decide::choice::place::passed_over::Pick;
 use crate::decide::timing::{READ_LAG, STRANDED_LIMIT};
 use crate::ledger::{Cause, Reason};
 use vipd_model::{Name, RouteKey, Time};
@@ -48,8 +49,8 @@ impl Outage<'_> {
 }
 
 /// A turn has compared its target with the owner route by route, so the handover need not compare them again.
-fn turn(name: Name, filter: TargetFilter, reason: Reason) -> HandoverPlan {
-    HandoverPlan { target: Successor { name, filter, departure: Departure::Forced }, reason }
+fn turn(Pick { name, passed_over }: Pick, filter: TargetFilter, reason: Reason) -> HandoverPlan {
+    HandoverPlan { target: Successor { name, filter, departure: Departure::Forced, passed_over }, reason }
 }
 
 /// The time at which each route became stranded.
@@ -103,13 +104,13 @@ impl Facts<'_> {
         // Only `detour` below can help those routes.
         outage.stranded.retain(|state| !self.is_with_other_server(state));
         if let Some((first, to)) = outage.stranded.first().zip(self.next_in_turn(&outage)) {
-            let leads_there = outage.stranded.iter().find(|state| state.is_right_for_owner(&to));
+            let leads_there = outage.stranded.iter().find(|state| state.is_right_for_owner(&to.name));
             let needs_swap = outage.stranded.iter().find(|state| !state.is_at_server());
-            let reason = self.why_stranded(leads_there.or(needs_swap).unwrap_or(first), &to);
+            let reason = self.why_stranded(leads_there.or(needs_swap).unwrap_or(first), &to.name);
             return Some(turn(to, outage.filter(), reason));
         }
         let to = self.detour(&outage).filter(|_| is_worth_a_detour)?;
-        let why = format!("it has lost touch with a healthy member, and {to} has not");
+        let why = format!("it has lost touch with a healthy member, and {} has not", to.name);
         Some(turn(to, TargetFilter::Voter, Cause::Unserved.reason(self.me(), &why)))
     }
 
@@ -169,7 +170,7 @@ impl Facts<'_> {
 
     /// Returns a member that could restore a stranded route, and would harm no client that is still served. A member to which
     /// such a route leads comes first, and then the one with the fewest strikes.
-    fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Name> {
+    fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Pick> {
         self.best_by(&outage.filter(), |member| {
             let name = member.name();
             let would_harm = outage.is_partial() && !self.service().is_matched_by(self.prospect(member));
@@ -181,8 +182,18 @@ impl Facts<'_> {
             let has_route = outage.stranded.iter().any(|state| state.is_right_for_owner(name));
             let is_abler = outage.stranded.iter().any(|state| self.is_abler(member, state));
             let is_costly = (outage.moves_working_route(name) || member.lacks_ec2()) && !is_abler;
-            (would_help && !would_harm && self.may_have_turn(name, is_costly))
-                .then(|| (!has_route, self.strikes_of(name)))
+            if !would_help {
+                Err("could not restore the route")
+            } else if would_harm {
+                Err("would serve the clients of the other routes worse")
+            } else if !self.may_have_turn(name, is_costly) {
+                Err("has failed in an earlier turn")
+            } else {
+                Ok([
+                    (usize::from(!has_route), "the route does not lead to it"),
+                    (self.strikes_of(name) as usize, "it has failed more often"),
+                ])
+            }
         })
     }
 
@@ -215,14 +226,18 @@ impl Facts<'_> {
     /// If we have lost contact with a healthy member, looks for a voter that can still reach it, to use as an
     /// intermediary. Once elected, the intermediary can hand over to the healthy member, even if the intermediary
     /// itself must not own the VIP.
-    fn detour(&self, outage: &Outage<'_>) -> Option<Name> {
+    fn detour(&self, outage: &Outage<'_>) -> Option<Pick> {
         let is_beyond_reach = |name: &Name| {
             self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())
         };
         let leads_further = |member: &MemberState<'_>| {
             member.hears().any(is_beyond_reach) && self.may_have_turn(member.name(), outage.is_partial())
         };
-        self.best_where(&TargetFilter::Voter, leads_further)
+        self.best_where(
+            &TargetFilter::Voter,
+            leads_further,
+            "does not reach that member, or has had its turn",
+        )
     }
 
     /// Explains why the route is stranded. The ledger stores the result as the reason for the turn. If the route needs

@@ -91,3 +91,29 @@ fn an_unmanaged_table_to_a_lost_host_is_an_outage() {
     assert!(scene.first_problem("unknown").contains("az-c, which is silent; add rtb-0f"));
     assert!(scene.view().status().outage_suspected);
 }
+
+#[test]
+fn advice_that_needs_force_names_the_price() {
+    let mut scene = Scene::steady();
+    scene.check(Checkup { proxies_down: Some(ProxiesDown::default()), ..Health::Healthy.into() });
+    scene.standbys_have_down(1);
+    let vips = vec![scene.config.vip.addresses[0].to_string()];
+    scene.blockers = watch::channel(vec![proto::Blocker { vips, ..proto::Blocker::default() }]).1;
+    assert_eq!(
+        scene.view().status().problem_details[0].remedy,
+        "vipctl drain az-a --force, at a price: az-b would serve the clients worse: more of its frontends or \
+         backends are down"
+    );
+}
+
+#[test]
+fn a_price_is_not_paid_first_for_an_undeclared_backend() {
+    let mut scene = Scene::steady();
+    (0..6).for_each(|count| scene.check(app_is_down(count, false)));
+    for name in ["az-b", "az-c"] {
+        let full = proto::Member { proxies_down: Some(0), haproxy_busy: "maxconn".into(), ..standby(name) };
+        scene.receive_report(name, full);
+    }
+    let outage = scene.view().status().problem_details.remove(0);
+    assert!(!outage.remedy.contains("vipctl") && outage.line().contains("drain az-a --force"), "{outage:#?}");
+}

@@ -123,3 +123,20 @@ fn a_failing_ec2_rules_out_a_rescue() {
         assert_eq!(line.contains("vipctl rescue"), is_advised, "{line}");
     }
 }
+
+#[test]
+fn a_rescue_does_not_come_first_while_ec2_throttles() {
+    let throttled = CloudError::Throttled { action: "DescribeRouteTables" };
+    for lost in [&["az-b"][..], &["az-b", "az-c"]] {
+        for (error, is_first) in [(UNREACHABLE, true), (throttled.clone(), false)] {
+            let mut scene = if lost.len() == 1 { Scene::of_three() } else { Scene::following_az_b() };
+            scene.read_routes(&[active("eni-0b")]);
+            lost.iter().for_each(|name| scene.silence(name));
+            scene.complete_read(Err(error));
+            scene.renew_lease();
+            let outage = scene.view().status().problem_details.remove(0);
+            assert_eq!(outage.remedy.contains("vipctl rescue"), is_first, "{outage:#?}");
+            assert!(outage.line().contains("vipctl rescue"), "{outage:#?}");
+        }
+    }
+}

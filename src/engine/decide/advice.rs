@@ -1,0 +1,182 @@
+//! Finds the command that ends an outage, for `status`. A command is advised only if the code that judges operators'
+//! requests would accept it now, and if the choice would then take the clients to a member that serves them.
+
+use super::choice::Facts;
+use super::choice::evidence::members::MemberState;
+use super::choice::place::next_servers::NextServers;
+use super::{Directive, Engine, Hold, Refusal, Request, RequestId, Requested, Stage, WhilePaused};
+use crate::ledger::Ledger;
+use vipd_model::{Name, Resource, Time};
+
+/// How an operator gets clients off a member on which vipd leaves them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum WayOut {
+    Command(Advice),
+    /// Only drained members would serve the clients, and this is one of them.
+    Undrain(Name),
+    /// `target` would serve the clients, but no command takes them there now.
+    Refused {
+        target: Name,
+        why: String,
+    },
+    /// No other member would serve the clients.
+    Nowhere,
+}
+
+/// A command that the owner would accept now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Advice {
+    pub step: Step,
+    pub force: Force,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    Drain(Name),
+    TransferTo(Name),
+}
+
+/// Whether a command needs `--force`. Variants are ordered from the cheapest to the dearest.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Force {
+    NotNeeded,
+    OverridesPause,
+    /// The clients lose something, which the words name.
+    Costs(String),
+}
+
+impl Engine {
+    /// What holds the clients of `resource` on a member that fails. Only the owner knows.
+    pub fn hold(&self, resource: &Resource) -> Option<Hold> {
+        let (assignment, is_paused) = (&self.ledger.assignment, self.ledger.paused.is_some());
+        let of_vip = self.is_owner().then(|| self.facts().hold_of_vip())?;
+        let (hold, stays_in_pause) = match assignment.servers.get(resource) {
+            None => (of_vip, true),
+            Some(server) => {
+                let own = self.assignment_after(|ledger| ledger.paused = None)?.holds.remove(resource);
+                let stays_in_pause = self.standings.get(server).is_some_and(|record| record.stays_in_pause());
+                // With single routing, an Elastic IP reaches another member by following the VIP.
+                let follows_vip = own == Some(Hold::NoTarget) && !assignment.is_zonal && of_vip.is_some();
+                if follows_vip { (of_vip, true) } else { (own, stays_in_pause) }
+            }
+        };
+        hold.filter(|hold| (is_paused && stays_in_pause) || !matches!(hold, Hold::Pause { .. }))
+    }
+
+    /// The members that would serve every client, drained or not. `is_spared` is false for a member on
+    /// which the clients would meet a fault that only `status` knows of.
+    pub fn refuges(&self, is_spared: impl Fn(&Name) -> bool) -> Vec<Name> {
+        let members = self.members();
+        let is_refuge = |member: &&MemberState<'_>| members.could_serve(member) && is_spared(member.name());
+        let mut refuges: Vec<Name> =
+            members.iter().filter(is_refuge).map(|member| member.name().clone()).collect();
+        refuges.sort();
+        refuges
+    }
+
+    /// Finds the cheapest command that takes the clients of `resource` from `server` to one of `refuges`. Returns `None` unless
+    /// this member is the owner, and wants the clients on `server`.
+    pub fn way_out(&self, now: Time, resource: &Resource, server: &str, refuges: &[Name]) -> Option<WayOut> {
+        let server =
+            self.ledger.server_of(resource).filter(|name| self.is_owner() && name.as_str() == server)?;
+        let others = refuges.iter().filter(|name| *name != server);
+        let (drained, undrained): (Vec<&Name>, Vec<&Name>) =
+            others.partition(|name| self.ledger.drained.contains(*name));
+        let Some(&target) = undrained.first() else {
+            return Some(drained.first().map_or(WayOut::Nowhere, |&name| WayOut::Undrain(name.clone())));
+        };
+        let try_step = |step: Step| {
+            let force = self.force_for(now, &step).map_err(|refusal| refusal.without_quote())?;
+            match self.destination_after(now, &step, &force, resource) {
+                Some(to) if undrained.contains(&&to) => Ok(self.priced(step, force, server, &to)),
+                Some(to) => Err(format!("a drain would take them to {to}, which does not serve them either")),
+                None => Err("it cannot receive them".to_owned()),
+            }
+        };
+        let drain = try_step(Step::Drain(server.clone()));
+        let transfers = undrained.iter().map(|to| try_step(Step::TransferTo((*to).clone())));
+        let accepted = [drain.clone()].into_iter().chain(transfers).flatten();
+        Some(match accepted.min_by(|one, other| one.force.cmp(&other.force)) {
+            Some(advice) => WayOut::Command(advice),
+            None => WayOut::Refused { target: target.clone(), why: drain.err().unwrap_or_default() },
+        })
+    }
+
+    /// The command that moves the VIP to `to` now, if the owner would accept one.
+    pub fn transfer_advice(&self, now: Time, to: &Name) -> Option<Advice> {
+        let step = Step::TransferTo(to.clone());
+        let force = self.force_for(now, &step).ok()?;
+        Some(self.priced(step, force, &self.settings.me, to))
+    }
+
+    /// Judges `step` as if an operator had requested it, first without `--force` and then with it.
+    fn force_for(&self, now: Time, step: &Step) -> Result<Force, Refusal> {
+        let judge = |force: &Force| match step {
+            Step::Drain(name) => self.check_order(now, &request(now, force), &Directive::Drain(name.clone())),
+            Step::TransferTo(name) => self.target(now, Some(name), &request(now, force)).map(drop),
+        };
+        if judge(&Force::NotNeeded).is_ok() {
+            return Ok(Force::NotNeeded);
+        }
+        let force = match judge(&Force::OverridesPause) {
+            Ok(()) => Force::OverridesPause,
+            Err(Refusal::NobodyFit(objections)) => Force::Costs(objections),
+            Err(refusal) => Force::Costs(refusal.without_quote()),
+        };
+        judge(&force).map(|()| force)
+    }
+
+    /// A refusal lists the objections to every member. The operator needs only that to the member which gets the clients.
+    fn priced(&self, step: Step, force: Force, from: &Name, to: &Name) -> Advice {
+        let members = self.members();
+        let loss = members.get(to).zip(members.get(from)).and_then(|(to, from)| members.why_worse(to, from));
+        match (force, loss) {
+            (Force::Costs(_), Some(loss)) => {
+                Advice { step, force: Force::Costs(Refusal::Worse(to.clone(), loss).to_string()) }
+            }
+            (force, _) => Advice { step, force },
+        }
+    }
+
+    /// The member that would serve `resource` after `step`. `None` if the resource would stay where it is.
+    fn destination_after(&self, now: Time, step: &Step, force: &Force, resource: &Resource) -> Option<Name> {
+        let assignment = &self.ledger.assignment;
+        let follows_vip = !assignment.is_zonal || !assignment.servers.contains_key(resource);
+        let next_owner = match step {
+            Step::TransferTo(name) => Some(name.clone()).filter(|_| follows_vip)?,
+            Step::Drain(name) if follows_vip && *name == self.settings.me => {
+                self.target(now, None, &request(now, force)).ok()?.name
+            }
+            Step::Drain(name) => {
+                let mut next = self.assignment_after(|ledger| ledger.drained.extend([name.clone()]))?;
+                return next.servers.remove(resource).filter(|server| server != name);
+            }
+        };
+        let can_receive = matches!(resource, Resource::Table(_)) || self.can_receive_elastic_ips(&next_owner);
+        can_receive.then_some(next_owner)
+    }
+
+    /// Computes the assignment as the owner would after an operator's `order`.
+    fn assignment_after(&self, order: impl FnOnce(&mut Ledger)) -> Option<NextServers> {
+        let Stage::Owning(owning) = &self.stage else { return None };
+        let mut ledger = Ledger::clone(&self.ledger);
+        order(&mut ledger);
+        let mut facts = Facts { ledger: &ledger, ..self.facts() };
+        for member in facts.members.others.iter_mut().chain([&mut facts.members.local]) {
+            member.is_drained = ledger.drained.contains(member.name());
+        }
+        let standings = self.standings.next(&facts, self.lease_deadline());
+        Some(self.review(&facts, &standings, owning, &facts.possible_servers(&standings)).next)
+    }
+}
+
+/// A request as `vipctl` would send it. The checks read only its options.
+fn request(now: Time, force: &Force) -> Request {
+    Request {
+        id: RequestId(0),
+        what: Requested::Rebalance,
+        while_paused: if *force == Force::NotNeeded { WhilePaused::Refuse } else { WhilePaused::Move },
+        is_forced: matches!(force, Force::Costs(_)),
+        deadline: now,
+    }
+}

@@ -1,0 +1,110 @@
+//! The owner advises only a command that it accepts, and that takes the clients to a member which serves them.
+
+use super::servers::{group, reports};
+use super::world::*;
+use super::zonal::dead;
+use crate::decide::*;
+use crate::ledger::Command;
+use vipd_model::*;
+
+fn way_out(w: &World, id: &str, server: &str, refuges: &[&str]) -> WayOut {
+    let refuges: Vec<Name> = refuges.iter().copied().map(name).collect();
+    w.engine.way_out(w.now, &table(id), server, &refuges).expect("the owner has an answer")
+}
+
+fn command(step: Step, force: Force) -> WayOut {
+    WayOut::Command(Advice { step, force })
+}
+
+/// Requests the drain of a, and returns whether the owner hands over.
+fn drains(mut w: World, is_forced: bool) -> bool {
+    let while_paused = if is_forced { WhilePaused::Move } else { WhilePaused::Refuse };
+    let what = Requested::Order(Directive::Drain(name("a")));
+    w.event(Event::Requested(Request {
+        id: RequestId(1),
+        what,
+        while_paused,
+        is_forced,
+        deadline: w.now + secs(5),
+    }));
+    w.run(ms(100));
+    !w.transfers().is_empty()
+}
+
+#[test]
+fn a_drain_is_advised_with_the_force_that_it_needs() {
+    let full = || {
+        let mut w = World::steady();
+        for other in ["b", "c"] {
+            w.peer(other, |peer| peer.is_full = true);
+        }
+        w
+    };
+    let paused = || {
+        let mut w = World::steady();
+        w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+        w
+    };
+    let price = Force::Costs("b would serve the clients worse: its HAProxy is at maxconn".to_owned());
+    let cases: [(&dyn Fn() -> World, Force); 3] =
+        [(&World::steady, Force::NotNeeded), (&paused, Force::OverridesPause), (&full, price)];
+    for (world, force) in cases {
+        assert_eq!(drains(world(), false), force == Force::NotNeeded, "{force:?}");
+        assert!(drains(world(), true));
+        assert_eq!(way_out(&world(), "rtb-1", "a", &["b", "c"]), command(Step::Drain(name("a")), force));
+    }
+}
+
+#[test]
+fn a_transfer_is_advised_if_a_drain_would_choose_the_wrong_member() {
+    let w = World::steady();
+    assert_eq!(way_out(&w, "rtb-1", "a", &["c"]), command(Step::TransferTo(name("c")), Force::NotNeeded));
+    assert_eq!(way_out(&w, "rtb-1", "a", &["a"]), WayOut::Nowhere);
+}
+
+#[test]
+fn a_command_that_force_cannot_help_is_not_advised() {
+    let mut w = World::steady();
+    w.peer("b", dead);
+    w.peer("c", |c| c.cut_off = Some("timeout".to_owned()));
+    let WayOut::Refused { target, why } = way_out(&w, "rtb-1", "a", &["c"]) else { panic!("a refusal") };
+    assert!(target == name("c") && why.contains("c does not reach EC2"), "{why}");
+    assert_eq!(w.engine.transfer_advice(w.now, &name("c")), None);
+    assert!(!drains(w, true));
+}
+
+#[test]
+fn a_drained_member_has_to_be_undrained_first() {
+    let mut w = World::steady();
+    w.apply(Term(2), &Command::Drain { member: name("c") });
+    assert_eq!(way_out(&w, "rtb-1", "a", &["c"]), WayOut::Undrain(name("c")));
+}
+
+#[test]
+fn a_zones_drain_is_advised_only_if_the_table_would_be_served() {
+    let mut w = World::in_zones();
+    assert_eq!(way_out(&w, "rtb-2", "b", &["a"]), command(Step::Drain(name("b")), Force::NotNeeded));
+    assert!(matches!(way_out(&w, "rtb-2", "b", &["c"]), WayOut::Refused { .. }));
+    w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.run(secs(1));
+    assert_eq!(w.targets(), "aac");
+}
+
+#[test]
+fn a_resume_is_not_advised_for_a_barred_target() {
+    let mut w = group();
+    w.apply(Term(1), &Command::Pause { at: WallMs(1) });
+    w.event(Event::PrivateIps(Err("it has no secondary address".to_owned())));
+    reports(&mut w, "b", dead);
+    w.run(secs(1));
+    assert_eq!(w.engine.hold(&table("eipalloc-1")), Some(Hold::Pause { target: name("c") }));
+    reports(&mut w, "c", |c| drop(c.private_ips.pop_first()));
+    assert_eq!(w.engine.hold(&table("eipalloc-1")), Some(Hold::NoTarget));
+}
+
+#[test]
+fn a_follower_advises_nothing() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    assert_eq!(w.engine.way_out(w.now, &table("rtb-1"), "b", &[name("c")]), None);
+}

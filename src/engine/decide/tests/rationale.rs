@@ -1,0 +1,178 @@
+//! A move carries the reason that has decided it, and says why each other member was passed over.
+
+use super::declared::{UNBOUND, expected};
+use super::host_notices::notice;
+use super::servers::{group, group_with, reports, servers};
+use super::world::*;
+use super::zonal::dead;
+use crate::decide::*;
+use crate::ledger::{Cause, Command};
+use vipd_model::PartState::Served;
+use vipd_model::*;
+
+/// One line for each move that the journal has got: the target, the reason, and the members that were passed over.
+fn journal(w: &World) -> Vec<String> {
+    let line = |to: &Name, why: &Rationale| format!("{to} | {} | {}", why.reason, why.passed_over.join("; "));
+    let of_effect = |(_, effect): &(Time, Effect)| match effect {
+        Effect::Report(
+            Notice::HandingOver { to, why }
+            | Notice::NotClaiming { to: Some(to), why }
+            | Notice::Reassigned { to, why, .. },
+        ) => Some(line(to, why)),
+        Effect::Report(Notice::Claiming { passed_over, .. }) => {
+            Some(format!("claim | {}", passed_over.join("; ")))
+        }
+        _ => None,
+    };
+    w.past_effects.iter().filter_map(of_effect).collect()
+}
+
+fn last_reason(w: &World) -> &str {
+    &w.ledger.assignment.history.back().expect("a reassignment").reason
+}
+
+#[test]
+fn a_handover_names_what_speaks_against_the_other_member() {
+    type Change = fn(&mut Peer);
+    let cases: [(Change, &str); 5] = [
+        (|b| b.declared = expected(UNBOUND), "b would serve the clients worse: it lacks port 8080"),
+        (dead, "b is unhealthy"),
+        (|b| b.is_full = true, "b would serve the clients worse: its HAProxy is at maxconn"),
+        (|b| b.notice = Some(notice(NoticeKind::Termination)), "b cannot take the clients: AWS is going"),
+        (|b| b.disk = Some(DiskProblem::Full(0)), "b would serve as well, but its disk is slow or full"),
+    ];
+    for (change, words) in cases {
+        let mut w = World::steady();
+        w.peer("c", |c| c.declared = expected(Served));
+        w.peer("b", change);
+        w.forget();
+        w.unhealthy();
+        let [line] = &journal(&w)[..] else { panic!("{:?}", journal(&w)) };
+        assert!(line.starts_with("c | HAProxy on a is unhealthy") && line.contains(words), "{line}");
+    }
+}
+
+#[test]
+fn a_tie_names_the_priority() {
+    let mut w = World::steady_with(|setup| setup.members[2].priority = 200);
+    w.forget();
+    w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
+    w.apply_next();
+    assert_eq!(journal(&w), ["c | a is drained | b would serve as well, but it has a lower priority"]);
+}
+
+#[test]
+fn a_failover_names_the_other_members() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.peer("b", |b| b.reachable = false);
+    w.lead(2);
+    assert_eq!(
+        journal(&w),
+        ["claim | b does not answer; c has not won the election, and would serve no better"]
+    );
+}
+
+#[test]
+fn a_leader_that_declines_names_the_other_members() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.peer("b", |b| b.reachable = false);
+    w.apply(Term(1), &Command::Drain { member: name("a") });
+    w.lead(2);
+    assert_eq!(journal(&w), ["c | it is drained | b does not answer"]);
+}
+
+#[test]
+fn a_table_names_its_motive_when_it_leaves_and_when_it_returns() {
+    let mut w = World::in_zones();
+    w.reports("c", |c| c.is_full = true);
+    w.reports("b", dead);
+    w.run(secs(2));
+    w.reports("b", |_| {});
+    w.run(secs(2));
+    let [held] = &w.engine.held_moves(w.now)[..] else { panic!("one held move") };
+    assert_eq!(held.why, "b has to stay healthy first (policy.min_hold_s)");
+    w.run(secs(10));
+    let [left, returned] = &journal(&w)[..] else { panic!("{:?}", journal(&w)) };
+    assert!(left.starts_with("a | HAProxy on b is unhealthy") && left.ends_with("is at maxconn"), "{left}");
+    assert_eq!(
+        returned,
+        "b | a has stood in for another member | c is not a member to which these clients return"
+    );
+    assert!(w.engine.held_moves(w.now).is_empty());
+}
+
+#[test]
+fn an_elastic_ip_names_the_part_for_which_it_returns() {
+    let mut w = group();
+    w.declares(UNBOUND);
+    reports(&mut w, "c", |c| c.declared = expected(UNBOUND));
+    reports(&mut w, "b", |b| {
+        dead(b);
+        b.declared = expected(Served);
+    });
+    w.run(secs(2));
+    assert_eq!(servers(&w), "ac");
+    reports(&mut w, "b", |b| b.declared = expected(Served));
+    w.run(secs(12));
+    assert_eq!(servers(&w), "bc");
+    assert_eq!(last_reason(&w), "failback: a lacks port 8080, which the clients had on b");
+}
+
+/// An owner that only serves some clients has a problem of its own, which must not pass for the reason.
+#[test]
+fn a_new_table_is_not_blamed_on_the_owner() {
+    let mut w = World::zonal_with(|_| {});
+    w.event(Event::Health(Health::Unknown("permission denied".into()).into()));
+    w.lead(1);
+    w.settle();
+    assert_eq!(last_reason(&w), "vip.routing has changed to zonal");
+}
+
+#[test]
+fn an_elastic_ip_that_follows_the_vip_has_the_reason_of_that_move() {
+    let mut w = group_with(Routing::Single);
+    w.forget();
+    w.follow(2, Some(B));
+    w.claimed_by("b", 2, &[]);
+    let reason = Cause::Return.reason(&name("b"), "port 8080, which the clients had on a");
+    let (from, to, cause) = (name("b"), name("a"), Some(reason.cause));
+    w.apply(
+        Term(2),
+        &Command::Handover { from, to, term: Term(2), reason: reason.text.clone(), cause, at: WallMs(0) },
+    );
+    w.lead(3);
+    w.settle();
+    assert_eq!(servers(&w), "aa");
+    let words = format!("a | {} | c is not a member to which", reason.text);
+    assert!(journal(&w).iter().any(|line| line.starts_with(&words)), "{:#?}", journal(&w));
+}
+
+#[test]
+fn a_cancelled_move_says_so() {
+    let mut w = World::in_zones();
+    w.hands.swap = false;
+    w.reports("b", dead);
+    w.run(ms(700));
+    w.finish(&route::Outcome::Refused(route::CloudError::Throttled { action: "ReplaceRoute" }));
+    w.reports("b", |_| {});
+    w.run(secs(1));
+    assert_eq!(last_reason(&w), "b has recovered before EC2 accepted the move");
+}
+
+#[test]
+fn three_hundred_tables_share_two_lines() {
+    let mut w = World::zonal_with(|setup| {
+        setup.tunable.tables = (0..300).map(|n| table(&format!("rtb-{n:03}"))).collect();
+        setup.tunable.table_zones =
+            setup.tunable.tables.iter().map(|id| (id.clone(), Some(name("zb")))).collect();
+    });
+    w.lead(1);
+    w.run_by(secs(5), ms(50));
+    w.forget();
+    w.apply(Term(1), &Command::Drain { member: name("b") });
+    w.run_by(secs(1), ms(50));
+    let lines = journal(&w);
+    assert!(lines.len() == 2 && lines.iter().all(|line| line.len() < 300), "{lines:#?}");
+}

@@ -1,0 +1,43 @@
+//! Logs the moves that the leader wants and does not make: once, and again when something else holds them.
+
+use std::collections::BTreeMap;
+
+use super::log::first_of;
+use vipd_engine::decide::{Engine, Role, Staying};
+use vipd_model::{Name, Time};
+use vipd_runtime::change_log::{Change, ChangeLog};
+
+/// What holds clients, by the member that has them. The motive does not count as a change, because it quotes details that
+/// vary while a fault lasts.
+#[derive(Debug, Default)]
+pub(super) struct HeldMoves(BTreeMap<Name, ChangeLog<Vec<String>>>);
+
+impl HeldMoves {
+    pub(super) fn log_changes(&mut self, now: Time, engine: &Engine) {
+        if engine.raft().role != Role::Leader {
+            return self.0.clear();
+        }
+        // The engine makes no decision without a lease, or while it hands over.
+        if !engine.has_lease(now) || engine.is_handing_over() {
+            return;
+        }
+        let all = engine.held_moves(now);
+        for clients in &all {
+            self.0.entry(clients.on.clone()).or_default();
+        }
+        for (on, log) in &mut self.0 {
+            let held: Vec<&Staying> = all.iter().filter(|clients| clients.on == *on).collect();
+            let causes = held.iter().map(|clients| clients.why.clone()).collect();
+            let Some(Change { left_out, .. }) = log.observe(now, &causes) else { continue };
+            if held.is_empty() {
+                tracing::info!(%on, left_out, "no move is held any more");
+            }
+            for Staying { resources, motive: reason, why: held_by, .. } in held {
+                let count = (!resources.is_empty()).then_some(resources.len());
+                let first = count.map(|_| tracing::field::debug(first_of(resources)));
+                tracing::info!(%on, count, first, %reason, held_by, left_out, "a move is held");
+            }
+        }
+        self.0.retain(|_, log| !log.is_unused());
+    }
+}

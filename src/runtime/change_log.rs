@@ -1,0 +1,81 @@
+//! Keeps a value that flaps from flooding the log.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use vipd_model::Time;
+
+/// The most lines about one value within a [`WINDOW`]. That covers a rollout, a mistake and its repair.
+const LINES_MAX: u32 = 6;
+const WINDOW: Duration = Duration::from_secs(60);
+
+/// Decides which changes of a value are logged. A change beyond the limit is logged late, so the log always ends with the
+/// value's present state, provided that the caller keeps calling [`Self::observe`].
+#[derive(Debug, Default)]
+pub struct ChangeLog<T> {
+    logged: T,
+    seen: T,
+    /// How often the value has changed since the last line.
+    changes: u32,
+    window_start: Time,
+    lines: u32,
+}
+
+/// A change that is due for the log.
+#[derive(PartialEq, Eq, Debug)]
+pub struct Change<T> {
+    /// The value in the last line.
+    pub from: T,
+    /// How many changes since the last line are not logged, if any.
+    pub left_out: Option<NonZeroU32>,
+}
+
+impl<T: Clone + PartialEq + Default> ChangeLog<T> {
+    /// Records the present value. Returns the change that the caller should log now, if any.
+    pub fn observe(&mut self, now: Time, value: &T) -> Option<Change<T>> {
+        if *value != self.seen {
+            (self.seen, self.changes) = (value.clone(), self.changes.saturating_add(1));
+        }
+        if now.since(self.window_start) >= WINDOW {
+            (self.window_start, self.lines) = (now, 0);
+        }
+        if self.changes == 0 || self.lines >= LINES_MAX {
+            return None;
+        }
+        self.lines += 1;
+        let left_out = NonZeroU32::new(std::mem::take(&mut self.changes) - 1);
+        Some(Change { from: std::mem::replace(&mut self.logged, value.clone()), left_out })
+    }
+
+    /// Returns true if a new `ChangeLog` would behave the same, so that the caller may drop this one.
+    pub fn is_unused(&self) -> bool {
+        self.seen == T::default() && self.changes == 0 && self.lines == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Observes a value once a second for three minutes. Returns the second of each line, and the changes that it leaves out.
+    fn lines(value_at: impl Fn(u64) -> bool) -> Vec<(u64, u32)> {
+        let mut log = ChangeLog::default();
+        let mut line = |second: u64| {
+            let change = log.observe(Time::from_millis((600 + second) * 1000), &value_at(second))?;
+            Some((second, change.left_out.map_or(0, NonZeroU32::get)))
+        };
+        (0..180).filter_map(&mut line).collect()
+    }
+
+    #[test]
+    fn each_change_is_logged_once() {
+        assert_eq!(lines(|_| false), []);
+        assert_eq!(lines(|second| (5..70).contains(&second)), [(5, 0), (70, 0)]);
+    }
+
+    #[test]
+    fn a_flapping_value_is_logged_late_and_counted() {
+        let expected = [(0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (60, 24)];
+        assert_eq!(lines(|second| second % 2 == 0 || second > 30), expected);
+    }
+}

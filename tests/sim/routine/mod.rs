@@ -8,6 +8,7 @@ mod cells;
 mod observer;
 mod operator;
 mod outcomes;
+mod sample;
 
 use std::sync::Mutex;
 
@@ -22,9 +23,8 @@ use crate::world::run;
 /// Every cell runs with this seed, so that a new row or column changes no other cell.
 const SEED: u64 = 1;
 
-/// A sample has one cell in this many. The numbers are primes, so each sample covers every column of the large blocks.
+/// The large sample has one cell in this many. The number is a prime, so the sample covers every column of the large blocks.
 const SAMPLE_STEP: usize = 23;
-const SMALL_SAMPLE_STEP: usize = 113;
 
 fn play(cell: Cell, transcript: Transcript) -> Outcome {
     let report = run(SEED, &cell.plan(), transcript);
@@ -75,16 +75,16 @@ fn assert_clean(played: &[(Cell, Outcome)]) {
 #[test]
 #[ignore = "release: it takes many runs; sim.sh --stories runs it too"]
 fn a_sample_of_the_table_holds() {
-    assert_sample_holds(SAMPLE_STEP);
+    assert_sample_holds(Cell::all().step_by(SAMPLE_STEP));
 }
 
 #[test]
 fn a_small_sample_of_the_table_holds() {
-    assert_sample_holds(SMALL_SAMPLE_STEP);
+    assert_sample_holds(sample::cells());
 }
 
-fn assert_sample_holds(step: usize) {
-    let played = play_all(Cell::all().step_by(step));
+fn assert_sample_holds(cells: impl Iterator<Item = Cell> + Send) {
+    let played = play_all(cells);
     assert_clean(&played);
     Outcomes::read().assert_stored(&played);
 }

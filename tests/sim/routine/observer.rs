@@ -50,6 +50,8 @@ pub enum Harm {
     WrongGate,
     /// At the end, `status` contradicts what the clients get (`operator/verdict.rs`).
     WrongVerdict,
+    /// vipd has refused its own advice, or the advice has not helped (`operator/advice.rs`).
+    BadAdvice,
     Reset,
     NeedlessMove,
     /// A command was refused without a reason, or was accepted and moved nothing.
@@ -64,6 +66,7 @@ pub struct Outcome {
     table_moves: u32,
     elastic_ip_moves: u32,
     pub is_refused: bool,
+    pub has_tried_advice: bool,
     /// Each kind of harm, with a description of its first occurrence.
     pub harms: BTreeMap<Harm, String>,
 }
@@ -78,6 +81,7 @@ impl Outcome {
         let mut mark = if self.table_moves > 0 { self.table_moves.to_string() } else { String::new() };
         mark += &"e".repeat(self.elastic_ip_moves as usize);
         mark += if self.is_refused { "r" } else { "" };
+        mark += if self.has_tried_advice { "a" } else { "" };
         mark += if self.harms.is_empty() { "" } else { "!" };
         if mark.is_empty() { ".".to_owned() } else { mark }
     }
@@ -303,7 +307,7 @@ impl World {
     }
 
     /// Returns true if the configuration of every member declares `benefit`. A connection needs no declaration.
-    fn is_declared(&self, benefit: Benefit) -> bool {
+    pub(super) fn is_declared(&self, benefit: Benefit) -> bool {
         self.seats.iter().all(|seat| match benefit {
             Benefit::Connection => true,
             Benefit::SecondPort => seat.keys.service_ports.contains(&SECOND_PORT),

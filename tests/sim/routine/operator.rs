@@ -1,5 +1,6 @@
 //! Plays one cell: prepares the cluster, creates the state, and performs the action as an operator would.
 
+mod advice;
 mod faults;
 mod rollouts;
 mod verdict;
@@ -79,8 +80,9 @@ impl World {
         operator.await_return().await;
         operator.check_new_table()?;
         let mut outcome = operator.observer.take().expect("an observer").end(operator.world);
-        if let Some(words) = operator.wrong_verdict().await {
-            outcome.note(Harm::WrongVerdict, words);
+        match operator.right_verdict().await {
+            Ok(status) => operator.try_advice(&status, &mut outcome).await,
+            Err(words) => outcome.note(Harm::WrongVerdict, words),
         }
         self.routine = Some(outcome);
         Ok(())

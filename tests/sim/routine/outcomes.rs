@@ -17,6 +17,7 @@ az-a is the owner at first, and az-b would be the next one. A witness is az-c.
   2  a route table has moved that often
   e  an Elastic IP has moved
   r  the command was refused, or in-service has stopped the rollout
+  a  clients are not served at the end, and the cell has run the advice of status. Its moves are not counted
   !  the cell is not clean; the end of this file says why
 ";
 

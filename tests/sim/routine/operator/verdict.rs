@@ -1,11 +1,13 @@
-//! Checks the verdict at the end of a cell: `status` says `served` exactly if the clients get everything that they ask for.
+//! Checks the verdict at the end of a cell: `status` has the word that RUNBOOK.md gives for what the clients get.
 //!
 //! [`Operator::is_invisible`] lists the exceptions, and so does RUNBOOK.md, "What vipd cannot see".
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use vipd_api::clients::Clients;
+use vipd_api::proto::Status;
+use vipd_model::RouteKey;
 use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::simulated::true_now;
 
@@ -18,16 +20,39 @@ use crate::seat::seat_behind;
 /// How long the verdict may be wrong. A backend's counter has to rise for 4 s, and a report takes another second.
 const VERDICT_TIMEOUT: Duration = secs(10);
 
+/// The first line of `status`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Verdict {
+    Sure(Clients),
+    ProbablyNotServed,
+}
+
+impl Verdict {
+    fn of(status: &Status) -> Self {
+        if status.outage_suspected { Self::ProbablyNotServed } else { Self::Sure(Clients::of(status)) }
+    }
+}
+
 impl Operator<'_> {
-    /// Describes the verdict if it stays wrong. Time passes meanwhile, so the observer must have ended.
-    pub(super) async fn wrong_verdict(&mut self) -> Option<String> {
+    /// Returns the first status with the right verdict, or else describes the wrong one. Time passes meanwhile, so the
+    /// observer must have ended.
+    pub(super) async fn right_verdict(&mut self) -> Result<Status, String> {
         let end = true_now() + VERDICT_TIMEOUT;
         loop {
-            let words = self.contradiction().await?;
-            if true_now() >= end {
-                return Some(words);
+            let ask = |asked: AdminHandler| async move { asked.status(false).await };
+            let status =
+                self.call(ask).await.map_err(|failure| format!("status fails: {}", failure.0.cause))?;
+            let (said, due) = (Verdict::of(&status), self.due_verdict());
+            if said == due {
+                return Ok(status);
             }
-            for seat in self.servers_of_clients().into_iter().flatten() {
+            if true_now() >= end {
+                let (lacking, problems) = (self.lacking(), status.problems);
+                return Err(format!(
+                    "status says {said:?} instead of {due:?}, as the clients lack {lacking:?}: {problems:?}"
+                ));
+            }
+            for seat in BTreeSet::from_iter(self.servers_of_clients().into_values().flatten()) {
                 self.world.seats[seat].change_backends(|backends| {
                     backends.request(APP);
                     backends.request(API);
@@ -37,26 +62,41 @@ impl Operator<'_> {
         }
     }
 
-    async fn contradiction(&mut self) -> Option<String> {
-        let ask = |asked: AdminHandler| async move { asked.status(false).await.unwrap_or_default() };
-        let status = self.call(ask).await;
-        let mut lacking: BTreeSet<Benefit> = BTreeSet::new();
-        for server in self.servers_of_clients() {
-            let got = server.map(|seat| self.world.benefits_at(seat)).unwrap_or_default();
-            lacking.extend(&self.wanted_benefits() - &got);
+    fn due_verdict(&self) -> Verdict {
+        let (lacking, servers) = (self.lacking(), self.servers_of_clients());
+        let unserved: Vec<&RouteKey> = lacking
+            .iter()
+            .filter(|(_, lacks)| lacks.contains(&Benefit::Connection))
+            .map(|(key, _)| key)
+            .collect();
+        // vipd does not connect to the VIP, so it can only suspect that a running HAProxy does not answer there.
+        let has_haproxy = |key: &&RouteKey| servers[*key].is_some_and(|seat| self.world.seats[seat].serves());
+        if lacking.values().all(BTreeSet::is_empty) {
+            Verdict::Sure(Clients::Served)
+        } else if !unserved.is_empty() && unserved.iter().all(has_haproxy) {
+            Verdict::ProbablyNotServed
+        } else if unserved.len() == lacking.len() {
+            Verdict::Sure(Clients::NotServed)
+        } else {
+            Verdict::Sure(Clients::PartlyServed)
         }
-        lacking.retain(|benefit| !self.is_invisible(*benefit));
-        let is_right = (Clients::of(&status) == Clients::Served) == lacking.is_empty();
-        (!is_right).then(|| {
-            format!(
-                "status says {:?}, and the clients lack {lacking:?}: {:?}",
-                status.clients, status.problems
-            )
-        })
+    }
+
+    /// What the clients of each route ask for and do not get, as far as vipd can see that.
+    fn lacking(&self) -> BTreeMap<RouteKey, BTreeSet<Benefit>> {
+        let mut wanted = self.wanted_benefits();
+        wanted.retain(|benefit| !self.is_invisible(*benefit));
+        self.benefits_of_clients().into_iter().map(|(key, got)| (key, &wanted - &got)).collect()
+    }
+
+    pub(super) fn benefits_of_clients(&self) -> BTreeMap<RouteKey, BTreeSet<Benefit>> {
+        let benefits =
+            |server: Option<usize>| server.map(|seat| self.world.benefits_at(seat)).unwrap_or_default();
+        self.servers_of_clients().into_iter().map(|(key, server)| (key, benefits(server))).collect()
     }
 
     /// Returns true if vipd cannot see that clients lack `benefit`.
-    fn is_invisible(&self, benefit: Benefit) -> bool {
+    pub(super) fn is_invisible(&self, benefit: Benefit) -> bool {
         match benefit {
             // The server passes its checks, and fails only the requests.
             Benefit::NoCanary => true,
@@ -81,11 +121,12 @@ impl Operator<'_> {
         wanted
     }
 
-    /// The hosts that accept the clients of the managed routes. `None` stands for clients that reach no host.
-    fn servers_of_clients(&self) -> BTreeSet<Option<usize>> {
+    /// The host that accepts the clients of each managed route. `None` stands for clients that reach no host.
+    fn servers_of_clients(&self) -> BTreeMap<RouteKey, Option<usize>> {
         let (world, ec2) = (&*self.world, &self.world.env.ec2);
         let spare = world.seats[THIRD].keys.lists_spare_table.then(|| (spare_route(), ec2.spare_target()));
         let routes = ec2.effective_routes().into_iter().chain(spare);
-        routes.map(|(key, seen)| world.end_of_path(&key, seat_behind(&seen)?)).collect()
+        let server = |key: &RouteKey, seen| world.end_of_path(key, seat_behind(&seen)?);
+        routes.map(|(key, seen)| (key.clone(), server(&key, seen))).collect()
     }
 }

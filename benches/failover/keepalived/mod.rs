@@ -80,15 +80,13 @@ impl Keepalived {
             let _ = fs::remove_file(dir.join(file));
         }
         let log = fs::File::options().create(true).append(true).open(dir.join("keepalived.log"))?;
-        let mut command = Command::new("keepalived");
+        let mut command = Command::new(try_tool("keepalived").map_err(anyhow::Error::msg)?);
         command.args(["--dont-fork", "--log-console", "--vrrp", "--use-file"]).arg(dir.join(files::CONFIG));
         command.arg("--pid").arg(dir.join("keepalived.pid")).arg("--vrrp_pid").arg(dir.join("vrrp.pid"));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // The host's AWS settings and proxies must not reach the CLI.
         command.env_clear().env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
-        let child = ns::within(&zone.ns, || {
-            command.spawn().context("cannot start keepalived: ./cluster/setup.sh keepalived")
-        })?;
+        let child = ns::within(&zone.ns, || command.spawn().context("cannot start keepalived"))?;
         self.children.insert(member.to_owned(), child);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Which member receives the clients' packets.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -223,7 +224,10 @@ fn a_released_host_obeys_its_own_vipd() {
         for owner in ["b", "a"] {
             group.move_to("b", &[]);
             group.connect("b");
+            // Renew the precedence, so that it cannot expire by itself before the check.
+            group.move_to("b", &[]);
             group.release(owner, "a");
+            assert!(!group.host("a").sh("nft list set ip vipd_7400 directed").contains("expires"));
             group.connect("b");
             group.suggest("a", &owned_by("c", &[]));
             group.connect("c");
@@ -238,10 +242,17 @@ fn renewing_directions_disturbs_no_connection() {
         let mut held = group.connect("a");
         group.move_to("b", &["a"]);
         group.route_to("b");
+        let (rounds, mut renewals) = (AtomicUsize::new(0), 0);
+        let renew = || {
+            group.move_to("b", &["c", "a"][renewals % 2..]);
+            renewals += 1;
+            renewals >= 50 && rounds.load(Ordering::Relaxed) >= 3
+        };
         std::thread::scope(|scope| {
-            let renewing = scope.spawn(|| (0..50).for_each(|n| group.move_to("b", &["c", "a"][n % 2..])));
+            let renewing = scope.spawn(|| eventually("the clients have met many renewals", renew));
             while !renewing.is_finished() {
                 held = group.assert_served(std::mem::take(&mut held), "a");
+                rounds.fetch_add(1, Ordering::Relaxed);
             }
         });
     });

@@ -29,9 +29,12 @@ fn a_paused_dead_haproxy_is_an_outage() {
     for member in MEMBERS {
         lab.wait_for_outage(member, "the cluster is paused: vipctl resume");
     }
+    lab.wait_for_log(&owner, r#"held_by="the cluster is paused""#);
     assert_eq!(lab.vipctl_json(&owner, &["resume"]).0, 0);
     lab.wait_for_takeover_from(&owner);
     MEMBERS.into_iter().for_each(|member| lab.gauge_is(member, SERVED_GAUGE, Some("1")));
+    let log = lab.vipd_log(&owner);
+    assert_eq!(log.matches("the cluster is paused").count(), 1, "{log}");
 }
 
 #[test]

@@ -1,11 +1,9 @@
 //! Finds the command that ends an outage, for `status`. A command is advised only if the code that judges operators'
 //! requests would accept it now, and if the choice would then take the clients to a member that serves them.
 
-use super::choice::Facts;
 use super::choice::evidence::members::MemberState;
-use super::choice::place::next_servers::NextServers;
-use super::{Directive, Engine, Hold, Refusal, Request, RequestId, Requested, Stage, WhilePaused};
-use crate::ledger::Ledger;
+use super::what_if::resume;
+use super::{Directive, Engine, Hold, Refusal, Request, RequestId, Requested, WhilePaused};
 use vipd_model::{Name, Resource, Time};
 
 /// How an operator gets clients off a member on which vipd leaves them.
@@ -36,13 +34,23 @@ pub enum Step {
     TransferTo(Name),
 }
 
-/// Whether a command needs `--force`. Variants are ordered from the cheapest to the dearest.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+/// Whether a command needs `--force`.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Force {
     NotNeeded,
     OverridesPause,
     /// The clients lose something, which the words name.
     Costs(String),
+}
+
+impl Force {
+    fn severity(&self) -> u8 {
+        match self {
+            Self::NotNeeded => 0,
+            Self::OverridesPause => 1,
+            Self::Costs(_) => 2,
+        }
+    }
 }
 
 impl Engine {
@@ -53,7 +61,7 @@ impl Engine {
         let (hold, stays_in_pause) = match assignment.servers.get(resource) {
             None => (of_vip, true),
             Some(server) => {
-                let own = self.assignment_after(|ledger| ledger.paused = None)?.holds.remove(resource);
+                let own = self.assignment_after(resume)?.holds.remove(resource);
                 let stays_in_pause = self.standings.get(server).is_some_and(|record| record.stays_in_pause());
                 // With single routing, an Elastic IP reaches another member by following the VIP.
                 let follows_vip = own == Some(Hold::NoTarget) && !assignment.is_zonal && of_vip.is_some();
@@ -90,13 +98,14 @@ impl Engine {
             match self.destination_after(now, &step, &force, resource) {
                 Some(to) if undrained.contains(&&to) => Ok(self.priced(step, force, server, &to)),
                 Some(to) => Err(format!("a drain would take them to {to}, which does not serve them either")),
-                None => Err("it cannot receive them".to_owned()),
+                None => Err("a drain would leave them where they are".to_owned()),
             }
         };
         let drain = try_step(Step::Drain(server.clone()));
         let transfers = undrained.iter().map(|to| try_step(Step::TransferTo((*to).clone())));
+        // The drain wins a tie, because it leaves the target to the choice.
         let accepted = [drain.clone()].into_iter().chain(transfers).flatten();
-        Some(match accepted.min_by(|one, other| one.force.cmp(&other.force)) {
+        Some(match accepted.min_by_key(|advice| advice.force.severity()) {
             Some(advice) => WayOut::Command(advice),
             None => WayOut::Refused { target: target.clone(), why: drain.err().unwrap_or_default() },
         })
@@ -155,22 +164,9 @@ impl Engine {
         let can_receive = matches!(resource, Resource::Table(_)) || self.can_receive_elastic_ips(&next_owner);
         can_receive.then_some(next_owner)
     }
-
-    /// Computes the assignment as the owner would after an operator's `order`.
-    fn assignment_after(&self, order: impl FnOnce(&mut Ledger)) -> Option<NextServers> {
-        let Stage::Owning(owning) = &self.stage else { return None };
-        let mut ledger = Ledger::clone(&self.ledger);
-        order(&mut ledger);
-        let mut facts = Facts { ledger: &ledger, ..self.facts() };
-        for member in facts.members.others.iter_mut().chain([&mut facts.members.local]) {
-            member.is_drained = ledger.drained.contains(member.name());
-        }
-        let standings = self.standings.next(&facts, self.lease_deadline());
-        Some(self.review(&facts, &standings, owning, &facts.possible_servers(&standings)).next)
-    }
 }
 
-/// A request as `vipctl` would send it. The checks read only its options.
+/// A request with just the options that `force` stands for. `--force` sets both of them, and the checks read nothing else.
 fn request(now: Time, force: &Force) -> Request {
     Request {
         id: RequestId(0),

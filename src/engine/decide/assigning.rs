@@ -266,15 +266,12 @@ impl Engine {
         assigner.assign.propose(now.time, command)
     }
 
-    /// The reason for a resource that enters the assignment, leaves it, or has another zone.
+    /// The reason for a resource that leaves the assignment, or has a new zone.
     fn describe_change(&self, resource: &Resource, routing: Routing) -> String {
         match resource {
             _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.word()),
             Resource::Table(_) => "the route tables or their zones have changed".to_owned(),
-            Resource::ElasticIp(_) if self.ledger.assignment.servers.contains_key(resource) => {
-                "the Elastic IP has left vip.elastic_ips".to_owned()
-            }
-            Resource::ElasticIp(_) => "the Elastic IP has had no member yet".to_owned(),
+            Resource::ElasticIp(_) => "the Elastic IP has left vip.elastic_ips".to_owned(),
         }
     }
 
@@ -334,8 +331,12 @@ impl Engine {
             };
             if is_assigned {
                 states.entry(route.resource()).or_insert_with_key(|resource| {
-                    let is_changed = has_new_zone || !current.servers.contains_key(resource);
-                    let change = is_changed.then(|| self.describe_change(resource, routing));
+                    let change = if has_new_zone {
+                        Some(self.describe_change(resource, routing))
+                    } else {
+                        (!current.servers.contains_key(resource))
+                            .then(|| "no member has been assigned yet".to_owned())
+                    };
                     ResourceState { change, ..self.resource_state(&route, owning) }
                 });
             }

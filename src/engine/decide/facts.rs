@@ -14,7 +14,7 @@ use super::swaps::plan::is_missing;
 use super::swaps::record::Progress;
 use super::timing::READ_LAG;
 use super::{Engine, Peer, Role, Stage};
-use vipd_model::{EniId, Incarnation, Member, Name, Observed, Resource, RouteKey, Time};
+use vipd_model::{EniId, Incarnation, Member, Name, Observed, RouteKey, Time};
 
 impl Engine {
     pub(super) fn facts(&self) -> Facts<'_> {
@@ -260,20 +260,13 @@ impl Engine {
         }
         let facts = Facts { now, ..self.facts() };
         let state = Self::owner_state(owning, self.route_states(&facts, owning));
-        // If every route is assigned, no client depends on who the owner is.
-        let follows_owner = |resource: &Resource| !self.ledger.assignment.servers.contains_key(resource);
-        let vip = facts.staying_vip(&state).filter(|_| self.managed_resources().iter().any(follows_owner));
+        let vip = facts.staying_vip(&state).filter(|_| self.do_clients_follow_owner());
         vip.into_iter().chain(owning.assigner().staying().iter().cloned()).collect()
     }
 
-    /// Like [`Self::staying`], but also covers a leader that must not own the VIP, and has nobody to give it to.
-    pub fn held_moves(&self, now: Time) -> Vec<Staying> {
-        let (Stage::Claiming(_), Some(why)) = (&self.stage, self.nobody_may_own()) else {
-            return self.staying(now);
-        };
-        let on = self.ledger.owner().unwrap_or(&self.settings.me).clone();
-        let motive = self.facts().why_not_serving().text;
-        vec![Staying { on, resources: Vec::new(), motive, why, has_own_problem: true }]
+    /// If every route is assigned, no client depends on who the owner is.
+    pub(super) fn do_clients_follow_owner(&self) -> bool {
+        self.managed_resources().iter().any(|resource| !self.ledger.assignment.servers.contains_key(resource))
     }
 
     /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if

@@ -315,10 +315,11 @@ impl Engine {
         // Prefer members that we have not tried yet.
         let was_asked =
             |name: &Name| self.raft.incarnation_of(name).is_some_and(|id| self.transfers.asked.contains(&id));
-        let best = |wanted: &dyn Fn(&Name) -> bool| {
-            facts.best_where(&TargetFilter::Any, |member| wanted(member.name()), "has been asked already")
+        let other = || {
+            facts.best_by(&TargetFilter::Any, |member| {
+                Ok([(usize::from(was_asked(member.name())), "it was asked already")])
+            })
         };
-        let other = || best(&|name| !was_asked(name)).or_else(|| best(&|_| true));
         if let Some(to) = owner.or_else(|| Some(other()?.name))
             && let Some(id) = self.raft.incarnation_of(&to)
         {

@@ -44,6 +44,7 @@ mod event;
 mod facts;
 mod fence;
 mod handover;
+mod held_moves;
 mod host_notices;
 mod in_service;
 mod leader_died;
@@ -69,6 +70,7 @@ mod swaps;
 #[cfg(test)]
 mod tests;
 pub mod timing;
+mod what_if;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -29,7 +29,8 @@ impl HeldMoves {
             let held: Vec<&Staying> = all.iter().filter(|clients| clients.on == *on).collect();
             let causes = held.iter().map(|clients| clients.why.clone()).collect();
             let Some(Change { left_out, .. }) = log.observe(now, &causes) else { continue };
-            if held.is_empty() {
+            // `log_waiting_move` has a line of its own for a VIP that only waits.
+            if held.is_empty() && engine.waits(now).is_none() {
                 tracing::info!(%on, left_out, "no move is held any more");
             }
             for Staying { resources, motive: reason, why: held_by, .. } in held {

@@ -56,6 +56,15 @@ fn a_drain_is_advised_with_the_force_that_it_needs() {
 }
 
 #[test]
+fn a_forced_move_goes_to_the_member_that_costs_least() {
+    let mut w = World::steady();
+    w.peer("b", |b| (b.is_full, b.health) = (true, Health::Unknown("no verdict".into())));
+    w.peer("c", |c| c.is_full = true);
+    let price = Force::Costs("c would serve the clients worse: its HAProxy is at maxconn".to_owned());
+    assert_eq!(way_out(&w, "rtb-1", "a", &["b", "c"]), command(Step::Drain(name("a")), price));
+}
+
+#[test]
 fn a_transfer_is_advised_if_a_drain_would_choose_the_wrong_member() {
     let w = World::steady();
     assert_eq!(way_out(&w, "rtb-1", "a", &["c"]), command(Step::TransferTo(name("c")), Force::NotNeeded));

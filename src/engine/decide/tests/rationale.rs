@@ -67,10 +67,7 @@ fn a_failover_names_the_other_members() {
     w.claimed_by("b", 1, &[]);
     w.peer("b", |b| b.reachable = false);
     w.lead(2);
-    assert_eq!(
-        journal(&w),
-        ["claim | b does not answer; c has not won the election, and would serve no better"]
-    );
+    assert_eq!(journal(&w), ["claim | b does not answer; c has not won the election"]);
 }
 
 #[test]
@@ -175,4 +172,25 @@ fn three_hundred_tables_share_two_lines() {
     w.run_by(secs(1), ms(50));
     let lines = journal(&w);
     assert!(lines.len() == 2 && lines.iter().all(|line| line.len() < 300), "{lines:#?}");
+}
+
+#[test]
+fn a_pause_holds_a_return() {
+    let held = |w: &mut World, term| {
+        w.apply(Term(term), &Command::Pause { at: WallMs(1) });
+        w.run(secs(15));
+        let line = |held: &Staying| {
+            format!("{} on {}: {}; {}", held.resources.len(), held.on, held.motive, held.why)
+        };
+        Vec::from_iter(w.engine.held_moves(w.now).iter().map(line))
+    };
+    let mut w = World::in_zones();
+    w.reports("b", dead);
+    w.run(secs(2));
+    w.reports("b", |_| {});
+    assert_eq!(held(&mut w, 1), ["1 on a: a has stood in for another member; the cluster is paused"]);
+    let mut w =
+        World::failed_over_with(|setup| (setup.tunable.failback, setup.members[1].priority) = (true, 200));
+    assert_eq!(held(&mut w, 2), ["0 on a: failback: b has priority 200, a has 100; the cluster is paused"]);
+    assert!(held(&mut World::in_zones(), 1).is_empty());
 }

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::choose::{Decision, Motive, Obstacle, Offer, Source, choose};
+use super::choose::{Decision, Motive, Objection, Obstacle, Offer, Source, choose};
 use super::passed_over::{Demerit, Tie};
 use super::possible_server::PossibleServer;
 use crate::decide::choice::evidence::members::Departure;
@@ -54,7 +54,8 @@ pub(crate) struct Assigned<'a> {
     pub decisions: BTreeMap<&'a Resource, Decision<'a>>,
 }
 
-const MORE_LOAD: &str = "it has more to serve already";
+const MORE_LOAD: &str = "it serves more already";
+const EQUAL_LOAD: &str = "it serves at least as much already";
 
 /// Computes the next assignment.
 pub(crate) fn assign<'a>(pools: &'a [Pool], candidates: &Candidates<'a>) -> Assigned<'a> {
@@ -122,17 +123,25 @@ impl<'a> Candidates<'a> {
     }
 
     /// Completes the decision that returns `resource` to `home` by the members that it passes over.
-    fn return_to(&self, home: &Name, resource: &Resource, homes: &Homes<'a>) -> Option<Decision<'a>> {
+    fn return_to(
+        &self,
+        home: &Name,
+        resource: &Resource,
+        pool: &Pool,
+        homes: &Homes<'a>,
+    ) -> Option<Decision<'a>> {
         let &Decision::Move { to, motive, .. } = homes.get(home)? else { return None };
         let why_not = |member: &'a PossibleServer| {
             let offer = self.with_obstacle(resource, member.offer_to(self.server_of(resource)));
             let demerit = match homes.get(&member.name) {
-                Some(Decision::Move { .. }) => Demerit::Tie("it has no less to serve"),
+                Some(Decision::Move { .. }) => Demerit::Tie(EQUAL_LOAD),
                 Some(Decision::Wait { .. }) => Demerit::Wait,
                 Some(Decision::Stay(stay)) => {
                     stay.objections().first().map_or(Demerit::Wait, |(_, part)| Demerit::Objection(*part))
                 }
-                None => Demerit::NotMeant,
+                None if !pool.locals.contains(&member.name) => Demerit::NotMeant,
+                None if offer.obstacle == Obstacle::Barred => Demerit::Objection(Objection::Obstacle),
+                None => Demerit::Objection(Objection::Service),
             };
             (offer, demerit)
         };
@@ -213,7 +222,7 @@ impl<'a> PoolState<'a> {
                 [
                     (usize::from(!is_local(name)), "it is in another zone"),
                     (self.load(name), MORE_LOAD),
-                    (usize::from(!self.prefers(position, name)), "it has no less to serve"),
+                    (usize::from(!self.prefers(position, name)), EQUAL_LOAD),
                 ]
             });
             if let Some(to) = decision.moves_to().filter(|to| is_local(to)) {
@@ -235,7 +244,7 @@ impl<'a> PoolState<'a> {
             let is_held = !self.pool.locals.contains(server) && !has_motive;
             let wishes = homes.values().filter(|wish| is_held && wish.motive() == Some(Motive::Return));
             let held = || wishes.min_by_key(|wish| wish.precedence()).cloned();
-            if let Some(decision) = candidates.return_to(server, resource, homes).or_else(held) {
+            if let Some(decision) = candidates.return_to(server, resource, self.pool, homes).or_else(held) {
                 decisions.insert(resource, decision);
             }
         }

@@ -257,6 +257,11 @@ struct Rank {
 impl Rank {
     /// The first field that puts this rank behind `best`, or `None` if they are equal.
     fn behind(&self, best: &Self) -> Option<Demerit> {
+        let drawback = if self.drawback > Drawback::HARMLESS {
+            Demerit::Objection(Objection::Drawback)
+        } else {
+            Demerit::Tie("it has fewer backends down, so it may have forgotten a server's maintenance")
+        };
         let differences = [
             (self.priority != best.priority, Demerit::Tie("it has a lower priority")),
             (self.is_incomplete != best.is_incomplete, Demerit::Objection(Objection::Drawback)),
@@ -265,7 +270,7 @@ impl Rank {
             (self.service != best.service, Demerit::Objection(Objection::Service)),
             (self.costs_parts != best.costs_parts, Demerit::Objection(Objection::Drawback)),
             (self.is_denied != best.is_denied, Demerit::Objection(Objection::Denial)),
-            (self.drawback != best.drawback, Demerit::Objection(Objection::Drawback)),
+            (self.drawback != best.drawback, drawback),
             (self.notice != best.notice, Demerit::Objection(Objection::Notice)),
             (self.has_just_failed != best.has_just_failed, Demerit::Wait),
         ];

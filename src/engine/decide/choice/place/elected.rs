@@ -2,6 +2,7 @@
 
 use super::choose::{Decision, Obstacle, Source};
 use super::passed_over::Pick;
+use crate::decide::Refusal;
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
 use crate::decide::choice::evidence::members::{Access, Departure, MemberState};
@@ -114,8 +115,10 @@ impl Facts<'_> {
             match refusal.map(|refusal| refusal.to_string()) {
                 Some(refusal) => refusal,
                 None if name == owner.name() => format!("{name} has lost the leadership"),
-                None => (self.why_unfit(member, owner))
-                    .unwrap_or_else(|| format!("{name} has not won the election, and would serve no better")),
+                None => match self.members.why_worse(member, &self.members.local) {
+                    Some(why) => Refusal::Worse(name.clone(), why).to_string(),
+                    None => format!("{name} has not won the election"),
+                },
             }
         };
         self.pick_outright(self.me(), why_not).passed_over
@@ -152,6 +155,7 @@ impl Facts<'_> {
                 .unwrap_or_else(|| format!("{} has lost the leadership", member.name()))
         };
         let decision = self.give_up_vip(Departure::Planned, &offers);
+        decision.moves_to()?;
         Some((why, self.pick(&decision, &TargetFilter::Server, left_out).ok()?))
     }
 
@@ -159,17 +163,22 @@ impl Facts<'_> {
     fn complete_member(&self) -> Option<(String, Pick)> {
         let (owner, local) = (self.previous_owner().filter(|_| !self.was_chosen())?, &self.members.local);
         let ours = Some(self.members.drawback(local, owner)).filter(|ours| ours.lacks_expected_part())?;
-        let is_complete = |member: &MemberState<'_>| {
-            let is_able =
-                member.access == Access::AllTables && self.service().is_matched_by(member.service());
-            member.name() != owner.name()
-                && is_able
-                && !self.members.drawback(member, owner).lacks_expected_part()
+        let completeness = |member: &MemberState<'_>| {
+            if member.name() == owner.name() {
+                Err("has lost the leadership")
+            } else if member.access != Access::AllTables {
+                Err("cannot change every route")
+            } else if !self.service().is_matched_by(member.service()) {
+                Err("is less healthy")
+            } else if self.members.drawback(member, owner).lacks_expected_part() {
+                Err("lacks a declared part too")
+            } else {
+                Ok(())
+            }
         };
         let why =
             format!("{} would serve the clients worse: {}", self.me(), self.members.describe(ours, local));
-        let otherwise = "has lost the leadership, or lacks a declared part, its health or a permission";
-        Some((why, self.best_where(&TargetFilter::Server, is_complete, otherwise)?))
+        Some((why, self.best_by(&TargetFilter::Server, completeness)?))
     }
 
     /// Explains why `member` would be a worse owner than `owner` was.

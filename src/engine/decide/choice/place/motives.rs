@@ -1,6 +1,6 @@
 //! Puts the [`Motive`] of a move into the words that the ledger stores and the journal shows.
 
-use super::choose::Motive;
+use super::choose::{Decision, Motive};
 use super::servers::Resources;
 use crate::decide::choice::Facts;
 use crate::decide::choice::evidence::standing::Standings;
@@ -24,6 +24,15 @@ impl Rationale {
 }
 
 impl Facts<'_> {
+    /// Why the VIP would like to leave the owner, whether or not `decision` moves it.
+    pub(crate) fn vip_motive(&self, decision: &Decision<'_>) -> Option<String> {
+        let wanted = match decision.target() {
+            Ok(to) => to.name,
+            Err(stay) => stay.objections().first().map_or(self.me(), |(offer, _)| offer.name),
+        };
+        Some(self.why_vip_leaves(decision.motive()?, wanted).text)
+    }
+
     /// The reason that the ledger stores for a handover.
     pub(super) fn why_vip_leaves(&self, motive: Motive, to: &Name) -> Reason {
         let (me, local) = (self.me(), &self.members.local);
@@ -92,7 +101,7 @@ impl Facts<'_> {
                 Some(change.or(order).unwrap_or_else(|| why_resource_returns(resources, resource, from)))
             }
         };
-        words.unwrap_or_else(|| format!("{from} does not serve"))
+        words.unwrap_or_else(|| format!("{from} seems not to serve"))
     }
 }
 

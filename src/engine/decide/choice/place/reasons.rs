@@ -12,6 +12,8 @@ use crate::decide::choice::evidence::members::MemberState;
 use crate::decide::choice::evidence::standing::Standings;
 use vipd_model::{Health, Name, Resource};
 
+pub(crate) const PAUSED: &str = "the cluster is paused";
+
 /// Clients that stay on a member although they have a motive to leave it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Staying {
@@ -68,11 +70,10 @@ impl Facts<'_> {
         let explain = |offer: &Offer<'_>, objection| {
             self.explain_for_vip(offer, objection, &TargetFilter::Server).without_quote()
         };
-        let wanted = stay.objections().first().map_or(self.me(), |(offer, _)| offer.name);
         Some(Staying {
             on: self.me().clone(),
             resources: Vec::new(),
-            motive: self.why_vip_leaves(decision.motive()?, wanted).text,
+            motive: self.vip_motive(&decision)?,
             why: why_clients_stay(stay, explain)?,
             has_own_problem: decision.is_paused(),
         })
@@ -84,7 +85,7 @@ impl Facts<'_> {
             return why;
         }
         if self.is_paused() {
-            return "the cluster is paused".to_owned();
+            return PAUSED.to_owned();
         }
         let possible = |name| Some(self.possible_server(name, standings.get(name)?));
         let (server, home_server) = (possible(server), possible(home));
@@ -185,7 +186,7 @@ pub(super) fn why_resource_stays(
 fn why_clients_stay(stay: &Stay<'_>, explain: impl Fn(&Offer<'_>, Objection) -> String) -> Option<String> {
     let why = match stay {
         Stay::NoMotive => return None,
-        Stay::Kept { keep: Keep::Paused, .. } => "the cluster is paused",
+        Stay::Kept { keep: Keep::Paused, .. } => PAUSED,
         Stay::Kept { keep: Keep::InDoubt, .. } => {
             "vipd is not yet sure that this member has failed, and that no other has"
         }

@@ -113,19 +113,8 @@ impl Facts<'_> {
         }
     }
 
-    /// Returns the best of the `wanted` members that pass `filter`, for a leader that has to pass the leadership on.
-    /// `otherwise` is the predicate for a member that is not wanted.
-    pub(crate) fn best_where(
-        &self,
-        filter: &TargetFilter,
-        wanted: impl Fn(&MemberState<'_>) -> bool,
-        otherwise: &'static str,
-    ) -> Option<Pick> {
-        self.best_by(filter, |member| if wanted(member) { Ok(()) } else { Err(otherwise) })
-    }
-
-    /// Like [`Self::best_where`], but only among the members with the lowest `key`. For a member that is not wanted, `key`
-    /// returns the predicate.
+    /// Returns the best member that passes `filter` and has the lowest `key`, for a leader that has to pass the leadership on.
+    /// For a member that is not wanted at all, `key` returns the words that follow its name in the journal.
     pub(crate) fn best_by<K: Tie>(
         &self,
         filter: &TargetFilter,

@@ -187,7 +187,7 @@ impl Facts<'_> {
             } else if would_harm {
                 Err("would serve the clients of the other routes worse")
             } else if !self.may_have_turn(name, is_costly) {
-                Err("has failed in an earlier turn")
+                Err("has failed lately")
             } else {
                 Ok([
                     (usize::from(!has_route), "the route does not lead to it"),
@@ -230,14 +230,15 @@ impl Facts<'_> {
         let is_beyond_reach = |name: &Name| {
             self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())
         };
-        let leads_further = |member: &MemberState<'_>| {
-            member.hears().any(is_beyond_reach) && self.may_have_turn(member.name(), outage.is_partial())
-        };
-        self.best_where(
-            &TargetFilter::Voter,
-            leads_further,
-            "does not reach that member, or has had its turn",
-        )
+        self.best_by(&TargetFilter::Voter, |member| {
+            if !member.hears().any(is_beyond_reach) {
+                Err("does not reach that member either")
+            } else if !self.may_have_turn(member.name(), outage.is_partial()) {
+                Err("has failed lately")
+            } else {
+                Ok(())
+            }
+        })
     }
 
     /// Explains why the route is stranded. The ledger stores the result as the reason for the turn. If the route needs

@@ -56,7 +56,8 @@ impl Engine {
         let mine = |c: &&Claim| (c.member == *me && c.term == self.term()) || mutant::on(Mutant::OwnClaim);
         if let Some(claim) = self.ledger.claim.as_ref().filter(mine) {
             let claim = claim.clone();
-            out.push(Effect::Report(Notice::Owning { term: claim.term, epoch: claim.epoch }));
+            let passed_over = self.facts().passed_over_by(&claim);
+            out.push(Effect::Report(Notice::Owning { term: claim.term, epoch: claim.epoch, passed_over }));
             self.moving = (!claim.done).then_some(claim.epoch);
             let owning = Owning::begin(now, &claim, claiming.move_times, self);
             self.routes.read_again(now.time);
@@ -96,8 +97,7 @@ impl Engine {
             }
             Elected::Claim => {
                 if !std::mem::replace(&mut claiming.reported_claiming, true) {
-                    let passed_over = self.facts().passed_over_by_claim();
-                    out.push(Effect::Report(Notice::Claiming { term: self.term(), passed_over }));
+                    out.push(Effect::Report(Notice::Claiming { term: self.term() }));
                 }
                 let (member, routes) = (me.clone(), self.managed_routes());
                 let claim = Command::Claim { member, term: self.term(), at: now.wall, routes };

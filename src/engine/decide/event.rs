@@ -701,14 +701,14 @@ pub enum Notice {
     FallingSilent {
         term: Term,
     },
-    /// `passed_over` is empty unless an election moves the VIP.
     Claiming {
         term: Term,
-        passed_over: Vec<String>,
     },
+    /// `passed_over` is empty unless the claim is a failover.
     Owning {
         term: Term,
         epoch: Epoch,
+        passed_over: Vec<String>,
     },
     /// This member leads, but does not claim the VIP.
     NotClaiming {

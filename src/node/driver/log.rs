@@ -161,13 +161,13 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     "clients' packets have followed the routes: the last one entered here this long after EC2 showed the change"
                 );
             }
-            Notice::Claiming { term, passed_over } => {
-                tracing::info!(%term, passed_over = sentences(&passed_over), "elected: claiming the VIP");
-            }
+            Notice::Claiming { term } => tracing::info!(%term, "elected: claiming the VIP"),
             Notice::LeaderDied { term, place } => {
                 tracing::info!(%term, place, "the owner's vipd has exited: asking for votes");
             }
-            Notice::Owning { term, epoch } => tracing::info!(%term, %epoch, "this member owns the VIP"),
+            Notice::Owning { term, epoch, passed_over } => {
+                tracing::info!(%term, %epoch, passed_over = sentences(&passed_over), "this member owns the VIP");
+            }
             Notice::NotClaiming { why: Rationale { reason, passed_over }, to: Some(to) } => {
                 tracing::warn!(%reason, %to, passed_over = sentences(&passed_over), "not claiming the VIP: handing over");
             }

@@ -19,7 +19,7 @@ fn journal(w: &World) -> Vec<String> {
             | Notice::NotClaiming { to: Some(to), why }
             | Notice::Reassigned { to, why, .. },
         ) => Some(line(to, why)),
-        Effect::Report(Notice::Claiming { passed_over, .. }) => {
+        Effect::Report(Notice::Owning { passed_over, .. }) => {
             Some(format!("claim | {}", passed_over.join("; ")))
         }
         _ => None,
@@ -62,12 +62,19 @@ fn a_tie_names_the_priority() {
 }
 
 #[test]
-fn a_failover_names_the_other_members() {
-    let mut w = World::new();
-    w.claimed_by("b", 1, &[]);
-    w.peer("b", |b| b.reachable = false);
-    w.lead(2);
-    assert_eq!(journal(&w), ["claim | b does not answer; c has not won the election"]);
+fn only_a_failover_names_the_other_members() {
+    for (is_failover, words) in [(true, "b does not answer; c has not won the election"), (false, "")] {
+        let mut w = World::new();
+        w.claimed_by("b", 1, &[]);
+        w.peer("b", |b| b.reachable = false);
+        w.lead(2);
+        // The record of a handover can arrive after the election.
+        if !is_failover {
+            w.hand_over("b", "a", 1);
+        }
+        w.apply_next();
+        assert_eq!(journal(&w), [format!("claim | {words}")]);
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
 use crate::decide::choice::evidence::members::{Access, Departure, MemberState};
 use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT, UNATTENDED_LIMIT};
-use crate::ledger::{Cause, Handover};
+use crate::ledger::{Cause, Claim, Handover, Kind};
 use vipd_model::{Name, Term, Time};
 
 /// The election that made the local member the leader.
@@ -106,15 +106,17 @@ impl Facts<'_> {
         self.pick_outright(owner, |other| format!("{} is not the previous owner", other.name()))
     }
 
-    /// Says why this leader claims the VIP, instead of passing the leadership on to another member. The list is empty if the
-    /// VIP stays, or if the previous owner has made the choice.
-    pub(crate) fn passed_over_by_claim(&self) -> Vec<String> {
-        let Some(owner) = self.previous_owner().filter(|_| !self.was_chosen()) else { return Vec::new() };
+    /// Says why no other member has got the VIP that this leader has claimed. The list is empty unless `claim` is a failover.
+    /// In a switchover, the previous owner has made the choice.
+    pub(crate) fn passed_over_by(&self, claim: &Claim) -> Vec<String> {
+        let Some(owner) = claim.previous.as_ref().filter(|_| claim.kind == Kind::Failover) else {
+            return Vec::new();
+        };
         let why_not = |member: &MemberState<'_>| {
             let (name, refusal) = (member.name(), self.refusal_of(member, &TargetFilter::Server));
             match refusal.map(|refusal| refusal.to_string()) {
                 Some(refusal) => refusal,
-                None if name == owner.name() => format!("{name} has lost the leadership"),
+                None if name == owner => format!("{name} has lost the leadership"),
                 None => match self.members.why_worse(member, &self.members.local) {
                     Some(why) => Refusal::Worse(name.clone(), why).to_string(),
                     None => format!("{name} has not won the election"),

@@ -15,6 +15,23 @@ impl Scene {
         scene
     }
 
+    /// az-b is lost, and two moves have not changed the route. az-a has the claim, and its read fails with `error`.
+    fn after_unfinished_moves(error: CloudError) -> Self {
+        let mut scene = Self::following_az_b();
+        scene.silence("az-b");
+        scene.record_move_to("az-c", false);
+        scene.record_move_to("az-a", false);
+        scene.complete_read(Err(error));
+        scene
+    }
+
+    fn lead(&mut self) {
+        let leading =
+            RaftView { role: Role::Leader, leader: Some(Incarnation(1)), ..self.engine.raft().clone() };
+        self.step(Event::Raft(leading));
+        self.renew_lease();
+    }
+
     fn record_move_to(&mut self, name: &str, in_sync: bool) {
         self.change_ledger(|ledger| {
             let claim = ledger.claim.as_mut().unwrap();
@@ -78,16 +95,9 @@ fn a_responding_haproxy_clears_the_suspicion() {
 
 #[test]
 fn unread_routes_keep_their_last_confirmed_server() {
-    let mut scene = Scene::following_az_b();
-    scene.silence("az-b");
-    scene.record_move_to("az-c", false);
-    scene.record_move_to("az-a", false);
-    scene.complete_read(Err(UNREACHABLE));
+    let mut scene = Scene::after_unfinished_moves(UNREACHABLE);
     assert!(!scene.follower_view().status().outage_suspected, "a follower does not see the swaps");
-    let leading =
-        RaftView { role: Role::Leader, leader: Some(Incarnation(1)), ..scene.engine.raft().clone() };
-    scene.step(Event::Raft(leading));
-    scene.renew_lease();
+    scene.lead();
     let (is_suspected, line) = scene.suspicion();
     assert!(is_suspected && line.contains("points to az-b, which is silent"), "{line}");
 }
@@ -127,13 +137,21 @@ fn a_failing_ec2_rules_out_a_rescue() {
 #[test]
 fn a_rescue_does_not_come_first_while_ec2_throttles() {
     let throttled = CloudError::Throttled { action: "DescribeRouteTables" };
-    for lost in [&["az-b"][..], &["az-b", "az-c"]] {
+    let alone = |error| {
+        let mut scene = Scene::following_az_b();
+        scene.read_routes(&[active("eni-0b")]);
+        ["az-b", "az-c"].into_iter().for_each(|name| scene.silence(name));
+        scene.complete_read(Err(error));
+        scene
+    };
+    let with_majority = |error| {
+        let mut scene = Scene::after_unfinished_moves(error);
+        scene.lead();
+        scene
+    };
+    for scene_with in [alone, with_majority] {
         for (error, is_first) in [(UNREACHABLE, true), (throttled.clone(), false)] {
-            let mut scene = if lost.len() == 1 { Scene::of_three() } else { Scene::following_az_b() };
-            scene.read_routes(&[active("eni-0b")]);
-            lost.iter().for_each(|name| scene.silence(name));
-            scene.complete_read(Err(error));
-            scene.renew_lease();
+            let scene = scene_with(error);
             let outage = scene.view().status().problem_details.remove(0);
             assert_eq!(outage.remedy.contains("vipctl rescue"), is_first, "{outage:#?}");
             assert!(outage.line().contains("vipctl rescue"), "{outage:#?}");

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+const NICENESS: i32 = -10;
+
 /// Returns a lab's directory, which is on a tmpfs. Raft waits for each sync, and a sync can take half a second on a
 /// disk that a compiler is writing to. The store's own tests use a disk.
 pub fn lab_directory(name: &str) -> PathBuf {
@@ -13,6 +15,12 @@ pub fn lab_directory(name: &str) -> PathBuf {
 /// processes inherit the priority.
 pub fn with_priority(program: &Path) -> Command {
     let mut command = Command::new("nice");
-    command.args(["-n", "-10"]).arg(program);
+    command.args(["-n", &NICENESS.to_string()]).arg(program);
     command
+}
+
+/// Gives the calling thread the same priority. A client needs it, or the times that it measures would include its own wait
+/// for the processor.
+pub fn raise_thread_priority() -> std::io::Result<()> {
+    Ok(rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS)?)
 }

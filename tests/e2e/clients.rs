@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use vip_lab::load::held::{Clients, Plan, Seen};
+use vipd_testkit::lab_process::raise_thread_priority;
 
 use crate::lab::{Lab, VIP, print_measurement};
 
@@ -22,7 +23,11 @@ impl Lab {
     pub fn clients_from(&self, host: &str, address: &str, count: usize) -> Clients {
         let namespace = format!("{}-{host}", self.name);
         let plan = Plan { target: address.parse().unwrap(), count, every: REQUEST_INTERVAL };
-        Clients::open(move || vip_lab::ns::enter(&namespace), plan).unwrap()
+        let enter = move || {
+            raise_thread_priority()?;
+            vip_lab::ns::enter(&namespace)
+        };
+        Clients::open(enter, plan).unwrap()
     }
 }
 

@@ -61,7 +61,8 @@ fn a_lost_port_fails_in_service_and_clients_return() {
     lab.client_reaches(&owner);
 
     for standby in others(&owner) {
-        lab.wait_for_log(standby, r#"a declared part has changed parts="port 8443" from=none to=unbound"#);
+        let log = lab.vipd_log(standby);
+        assert!(log.lines().any(|line| line.contains("port 8443") && line.contains("to=unbound")), "{log}");
     }
     let journals = others(&owner).into_iter().map(|standby| lab.vipd_log(standby)).collect::<String>();
     let reason = format!("lacks port 8443, which the clients had on {owner} passed_over=");

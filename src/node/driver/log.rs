@@ -166,7 +166,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 tracing::info!(%term, place, "the owner's vipd has exited: asking for votes");
             }
             Notice::Owning { term, epoch, passed_over } => {
-                tracing::info!(%term, %epoch, passed_over = sentences(&passed_over), "this member owns the VIP");
+                if let Some(passed_over) = sentences(&passed_over) {
+                    tracing::info!(passed_over, "taking over in a failover");
+                }
+                tracing::info!(%term, %epoch, "this member owns the VIP");
             }
             Notice::NotClaiming { why: Rationale { reason, passed_over }, to: Some(to) } => {
                 tracing::warn!(%reason, %to, passed_over = sentences(&passed_over), "not claiming the VIP: handing over");

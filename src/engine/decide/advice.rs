@@ -21,10 +21,10 @@ pub enum WayOut {
     Nowhere,
 }
 
-/// A command that the owner would accept now.
+/// Commands that the owner would accept now. There is one, unless a drain alone would pass the clients to another bad member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Advice {
-    pub step: Step,
+    pub steps: Vec<Step>,
     pub force: Force,
 }
 
@@ -64,8 +64,8 @@ impl Engine {
                 let own = self.assignment_after(resume)?.holds.remove(resource);
                 let stays_in_pause = self.standings.get(server).is_some_and(|record| record.stays_in_pause());
                 // With single routing, an Elastic IP reaches another member by following the VIP.
-                let follows_vip = own == Some(Hold::NoTarget) && !assignment.is_zonal && of_vip.is_some();
-                if follows_vip { (of_vip, true) } else { (own, stays_in_pause) }
+                let needs_vip = own == Some(Hold::NoTarget) && self.follows_vip(resource) && of_vip.is_some();
+                if needs_vip { (of_vip, true) } else { (own, stays_in_pause) }
             }
         };
         hold.filter(|hold| (is_paused && stays_in_pause) || !matches!(hold, Hold::Pause { .. }))
@@ -93,21 +93,14 @@ impl Engine {
         let Some(&target) = undrained.first() else {
             return Some(drained.first().map_or(WayOut::Nowhere, |&name| WayOut::Undrain(name.clone())));
         };
-        let try_step = |step: Step| {
-            let force = self.force_for(now, &step).map_err(|refusal| refusal.without_quote())?;
-            match self.destination_after(now, &step, &force, resource) {
-                Some(to) if undrained.contains(&&to) => Ok(self.priced(step, force, server, &to)),
-                Some(to) => Err(format!("a drain would take them to {to}, which does not serve them either")),
-                None => Err("a drain would leave them where they are".to_owned()),
-            }
-        };
-        let drain = try_step(Step::Drain(server.clone()));
-        let transfers = undrained.iter().map(|to| try_step(Step::TransferTo((*to).clone())));
+        let drains = self.drains_off(now, resource, server, &undrained);
+        let transfers = undrained.iter().filter(|to| self.can_follow_vip(resource, to));
+        let transfers = transfers.filter_map(|to| self.transfer_advice(now, to));
         // The drain wins a tie, because it leaves the target to the choice.
-        let accepted = [drain.clone()].into_iter().chain(transfers).flatten();
+        let accepted = drains.clone().into_iter().chain(transfers);
         Some(match accepted.min_by_key(|advice| advice.force.severity()) {
             Some(advice) => WayOut::Command(advice),
-            None => WayOut::Refused { target: target.clone(), why: drain.err().unwrap_or_default() },
+            None => WayOut::Refused { target: target.clone(), why: drains.err().unwrap_or_default() },
         })
     }
 
@@ -115,7 +108,34 @@ impl Engine {
     pub fn transfer_advice(&self, now: Time, to: &Name) -> Option<Advice> {
         let step = Step::TransferTo(to.clone());
         let force = self.force_for(now, &step).ok()?;
-        Some(self.priced(step, force, &self.settings.me, to))
+        Some(Advice { steps: vec![step], force: self.priced(force, &self.settings.me, to) })
+    }
+
+    /// The drains that take `resource` from `server` to one of `refuges`, or else why there are none. No command names the
+    /// target of a zone's table, so each other member that would get the table has to be drained too.
+    fn drains_off(
+        &self,
+        now: Time,
+        resource: &Resource,
+        server: &Name,
+        refuges: &[&Name],
+    ) -> Result<Advice, String> {
+        let (mut drained, mut force, mut next) = (Vec::new(), Force::NotNeeded, server.clone());
+        while !refuges.contains(&&next) {
+            if !drained.is_empty() && self.follows_vip(resource) {
+                return Err(format!("a drain would take them to {next}, which does not serve them either"));
+            }
+            let needed =
+                self.force_for(now, &Step::Drain(next.clone())).map_err(|refusal| refusal.without_quote())?;
+            force = std::cmp::max_by_key(needed, force, Force::severity);
+            drained.push(next);
+            next = (self.server_after_drains(now, &drained, &force, resource))
+                .ok_or("a drain would leave them where they are")?;
+        }
+        Ok(Advice {
+            steps: drained.into_iter().map(Step::Drain).collect(),
+            force: self.priced(force, server, &next),
+        })
     }
 
     /// Judges `step` as if an operator had requested it, first without `--force` and then with it.
@@ -136,33 +156,39 @@ impl Engine {
     }
 
     /// A refusal lists the objections to every member. The operator needs only that to the member which gets the clients.
-    fn priced(&self, step: Step, force: Force, from: &Name, to: &Name) -> Advice {
+    fn priced(&self, force: Force, from: &Name, to: &Name) -> Force {
         let members = self.members();
         let loss = members.get(to).zip(members.get(from)).and_then(|(to, from)| members.why_worse(to, from));
         match (force, loss) {
-            (Force::Costs(_), Some(loss)) => {
-                Advice { step, force: Force::Costs(Refusal::Worse(to.clone(), loss).to_string()) }
-            }
-            (force, _) => Advice { step, force },
+            (Force::Costs(_), Some(loss)) => Force::Costs(Refusal::Worse(to.clone(), loss).to_string()),
+            (force, _) => force,
         }
     }
 
-    /// The member that would serve `resource` after `step`. `None` if the resource would stay where it is.
-    fn destination_after(&self, now: Time, step: &Step, force: &Force, resource: &Resource) -> Option<Name> {
-        let assignment = &self.ledger.assignment;
-        let follows_vip = !assignment.is_zonal || !assignment.servers.contains_key(resource);
-        let next_owner = match step {
-            Step::TransferTo(name) => Some(name.clone()).filter(|_| follows_vip)?,
-            Step::Drain(name) if follows_vip && *name == self.settings.me => {
-                self.target(now, None, &request(now, force)).ok()?.name
-            }
-            Step::Drain(name) => {
-                let mut next = self.assignment_after(|ledger| ledger.drained.extend([name.clone()]))?;
-                return next.servers.remove(resource).filter(|server| server != name);
-            }
-        };
-        let can_receive = matches!(resource, Resource::Table(_)) || self.can_receive_elastic_ips(&next_owner);
-        can_receive.then_some(next_owner)
+    /// The member that would serve `resource` after these drains. `None` if it would stay on a drained member.
+    fn server_after_drains(
+        &self,
+        now: Time,
+        drained: &[Name],
+        force: &Force,
+        resource: &Resource,
+    ) -> Option<Name> {
+        if self.follows_vip(resource) && drained.contains(&self.settings.me) {
+            let next_owner = self.target(now, None, &request(now, force)).ok()?.name;
+            return self.can_follow_vip(resource, &next_owner).then_some(next_owner);
+        }
+        let mut next = self.assignment_after(|ledger| ledger.drained.extend(drained.iter().cloned()))?;
+        next.servers.remove(resource).filter(|server| !drained.contains(server))
+    }
+
+    /// Returns true if a requested move of the VIP takes `resource` along.
+    fn follows_vip(&self, resource: &Resource) -> bool {
+        !self.ledger.assignment.is_zonal || !self.ledger.assignment.servers.contains_key(resource)
+    }
+
+    fn can_follow_vip(&self, resource: &Resource, to: &Name) -> bool {
+        self.follows_vip(resource)
+            && (matches!(resource, Resource::Table(_)) || self.can_receive_elastic_ips(to))
     }
 }
 

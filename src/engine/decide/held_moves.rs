@@ -32,8 +32,11 @@ impl Engine {
     }
 
     fn paused_resources(&self, listed: &[Staying]) -> Vec<Staying> {
-        let Some(next) = self.assignment_after(resume) else { return Vec::new() };
-        let moving = next.moves.iter().map(|(resource, why)| (resource, &why.reason));
+        let Some((next, anyway)) = self.assignment_after(resume).zip(self.assignment_after(|_| {})) else {
+            return Vec::new();
+        };
+        let moving = next.moves.iter().filter(|(resource, _)| !anyway.moves.contains_key(*resource));
+        let moving = moving.map(|(resource, why)| (resource, &why.reason));
         let waiting = next
             .staying
             .iter()

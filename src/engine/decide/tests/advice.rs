@@ -13,7 +13,7 @@ fn way_out(w: &World, id: &str, server: &str, refuges: &[&str]) -> WayOut {
 }
 
 fn command(step: Step, force: Force) -> WayOut {
-    WayOut::Command(Advice { step, force })
+    WayOut::Command(Advice { steps: vec![step], force })
 }
 
 /// Requests the drain of a, and returns whether the owner hands over.
@@ -90,13 +90,18 @@ fn a_drained_member_has_to_be_undrained_first() {
 }
 
 #[test]
-fn a_zones_drain_is_advised_only_if_the_table_would_be_served() {
-    let mut w = World::in_zones();
-    assert_eq!(way_out(&w, "rtb-2", "b", &["a"]), command(Step::Drain(name("b")), Force::NotNeeded));
-    assert!(matches!(way_out(&w, "rtb-2", "b", &["c"]), WayOut::Refused { .. }));
-    w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
-    w.run(secs(1));
-    assert_eq!(w.targets(), "aac");
+fn each_member_that_would_get_a_zones_table_is_drained() {
+    for (refuge, drained) in [("a", &["b"][..]), ("c", &["b", "a"])] {
+        let mut w = World::in_zones();
+        let steps = drained.iter().map(|who| Step::Drain(name(who))).collect();
+        assert_eq!(
+            way_out(&w, "rtb-2", "b", &[refuge]),
+            WayOut::Command(Advice { steps, force: Force::NotNeeded })
+        );
+        w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
+        w.run(secs(1));
+        assert_eq!(w.targets(), "aac", "the first drain takes the table to a");
+    }
 }
 
 #[test]

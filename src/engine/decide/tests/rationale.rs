@@ -39,7 +39,7 @@ fn a_handover_names_what_speaks_against_the_other_member() {
         (dead, "b is unhealthy"),
         (|b| b.is_full = true, "b would serve the clients worse: its HAProxy is at maxconn"),
         (|b| b.notice = Some(notice(NoticeKind::Termination)), "b cannot take the clients: AWS is going"),
-        (|b| b.disk = Some(DiskProblem::Full(0)), "b would serve as well, but its disk is slow or full"),
+        (|b| b.disk = Some(DiskProblem::Full(0)), "b is acceptable too, but its disk is slow or full"),
     ];
     for (change, words) in cases {
         let mut w = World::steady();
@@ -58,7 +58,7 @@ fn a_tie_names_the_priority() {
     w.forget();
     w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
     w.apply_next();
-    assert_eq!(journal(&w), ["c | a is drained | b would serve as well, but it has a lower priority"]);
+    assert_eq!(journal(&w), ["c | a is drained | b is acceptable too, but it has a lower priority"]);
 }
 
 #[test]
@@ -100,10 +100,7 @@ fn a_table_names_its_motive_when_it_leaves_and_when_it_returns() {
     w.run(secs(10));
     let [left, returned] = &journal(&w)[..] else { panic!("{:?}", journal(&w)) };
     assert!(left.starts_with("a | HAProxy on b is unhealthy") && left.ends_with("is at maxconn"), "{left}");
-    assert_eq!(
-        returned,
-        "b | a has stood in for another member | c is not a member to which these clients return"
-    );
+    assert_eq!(returned, "b | a has stood in for another member | c is not where these clients belong");
     assert!(w.engine.held_moves(w.now).is_empty());
 }
 
@@ -149,7 +146,7 @@ fn an_elastic_ip_that_follows_the_vip_has_the_reason_of_that_move() {
     w.lead(3);
     w.settle();
     assert_eq!(servers(&w), "aa");
-    let words = format!("a | {} | c is not a member to which", reason.text);
+    let words = format!("a | {} | c is not where", reason.text);
     assert!(journal(&w).iter().any(|line| line.starts_with(&words)), "{:#?}", journal(&w));
 }
 
@@ -199,5 +196,9 @@ fn a_pause_holds_a_return() {
     let mut w =
         World::failed_over_with(|setup| (setup.tunable.failback, setup.members[1].priority) = (true, 200));
     assert_eq!(held(&mut w, 2), ["0 on a: failback: b has priority 200, a has 100; the cluster is paused"]);
-    assert!(held(&mut World::in_zones(), 1).is_empty());
+
+    let mut w = World::in_zones();
+    assert!(held(&mut w, 1).is_empty());
+    w.apply(Term(1), &Command::Drain { member: name("b") });
+    assert!(w.engine.held_moves(w.now).is_empty(), "the table leaves in spite of the pause");
 }

@@ -45,15 +45,17 @@ impl View<'_> {
 }
 
 /// The command line, followed by `effect` and by what `--force` overrides.
-pub(super) fn command(Advice { step, force }: &Advice, effect: &str) -> String {
-    let line = match step {
-        Step::Drain(name) => format!("vipctl drain {name}"),
-        Step::TransferTo(name) => format!("vipctl transfer-leader --to {name}"),
+pub(super) fn command(Advice { steps, force }: &Advice, effect: &str) -> String {
+    let option = if *force == Force::NotNeeded { "" } else { " --force" };
+    let line = |step: &Step| match step {
+        Step::Drain(name) => format!("vipctl drain {name}{option}"),
+        Step::TransferTo(name) => format!("vipctl transfer-leader --to {name}{option}"),
     };
+    let line = Vec::from_iter(steps.iter().map(line)).join(" && ");
     match force {
         Force::NotNeeded => format!("{line}{effect}"),
-        Force::OverridesPause => format!("{line} --force{effect}, in spite of the pause"),
-        Force::Costs(price) => format!("{line} --force{effect}, at a price: {price}"),
+        Force::OverridesPause => format!("{line}{effect}, in spite of the pause"),
+        Force::Costs(price) => format!("{line}{effect}, at a price: {price}"),
     }
 }
 

@@ -14,13 +14,13 @@ pub(crate) type PassedOver<'a> = Vec<(Offer<'a>, Demerit)>;
 /// What puts an offer behind the chosen one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Demerit {
-    /// The clients return to another member.
+    /// The clients belong on another member.
     NotMeant,
     /// This part of the offer is unacceptable, or worse than that of the chosen one.
     Objection(Objection),
     /// The member has not been healthy for long enough.
     Wait,
-    /// The member would serve as well. The words say what has decided instead.
+    /// The choice sees nothing against the member. The words say what has decided instead.
     Tie(&'static str),
 }
 
@@ -50,10 +50,10 @@ impl Demerit {
     /// `objection` explains an objection, which depends on what is to move.
     pub(super) fn in_words(self, name: &Name, objection: impl Fn(Objection) -> Refusal) -> String {
         match self {
-            Self::NotMeant => format!("{name} is not a member to which these clients return"),
+            Self::NotMeant => format!("{name} is not where these clients belong"),
             Self::Objection(part) => objection(part).to_string(),
             Self::Wait => format!("{name} has not been healthy for long enough (policy.min_hold_s)"),
-            Self::Tie(words) => format!("{name} would serve as well, but {words}"),
+            Self::Tie(words) => format!("{name} is acceptable too, but {words}"),
         }
     }
 }

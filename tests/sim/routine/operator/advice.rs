@@ -6,12 +6,16 @@ use std::time::Duration;
 
 use vipd_api::clients::Clients;
 use vipd_api::proto::order_request::Order;
-use vipd_api::proto::{OrderRequest, Status, TransferLeaderRequest};
+use vipd_api::proto::{self, OrderRequest, Status, TransferLeaderRequest};
+use vipd_api::rescue;
+use vipd_api::routes::key;
+use vipd_api::words::FailureKind;
 use vipd_model::RouteKey;
 use vipd_node::rpc::admin_handler::{AdminHandler, Failure};
 use vipd_runtime::simulated::true_now;
 
 use super::{Operator, secs};
+use crate::routine::cells::{Action, Change};
 use crate::routine::observer::{Benefit, Harm, Outcome};
 
 /// How long the clients may take to gain from the command. Packets follow a route within 3 s.
@@ -21,19 +25,33 @@ type Benefits = BTreeMap<RouteKey, BTreeSet<Benefit>>;
 
 impl Operator<'_> {
     pub(super) async fn try_advice(&mut self, status: &Status, outcome: &mut Outcome) {
-        let outage = status.problem_details.first().filter(|_| Clients::of(status) != Clients::Served);
-        let Some(line) = outage.and_then(|outage| command_line(&outage.remedy)) else { return };
+        let first = status.problem_details.first().filter(|_| Clients::of(status) != Clients::Served);
+        let Some(remedy) = first.map(|first| &first.remedy).filter(|remedy| !commands(remedy).is_empty())
+        else {
+            return;
+        };
         outcome.has_tried_advice = true;
-        self.world.env.referee.log(&format!("the operator runs the advice: vipctl {line}"));
-        if let Err(words) = self.follow(line).await {
-            outcome.note(Harm::BadAdvice, format!("vipctl {line} is advised, but {words}"));
+        self.world.env.referee.log(&format!("the operator follows the advice: {remedy}"));
+        if let Err(words) = self.follow(remedy, status).await {
+            outcome.note(Harm::BadAdvice, format!("the advice is \"{remedy}\", but {words}"));
         }
     }
 
-    async fn follow(&mut self, line: &str) -> Result<(), String> {
-        let (before, is_forced) = (self.benefits_of_clients(), line.contains("--force"));
-        let words = line.split(' ').map(str::to_owned).collect();
-        self.call(|member| run(member, words, is_forced)).await?;
+    async fn follow(&mut self, remedy: &str, status: &Status) -> Result<(), String> {
+        let (before, is_forced) = (self.benefits_of_clients(), remedy.contains("--force"));
+        for line in commands(remedy) {
+            if line.starts_with("rescue") {
+                self.rescue(status)?;
+                continue;
+            }
+            let words = line.split(' ').map(str::to_owned).collect();
+            match self.call(|member| run(member, words, is_forced)).await {
+                // The drain is in force, but waits in vain for the route table that EC2 denies.
+                Err(failure) if failure.kind() == FailureKind::Failed && self.has_denied_table() => {}
+                Err(failure) => return Err(format!("vipd answers: {}", failure.cause)),
+                Ok(()) => {}
+            }
+        }
         let end = true_now() + RELIEF_TIMEOUT;
         loop {
             let after = self.benefits_of_clients();
@@ -45,6 +63,25 @@ impl Operator<'_> {
             }
             self.wait(secs(1)).await;
         }
+    }
+
+    /// Stands in for `vipctl rescue` and its script, which points each wrong route to its member.
+    fn rescue(&self, status: &Status) -> Result<(), String> {
+        if !rescue::is_owner_blocked(status) {
+            return Err("vipctl rescue refuses".to_owned());
+        }
+        for vip in &status.vips {
+            for route in vip.routes.iter().filter(|route| !route.in_sync) {
+                let server = status.members.iter().find(|m| Some(&m.name) == route.member.as_ref());
+                let eni = server.and_then(|server| server.eni.parse().ok()).ok_or("a route has no member")?;
+                self.world.env.ec2.set(&key(vip, route).ok_or("a route has no key")?, &eni);
+            }
+        }
+        Ok(())
+    }
+
+    fn has_denied_table(&self) -> bool {
+        matches!(self.cell.action, Action::Rollout(Change::AddDeniedTable, _))
     }
 
     /// Some clients have gained, and none has lost. A forced command may trade something undeclared for something declared,
@@ -60,13 +97,13 @@ impl Operator<'_> {
     }
 }
 
-/// The arguments of the command of `vipctl` in `remedy`, if that command changes something.
-fn command_line(remedy: &str) -> Option<&str> {
-    let line = remedy.split_once("vipctl ")?.1.split([',', ';', ':']).next()?;
-    (!line.starts_with("doctor")).then_some(line)
+/// The arguments of each command of `vipctl` in `remedy` that changes something.
+fn commands(remedy: &str) -> Vec<&str> {
+    let lines = remedy.split("vipctl ").skip(1).filter_map(|rest| rest.split([',', ';', ':', '&']).next());
+    lines.map(str::trim).filter(|line| !line.starts_with("doctor")).collect()
 }
 
-async fn run(member: AdminHandler, words: Vec<String>, force: bool) -> Result<(), String> {
+async fn run(member: AdminHandler, words: Vec<String>, force: bool) -> Result<(), proto::Failure> {
     let order = |order: Order, name: &str| {
         member.order(OrderRequest {
             order: order.into(),
@@ -87,7 +124,10 @@ async fn run(member: AdminHandler, words: Vec<String>, force: bool) -> Result<()
             };
             member.transfer(request).await.map(drop)
         }
-        _ => return Err("the table cannot run it".to_owned()),
+        _ => {
+            let cause = format!("the table cannot run vipctl {words:?}");
+            return Err(proto::Failure { kind: FailureKind::Usage.into(), cause, next: String::new() });
+        }
     };
-    answer.map_err(|Failure(failure)| format!("vipd answers: {}", failure.cause))
+    answer.map_err(|Failure(failure)| failure)
 }

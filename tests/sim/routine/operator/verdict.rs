@@ -62,18 +62,29 @@ impl Operator<'_> {
         }
     }
 
+    /// vipd does not connect to the VIP. So it can only suspect an outage behind a route to a stranger or a `bind` line that
+    /// misses the VIP, and an owner without EC2 does not even see the stranger.
     fn due_verdict(&self) -> Verdict {
-        let (lacking, servers) = (self.lacking(), self.servers_of_clients());
-        let unserved: Vec<&RouteKey> = lacking
-            .iter()
-            .filter(|(_, lacks)| lacks.contains(&Benefit::Connection))
-            .map(|(key, _)| key)
+        let (world, lacking) = (&*self.world, self.lacking());
+        let is_unserved = |key: &RouteKey| lacking[key].contains(&Benefit::Connection);
+        let unserved: Vec<Option<usize>> = self
+            .servers_of_clients()
+            .into_iter()
+            .filter(|(key, _)| is_unserved(key))
+            .map(|(_, seat)| seat)
             .collect();
-        // vipd does not connect to the VIP, so it can only suspect that a running HAProxy does not answer there.
-        let has_haproxy = |key: &&RouteKey| servers[*key].is_some_and(|seat| self.world.seats[seat].serves());
+        let is_unbound =
+            |seat: usize| world.seats[seat].serves() && !world.env.firewalls.binding(seat).covers_clients();
+        let strangers = usize::from(
+            lacking.contains_key(&spare_route()) && seat_behind(&world.env.ec2.spare_target()).is_none(),
+        );
+        let suspected = strangers + unserved.iter().flatten().filter(|seat| is_unbound(**seat)).count();
+        let is_owner_blind = world.permit_holder().is_some_and(|owner| !world.env.ec2.is_reached_by(owner));
         if lacking.values().all(BTreeSet::is_empty) {
             Verdict::Sure(Clients::Served)
-        } else if !unserved.is_empty() && unserved.iter().all(has_haproxy) {
+        } else if unserved.len() == 1 && strangers == 1 && is_owner_blind {
+            Verdict::Sure(Clients::Unknown)
+        } else if suspected > 0 && suspected == unserved.len() {
             Verdict::ProbablyNotServed
         } else if unserved.len() == lacking.len() {
             Verdict::Sure(Clients::NotServed)

@@ -68,7 +68,8 @@ fn new_rules_forward_past_a_vip_listener() {
         eventually("the rules are back", || b.sh("nft list tables").contains("vipd"));
         eventually("b has directions", || {
             group.move_to("b", &["a"]);
-            b.sh("nft list set ip6 vipd_7400 holds-a").contains("expires")
+            let sets = "nft list set ip vipd_7400 holds-a; nft list set ip6 vipd_7400 holds-a";
+            b.sh(sets).matches("expires").count() == 2
         });
         group.route_to("b");
         group.assert_served(held, "a");

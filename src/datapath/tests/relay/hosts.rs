@@ -60,10 +60,10 @@ fn new_rules_suppress_resets_until_directed() {
         let group = Group::new();
         let (b, relay, client) = (group.host("b"), group.relay("b"), &group.network.client);
         let held = group.connect("a").remove(0);
-        group.route_to("b");
         nft::keep_rules_new();
         b.sh("nft flush ruleset");
         eventually("the rules are back", || b.sh("nft list tables").contains("vipd"));
+        group.route_to("b");
         held.try_write(b"?").unwrap();
         eventually("b has tried to reset the connection", || Group::counter(b, "TcpOutRsts") > 0);
         relay.suggest(&owned_by("b", &["a"]));

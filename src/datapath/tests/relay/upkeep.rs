@@ -19,6 +19,8 @@ fn external_changes_are_repaired() {
     isolated("upkeep::external_changes_are_repaired", || {
         let group = Group::new();
         let mut held = group.connect("a");
+        // Without directions, b would reset a connection whose delayed ACK is still to come.
+        group.move_to("b", &["a"]);
         group.route_to("b");
         let harms = [
             "nft flush ruleset",
@@ -39,7 +41,8 @@ fn external_changes_are_repaired() {
             }
             eventually("b reaches a again", || {
                 group.move_to("b", &["a"]);
-                group.host("b").sh("nft list set ip6 vipd_7400 holds-a").contains("expires")
+                let sets = "nft list set ip vipd_7400 holds-a; nft list set ip6 vipd_7400 holds-a";
+                group.host("b").sh(sets).matches("expires").count() == 2
             });
             held = group.assert_served(held, "a");
         }

@@ -2,70 +2,103 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vipd_model::ProxiesDown;
+use vipd_model::{Counters, ProxiesDown};
 
-/// The backends of one HAProxy, and whether each has a working server. If there is none, vipd gets no reading.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Backend {
+    Up,
+    Down,
+    /// It has no `server` line, so HAProxy calls it up, and turns every request away.
+    Empty,
+    /// It has no `server` line, and answers every request itself.
+    Redirects,
+}
+
+impl Backend {
+    fn has_servers(self) -> bool {
+        matches!(self, Self::Up | Self::Down)
+    }
+}
+
+/// The backends of one HAProxy. If there is none, vipd gets no reading.
 #[derive(Clone, Default, Debug)]
 pub struct Backends {
-    states: BTreeMap<&'static str, bool>,
-    /// HAProxy's counter `econ`.
-    turned_away: BTreeMap<&'static str, u64>,
+    states: BTreeMap<&'static str, Backend>,
+    counters: BTreeMap<&'static str, Counters>,
+    /// vipd does not read whether a backend has servers, like version 0.7.
+    pub are_servers_unread: bool,
 }
 
 impl Backends {
     pub fn set(&mut self, name: &'static str, is_up: bool) {
-        self.states.insert(name, is_up);
+        self.replace(name, if is_up { Backend::Up } else { Backend::Down });
+    }
+
+    pub fn replace(&mut self, name: &'static str, backend: Backend) {
+        self.states.insert(name, backend);
     }
 
     pub fn remove(&mut self, name: &str) {
         self.states.remove(name);
     }
 
+    pub fn get(&self, name: &str) -> Option<Backend> {
+        self.states.get(name).copied()
+    }
+
+    /// Returns true if the backend answers its requests.
     pub fn is_up(&self, name: &str) -> bool {
-        self.states.get(name) == Some(&true)
+        matches!(self.get(name), Some(Backend::Up | Backend::Redirects))
     }
 
     /// Returns false for a backend that HAProxy does not have.
     pub fn is_down(&self, name: &str) -> bool {
-        self.states.get(name) == Some(&false)
+        matches!(self.get(name), Some(Backend::Down | Backend::Empty))
     }
 
     /// A client sends a request that needs the backend `name`.
     pub fn request(&mut self, name: &'static str) {
-        if self.is_down(name) {
-            *self.turned_away.entry(name).or_default() += 1;
-        }
+        let is_turned_away = self.is_down(name);
+        let counters = self.counters.entry(name).or_default();
+        counters.requests += 1;
+        counters.turned_away += u64::from(is_turned_away);
     }
 
     pub fn has_turned_clients_away(&self) -> bool {
-        self.turned_away.keys().any(|name| self.is_down(name))
+        self.counters.iter().any(|(name, counters)| counters.turned_away > 0 && self.is_down(name))
     }
 
     /// `required` is `health.required_backends`.
     pub fn reading(&self, required: &BTreeSet<String>) -> Option<ProxiesDown> {
-        let down: Vec<&str> = self.states.keys().copied().filter(|name| self.is_down(name)).collect();
-        let required_with = |state: Option<bool>| -> BTreeSet<String> {
-            required.iter().filter(|name| self.states.get(name.as_str()).copied() == state).cloned().collect()
+        let names = || self.states.keys().copied();
+        let down: Vec<&str> = names().filter(|name| self.get(name) == Some(Backend::Down)).collect();
+        let with_servers = self.states.values().filter(|backend| backend.has_servers());
+        let has_server = with_servers.map(|backend| *backend == Backend::Up).max();
+        let required_if = |is_wanted: fn(Option<Backend>) -> bool| -> BTreeSet<String> {
+            required.iter().filter(|name| is_wanted(self.get(name))).cloned().collect()
         };
+        let counted = names().filter(|name| required.contains(*name) || down.contains(name));
+        let has_servers = |name: &String| Some((name.clone(), self.get(name)?.has_servers()));
         (!self.states.is_empty()).then(|| ProxiesDown {
             count: down.len() as u32,
-            is_total: down.len() == self.states.len(),
+            is_total: has_server == Some(false),
+            are_all_servers_down: has_server == Some(false),
             has_disabled_frontend: false,
-            why: down
-                .iter()
-                .map(|name| format!("backend {name} has no server"))
-                .collect::<Vec<_>>()
-                .join(", "),
-            turned_away: down
-                .iter()
-                .map(|&name| (name.to_owned(), self.turned_away.get(name).copied().unwrap_or(0)))
+            why: Vec::from_iter(down.iter().map(|name| format!("backend {name} has no server"))).join(", "),
+            counters: counted
+                .map(|name| (name.to_owned(), self.counters.get(name).copied().unwrap_or_default()))
                 .collect(),
-            unpublished: BTreeSet::new(),
             backends: vipd_model::Backends {
-                has_server: Some(down.len() < self.states.len()),
-                up: required_with(Some(true)),
-                down: required_with(Some(false)),
-                missing: required_with(None),
+                has_server,
+                up: required_if(|backend| backend.is_some_and(|backend| backend != Backend::Down)),
+                down: required_if(|backend| backend == Some(Backend::Down)),
+                missing: required_if(|backend| backend.is_none()),
+                has_servers: required
+                    .iter()
+                    .filter(|_| !self.are_servers_unread)
+                    .filter_map(has_servers)
+                    .collect(),
+                ..vipd_model::Backends::default()
             },
         })
     }

@@ -142,7 +142,8 @@ impl Prober for SimProber {
         let ports =
             || self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
-        let binds: Vec<Bind> = ports().map(|port| Bind { ip, ports: port..=port }).collect();
+        let binds: Vec<Bind> =
+            ports().map(|port| Bind { ip, ports: port..=port, frontend: "web".to_owned() }).collect();
         let bound = ip.unwrap_or(IpAddr::from([0_u8; 4]));
         let listener =
             |port| Listener { address: SocketAddr::new(bound, port), v6only: false, interface: None };

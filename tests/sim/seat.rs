@@ -11,7 +11,7 @@ use vipd_config::{Config, InForce};
 use vipd_datapath::probes;
 use vipd_engine::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, RelayPlan, RelayView, Stop};
 use vipd_model::route::Stamp;
-use vipd_model::{Checkup, EniId, Health, HostNotice, NoticeKind, Observed, Routing, Vip, WallMs};
+use vipd_model::{Checkup, EniId, Health, HostNotice, NoSlot, NoticeKind, Observed, Routing, Vip, WallMs};
 use vipd_node::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
 use vipd_node::metrics::Metrics;
 use vipd_node::relay_task;
@@ -425,7 +425,7 @@ impl Seat {
                 Duration::ZERO
             },
             busy: self.interface.is_full().then(|| "it has reached its global maxconn".to_owned()),
-            has_no_slot: self.interface.is_full(),
+            no_slot: self.interface.is_full().then_some(NoSlot::Anywhere).into_iter().collect(),
             proxies_down: self
                 .backends
                 .reading(&self.keys.required_backends)

@@ -6,11 +6,14 @@ use vipd_model::Routing;
 use super::cells::{Action, Cell, Change, Cluster, Fault, Flaw, Notice, OWNER, Order, STANDBY, State, THIRD};
 
 const SINGLE: Cluster =
-    Cluster { name: "single routing", routing: Routing::Single, elastic_ips: 0, witnesses: 0 };
+    Cluster { name: "single routing", routing: Routing::Single, elastic_ips: 0, witnesses: 0, older: None };
 const ZONAL: Cluster = Cluster { name: "zonal routing", routing: Routing::Zonal, ..SINGLE };
 const ELASTIC_IP: Cluster = Cluster { name: "an Elastic IP", elastic_ips: 1, ..SINGLE };
 const WITNESS: Cluster = Cluster { name: "a witness", witnesses: 1, ..SINGLE };
 const ZONAL_ELASTIC_IPS: Cluster = Cluster { name: "zones and Elastic IPs", elastic_ips: 3, ..ZONAL };
+const MIXED: Cluster = Cluster { name: "az-c runs 0.7", older: Some(THIRD), ..SINGLE };
+const ZONAL_MIXED: Cluster =
+    Cluster { name: "zones, and az-c runs 0.7", older: Some(THIRD), ..ZONAL_ELASTIC_IPS };
 
 const ORDERS: [Order; 2] = [Order::OwnerFirst, Order::OwnerLast];
 
@@ -46,6 +49,9 @@ pub enum Topic {
     Differences,
     Rollouts,
     Bystanders,
+    Backends,
+    Emptied,
+    Firewall,
 }
 
 impl Topic {
@@ -58,6 +64,9 @@ impl Topic {
             Self::Differences => "differences",
             Self::Rollouts => "rollouts",
             Self::Bystanders => "bystanders",
+            Self::Backends => "empty backends",
+            Self::Emptied => "lost servers",
+            Self::Firewall => "firewall",
         };
         format!("{topic}: {}", cluster.name)
     }
@@ -74,8 +83,17 @@ pub struct Block {
 impl Block {
     /// All blocks, in the order of `outcomes.txt`.
     pub fn all() -> Vec<Self> {
-        let topics =
-            [routine(), maintenance(), targets(), returns(), differences(), rollouts(), bystanders()];
+        let topics = [
+            routine(),
+            maintenance(),
+            targets(),
+            returns(),
+            differences(),
+            rollouts(),
+            bystanders(),
+            backends(),
+            firewall(),
+        ];
         topics.into_iter().flatten().collect()
     }
 
@@ -181,4 +199,33 @@ fn bystanders() -> Vec<Block> {
         Block::new(Topic::Bystanders, SINGLE, &actions, &[State::NewTableDenied]),
         Block::new(Topic::Bystanders, ELASTIC_IP, &actions, &[State::Separated]),
     ]
+}
+
+/// Clients leave an empty backend once, and only for one that has servers.
+fn backends() -> Vec<Block> {
+    let actions =
+        [Action::None, Action::Drain(OWNER), Action::Reboot(OWNER), Action::RestartAll(Order::OwnerLast)];
+    let alike = [State::EmptyEverywhere, State::Redirects];
+    let emptied = [Action::Fault(Fault::EmptyBackend)];
+    let blocks = |cluster| {
+        [
+            Block::new(Topic::Backends, cluster, &actions, &alike),
+            Block::new(Topic::Emptied, cluster, &emptied, &[State::Well]),
+        ]
+    };
+    [SINGLE, ZONAL_ELASTIC_IPS, MIXED, ZONAL_MIXED].into_iter().flat_map(blocks).collect()
+}
+
+/// A port that is closed to the probes on every member holds nobody.
+fn firewall() -> Vec<Block> {
+    let actions = [
+        Action::Drain(OWNER),
+        Action::RestartAll(Order::OwnerLast),
+        Action::Fault(Fault::RequiredBackend),
+        Action::Fault(Fault::HaproxyCrash),
+        Action::Notice(Notice::Spot),
+    ];
+    [SINGLE, ELASTIC_IP]
+        .map(|cluster| Block::new(Topic::Firewall, cluster, &actions, &[State::ProbesShutOut]))
+        .into()
 }

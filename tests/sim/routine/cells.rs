@@ -27,6 +27,8 @@ pub struct Cluster {
     pub routing: Routing,
     pub elastic_ips: usize,
     pub witnesses: usize,
+    /// The member that reports its backends as version 0.7 does.
+    pub older: Option<usize>,
 }
 
 /// Something that is wrong with one host, although its HAProxy passes the health checks.
@@ -38,16 +40,24 @@ pub enum Flaw {
     /// The `bind` lines have the host's own address.
     WrongBind,
     NoFrontend,
+    /// The required backend has no `server` line.
+    BackendEmpty,
 }
 
 impl Flaw {
-    pub const ALL: [Self; 5] =
-        [Self::PortMissing, Self::BackendMissing, Self::BackendDown, Self::WrongBind, Self::NoFrontend];
+    pub const ALL: [Self; 6] = [
+        Self::PortMissing,
+        Self::BackendMissing,
+        Self::BackendDown,
+        Self::WrongBind,
+        Self::NoFrontend,
+        Self::BackendEmpty,
+    ];
 
     pub fn cost(self) -> Benefit {
         match self {
             Self::PortMissing => Benefit::SecondPort,
-            Self::BackendMissing | Self::BackendDown => Benefit::App,
+            Self::BackendMissing | Self::BackendDown | Self::BackendEmpty => Benefit::App,
             Self::WrongBind | Self::NoFrontend => Benefit::Connection,
         }
     }
@@ -61,6 +71,7 @@ impl fmt::Display for Flaw {
             Self::BackendDown => "has a required backend down",
             Self::WrongBind => "does not bind the VIP",
             Self::NoFrontend => "has no frontend",
+            Self::BackendEmpty => "has a required backend empty",
         })
     }
 }
@@ -98,6 +109,12 @@ pub enum State {
     NewTableDenied,
     /// The VIP has not rejoined the Elastic IP after a restart, because az-a has an undeclared backend down.
     Separated,
+    /// The required backend has lost its `server` lines on all members.
+    EmptyEverywhere,
+    /// The required backend has no servers on purpose, because it only redirects.
+    Redirects,
+    /// A firewall rule has reached one host after the other, az-a last. It admits only clients to the second port.
+    ProbesShutOut,
 }
 
 impl State {
@@ -113,6 +130,8 @@ impl State {
                 | Self::BadStandby(_)
                 | Self::BadStandbys(_)
                 | Self::Separated
+                | Self::EmptyEverywhere
+                | Self::ProbesShutOut
         )
     }
 
@@ -127,6 +146,8 @@ impl State {
                 | Self::Full(_)
                 | Self::Drained
                 | Self::Restarted
+                | Self::Redirects
+                | Self::ProbesShutOut
         )
     }
 }
@@ -155,6 +176,9 @@ impl fmt::Display for State {
             Self::StandbysLackApi => return f.write_str("each standby has an undeclared backend down"),
             Self::StandbysFull => return f.write_str("each standby is at maxconn"),
             Self::NewTableDenied => return f.write_str("all are denied a new table"),
+            Self::EmptyEverywhere => return f.write_str("all have a required backend empty"),
+            Self::Redirects => return f.write_str("a required backend only redirects"),
+            Self::ProbesShutOut => return f.write_str("a firewall has shut out the probes host by host"),
             Self::Separated => (STANDBY, "has the VIP, and az-a the Elastic IP"),
         };
         write!(f, "{} {words}", name(seat))
@@ -211,12 +235,14 @@ pub enum Fault {
     UndeclaredBackend,
     /// HAProxy is reloaded without its second port.
     PortLoss,
+    /// HAProxy is reloaded without the servers of its required backend.
+    EmptyBackend,
 }
 
 impl Fault {
     /// Returns true if the clients get no service until vipd has moved them.
     pub fn needs_failover(self) -> bool {
-        matches!(self, Self::HaproxyCrash | Self::PowerLoss | Self::RequiredBackend)
+        matches!(self, Self::HaproxyCrash | Self::PowerLoss | Self::RequiredBackend | Self::EmptyBackend)
     }
 }
 
@@ -266,6 +292,7 @@ impl fmt::Display for Action {
             Self::Fault(Fault::RequiredBackend) => return f.write_str("az-a loses a required backend"),
             Self::Fault(Fault::UndeclaredBackend) => return f.write_str("az-a loses an undeclared backend"),
             Self::Fault(Fault::PortLoss) => return f.write_str("az-a loses one of two ports"),
+            Self::Fault(Fault::EmptyBackend) => return f.write_str("az-a gets a required backend empty"),
             Self::Notice(Notice::Spot) => return f.write_str("Spot interruption of az-a"),
             Self::Notice(Notice::Termination) => return f.write_str("Auto Scaling terminates az-a"),
             Self::Notice(Notice::NearEvent) => return f.write_str("event on az-a in two minutes"),

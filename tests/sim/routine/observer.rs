@@ -24,6 +24,9 @@ use crate::world::World;
 /// within another 3 s. `losses.rs` has the exact limits.
 const FAILOVER_TIME: Duration = Duration::from_secs(7);
 
+/// How long an empty backend may take to turn its first client away.
+const FIRST_REJECTION: Duration = Duration::from_secs(1);
+
 /// Some requests need the backend `APP`, and others `API`, which is never declared. The server of `CANARY` passes its health
 /// check, but fails its requests.
 pub const APP: &str = "app";
@@ -149,6 +152,9 @@ impl Observer {
         if matches!(self.cell.action, Action::Fault(fault) if fault.needs_failover()) {
             self.failover_ends = true_now() + FAILOVER_TIME;
         }
+        if self.cell.action == Action::Fault(Fault::EmptyBackend) {
+            self.failover_ends += FIRST_REJECTION;
+        }
         for route in self.routes.values_mut() {
             route.first_benefits = Some(world.benefits_at(route.first_server));
         }
@@ -238,7 +244,7 @@ fn eligible_seats(world: &World, cell: Cell) -> impl Iterator<Item = usize> {
 /// Returns true if the action forces the route off `server`, even if all other members are worse.
 fn is_forced_off(cell: Cell, key: &RouteKey, server: usize) -> bool {
     match cell.action {
-        Action::Fault(Fault::RequiredBackend) => server == OWNER,
+        Action::Fault(Fault::RequiredBackend | Fault::EmptyBackend) => server == OWNER,
         // A silent owner looks like a lost host, and only an Elastic IP waits for the probes.
         Action::Fault(Fault::Stall) => server == OWNER && !key.is_elastic(),
         _ => cell.terminates_haproxy(server),

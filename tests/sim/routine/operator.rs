@@ -5,6 +5,7 @@ mod faults;
 mod rollouts;
 mod verdict;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -21,8 +22,9 @@ use super::observer::{API, APP, CANARY, Harm, Observer};
 use crate::chaos::Act;
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::spare_route;
-use crate::ports::{Binding, Source};
-use crate::seat::seat_behind;
+use crate::haproxy::Backend;
+use crate::ports::{Binding, SECOND_PORT, Source};
+use crate::seat::{Seat, seat_behind};
 use crate::stories::BrokenProperty;
 use crate::world::World;
 
@@ -65,7 +67,7 @@ fn ensure(is_as_planned: bool, otherwise: &str) -> Result<(), BrokenProperty> {
 
 impl World {
     pub async fn routine(&mut self, cell: Cell) -> Result<(), BrokenProperty> {
-        let mut operator = Operator { world: self, cell, observer: None };
+        let mut operator = Operator { world: self, cell, observer: None, next_request: Duration::ZERO };
         operator.prepare().await?;
         if !cell.state.upsets_clients() {
             operator.observer = Some(Observer::begin(operator.world, cell));
@@ -93,6 +95,7 @@ struct Operator<'a> {
     world: &'a mut World,
     cell: Cell,
     observer: Option<Observer>,
+    next_request: Duration,
 }
 
 impl Operator<'_> {
@@ -100,7 +103,11 @@ impl Operator<'_> {
     async fn prepare(&mut self) -> Result<(), BrokenProperty> {
         for seat in 0..self.world.seats.len() {
             self.world.seats[seat].change_backends(|backends| {
-                backends.set(APP, true);
+                backends.are_servers_unread = self.cell.cluster.older == Some(seat);
+                backends.replace(
+                    APP,
+                    if self.cell.state == State::Redirects { Backend::Redirects } else { Backend::Up },
+                );
                 backends.set(API, true);
                 backends.set(CANARY, false);
             });
@@ -147,7 +154,7 @@ impl Operator<'_> {
     async fn bring_state_about(&mut self) -> Result<(), BrokenProperty> {
         let world = &mut *self.world;
         match self.cell.state {
-            State::Well | State::PortMissing | State::Restarted => {}
+            State::Well | State::PortMissing | State::Restarted | State::Redirects => {}
             State::NoHaproxy => world.seats[STANDBY].set_health(Health::Absent("no such socket".to_owned())),
             State::PortClosed | State::PortReported => {
                 world.env.firewalls.close(STANDBY, [Source::Clients, Source::Member(0), Source::Member(2)]);
@@ -172,6 +179,18 @@ impl Operator<'_> {
             State::NewTableDenied => {
                 for seat in Order::OwnerLast.hosts() {
                     self.change(Change::AddDeniedTable, seat);
+                }
+            }
+            State::EmptyEverywhere => {
+                for seat in Order::OwnerFirst.hosts() {
+                    self.reload_with(Flaw::BackendEmpty, seat)?;
+                    self.wait(secs(1)).await;
+                }
+            }
+            State::ProbesShutOut => {
+                for seat in Order::OwnerLast.hosts() {
+                    self.world.env.firewalls.close_port(seat, SECOND_PORT, (0..3).map(Source::Member));
+                    self.wait(STEP).await;
                 }
             }
             State::Separated => {
@@ -299,6 +318,20 @@ impl Operator<'_> {
         while true_now() < end {
             self.world.run_until(end.min(true_now() + CHECK_INTERVAL)).await;
             self.observer.iter_mut().for_each(|observer| observer.check(self.world));
+            self.request_serverless_backends();
+        }
+    }
+
+    /// Only requests tell an empty backend from one that redirects, so its clients send one every second.
+    fn request_serverless_backends(&mut self) {
+        let is_serverless =
+            |seat: &Seat| matches!(seat.backends.get(APP), Some(Backend::Empty | Backend::Redirects));
+        if true_now() < self.next_request || !self.world.seats.iter().any(is_serverless) {
+            return;
+        }
+        self.next_request = true_now() + secs(1);
+        for seat in BTreeSet::from_iter(self.servers_of_clients().into_values().flatten()) {
+            self.world.seats[seat].change_backends(|backends| backends.request(APP));
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::cells::{Action, Cell, Flaw, State};
 
-const NAMES: [&str; 29] = [
+const NAMES: [&str; 33] = [
     "single routing / no action / az-a has one more backend down",
     "a witness / pause and resume / az-a is at maxconn",
     "single routing / transfer to az-b / az-b has a closed port",
@@ -35,6 +35,10 @@ const NAMES: [&str; 29] = [
     "rollouts: single routing / add a required backend, az-a first / all is well",
     "rollouts: a witness / remove a required backend, az-a last / all is well",
     "rollouts: single routing / an image that does not bind the VIP, az-a last / all is well",
+    "rollouts: single routing / an image that has a required backend empty, az-a first / all is well",
+    "lost servers: zones, and az-c runs 0.7 / az-a gets a required backend empty / all is well",
+    "empty backends: single routing / no action / all have a required backend empty",
+    "firewall: single routing / az-a loses a required backend / a firewall has shut out the probes host by host",
 ];
 
 pub fn cells() -> impl Iterator<Item = Cell> + Send {

@@ -7,6 +7,7 @@ use vipd_node::rpc::admin_handler::AdminHandler;
 
 use super::{Operator, REBOOT, ensure, secs};
 use crate::chaos::Act;
+use crate::haproxy::Backend;
 use crate::ports::Binding;
 use crate::routine::cells::{Fault, Flaw, Notice, OWNER};
 use crate::routine::observer::{API, APP, Benefit};
@@ -42,6 +43,7 @@ impl Operator<'_> {
                 self.world.act(Act::Start { seat: OWNER });
             }
             Fault::RequiredBackend => self.reload_with(Flaw::BackendDown, OWNER)?,
+            Fault::EmptyBackend => self.reload_with(Flaw::BackendEmpty, OWNER)?,
             Fault::UndeclaredBackend => self.fail_api(OWNER)?,
             Fault::PortLoss => self.reload_with(Flaw::PortMissing, OWNER)?,
         }
@@ -84,6 +86,7 @@ impl Operator<'_> {
             Flaw::PortMissing => firewalls.set_second_port(seat, false),
             Flaw::BackendMissing => backends.remove(APP),
             Flaw::BackendDown => backends.set(APP, false),
+            Flaw::BackendEmpty => backends.replace(APP, Backend::Empty),
             Flaw::WrongBind => firewalls.set_binding(seat, Binding::Host),
             Flaw::NoFrontend => firewalls.set_binding(seat, Binding::Nothing),
         }

@@ -133,7 +133,7 @@ impl Operator<'_> {
     }
 
     /// The host that accepts the clients of each managed route. `None` stands for clients that reach no host.
-    fn servers_of_clients(&self) -> BTreeMap<RouteKey, Option<usize>> {
+    pub(super) fn servers_of_clients(&self) -> BTreeMap<RouteKey, Option<usize>> {
         let (world, ec2) = (&*self.world, &self.world.env.ec2);
         let spare = world.seats[THIRD].keys.lists_spare_table.then(|| (spare_route(), ec2.spare_target()));
         let routes = ec2.effective_routes().into_iter().chain(spare);

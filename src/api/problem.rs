@@ -30,6 +30,7 @@ words! {
         NotAcknowledging = "not-acknowledging",
         Unhealthy = "unhealthy",
         HealthUnknown = "health-unknown",
+        CheckBlind = "check-blind",
         NotEligible = "not-eligible",
         CannotAnswer = "cannot-answer",
         Ec2Unreachable = "ec2-unreachable",
@@ -56,6 +57,8 @@ words! {
         HostNotice = "host-notice",
         ProxiesDown = "proxies-down",
         BackendUnchecked = "backend-unchecked",
+        BackupsOnly = "backups-only",
+        TableAbsent = "table-absent",
         SmallGroup = "small-group",
         CrossesZones = "crosses-zones",
         LearnerLingers = "learner-lingers",
@@ -93,6 +96,8 @@ impl Kind {
             | Self::HostNotice
             | Self::ProxiesDown
             | Self::BackendUnchecked
+            | Self::BackupsOnly
+            | Self::TableAbsent
             | Self::SmallGroup
             | Self::CrossesZones
             | Self::LearnerLingers

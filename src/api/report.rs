@@ -1,11 +1,17 @@
 //! Converts the health, the declared parts and the disk in a member's report to and from the domain types.
 
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::words::HealthState;
 use crate::proto;
-use vipd_model::{Backends, Declared, DeclaredPart, Disk, Health, Lack, Part, PartState, ProxiesDown};
+use vipd_model::{Backends, Declared, DeclaredPart, Disk, Health, Part, PartState, ProxiesDown};
+
+/// How many declared ports get an entry of their own. An entry takes ten times the space of a number.
+const PORT_ENTRIES_MAX: usize = 64;
+
+/// See `Declared.revision` in admin.proto.
+const DECLARED_REVISION: u32 = 1;
 
 /// Converts a `Health` to its wire format: a state and a reason string.
 pub fn health(health: &Health) -> (HealthState, &str) {
@@ -28,9 +34,9 @@ pub fn read_health(member: &proto::Member) -> Health {
 }
 
 pub fn backends(down: &ProxiesDown) -> proto::Backends {
-    let Backends { has_server, up, down: failed, missing } = down.backends.clone();
-    let [up, failed, missing] = [up, failed, missing].map(Vec::from_iter);
-    proto::Backends { has_server, up, down: failed, missing, proxies_down: down.count }
+    let Backends { has_server, up, down: failed, missing, on_backups, .. } = down.backends.clone();
+    let [up, failed, missing, on_backups] = [up, failed, missing, on_backups].map(Vec::from_iter);
+    proto::Backends { has_server, up, down: failed, missing, on_backups, proxies_down: down.count }
 }
 
 pub fn declared(declared: &Declared) -> proto::Declared {
@@ -46,14 +52,34 @@ pub fn declared(declared: &Declared) -> proto::Declared {
             name,
             state: entry.state.word().to_owned(),
             expected: entry.is_expected,
+            has_servers: entry.has_servers,
         }
     };
-    proto::Declared { parts: declared.iter().map(entry).collect() }
+    let (mut parts, mut more_ports) = (Vec::new(), BTreeMap::<_, Vec<u32>>::new());
+    // The ports come first in the list.
+    for (place, own) in declared.iter().enumerate() {
+        match own.part {
+            Part::Port(port) if place >= PORT_ENTRIES_MAX => {
+                more_ports.entry((own.state.word(), own.is_expected)).or_default().push(port.into());
+            }
+            _ => parts.push(entry(own)),
+        }
+    }
+    let group = |((state, expected), ports): ((&str, _), _)| proto::DeclaredPorts {
+        ports,
+        state: state.to_owned(),
+        expected,
+    };
+    proto::Declared {
+        parts,
+        more_ports: more_ports.into_iter().map(group).collect(),
+        revision: DECLARED_REVISION,
+    }
 }
 
 /// Reads the declared parts from a report. Skips the kinds that this version does not know.
 pub fn read_declared(member: &proto::Member) -> Declared {
-    let Some(declared) = &member.declared else { return infer_declared(member) };
+    let Some(list) = &member.declared else { return Declared::default() };
     let read = |entry: &proto::DeclaredPart| {
         let part = match entry.kind.as_str() {
             "port" => Part::Port(entry.name.parse().ok()?),
@@ -62,24 +88,19 @@ pub fn read_declared(member: &proto::Member) -> Declared {
             "elastic-ips" => Part::ElasticIps,
             _ => return None,
         };
-        Some(DeclaredPart { part, state: PartState::of_word(&entry.state), is_expected: entry.expected })
+        let state = PartState::of_word(&entry.state);
+        Some(DeclaredPart { part, state, is_expected: entry.expected, has_servers: entry.has_servers })
     };
-    declared.parts.iter().filter_map(read).collect()
-}
-
-/// Version 0.6 reports its required backends, its unbound ports, and the ports that listen on its own address.
-fn infer_declared(member: &proto::Member) -> Declared {
-    let proto::Backends { has_server, up, down, missing, .. } = member.backends.clone().unwrap_or_default();
-    let [up, down, missing] = [up, down, missing].map(FromIterator::from_iter);
-    let backends = Backends { has_server, up, down, missing };
-    let unbound = member.unbound_ports.iter().filter_map(|port| u16::try_from(*port).ok());
-    let unbound = unbound.map(|port| (Part::Port(port), PartState::Lacking(Lack::Unbound)));
-    let offered = member.service_ports.iter().filter_map(|address| address.parse::<SocketAddr>().ok());
-    let offered = offered.map(|address| (Part::Port(address.port()), PartState::HostOnly));
-    let all = unbound.chain(offered).chain(backends.parts());
-    let mut declared: Declared =
-        all.map(|(part, state)| DeclaredPart { part, state, is_expected: false }).collect();
-    declared.is_inferred = true;
+    let more_ports = list.more_ports.iter().flat_map(|group| {
+        let state = PartState::of_word(&group.state);
+        let ports = group.ports.iter().filter_map(|port| u16::try_from(*port).ok());
+        ports.map(move |port| DeclaredPart {
+            is_expected: group.expected,
+            ..DeclaredPart::new(Part::Port(port), state)
+        })
+    });
+    let mut declared: Declared = list.parts.iter().filter_map(read).chain(more_ports).collect();
+    declared.is_older = list.revision < DECLARED_REVISION;
     declared
 }
 
@@ -107,4 +128,26 @@ pub fn read_disk(member: &proto::Member) -> Option<Disk> {
         pending: Duration::from_millis(member.disk_pending_ms.unwrap_or_default()),
         free_bytes: member.disk_free_bytes,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use vipd_model::Lack;
+
+    #[test]
+    fn a_thousand_ports_fit_into_a_report() {
+        let port = |port: u16| {
+            let state = if port == 999 { PartState::Lacking(Lack::Unbound) } else { PartState::Served };
+            DeclaredPart { is_expected: port > 5, ..DeclaredPart::new(Part::Port(port), state) }
+        };
+        let backend = DeclaredPart::new(Part::Backend("shop".into()), PartState::Served);
+        let list: Declared =
+            (1..=1000).map(port).chain([DeclaredPart { has_servers: Some(false), ..backend }]).collect();
+        let report = proto::Member { declared: Some(declared(&list)), ..proto::Member::default() };
+        assert_eq!(read_declared(&report), list);
+        assert!(report.encoded_len() < 4096, "{}", report.encoded_len());
+    }
 }

@@ -40,10 +40,31 @@ pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
         problem
     };
     let of_vip = |vip: &proto::VipRoutes| {
-        let wrong = vip.routes.iter().filter(|route| !route.in_sync);
+        let wrong = vip.routes.iter().filter(|route| !route.in_sync && !is_leftover(vip, route));
         per_resource(wrong, |route| &route.route_table, |route, tables| Some(problem(vip, route, tables)))
     };
-    status.vips.iter().flat_map(of_vip).collect()
+    status.vips.iter().flat_map(of_vip).chain(leftover_tables(status)).collect()
+}
+
+/// Returns true for a listed route table that does not exist, and so has no clients. If no table exists, the region or the
+/// account is probably wrong, which is no mere leftover.
+pub fn is_leftover(vip: &proto::VipRoutes, route: &proto::Route) -> bool {
+    route.is_absent && vip.routes.iter().any(|other| !other.is_absent)
+}
+
+/// Every overlay address has the same tables, so only the first address is examined.
+fn leftover_tables(status: &proto::Status) -> Option<Problem> {
+    let vip = status.vips.first()?;
+    let ids: Vec<&String> =
+        vip.routes.iter().filter(|route| is_leftover(vip, route)).map(|route| &route.route_table).collect();
+    let tables = Names::of(&ids);
+    let summary = format!("{tables} {} not exist in this region and account", tables.pick("does", "do"));
+    (!ids.is_empty()).then(|| {
+        Problem::new(Kind::TableAbsent, summary)
+            .of_resources(ids)
+            .with_remedy("correct aws.route_tables")
+            .with_remark("if an id is mistyped, the clients of the intended table do not follow a move")
+    })
 }
 
 /// The advice for a missing route in a group that `vipctl init` has set up.

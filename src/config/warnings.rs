@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::{Config, Routing, region_of_zone};
+use vipd_model::PORTS_MAX;
 
 /// EC2's burst limit for mutating calls, per account, region and action (see the EC2 API throttling page).
 const EC2_BURST: usize = 50;
@@ -21,6 +22,16 @@ impl Config {
         }
         if !self.health.required_backends.is_empty() && !self.health.reads_backends() {
             all.push("health.required_backends has no effect, because vipd does not read HAProxy's backends; set health.haproxy_socket, and do not set health.haproxy_serving = false".to_owned());
+        }
+        let mut unprobed = self.health.service_ports.iter().skip(PORTS_MAX);
+        if let Some(first) = unprobed.next() {
+            let ports = match unprobed.next_back() {
+                Some(last) => format!("the declared ports from {first} to {last}"),
+                None => format!("port {first}"),
+            };
+            all.push(format!(
+                "the members probe only the lowest {PORTS_MAX} of health.service_ports, so they do not notice a firewall that closes {ports}"
+            ));
         }
         if self.tls.insecure {
             all.push("tls.insecure: whoever reaches the peer port can vote, and nothing is encrypted; set tls.ca, tls.cert and tls.key".to_owned());

@@ -314,6 +314,8 @@ mod tests {
             wrong_routes: Vec::new(),
             contacts: Vec::new(),
             service_ports: Vec::new(),
+            blind_check: String::new(),
+            socket_moved: false,
             unbound_ports: Vec::new(),
             declared: None,
             ec2_failure: None,

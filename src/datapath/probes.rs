@@ -100,14 +100,21 @@ impl<P: Prober> Task<P> {
         let mut sockets = OwnSockets::default();
         let relevant = |plan: &ProbePlan| {
             let haproxy = (plan.is_healthy, plan.haproxy_process, plan.are_frontends_enabled);
-            (plan.lists_ports, plan.named_ports, plan.private_ips.clone(), haproxy, plan.suspected_ports)
+            (
+                plan.lists_ports,
+                plan.named_ports.clone(),
+                plan.private_ips.clone(),
+                haproxy,
+                plan.suspected_ports,
+            )
         };
         loop {
             let (plan, began) = (plans.borrow_and_update().clone(), clock::now());
             let (listed, until_settled) = (relevant(&plan), sockets.follow(began, &plan));
             if plan.lists_ports {
-                let wanted = Wanted { named: plan.named_ports, private_ips: plan.private_ips.clone() };
-                let OwnPorts { mut addresses, mut parts } = self.prober.own_ports(wanted).await;
+                let wanted =
+                    Wanted { named: plan.named_ports.clone(), private_ips: plan.private_ips.clone() };
+                let OwnPorts { mut addresses, mut parts, frontends } = self.prober.own_ports(wanted).await;
                 sockets.correct(began, &plan, &mut addresses, &mut parts);
                 if !addresses.is_empty() {
                     pause = LIST_INTERVAL;
@@ -116,7 +123,9 @@ impl<P: Prober> Task<P> {
                 }
                 // An HAProxy that does not pass its checks may not have bound its ports yet.
                 parts.retain(|_, state| plan.is_healthy || state.works());
-                self.change_view(|view| (view.own_ports, view.parts) = (addresses, parts));
+                self.change_view(|view| {
+                    (view.own_ports, view.parts, view.service_frontends) = (addresses, parts, frontends);
+                });
             }
             let wait = until_settled.map_or(pause, |left| left.min(pause));
             until(&mut plans, Some(wait), |plan| relevant(plan) != listed).await;

@@ -46,6 +46,7 @@ fn finding(check: &'static str, problem: &Problem) -> Finding {
         Kind::RouteContended => {
             (Level::Fail, "clients there get no answer until vipd has corrected the route")
         }
+        Kind::TableAbsent => (Level::Warn, "vipd manages no route there"),
         Kind::RouteUnread => (Level::Warn, "a wrong route would go unnoticed"),
         Kind::TooOld => (
             Level::Fail,

@@ -74,7 +74,11 @@ pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
 /// Returns the `bind` lines that may be meant for clients, without those whose ports are unknown.
 pub fn client_binds(root: &Root) -> Vec<service::Bind> {
     let known = |bind: Bind| {
-        Some(service::Bind { ip: bind.ip.filter(|ip| !ip.is_unspecified()), ports: bind.ports? })
+        Some(service::Bind {
+            ip: bind.ip.filter(|ip| !ip.is_unspecified()),
+            ports: bind.ports?,
+            frontend: bind.frontend,
+        })
     };
     config::service_binds(root).into_iter().filter(is_public).filter_map(known).collect()
 }

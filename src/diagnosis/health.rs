@@ -5,18 +5,27 @@ use super::host::Root;
 use vipd_api::advice::{PROXIES_MAY_DIFFER, two_haproxys};
 use vipd_api::problem::Names;
 use vipd_api::proto;
+use vipd_api::report::read_declared;
 use vipd_api::words::HealthState;
 use vipd_config::HealthConfig;
-use vipd_model::{Checkup, Health, Name, ProxiesDown};
+use vipd_model::{Checkup, Health, Lack, Name, Part, ProxiesDown};
 
 const CHECK: &str = "haproxy";
 const BACKENDS_CHECK: &str = "backends";
+const DECLARED_CHECK: &str = "declared";
+
+const SET_SOCKET: &str = "set health.haproxy_socket to the path of a `stats socket` line in haproxy.cfg";
+const OPEN_SOCKET: &str = "see that the checks in [health] are right, and that vipd may open the socket";
 
 /// Reports the member's health. `checkup` holds the health check results, and `me` shows whether the kernel has refused
 /// to add the VIP.
 pub fn judge(config: &HealthConfig, me: &proto::Member, checkup: &Checkup) -> Finding {
     if let Health::Unhealthy(why) = &checkup.health {
         let found = format!("unhealthy: {why}");
+        if me.socket_moved {
+            let why = "the service ports still answer, but vipd would not notice that HAProxy dies";
+            return Finding::new(Level::Fail, CHECK, found, why, SET_SOCKET);
+        }
         return Finding::new(Level::Fail, CHECK, found, "it would not serve the VIP", repair(config));
     }
     let is_only_of_proxies = me.serves_some_vips && me.refused_vips.is_empty();
@@ -45,10 +54,48 @@ pub fn judge(config: &HealthConfig, me: &proto::Member, checkup: &Checkup) -> Fi
                 Health::Absent(_) => "the VIP leaves this member if another one is healthy",
                 _ => "such an owner keeps the VIP, and such a member is the second choice for it",
             },
-            "see that the checks in [health] are right, and that vipd may open the socket",
+            OPEN_SOCKET,
         ),
+        _ if checkup.blind_check.is_some() => Finding::ok(CHECK, "healthy by its other checks".to_owned()),
+        _ if !me.proxies_down_reason.is_empty() => {
+            let why = "requests that need that backend fail on this member";
+            Finding::new(Level::Warn, CHECK, me.proxies_down_reason.clone(), why, "repair its servers")
+        }
         _ => healthy(config, checkup),
     }
+}
+
+pub fn blind_check(checkup: &Checkup) -> Option<Finding> {
+    let found = format!("a check cannot look at HAProxy: {}", checkup.blind_check.as_ref()?);
+    Some(Finding::new(
+        Level::Warn,
+        CHECK,
+        found,
+        "what only this check would notice moves no client",
+        OPEN_SOCKET,
+    ))
+}
+
+/// Names the declared parts that do not exist on the member `me`. Other findings report those that are down or closed.
+pub fn absent_parts(me: &proto::Member) -> Vec<Finding> {
+    let declared = read_declared(me);
+    let finding = |lack| {
+        let parts: Vec<&Part> = declared.lacking_for(lack).filter(|part| !part.is_address()).collect();
+        Some(Finding::new(
+            Level::Warn,
+            DECLARED_CHECK,
+            format!("it lacks {} ({lack})", Names::of(&parts)),
+            "clients do not get that here; if the name or the number is wrong, the intended part is not watched",
+            format!(
+                "correct haproxy.cfg or [health]; if it is not needed, {}",
+                parts.first()?.how_to_retire()
+            ),
+        ))
+    };
+    [Lack::Unbound, Lack::BoundElsewhere, Lack::Missing, Lack::Empty]
+        .into_iter()
+        .filter_map(finding)
+        .collect()
 }
 
 fn proxies_down(down: &ProxiesDown, serves_nobody: bool) -> Finding {
@@ -77,8 +124,9 @@ pub fn undeclared_backends(working: &[String]) -> Finding {
         "HAProxy has several backends, and health.required_backends is not set",
         "a member that loses its path to one backend keeps its clients",
         format!(
-            "add required_backends = {names} to [health] for all members. Keep only the names that are worth a move; an \
-             empty list ends this warning"
+            "add required_backends = {names} to [health] for all members. Keep only the names that are worth a move. A \
+             backend that is sometimes stopped, such as the idle one of blue and green, does not belong in the list. An empty \
+             list ends this warning"
         ),
     )
 }
@@ -151,6 +199,6 @@ pub fn missing_socket(root: &Root, config: &HealthConfig) -> Option<Finding> {
         CHECK,
         format!("health.haproxy_socket {} does not exist", path.display()),
         why,
-        "systemctl status haproxy; set health.haproxy_socket to the path of a `stats socket` line in haproxy.cfg",
+        format!("systemctl status haproxy; {SET_SOCKET}"),
     ))
 }

@@ -113,7 +113,7 @@ fn partly_probed(listed: &proto::ServicePorts, offered: &BTreeSet<u32>) -> Optio
             format!("port {ports} cannot be probed"),
             "vipd cannot notice that a host firewall or a security group closes such a port",
             format!(
-                "bind *:PORT, or this member's own address too; name at most {PORTS_MAX} ports in health.service_ports"
+                "bind *:PORT, or this member's own address too; only the lowest {PORTS_MAX} service ports are probed"
             ),
         )
     })

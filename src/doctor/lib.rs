@@ -343,6 +343,8 @@ impl Doctor {
         }
         let mut health_findings = vec![health::judge(&config.health, &me, &self.health.borrow())];
         health_findings.extend(health::second_process(&config.member, &self.health.borrow()));
+        health_findings.extend(health::blind_check(&self.health.borrow()));
+        health_findings.extend(health::absent_parts(&me));
         health_findings.extend(of_disk);
         health_findings.extend(address(&status, &me));
         // Run the host checks and the EC2 checks concurrently, because either may be slow and the requesting member has

@@ -1,5 +1,6 @@
 //! Combines the health check verdicts and the readings of HAProxy's state into one `Checkup`, and publishes it.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -8,8 +9,9 @@ use tokio::time::Instant;
 
 use super::judge::{Verdict, combine, combine_spreads};
 use super::liveness::Liveness;
-use super::proxies::{FIRST_CHECKS_S, Load, Reading};
-use vipd_model::{Checkup, Health, ProxiesDown};
+use super::load::Load;
+use super::proxies::{FIRST_CHECKS, Reading};
+use vipd_model::{Checkup, Health, NoSlot, ProxiesDown};
 
 /// How often to repeat the warning that one check is inconclusive while another check passes.
 const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);
@@ -21,10 +23,9 @@ const LOAD_MEMORY: Duration = Duration::from_millis(1_500);
 /// How long HAProxy counts as having no free slot. A few readings in a row may each find one that a client has just left.
 const NO_SLOT_MEMORY: Duration = Duration::from_millis(3_500);
 
-/// How long the last `proxies_down` count stays valid. After HAProxy reloads, no new count is available until it has
-/// checked its servers. The old count bridges that gap. Otherwise each reload would reset the timer that tracks how
-/// long this member has lacked a backend that another member has.
-const COUNT_MEMORY: Duration = Duration::from_secs(FIRST_CHECKS_S);
+/// How long the last `proxies_down` count stays valid while readings fail. Otherwise one late reading would reset the timer
+/// that tracks how long this member has lacked a backend that another member has.
+const COUNT_MEMORY: Duration = FIRST_CHECKS;
 
 /// Two HAProxy processes are reported only after they have run side by side for this long. A brief overlap is normal
 /// during a reload.
@@ -39,6 +40,8 @@ pub(super) struct Entry {
     /// Describes HAProxy's load if the latest probe got no response because HAProxy is busy. `None` otherwise.
     pub busy: Option<String>,
     pub liveness: Liveness,
+    /// Nothing listens on the runtime socket any more.
+    pub has_lost_socket: bool,
 }
 
 #[derive(Clone)]
@@ -54,8 +57,8 @@ struct State {
     idle_at: Option<Instant>,
     /// The newest load, and when it was read.
     load: Option<(Instant, Load)>,
-    /// When a reading last found no free slot.
-    no_slot_at: Option<Instant>,
+    /// When a reading last found each limit used up.
+    no_slot_at: BTreeMap<NoSlot, Instant>,
     /// The latest count of proxies that are down, and when it was read.
     proxies_down: Option<(Instant, ProxiesDown)>,
     /// Whether to report the proxies that are down (`health.haproxy_serving`).
@@ -93,6 +96,7 @@ impl Board {
             spread: Duration::ZERO,
             busy: None,
             liveness: Liveness::Unknown,
+            has_lost_socket: false,
         });
         let state = State { entries: entries.collect(), counts_proxies, ..State::default() };
         tx.send_replace(state.checkup());
@@ -122,16 +126,22 @@ impl Board {
     /// HAProxy is down, the proxy count and the PID are cleared.
     pub(super) fn show_reading(&self, reading: Option<Reading>) {
         let (mut state, now) = (self.lock(), Instant::now());
-        if let Some(Reading { load, has_no_slot, is_idle, down, process }) = reading {
+        if let Some(Reading { load, no_slot, is_idle, down, process }) = reading {
             state.processes.newest = process;
             state.idle_at = is_idle.then_some(now);
-            state.no_slot_at = has_no_slot.then_some(now).or(state.no_slot_at);
+            state.no_slot_at.retain(|_, at| now - *at < NO_SLOT_MEMORY);
+            state.no_slot_at.extend(no_slot.into_iter().map(|limit| (limit, now)));
             state.load = load.map(|load| (now, load)).or(state.load.take());
-            state.proxies_down = down.map(|down| (now, down)).or(state.proxies_down.take());
+            state.proxies_down = Some((now, down));
         } else if state.checkup().has_local_failure() {
             (state.proxies_down, state.processes.newest) = (None, None);
         }
         self.publish(&mut state);
+    }
+
+    /// Returns false before the first reading, and after HAProxy has died.
+    pub(super) fn knows_proxies(&self) -> bool {
+        self.lock().proxies_down.is_some()
     }
 
     pub(super) fn was_idle_within(&self, age: Duration) -> bool {
@@ -185,18 +195,29 @@ impl State {
         let count =
             self.proxies_down.as_ref().filter(|(at, _)| self.counts_proxies && at.elapsed() < COUNT_MEMORY);
         let proxies_down = count.map(|(_, down)| down.clone());
-        let failing = self.entries.iter().filter(|entry| entry.verdict.health.is_unhealthy());
-        let spread = combine_spreads(failing.map(|entry| entry.spread), proxies_down.as_ref());
+        let failing = || self.entries.iter().filter(|entry| entry.verdict.health.is_unhealthy());
+        let spread = combine_spreads(failing().map(|entry| entry.spread), proxies_down.as_ref());
         let is_throttled = matches!(self.load(), Some(Load::Throttled(_)));
         let busy = match self.load() {
             Some(Load::Full(why)) => Some(why.clone()),
             Some(Load::Throttled(_)) | None => self.entries.iter().find_map(|entry| entry.busy.clone()),
         };
         let liveness = self.entries.iter().map(|entry| entry.liveness).max();
-        let was_full = self.no_slot_at.is_some_and(|at| at.elapsed() < NO_SLOT_MEMORY);
-        Checkup {
+        let no_slot = match (&busy, self.load()) {
+            (None, _) => [].into(),
             // If no reading shows a load, `busy` means that a check's new connection gets no response.
-            has_no_slot: busy.is_some() && (was_full || self.load().is_none()),
+            (Some(_), None) => [NoSlot::Anywhere].into(),
+            (Some(_), Some(_)) => {
+                let recent = self.no_slot_at.iter().filter(|(_, at)| at.elapsed() < NO_SLOT_MEMORY);
+                recent.map(|(limit, _)| limit.clone()).collect()
+            }
+        };
+        let blind = self.entries.iter().find_map(|entry| entry.verdict.blindness());
+        Checkup {
+            no_slot,
+            // An unknown health has that reason already.
+            blind_check: blind.filter(|_| !health.is_unknown()).map(str::to_owned),
+            has_only_lost_socket: health.is_unhealthy() && failing().all(|entry| entry.has_lost_socket),
             is_frozen: health.is_unhealthy() && liveness.is_some_and(Liveness::is_frozen),
             spread,
             busy,

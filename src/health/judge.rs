@@ -215,6 +215,11 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
+    /// Returns the reason why this check has run, and cannot tell whether HAProxy works.
+    pub(super) fn blindness(&self) -> Option<&str> {
+        self.doubt().filter(|_| !self.health.is_unhealthy())
+    }
+
     /// Returns the reason why this check is not passing. Returns `None` if it passes or has not run yet.
     pub(super) fn doubt(&self) -> Option<&str> {
         match &self.health {

@@ -11,7 +11,7 @@
 //!   RuntimeSocket --Probe--> Judge --Verdict--+
 //!   HttpCheck ------Probe--> Judge --Verdict--+--> Board --> watch<Checkup> --> driver
 //!   TcpCheck -------Probe--> Judge --Verdict--+
-//!   proxies::read -------------------Reading--+
+//!   proxies::Reader -----------------Reading--+
 //! ```
 //!
 //! Each check sends one probe at a time, with a deadline. The check's `Judge` counts the results and produces the
@@ -26,8 +26,10 @@ pub mod external;
 mod http;
 mod judge;
 mod liveness;
+mod load;
 mod proxies;
 mod socket;
+mod stat;
 mod tcp;
 
 #[cfg(debug_assertions)]
@@ -47,7 +49,8 @@ use self::http::HttpCheck;
 pub use self::http::{Target, UrlError};
 use self::judge::{Judge, Probe, Verdict};
 use self::liveness::Liveness;
-use self::proxies::Load;
+use self::load::Load;
+use self::proxies::Reader;
 pub use self::proxies::propose_backends;
 use self::socket::RuntimeSocket;
 use self::tcp::TcpCheck;
@@ -222,7 +225,8 @@ impl Runner {
             let failing = failing_since.map(|since| since.elapsed()).unwrap_or_default();
             let (verdict, spread) =
                 (self.check.verdict(&self.judge, failing), self.judge.spread(self.interval));
-            self.board.show(self.place, Entry { verdict, spread, busy, liveness });
+            let has_lost_socket = matches!(self.check, Check::Socket(_)) && self.judge.is_dead();
+            self.board.show(self.place, Entry { verdict, spread, busy, liveness, has_lost_socket });
             if let Check::Socket(socket) = &self.check {
                 self.board.show_checked_process(socket.process());
             }
@@ -269,9 +273,13 @@ impl Runner {
 }
 
 async fn read_proxies(path: PathBuf, required: BTreeSet<String>, board: Board, is_due: Arc<Notify>) {
+    let mut reader = Reader::new(required);
     loop {
         let started = Instant::now();
-        board.show_reading(proxies::read(&path, &required).await);
+        board.show_reading(reader.read(&path).await);
+        if !board.knows_proxies() {
+            reader.on_haproxy_lost();
+        }
         sleep(READING_GAP).await;
         tokio::select! {
             () = sleep_until(started + READING_INTERVAL) => {}

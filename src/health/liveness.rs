@@ -90,6 +90,7 @@ mod tests {
                     spread: Duration::ZERO,
                     busy: None,
                     liveness: Liveness::of(check, probe),
+                    has_lost_socket: false,
                 });
             } else {
                 external.insert("disk".to_owned(), Checkup::from(judge(probe).verdict()));

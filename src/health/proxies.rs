@@ -2,6 +2,9 @@
 //!
 //! Each query opens its own connection, so that a large response never delays the liveness check on the same socket.
 
+#[cfg(test)]
+mod tests;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,9 +12,12 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+use tokio::time::Instant;
 
+use super::load::{self, Load};
+use super::stat::{self, Info, Proxy, Server};
 use vipd_config::HealthConfig;
-use vipd_model::{Backends, ProxiesDown, REQUIRED_BACKENDS_MAX};
+use vipd_model::{Backends, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX};
 
 /// Both commands need only the `user` privilege level. The arguments of `show stat` select frontends and backends, but
 /// not servers (management guide, section 9.3).
@@ -19,65 +25,232 @@ const COMMANDS: &[u8] = b"show info; show stat -1 3 -1\n";
 
 const SERVERS_COMMAND: &[u8] = b"show stat -1 4 -1\n";
 
-/// The state of individual backend servers is read only for this many seconds after HAProxy starts, because the
-/// response may be large.
-pub(super) const FIRST_CHECKS_S: u64 = 120;
+/// How long a new HAProxy process may take to check its servers for the first time.
+pub(super) const FIRST_CHECKS: Duration = Duration::from_secs(120);
 
 /// The maximum size of a response, which is enough for more than ten thousand proxies.
 const MAX_ANSWER: u64 = 4 << 20;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A limit counts as reached when its usage is at least this percentage. The value is below 100 because even a full
-/// HAProxy briefly has a free slot whenever a client disconnects.
-const REACHED_PERCENT: u64 = 95;
-
 /// An HAProxy that is idle for less than this percentage of its time may be too busy to accept connections.
 const IDLE_PERCENT: u64 = 10;
 
-/// The maximum number of proxies listed in a reason, and the maximum length of each name.
+/// The maximum number of proxies listed in a reason.
 const NAMED_MAX: usize = 3;
-const NAME_MAX: usize = 48;
 
-/// The maximum number of backends whose counters are passed on, because each health check copies them.
+/// The maximum number of backends that are not required and whose counters are passed on, because each health check copies
+/// them.
 const COUNTERS_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Reading {
     pub load: Option<Load>,
-    /// A limit on connections is used up completely.
-    pub has_no_slot: bool,
+    pub no_slot: BTreeSet<NoSlot>,
     /// HAProxy has processor time to spare.
     pub is_idle: bool,
-    /// The proxies that are down. `None` until a newly started HAProxy has checked all its backend servers.
-    pub down: Option<ProxiesDown>,
+    pub down: ProxiesDown,
     /// The PID of the process that listens on the socket. After a reload, this is the newest HAProxy process.
     pub process: Option<u32>,
 }
 
-/// The reason why HAProxy is delaying clients. The string names the HAProxy limit that has been reached.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Load {
-    /// HAProxy or a frontend has reached its `maxconn`.
-    Full(String),
-    /// A rate limit or a backend's queue delays clients. In some deployments this is normal.
-    Throttled(String),
+/// Reads the state of one HAProxy, across its reloads.
+pub(super) struct Reader {
+    /// `health.required_backends`
+    required: BTreeSet<String>,
+    /// Whether each backend was down, and when that was last known.
+    known: BTreeMap<String, (bool, Instant)>,
 }
 
-/// Returns `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
-/// `required` is `health.required_backends`.
-pub(super) async fn read(path: &Path, required: &BTreeSet<String>) -> Option<Reading> {
-    let answer = ask(path, COMMANDS).await?;
-    let mut reading = parse(&answer, required)?;
-    // Do not report which proxies are down until HAProxy has checked all its servers. A new process shows unchecked
-    // servers as UP, which would make this member look healthier than the others.
-    if Info(&answer).number("Uptime_sec") < FIRST_CHECKS_S {
-        let servers = ask(path, SERVERS_COMMAND).await;
-        if servers.is_none_or(|servers| has_unchecked_server(&servers)) {
-            reading.down = None;
+impl Reader {
+    pub(super) fn new(required: BTreeSet<String>) -> Self {
+        Self { required, known: BTreeMap::new() }
+    }
+
+    /// Returns `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
+    pub(super) async fn read(&mut self, path: &Path) -> Option<Reading> {
+        let answer = ask(path, COMMANDS).await?;
+        let (info, proxies) = stat::split(&answer)?;
+        // The list of servers may be large, so it is read only when it matters.
+        let table = if self.needs_servers(&info, &proxies) { ask(path, SERVERS_COMMAND).await } else { None };
+        self.interpret(Instant::now(), &info, proxies, table.as_deref().and_then(stat::servers).as_deref())
+    }
+
+    /// The next process will not be a reload of the last one, so it may have other states.
+    pub(super) fn on_haproxy_lost(&mut self) {
+        self.known.clear();
+    }
+
+    fn needs_servers(&self, info: &Info<'_>, proxies: &[Proxy<'_>]) -> bool {
+        let is_on_backups = |proxy: &Proxy<'_>| proxy.is_on_backups && self.required.contains(proxy.name);
+        is_new(info) || has_server(proxies) == Some(false) || proxies.iter().any(is_on_backups)
+    }
+
+    /// `servers` is `None` if they were not read.
+    pub(super) fn interpret(
+        &mut self,
+        now: Instant,
+        info: &Info<'_>,
+        mut proxies: Vec<Proxy<'_>>,
+        servers: Option<&[Server<'_>]>,
+    ) -> Option<Reading> {
+        if info.number("Stopping") == 1 {
+            return None;
+        }
+        let (load, no_slot) = (load::load(info, &proxies), load::used_up(info, &proxies));
+        let unchecked = if is_new(info) { unchecked(&proxies, servers) } else { BTreeSet::new() };
+        let unknown = self.bridge_first_checks(now, &unchecked, &mut proxies);
+        Some(Reading {
+            load,
+            no_slot,
+            is_idle: info.number("Idle_pct") >= IDLE_PERCENT,
+            down: Table { proxies: &proxies, servers, required: &self.required, unknown }.down(),
+            process: info.process(),
+        })
+    }
+
+    /// Gives each `unchecked` backend the state that it had before the reload. A new process shows unchecked servers as up,
+    /// which would make this member look healthier than the others. Removes the backends that have no such state from
+    /// `proxies`, and returns their names.
+    fn bridge_first_checks<'a>(
+        &mut self,
+        now: Instant,
+        unchecked: &BTreeSet<&str>,
+        proxies: &mut Vec<Proxy<'a>>,
+    ) -> BTreeSet<&'a str> {
+        let (mut before, mut unknown) = (std::mem::take(&mut self.known), BTreeSet::new());
+        for backend in proxies.iter_mut().filter(|proxy| !proxy.is_frontend) {
+            let state = if unchecked.contains(backend.name) {
+                before.remove(backend.name).filter(|(_, at)| now - *at < FIRST_CHECKS)
+            } else {
+                Some((backend.is_down, now))
+            };
+            if let Some((is_down, at)) = state {
+                backend.is_down = is_down;
+                self.known.insert(backend.name.to_owned(), (is_down, at));
+            } else {
+                unknown.insert(backend.name);
+            }
+        }
+        proxies.retain(|proxy| proxy.is_frontend || !unknown.contains(proxy.name));
+        unknown
+    }
+}
+
+fn is_new(info: &Info<'_>) -> bool {
+    info.number("Uptime_sec") < FIRST_CHECKS.as_secs()
+}
+
+/// The backends of a new process that may still be waiting for the first check of a server.
+fn unchecked<'a>(proxies: &[Proxy<'a>], servers: Option<&[Server<'a>]>) -> BTreeSet<&'a str> {
+    match servers {
+        Some(servers) => servers.iter().filter(|one| one.is_unchecked).map(|one| one.backend).collect(),
+        None => proxies.iter().filter(|proxy| proxy.has_servers).map(|proxy| proxy.name).collect(),
+    }
+}
+
+/// See [`Backends::has_server`].
+fn has_server(proxies: &[Proxy<'_>]) -> Option<bool> {
+    proxies.iter().filter(|proxy| proxy.has_servers).map(Proxy::works).max()
+}
+
+/// What one reading shows of the frontends and backends.
+struct Table<'a> {
+    proxies: &'a [Proxy<'a>],
+    servers: Option<&'a [Server<'a>]>,
+    required: &'a BTreeSet<String>,
+    /// The backends whose state is not known yet. They are not among `proxies`.
+    unknown: BTreeSet<&'a str>,
+}
+
+impl Table<'_> {
+    fn down(&self) -> ProxiesDown {
+        let mut down: Vec<&Proxy<'_>> = self.proxies.iter().filter(|proxy| !proxy.works()).collect();
+        // The reason of a move has to name its cause, so the required proxies come first.
+        down.sort_by_key(|proxy| !self.required.contains(proxy.name));
+        let has_disabled_frontend = down.iter().any(|proxy| proxy.is_frontend);
+        let has_open_frontend = self.proxies.iter().any(|proxy| proxy.is_frontend && proxy.works());
+        let backends = self.backends();
+        let are_all_backends_down = backends.has_server == Some(false);
+        let mut named: Vec<String> = down.iter().copied().take(NAMED_MAX).map(why_down).collect();
+        if down.len() > NAMED_MAX {
+            named.push(format!("and {} more are down", down.len() - NAMED_MAX));
+        }
+        ProxiesDown {
+            count: u32::try_from(down.len()).unwrap_or(u32::MAX),
+            is_total: (has_disabled_frontend && !has_open_frontend) || are_all_backends_down,
+            are_all_servers_down: are_all_backends_down && !self.may_have_server_up(),
+            has_disabled_frontend,
+            why: named.join(", "),
+            backends,
+            counters: self.counters(),
         }
     }
-    Some(reading)
+
+    fn may_have_server_up(&self) -> bool {
+        let unpublished = self.proxies.iter().filter(|proxy| proxy.is_unpublished);
+        let unpublished: BTreeSet<&str> = unpublished.map(|proxy| proxy.name).collect();
+        let is_usable = |server: &Server<'_>| server.is_up && !unpublished.contains(server.backend);
+        self.servers.is_none_or(|servers| servers.iter().any(is_usable))
+    }
+
+    fn backends(&self) -> Backends {
+        let has_server = has_server(self.proxies).filter(|works| *works || self.unknown.is_empty());
+        let mut backends = Backends { has_server, ..Backends::default() };
+        for name in self.required {
+            // A `listen` section has two rows, and is down if either is.
+            let rows = || self.proxies.iter().filter(|proxy| proxy.name == name);
+            let set = if rows().any(|row| row.is_unpublished) {
+                &mut backends.unpublished
+            } else if rows().any(|row| row.is_down) {
+                &mut backends.down
+            } else if self.unknown.contains(name.as_str()) {
+                continue;
+            } else if rows().next().is_some() {
+                &mut backends.up
+            } else {
+                &mut backends.missing
+            };
+            set.insert(name.clone());
+            let Some(backend) = rows().find(|row| !row.is_frontend) else { continue };
+            if backend.has_servers || backends.up.contains(name) {
+                backends.has_servers.insert(name.clone(), backend.has_servers);
+            }
+            if backend.works() && backend.is_on_backups && self.has_active_server(name) {
+                backends.on_backups.insert(name.clone());
+            }
+        }
+        backends
+    }
+
+    /// Returns true if `backend` has a server that is no backup, in whatever state.
+    fn has_active_server(&self, backend: &str) -> bool {
+        self.servers.into_iter().flatten().any(|server| server.backend == backend && !server.is_backup)
+    }
+
+    /// The counters of the required backends, and the highest of the other backends that do not work.
+    fn counters(&self) -> BTreeMap<String, Counters> {
+        let backends = self.proxies.iter().filter(|proxy| !proxy.is_frontend);
+        let (required, mut others): (Vec<_>, Vec<_>) =
+            backends.partition(|backend| self.required.contains(backend.name));
+        others.retain(|backend| !backend.works());
+        others.sort_by_key(|backend| Reverse(backend.turned_away));
+        let counters = |&Proxy { name, requests, turned_away, queued, .. }: &Proxy<'_>| {
+            (name.to_owned(), Counters { requests, turned_away, has_queue: queued > 0 })
+        };
+        required.into_iter().chain(others.into_iter().take(COUNTERS_MAX)).map(counters).collect()
+    }
+}
+
+fn why_down(proxy: &Proxy<'_>) -> String {
+    let name = proxy.shown_name();
+    if proxy.is_frontend {
+        format!("frontend {name} is disabled")
+    } else if proxy.is_unpublished {
+        format!("backend {name} is unpublished")
+    } else {
+        format!("backend {name} has no server")
+    }
 }
 
 /// Returns the backends that work now, if HAProxy has several and `health.required_backends` is absent. Returns `None` if the
@@ -87,18 +260,15 @@ pub async fn propose_backends(config: &HealthConfig) -> Option<Vec<String>> {
         return None;
     }
     let answer = ask(config.haproxy_socket.as_deref()?, COMMANDS).await?;
-    proposal(&split(&answer)?.1)
+    proposal(&stat::split(&answer)?.1)
 }
 
 /// A single backend needs no name, because clients leave an HAProxy that has no working backend.
 fn proposal(proxies: &[Proxy<'_>]) -> Option<Vec<String>> {
-    let backends = || proxies.iter().filter(|proxy| proxy.has_servers());
+    let backends = || proxies.iter().filter(|proxy| proxy.has_servers);
     // A `listen` section has two rows, and is down if either is.
-    let down: BTreeSet<&str> = proxies
-        .iter()
-        .filter(|proxy| proxy.is_down() || proxy.is_unpublished())
-        .map(|proxy| proxy.name)
-        .collect();
+    let down: BTreeSet<&str> =
+        proxies.iter().filter(|proxy| !proxy.works()).map(|proxy| proxy.name).collect();
     let working = backends().filter(|proxy| !down.contains(proxy.name)).take(REQUIRED_BACKENDS_MAX);
     (backends().count() > 1).then(|| working.map(|proxy| proxy.name.to_owned()).collect())
 }
@@ -112,349 +282,4 @@ async fn ask(path: &Path, commands: &[u8]) -> Option<String> {
         Some(String::from_utf8_lossy(&answer).into_owned())
     };
     tokio::time::timeout(READ_TIMEOUT, exchange).await.ok()?
-}
-
-/// Returns true if any server is still waiting for its first check result. HAProxy shows the `check_status` as `INI`
-/// before the first check, and as `* INI` while that check runs.
-fn has_unchecked_server(servers: &str) -> bool {
-    let mut rows = servers.lines().map(|line| line.split(','));
-    let column = rows.next().and_then(|mut header| header.position(|name| name == "check_status"));
-    column.is_some_and(|column| rows.any(|mut row| matches!(row.nth(column), Some("INI" | "* INI"))))
-}
-
-/// Splits the responses to `show info` and `show stat`. Returns `None` unless both end with an empty line, because a
-/// truncated response could be missing some proxies.
-fn split(answer: &str) -> Option<(Info<'_>, Vec<Proxy<'_>>)> {
-    let (info, rest) = answer.split_once("\n\n")?;
-    let (table, _) = rest.split_once("\n\n")?;
-    let mut lines = table.lines();
-    let columns = Columns::of(lines.next()?.strip_prefix("# ")?)?;
-    Some((Info(info), lines.filter_map(|line| columns.proxy(line)).collect()))
-}
-
-pub(super) fn parse(answer: &str, required: &BTreeSet<String>) -> Option<Reading> {
-    let (info, proxies) = split(answer)?;
-    if info.number("Stopping") == 1 {
-        return None;
-    }
-    Some(Reading {
-        load: load(&info, &proxies, REACHED_PERCENT),
-        has_no_slot: matches!(load(&info, &proxies, 100), Some(Load::Full(_))),
-        is_idle: info.number("Idle_pct") >= IDLE_PERCENT,
-        down: Some(down(&proxies, required)),
-        process: info.process(),
-    })
-}
-
-/// Describes the first limit of which at least `percent` are used.
-fn load(info: &Info<'_>, proxies: &[Proxy<'_>], percent: u64) -> Option<Load> {
-    let global = |used, limit, setting| {
-        let usage = Usage { used: info.number(used), limit: info.number(limit) };
-        usage.reached(percent).map(|limit| format!("it has reached its global {setting} of {limit}"))
-    };
-    let frontend = |usage: fn(&Proxy<'_>) -> Usage, setting| {
-        let mut frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
-        let (proxy, limit) = frontends.find_map(|proxy| Some((proxy, usage(proxy).reached(percent)?)))?;
-        Some(format!("frontend {} has reached its {setting} of {limit}", proxy.shown_name()))
-    };
-    let queue = || {
-        let backend = proxies.iter().find(|proxy| proxy.queued > 0)?;
-        Some(format!("the servers of backend {} have reached their maxconn", backend.shown_name()))
-    };
-    let full = global("CurrConns", "Maxconn", "maxconn")
-        .or_else(|| global("CurrSslConns", "MaxSslConns", "maxsslconn"))
-        .or_else(|| frontend(|proxy| proxy.sessions, "maxconn"));
-    let throttled = || {
-        global("ConnRate", "ConnRateLimit", "maxconnrate")
-            .or_else(|| global("SessRate", "SessRateLimit", "maxsessrate"))
-            .or_else(|| global("SslRate", "SslRateLimit", "maxsslrate"))
-            .or_else(|| frontend(|proxy| proxy.rate, "rate-limit"))
-            .or_else(queue)
-    };
-    full.map(Load::Full).or_else(|| throttled().map(Load::Throttled))
-}
-
-fn down(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> ProxiesDown {
-    let mut down: Vec<&Proxy<'_>> = proxies.iter().filter(|proxy| proxy.is_down()).collect();
-    // The reason of a move has to name its cause, so the required proxies come first.
-    down.sort_by_key(|proxy| !required.contains(proxy.name));
-    let has_disabled_frontend = down.iter().any(|proxy| proxy.is_frontend);
-    let no_frontend =
-        has_disabled_frontend && !proxies.iter().any(|proxy| proxy.is_frontend && !proxy.is_down());
-    let backends = backends(proxies, required);
-    let mut named: Vec<String> = down.iter().take(NAMED_MAX).map(|proxy| proxy.why_down()).collect();
-    if down.len() > NAMED_MAX {
-        named.push(format!("and {} more are down", down.len() - NAMED_MAX));
-    }
-    let unpublished = || proxies.iter().filter(|proxy| proxy.is_unpublished());
-    named.extend(
-        unpublished().take(NAMED_MAX).map(|proxy| format!("backend {} is unpublished", proxy.shown_name())),
-    );
-    ProxiesDown {
-        count: u32::try_from(down.len()).unwrap_or(u32::MAX),
-        is_total: no_frontend || backends.has_server == Some(false),
-        has_disabled_frontend,
-        why: named.join(", "),
-        backends,
-        turned_away: turned_away(proxies),
-        unpublished: unpublished().filter_map(|proxy| required.get(proxy.name)).cloned().collect(),
-    }
-}
-
-/// The highest counters of the backends that do not work.
-fn turned_away(proxies: &[Proxy<'_>]) -> BTreeMap<String, u64> {
-    let mut backends: Vec<&Proxy<'_>> = proxies
-        .iter()
-        .filter(|proxy| !proxy.is_frontend && (proxy.is_down() || proxy.is_unpublished()))
-        .collect();
-    backends.sort_by_key(|proxy| Reverse(proxy.turned_away));
-    backends.iter().take(COUNTERS_MAX).map(|proxy| (proxy.name.to_owned(), proxy.turned_away)).collect()
-}
-
-fn backends(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> Backends {
-    let with_servers = proxies.iter().filter(|proxy| proxy.has_servers());
-    let mut backends =
-        Backends { has_server: with_servers.map(|proxy| !proxy.is_down()).max(), ..Backends::default() };
-    for name in required {
-        // A `listen` section has two rows, and is down if either is.
-        let set = match proxies.iter().filter(|proxy| proxy.name == name).map(Proxy::is_down).max() {
-            Some(false) => &mut backends.up,
-            Some(true) => &mut backends.down,
-            None => &mut backends.missing,
-        };
-        set.insert(name.clone());
-    }
-    backends
-}
-
-/// The answer to `show info`.
-pub(super) struct Info<'a>(pub &'a str);
-
-impl Info<'_> {
-    /// Returns HAProxy's PID. Returns `None` if `nbproc` is above 1, because several processes then share the socket by
-    /// design.
-    pub(super) fn process(&self) -> Option<u32> {
-        u32::try_from(self.number("Pid")).ok().filter(|pid| *pid > 0 && self.number("Nbproc") <= 1)
-    }
-
-    /// Returns the value of the field `name`, or 0 if this version of HAProxy does not report it.
-    fn number(&self, name: &str) -> u64 {
-        let value = self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-        value.and_then(|value| value.parse().ok()).unwrap_or_default()
-    }
-}
-
-#[derive(Clone, Copy)]
-struct Usage {
-    used: u64,
-    /// 0 if there is no limit.
-    limit: u64,
-}
-
-impl Usage {
-    /// The limit, if it is reached.
-    fn reached(self, percent: u64) -> Option<u64> {
-        let is_reached = self.used.saturating_mul(100) >= self.limit.saturating_mul(percent);
-        (self.limit > 0 && is_reached).then_some(self.limit)
-    }
-}
-
-/// A frontend or a backend. A `listen` section appears as both a frontend and a backend.
-struct Proxy<'a> {
-    name: &'a str,
-    is_frontend: bool,
-    status: &'a str,
-    sessions: Usage,
-    rate: Usage,
-    queued: u64,
-    turned_away: u64,
-    has_servers_up: bool,
-}
-
-impl Proxy<'_> {
-    /// Returns true if the proxy is down, stopped or paused. HAProxy reports a backend with no configured servers (a
-    /// statistics page, for example) as `UP`.
-    fn is_down(&self) -> bool {
-        matches!(self.status, "DOWN" | "STOP" | "PAUSED")
-    }
-
-    /// Returns true for the states `UP (UNPUB)` and `DOWN (UNPUB)`. HAProxy's rules skip such a backend.
-    fn is_unpublished(&self) -> bool {
-        self.status.ends_with("(UNPUB)")
-    }
-
-    /// Returns true for a backend with servers, whether they work or not.
-    fn has_servers(&self) -> bool {
-        !self.is_frontend && (self.has_servers_up || self.is_down())
-    }
-
-    fn why_down(&self) -> String {
-        let name = self.shown_name();
-        if self.is_frontend {
-            format!("frontend {name} is disabled")
-        } else {
-            format!("backend {name} has no server")
-        }
-    }
-
-    fn shown_name(&self) -> String {
-        self.name.chars().filter(char::is_ascii_graphic).take(NAME_MAX).collect()
-    }
-}
-
-/// The indexes of the needed columns in the answer to `show stat`. Splitting at commas is safe, because these columns
-/// come before any column that may contain a comma.
-struct Columns([usize; 11]);
-
-impl Columns {
-    const NAMES: [&'static str; 11] =
-        ["pxname", "svname", "status", "scur", "slim", "rate", "rate_lim", "qcur", "act", "bck", "econ"];
-
-    fn of(header: &str) -> Option<Self> {
-        let mut places = [0; 11];
-        for (place, name) in places.iter_mut().zip(Self::NAMES) {
-            *place = header.split(',').position(|column| column == name)?;
-        }
-        Some(Self(places))
-    }
-
-    fn proxy<'a>(&self, line: &'a str) -> Option<Proxy<'a>> {
-        let cells: Vec<&str> = line.split(',').take(self.0.iter().max()? + 1).collect();
-        let [name, kind, status, numbers @ ..] =
-            self.0.map(|place| cells.get(place).copied().unwrap_or_default());
-        let [sessions, sessions_limit, rate, rate_limit, queued, active, backups, turned_away] =
-            numbers.map(|cell| cell.parse::<u64>().unwrap_or_default());
-        matches!(kind, "FRONTEND" | "BACKEND").then_some(Proxy {
-            name,
-            is_frontend: kind == "FRONTEND",
-            status,
-            sessions: Usage { used: sessions, limit: sessions_limit },
-            rate: Usage { used: rate, limit: rate_limit },
-            queued,
-            turned_away,
-            has_servers_up: active > 0 || backups > 0,
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn reading(info: &str, rows: &[&str]) -> Reading {
-        let header = Columns::NAMES.join(",");
-        let required = ["shop", "mail", "typo"].map(String::from).into();
-        parse(&format!("Name: HAProxy\n{info}\n\n# {header},\n{}\n\n", rows.join("\n")), &required).unwrap()
-    }
-
-    #[test]
-    fn a_reached_limit_is_named() {
-        let open = "web,FRONTEND,OPEN,3,100,0,0,,,";
-        let full = |why: &str| Some(Load::Full(why.to_owned()));
-        let throttled = |why: &str| Some(Load::Throttled(why.to_owned()));
-        for (info, row, load) in [
-            ("Maxconn: 100\nCurrConns: 94", open, None),
-            ("Maxconn: 100\nCurrConns: 95", open, full("it has reached its global maxconn of 100")),
-            (
-                "Maxconn: 100",
-                "web,FRONTEND,OPEN,5,5,0,0,,,",
-                full("frontend web has reached its maxconn of 5"),
-            ),
-            ("ConnRate: 9\nConnRateLimit: 9", open, throttled("it has reached its global maxconnrate of 9")),
-            (
-                "Pid: 1",
-                "web,FRONTEND,OPEN,1,5,9,9,,,",
-                throttled("frontend web has reached its rate-limit of 9"),
-            ),
-            (
-                "Pid: 1",
-                "app,BACKEND,UP,9,1,0,,2,1,0",
-                throttled("the servers of backend app have reached their maxconn"),
-            ),
-            // A backend's `slim` is its `fullconn`, which limits nothing.
-            ("Pid: 1", "app,BACKEND,UP,9,1,0,,0,1,0", None),
-        ] {
-            assert_eq!(reading(info, &[row]).load, load, "{info}, {row}");
-        }
-    }
-
-    #[test]
-    fn proxies_that_are_down_are_counted() {
-        let (open, paused) = ("web,FRONTEND,OPEN,0,9,0,0,,,", "api,FRONTEND,PAUSED,0,9,0,0,,,");
-        let (up, empty) = ("app,BACKEND,UP,0,1,0,,0,0,1", "db,BACKEND,DOWN,0,1,0,,0,0,0");
-        let statistics = "stats,BACKEND,UP,0,1,0,,0,0,0";
-        for (rows, count, is_total, has_server, why) in [
-            (&[open, statistics][..], 0, false, None, ""),
-            (&[open, paused, up], 1, false, Some(true), "frontend api is disabled"),
-            (&[paused, up], 1, true, Some(true), "frontend api is disabled"),
-            (&[open, up, empty], 1, false, Some(true), "backend db has no server"),
-            (&[open, statistics, empty], 1, true, Some(false), "backend db has no server"),
-        ] {
-            let down = reading("Pid: 1", rows).down.unwrap();
-            let found = (down.count, down.is_total, down.backends.has_server, down.why.as_str());
-            assert_eq!(found, (count, is_total, has_server, why), "{rows:?}");
-        }
-        assert!(reading("Pid: 1", &[empty; 500]).down.unwrap().why.ends_with("and 497 more are down"));
-    }
-
-    #[test]
-    fn a_nearly_full_haproxy_has_a_slot() {
-        let has_no_slot = |info| reading(info, &["web,FRONTEND,OPEN,3,100,0,0,,,"]).has_no_slot;
-        assert!(!has_no_slot("Maxconn: 100\nCurrConns: 99") && has_no_slot("Maxconn: 100\nCurrConns: 100"));
-    }
-
-    #[test]
-    fn only_backends_that_are_down_have_a_counter() {
-        let rows = ["db,BACKEND,DOWN,0,1,0,,0,0,0,5", "shop,BACKEND,UP,0,1,0,,0,1,0,7"];
-        assert_eq!(
-            Vec::from_iter(reading("Pid: 1", &rows).down.unwrap().turned_away),
-            [("db".to_owned(), 5)]
-        );
-    }
-
-    #[test]
-    fn unpublished_backends_are_named() {
-        let rows = ["db,BACKEND,DOWN (UNPUB),0,1,0,,0,0,0", "shop,BACKEND,UP (UNPUB),0,1,0,,0,1,0"];
-        let down = reading("Pid: 1", &rows).down.unwrap();
-        assert_eq!(down.why, "backend db is unpublished, backend shop is unpublished");
-        assert_eq!(Vec::from_iter(down.unpublished), ["shop"]);
-    }
-
-    #[test]
-    fn required_backends_are_sorted_by_their_state() {
-        let rows = [
-            "db,BACKEND,DOWN,0,1,0,,0,0,0",
-            "shop,BACKEND,UP,0,1,0,,0,1,0",
-            "mail,FRONTEND,PAUSED,0,9,0,0,,,",
-            "mail,BACKEND,UP,0,1,0,,0,1,0",
-        ];
-        let ProxiesDown { backends, why, .. } = reading("Pid: 1", &rows).down.unwrap();
-        let states = [backends.up, backends.down, backends.missing].map(Vec::from_iter);
-        assert_eq!(states, [["shop"], ["mail"], ["typo"]]);
-        assert!(why.starts_with("frontend mail is disabled"), "{why}");
-    }
-
-    #[test]
-    fn the_working_ones_of_several_backends_are_proposed() {
-        let propose = |rows: &[&str]| {
-            let answer = format!("Pid: 1\n\n# {}\n{}\n\n", Columns::NAMES.join(","), rows.join("\n"));
-            let (_, proxies) = split(&answer).unwrap();
-            proposal(&proxies)
-        };
-        let (shop, mail) = ("shop,BACKEND,UP,0,1,0,,0,1,0", "mail,BACKEND,UP,0,1,0,,0,1,0");
-        assert_eq!(propose(&[shop, "stats,BACKEND,UP,0,1,0,,0,0,0"]), None);
-        assert_eq!(propose(&[shop, mail]).unwrap(), ["shop", "mail"]);
-        assert_eq!(propose(&[shop, "db,BACKEND,DOWN,0,1,0,,0,0,0"]).unwrap(), ["shop"]);
-        assert_eq!(propose(&[shop, mail, "mail,FRONTEND,PAUSED,0,9,0,0,,,"]).unwrap(), ["shop"]);
-        assert_eq!(propose(&[shop; 100]).unwrap().len(), REQUIRED_BACKENDS_MAX);
-    }
-
-    #[test]
-    fn truncated_or_stopping_responses_are_ignored() {
-        let answer = format!("Stopping: 0\n\n# {}\nweb,FRONTEND,OPEN\n\n", Columns::NAMES.join(","));
-        let parse = |answer: &str| parse(answer, &BTreeSet::new());
-        assert!(parse(&answer).is_some());
-        assert!((0..answer.len()).all(|cut| parse(&answer[..cut]).is_none()));
-        assert_eq!(parse(&answer.replace("Stopping: 0", "Stopping: 1")), None);
-    }
 }

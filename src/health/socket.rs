@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::AGAIN_AFTER;
 use super::judge::Probe;
-use super::proxies::Info;
+use super::stat::Info;
 
 /// The commands that are sent first on each connection. `prompt` keeps the connection open after a response.
 /// `set timeout cli` raises the idle timeout from 10 seconds to one day, which exceeds any probe interval (HAProxy's

@@ -24,8 +24,13 @@ pub struct Checkup {
     /// If HAProxy is too busy to accept new clients, describes the limit that it has reached. A busy HAProxy counts as
     /// healthy, because a move would only put the same load on another member.
     pub busy: Option<String>,
-    /// HAProxy has no free slot for a new client. `busy` is already set shortly before that.
-    pub has_no_slot: bool,
+    /// Where HAProxy has no free slot for a new client. `busy` is already set shortly before that.
+    pub no_slot: BTreeSet<NoSlot>,
+    /// Why a check cannot look at HAProxy, if other checks decide `health`.
+    pub blind_check: Option<String>,
+    /// The member is unhealthy only because nothing listens on the runtime socket any more. Either HAProxy has died, or its
+    /// socket has another path.
+    pub has_only_lost_socket: bool,
     /// A rate limit or a backend's queue delays clients. This is normal in some deployments, so it is not treated as a
     /// problem.
     pub is_throttled: bool,
@@ -49,20 +54,39 @@ impl Checkup {
     }
 }
 
-/// The frontends that accept no connection, and the backends that have no server left.
+/// A limit on connections that is used up.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum NoSlot {
+    /// The limit applies to all frontends.
+    Anywhere,
+    Frontend(String),
+}
+
+/// The frontends that accept no connection, and the backends that have no server left or are unpublished.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProxiesDown {
     pub count: u32,
     /// True if all frontends are down or all backends are down. Backends configured without servers are ignored.
     pub is_total: bool,
+    /// True if there are servers, and none of a published backend is up. `is_total` alone does not prove that: a backend whose
+    /// servers have the weight 0 is down too, and `use-server` still reaches them.
+    pub are_all_servers_down: bool,
     pub has_disabled_frontend: bool,
     /// Describes the first few proxies that are down or unpublished. Empty if there is none.
     pub why: String,
     pub backends: Backends,
-    /// For the backends that are down, how many clients each has turned away since HAProxy's last reload (`econ`).
-    pub turned_away: BTreeMap<String, u64>,
-    /// The required backends that get no traffic, because they are unpublished (HAProxy 3.4).
-    pub unpublished: BTreeSet<String>,
+    /// The counters of the backends that are required, or that do not work.
+    pub counters: BTreeMap<String, Counters>,
+}
+
+/// What has become of a backend's requests. A reload may reset the counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Counters {
+    /// HAProxy's `stot`
+    pub requests: u64,
+    /// HAProxy's `econ`: the requests that have reached no server.
+    pub turned_away: u64,
+    pub has_queue: bool,
 }
 
 /// The maximum number of names in `health.required_backends`. Every report carries them.
@@ -71,12 +95,20 @@ pub const REQUIRED_BACKENDS_MAX: usize = 64;
 /// The state of the backends that can move clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Backends {
-    /// Whether any backend has a working server. `None` if no backend has servers at all.
+    /// Whether any backend has a working server. `None` if no backend has servers at all, or if only the first checks of a new
+    /// process can tell.
     pub has_server: Option<bool>,
-    /// The names in `health.required_backends`, by their state. HAProxy has no backend or frontend of a `missing` name.
+    /// The names in `health.required_backends`, by their state. HAProxy has no backend or frontend of a `missing` name. A backend
+    /// that waits for the first checks of its servers is in no set.
     pub up: BTreeSet<String>,
     pub down: BTreeSet<String>,
     pub missing: BTreeSet<String>,
+    /// These get no traffic (HAProxy 3.4).
+    pub unpublished: BTreeSet<String>,
+    /// Whether each required backend has servers, in whatever state. It is false only for one that is `up`.
+    pub has_servers: BTreeMap<String, bool>,
+    /// The required backends that have lost their active servers, and run on backups.
+    pub on_backups: BTreeSet<String>,
 }
 
 impl Backends {
@@ -85,6 +117,7 @@ impl Backends {
             (&self.up, PartState::Served),
             (&self.down, PartState::Lacking(Lack::Down)),
             (&self.missing, PartState::Lacking(Lack::Missing)),
+            (&self.unpublished, PartState::Lacking(Lack::Unpublished)),
         ];
         sets.into_iter()
             .flat_map(|(names, state)| names.iter().map(move |name| (Part::Backend(name.clone()), state)))

@@ -51,7 +51,7 @@ pub enum PartState {
     /// The member has not looked yet, or is a witness.
     Unknown,
     Served,
-    /// The port listens on the host's own address, as one for statistics does, and no member offers it to clients.
+    /// The port listens on the host's own address, as one for statistics does, and has never been offered to clients.
     HostOnly,
     Lacking(Lack),
 }
@@ -60,16 +60,20 @@ pub enum PartState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lack {
     Unbound,
-    /// The port listens only on the host's own address, although another member offers it to clients.
+    /// The port listens only on the host's own address, although it is meant for clients.
     BoundElsewhere,
     Closed,
+    /// The backend has no working server, or is disabled. An [`Empty`](Self::Empty) one is down once it has turned a client
+    /// away.
     Down,
+    /// The backend has no server at all, although it has servers on another member.
+    Empty,
     Missing,
     Unpublished,
 }
 
 impl PartState {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Unknown,
         Self::Served,
         Self::HostOnly,
@@ -77,6 +81,7 @@ impl PartState {
         Self::Lacking(Lack::BoundElsewhere),
         Self::Lacking(Lack::Closed),
         Self::Lacking(Lack::Down),
+        Self::Lacking(Lack::Empty),
         Self::Lacking(Lack::Missing),
         Self::Lacking(Lack::Unpublished),
     ];
@@ -99,6 +104,7 @@ impl PartState {
             Self::Lacking(Lack::BoundElsewhere) => "bound-elsewhere",
             Self::Lacking(Lack::Closed) => "closed",
             Self::Lacking(Lack::Down) => "down",
+            Self::Lacking(Lack::Empty) => "empty",
             Self::Lacking(Lack::Missing) => "missing",
             Self::Lacking(Lack::Unpublished) => "unpublished",
         }
@@ -116,6 +122,7 @@ impl fmt::Display for Lack {
             Self::BoundElsewhere => "bound only to the host's own address",
             Self::Closed => "no other member can connect to it",
             Self::Down => "down in HAProxy",
+            Self::Empty => "without any server",
             Self::Missing => "not in haproxy.cfg",
             Self::Unpublished => "unpublished in HAProxy",
         })
@@ -128,11 +135,36 @@ pub struct DeclaredPart {
     pub state: PartState,
     /// True once the part has worked on every member. Until then the operator may still be adding it.
     pub is_expected: bool,
+    /// Whether a backend has servers, in whatever state. `None` for other parts, and if the member does not say.
+    pub has_servers: Option<bool>,
+}
+
+impl DeclaredPart {
+    pub fn new(part: Part, state: PartState) -> Self {
+        Self { part, state, is_expected: false, has_servers: None }
+    }
+
+    /// Returns true for a backend that is down because it has no server at all.
+    pub fn is_down_as_empty(&self) -> bool {
+        self.state == PartState::Lacking(Lack::Down) && self.has_servers == Some(false)
+    }
+
+    /// Returns true if this backend would serve the clients that are turned away by `failed`, its namesake on another member.
+    /// A backend without servers only looks better for as long as it gets no requests.
+    pub fn replaces(&self, failed: &Self) -> bool {
+        self.state.works()
+            && match failed.has_servers {
+                None => true,
+                Some(true) => self.has_servers != Some(false),
+                Some(false) => self.has_servers == Some(true),
+            }
+    }
 }
 
 impl fmt::Display for DeclaredPart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.state {
+            _ if self.is_down_as_empty() => write!(f, "{} ({})", self.part, Lack::Empty),
             PartState::Lacking(lack) => write!(f, "{} ({lack})", self.part),
             PartState::Unknown | PartState::Served | PartState::HostOnly => self.part.fmt(f),
         }
@@ -145,8 +177,8 @@ impl fmt::Display for DeclaredPart {
 pub struct Declared {
     /// Sorted by part.
     parts: Arc<[DeclaredPart]>,
-    /// True for a member of version 0.6, which reports no list. Its parts are inferred from the rest of its report.
-    pub is_inferred: bool,
+    /// True for a member of version 0.7, which may expect a port that has always been host-only.
+    pub is_older: bool,
 }
 
 impl Declared {
@@ -172,7 +204,9 @@ impl Declared {
         for entry in
             Arc::make_mut(&mut self.parts).iter_mut().filter(|entry| entry.state == PartState::Unknown)
         {
-            entry.state = earlier.state(&entry.part);
+            if let Some(before) = earlier.get(&entry.part) {
+                (entry.state, entry.has_servers) = (before.state, before.has_servers);
+            }
         }
     }
 
@@ -204,6 +238,6 @@ impl FromIterator<DeclaredPart> for Declared {
         let mut parts = Vec::from_iter(parts);
         parts.sort_by(|one, other| one.part.cmp(&other.part));
         parts.dedup_by(|later, first| later.part == first.part);
-        Self { parts: parts.into(), is_inferred: false }
+        Self { parts: parts.into(), is_older: false }
     }
 }

@@ -27,7 +27,7 @@ mod route_key;
 mod secret;
 mod shared_text;
 
-pub use checkup::{Backends, Checkup, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD};
+pub use checkup::{Backends, Checkup, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD};
 pub use declared::{Declared, DeclaredPart, Lack, Part, PartState};
 pub use disk::{Disk, DiskProblem};
 pub use host_notice::{HostNotice, NoticeKind, NoticeUrgency};

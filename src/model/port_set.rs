@@ -1,4 +1,4 @@
-//! The service ports of one member.
+//! The probed service ports of one member.
 
 use std::collections::BTreeSet;
 

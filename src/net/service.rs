@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use super::ports::is_of_a_host;
 use super::survey::Network;
-use vipd_model::{Lack, PORTS_MAX, Part, PartState, PortSet, Vip};
+use vipd_model::{Lack, PORTS_MAX, Part, PartState, Vip};
 
 /// An address in one of HAProxy's `bind` lines.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -14,13 +14,15 @@ pub struct Bind {
     /// `None` for a wildcard, a host name, or a variable whose value is unknown.
     pub ip: Option<IpAddr>,
     pub ports: RangeInclusive<u16>,
+    /// The name of the line's section.
+    pub frontend: String,
 }
 
 /// What the running member knows about the ports that it should offer.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Wanted {
     /// `health.service_ports`
-    pub named: PortSet,
+    pub named: BTreeSet<u16>,
     /// The secondary addresses on which the Elastic IPs arrive.
     pub private_ips: Vec<IpAddr>,
 }
@@ -32,6 +34,8 @@ pub struct OwnPorts {
     pub addresses: Vec<SocketAddr>,
     /// What the sockets show of the declared parts. Empty if no port is named.
     pub parts: BTreeMap<Part, PartState>,
+    /// The frontends that bind them. `None` if HAProxy's configuration does not tell.
+    pub frontends: Option<BTreeSet<String>>,
 }
 
 /// What clients connect to.
@@ -65,13 +69,29 @@ impl Service<'_> {
             };
             versions.iter().filter_map(first).map(|ip| SocketAddr::new(*ip, port)).collect::<Vec<_>>()
         };
-        let ports =
-            if wanted.named.is_empty() { self.derived_ports() } else { wanted.named.iter().collect() };
-        let found = ports.into_iter().map(addresses_of).filter(|addresses| !addresses.is_empty());
+        let ports = if wanted.named.is_empty() { self.derived_ports() } else { wanted.named.clone() };
+        // All members probe the same named ports, whichever of them listen here.
+        let probed = ports.iter().copied().take(if wanted.named.is_empty() { usize::MAX } else { PORTS_MAX });
+        let found = probed.map(addresses_of).filter(|addresses| !addresses.is_empty());
+        let parts = self.parts(wanted, &own, network);
+        let is_served =
+            |port: &u16| parts.get(&Part::Port(*port)).is_none_or(|state| *state == PartState::Served);
         OwnPorts {
             addresses: found.take(PORTS_MAX).flatten().collect(),
-            parts: self.parts(wanted, &own, network),
+            frontends: self.frontends_of(ports.into_iter().filter(is_served)),
+            parts,
         }
+    }
+
+    /// Returns `None` unless each of the `ports` has a `bind` line.
+    fn frontends_of(&self, ports: impl Iterator<Item = u16>) -> Option<BTreeSet<String>> {
+        let mut frontends = BTreeSet::new();
+        for port in ports {
+            let mut binds = self.binds.iter().filter(|bind| bind.ports.contains(&port)).peekable();
+            binds.peek()?;
+            frontends.extend(binds.map(|bind| bind.frontend.clone()));
+        }
+        (!frontends.is_empty()).then_some(frontends)
     }
 
     /// A named port needs at least one address, and an address for clients needs at least one named port.
@@ -90,11 +110,11 @@ impl Service<'_> {
             }
         };
         let of_addresses = |ips: &[IpAddr]| {
-            let has_port = |ip: &IpAddr| wanted.named.iter().any(|port| network.listens(*ip, port));
+            let has_port = |ip: &IpAddr| wanted.named.iter().any(|port| network.listens(*ip, *port));
             if ips.iter().all(has_port) { PartState::Served } else { PartState::Lacking(Lack::Unbound) }
         };
         let mut parts: BTreeMap<_, _> =
-            wanted.named.iter().map(|port| (Part::Port(port), of_port(port))).collect();
+            wanted.named.iter().map(|&port| (Part::Port(port), of_port(port))).collect();
         parts.extend(self.vips.iter().map(|vip| (Part::Vip(*vip), of_addresses(&[vip.ip()]))));
         if !wanted.private_ips.is_empty() {
             parts.insert(Part::ElasticIps, of_addresses(&wanted.private_ips));
@@ -130,6 +150,7 @@ mod tests {
         let bind = |at: SocketAddr| Bind {
             ip: Some(at.ip()).filter(|ip| !ip.is_unspecified()),
             ports: at.port()..=at.port(),
+            frontend: format!("on-{}", at.port()),
         };
         let binds: Vec<Bind> = binds.iter().map(parse).map(bind).collect();
         let listener = |address| Listener { address, v6only: false, interface: None };
@@ -165,6 +186,24 @@ mod tests {
     /// The states of the named ports, and then that of the VIP.
     fn states(named: &[u16], binds: &[&str], sockets: &[&str]) -> Vec<&'static str> {
         own_ports(named, binds, sockets).parts.into_values().map(PartState::word).collect()
+    }
+
+    #[test]
+    fn every_named_port_has_a_state_but_only_eight_are_probed() {
+        let named: Vec<u16> = (1..=10).collect();
+        let sockets: Vec<String> = (2..=9).map(|port| format!("*:{port}")).collect();
+        let sockets: Vec<&str> = sockets.iter().map(String::as_str).collect();
+        assert_eq!(offered(&named, &[], &sockets), [2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(states(&named, &[], &sockets)[8..10], ["served", "unbound"]);
+    }
+
+    #[test]
+    fn frontends_are_named_only_if_the_file_has_every_served_port() {
+        let frontends =
+            |named, binds| own_ports(named, binds, &["*:80", "*:81"]).frontends.map(Vec::from_iter);
+        assert_eq!(frontends(&[80, 443], &["*:80", "*:81"]).unwrap(), ["on-80"]);
+        assert_eq!(frontends(&[], &["*:80", "OWN:81"]).unwrap(), ["on-80"]);
+        assert_eq!((frontends(&[80, 81], &["*:80"]), frontends(&[], &[])), (None, None));
     }
 
     #[test]

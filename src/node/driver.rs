@@ -146,7 +146,7 @@ pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
         failback: config.policy.failback,
         min_hold: config.policy.min_hold,
         on_unreachable: config.policy.on_unreachable,
-        service_ports: config.health.service_ports.iter().copied().collect(),
+        service_ports: config.health.service_ports.clone(),
         required_backends: config
             .health
             .required_backends

@@ -59,10 +59,13 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
         &report.service_ports,
     ];
     let unreached = report.relay.as_ref().map_or(0, |relay| relay.unreached.len());
-    let backends = report.backends.as_ref().map_or(0, |of| of.up.len() + of.down.len() + of.missing.len());
+    let backends = report
+        .backends
+        .as_ref()
+        .map_or(0, |of| of.up.len() + of.down.len() + of.missing.len() + of.on_backups.len());
     let parts = report.rights.len()
         + backends
-        + report.declared.as_ref().map_or(0, |declared| declared.parts.len())
+        + report.declared.as_ref().map_or(0, |declared| declared.parts.len() + declared.more_ports.len())
         + report.blockers.iter().map(|blocker| 1 + blocker.vips.len()).sum::<usize>()
         + report.second_hosts.len()
         + report.contacts.len()
@@ -99,6 +102,7 @@ fn truncate_report(mut mine: proto::Member) -> proto::Member {
     let texts = [
         &mut mine.zone,
         &mut mine.health_reason,
+        &mut mine.blind_check,
         &mut mine.not_eligible,
         &mut mine.cloud_error,
         &mut mine.config_refused,
@@ -128,8 +132,9 @@ fn has_connections(report: &proto::Member) -> bool {
 
 /// Whether the report has changed in a field that affects the other members' decisions.
 fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
-    let fitness =
-        |m: &proto::Member| (m.haproxy_absent, m.serves_some_vips, m.proxies_down, m.failure_spread_ms);
+    let fitness = |m: &proto::Member| {
+        (m.haproxy_absent, m.socket_moved, m.serves_some_vips, m.proxies_down, m.failure_spread_ms)
+    };
     let state = |m: &proto::Member| {
         (m.vip_local, m.has_other_vips, m.quarantined, m.stopping, m.host_stopping, has_connections(m))
     };

@@ -18,7 +18,7 @@ impl Lab {
         socket.write_all(format!("{command}\n").as_bytes()).unwrap();
         let mut answer = String::new();
         socket.read_to_string(&mut answer).unwrap();
-        assert_eq!(answer.trim(), "", "{command}");
+        assert!(matches!(answer.trim(), "" | "Server deleted."), "{command}: {answer}");
     }
 
     /// Makes every HAProxy answer through a backend with one server. The restarts move the VIP, so this returns the new

@@ -93,5 +93,6 @@ mod trial_laptop;
 mod tunnel_paths;
 mod tutorial;
 mod upgrade;
+mod verdict;
 mod warm_connections;
 mod zonal;

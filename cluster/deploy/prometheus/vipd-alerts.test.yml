@@ -614,7 +614,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-b', severity: 'warning'}
             exp_annotations:
               summary: 'Whether HAProxy on az-b is healthy is not known'
-              description: 'No check of it has an answer, so that its death would move nothing. vipctl status shows why: often the path of the runtime socket, or its permissions.'
+              description: 'A check cannot look at it, so a failure may move nothing. vipctl status shows why: often the path of the runtime socket, or its permissions.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
       - {eval_time: 5m, alertname: VipdConfigRefused}
       - eval_time: 7m
@@ -625,6 +625,20 @@ tests:
               summary: 'The configuration of az-a was refused'
               description: 'It goes on with the one before, and would not start with this one. vipd --check names line and column; then reload.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-runs-but-would-not-start-again'
+  - name: 'a listed route table does not exist'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_route_tables_absent{job="vipd-edge",instance="az-a"}', values: '0x6 1x60'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: VipdRouteTableAbsent}
+      - eval_time: 7m
+        alertname: VipdRouteTableAbsent
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', severity: 'warning'}
+            exp_annotations:
+              summary: 'A route table that vipd-edge lists does not exist'
+              description: 'It was deleted, or its id is mistyped. vipctl status names it.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-route-is-missing'
   - name: 'a backend is down on a member of 0.6 that serves, and on a standby'
     interval: 10s
     input_series:

@@ -153,7 +153,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Whether HAProxy on {{ $labels.instance }} is healthy is not known"
-          description: "No check of it has an answer, so that its death would move nothing. vipctl status shows why: often the path of the runtime socket, or its permissions."
+          description: "A check cannot look at it, so a failure may move nothing. vipctl status shows why: often the path of the runtime socket, or its permissions."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdBackendDown
         # Members of 0.6 lack the first metric. The second one also counts unused backends, and frontends.
@@ -214,6 +214,14 @@ groups:
           summary: "{{ $labels.job }} has been paused for an hour"
           description: "A member whose HAProxy dies keeps its routes and Elastic IPs. vipctl resume ends it."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#work-was-left-unfinished"
+      - alert: VipdRouteTableAbsent
+        expr: max by (job) (vipd_route_tables_absent) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A route table that {{ $labels.job }} lists does not exist"
+          description: "It was deleted, or its id is mistyped. vipctl status names it."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-route-is-missing"
       - alert: VipdConfigRefused
         expr: vipd_config_refused == 1
         for: 5m

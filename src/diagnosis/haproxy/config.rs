@@ -27,6 +27,8 @@ pub(super) struct Bind {
     /// `FILE:LINE`
     pub place: String,
     pub address: String,
+    /// The name of the line's section.
+    pub frontend: String,
     /// `None` if the address is a host name, or a variable whose value is unknown.
     pub ip: Option<IpAddr>,
     /// `None` if the ports come from a variable whose value is unknown.
@@ -92,6 +94,8 @@ struct Parser {
     /// How many `.if` blocks enclose the line.
     depth: usize,
     section: Section,
+    /// The name of the latest `frontend` or `listen` section.
+    frontend: String,
     /// Whether the current section is enabled. This is final only at the end of the section, because `disabled` may
     /// come after the `bind` lines.
     state: State,
@@ -131,6 +135,7 @@ impl Parser {
             [".endif", ..] => self.depth = self.depth.saturating_sub(1),
             ["frontend" | "listen", rest @ ..] => {
                 self.end_section();
+                self.frontend = expand(rest.first().copied().unwrap_or_default(), &self.variables);
                 self.begin(Section::Frontend, self.inherited(rest).unwrap_or(self.latest_defaults));
             }
             ["defaults", rest @ ..] => {
@@ -168,6 +173,7 @@ impl Parser {
                     self.pending.push(Bind {
                         place: place(),
                         address: address.to_owned(),
+                        frontend: self.frontend.clone(),
                         ip,
                         ports,
                         transparent: options.contains(&"transparent"),

@@ -15,7 +15,7 @@ use super::choice::evidence::reachability::PortVerdict;
 use super::choice::evidence::service::Service;
 use super::timing::{STALL_MEMORY, UNATTENDED_LIMIT};
 use super::{Effect, Engine, Peer};
-use vipd_model::{Health, Member, Name, OnUnreachable, Part, PartState, PortSet, Time};
+use vipd_model::{Health, Member, Name, OnUnreachable, PORTS_MAX, Part, PartState, PortSet, Time};
 
 /// What one member, the *observer*, knows about its connectivity to another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -70,7 +70,7 @@ pub struct ProbePlan {
     /// The members whose HAProxy has to be asked, because no vipd checks it.
     pub unattended: BTreeSet<Name>,
     /// `health.service_ports`. If it is empty, the local ports are derived from HAProxy's configuration.
-    pub named_ports: PortSet,
+    pub named_ports: BTreeSet<u16>,
     /// Whether the probe task should look up the local HAProxy's listening ports. False while HAProxy is unhealthy,
     /// and on a witness.
     pub lists_ports: bool,
@@ -94,6 +94,8 @@ pub struct ProbeView {
     pub own_ports: Vec<SocketAddr>,
     /// What this host's sockets show of the declared parts.
     pub parts: BTreeMap<Part, PartState>,
+    /// The frontends that bind a service port. `None` if haproxy.cfg does not tell.
+    pub service_frontends: Option<BTreeSet<String>>,
     pub ports: BTreeMap<Name, Ports>,
     /// For the unattended members: whether HAProxy answers.
     pub haproxy_answers: BTreeMap<Name, bool>,
@@ -191,7 +193,8 @@ impl Engine {
     }
 
     pub(super) fn probe_plan(&self) -> ProbePlan {
-        let named_ports = self.settings.tunable.service_ports;
+        let named_ports = &self.settings.tunable.service_ports;
+        let probed = PortSet::from_iter(named_ports.iter().copied().take(PORTS_MAX));
         let is_probing = self.settings.tunable.on_unreachable != OnUnreachable::Off;
         // The declared parts need a list of the local sockets, also without probes.
         if !is_probing && named_ports.is_empty() {
@@ -202,7 +205,7 @@ impl Engine {
             let (name, report) = (&member.name, self.peers.get(&member.name));
             let mut ports =
                 report.map(|report| report.service_ports.clone()).or_else(|| self.presumed_ports(member))?;
-            ports.retain(|address| named_ports.is_empty() || named_ports.contains(address.port()));
+            ports.retain(|address| probed.is_empty() || probed.contains(address.port()));
             let is_stopping = report.is_some_and(|report| report.is_stopping);
             // A new leader may leave the clients on the HAProxy of an owner whose vipd has exited.
             let has_clients = self.ledger.owner() == Some(name) && report.is_some_and(Peer::is_gone);
@@ -215,10 +218,10 @@ impl Engine {
             self.settings.elastic_ips.iter().filter_map(|ip| self.private_ip(&self.settings.me, ip));
         let targets: BTreeMap<_, _> = targets.collect();
         ProbePlan {
-            expected_ports: if named_ports.is_empty() { self.reached_ports() } else { named_ports },
+            expected_ports: if probed.is_empty() { self.reached_ports() } else { probed },
             unattended: targets.keys().filter(|name| self.is_unattended(name)).cloned().collect(),
             targets,
-            named_ports,
+            named_ports: named_ports.clone(),
             lists_ports: !self.health().is_unhealthy() && !self.is_witness(&self.settings.me),
             is_healthy: matches!(self.health(), Health::Healthy | Health::NotChecked),
             haproxy_process: self.checkup.process,
@@ -275,6 +278,12 @@ impl Engine {
     /// Returns the local service port that no other member can reach, if any, with the verdict on that port.
     pub fn closed_port(&self) -> Option<(u16, PortVerdict)> {
         self.reachability.verdict()
+    }
+
+    /// Returns true if HAProxy's socket is gone although the probes reach its ports. The member stays unhealthy, because
+    /// another program may have those ports. Only `status` and the metrics read this.
+    pub fn has_socket_moved(&self) -> bool {
+        self.checkup.has_only_lost_socket && self.reachability.has_open_port()
     }
 
     /// Returns why clients cannot reach this member. Returns `None` unless the verdict is `Unreachable`, which moves

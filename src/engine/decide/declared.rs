@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::{Engine, Peer};
-use vipd_model::{Declared, DeclaredPart, Lack, Part, PartState};
+use vipd_model::{Backends, Declared, DeclaredPart, Lack, Part, PartState};
 
 impl Engine {
     pub fn declared(&self) -> &Declared {
@@ -15,68 +15,93 @@ impl Engine {
     }
 
     pub(super) fn next_declared(&self) -> Declared {
-        let mut backends = BTreeMap::new();
-        if let Some(down) = &self.checkup.proxies_down {
-            let unpublished = down.unpublished.iter().cloned().map(Part::Backend);
-            backends.extend(down.backends.parts());
-            backends.extend(unpublished.map(|backend| (backend, PartState::Lacking(Lack::Unpublished))));
-        }
+        let backends = self.checkup.proxies_down.as_ref().map(|down| &down.backends);
+        let states: BTreeMap<Part, PartState> = backends.into_iter().flat_map(Backends::parts).collect();
         let judge = |part: Part| {
-            let seen = backends.get(&part).or_else(|| self.contacts.view().parts.get(&part));
-            let state = self.state_of(&part, seen.copied());
-            DeclaredPart { is_expected: self.is_expected(&part, state), part, state }
+            let seen = states.get(&part).or_else(|| self.contacts.view().parts.get(&part)).copied();
+            let has_servers = match &part {
+                Part::Backend(name) => backends.and_then(|all| all.has_servers.get(name)).copied(),
+                Part::Port(_) | Part::Vip(_) | Part::ElasticIps => None,
+            };
+            let is_expected = self.declared.expects(&part) || self.is_told_to_expect(&part, seen);
+            let mut entry = self
+                .with_state(DeclaredPart { part, state: PartState::Unknown, is_expected, has_servers }, seen);
+            entry.is_expected = is_expected || self.works_everywhere(&entry);
+            entry
         };
         self.declared_parts().map(judge).collect()
     }
 
     fn declared_parts(&self) -> impl Iterator<Item = Part> {
-        let (settings, ports) = (&self.settings, self.settings.tunable.service_ports);
+        let (settings, ports) = (&self.settings, &self.settings.tunable.service_ports);
         let backends = settings.tunable.required_backends.iter().cloned().map(Part::Backend);
         let elastic_ips = settings.elastic_ips.first().map(|_| Part::ElasticIps);
         let addresses = settings.vips.iter().copied().map(Part::Vip).chain(elastic_ips);
-        ports.iter().map(Part::Port).chain(backends).chain(addresses.filter(move |_| !ports.is_empty()))
+        ports.iter().copied().map(Part::Port).chain(backends).chain(addresses.filter(|_| !ports.is_empty()))
     }
 
-    /// `seen` is what the sockets or HAProxy show of `part`.
-    fn state_of(&self, part: &Part, seen: Option<PartState>) -> PartState {
-        let before = self.declared.state(part);
-        let was_closed = before == PartState::Lacking(Lack::Closed);
-        match (part, seen) {
-            _ if self.is_witness(&self.settings.me) => PartState::Unknown,
+    /// Judges the state of `entry`. `seen` is what the sockets or HAProxy show of its part.
+    fn with_state(&self, entry: DeclaredPart, seen: Option<PartState>) -> DeclaredPart {
+        let before = self.declared.get(&entry.part);
+        let state = match (&entry.part, seen) {
+            _ if self.is_witness(&self.settings.me) => return DeclaredPart { has_servers: None, ..entry },
             // The other members have to know what the clients of a dead HAProxy used to get.
-            (_, None) if self.health().is_unhealthy() => before,
+            (_, None) if self.health().is_unhealthy() => {
+                return DeclaredPart { is_expected: entry.is_expected, ..before.cloned().unwrap_or(entry) };
+            }
             (_, None) => PartState::Unknown,
-            (_, Some(PartState::HostOnly)) if self.is_meant_for_clients(part) => {
+            (port, Some(PartState::HostOnly)) if entry.is_expected || self.is_offered_elsewhere(port) => {
                 PartState::Lacking(Lack::BoundElsewhere)
             }
-            (Part::Port(port), Some(PartState::Served)) if self.reachability.is_closed(*port, was_closed) => {
+            (Part::Port(port), Some(PartState::Served)) if self.is_closed(*port) => {
                 PartState::Lacking(Lack::Closed)
             }
+            (Part::Backend(name), Some(PartState::Served)) if self.lacks_servers(&entry) => {
+                // The backend stays down when its clients have left. Otherwise they could return, and leave again.
+                let is_down = before.is_some_and(DeclaredPart::is_down_as_empty)
+                    || self.rejections.has_turned_away(name, self.now);
+                PartState::Lacking(if is_down { Lack::Down } else { Lack::Empty })
+            }
             (_, Some(state)) => state,
-        }
+        };
+        DeclaredPart { state, ..entry }
+    }
+
+    /// A closed port stays so when an observer is lost. But a port that is closed on every member is no difference between
+    /// them, in whatever order it was closed.
+    fn is_closed(&self, port: u16) -> bool {
+        let was_closed = self.declared.state(&Part::Port(port)) == PartState::Lacking(Lack::Closed);
+        self.reachability.is_closed(port, was_closed && self.members().is_open_elsewhere(port))
+    }
+
+    /// A backend that is empty on every member may be so on purpose, as one that only redirects.
+    fn lacks_servers(&self, backend: &DeclaredPart) -> bool {
+        let mut elsewhere =
+            self.other_servers().flatten().filter_map(|peer| peer.declared.get(&backend.part));
+        backend.has_servers == Some(false) && elsewhere.any(|there| there.has_servers == Some(true))
     }
 
     /// Returns true if another member offers the port to clients.
-    fn is_meant_for_clients(&self, port: &Part) -> bool {
+    fn is_offered_elsewhere(&self, port: &Part) -> bool {
         self.other_servers().flatten().any(|peer| peer.declared.state(port) == PartState::Served)
     }
 
-    fn is_expected(&self, part: &Part, state: PartState) -> bool {
-        let is_told = || self.peers.values().any(|peer| peer.reachable && peer.declared.expects(part));
-        // Clients have never had a port that is only on the hosts' own addresses. Version 0.6 does not say where a port is.
-        let works_on = |peer: &Peer| match peer.declared.state(part) {
-            PartState::HostOnly => peer.declared.is_inferred,
-            state => state == PartState::Served,
+    fn is_told_to_expect(&self, part: &Part, seen: Option<PartState>) -> bool {
+        let is_for_clients = || {
+            !matches!(part, Part::Port(_))
+                || seen == Some(PartState::Served)
+                || self.is_offered_elsewhere(part)
         };
-        let works_on_others = || self.other_servers().all(|peer| peer.is_some_and(works_on));
-        let works_everywhere =
-            || self.raft.is_voter(&self.settings.me) && state == PartState::Served && works_on_others();
-        // Version 0.6 cannot say what it expects, and the image that brings the upgrade may be the broken one.
-        let worked_before_upgrade = || {
-            let has_older = self.other_servers().flatten().any(|peer| peer.declared.is_inferred);
-            has_older && works_on_others()
-        };
-        self.declared.expects(part) || is_told() || works_everywhere() || worked_before_upgrade()
+        let mut lists = self.peers.values().filter(|peer| peer.reachable).map(|peer| &peer.declared);
+        lists.any(|list| list.expects(part) && (!list.is_older || is_for_clients()))
+    }
+
+    /// Clients have never had a port that is only on the hosts' own addresses.
+    fn works_everywhere(&self, own: &DeclaredPart) -> bool {
+        let serves = |peer: &Peer| peer.declared.state(&own.part) == PartState::Served;
+        own.state == PartState::Served
+            && self.raft.is_voter(&self.settings.me)
+            && self.other_servers().all(|peer| peer.is_some_and(serves))
     }
 
     /// The last report of each other voter that is no witness.

@@ -128,7 +128,7 @@ pub struct Peer {
     pub proxies_down: Option<u32>,
     /// True if the peer's HAProxy has no open frontend or no backend server.
     pub are_all_proxies_down: bool,
-    /// Whether any of the peer's backends has a working server. `None` if no backend has servers at all.
+    /// Whether any of the peer's backends has a working server. See [`vipd_model::Backends::has_server`].
     pub has_server: Option<bool>,
     pub declared: Declared,
     /// True if the peer's HAProxy is at a limit that keeps new clients waiting.
@@ -136,6 +136,8 @@ pub struct Peer {
     /// True if a backend that matters is down there, or `doctor` knows that the Elastic IPs get no answer. Only the verdict
     /// reads this.
     pub fails_clients: bool,
+    /// True if HAProxy's socket is gone, although the probes reach its ports. Only the verdict reads this.
+    pub has_socket_moved: bool,
     /// The VIPs that the peer's kernel rejects. Filled in only if the peer can still serve some clients.
     pub refused: BTreeSet<Vip>,
     /// When the peer last got a response from EC2, converted to the local clock.

@@ -109,6 +109,7 @@ impl Engine {
             has_server: self.checkup.proxies_down.as_ref().and_then(|down| down.backends.has_server),
             declared: self.declared.clone(),
             is_full: self.checkup.busy.is_some(),
+            has_socket_moved: self.has_socket_moved(),
             service_ports: self.service_ports().to_vec(),
             ..Peer::default()
         }

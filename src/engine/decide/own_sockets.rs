@@ -4,13 +4,13 @@
 //! is disabled. So a socket that closes beside an unchanged HAProxy was another program's. That happens if NAT leads the
 //! clients from the service port to HAProxy, while a local server has the service port itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::ProbePlan;
 use super::timing::RELOAD_OVERLAP;
-use vipd_model::{Part, PartState, PortSet, Time};
+use vipd_model::{Part, PartState, Time};
 
 #[derive(Debug, Default)]
 pub struct OwnSockets {
@@ -19,7 +19,7 @@ pub struct OwnSockets {
     /// The parts that have worked beside that process, after its predecessor had stopped listening.
     settled: BTreeMap<Part, PartState>,
     /// The named ports and the secondary addresses for which `settled` holds.
-    wanted: (PortSet, Vec<IpAddr>),
+    wanted: (BTreeSet<u16>, Vec<IpAddr>),
     /// Since when the listings have offered no address, although HAProxy has lost nothing.
     empty_since: Option<Time>,
     /// The last addresses at which the other members could probe this one.
@@ -33,7 +33,7 @@ impl OwnSockets {
         if process != self.process.map(|(id, _)| id) {
             (self.process, self.settled) = (process.map(|id| (id, now)), BTreeMap::new());
         }
-        let wanted = (plan.named_ports, plan.private_ips.clone());
+        let wanted = (plan.named_ports.clone(), plan.private_ips.clone());
         if wanted != self.wanted {
             (self.wanted, self.settled) = (wanted, BTreeMap::new());
         }
@@ -57,8 +57,14 @@ impl OwnSockets {
                 *state = *before;
             }
         }
-        // An HAProxy that has lost its last service port serves nobody. The others have to go on missing its ports.
-        if plan.is_healthy && !parts.is_empty() && parts.values().all(|state| state.is_lacking()) {
+        // An HAProxy that has lost its last service port serves nobody. The others have to go on missing its ports. While
+        // no check can look at HAProxy, that is also the only sign of its death.
+        let has_lost_last_port = if parts.is_empty() {
+            !plan.is_healthy && addresses.is_empty()
+        } else {
+            parts.values().all(|state| state.is_lacking())
+        };
+        if has_lost_last_port {
             addresses.clone_from(&self.offered);
             return;
         }
@@ -123,6 +129,17 @@ mod tests {
             assert!(!lacks_port(&mut sockets, second, &plan(Some(1), true), is_bound));
         }
         assert_eq!(sockets.offered, []);
+    }
+
+    #[test]
+    fn a_blind_member_keeps_its_last_port_on_offer() {
+        let blind = ProbePlan { is_healthy: false, ..plan(None, false) };
+        let mut sockets = OwnSockets::default();
+        assert!(!lacks_port(&mut sockets, 0, &blind, true));
+        assert!(lacks_port(&mut sockets, 40, &blind, false));
+        let (derived, mut addresses) = (ProbePlan { named_ports: [].into(), ..blind }, Vec::new());
+        sockets.correct(Time::from_millis(50_000), &derived, &mut addresses, &mut BTreeMap::new());
+        assert_eq!(addresses.len(), 1);
     }
 
     #[test]

@@ -1,28 +1,52 @@
-//! Tracks whether HAProxy keeps turning clients away. Only `status` and the metrics read this, so it moves no client.
+//! Tracks whether HAProxy keeps turning clients away.
+//!
+//! Only one fact from here can move a client: that an empty backend has turned one away (`declared.rs`). The rest is for
+//! `status` and the metrics.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Engine;
 use super::timing::{REJECTION_MEMORY, REJECTION_SPAN};
-use vipd_model::{Checkup, Time};
+use vipd_model::{Backends, Checkup, Counters, NoSlot, Part, Time, truncate};
 
 /// The number of readings in which a counter has to rise. A stray request and its retry make only two.
 const RISES_MIN: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
-    full_since: Option<Time>,
-    /// The counter of each backend that is down.
-    counters: BTreeMap<String, Counter>,
+    full_since: BTreeMap<NoSlot, Time>,
+    /// The backends that are required, or do not work.
+    backends: BTreeMap<String, History>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Counter {
-    value: u64,
+/// What HAProxy says about a backend. Its rejections count only for as long as that stays the same.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Condition {
+    Down,
+    Empty,
+    Up,
+}
+
+impl Condition {
+    fn of(name: &str, required: &Backends) -> Self {
+        match required.has_servers.get(name) {
+            _ if !required.up.contains(name) => Self::Down,
+            Some(false) => Self::Empty,
+            Some(true) | None => Self::Up,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct History {
+    condition: Condition,
+    latest: Counters,
     rises: Option<Rises>,
+    /// By how much the counters have grown in each reading of the last [`REJECTION_MEMORY`].
+    growth: VecDeque<(Time, Counters)>,
 }
 
-/// A series of rises without a long gap.
+/// A series of rises of `turned_away` without a long gap.
 #[derive(Clone, Copy, Debug)]
 struct Rises {
     first: Time,
@@ -32,55 +56,123 @@ struct Rises {
 
 impl Rejections {
     pub(super) fn on_checkup(&mut self, now: Time, checkup: &Checkup) {
-        self.full_since = checkup.has_no_slot.then(|| self.full_since.unwrap_or(now));
-        let before = std::mem::take(&mut self.counters);
-        for (name, &value) in checkup.proxies_down.iter().flat_map(|down| &down.turned_away) {
-            let rises = before.get(name).and_then(|counter| counter.rises_with(now, value));
-            self.counters.insert(name.clone(), Counter { value, rises });
+        let since = |limit: &NoSlot| (limit.clone(), self.full_since.get(limit).copied().unwrap_or(now));
+        self.full_since = checkup.no_slot.iter().map(since).collect();
+        let mut before = std::mem::take(&mut self.backends);
+        let Some(down) = &checkup.proxies_down else { return };
+        for (name, &latest) in &down.counters {
+            let condition = Condition::of(name, &down.backends);
+            let mut history = (before.remove(name).filter(|history| history.condition == condition))
+                .unwrap_or(History { condition, latest, rises: None, growth: VecDeque::new() });
+            history.add(now, latest);
+            self.backends.insert(name.clone(), history);
         }
     }
 
-    fn backends(&self, now: Time) -> impl Iterator<Item = &String> {
-        self.counters.iter().filter(move |(_, counter)| counter.keeps_rising(now)).map(|(name, _)| name)
+    /// Returns true if the backend `name` has lately turned at least one client away.
+    pub(super) fn has_turned_away(&self, name: &str, now: Time) -> bool {
+        self.backends.get(name).is_some_and(|history| history.recent_rises(now).is_some())
+    }
+
+    fn rejecting(&self, now: Time) -> impl Iterator<Item = (&String, &History)> {
+        self.backends.iter().filter(move |(_, history)| history.keeps_rejecting(now))
     }
 }
 
-impl Counter {
-    fn recent_rises(self, now: Time) -> Option<Rises> {
-        self.rises.filter(|rises| now.since(rises.latest) < REJECTION_MEMORY)
-    }
-
-    /// A reload resets the counter, so a lower `value` neither continues nor ends the series.
-    fn rises_with(self, now: Time, value: u64) -> Option<Rises> {
-        match self.recent_rises(now) {
-            rises if value <= self.value => rises,
-            Some(rises) => Some(Rises { latest: now, count: rises.count.saturating_add(1), ..rises }),
-            None => Some(Rises { first: now, latest: now, count: 1 }),
+impl History {
+    fn add(&mut self, now: Time, counters: Counters) {
+        let before = std::mem::replace(&mut self.latest, counters);
+        self.growth.retain(|(at, _)| now.since(*at) < REJECTION_MEMORY);
+        // A reload resets the counters, so a lower value neither continues nor ends a series.
+        let requests = counters.requests.checked_sub(before.requests);
+        let Some((requests, turned_away)) =
+            requests.zip(counters.turned_away.checked_sub(before.turned_away))
+        else {
+            return;
+        };
+        if counters != before {
+            self.growth.push_back((now, Counters { requests, turned_away, ..counters }));
+        }
+        if turned_away > 0 {
+            let rises = self.recent_rises(now).unwrap_or(Rises { first: now, latest: now, count: 0 });
+            self.rises = Some(Rises { latest: now, count: rises.count.saturating_add(1), ..rises });
         }
     }
 
-    fn keeps_rising(self, now: Time) -> bool {
-        self.recent_rises(now).is_some_and(|rises| {
-            rises.count >= RISES_MIN && rises.latest.since(rises.first) >= REJECTION_SPAN
-        })
+    fn recent_rises(&self, now: Time) -> Option<Rises> {
+        self.rises.filter(|rises| now.since(rises.latest) < REJECTION_MEMORY)
+    }
+
+    /// A backend that is up has to turn most of its requests away, because a busy one always loses a few.
+    fn keeps_rejecting(&self, now: Time) -> bool {
+        let is_lasting =
+            |rises: Rises| rises.count >= RISES_MIN && rises.latest.since(rises.first) >= REJECTION_SPAN;
+        let sum = |count: fn(&Counters) -> u64| {
+            self.growth.iter().map(|(_, growth)| u128::from(count(growth))).sum::<u128>()
+        };
+        let loses_most = || 2 * sum(|growth| growth.turned_away) > sum(|growth| growth.requests);
+        self.recent_rises(now).is_some_and(is_lasting) && (self.condition == Condition::Down || loses_most())
+    }
+
+    /// Why a backend that HAProxy calls up turns clients away.
+    fn cause(&self) -> Option<&'static str> {
+        match self.condition {
+            Condition::Down => None,
+            Condition::Empty => Some("it has no server at all"),
+            Condition::Up if self.growth.iter().any(|(_, growth)| growth.has_queue) => {
+                Some("they time out in its queue while its servers are at their maxconn")
+            }
+            Condition::Up => Some("HAProxy cannot connect to its servers, although it counts them as up"),
+        }
     }
 }
 
 impl Engine {
+    /// Returns true if a limit that concerns the declared service has had no free slot for some seconds.
     pub fn stays_full(&self) -> bool {
-        self.rejections.full_since.is_some_and(|since| self.now.since(since) >= REJECTION_SPAN)
+        let service_frontends = self.contacts.view().service_frontends.as_ref();
+        let concerns_service = |limit: &NoSlot| match limit {
+            NoSlot::Anywhere => true,
+            NoSlot::Frontend(name) => {
+                self.settings.tunable.required_backends.contains(name)
+                    || service_frontends.is_none_or(|frontends| frontends.contains(name))
+            }
+        };
+        let mut limits = self.rejections.full_since.iter();
+        limits.any(|(limit, since)| self.now.since(*since) >= REJECTION_SPAN && concerns_service(limit))
     }
 
-    /// The backends that are down, and keep turning clients away.
+    /// The backends that keep turning clients away.
     pub fn rejecting_backends(&self) -> impl Iterator<Item = &String> {
-        self.rejections.backends(self.now)
+        self.rejections.rejecting(self.now).map(|(name, _)| name)
     }
 
     /// The backends that do not work and matter, because they are required or keep turning clients away.
     pub fn failing_backends(&self) -> BTreeSet<&String> {
         let down = self.checkup.proxies_down.iter();
-        let required = down.flat_map(|down| down.backends.down.union(&down.unpublished));
-        required.chain(self.rejecting_backends()).collect()
+        let required = down.flat_map(|down| down.backends.down.union(&down.backends.unpublished));
+        required.chain(self.down_as_empty()).chain(self.rejecting_backends()).collect()
+    }
+
+    fn down_as_empty(&self) -> impl Iterator<Item = &String> {
+        self.declared.iter().filter_map(|entry| match &entry.part {
+            Part::Backend(name) if entry.is_down_as_empty() => Some(name),
+            _ => None,
+        })
+    }
+
+    /// Describes the frontends and backends that do not work, whatever HAProxy calls them. Empty if there is none.
+    pub fn why_proxies_fail(&self) -> String {
+        let Some(down) = &self.checkup.proxies_down else { return String::new() };
+        let mut hidden = BTreeMap::new();
+        for (name, history) in self.rejections.rejecting(self.now) {
+            let why = |cause| format!("backend {name} turns most requests away, because {cause}");
+            hidden.extend(history.cause().map(|cause| (name, why(cause))));
+        }
+        hidden
+            .extend(self.down_as_empty().map(|name| (name, format!("backend {name} has no server at all"))));
+        let reasons = [truncate(&Vec::from_iter(hidden.into_values()).join(", ")), down.why.clone()];
+        Vec::from_iter(reasons.into_iter().filter(|why| !why.is_empty())).join(", ")
     }
 
     /// The number of frontends and backends that deserve a warning. No counter shows whom a disabled frontend refuses, and an
@@ -94,11 +186,11 @@ impl Engine {
         self.failing_backends().len().max(is_suspect.into())
     }
 
-    /// Returns true if HAProxy runs, but serves nobody. That all backends are down does not prove it: a backend whose
-    /// servers have the weight 0 is down too, and `use-server` still reaches them.
+    /// Returns true if HAProxy runs, but probably serves nobody.
     pub fn is_haproxy_useless(&self) -> bool {
-        let total = self.checkup.proxies_down.as_ref().filter(|down| down.is_total);
-        total.is_some_and(|down| down.has_disabled_frontend || !self.failing_backends().is_empty())
+        self.checkup.proxies_down.as_ref().filter(|down| down.is_total).is_some_and(|down| {
+            down.has_disabled_frontend || down.are_all_servers_down || !self.failing_backends().is_empty()
+        })
     }
 }
 
@@ -107,16 +199,23 @@ mod tests {
     use super::*;
     use vipd_model::ProxiesDown;
 
-    /// Each reading is a second, and the counter's value at that time.
-    fn keeps_rising(readings: &[(u64, u64)]) -> bool {
+    /// Each reading is a second, whether the backend is up, its requests, and how many of them it has turned away.
+    fn is_rejecting(readings: impl IntoIterator<Item = (u64, bool, u64, u64)>) -> bool {
         let (mut rejections, mut now) = (Rejections::default(), Time::from_millis(0));
-        for &(second, value) in readings {
-            let down =
-                ProxiesDown { turned_away: [("app".to_owned(), value)].into(), ..ProxiesDown::default() };
+        for (second, is_up, requests, turned_away) in readings {
+            let counters = [("app".to_owned(), Counters { requests, turned_away, has_queue: false })].into();
+            let backends =
+                Backends { up: is_up.then(|| "app".to_owned()).into_iter().collect(), ..Backends::default() };
+            let down = ProxiesDown { counters, backends, ..ProxiesDown::default() };
             now = Time::from_millis(second * 1000);
             rejections.on_checkup(now, &Checkup { proxies_down: Some(down), ..Checkup::default() });
         }
-        rejections.backends(now).count() == 1
+        rejections.rejecting(now).count() == 1
+    }
+
+    /// Each reading is a second, and how many requests a backend that is down has turned away by then.
+    fn keeps_rising(readings: &[(u64, u64)]) -> bool {
+        is_rejecting(readings.iter().map(|&(second, count)| (second, false, count, count)))
     }
 
     #[test]
@@ -127,5 +226,19 @@ mod tests {
         assert!(!keeps_rising(&[(0, 7), (1, 8), (9, 9), (10, 0)]), "a request, its retry and a reload");
         assert!(!keeps_rising(&[(0, 0), (1, 10), (2, 20), (3, 30), (9, 30)]), "a burst");
         assert!(!keeps_rising(&[(0, 0), (20, 1), (40, 2), (60, 3)]), "stray requests");
+    }
+
+    #[test]
+    fn a_backend_that_is_up_has_to_lose_most_requests() {
+        let loses =
+            |of_four: u64| is_rejecting((0..30).map(|second| (second, true, 4 * second, of_four * second)));
+        assert_eq!([0, 1, 2, 3, 4].map(loses), [false, false, false, true, true]);
+        let after_a_busy_hour = (0..17).map(|second| (second, true, 1_000_000 + second, second));
+        assert!(is_rejecting([(0, true, 0, 0)].into_iter().chain(after_a_busy_hour)));
+    }
+
+    #[test]
+    fn a_backend_that_recovers_starts_anew() {
+        assert!(!is_rejecting((0..=9).map(|second| (second, second == 9, second, second))));
     }
 }

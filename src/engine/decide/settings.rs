@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use vipd_model::{
-    AllocationId, EniId, Incarnation, Member, Name, OnQuorumLoss, OnUnreachable, PortSet, RouteTableId,
-    Routing, Vip,
+    AllocationId, EniId, Incarnation, Member, Name, OnQuorumLoss, OnUnreachable, RouteTableId, Routing, Vip,
 };
 
 #[derive(Clone, Debug)]
@@ -48,7 +47,7 @@ pub struct Tunable {
     pub min_hold: Duration,
     pub on_unreachable: OnUnreachable,
     /// `health.service_ports`. Empty if the file does not name them.
-    pub service_ports: PortSet,
+    pub service_ports: BTreeSet<u16>,
     /// `health.required_backends`. Empty if vipd does not read HAProxy's backends.
     pub required_backends: BTreeSet<String>,
     pub shutdown_wait: Duration,

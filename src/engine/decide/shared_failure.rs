@@ -9,7 +9,7 @@
 //! `health.required_backends` is down, or HAProxy serves nothing at all. In both cases it must work on another member.
 
 use super::{Engine, Peer};
-use vipd_model::{Declared, Lack, SERVER_SPREAD, Time};
+use vipd_model::{Declared, Lack, PartState, SERVER_SPREAD, Time};
 
 /// What one member's HAProxy serves.
 #[derive(Clone, Copy)]
@@ -27,7 +27,8 @@ impl<'a> Proxies<'a> {
 
     /// Returns true if a required backend is down here, and works on `other`.
     fn lack_backend_of(self, other: Self) -> bool {
-        self.declared.lacking_for(Lack::Down).any(|backend| other.declared.state(backend).works())
+        let mut failed = self.declared.iter().filter(|entry| entry.state == PartState::Lacking(Lack::Down));
+        failed.any(|here| other.declared.get(&here.part).is_some_and(|there| there.replaces(here)))
     }
 
     /// Returns true if `other` serves something that must work and has failed here, and lacks nothing in return. A
@@ -58,8 +59,7 @@ impl Engine {
     /// Describes the frontends and backends that are down on this member, if it has lacked a backend for `SERVER_SPREAD`.
     pub(super) fn proxy_problem(&self) -> Option<String> {
         let since = self.lacks_backend_since?;
-        let down = self.checkup.proxies_down.as_ref()?;
-        (self.now.since(since) >= SERVER_SPREAD).then(|| down.why.clone())
+        (self.now.since(since) >= SERVER_SPREAD).then(|| self.why_proxies_fail())
     }
 
     /// Returns true if `report` shows that a member's HAProxy or service port has failed. Being unhealthy is not

@@ -10,6 +10,7 @@ mod declared;
 mod directions;
 mod drawbacks;
 mod elastic;
+mod empty_backends;
 mod failback;
 mod fence;
 mod first_swaps;

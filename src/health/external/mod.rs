@@ -63,7 +63,13 @@ pub fn serve(
 pub(super) fn together(own: &Checkup, external: &Verdicts) -> Checkup {
     let failing = std::iter::once(own).chain(external.values()).filter(|check| check.health.is_unhealthy());
     let spread = combine_spreads(failing.map(|check| check.spread), own.proxies_down.as_ref());
-    Checkup { health: worst(&own.health, external), spread, ..own.clone() }
+    let is_external_failing = external.values().any(|check| check.health.is_unhealthy());
+    Checkup {
+        health: worst(&own.health, external),
+        spread,
+        has_only_lost_socket: own.has_only_lost_socket && !is_external_failing,
+        ..own.clone()
+    }
 }
 
 /// Combines the results of all checks. The member is unhealthy if any check has failed, and healthy only if every

@@ -1,7 +1,11 @@
 //! The entry point of the `haproxy` fuzz target (`crate::fuzz`).
 
+use tokio::time::Instant;
+
 use super::{Answer, understand};
 use crate::Target;
+use crate::proxies::Reader;
+use crate::stat;
 
 /// The maximum number of prefixes that are parsed, to imitate a response that arrives in parts.
 const PREFIXES_MAX: usize = 64;
@@ -17,7 +21,12 @@ pub fn haproxy(data: &[u8]) {
         }
         known = heard;
     }
-    drop(crate::proxies::parse(&String::from_utf8_lossy(data), &["app".to_owned()].into()));
+    let text = String::from_utf8_lossy(data);
+    if let Some((info, proxies)) = stat::split(&text) {
+        let servers = text.split_once("\n\n").and_then(|(_, table)| stat::servers(table));
+        let mut reader = Reader::new(["app".to_owned()].into());
+        drop(reader.interpret(Instant::now(), &info, proxies, servers.as_deref()));
+    }
     if let Ok(url) = std::str::from_utf8(data) {
         drop(url.parse::<Target>());
     }

@@ -7,6 +7,7 @@ use crate::rpc::status::View;
 use vipd_api::clients::Clients;
 use vipd_api::proto::{Member, RelayState, Route, Status};
 use vipd_api::relay::{forwarding, has_relay, targets};
+use vipd_api::routes::is_leftover;
 use vipd_engine::decide::{Engine, Role};
 use vipd_model::{DiskProblem, NoticeKind, Routing};
 use vipd_runtime::clock;
@@ -84,12 +85,14 @@ const ROWS: &[Row] = &[
     Row {
         name: "vipd_haproxy_healthy",
         help: "0 where HAProxy is known to be unhealthy",
-        read: IfKnown(|s| Some((!s.engine().health().is_unhealthy()).into())),
+        read: IfKnown(|s| {
+            Some((!s.engine().health().is_unhealthy() || s.engine().has_socket_moved()).into())
+        }),
     },
     Row {
         name: "vipd_haproxy_known",
-        help: "0 where it is not known whether HAProxy is healthy: no check has an answer",
-        read: IfKnown(|s| Some((!s.engine().health().is_unknown()).into())),
+        help: "0 where it is not known whether HAProxy is healthy, because a check cannot look at it",
+        read: IfKnown(|s| Some((!s.is_blind()).into())),
     },
     Row {
         name: "vipd_haproxy_busy",
@@ -103,7 +106,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_haproxy_backends_failing",
-        help: "Backends that are down on this member, and are either required or keep turning clients away. At least 1 \
+        help: "Backends that are required and down on this member, or that keep turning clients away. At least 1 \
                if all are down, or if a frontend is disabled",
         read: Always(|s| s.engine().failing_proxies() as f64),
     },
@@ -240,6 +243,14 @@ const ROWS: &[Row] = &[
         read: ByLabels(&["vip", "route_table"], routes_in_sync),
     },
     Row {
+        name: "vipd_route_tables_absent",
+        help: "Listed route tables that do not exist",
+        read: Always(|s| {
+            let first = s.status.vips.iter().take(1).filter(|vip| vip.allocation.is_none());
+            first.flat_map(|vip| &vip.routes).filter(|route| route.is_absent).count() as f64
+        }),
+    },
+    Row {
         name: "vipd_route_server",
         help: "1 for the member to which a route table or an Elastic IP is assigned, by the owner",
         read: ByLabels(&["route_table", "zone", "server"], route_servers),
@@ -271,6 +282,11 @@ impl Row {
 impl Snapshot<'_> {
     fn engine(&self) -> &Engine {
         self.view.engine
+    }
+
+    fn is_blind(&self) -> bool {
+        let engine = self.engine();
+        engine.health().is_unknown() || engine.checkup().blind_check.is_some() || engine.has_socket_moved()
     }
 
     pub(super) fn gauges(&self) -> Vec<Gauge> {
@@ -325,6 +341,7 @@ fn move_resets(snapshot: &Snapshot<'_>) -> Vec<Sample> {
 
 fn routes_in_sync(snapshot: &Snapshot<'_>) -> Vec<Sample> {
     let routes = snapshot.status.vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)));
+    let routes = routes.filter(|(vip, route)| !is_leftover(vip, route));
     routes.map(|(vip, route)| sample([&vip.address, &route.route_table], route.in_sync.into())).collect()
 }
 

@@ -83,7 +83,7 @@ mod tests {
     const UNBOUND: PartState = PartState::Lacking(Lack::Unbound);
 
     fn ports(states: impl IntoIterator<Item = PartState>) -> Declared {
-        let entry = |(port, state)| DeclaredPart { part: Part::Port(port), state, is_expected: true };
+        let entry = |(port, state)| DeclaredPart::new(Part::Port(port), state);
         (1..).zip(states).map(entry).collect()
     }
 

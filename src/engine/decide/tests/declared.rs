@@ -12,7 +12,7 @@ const SHOP: Part = Part::Port(8080);
 pub(super) const UNBOUND: PartState = Lacking(Lack::Unbound);
 
 pub(super) fn list(parts: impl IntoIterator<Item = (Part, PartState)>) -> Declared {
-    parts.into_iter().map(|(part, state)| DeclaredPart { part, state, is_expected: false }).collect()
+    parts.into_iter().map(|(part, state)| DeclaredPart::new(part, state)).collect()
 }
 
 pub(super) fn shop(state: PartState) -> Declared {
@@ -20,12 +20,11 @@ pub(super) fn shop(state: PartState) -> Declared {
 }
 
 pub(super) fn expected(state: PartState) -> Declared {
-    [DeclaredPart { part: SHOP, state, is_expected: true }].into_iter().collect()
+    [DeclaredPart { is_expected: true, ..DeclaredPart::new(SHOP, state) }].into_iter().collect()
 }
 
-fn of_version_0_6(state: PartState) -> Declared {
-    let mut declared = shop(state);
-    declared.is_inferred = true;
+fn of_version_0_7(mut declared: Declared) -> Declared {
+    declared.is_older = true;
     declared
 }
 
@@ -45,7 +44,7 @@ impl World {
         self.peer(who, |peer| (peer.applied, peer.declared) = (u64::MAX, declared));
     }
 
-    fn gate(&self) -> String {
+    pub(super) fn gate(&self) -> String {
         self.engine.not_in_service(true, false).unwrap_or_default()
     }
 
@@ -108,7 +107,7 @@ fn a_part_is_not_expected_before_every_member_has_it() {
 
 #[test]
 fn a_new_host_learns_what_is_expected() {
-    for theirs in [expected(Served), of_version_0_6(HostOnly)] {
+    for theirs in [expected(Served), of_version_0_7(expected(Served))] {
         let mut w = World::steady();
         w.lists("b", theirs.clone());
         w.lists("c", theirs);
@@ -126,9 +125,41 @@ fn a_port_may_be_meant_for_the_host_alone() {
     let mut w = World::steady();
     w.declares(HostOnly);
     for (at_b, is_lacking) in [(Unknown, false), (Served, true), (Unknown, true), (HostOnly, false)] {
-        w.lists("b", expected(at_b));
-        assert_eq!(w.gate().contains("own address"), is_lacking, "{at_b:?}");
+        w.lists("b", shop(at_b));
+        assert_eq!(w.engine.declared().lacking().count() == 1, is_lacking, "{at_b:?}");
     }
+}
+
+#[test]
+fn a_port_that_was_served_is_lost_on_the_hosts_own_address() {
+    let mut w = World::steady();
+    for state in [Served, Lacking(Lack::BoundElsewhere)] {
+        w.lists("b", shop(state));
+        w.lists("c", shop(state));
+        w.declares(if state == Served { Served } else { HostOnly });
+    }
+    assert!(w.gate().contains("lacks port 8080 (bound only to the host's own address)"), "{}", w.gate());
+}
+
+#[test]
+fn an_older_member_cannot_make_a_host_only_port_expected() {
+    let mut w = World::steady();
+    w.lists("b", of_version_0_7(expected(HostOnly)));
+    w.lists("c", of_version_0_7(expected(Unknown)));
+    for state in [Unknown, HostOnly] {
+        w.declares(state);
+        assert_eq!(w.gate(), "");
+    }
+}
+
+#[test]
+fn the_ninth_port_is_on_the_list_but_not_probed() {
+    let mut w = World::steady();
+    w.lists("b", expected(Served));
+    w.declares(UNBOUND);
+    w.names_ports(&[1, 2, 3, 4, 5, 6, 7, 8, 8080]);
+    assert!(w.gate().contains("lacks port 8080"), "{}", w.gate());
+    assert!(w.engine.probe_plan().expected_ports.iter().eq(1..=8));
 }
 
 #[test]
@@ -196,8 +227,7 @@ fn a_part_that_the_clients_never_had_moves_nobody() {
 
 #[test]
 fn a_member_without_a_list_causes_no_return() {
-    let older = of_version_0_6(HostOnly);
-    assert!(!World::after_move(None, UNBOUND, &older).returns_to(older));
+    assert!(!World::after_move(None, UNBOUND, &Declared::default()).returns_to(Declared::default()));
 }
 
 #[test]
@@ -224,23 +254,17 @@ fn a_new_leader_prefers_a_difference_to_its_own_lack() {
 }
 
 #[test]
-fn the_last_older_member_may_be_ahead_in_a_rollout() {
-    let mut w = World::steady();
-    w.lists("b", of_version_0_6(HostOnly));
-    w.lists("c", shop(UNBOUND));
-    w.declares(UNBOUND);
-    assert_eq!(w.gate(), "");
-}
-
-#[test]
 fn an_unpublished_backend_is_lacking_and_moves_nobody() {
     let mut w = World::steady();
     for other in ["b", "c"] {
         w.peer(other, |peer| super::shared_failure::has_down(peer, ""));
     }
-    for unpublished in [[].into(), ["app".to_owned()].into()] {
-        let backends = Backends { up: ["app".to_owned()].into(), ..Backends::default() };
-        let proxies_down = Some(ProxiesDown { backends, unpublished, ..ProxiesDown::default() });
+    let app = || ["app".to_owned()].into();
+    for backends in [
+        Backends { up: app(), ..Backends::default() },
+        Backends { unpublished: app(), ..Backends::default() },
+    ] {
+        let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
         w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
     }
     w.run(secs(5));

@@ -183,7 +183,7 @@ fn observers_that_reach_nobody_prove_nothing() {
 
 #[test]
 fn only_the_named_ports_are_probed() {
-    let mut w = World::with_ports(|setup| setup.tunable.service_ports = set(&[443]));
+    let mut w = World::with_ports(|setup| setup.tunable.service_ports = [443].into());
     let at_b = |port: u16| ([10, 0, 2, 10], port).into();
     w.peer("b", |peer| peer.service_ports = vec![at_b(443), at_b(9000)]);
     let plan = w.engine.probe_plan();
@@ -254,5 +254,21 @@ fn a_repeatedly_unreachable_member_backs_off() {
         assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable), "{steady_for:?}");
         // b has been down since it lost the VIP, long ago. That must not count as a failure with clients.
         w.there_and_back_for(Some(return_cause), "c");
+    }
+}
+
+#[test]
+fn a_port_that_is_closed_everywhere_is_lacking_nowhere() {
+    let mut w = World::with_ports(|setup| {
+        setup.tunable.service_ports = [80, 443].into();
+        setup.tunable.on_unreachable = OnUnreachable::Report;
+    });
+    let parts = [(Part::Port(443), PartState::Served)].into();
+    w.event(Event::Probed(ProbeView { parts, ..w.engine.contacts.view().clone() }));
+    for (closed_there, state) in [(&[][..], PartState::Lacking(Lack::Closed)), (&[443], PartState::Served)] {
+        w.both_observe(&[443], closed_there);
+        w.run(ms(2_600));
+        w.both_observe(&[443], closed_there);
+        assert_eq!(w.engine.declared().state(&Part::Port(443)), state);
     }
 }

@@ -5,7 +5,7 @@ use vipd_api::advice::without_declared_parts;
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
 use vipd_api::report::{read_declared, read_rejections};
-use vipd_model::{Lack, Part, PartState};
+use vipd_model::{Declared, Lack, Part, PartState};
 
 pub(super) fn warnings(members: &[proto::Member]) -> Vec<Problem> {
     let serving = || members.iter().filter(|m| may_serve(m));
@@ -14,6 +14,8 @@ pub(super) fn warnings(members: &[proto::Member]) -> Vec<Problem> {
     all.extend(per_member(serving(), wrong_bind));
     all.extend(per_member(serving(), proxies_down));
     all.extend(per_member(serving(), missing_backends));
+    all.extend(per_member(serving(), empty_backends));
+    all.extend(per_member(serving(), backups_only));
     all.extend(without_declared_parts(members));
     all
 }
@@ -28,18 +30,29 @@ fn unbound_ports(m: &proto::Member, who: &Names) -> Option<Problem> {
     })
 }
 
-/// Reports ports that listen, but not where the clients arrive. A blocker says the same, and names the `bind` line.
+/// Reports ports that listen, but not where the clients arrive.
 fn wrong_bind(m: &proto::Member, who: &Names) -> Option<Problem> {
     let declared = read_declared(m);
     let has_port = declared.iter().any(|entry| matches!(entry.part, Part::Port(_)) && entry.state.works());
-    let elsewhere = declared.lacking().find(|entry| entry.state == PartState::Lacking(Lack::BoundElsewhere));
-    let lacking = elsewhere.or(declared.lost().find(|entry| entry.part.is_address() && has_port))?;
-    m.blockers.is_empty().then(|| {
-        Problem::new(Kind::PortUnbound, format!("HAProxy on {who} lacks {lacking}")).with_remedy(format!(
-            "bind a wildcard address in haproxy.cfg, or {}",
-            lacking.part.how_to_retire()
-        ))
-    })
+    let elsewhere =
+        declared.lacking().filter(|entry| entry.state == PartState::Lacking(Lack::BoundElsewhere));
+    let addresses = declared.lost().filter(|entry| entry.part.is_address() && has_port);
+    let lacking = elsewhere.chain(addresses).find(|entry| !is_behind_blockers(m, &declared, &entry.part))?;
+    let remedy = format!("bind a wildcard address in haproxy.cfg, or {}", lacking.part.how_to_retire());
+    Some(Problem::new(Kind::PortUnbound, format!("HAProxy on {who} lacks {lacking}")).with_remedy(remedy))
+}
+
+/// Returns true if every address that needs `part` has a blocker. That problem says more, and names the `bind` line.
+fn is_behind_blockers(m: &proto::Member, declared: &Declared, part: &Part) -> bool {
+    let is_blocked = |address: &Part| {
+        m.blockers.iter().any(|blocker| match address {
+            Part::Vip(vip) => blocker.vips.contains(&vip.to_string()),
+            _ => blocker.elastic_ips,
+        })
+    };
+    let addresses = declared.iter().map(|entry| &entry.part).filter(|other| other.is_address());
+    !m.blockers.is_empty()
+        && addresses.filter(|address| !part.is_address() || *address == part).all(is_blocked)
 }
 
 /// An HAProxy that serves nothing at all has a problem of its own.
@@ -51,9 +64,13 @@ fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
         is_optional.then(|| "this moves no client unless health.required_backends has the name".to_owned());
     (!m.proxies_down_reason.is_empty() && !read_rejections(m).serves_nobody).then(|| {
         let problem = Problem::new(Kind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
-        Problem { remarks: Vec::from_iter(remark), ..problem }
-            .because(&m.proxies_down_reason)
-            .with_remedy("bring that backend or frontend up again")
+        Problem { remarks: Vec::from_iter(remark), ..problem }.because(&m.proxies_down_reason).with_remedy(
+            if m.proxies_down == Some(0) {
+                "repair the servers of that backend"
+            } else {
+                "bring that backend or frontend up again"
+            },
+        )
     })
 }
 
@@ -65,4 +82,22 @@ fn missing_backends(m: &proto::Member, who: &Names) -> Option<Problem> {
             .because(&format!("haproxy.cfg has no {}", Names::of(&missing)))
             .with_remedy("correct the name in health.required_backends, or add the backend to haproxy.cfg")
     })
+}
+
+fn empty_backends(m: &proto::Member, who: &Names) -> Option<Problem> {
+    let declared = read_declared(m);
+    let empty: Vec<&Part> = declared.lacking_for(Lack::Empty).collect();
+    (!empty.is_empty()).then(|| {
+        Problem::new(Kind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
+            .because(&format!("only other members have servers in {}", Names::of(&empty)))
+            .with_remedy("add the servers to haproxy.cfg, or take the name out of health.required_backends")
+    })
+}
+
+fn backups_only(m: &proto::Member, who: &Names) -> Option<Problem> {
+    let names = Names::of(&m.backends.as_ref().filter(|all| !all.on_backups.is_empty())?.on_backups);
+    let subject = names.pick("backend", "backends");
+    let summary = format!("{subject} {names} on {who} {} on backup servers alone", names.pick("runs", "run"));
+    let problem = Problem::new(Kind::BackupsOnly, summary).with_remedy("bring the active servers up again");
+    Some(problem.with_remark("this moves no client, because a backup can be a real server"))
 }

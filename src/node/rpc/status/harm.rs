@@ -54,13 +54,14 @@ fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Op
             .then(|| (Impact::Partial, "where new clients wait".to_owned()))?,
         Kind::ProxiesDown => failing_backend(member)?,
         Kind::PortUnbound => lost_part(member, vip, &[Lack::Unbound, Lack::BoundElsewhere])?,
-        Kind::BackendUnchecked => lost_part(member, vip, &[Lack::Missing])?,
+        Kind::BackendUnchecked => lost_part(member, vip, &[Lack::Missing, Lack::Empty])?,
         // These decide whether a member serves at all, which is the engine's `Verdict`.
         Kind::PortClosed
         | Kind::ProbesFail
         | Kind::Silent
         | Kind::Unhealthy
         | Kind::HealthUnknown
+        | Kind::CheckBlind
         | Kind::NotEligible => return None,
         // These concern the path to a member, which `targets.rs` and `unmanaged.rs` follow.
         Kind::NotServed
@@ -70,6 +71,7 @@ fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Op
         | Kind::RouteWrong
         | Kind::RouteContended
         | Kind::RouteUnread
+        | Kind::TableAbsent
         | Kind::ForwardingFails
         | Kind::UnmanagedTable => return None,
         // The clients are served in spite of these. Most of them endanger the next move.
@@ -98,6 +100,7 @@ fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Op
         | Kind::OwnViewOnly
         | Kind::ClientsStay
         | Kind::HostNotice
+        | Kind::BackupsOnly
         | Kind::SmallGroup
         | Kind::CrossesZones
         | Kind::LearnerLingers

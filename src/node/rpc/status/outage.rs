@@ -103,6 +103,9 @@ impl View<'_> {
         Some(match verdict {
             Verdict::Served | Verdict::Unknown => return None,
             Verdict::Unhealthy => at("which is unhealthy").like(not_healthy(m, &nameless)),
+            Verdict::NoSocket if m.socket_moved => {
+                at("where HAProxy's socket is gone").like(not_healthy(m, &nameless))
+            }
             Verdict::NoSocket => at("where HAProxy may not be running").like(not_healthy(m, &nameless)),
             Verdict::PortClosed => at("which does not accept clients").like(closed_port(m, &nameless)?),
             Verdict::PortInDoubt => at("which may not accept clients").like(closed_port(m, &nameless)?),

@@ -61,6 +61,7 @@ impl View<'_> {
     /// The problems with the members' health and service. The verdict about the clients follows from these (`harm.rs`).
     pub(super) fn member_problems(&self, members: &[proto::Member]) -> Vec<Problem> {
         let mut all = per_member(members, |m, who| self.trouble(m, who));
+        all.extend(per_member(members, blind_check));
         all.extend(per_member(members, blocked));
         all.extend(per_member(members, ports::closed_port));
         all.extend(per_member(members, notices::problem));
@@ -298,11 +299,16 @@ pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {
         }
         _ => Problem::new(Kind::HealthUnknown, format!("the health of {who} is unknown")),
     };
-    let has_lost_comparison = m.serves_some_vips && m.refused_vips.is_empty() && m.proxies_down > Some(0);
+    let has_lost_comparison =
+        m.serves_some_vips && m.refused_vips.is_empty() && !m.proxies_down_reason.is_empty();
     let problem = problem.because(&m.health_reason);
     // Only a dead or frozen HAProxy is sure to be a fault of that one host.
     let is_lost = m.health() == HealthState::Unhealthy && m.failure_spread_ms() == 0;
-    if m.haproxy_blamed && is_lost {
+    if m.socket_moved {
+        problem
+            .with_remedy("set health.haproxy_socket to the path of a `stats socket` line in haproxy.cfg")
+            .with_remark("the service ports still answer, so HAProxy probably runs")
+    } else if m.haproxy_blamed && is_lost {
         problem.with_remedy("systemctl restart haproxy there")
     } else if m.haproxy_blamed && m.haproxy_absent {
         problem
@@ -319,6 +325,14 @@ pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {
     } else {
         problem
     }
+}
+
+fn blind_check(m: &proto::Member, who: &Names) -> Option<Problem> {
+    (m.reachable && !m.witness && !m.blind_check.is_empty()).then(|| {
+        Problem::new(Kind::CheckBlind, format!("a health check on {who} cannot look at HAProxy"))
+            .because(&m.blind_check)
+            .with_remedy("check the settings of [health], and that vipd may open the socket")
+    })
 }
 
 /// Returns the remedy for a peer port that the leader cannot reach.

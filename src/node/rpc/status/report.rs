@@ -95,9 +95,11 @@ impl View<'_> {
             resets_connections: None,
             unfit: None,
             haproxy_absent: matches!(fitness, Health::Absent(_)),
+            blind_check: d.checkup().blind_check.clone().unwrap_or_default(),
+            socket_moved: d.has_socket_moved(),
             haproxy_busy: d.checkup().busy.clone().unwrap_or_default(),
             proxies_down: down.map(|down| down.count),
-            proxies_down_reason: down.map(|down| down.why.clone()).unwrap_or_default(),
+            proxies_down_reason: d.why_proxies_fail(),
             all_proxies_down: down.is_some_and(|down| down.is_total),
             backends: down.map(backends),
             rejections: Some(proto::Rejections {
@@ -250,6 +252,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         declared: read_declared(member),
         fails_clients: read_rejections(member).failing_backends > 0
             || member.blockers.iter().any(|blocker| blocker.elastic_ips),
+        has_socket_moved: member.socket_moved,
         is_full: !member.haproxy_busy.is_empty(),
         are_all_proxies_down: member.all_proxies_down,
         refused: member.refused_vips.iter().filter_map(|vip| vip.parse().ok()).collect(),

@@ -5,10 +5,11 @@ use super::clients::{JudgedRoute, Target};
 use super::harm::{self, Impact};
 use vipd_api::proto;
 use vipd_api::relay::{forwards_to, has_failing_handshakes};
-use vipd_api::routes::key;
+use vipd_api::report::read_declared;
+use vipd_api::routes::{is_leftover, key};
 use vipd_api::words::RouteState;
 use vipd_engine::decide::{Members, Role, Verdict};
-use vipd_model::{Name, RouteKey};
+use vipd_model::{DeclaredPart, Name, Part, PartState, RouteKey};
 
 impl View<'_> {
     pub(super) fn judge_routes<'a>(
@@ -20,12 +21,13 @@ impl View<'_> {
         let states = self.engine.members();
         let mut judged = Vec::new();
         for vip in vips {
-            for route in &vip.routes {
+            for route in vip.routes.iter().filter(|route| !is_leftover(vip, route)) {
                 let target = match self.target(&states, members, vip, route) {
                     Target::Member(member, verdict @ (Verdict::Served | Verdict::Unknown)) => {
                         match harm::worst(problems, member, vip) {
                             Some(harm) => Target::Harmed(member, Box::new(harm)),
                             None if self.is_contended(vip, route) => Target::Contended,
+                            None if has_unseen_backend(member) => Target::Member(member, Verdict::Unknown),
                             None => Target::Member(member, verdict),
                         }
                     }
@@ -51,8 +53,7 @@ impl View<'_> {
         route: &proto::Route,
     ) -> Target<'a> {
         let Some(key) = key(vip, route) else { return Target::Unknown };
-        // A table that does not exist has no clients. Its id may be mistyped, though, and the intended table unmanaged.
-        if !key.is_elastic() && self.engine.observed().is_some_and(|observed| observed.is_absent(&key)) {
+        if !key.is_elastic() && route.is_absent {
             return Target::Unknown;
         }
         let (ledger, resource) = (self.engine.ledger(), key.resource());
@@ -139,6 +140,13 @@ impl View<'_> {
         let is_rescued = !assignment.is_zonal && !key.is_elastic() && members.iter().any(gets_clients);
         (!may_be_swapped && !is_rescued).then_some(last)
     }
+}
+
+/// Returns true if `member` cannot read the state of a required backend.
+fn has_unseen_backend(member: &proto::Member) -> bool {
+    let is_unseen =
+        |entry: &DeclaredPart| matches!(entry.part, Part::Backend(_)) && entry.state == PartState::Unknown;
+    !member.blind_check.is_empty() && read_declared(member).iter().any(is_unseen)
 }
 
 fn impact(states: &Members<'_>, target: &Target<'_>) -> Impact {

@@ -153,8 +153,7 @@ impl Facts<'_> {
         (!loss.parts.is_empty()).then_some(loss)
     }
 
-    /// A member that reports no list causes no move.
     fn list_of(&self, name: &Name) -> Option<&Declared> {
-        self.members.get(name)?.declared().filter(|declared| !declared.is_inferred)
+        self.members.get(name)?.declared()
     }
 }

@@ -298,6 +298,12 @@ impl<'a> Members<'a> {
         self.contacts_with(name).any(|contact| contact.ports.is_any_open())
     }
 
+    /// Whether any member reaches `port` on a host other than this one.
+    pub fn is_open_elsewhere(&self, port: u16) -> bool {
+        let mut contacts = self.others.iter().flat_map(|other| self.contacts_with(other.name()));
+        contacts.any(|contact| contact.ports.open.contains(port))
+    }
+
     /// Returns true if the host of `name` seems to stall: some member has asked its HAProxy in vain, and none gets
     /// answers from it. A host whose vipd has exited does not stall, and a working HAProxy fails that test at its `maxconn`.
     pub fn has_silent_haproxy(&self, name: &Name) -> bool {

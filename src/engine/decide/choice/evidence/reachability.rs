@@ -158,9 +158,7 @@ impl Reachability {
         let suspicion = before.unwrap_or(new);
         let is_confirmed = if suspicion.verdict == Some(PortVerdict::Unreachable) {
             // The verdict outlasts the loss of an observer, as long as some other member has the port open.
-            let mut everywhere =
-                facts.members.others.iter().flat_map(|other| facts.members.contacts_with(other.name()));
-            everywhere.any(|contact| contact.ports.open.contains(port))
+            facts.members.is_open_elsewhere(port)
         } else {
             observers >= 2 && facts.do_others_reach(port)
         };

@@ -23,7 +23,7 @@ pub enum Verdict {
     /// The member is not eligible to own the VIP. Clients may still be served, because ineligibility does not always
     /// mean that EC2 drops the member's packets.
     Ineligible,
-    /// Either HAProxy has never started, or the path of its socket is wrong.
+    /// Either HAProxy does not run, or the path of its socket is wrong.
     NoSocket,
     /// The health checks are inconclusive.
     Unknown,
@@ -55,6 +55,9 @@ impl Members<'_> {
         };
         if report.port_verdict.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed) {
             return Verdict::PortClosed;
+        }
+        if report.has_socket_moved && (vip.is_none() || report.has_addresses) {
+            return Verdict::NoSocket;
         }
         let is_refused = vip.is_some_and(|vip| report.refused.contains(&vip));
         if report.health.is_unhealthy() && (is_refused || !report.serves_some) {

@@ -1,6 +1,7 @@
 //! Tests that the status reports each cause as a single problem.
 
 use super::clients::{active, standby};
+use super::harms::declared;
 use super::*;
 use vipd_api::problem::Kind;
 
@@ -103,7 +104,9 @@ fn outdated_members_share_one_problem() {
 fn only_a_missing_list_of_declared_parts_is_a_warning() {
     let port =
         proto::DeclaredPart { kind: "port".into(), name: "443".into(), ..proto::DeclaredPart::default() };
-    let list = |parts: &[proto::DeclaredPart]| Some(proto::Declared { parts: parts.to_vec() });
+    let list = |parts: &[proto::DeclaredPart]| {
+        Some(proto::Declared { parts: parts.to_vec(), ..proto::Declared::default() })
+    };
     let (some, none) = (list(&[port]), list(&[]));
     for (at_b, at_c, is_warned) in [(None, &some, true), (some.clone(), &some, false), (None, &none, false)] {
         let mut scene = Scene::steady();
@@ -216,17 +219,20 @@ fn the_manual_lists_every_key() {
 #[test]
 fn a_down_backend_is_a_warning() {
     let mut scene = Scene::steady();
-    let backends = proto::Backends { proxies_down: 1, missing: vec!["shpo".into()], ..Default::default() };
+    let backends = proto::Backends { proxies_down: 1, on_backups: vec!["mail".into()], ..Default::default() };
+    let declared = declared(&[("backend", "shpo", "missing")], false);
     let proxies_down_reason = "backend api has no server".into();
     scene.receive_report(
         "az-b",
-        proto::Member { backends: Some(backends), proxies_down_reason, ..standby("az-b") },
+        proto::Member { backends: Some(backends), declared, proxies_down_reason, ..standby("az-b") },
     );
     let status = scene.view().status();
     assert_eq!((status.state.as_str(), status.members[1].proxies_down), ("steady", Some(1)));
-    for words in
-        ["az-b cannot serve every request: backend api has no server", "haproxy.cfg has no backend shpo"]
-    {
+    for words in [
+        "az-b cannot serve every request: backend api has no server",
+        "haproxy.cfg has no backend shpo",
+        "backend mail on az-b runs on backup servers alone",
+    ] {
         assert!(status.warnings.iter().any(|warning| warning.contains(words)), "{:?}", status.warnings);
     }
 }
@@ -234,7 +240,8 @@ fn a_down_backend_is_a_warning() {
 #[test]
 fn an_unbound_port_is_a_warning() {
     let mut scene = Scene::steady();
-    scene.receive_report("az-b", proto::Member { unbound_ports: vec![443], ..standby("az-b") });
+    let declared = declared(&[("port", "443", "unbound")], false);
+    scene.receive_report("az-b", proto::Member { declared, ..standby("az-b") });
     let status = scene.view().status();
     assert_eq!(status.state, "steady");
     assert!(

@@ -2,7 +2,8 @@
 
 use super::clients::{active, standby};
 use super::*;
-use vipd_model::{Checkup, ProxiesDown};
+use vipd_engine::decide::ProbeView;
+use vipd_model::{Backends, Checkup, Counters, NoSlot, ProxiesDown};
 
 impl Scene {
     /// Advances the time by a second, and delivers `checkup`.
@@ -19,10 +20,23 @@ impl Scene {
     }
 }
 
+/// Each part is a kind, a name and a state.
+pub(super) fn declared(parts: &[(&str, &str, &str)], expected: bool) -> Option<proto::Declared> {
+    let part = |&(kind, name, state): &(&str, &str, &str)| proto::DeclaredPart {
+        kind: kind.into(),
+        name: name.into(),
+        state: state.into(),
+        expected,
+        has_servers: None,
+    };
+    Some(proto::Declared { parts: parts.iter().map(part).collect(), ..proto::Declared::default() })
+}
+
 fn app_is_down(turned_away: u64, is_total: bool) -> Checkup {
-    let (why, turned_away) =
-        ("backend app has no server".to_owned(), [("app".to_owned(), turned_away)].into());
-    let down = ProxiesDown { count: 1, is_total, why, turned_away, ..ProxiesDown::default() };
+    let why = "backend app has no server".to_owned();
+    let counters =
+        [("app".to_owned(), Counters { requests: turned_away, turned_away, has_queue: false })].into();
+    let down = ProxiesDown { count: 1, is_total, why, counters, ..ProxiesDown::default() };
     Checkup { proxies_down: Some(down), ..Health::Healthy.into() }
 }
 
@@ -53,24 +67,108 @@ fn a_drain_is_advised_only_if_others_look_better() {
 }
 
 #[test]
-fn an_haproxy_that_stays_full_serves_only_partly() {
-    let full = || Checkup { busy: Some("maxconn".into()), has_no_slot: true, ..Health::Healthy.into() };
+fn a_required_backend_that_is_up_can_fail_its_clients() {
+    for (has_servers, has_queue, cause) in
+        [(false, false, "no server at all"), (true, true, "in its queue"), (true, false, "cannot connect")]
+    {
+        let mut scene = Scene::steady();
+        for count in 0..6 {
+            let has_servers = [("app".to_owned(), has_servers)].into();
+            let backends = Backends { up: ["app".to_owned()].into(), has_servers, ..Backends::default() };
+            let counters =
+                [("app".to_owned(), Counters { requests: count, turned_away: count, has_queue })].into();
+            let down = ProxiesDown { backends, counters, ..ProxiesDown::default() };
+            scene.check(Checkup { proxies_down: Some(down), ..Health::Healthy.into() });
+        }
+        let line = scene.first_problem("partly-served");
+        assert!(line.contains("backend app turns most requests away") && line.contains(cause), "{line}");
+    }
+}
+
+#[test]
+fn an_haproxy_without_any_server_up_is_suspected() {
     let mut scene = Scene::steady();
-    scene.check(full());
-    assert!(scene.first_problem("served").contains("is busy"));
-    (0..4).for_each(|_| scene.check(full()));
-    assert!(scene.first_problem("partly-served").contains("maxconn; raise the limit"));
+    let mut checkup = app_is_down(0, true);
+    checkup.proxies_down.as_mut().unwrap().are_all_servers_down = true;
+    scene.check(checkup);
+    assert!(scene.first_problem("unknown").starts_with("clients are probably not served"));
+}
+
+#[test]
+fn only_a_limit_of_the_service_harms_the_clients() {
+    let frontend = |name: &str| NoSlot::Frontend(name.into());
+    let web = || Some(["web".to_owned()].into());
+    for (limit, service_frontends, clients) in [
+        (NoSlot::Anywhere, web(), "partly-served"),
+        (frontend("web"), web(), "partly-served"),
+        (frontend("stats"), web(), "served"),
+        (frontend("stats"), None, "partly-served"),
+    ] {
+        let no_slot = [limit].into();
+        let full = Checkup { busy: Some("maxconn".into()), no_slot, ..Health::Healthy.into() };
+        let mut scene = Scene::steady();
+        scene.step(Event::Probed(ProbeView { service_frontends, ..ProbeView::default() }));
+        scene.check(full.clone());
+        assert!(scene.first_problem("served").contains("is busy"));
+        (0..4).for_each(|_| scene.check(full.clone()));
+        assert!(scene.first_problem(clients).contains("maxconn; raise the limit"));
+    }
+}
+
+#[test]
+fn a_blind_check_is_a_problem_beside_one_that_passes() {
+    let mut scene = Scene::steady();
+    scene.check(Checkup {
+        blind_check: Some("admin.sock: Permission denied".into()),
+        ..Health::Healthy.into()
+    });
+    assert!(scene.first_problem("served").contains("cannot look at HAProxy: admin.sock: Permission denied"));
+    assert_eq!(scene.view().status().state, "degraded");
+}
+
+#[test]
+fn a_lost_socket_is_no_outage_while_the_ports_answer() {
+    let mut scene = Scene::steady();
+    scene.step(Event::Health(Checkup {
+        has_only_lost_socket: true,
+        ..Health::Unhealthy("no socket".into()).into()
+    }));
+    for (open_ports, clients, remedy) in
+        [(vec![443], "unknown", "health.haproxy_socket"), (vec![], "not-served", "systemctl restart haproxy")]
+    {
+        let contacts =
+            vec![proto::Contact { member: "az-a".into(), open_ports, ..proto::Contact::default() }];
+        for name in ["az-b", "az-c"] {
+            let report =
+                proto::Member { health: "unhealthy".into(), contacts: contacts.clone(), ..standby(name) };
+            scene.receive_report(name, report);
+        }
+        assert!(scene.first_problem(clients).contains(remedy) && !scene.view().status().outage_suspected);
+    }
+}
+
+#[test]
+fn a_blocker_hides_a_lost_port_only_at_its_own_address() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0b")]);
+    let vip = scene.config.vip.addresses[0].to_string();
+    let parts = [("port", "443", "bound-elsewhere"), ("vip", &vip, "served"), ("elastic-ips", "", "served")];
+    let blockers = vec![proto::Blocker { elastic_ips: true, ..proto::Blocker::default() }];
+    let report =
+        proto::Member { declared: declared(&parts, true), blockers, vip_local: true, ..standby("az-b") };
+    scene.receive_report("az-b", report);
+    assert!(scene.first_problem("partly-served").contains("which lacks port 443"));
 }
 
 #[test]
 fn only_a_lost_part_changes_the_verdict() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0b")]);
-    for (kind, name, state) in [("port", "443", "unbound"), ("backend", "app", "missing")] {
+    for (kind, name, state) in
+        [("port", "443", "unbound"), ("backend", "app", "missing"), ("backend", "app", "empty")]
+    {
         for (expected, clients) in [(false, "served"), (true, "partly-served")] {
-            let part =
-                proto::DeclaredPart { kind: kind.into(), name: name.into(), state: state.into(), expected };
-            let declared = Some(proto::Declared { parts: vec![part] });
+            let declared = declared(&[(kind, name, state)], expected);
             scene.receive_report("az-b", proto::Member { declared, vip_local: true, ..standby("az-b") });
             assert_eq!(
                 scene.first_problem(clients).contains(&format!("which lacks {kind} {name}")),

@@ -1,0 +1,105 @@
+//! A required backend without any server. HAProxy calls it up, whether it redirects or turns every client away.
+
+use super::world::*;
+use crate::decide::*;
+use vipd_model::*;
+
+fn app() -> Part {
+    Part::Backend("app".into())
+}
+
+impl World {
+    /// `has_servers` is `None` for a member of version 0.7.
+    fn app_works_on(&mut self, who: &str, has_servers: Option<bool>) {
+        let entry = DeclaredPart { part: app(), state: PartState::Served, is_expected: true, has_servers };
+        self.peer(who, |peer| {
+            (peer.applied, peer.proxies_down, peer.declared) =
+                (u64::MAX, Some(0), [entry].into_iter().collect());
+        });
+    }
+
+    /// Shows the local backend as up, after it has turned so many clients away.
+    fn shows_app(&mut self, has_servers: bool, turned_away: u64) {
+        let backends = Backends {
+            up: ["app".to_owned(), "db".to_owned()].into(),
+            has_servers: [("app".to_owned(), has_servers)].into(),
+            ..Backends::default()
+        };
+        let counters =
+            [("app".to_owned(), Counters { requests: turned_away, turned_away, has_queue: false })];
+        let proxies_down =
+            Some(ProxiesDown { backends, counters: counters.into(), ..ProxiesDown::default() });
+        self.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+    }
+
+    fn with_empty_app(at_b: Option<bool>, at_c: Option<bool>) -> Self {
+        let mut w = Self::steady();
+        w.app_works_on("b", at_b);
+        w.app_works_on("c", at_c);
+        w.shows_app(false, 7);
+        w
+    }
+}
+
+#[test]
+fn an_idle_empty_backend_fails_the_gate_and_moves_nobody() {
+    let mut w = World::with_empty_app(Some(true), Some(true));
+    w.run(secs(20));
+    assert!(w.gate().contains("lacks backend app (without any server)"), "{}", w.gate());
+    assert_eq!(w.transfers(), []);
+}
+
+#[test]
+fn rejected_clients_move_to_a_member_with_servers() {
+    let mut w = World::with_empty_app(Some(true), Some(true));
+    let empty = DeclaredPart::new(app(), PartState::Lacking(Lack::Empty));
+    w.peer("b", |peer| {
+        peer.declared = [DeclaredPart { has_servers: Some(false), ..empty }].into_iter().collect()
+    });
+    w.shows_app(false, 8);
+    w.run(ms(2_900));
+    assert_eq!(w.transfers(), [], "the others may be about to lose their servers too");
+    w.run(ms(300));
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn only_known_servers_make_an_empty_backend_lacking() {
+    for elsewhere in [Some(false), None] {
+        let mut w = World::with_empty_app(elsewhere, elsewhere);
+        w.shows_app(false, 8);
+        w.run(secs(5));
+        assert_eq!((w.gate().as_str(), w.transfers()), ("", vec![]), "{elsewhere:?}");
+    }
+}
+
+#[test]
+fn servers_on_a_drained_member_move_nobody_to_an_older_one() {
+    let mut w = World::with_empty_app(None, Some(true));
+    w.order(1, Directive::Drain(name("c")), WhilePaused::Refuse);
+    w.run(ms(100));
+    w.shows_app(false, 8);
+    w.run(secs(5));
+    assert_eq!(w.transfers(), []);
+}
+
+#[test]
+fn an_empty_backend_stays_down_until_it_has_a_server() {
+    let mut w = World::with_empty_app(Some(true), Some(true));
+    w.shows_app(false, 8);
+    w.run(secs(30));
+    w.shows_app(false, 0);
+    assert_eq!(w.engine.fitness(), Health::Unhealthy("backend app has no server at all".into()));
+    w.shows_app(true, 0);
+    assert_eq!(w.engine.fitness(), Health::Healthy);
+}
+
+#[test]
+fn an_old_rejection_moves_nobody() {
+    let mut w = World::with_empty_app(Some(false), Some(false));
+    w.shows_app(false, 8);
+    w.run(secs(16));
+    w.app_works_on("c", Some(true));
+    w.run(secs(5));
+    assert_eq!(w.transfers(), []);
+}

@@ -1,0 +1,64 @@
+//! Finds the limits at which HAProxy delays clients.
+
+use std::collections::BTreeSet;
+
+use super::stat::{Info, Proxy, Usage};
+use vipd_model::NoSlot;
+
+/// A limit counts as reached when its usage is at least this percentage. The value is below 100 because even a full
+/// HAProxy briefly has a free slot whenever a client disconnects.
+const REACHED_PERCENT: u64 = 95;
+
+/// The fields of `show info` with the usage and the limit, and the name of the setting.
+const GLOBAL_LIMITS: [[&str; 3]; 2] =
+    [["CurrConns", "Maxconn", "maxconn"], ["CurrSslConns", "MaxSslConns", "maxsslconn"]];
+const GLOBAL_RATES: [[&str; 3]; 3] = [
+    ["ConnRate", "ConnRateLimit", "maxconnrate"],
+    ["SessRate", "SessRateLimit", "maxsessrate"],
+    ["SslRate", "SslRateLimit", "maxsslrate"],
+];
+
+/// The reason why HAProxy is delaying clients. The string names the HAProxy limit that has been reached.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Load {
+    /// HAProxy or a frontend has reached its `maxconn`.
+    Full(String),
+    /// A rate limit or a backend's queue delays clients. In some deployments this is normal.
+    Throttled(String),
+}
+
+/// Describes the first limit that is reached.
+pub(super) fn load(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<Load> {
+    let frontend = |usage: fn(&Proxy<'_>) -> Usage, setting| {
+        let mut frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
+        let (proxy, limit) =
+            frontends.find_map(|proxy| Some((proxy, usage(proxy).reached(REACHED_PERCENT)?)))?;
+        Some(format!("frontend {} has reached its {setting} of {limit}", proxy.shown_name()))
+    };
+    let queue = || {
+        let backend = proxies.iter().find(|proxy| proxy.queued > 0)?;
+        Some(format!("the servers of backend {} have reached their maxconn", backend.shown_name()))
+    };
+    let full =
+        global(info, &GLOBAL_LIMITS, REACHED_PERCENT).or_else(|| frontend(|proxy| proxy.sessions, "maxconn"));
+    let throttled = || {
+        global(info, &GLOBAL_RATES, REACHED_PERCENT)
+            .or_else(|| frontend(|proxy| proxy.rate, "rate-limit"))
+            .or_else(queue)
+    };
+    full.map(Load::Full).or_else(|| throttled().map(Load::Throttled))
+}
+
+/// The limits on connections that are used up completely.
+pub(super) fn used_up(info: &Info<'_>, proxies: &[Proxy<'_>]) -> BTreeSet<NoSlot> {
+    let full = proxies.iter().filter(|proxy| proxy.is_frontend && proxy.sessions.reached(100).is_some());
+    let frontends = full.map(|proxy| NoSlot::Frontend(proxy.name.to_owned()));
+    frontends.chain(global(info, &GLOBAL_LIMITS, 100).map(|_| NoSlot::Anywhere)).collect()
+}
+
+fn global(info: &Info<'_>, limits: &[[&str; 3]], percent: u64) -> Option<String> {
+    limits.iter().find_map(|[used, limit, setting]| {
+        let limit = Usage { used: info.number(used), limit: info.number(limit) }.reached(percent)?;
+        Some(format!("it has reached its global {setting} of {limit}"))
+    })
+}

@@ -1,0 +1,205 @@
+use super::*;
+
+fn reader() -> Reader {
+    Reader::new(["shop", "mail", "typo"].map(String::from).into())
+}
+
+impl Reader {
+    /// `servers` has the columns of [`Server::COLUMNS`].
+    fn sees(&mut self, now: Instant, info: &str, rows: &[&str], servers: &[&str]) -> Reading {
+        let answer =
+            format!("Name: HAProxy\n{info}\n\n# {},\n{}\n\n", Proxy::COLUMNS.join(","), rows.join("\n"));
+        let table = format!("# {}\n{}\n\n", Server::COLUMNS.join(","), servers.join("\n"));
+        let (info, proxies) = stat::split(&answer).unwrap();
+        let servers = stat::servers(&table).filter(|_| self.needs_servers(&info, &proxies));
+        self.interpret(now, &info, proxies, servers.as_deref()).unwrap()
+    }
+}
+
+fn reading(info: &str, rows: &[&str]) -> Reading {
+    reader().sees(Instant::now(), info, rows, &[])
+}
+
+/// The proxies of a process that has run for a long time.
+fn with_servers(rows: &[&str], servers: &[&str]) -> ProxiesDown {
+    reader().sees(Instant::now(), "Uptime_sec: 999", rows, servers).down
+}
+
+#[test]
+fn a_reached_limit_is_named() {
+    let open = "web,FRONTEND,OPEN,3,100,0,0,,,";
+    let full = |why: &str| Some(Load::Full(why.to_owned()));
+    let throttled = |why: &str| Some(Load::Throttled(why.to_owned()));
+    for (info, row, load) in [
+        ("Maxconn: 100\nCurrConns: 94", open, None),
+        ("Maxconn: 100\nCurrConns: 95", open, full("it has reached its global maxconn of 100")),
+        ("Maxconn: 100", "web,FRONTEND,OPEN,5,5,0,0,,,", full("frontend web has reached its maxconn of 5")),
+        ("ConnRate: 9\nConnRateLimit: 9", open, throttled("it has reached its global maxconnrate of 9")),
+        ("Pid: 1", "web,FRONTEND,OPEN,1,5,9,9,,,", throttled("frontend web has reached its rate-limit of 9")),
+        (
+            "Pid: 1",
+            "app,BACKEND,UP,9,1,0,,2,1,0",
+            throttled("the servers of backend app have reached their maxconn"),
+        ),
+        // A backend's `slim` is its `fullconn`, which limits nothing.
+        ("Pid: 1", "app,BACKEND,UP,9,1,0,,0,1,0", None),
+    ] {
+        assert_eq!(reading(info, &[row]).load, load, "{info}, {row}");
+    }
+}
+
+#[test]
+fn proxies_that_are_down_are_counted() {
+    let (open, paused) = ("web,FRONTEND,OPEN,0,9,0,0,,,", "api,FRONTEND,PAUSED,0,9,0,0,,,");
+    let (up, empty) = ("app,BACKEND,UP,0,1,0,,0,0,1", "db,BACKEND,DOWN,0,1,0,,0,0,0");
+    let statistics = "stats,BACKEND,UP,0,1,0,,0,0,0";
+    for (rows, count, is_total, has_server, why) in [
+        (&[open, statistics][..], 0, false, None, ""),
+        (&[open, paused, up], 1, false, Some(true), "frontend api is disabled"),
+        (&[paused, up], 1, true, Some(true), "frontend api is disabled"),
+        (&[open, up, empty], 1, false, Some(true), "backend db has no server"),
+        (&[open, statistics, empty], 1, true, Some(false), "backend db has no server"),
+    ] {
+        let down = reading("Pid: 1", rows).down;
+        let found = (down.count, down.is_total, down.backends.has_server, down.why.as_str());
+        assert_eq!(found, (count, is_total, has_server, why), "{rows:?}");
+    }
+    assert!(reading("Pid: 1", &[empty; 500]).down.why.ends_with("and 497 more are down"));
+}
+
+#[test]
+fn only_a_used_up_limit_leaves_no_slot() {
+    let no_slot = |info, row| Vec::from_iter(reading(info, &[row]).no_slot);
+    let (open, full) = ("web,FRONTEND,OPEN,99,100,0,0,,,", "web,FRONTEND,OPEN,100,100,0,0,,,");
+    assert_eq!(no_slot("Maxconn: 100\nCurrConns: 99", open), []);
+    assert_eq!(no_slot("Maxconn: 100\nCurrConns: 100", open), [NoSlot::Anywhere]);
+    assert_eq!(no_slot("Maxconn: 900\nCurrConns: 100", full), [NoSlot::Frontend("web".into())]);
+}
+
+#[test]
+fn counters_are_kept_of_backends_that_are_down_or_required() {
+    let rows = [
+        "db,BACKEND,DOWN,0,1,0,,0,0,0,5,6",
+        "shop,BACKEND,UP,0,1,0,,2,1,0,7,9",
+        "api,BACKEND,UP,0,1,0,,0,1,0,7,9",
+    ];
+    let db = Counters { requests: 6, turned_away: 5, has_queue: false };
+    let shop = Counters { requests: 9, turned_away: 7, has_queue: true };
+    assert_eq!(with_servers(&rows, &[]).counters, [("db".to_owned(), db), ("shop".to_owned(), shop)].into());
+}
+
+#[test]
+fn an_unpublished_backend_never_works() {
+    let rows = ["db,BACKEND,DOWN (UNPUB),0,1,0,,0,0,0", "shop,BACKEND,UP (UNPUB),0,1,0,,0,1,0"];
+    let down = with_servers(&rows, &["db,DOWN,0,L4CON", "shop,UP,0,L4OK"]);
+    assert_eq!(down.why, "backend shop is unpublished, backend db is unpublished");
+    assert_eq!((down.count, down.is_total, down.are_all_servers_down), (2, true, true));
+    assert_eq!((Vec::from_iter(down.backends.unpublished), down.backends.up.len()), (vec!["shop".into()], 0));
+}
+
+#[test]
+fn only_a_working_backend_counts_as_empty() {
+    let has_servers = |rows: &[&str]| with_servers(rows, &[]).backends.has_servers.get("shop").copied();
+    let (empty, disabled) = ("shop,BACKEND,UP,0,1,0,,0,0,0", "shop,FRONTEND,PAUSED,0,9,0,0,,,");
+    assert_eq!(has_servers(&[empty]), Some(false));
+    assert_eq!(has_servers(&["shop,BACKEND,UP,0,1,0,,0,0,1"]), Some(true));
+    assert_eq!(has_servers(&["shop,BACKEND,DOWN,0,1,0,,0,0,0"]), Some(true));
+    assert_eq!(has_servers(&[disabled, empty]), None);
+    assert_eq!(has_servers(&["shop,FRONTEND,OPEN,0,9,0,0,,,"]), None);
+}
+
+#[test]
+fn a_server_of_weight_zero_is_up() {
+    for (status, is_up) in [
+        ("UP", true),
+        ("UP 1/3", true),
+        ("no check", true),
+        ("DOWN 1/2", false),
+        ("MAINT", false),
+        ("DRAIN", false),
+    ] {
+        let down = with_servers(&["shop,BACKEND,DOWN,0,1,0,,0,0,0"], &[&format!("shop,{status},0,")]);
+        assert_eq!(down.are_all_servers_down, !is_up, "{status}");
+    }
+    assert!(!with_servers(&["shop,BACKEND,UP,0,1,0,,0,0,0"], &[]).are_all_servers_down, "it only redirects");
+}
+
+#[test]
+fn only_lost_active_servers_leave_a_backend_on_backups() {
+    let on_backups =
+        |servers: &[&str]| with_servers(&["shop,BACKEND,UP,0,1,0,,0,0,1"], servers).backends.on_backups;
+    assert_eq!(Vec::from_iter(on_backups(&["shop,DOWN,0,L4CON", "shop,UP,1,L4OK"])), ["shop"]);
+    assert!(on_backups(&["shop,UP,1,L4OK", "api,DOWN,0,L4CON"]).is_empty());
+}
+
+#[test]
+fn a_backend_waits_only_for_its_own_servers() {
+    let rows = ["shop,BACKEND,DOWN,0,1,0,,0,0,0", "mail,BACKEND,UP,0,1,0,,0,1,0"];
+    let down =
+        reader().sees(Instant::now(), "Uptime_sec: 1", &rows, &["shop,DOWN,0,L4CON", "mail,UP,0,INI"]).down;
+    assert!(!down.is_total, "mail may work");
+    let Backends { has_server, up, down, missing, .. } = down.backends;
+    assert_eq!((has_server, up.len()), (None, 0));
+    assert_eq!([down, missing].map(Vec::from_iter), [["shop"], ["typo"]]);
+}
+
+#[test]
+fn a_reload_keeps_a_state_until_the_first_check() {
+    let (mut reader, start) = (reader(), Instant::now());
+    let (down, up) = ("shop,BACKEND,DOWN,0,1,0,,0,0,0", "shop,BACKEND,UP,0,1,0,,0,1,0");
+    for (second, row, check, expected) in [
+        (0, down, "L4CON", (1, 0)),
+        (1, up, "INI", (1, 0)),
+        (119, up, "* INI", (1, 0)),
+        (120, up, "INI", (0, 0)),
+        (121, up, "L4OK", (0, 1)),
+        (122, up, "INI", (0, 1)),
+    ] {
+        let (now, server) = (start + Duration::from_secs(second), format!("shop,UP,0,{check}"));
+        let backends = reader.sees(now, "Uptime_sec: 1", &[row], &[&server]).down.backends;
+        assert_eq!((backends.down.len(), backends.up.len()), expected, "second {second}");
+    }
+    reader.on_haproxy_lost();
+    assert!(reader.sees(start, "Uptime_sec: 1", &[up], &["shop,UP,0,INI"]).down.backends.up.is_empty());
+}
+
+#[test]
+fn required_backends_are_sorted_by_their_state() {
+    let rows = [
+        "db,BACKEND,DOWN,0,1,0,,0,0,0",
+        "shop,BACKEND,UP,0,1,0,,0,1,0",
+        "mail,FRONTEND,PAUSED,0,9,0,0,,,",
+        "mail,BACKEND,UP,0,1,0,,0,1,0",
+    ];
+    let ProxiesDown { backends, why, .. } = reading("Pid: 1", &rows).down;
+    let states = [backends.up, backends.down, backends.missing].map(Vec::from_iter);
+    assert_eq!(states, [["shop"], ["mail"], ["typo"]]);
+    assert!(why.starts_with("frontend mail is disabled"), "{why}");
+}
+
+#[test]
+fn the_working_ones_of_several_backends_are_proposed() {
+    let propose = |rows: &[&str]| {
+        let answer = format!("Pid: 1\n\n# {}\n{}\n\n", Proxy::COLUMNS.join(","), rows.join("\n"));
+        let (_, proxies) = stat::split(&answer).unwrap();
+        proposal(&proxies)
+    };
+    let (shop, mail) = ("shop,BACKEND,UP,0,1,0,,0,1,0", "mail,BACKEND,UP,0,1,0,,0,1,0");
+    assert_eq!(propose(&[shop, "stats,BACKEND,UP,0,1,0,,0,0,0"]), None);
+    assert_eq!(propose(&[shop, mail]).unwrap(), ["shop", "mail"]);
+    assert_eq!(propose(&[shop, "db,BACKEND,DOWN,0,1,0,,0,0,0"]).unwrap(), ["shop"]);
+    assert_eq!(propose(&[shop, mail, "mail,FRONTEND,PAUSED,0,9,0,0,,,"]).unwrap(), ["shop"]);
+    assert_eq!(propose(&[shop; 100]).unwrap().len(), REQUIRED_BACKENDS_MAX);
+}
+
+#[test]
+fn truncated_or_stopping_responses_are_ignored() {
+    let answer = format!("Stopping: 0\n\n# {}\nweb,FRONTEND,OPEN\n\n", Proxy::COLUMNS.join(","));
+    let parse = |answer: &str| {
+        let (info, proxies) = stat::split(answer)?;
+        reader().interpret(Instant::now(), &info, proxies, None)
+    };
+    assert!(parse(&answer).is_some());
+    assert!((0..answer.len()).all(|cut| parse(&answer[..cut]).is_none()));
+    assert_eq!(parse(&answer.replace("Stopping: 0", "Stopping: 1")), None);
+}

@@ -1,0 +1,124 @@
+//! vipd judges a real HAProxy by what it does for its clients, whatever state HAProxy reports.
+
+use std::net::TcpStream;
+
+use serde_json::Value;
+
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
+use crate::status::others;
+
+/// The server is HAProxy's own page for health checks.
+const SHOP: &str =
+    "frontend second\n bind *:8443\n default_backend shop\nbackend shop\n server one 127.0.0.1:8404\n";
+
+const DECLARED: [&str; 4] =
+    ["--set", "health.service_ports=[8080,8443]", "--set", r#"health.required_backends=["shop"]"#];
+
+/// Returns the lab and its owner.
+fn start(name: &str, options: &[&str], sections: &str) -> (Lab, String) {
+    let lab = Lab::up_with(name, &[&["--no-vipd"], options, &LONG_CHECK_TIMEOUT[..]].concat());
+    lab.start_with_frontends(sections, |_| {});
+    let owner = lab.steady();
+    (lab, owner)
+}
+
+fn shop_answers(lab: &Lab) -> Result<(), String> {
+    let (code, _) = lab.get("client", &format!("{VIP}:8443"), "/healthz")?;
+    holds(code == 200, || format!("the status is {code}"))
+}
+
+/// Sends requests to the shop until `status` has the verdict `clients` and contains `words`.
+fn await_status(lab: &Lab, member: &str, clients: &str, words: &str) -> Value {
+    until(&format!("status says {clients}, and {words}"), BOUND * 3, || {
+        let _ = shop_answers(lab);
+        let (_, status) = lab.vipctl_json(member, &["status"]);
+        let is_said = status["clients"] == clients && status.to_string().contains(words);
+        holds(is_said, || status.to_string()).map(|()| status)
+    })
+}
+
+#[test]
+fn clients_leave_an_empty_backend_once() {
+    let (lab, first) = start("emptied", &DECLARED, SHOP);
+    lab.ok(&["vipctl", &first, "--", "in-service", "--all", "--wait", "20s"]);
+    until("the shop answers", BOUND, || shop_answers(&lab));
+    let empty = |member: &str| lab.haproxy_command(member, "disable server shop/one; del server shop/one");
+
+    empty(&first);
+    assert!(shop_answers(&lab).is_err(), "the empty backend has to turn its clients away");
+    until("another member serves the shop", BOUND * 3, || shop_answers(&lab));
+    let (code, page) = lab.vipctl_json(&first, &["in-service"]);
+    assert!(code == 4 && page.to_string().contains("backend shop"), "{page}");
+
+    let second = lab.wait_for_takeover_from(&first);
+    others(&first).into_iter().filter(|member| **member != second).for_each(empty);
+    empty(&second);
+    await_status(&lab, &second, "partly-served", "backend shop turns most requests away");
+    lab.client_reaches(&second);
+}
+
+#[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
+fn a_rule_that_rejects_by_nbsrv_hides_no_outage() {
+    let rule = " tcp-request connection reject if { nbsrv(shop) lt 1 }\n default_backend";
+    let (lab, owner) = start("nbsrv", &[], &SHOP.replace(" default_backend", rule));
+    until("the shop answers", BOUND, || shop_answers(&lab));
+    MEMBERS.iter().for_each(|member| lab.haproxy_command(member, "disable server shop/one"));
+    assert!(shop_answers(&lab).is_err());
+    assert_eq!(await_status(&lab, &owner, "unknown", "no server")["outage_suspected"], true);
+}
+
+#[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
+fn backups_and_a_wrong_name_are_warnings() {
+    let names = ["--set", r#"health.required_backends=["shop","shpo"]"#];
+    let (lab, owner) = start("backups", &names, &format!("{SHOP} server spare 127.0.0.1:8404 backup\n"));
+    lab.haproxy_command(&owner, "disable server shop/one");
+    await_status(&lab, &owner, "served", &format!("backend shop on {owner} runs on backup servers alone"));
+    until("the backup answers", BOUND, || shop_answers(&lab));
+    let (_, page) = lab.vipctl_json(&owner, &["doctor"]);
+    assert!(page.to_string().contains("it lacks backend shpo (not in haproxy.cfg)"), "{page}");
+}
+
+#[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
+fn only_a_full_frontend_of_the_service_is_a_harm() {
+    let side = "frontend side\n bind *:8405\n maxconn 1\n timeout http-request 1h\n";
+    let limited = SHOP.replace(" default_backend", " maxconn 1\n timeout http-request 1h\n default_backend");
+    let (lab, owner) = start("side", &DECLARED, &format!("{side}{limited}"));
+    let fill = |port: u16| lab.in_namespace(&owner, || TcpStream::connect(("127.0.0.1", port)).unwrap());
+    let _dashboard = fill(8405);
+    await_status(&lab, &owner, "served", "frontend side has reached its maxconn");
+    // A full frontend of the service would have changed the verdict after four seconds.
+    lab.ok(&["load", "--seconds", "6"]);
+    await_status(&lab, &owner, "served", "frontend side has reached its maxconn");
+    let _client = fill(8443);
+    until("the full service is a harm", BOUND * 2, || {
+        let (_, status) = lab.vipctl_json(&owner, &["status"]);
+        holds(status["clients"] == "partly-served", || status.to_string())
+    });
+}
+
+#[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
+fn the_probes_move_the_clients_while_no_check_can_look() {
+    let blind =
+        ["--no-vipd", "--set", "health.haproxy_socket=/nonexistent/admin.sock", "--set", "health.http="];
+    let lab = Lab::up_with("blind", &[&blind[..], &DECLARED[..2]].concat());
+    lab.start_with_frontends(SHOP, |_| {});
+    let owner = until("a member serves", BOUND * 2, || lab.get("client", &format!("{VIP}:8080"), "/")).1;
+    await_status(&lab, owner.trim(), "unknown", "open_ports\":[8080");
+    lab.ok(&["kill", owner.trim(), "--only", "haproxy"]);
+    until("another member serves", BOUND * 3, || shop_answers(&lab));
+}
+
+#[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
+fn a_listed_table_that_does_not_exist_is_a_warning() {
+    let (lab, owner) =
+        start("gone", &["--set", r#"aws.route_tables=["rtb-0a","rtb-0b","rtb-0c","rtb-0dead"]"#], SHOP);
+    await_status(&lab, &owner, "served", "table-absent");
+    let (_, metrics) = lab.get(&owner, "127.0.0.1:9407", "/metrics").unwrap();
+    let is_paged = metrics.lines().any(|line| line.starts_with("vipd_route_in_sync") && line.ends_with(" 0"));
+    assert!(!is_paged && metrics.contains("\nvipd_route_tables_absent 1"), "{metrics}");
+}

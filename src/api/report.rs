@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use super::words::HealthState;
 use crate::proto;
-use vipd_model::{Backends, Declared, DeclaredPart, Disk, Health, Part, PartState, ProxiesDown};
+use vipd_model::{Backends, Declared, DeclaredPart, Disk, Health, Lack, Part, PartState, ProxiesDown};
 
 /// How many declared ports get an entry of their own. An entry takes ten times the space of a number.
 const PORT_ENTRIES_MAX: usize = 64;
 
 /// See `Declared.revision` in admin.proto.
 const DECLARED_REVISION: u32 = 1;
+
+const EMPTY: PartState = PartState::Lacking(Lack::Empty);
+const MISSING: PartState = PartState::Lacking(Lack::Missing);
 
 /// Converts a `Health` to its wire format: a state and a reason string.
 pub fn health(health: &Health) -> (HealthState, &str) {
@@ -34,9 +37,18 @@ pub fn read_health(member: &proto::Member) -> Health {
 }
 
 pub fn backends(down: &ProxiesDown) -> proto::Backends {
-    let Backends { has_server, up, down: failed, missing, on_backups, .. } = down.backends.clone();
+    let Backends { has_server, up, down: failed, missing, on_backups, are_some_unknown, .. } =
+        down.backends.clone();
     let [up, failed, missing, on_backups] = [up, failed, missing, on_backups].map(Vec::from_iter);
-    proto::Backends { has_server, up, down: failed, missing, on_backups, proxies_down: down.count }
+    proto::Backends {
+        has_server,
+        up,
+        down: failed,
+        missing,
+        on_backups,
+        proxies_down: down.count,
+        some_unknown: are_some_unknown,
+    }
 }
 
 pub fn declared(declared: &Declared) -> proto::Declared {
@@ -47,10 +59,12 @@ pub fn declared(declared: &Declared) -> proto::Declared {
             Part::Vip(vip) => ("vip", vip.to_string()),
             Part::ElasticIps => ("elastic-ips", String::new()),
         };
+        // Version 0.7 would ignore a word that it does not know, and send clients to the empty backend.
+        let state = if entry.state == EMPTY { MISSING } else { entry.state };
         proto::DeclaredPart {
             kind: kind.to_owned(),
             name,
-            state: entry.state.word().to_owned(),
+            state: state.word().to_owned(),
             expected: entry.is_expected,
             has_servers: entry.has_servers,
         }
@@ -88,7 +102,10 @@ pub fn read_declared(member: &proto::Member) -> Declared {
             "elastic-ips" => Part::ElasticIps,
             _ => return None,
         };
-        let state = PartState::of_word(&entry.state);
+        let state = match PartState::of_word(&entry.state) {
+            MISSING if entry.has_servers == Some(false) => EMPTY,
+            state => state,
+        };
         Some(DeclaredPart { part, state, is_expected: entry.expected, has_servers: entry.has_servers })
     };
     let more_ports = list.more_ports.iter().flat_map(|group| {
@@ -135,7 +152,6 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use vipd_model::Lack;
 
     #[test]
     fn a_thousand_ports_fit_into_a_report() {
@@ -143,11 +159,12 @@ mod tests {
             let state = if port == 999 { PartState::Lacking(Lack::Unbound) } else { PartState::Served };
             DeclaredPart { is_expected: port > 5, ..DeclaredPart::new(Part::Port(port), state) }
         };
-        let backend = DeclaredPart::new(Part::Backend("shop".into()), PartState::Served);
+        let backend = DeclaredPart::new(Part::Backend("shop".into()), EMPTY);
         let list: Declared =
             (1..=1000).map(port).chain([DeclaredPart { has_servers: Some(false), ..backend }]).collect();
         let report = proto::Member { declared: Some(declared(&list)), ..proto::Member::default() };
         assert_eq!(read_declared(&report), list);
+        assert_eq!(declared(&list).parts.last().unwrap().state, "missing", "version 0.7 knows that word");
         assert!(report.encoded_len() < 4096, "{}", report.encoded_len());
     }
 }

@@ -143,9 +143,21 @@ fn is_new(info: &Info<'_>) -> bool {
 
 /// The backends of a new process that may still be waiting for the first check of a server.
 fn unchecked<'a>(proxies: &[Proxy<'a>], servers: Option<&[Server<'a>]>) -> BTreeSet<&'a str> {
-    match servers {
-        Some(servers) => servers.iter().filter(|one| one.is_unchecked).map(|one| one.backend).collect(),
-        None => proxies.iter().filter(|proxy| proxy.has_servers).map(|proxy| proxy.name).collect(),
+    let Some(servers) = servers else {
+        return proxies.iter().filter(|proxy| proxy.has_servers).map(|proxy| proxy.name).collect();
+    };
+    let mut waiting = BTreeSet::new();
+    // A server that tracks another one waits for that one's check, which may again be another server's.
+    loop {
+        let before = waiting.len();
+        for server in servers {
+            if server.is_unchecked || server.tracked.is_some_and(|other| waiting.contains(&other)) {
+                waiting.insert((server.backend, server.name));
+            }
+        }
+        if waiting.len() == before {
+            return waiting.into_iter().map(|(backend, _)| backend).collect();
+        }
     }
 }
 
@@ -196,7 +208,8 @@ impl Table<'_> {
 
     fn backends(&self) -> Backends {
         let has_server = has_server(self.proxies).filter(|works| *works || self.unknown.is_empty());
-        let mut backends = Backends { has_server, ..Backends::default() };
+        let mut backends =
+            Backends { has_server, are_some_unknown: !self.unknown.is_empty(), ..Backends::default() };
         for name in self.required {
             // A `listen` section has two rows, and is down if either is.
             let rows = || self.proxies.iter().filter(|proxy| proxy.name == name);

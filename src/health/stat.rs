@@ -119,6 +119,9 @@ impl<'a> Proxy<'a> {
 
 pub(super) struct Server<'a> {
     pub backend: &'a str,
+    pub name: &'a str,
+    /// The backend and the name of the server whose state this one follows (`track`).
+    pub tracked: Option<(&'a str, &'a str)>,
     /// A server of weight 0 is up too, although its backend may count as down.
     pub is_up: bool,
     pub is_backup: bool,
@@ -127,11 +130,14 @@ pub(super) struct Server<'a> {
 }
 
 impl<'a> Server<'a> {
-    pub(super) const COLUMNS: [&'static str; 4] = ["pxname", "status", "bck", "check_status"];
+    pub(super) const COLUMNS: [&'static str; 6] =
+        ["pxname", "status", "bck", "check_status", "svname", "tracked"];
 
-    fn of_row([backend, status, backup, check]: [&'a str; 4]) -> Self {
+    fn of_row([backend, status, backup, check, name, tracked]: [&'a str; 6]) -> Self {
         Self {
             backend,
+            name,
+            tracked: tracked.split_once('/'),
             is_up: status.starts_with("UP") || status == "no check",
             is_backup: backup == "1",
             // The asterisk marks a check that is running.

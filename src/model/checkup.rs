@@ -98,6 +98,8 @@ pub struct Backends {
     /// Whether any backend has a working server. `None` if no backend has servers at all, or if only the first checks of a new
     /// process can tell.
     pub has_server: Option<bool>,
+    /// True if some backend has no state yet, so that [`ProxiesDown::count`] may be too low.
+    pub are_some_unknown: bool,
     /// The names in `health.required_backends`, by their state. HAProxy has no backend or frontend of a `missing` name. A backend
     /// that waits for the first checks of its servers is in no set.
     pub up: BTreeSet<String>,

@@ -280,10 +280,13 @@ impl Engine {
         self.reachability.verdict()
     }
 
-    /// Returns true if HAProxy's socket is gone although the probes reach its ports. The member stays unhealthy, because
+    /// Returns true if HAProxy's socket is gone although the probes still reach all its ports. The member stays unhealthy, because
     /// another program may have those ports. Only `status` and the metrics read this.
     pub fn has_socket_moved(&self) -> bool {
-        self.checkup.has_only_lost_socket && self.reachability.has_open_port()
+        let reports = self.peers.values().filter(|report| report.reachable);
+        let mut probed = reports.filter_map(|report| report.contacts.get(&self.settings.me));
+        self.checkup.has_only_lost_socket
+            && probed.any(|contact| contact.ports.is_any_open() && contact.ports.closed.is_empty())
     }
 
     /// Returns why clients cannot reach this member. Returns `None` unless the verdict is `Unreachable`, which moves

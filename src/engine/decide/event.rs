@@ -126,6 +126,8 @@ pub struct Peer {
     pub serves_some: bool,
     /// How many of the peer's HAProxy frontends and backends are down; `None` if the peer does not monitor them.
     pub proxies_down: Option<u32>,
+    /// True if `proxies_down` may be too low, because HAProxy has not checked all its servers yet.
+    pub has_unknown_backends: bool,
     /// True if the peer's HAProxy has no open frontend or no backend server.
     pub are_all_proxies_down: bool,
     /// Whether any of the peer's backends has a working server. See [`vipd_model::Backends::has_server`].

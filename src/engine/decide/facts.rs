@@ -105,6 +105,7 @@ impl Engine {
             notice: self.host_notice(),
             failure_spread: self.checkup.spread,
             proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
+            has_unknown_backends: self.checkup.proxies_down.iter().any(|down| down.backends.are_some_unknown),
             are_all_proxies_down: self.checkup.proxies_down.as_ref().is_some_and(|down| down.is_total),
             has_server: self.checkup.proxies_down.as_ref().and_then(|down| down.backends.has_server),
             declared: self.declared.clone(),

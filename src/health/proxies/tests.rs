@@ -144,6 +144,20 @@ fn a_backend_waits_only_for_its_own_servers() {
 }
 
 #[test]
+fn a_tracking_server_waits_for_the_tracked_one() {
+    for (check, is_known) in [("INI", false), ("L4OK", true)] {
+        let checked = format!("checks,UP,0,{check},one,");
+        let servers = ["shop,UP,0,,one,relay/one", "relay,UP,0,,one,checks/one", &checked];
+        let down =
+            reader().sees(Instant::now(), "Uptime_sec: 1", &["shop,BACKEND,UP,0,1,0,,0,1,0"], &servers).down;
+        assert_eq!(
+            (down.backends.up.contains("shop"), down.backends.are_some_unknown),
+            (is_known, !is_known)
+        );
+    }
+}
+
+#[test]
 fn a_reload_keeps_a_state_until_the_first_check() {
     let (mut reader, start) = (reader(), Instant::now());
     let (down, up) = ("shop,BACKEND,DOWN,0,1,0,,0,0,0", "shop,BACKEND,UP,0,1,0,,0,1,0");

@@ -280,3 +280,17 @@ fn widening_a_bind_passes_the_gate() {
     }
     assert_eq!(w.gate(), "");
 }
+
+#[test]
+fn an_incomplete_count_of_proxies_holds_no_drain() {
+    for are_some_unknown in [false, true] {
+        let mut w = World::steady();
+        let backends = Backends { are_some_unknown, ..Backends::default() };
+        let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
+        w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+        w.peer("b", |peer| peer.proxies_down = Some(1));
+        w.ask(1, Some("b"), TransferMode::Do);
+        w.run(ms(100));
+        assert_eq!(w.transfers() == [B], are_some_unknown);
+    }
+}

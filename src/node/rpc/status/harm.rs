@@ -54,7 +54,9 @@ fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Op
             .then(|| (Impact::Partial, "where new clients wait".to_owned()))?,
         Kind::ProxiesDown => failing_backend(member)?,
         Kind::PortUnbound => lost_part(member, vip, &[Lack::Unbound, Lack::BoundElsewhere])?,
-        Kind::BackendUnchecked => lost_part(member, vip, &[Lack::Missing, Lack::Empty])?,
+        Kind::BackendUnchecked => {
+            lost_servers(member).or_else(|| lost_part(member, vip, &[Lack::Missing]))?
+        }
         // These decide whether a member serves at all, which is the engine's `Verdict`.
         Kind::PortClosed
         | Kind::ProbesFail
@@ -130,6 +132,14 @@ fn failing_backend(member: &proto::Member) -> Option<(Impact, String)> {
     } else {
         Some((Impact::Partial, format!("where requests for {} fail", truncate(&backends))))
     }
+}
+
+/// An empty backend that turns nobody away may only redirect. But if no other backend has a server either, a rule probably
+/// rejects the clients before they reach it.
+fn lost_servers(member: &proto::Member) -> Option<(Impact, String)> {
+    let is_emptied = read_declared(member).lost().any(|entry| entry.state == PartState::Lacking(Lack::Empty));
+    let has_server = member.backends.iter().any(|backends| backends.has_server == Some(true));
+    (is_emptied && !has_server).then(|| (Impact::Suspected, "where no backend has a server".to_owned()))
 }
 
 /// Considers only the parts that the cluster used to serve, and that `member` lacks for one of the `reasons`.

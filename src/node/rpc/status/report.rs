@@ -248,6 +248,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         has_addresses: member.vip_local || member.has_other_vips,
         serves_some: member.serves_some_vips,
         proxies_down: read_proxies_down(member),
+        has_unknown_backends: member.backends.iter().any(|backends| backends.some_unknown),
         has_server: member.backends.as_ref().and_then(|backends| backends.has_server),
         declared: read_declared(member),
         fails_clients: read_rejections(member).failing_backends > 0

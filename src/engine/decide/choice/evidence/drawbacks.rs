@@ -142,7 +142,8 @@ impl Members<'_> {
             are_all_proxies_down: report.is_some_and(|report| report.are_all_proxies_down),
             is_reached,
             is_full: report.is_some_and(|report| report.is_full),
-            proxies_down: report.and_then(|report| report.proxies_down),
+            proxies_down: report
+                .and_then(|report| report.proxies_down.filter(|_| !report.has_unknown_backends)),
             serves: member.service() <= Service::Unknown,
         }
     }

@@ -133,11 +133,15 @@ fn a_lost_socket_is_no_outage_while_the_ports_answer() {
         has_only_lost_socket: true,
         ..Health::Unhealthy("no socket".into()).into()
     }));
-    for (open_ports, clients, remedy) in
-        [(vec![443], "unknown", "health.haproxy_socket"), (vec![], "not-served", "systemctl restart haproxy")]
+    for (closed_ports, clients, remedy) in
+        [(vec![], "unknown", "health.haproxy_socket"), (vec![80], "not-served", "systemctl restart haproxy")]
     {
-        let contacts =
-            vec![proto::Contact { member: "az-a".into(), open_ports, ..proto::Contact::default() }];
+        let contacts = vec![proto::Contact {
+            member: "az-a".into(),
+            open_ports: vec![443],
+            closed_ports,
+            ..proto::Contact::default()
+        }];
         for name in ["az-b", "az-c"] {
             let report =
                 proto::Member { health: "unhealthy".into(), contacts: contacts.clone(), ..standby(name) };
@@ -161,12 +165,24 @@ fn a_blocker_hides_a_lost_port_only_at_its_own_address() {
 }
 
 #[test]
+fn an_idle_empty_backend_pages_only_without_any_server() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0b")]);
+    for (has_server, clients) in [(Some(true), "served"), (None, "unknown")] {
+        let declared = declared(&[("backend", "app", "empty")], true);
+        let backends = Some(proto::Backends { has_server, ..proto::Backends::default() });
+        scene
+            .receive_report("az-b", proto::Member { declared, backends, vip_local: true, ..standby("az-b") });
+        let status = scene.view().status();
+        assert_eq!((status.clients.as_str(), status.outage_suspected), (clients, has_server.is_none()));
+    }
+}
+
+#[test]
 fn only_a_lost_part_changes_the_verdict() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0b")]);
-    for (kind, name, state) in
-        [("port", "443", "unbound"), ("backend", "app", "missing"), ("backend", "app", "empty")]
-    {
+    for (kind, name, state) in [("port", "443", "unbound"), ("backend", "app", "missing")] {
         for (expected, clients) in [(false, "served"), (true, "partly-served")] {
             let declared = declared(&[(kind, name, state)], expected);
             scene.receive_report("az-b", proto::Member { declared, vip_local: true, ..standby("az-b") });

@@ -59,6 +59,8 @@ pub struct Task<P> {
 struct Port {
     has_answered: bool,
     misses: u32,
+    /// The latest probe has failed without a timeout.
+    is_refused: bool,
     /// When the newest probe began.
     asked: Option<Time>,
     is_in_flight: bool,
@@ -163,12 +165,17 @@ impl<P: Prober> Task<P> {
                     next = next.into_iter().chain(port.due(*is_urgent, is_expected)).min();
                 }
             }
-            self.change_view(|view| view.ports = found);
+            let refused =
+                ports.iter().filter(|(key, port)| is_listed(key) && port.has_answered && port.is_refused);
+            let refusing = refused.map(|((name, _), _)| name.clone()).collect();
+            self.change_view(|view| (view.ports, view.refusing) = (found, refusing));
             let is_outdated =
                 |plan: &ProbePlan| plan.targets != targets || plan.expected_ports != expected_ports;
             tokio::select! {
                 biased;
-                Some((key, is_open)) = probes.next() => if let Some(port) = ports.get_mut(&key) {
+                Some((key, outcome)) = probes.next() => if let Some(port) = ports.get_mut(&key) {
+                    let is_open = outcome == Some(true);
+                    port.is_refused = outcome == Some(false);
                     port.misses = if is_open { 0 } else { port.misses.saturating_add(1) };
                     (port.has_answered, port.is_in_flight) = (port.has_answered || is_open, false);
                 },
@@ -177,11 +184,9 @@ impl<P: Prober> Task<P> {
         }
     }
 
-    async fn probe(&self, name: Name, address: SocketAddr) -> ((Name, SocketAddr), bool) {
-        (
-            (name, address),
-            runtime::timeout(PORT_PROBE_TIMEOUT, self.prober.is_open(address)).await.unwrap_or(false),
-        )
+    /// Returns whether the port is open, or `None` if there is no response.
+    async fn probe(&self, name: Name, address: SocketAddr) -> ((Name, SocketAddr), Option<bool>) {
+        ((name, address), runtime::timeout(PORT_PROBE_TIMEOUT, self.prober.is_open(address)).await.ok())
     }
 
     /// Asks the HAProxy of each unattended member once a second, and again at once after its first stall.

@@ -199,6 +199,10 @@ const _: () = {
 
 // Elastic IPs
 
+/// For this long after a member is declared lost, its silence alone resets no connection and moves no Elastic IP. Its machine
+/// may only have paused, as in a live migration, and neither step can be undone. Routes do not wait.
+pub const SILENCE_GRACE: Duration = Duration::from_secs(2);
+
 /// How long a member keeps an Elastic IP if its vipd is silent but its HAProxy still answers. There is a limit
 /// because no health check runs meanwhile. The limit is long enough for a restart that takes 30 s.
 pub(super) const UNATTENDED_LIMIT: Duration = Duration::from_secs(35);
@@ -399,16 +403,13 @@ pub(super) const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) const PROBE_LATE: Duration = Duration::from_millis(50);
 
 /// The tunnel to a member counts as broken once there has been no response for `PROBE_TIMEOUT` and at least
-/// `PROBE_MISSES` probes have gone unanswered.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// `PROBE_MISSES` probes have gone unanswered. A silence may begin a whole interval after the last response.
+pub(super) const PROBE_TIMEOUT: Duration =
+    SILENCE_GRACE.saturating_add(PROBE_INTERVAL).saturating_sub(PROBE_LATE);
 pub(super) const PROBE_MISSES: u32 = 3;
 
 /// Replaces [`PROBE_TIMEOUT`] for a member that has never answered. It may still be starting.
 pub(super) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// After a failover, the previous owner's kernel must answer a probe within this time. Otherwise its host counts as
-/// dead, and its clients' connections are reset.
-pub(super) const FAILOVER_PROBE_WAIT: Duration = Duration::from_millis(250);
 
 /// How long a former owner keeps its connections after its HAProxy has stopped responding. HAProxy may only have
 /// stalled, since half a second is enough to fail the health check. Waiting is safer than closing the connections,

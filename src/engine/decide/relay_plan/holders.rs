@@ -5,7 +5,7 @@
 
 use super::{Probed, Relay, Situation};
 use crate::decide::Peer;
-use crate::decide::timing::{CUT_OFF_GRACE, FAILOVER_PROBE_WAIT};
+use crate::decide::timing::{CUT_OFF_GRACE, SILENCE_GRACE};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Time};
 
@@ -40,7 +40,7 @@ impl Relay {
             return has_address;
         }
         let is_lost = self.failed_while_routed(s, name, probed).is_some_and(|failed| {
-            (state.is_none() || probed.heard < failed) && probed.asked >= failed + FAILOVER_PROBE_WAIT
+            (state.is_none() || probed.heard < failed) && probed.asked >= failed + SILENCE_GRACE
         });
         has_address && !is_lost && !probed.is_silent()
     }
@@ -54,7 +54,7 @@ impl Relay {
     }
 
     /// Returns when `name` was declared lost, if it had a route when it fell silent. Its clients are waiting for their
-    /// resets, so its kernel gets only `FAILOVER_PROBE_WAIT` to answer. Any other member gets the probes' full timeout.
+    /// resets, so its kernel gets only `SILENCE_GRACE` to answer. Any other member gets the probes' full timeout.
     fn failed_while_routed(&self, s: &Situation<'_>, name: &Name, probed: &Probed) -> Option<Time> {
         if !s.ledger.assignment.is_zonal {
             return self

@@ -49,17 +49,19 @@ pub struct RelayPlan {
 }
 
 impl RelayPlan {
-    /// Returns how often `host` should probe the other members. It probes faster in two cases, in which a stale result
+    /// Returns how often `host` should probe the other members. It probes faster in three cases, in which a stale result
     /// could harm clients:
     ///
     /// - The host tries several members in turn to find the one that holds a connection. A packet that is sent to a
     ///   dead member never reaches the remaining ones.
+    /// - A member that may have open connections has stopped responding. If it is lost, its clients wait for their resets.
     /// - A member is silent. It may come back and accept connections, and the host will not search it for those
     ///   connections until a probe succeeds.
     pub fn probe_interval(&self, host: &Name, view: &RelayView) -> Duration {
         let other_holders = self.directions.holders.iter().filter(|holder| *holder != host).count();
         let asks_several = self.directions.is_searching(host) && other_holders > 1;
-        if asks_several || view.probed.values().any(Probed::is_silent) {
+        let misses_holder = self.directions.holders.iter().any(|holder| view.may_be_lost(holder));
+        if asks_several || misses_holder || view.probed.values().any(Probed::is_silent) {
             FAST_PROBE_INTERVAL
         } else {
             PROBE_INTERVAL

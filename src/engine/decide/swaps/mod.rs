@@ -12,10 +12,10 @@ pub(super) mod record;
 pub(super) mod refusals;
 pub(super) mod rewrites;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use self::budget::Budget;
+use self::budget::Budgets;
 use self::record::{CONTENDED_FROM, EndedCall, Progress, RouteRecord};
 use self::rewrites::RewriteBackoff;
 use super::timing::{READ_LAG, READ_WAIT};
@@ -33,8 +33,8 @@ pub(super) struct Swaps {
     /// When the latest intent was proposed. The claim counts as the first intent.
     proposed_at: Time,
     /// Swaps that are waiting to be sent. Their intent is already committed.
-    queue: VecDeque<Swap>,
-    budget: Budget,
+    queue: Vec<Swap>,
+    budgets: Budgets,
     rewrites: RewriteBackoff,
     /// When EC2 last accepted a swap while more swaps were queued behind the rate limit.
     advanced_at: Option<Time>,
@@ -64,8 +64,8 @@ impl Swaps {
             records: BTreeMap::new(),
             intent: None,
             proposed_at: now,
-            queue: VecDeque::new(),
-            budget: Budget::full(now),
+            queue: Vec::new(),
+            budgets: Budgets::default(),
             rewrites: RewriteBackoff::default(),
             advanced_at: None,
             follows_recent_move: follows_recent_move.then_some(now),
@@ -126,16 +126,15 @@ impl Swaps {
         self.intent = None;
     }
 
-    /// Takes as many swaps from the queue as EC2's budget allows. They count as in flight from now on.
+    /// Takes as many swaps from the queue as EC2's budgets allow. They count as in flight from now on.
     pub(super) fn send(&mut self, now: Time, unsettled: &Unsettled) -> Vec<Swap> {
         // Drop queued swaps that no longer have an intent in the ledger. That happens if a delayed log entry records an
         // outcome for the route. The next read shows whether the swap is still needed.
         self.queue.retain(|swap| unsettled.contains_key(&swap.route) || mutant::on(Mutant::StillIntended));
-        let mut sent = Vec::new();
-        while let Some(swap) = self.queue.pop_front_if(|_| self.budget.take(now)) {
-            self.rewrites.wrote(&swap, now);
+        let sent: Vec<Swap> = self.queue.extract_if(.., |swap| self.budgets.take(swap.verb, now)).collect();
+        for swap in &sent {
+            self.rewrites.wrote(swap, now);
             self.record_mut(&swap.route).on_sent();
-            sent.push(swap);
         }
         sent
     }
@@ -254,12 +253,12 @@ impl Swaps {
     }
 
     /// Returns true if the swap of `route` may be proposed while other swaps are under way. An urgent route may
-    /// overtake the swap of any other route. A route table entry may also overtake Elastic IP associations, because
-    /// those can take seconds.
+    /// overtake the swap of any other route. Routes and associations never wait for each other: an association can take
+    /// seconds, and many routes can take a minute.
     fn may_overtake(&self, route: &RouteKey) -> bool {
-        let is_only_associating = || self.is_associating() && self.under_way().all(RouteKey::is_elastic);
+        let is_alone_of_its_kind = || self.under_way().all(|other| other.is_elastic() != route.is_elastic());
         self.intent.is_none()
-            && (self.record(route).is_urgent() || (!route.is_elastic() && is_only_associating()))
+            && (self.record(route).is_urgent() || is_alone_of_its_kind())
             && self.under_way().all(|other| other != route)
     }
 

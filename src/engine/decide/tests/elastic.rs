@@ -202,7 +202,7 @@ fn a_silent_member_keeps_its_elastic_ip_briefly() {
 #[test]
 fn an_elastic_ip_leaves_a_stalled_host() {
     let mut w = served_by_b(|peer| peer.reachable = false);
-    w.run(secs(1));
+    w.run(secs(2));
     assert_eq!((w.associations(), w.engine.probe_plan().unattended), (0, [name("b")].into()));
     w.event(Event::Probed(ProbeView {
         haproxy_answers: [(name("b"), false)].into(),
@@ -212,6 +212,82 @@ fn an_elastic_ip_leaves_a_stalled_host() {
     assert_eq!(w.associations(), 1);
     w.run(secs(1));
     assert_eq!(w.engine.probe_plan().unattended, [].into(), "b has no Elastic IP any more");
+}
+
+#[test]
+fn only_silence_waits_for_the_grace() {
+    let refuse: fn(&mut World) = |w| {
+        w.event(Event::Probed(ProbeView {
+            refusing: [name("b")].into(),
+            ..w.engine.contacts.view().clone()
+        }));
+    };
+    let exit: fn(&mut World) = |w| b_reports(w, |peer| (peer.reachable, peer.has_exited) = (false, true));
+    let drain: fn(&mut World) = |w| drop(w.apply(Term(2), &Command::Drain { member: name("b") }));
+    for (case, (news, waits)) in
+        [(refuse, false), (exit, false), (drain, false), (|_| {}, true)].into_iter().enumerate()
+    {
+        let mut w = served_by_b(|peer| peer.quarantined = true);
+        b_reports(&mut w, |peer| peer.reachable = false);
+        b_answers(&mut w, false);
+        news(&mut w);
+        w.run(ms(if waits { 1_950 } else { 100 }));
+        assert_eq!(w.associations(), usize::from(!waits), "case {case}");
+        w.run(ms(400));
+        assert_eq!(w.associations(), 1, "case {case}");
+    }
+}
+
+#[test]
+fn a_paused_host_keeps_its_elastic_ip() {
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    b_answers(&mut w, false);
+    b_stalls(&mut w);
+    w.run(ms(1_900));
+    b_answers(&mut w, true);
+    b_reports(&mut w, |peer| peer.quarantined = true);
+    w.run(secs(5));
+    assert_eq!(w.associations(), 0);
+}
+
+/// No call has left for this move. But a read that follows another move closely may be out of date.
+#[test]
+fn a_cancelled_move_repeats_the_association_only_after_another_move() {
+    for follows_move in [false, true] {
+        let mut w = served_by_b(|peer| peer.quarantined = true);
+        if follows_move {
+            w.lead(3);
+            w.run(secs(1));
+        }
+        w.hands.look = false;
+        b_reports(&mut w, |peer| peer.health = Health::Unhealthy("connection refused".into()));
+        w.run(ms(100));
+        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own_allocation())), Some(&name("a")));
+        b_reports(&mut w, |peer| peer.quarantined = true);
+        w.run(ms(100));
+        w.hands.look = true;
+        w.run(secs(5));
+        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own_allocation())), Some(&name("b")));
+        assert_eq!(w.associations(), usize::from(follows_move));
+    }
+}
+
+#[test]
+fn an_association_never_waits_for_routes() {
+    let mut w = World::with(|setup| {
+        setup.tunable.tables = (0..150).map(|number| table(&format!("rtb-{number:x}"))).collect();
+        setup.elastic_ips = vec![own_allocation()];
+    });
+    w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+    w.routes_lead_to("eni-b");
+    w.associate(own_allocation(), "eni-gone", Ipv4Addr::new(10, 0, 2, 11));
+    w.claimed_long_ago_by("b", 1);
+    w.apply(Term(1), &Command::AllUpgraded);
+    w.peer("b", |peer| peer.health = Health::Unhealthy("connection refused".into()));
+    w.lead(2);
+    w.run(secs(2));
+    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }], at("eni-a"));
+    assert!(w.told(is_swap).len() < 100, "the routes are still waiting for their budget");
 }
 
 fn b_stalls(w: &mut World) {

@@ -57,6 +57,8 @@ pub struct MemberState<'a> {
     pub knows_private_ips: bool,
     /// What the local member has observed of this member.
     pub contact: Contact,
+    /// True if the member's kernel refuses the local member's probes, which shows that the host runs.
+    pub refuses_probes: bool,
 }
 
 /// A member's report. The local one is boxed, because a `Peer` is much larger than the rest of a `MemberState`.

@@ -268,6 +268,11 @@ impl Names {
     pub fn are_several(&self) -> bool {
         self.0.len() > 1
     }
+
+    /// Returns true if the list is displayed with "and N more".
+    pub fn are_too_many(&self) -> bool {
+        self.0.len() > NAMED_MAX
+    }
 }
 
 impl fmt::Display for Names {

@@ -13,10 +13,13 @@ use vipd_diagnosis::stopped;
 use crate::client::Client;
 use crate::error::{Error, Kind};
 use crate::render::{self, Column, Tone, Width, clean, tone};
-use crate::{DEFAULT_ENDPOINT, Global, Output};
+use crate::{DEFAULT_ENDPOINT, Global, Output, fold};
 
 /// The configuration file of the vipd that listens on the default endpoint.
 const DEFAULT_CONFIG: &str = "/etc/vipd/vipd.toml";
+
+/// If a member has more similar findings than this, for example one for each VIP, only the first is printed.
+const ALIKE_MAX: usize = 8;
 
 /// Find everything that would make the next failover fail
 ///
@@ -123,6 +126,11 @@ fn together<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<(&'a Finding
     all
 }
 
+/// Returns a key that is equal for findings that say the same of different addresses or route tables.
+fn likeness(f: &Finding) -> impl PartialEq {
+    (&f.check, [&f.finding, &f.why, &f.mend].map(|text| fold::wording(text)))
+}
+
 /// Formats the diagnosis as text. Problems come first, each with an explanation and a fix. If `lists_passed` is set,
 /// the checks that passed follow, one per line.
 fn in_words(diagnosis: &Diagnosis, lists_passed: bool) -> String {
@@ -134,12 +142,18 @@ fn in_words(diagnosis: &Diagnosis, lists_passed: bool) -> String {
     }
     text.push('\n');
     for (level, colour) in [(Level::Fail, Tone::Bad), (Level::Warn, Tone::Warn)] {
-        for (f, who) in together(of_level(diagnosis, level)) {
-            let found = clean(&format!("{who}  {}: {}", f.check, f.finding));
+        let findings = together(of_level(diagnosis, level));
+        for ((f, who), folded) in fold::alike(&findings, ALIKE_MAX, |(f, who)| (who, likeness(f))) {
+            let found = clean(&format!("{who}  {}: {}", f.check, fold::lists(&f.finding)));
             text.push('\n');
             text.push_str(&width.paragraph(&format!("{}  ", tone(colour, level.word())), &found));
             for (label, words) in [("why ", &f.why), ("fix ", &f.mend)] {
                 text.push_str(&width.paragraph(&format!("      {} ", tone(Tone::Dim, label)), &clean(words)));
+            }
+            if !folded.is_empty() {
+                let more = fold::more_like(&f.finding, folded.iter().map(|(f, _)| f.finding.as_str()));
+                let more = format!("{more}; vipctl doctor -o json has the fix for each");
+                text.push_str(&width.paragraph("      ", &tone(Tone::Dim, &more)));
             }
         }
     }
@@ -151,13 +165,19 @@ fn in_words(diagnosis: &Diagnosis, lists_passed: bool) -> String {
         text.push('\n');
         text.push_str(&passed(diagnosis, width));
     }
-    text
+    render::wrap_long_lines(&text)
 }
 
 fn passed(diagnosis: &Diagnosis, width: Width) -> String {
-    let row = |f: &Finding| {
-        vec![tone(Tone::Good, "ok"), render::dash(&f.member), clean(&f.check), clean(&f.finding)]
-    };
+    let findings: Vec<&Finding> = of_level(diagnosis, Level::Ok).collect();
+    let mut rows = Vec::new();
+    for (f, folded) in fold::alike(&findings, ALIKE_MAX, |f| (&f.member, likeness(f))) {
+        let mut found = clean(&fold::lists(&f.finding));
+        if !folded.is_empty() {
+            found.push_str(&format!(" (and {} more like this)", folded.len()));
+        }
+        rows.push(vec![tone(Tone::Good, "ok"), render::dash(&f.member), clean(&f.check), found]);
+    }
     let columns = [Column::left(""), Column::left("MEMBER"), Column::left("CHECK"), Column::left("FINDING")];
-    width.table(&columns, of_level(diagnosis, Level::Ok).map(row).collect())
+    width.table(&columns, rows)
 }

@@ -20,6 +20,7 @@ mod drain;
 mod drill;
 mod duration;
 mod error;
+mod fold;
 mod follow;
 mod history;
 mod iam_policy;

@@ -121,6 +121,22 @@ impl Width {
     }
 }
 
+/// The maximum length of a line of `status` or `doctor`, even in a pipe.
+pub(crate) const LINE_MAX: usize = 500;
+
+/// Wraps the lines of `page` that are longer than [`LINE_MAX`]. The first word of such a line counts as its lead.
+pub(crate) fn wrap_long_lines(page: &str) -> String {
+    let width = Width(Some(LINE_MAX));
+    let wrap = |line: &str| {
+        if width.fits(line) {
+            return format!("{line}\n");
+        }
+        let text = line.trim_start().split_once(' ').map_or(line, |(_, text)| text.trim_start());
+        width.paragraph(line.strip_suffix(text).unwrap_or_default(), text)
+    };
+    page.lines().map(wrap).collect()
+}
+
 /// A column's heading and its alignment.
 pub(crate) struct Column(&'static str, CellAlignment);
 
@@ -400,6 +416,14 @@ mod tests {
         ];
         assert_eq!(paint(&wrapped, ColorChoice::Never).lines().collect::<Vec<_>>(), expected);
         assert_eq!(Width(None).paragraph("next: ", text), format!("next: {text}\n"));
+    }
+
+    #[test]
+    fn a_very_long_line_is_wrapped_in_a_pipe() {
+        let command = format!("  fix  aws{}", " --id rtb-0a".repeat(60));
+        let wrapped = wrap_long_lines(&format!("short \n\n{command}\n"));
+        assert!(wrapped.lines().all(|line| line.len() <= LINE_MAX), "{wrapped}");
+        assert_eq!(wrapped.replace("\\\n       ", ""), format!("short \n\n{command}\n"));
     }
 
     #[test]

@@ -22,7 +22,9 @@ pub(crate) struct Arguments {}
 pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let view = status::look(client, &mut None).await?;
     match output {
-        Output::Table => render::print(&status::route_table(&view.status, &[]))?,
+        Output::Table => {
+            render::print(&(status::route_table(&view.status) + &status::route_errors(&view.status, &[])))?
+        }
         Output::Json => render::print(&render::json(&view.status.vips)?)?,
     }
     Ok(view.finish(output))

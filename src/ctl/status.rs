@@ -1,5 +1,6 @@
 //! Implements `vipctl status`. Other commands reuse its [`View`] to print parts of the status.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use clap::Args;
 use vipd_api::advice::CHANGES_GO_THROUGH_INIT;
 use vipd_api::clients::Clients;
 use vipd_api::problem::{self, Names, Severity, per_resource};
-use vipd_api::proto::{Member, Move, Problem, Route, Status};
+use vipd_api::proto::{Member, Move, Problem, Route, Status, VipRoutes};
 use vipd_api::relay::forwarding;
 use vipd_api::routes::is_zonal;
 use vipd_api::words::{GroupState, HealthState, MemberRole, RouteState};
@@ -16,13 +17,15 @@ use vipd_model::cut;
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
 use crate::render::{self, Column, Tone, Width, clean, dash, tone};
-use crate::{Output, watch};
+use crate::{Output, fold, watch};
 
 /// Show whether clients are served, what is wrong, and what to do
 ///
 /// Each line that begins with ! is one problem, the most urgent first, next: is the step to take, and note: adds a remark. The members,
 /// the routes and the last move follow. Without a majority, the command prints the contacted member's own view and exits
 /// with 3. With -o json, no error message follows that view.
+///
+/// With more than 16 routes, equal routes share a row, and similar problems are counted. vipctl routes and -o json list them all.
 #[derive(Args)]
 #[command(after_help = "\
 The state of the cluster, the first that applies:
@@ -122,11 +125,26 @@ impl View {
 /// When the status lists problems, the reason for the last move is truncated to this many characters.
 const BRIEF_REASON_MAX: usize = 80;
 
+/// The maximum number of rows in the table of routes. A status with more routes than this is folded.
+const ROUTE_ROWS_MAX: usize = 16;
+
+/// A folded status lists up to this many similar problems, because folding them would save no line.
+const ALIKE_MAX: usize = 2;
+
+/// Returns true if the cluster has too many routes to mention each one.
+pub(crate) fn is_large(status: &Status) -> bool {
+    routes(status).count() > ROUTE_ROWS_MAX
+}
+
+fn routes(status: &Status) -> impl Iterator<Item = (&VipRoutes, &Route)> {
+    status.vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)))
+}
+
 /// Renders the whole status as human-readable text.
 pub(crate) fn page(status: &Status) -> String {
     let (width, problems) = (Width::of_stdout(), status.all_problems());
     let mut page = width.paragraph("", &headline(status, width));
-    page.push_str(&problem_lines(&problems, width));
+    page.push_str(&problem_lines(&problems, is_large(status), width));
     if status.set_up_by_init && problems.iter().any(|problem| !problem.remedy.is_empty()) {
         page.push_str(&width.paragraph(&format!("  {} ", tone(Tone::Dim, "note:")), CHANGES_GO_THROUGH_INIT));
     }
@@ -135,7 +153,12 @@ pub(crate) fn page(status: &Status) -> String {
     page.push_str(&policy(status));
     if status.vips.iter().any(|vip| !vip.routes.is_empty()) {
         page.push('\n');
-        page.push_str(&route_table(status, &problems));
+        page.push_str(&if is_large(status) {
+            folded_route_table(status, width)
+        } else {
+            route_table(status)
+        });
+        page.push_str(&route_errors(status, &problems));
     }
     if let Some(last) = &status.last_move {
         // If there are problems, abbreviate the move to leave room for them. `vipctl history` shows it in full.
@@ -149,11 +172,11 @@ pub(crate) fn page(status: &Status) -> String {
             page.push_str(&render::waterfall(last));
         }
     }
-    page
+    render::wrap_long_lines(&page)
 }
 
 /// Renders each problem as a paragraph, followed by its remedy and its remarks. A cause and its advice appear only once.
-fn problem_lines(problems: &[Problem], width: Width) -> String {
+fn problem_lines(problems: &[Problem], folds: bool, width: Width) -> String {
     let mut shown: Vec<(&Problem, String)> = Vec::new();
     for problem in problems {
         if !problem.repeats_cause {
@@ -162,8 +185,10 @@ fn problem_lines(problems: &[Problem], width: Width) -> String {
             shown.push((problem, String::new()));
         }
     }
+    let shown =
+        fold::alike(&shown, if folds { ALIKE_MAX } else { usize::MAX }, |(problem, _)| likeness(problem));
     let mut lines = String::new();
-    for (at, (problem, advice)) in shown.iter().enumerate() {
+    for (at, ((problem, advice), folded)) in shown.iter().enumerate() {
         let mark = match problem.severity() {
             Severity::Error | Severity::Notice => tone(Tone::Warn, "!"),
             Severity::Warning => tone(Tone::Dim, "warning:"),
@@ -173,13 +198,25 @@ fn problem_lines(problems: &[Problem], width: Width) -> String {
         } else {
             problem.statement()
         };
-        lines.push_str(&width.paragraph(&format!("  {mark} "), &clean(&text)));
+        lines.push_str(&width.paragraph(&format!("  {mark} "), &clean(&fold::lists(&text))));
+        if !folded.is_empty() {
+            let more =
+                fold::more_like(&problem.summary, folded.iter().map(|(other, _)| other.summary.as_str()));
+            lines.push_str(&width.paragraph("    ", &tone(Tone::Dim, &more)));
+        }
         // Neighbours share their advice, but the first step has to be on top.
-        if at == 0 || shown.get(at + 1).is_none_or(|(_, next)| next != advice) {
+        if at == 0 || shown.get(at + 1).is_none_or(|((_, next), _)| next != advice) {
             lines.push_str(advice);
         }
     }
     lines
+}
+
+/// Returns a key that is equal for problems that say the same of different routes.
+pub(crate) fn likeness(problem: &Problem) -> impl PartialEq {
+    let cause =
+        if problem.cause.is_empty() { fold::wording(&problem.reason) } else { vec![problem.cause.as_str()] };
+    (&problem.key, &problem.members, fold::wording(&problem.summary), cause)
 }
 
 fn advice_lines(problem: &Problem, width: Width) -> String {
@@ -360,69 +397,104 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
     notes
 }
 
-/// Renders a table with one row per route and per Elastic IP. Route errors are listed below the table, unless
-/// `problems` already reports them.
-pub(crate) fn route_table(status: &Status, problems: &[Problem]) -> String {
-    let mut columns = vec![
-        Column::left("VIP"),
-        Column::left("ROUTE TABLE"),
-        Column::left("TARGET"),
-        Column::left("MEMBER"),
-        Column::left("STATE"),
-        Column::left("IN SYNC"),
-    ];
-    if is_zonal(status) {
-        columns.push(Column::left("ZONE"));
-    }
-    let member_of = |eni: &str| {
-        let member = status.members.iter().find(|m| m.eni == eni && !eni.is_empty());
-        member.map_or("-".into(), |m| clean(&m.name))
-    };
-    let routes = || status.vips.iter().flat_map(|vip| vip.routes.iter().map(move |r| (vip, r)));
-    if routes().next().is_none() {
+/// Renders a table with one row per route and per Elastic IP.
+pub(crate) fn route_table(status: &Status) -> String {
+    if routes(status).next().is_none() {
         return "no routes known\n".into();
     }
-    let rows = routes().map(|(vip, route)| {
-        let target = route.target.as_deref().unwrap_or_default();
-        let route_state = match route.state() {
-            RouteState::Active => Tone::Good,
-            RouteState::Unknown => Tone::Dim,
-            RouteState::Blackhole | RouteState::Missing => Tone::Bad,
-        };
-        let private_ip = route.private_ip.as_ref().map_or(String::new(), |ip| format!(" {}", clean(ip)));
-        let zone_tone = if route.crosses_zones.is_some() { Tone::Warn } else { Tone::Good };
-        let zone = route.zone.as_ref().map_or("-".into(), |zone| tone(zone_tone, zone));
-        let cells = [
-            clean(&vip.address),
-            clean(&route.route_table),
-            dash(target) + &private_ip,
-            match route.member.as_ref().filter(|_| !route.in_sync && is_zonal(status)) {
-                Some(server) => format!("{}, assigned to {}", member_of(target), clean(server)),
-                None => member_of(target),
-            },
-            tone(route_state, &route.state),
-            if route.in_sync { tone(Tone::Good, "yes") } else { tone(Tone::Bad, "no") },
+    let row = |(vip, route): (&VipRoutes, &Route)| {
+        [vec![clean(&vip.address), clean(&route.route_table)], route_cells(status, route)].concat()
+    };
+    render::table(&route_columns(status), routes(status).map(row))
+}
+
+/// Renders a table in which equal routes share a row. Routes that are out of sync come first, because the table may be
+/// cut off.
+fn folded_route_table(status: &Status, width: Width) -> String {
+    let mut groups =
+        fold::groups(routes(status), |(vip, route)| (vip.allocation.is_some(), route_cells(status, route)));
+    groups.sort_by_key(|group| group.iter().all(|(_, route)| route.in_sync));
+    let left_out: usize = groups.iter().skip(ROUTE_ROWS_MAX).map(Vec::len).sum();
+    let row = |group: &Vec<(&VipRoutes, &Route)>| {
+        let mut row = vec![
+            first_and_count(group.iter().map(|(vip, _)| &vip.address)),
+            first_and_count(group.iter().map(|(_, route)| &route.route_table)),
         ];
-        cells.into_iter().chain(is_zonal(status).then_some(zone)).collect()
-    });
-    let mut table = render::table(&columns, rows);
+        row.extend(group.iter().take(1).flat_map(|(_, route)| route_cells(status, route)));
+        row.push(group.len().to_string());
+        row
+    };
+    let mut columns = route_columns(status);
+    columns.push(Column::right("ROUTES"));
+    let table = render::table(&columns, groups.iter().take(ROUTE_ROWS_MAX).map(row));
+    let more = if left_out > 0 { format!(", and {left_out} more are not shown") } else { String::new() };
+    let note = format!("equal routes share a row{more}; vipctl routes lists all {}", routes(status).count());
+    table + &width.paragraph("  ", &tone(Tone::Dim, &note))
+}
+
+/// Formats the distinct `names` as in `rtb-0a and 16 more`.
+fn first_and_count<'a>(mut names: impl Iterator<Item = &'a String>) -> String {
+    let Some(first) = names.next() else { return String::new() };
+    match names.filter(|name| *name != first).collect::<BTreeSet<_>>().len() {
+        0 => clean(first),
+        more => format!("{} and {more} more", clean(first)),
+    }
+}
+
+fn route_columns(status: &Status) -> Vec<Column> {
+    let heads = ["VIP", "ROUTE TABLE", "TARGET", "MEMBER", "STATE", "IN SYNC"];
+    heads.into_iter().chain(is_zonal(status).then_some("ZONE")).map(Column::left).collect()
+}
+
+/// Returns the cells of a route's row, from `TARGET` on.
+fn route_cells(status: &Status, route: &Route) -> Vec<String> {
+    let target = route.target.as_deref().unwrap_or_default();
+    let member = status.members.iter().find(|m| m.eni == target && !target.is_empty());
+    let member = member.map_or("-".into(), |m| clean(&m.name));
+    let route_state = match route.state() {
+        RouteState::Active => Tone::Good,
+        RouteState::Unknown => Tone::Dim,
+        RouteState::Blackhole | RouteState::Missing => Tone::Bad,
+    };
+    let private_ip = route.private_ip.as_ref().map_or(String::new(), |ip| format!(" {}", clean(ip)));
+    let zone_tone = if route.crosses_zones.is_some() { Tone::Warn } else { Tone::Good };
+    let zone = route.zone.as_ref().map_or("-".into(), |zone| tone(zone_tone, zone));
+    let cells = [
+        dash(target) + &private_ip,
+        match route.member.as_ref().filter(|_| !route.in_sync && is_zonal(status)) {
+            Some(server) => format!("{member}, assigned to {}", clean(server)),
+            None => member,
+        },
+        tone(route_state, &route.state),
+        if route.in_sync { tone(Tone::Good, "yes") } else { tone(Tone::Bad, "no") },
+    ];
+    cells.into_iter().chain(is_zonal(status).then_some(zone)).collect()
+}
+
+/// Renders the routes' errors, which are listed below the table. Omits those that `problems` already reports.
+pub(crate) fn route_errors(status: &Status, problems: &[Problem]) -> String {
     let is_named =
         |route: &Route| !route.in_sync && problems.iter().any(|p| p.resources.contains(&route.route_table));
-    let failing =
-        routes().map(|(_, route)| route).filter(|route| !route.error.is_empty() && !is_named(route));
+    let mut seen = BTreeSet::new();
+    let failing = routes(status)
+        .map(|(_, route)| route)
+        .filter(|route| !route.error.is_empty() && !is_named(route))
+        // Name a table once, even if the routes of several VIPs fail there.
+        .filter(|&route| seen.insert((&route.route_table, &route.error)));
     let error = |route: &Route, tables: &Names| {
         Some(Problem::new(problem::Kind::Other, tables.to_string()).because_of(&route.explain_error()))
     };
+    let mut lines = String::new();
     for error in per_resource(failing, |route| &route.route_table, error) {
         if !problems.iter().any(|problem| problem.shares_cause_with(&error)) {
-            table.push_str(&Width::of_stdout().paragraph("  ", &tone(Tone::Bad, &error.line())));
+            lines.push_str(&Width::of_stdout().paragraph("  ", &tone(Tone::Bad, &error.line())));
         }
     }
-    table
+    lines
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use vipd_api::problem::Kind;
 
     use super::*;
@@ -468,5 +540,73 @@ mod tests {
             Status { problems: vec!["old".into()], warnings: vec!["mild".into()], ..Status::default() };
         status.add_problem(Problem::new(Kind::OwnViewOnly, "new"));
         assert_eq!(lines(&status), ["  ! old", "  warning: mild", "  ! new"]);
+    }
+
+    /// Returns a zonal cluster of eight members. `target` gives the member to which the route of a VIP in a table
+    /// points. The table's own member is `table % 8`.
+    pub(crate) fn cluster(vips: usize, tables: usize, target: fn(usize, usize) -> usize) -> Status {
+        let route = |vip, table| Route {
+            route_table: format!("rtb-{table:017}"),
+            target: Some(format!("eni-{:017}", target(vip, table) % 8)),
+            member: Some(format!("m{}", table % 8)),
+            zone: Some(format!("eu-west-{}", table % 3)),
+            state: RouteState::Active.into(),
+            in_sync: target(vip, table) % 8 == table % 8,
+            ..Route::default()
+        };
+        let vip = |vip| VipRoutes {
+            address: format!("192.168.77.{}/32", 10 + vip),
+            routes: (0..tables).map(|table| route(vip, table)).collect(),
+            ..VipRoutes::default()
+        };
+        let member = |n| Member { name: format!("m{n}"), eni: format!("eni-{n:017}"), ..Member::default() };
+        let mut status = Status {
+            routing: "zonal".into(),
+            members: (0..8).map(member).collect(),
+            vips: (0..vips).map(vip).collect(),
+            ..Status::default()
+        };
+        vipd_api::routes::out_of_sync(&status).into_iter().for_each(|problem| status.add_problem(problem));
+        status.add_problem(Problem::new(Kind::Silent, "m7 is silent"));
+        status
+    }
+
+    #[test]
+    fn a_large_status_stays_short() {
+        let targets: [fn(usize, usize) -> usize; 3] =
+            [|_, table| table, |_, _| 0, |vip, table| vip + 3 * table];
+        for (vips, tables) in [(20, 17), (1, 350)] {
+            for target in targets {
+                let status = cluster(vips, tables, target);
+                let page = page(&status);
+                assert!(page.lines().count() <= 40, "{page}");
+                assert!(page.lines().all(|line| clean(line).len() <= render::LINE_MAX), "{page}");
+                assert!(page.contains("m7 is silent"), "{page}");
+                assert!(page.contains(&format!("vipctl routes lists all {}", vips * tables)), "{page}");
+                assert_eq!(route_table(&status).lines().count(), 1 + vips * tables);
+            }
+        }
+    }
+
+    #[test]
+    fn a_single_wrong_route_has_the_first_row() {
+        let status = cluster(20, 17, |vip, table| table + usize::from((vip, table) == (19, 16)));
+        let table = folded_route_table(&status, Width::of_stdout());
+        let rows: Vec<String> = table.lines().skip(1).map(clean).collect();
+        assert!(
+            rows[0].starts_with("192.168.77.29/32  ") && rows[0].contains("m1, assigned to m0"),
+            "{table}"
+        );
+        assert!(rows[1].starts_with("192.168.77.10/32 and 19 more") && rows[1].ends_with(" 20"), "{table}");
+    }
+
+    #[test]
+    fn a_small_status_is_not_folded() {
+        let page = page(&cluster(4, 4, |_, _| 7));
+        assert_eq!(
+            (page.matches("points to").count(), page.matches("assigned to").count()),
+            (4, 16),
+            "{page}"
+        );
     }
 }

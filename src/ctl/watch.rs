@@ -4,14 +4,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
+use vipd_api::problem::Severity;
 use vipd_api::proto::Status;
 use vipd_api::words::HealthState;
+use vipd_model::cut;
 
 use crate::Output;
 use crate::client::Client;
 use crate::error::{Error, Kind};
+use crate::fold;
 use crate::reader;
-use crate::render::{self, Tone, Width, clean, dash, tone};
+use crate::render::{self, LINE_MAX, Tone, Width, clean, dash, tone};
 use crate::status::{self, View};
 
 // The interval is short enough to show a move in progress, but long enough that ten watchers put negligible load on a
@@ -85,7 +88,7 @@ impl Shown {
                 render::redraw(&page)
             }
             Screen::Lines => {
-                let lines = |view: View| (line(&lasting(&view.status)), line(&view.status));
+                let lines = |view: View| (line(&lasting(&view.status)), short_line(&view.status));
                 let twice = |error: &Error| (error_line(error), error_line(error));
                 let (key, line) = look.map_or_else(|error| twice(&error), lines);
                 self.print_if_new(key, &line)
@@ -159,9 +162,33 @@ fn lasting(status: &Status) -> Status {
     status
 }
 
-/// Formats `status` as a one-line summary, followed by any problems. For example:
-/// `steady owner=az-b leader=az-b term=7 epoch=93 members=3/3 routes=2/2`.
+/// Formats `status` as a one-line summary, followed by any problems.
 fn line(status: &Status) -> String {
+    let problems: String = status.problems.iter().map(|problem| format!("; {}", clean(problem))).collect();
+    format!("{}{problems}\n", summary(status))
+}
+
+/// Like [`line`], but in a large cluster it leaves out the advice and repeated problems, and cuts off what does not fit
+/// into [`LINE_MAX`].
+fn short_line(status: &Status) -> String {
+    let whole = line(status);
+    if !status::is_large(status) || whole.len() <= LINE_MAX {
+        return whole;
+    }
+    let mut problems = status.all_problems();
+    problems.retain(|problem| problem.severity() != Severity::Warning);
+    let mut line = summary(status);
+    for (problem, folded) in fold::alike(&problems, 1, status::likeness) {
+        line.push_str(&format!("; {}", clean(&problem.statement())));
+        if !folded.is_empty() {
+            line.push_str(&format!(" (and {} more like this)", folded.len()));
+        }
+    }
+    format!("{}\n", cut(&line, LINE_MAX - "...".len()))
+}
+
+/// For example: `steady owner=az-b leader=az-b term=7 epoch=93 members=3/3 routes=2/2`.
+fn summary(status: &Status) -> String {
     let routes = || status.vips.iter().flat_map(|vip| &vip.routes);
     let in_sync = routes().filter(|route| route.in_sync).count();
     let well = status.members.iter().filter(|m| m.reachable && m.health() != HealthState::Unhealthy).count();
@@ -179,11 +206,6 @@ fn line(status: &Status) -> String {
     if !drained.is_empty() {
         line.push_str(&format!(" drained={}", drained.join(",")));
     }
-    for problem in &status.problems {
-        line.push_str("; ");
-        line.push_str(&clean(problem));
-    }
-    line.push('\n');
     line
 }
 
@@ -346,5 +368,14 @@ mod tests {
         assert_ne!(first, key(problem::Kind::Disk, "for 9 s", "az-a", ""));
         assert_ne!(first, key(problem::Kind::Silent, "for 9 s", "az-b", ""));
         assert_ne!(first, key(problem::Kind::Silent, "for 9 s", "az-a", "refused"));
+    }
+
+    #[test]
+    fn a_large_cluster_has_a_short_line() {
+        let line = short_line(&status::tests::cluster(20, 17, |_, _| 0));
+        assert!(
+            line.len() <= LINE_MAX && line.ends_with("(and 19 more like this); m7 is silent\n"),
+            "{line}"
+        );
     }
 }

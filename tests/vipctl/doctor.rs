@@ -197,3 +197,33 @@ async fn iam_policy_covers_other_members_interfaces() {
     let output = vipctl(&["unix:/nowhere"], &["iam-policy", "--config", file.path().to_str().unwrap()]).await;
     assert!(own != example && text(&output.stdout).contains("network-interface/*"), "{output:?}");
 }
+
+#[tokio::test]
+async fn doctor_folds_similar_findings_and_long_lists() {
+    let tables = (0..250).map(|n| format!("rtb-{n:017}")).collect::<Vec<_>>().join(", ");
+    let mend =
+        format!("set ports = [{}]", (8000..8050).map(|n| n.to_string()).collect::<Vec<_>>().join(", "));
+    let mut findings = vec![Finding {
+        mend: mend.clone(),
+        ..finding("az-a", "warn", &format!("not known yet for {tables}"))
+    }];
+    for member in ["az-a", "az-b"] {
+        for n in 10..30 {
+            findings.push(finding(member, "ok", &format!("a socket listens for 192.168.77.{n}/32")));
+            findings.push(finding(member, "fail", &format!("192.168.77.{n}/32 lies inside the VPC")));
+        }
+    }
+    let fake = Fake::new();
+    fake.script(|s| s.diagnosis.findings = findings);
+    let endpoint = fake.on_tcp().await;
+    let output = vipctl(&[&endpoint], &["doctor"]).await;
+    let page = text(&output.stdout);
+    assert!(page.lines().count() <= 15 && page.lines().all(|line| line.len() <= 500), "{page}");
+    for words in ["40 fail, 1 warn, 40 ok", "19 more like this, for 192.168.77.11/32", "and 242 more", &mend]
+    {
+        assert!(page.contains(words), "{words}: {page}");
+    }
+    let all = json(&vipctl(&[&endpoint], &["doctor", "-o", "json"]).await);
+    assert_eq!(all["findings"].as_array().unwrap().len(), 81);
+    assert!(all["findings"][0]["finding"].as_str().unwrap().ends_with(&tables));
+}

@@ -1,6 +1,7 @@
 //! Formats configuration errors. Each error shows `file:line:column: cause`, the highlighted source line, and a
 //! suggested fix.
 
+use std::mem::discriminant;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +14,12 @@ use super::reason::Reason;
 /// Source lines longer than this are omitted from error messages. An error should fit on a screen, but a single line
 /// could be as long as 1 MiB.
 const MAX_SHOWN_LINE_BYTES: usize = 400;
+
+/// Of a value that has more lines than this, such as a long list, only the first line is marked.
+const MAX_SHOWN_LINES: usize = 12;
+
+/// If more mistakes than this are of one kind, as in a long list, only the first of them is shown.
+const MAX_SHOWN_ALIKE: usize = 8;
 
 /// An error in loading a [`Config`](super::Config). miette renders it with the offending source lines. `Display` shows
 /// only the first mistake, on one line, for use in logs.
@@ -29,11 +36,26 @@ pub enum ConfigError {
     #[diagnostic(transparent)]
     Mistake(Mistake),
     /// The file has several mistakes, sorted by position.
-    #[error("{}", summary(all))]
+    #[error("{}", summary(&all.0))]
     Mistakes {
         #[related]
-        all: Vec<Mistake>,
+        all: Mistakes,
     },
+}
+
+/// Several mistakes, of which miette shows a selection.
+#[derive(Debug)]
+pub struct Mistakes(Vec<Mistake>);
+
+impl Mistakes {
+    /// Returns the mistakes to show. `#[related]` calls this method.
+    fn iter(&self) -> impl Iterator<Item = &Mistake> {
+        self.0.iter().filter(|mistake| {
+            let mut alike = self.0.iter().filter(|other| other.is_like(mistake));
+            let is_first = alike.next().is_some_and(|first| std::ptr::eq(first, *mistake));
+            is_first || alike.nth(MAX_SHOWN_ALIKE - 1).is_none()
+        })
+    }
 }
 
 impl ConfigError {
@@ -42,7 +64,7 @@ impl ConfigError {
         match self {
             ConfigError::Unreadable { .. } | ConfigError::TooLong { .. } => &[],
             ConfigError::Mistake(one) => std::slice::from_ref(one),
-            ConfigError::Mistakes { all } => all,
+            ConfigError::Mistakes { all } => &all.0,
         }
     }
 
@@ -50,7 +72,7 @@ impl ConfigError {
         all.sort_by_key(Mistake::position);
         match <[Mistake; 1]>::try_from(all) {
             Ok([one]) => ConfigError::Mistake(one),
-            Err(all) => ConfigError::Mistakes { all },
+            Err(all) => ConfigError::Mistakes { all: Mistakes(all) },
         }
     }
 }
@@ -98,12 +120,17 @@ impl Mistake {
         &self.help
     }
 
+    fn is_like(&self, other: &Self) -> bool {
+        discriminant(self.reason()) == discriminant(other.reason())
+    }
+
     /// `places` are the byte ranges to mark, each with a label. The first range must be that of the invalid value. If
     /// `places` is empty, the mistake is reported at the start of the file.
     pub(super) fn new(text: &Text, reason: Reason, places: Vec<Place>) -> Self {
         let help = reason.help().map(|h| h.to_string()).unwrap_or_default();
         let (line, column) = places.first().map_or((1, 1), |(span, _)| text.position(span.start));
         let offset = places.first().and_then(|(span, _)| span.start.try_into().ok());
+        let places: Vec<Place> = places.into_iter().map(|(span, word)| (text.shorten(span), word)).collect();
         let shown = places.iter().all(|(span, _)| text.fits_a_screen(span));
         let labels = places.into_iter().filter(|_| shown).enumerate().map(|(i, (span, word))| {
             let span = text.clamp(span);
@@ -158,6 +185,14 @@ impl Text {
     fn clamp(&self, span: Range<usize>) -> Range<usize> {
         let start = self.before(span.start).len();
         start..self.before(span.end).len().max(start)
+    }
+
+    /// Reduces `span` to its first line if it has more than `MAX_SHOWN_LINES`.
+    fn shorten(&self, span: Range<usize>) -> Range<usize> {
+        let span = self.clamp(span);
+        let mut lines = self.as_str().get(span.clone()).unwrap_or("").lines();
+        let first = lines.next().unwrap_or("");
+        if lines.count() < MAX_SHOWN_LINES { span } else { span.start..span.start + first.len() }
     }
 
     fn fits_a_screen(&self, span: &Range<usize>) -> bool {

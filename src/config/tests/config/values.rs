@@ -218,3 +218,13 @@ fn fault_68_random_bytes_do_not_panic() {
     }
     assert!(accepted > 50, "too few inputs passed all checks: {accepted}");
 }
+
+#[test]
+fn a_long_list_is_refused_in_a_few_lines() {
+    for (prefix, count, words) in [("rtb", 400, "at most 350"), ("table", 300, "1 of 300 mistakes")] {
+        let list: String = (0..count).map(|n| format!("  \"{prefix}-{n:08}\",\n")).collect();
+        let error = parse(least_with("[\"rtb-0a\"]", &format!("[\n{list}]"))).expect_err("is refused");
+        let shown = shown(&error);
+        assert!(shown.lines().count() <= 25 && shown.contains(words), "{shown}");
+    }
+}

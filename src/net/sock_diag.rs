@@ -1,6 +1,7 @@
 //! Lists and closes TCP sockets using sock_diag(7). These calls block.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
@@ -20,9 +21,55 @@ const DATAGRAM: usize = 1 << 15;
 /// thread, so on a single core no heartbeat is sent until it yields.
 const WORK_SLICE: Duration = Duration::from_millis(5);
 
+/// Constants from linux/inet_diag.h.
+const INET_DIAG_REQ_BYTECODE: u16 = 1;
+const INET_DIAG_BC_JMP: u8 = 1;
+const INET_DIAG_BC_S_COND: u8 = 7;
+const ANY_PORT: i32 = -1;
+
 /// Calls `each` for every TCP socket that has the address family of `id` and is in one of `states`.
-pub fn list(id: SocketId, states: StateFlags, mut each: impl FnMut(&InetResponse)) -> io::Result<()> {
-    let bytes = encode(request(id, states), NLM_F_DUMP);
+pub fn list(id: SocketId, states: StateFlags, each: impl FnMut(&InetResponse)) -> io::Result<()> {
+    dump(encode(request(id, states), NLM_F_DUMP, &[]), each)
+}
+
+/// Like [`list`], but the kernel skips the sockets whose local address is not among `addresses`. That is many times
+/// cheaper than decoding them. An IPv4 address also matches its IPv4-mapped form.
+pub fn list_at(
+    addresses: &[IpAddr],
+    id: SocketId,
+    states: StateFlags,
+    each: impl FnMut(&InetResponse),
+) -> io::Result<()> {
+    let filter = filter(addresses);
+    let length = u16::try_from(4 + filter.len()).map_err(io::Error::other)?;
+    let attribute = [&length.to_ne_bytes()[..], &INET_DIAG_REQ_BYTECODE.to_ne_bytes(), &filter].concat();
+    dump(encode(request(id, states), NLM_F_DUMP, &attribute), each)
+}
+
+/// Returns a program that accepts the sockets with one of these local addresses. Each instruction says how many bytes to
+/// advance if it matches, and how many if not. A program accepts by reaching its end exactly, and rejects by jumping
+/// past it.
+fn filter(addresses: &[IpAddr]) -> Vec<u8> {
+    let instruction =
+        |code: u8, yes: usize, no: usize| [[code, yes as u8], (no as u16).to_ne_bytes()].concat();
+    // A jump never matches. The kernel reads its first distance only to validate the program.
+    let jump = |distance| instruction(INET_DIAG_BC_JMP, 4, distance);
+    // Build the program from its end, so that the distance to the end is known.
+    let mut program = jump(8);
+    for address in addresses {
+        let (family, bits, octets) = match address {
+            IpAddr::V4(ip) => (AF_INET, 32, ip.octets().to_vec()),
+            IpAddr::V6(ip) => (AF_INET6, 128, ip.octets().to_vec()),
+        };
+        let condition = [&[family, bits, 0, 0][..], &ANY_PORT.to_ne_bytes(), &octets].concat();
+        let length = 4 + condition.len();
+        let accept = jump(4 + program.len());
+        program = [instruction(INET_DIAG_BC_S_COND, length, length + 4), condition, accept, program].concat();
+    }
+    program
+}
+
+fn dump(bytes: Vec<u8>, mut each: impl FnMut(&InetResponse)) -> io::Result<()> {
     let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
     socket.bind_auto()?;
     socket.send_to(&bytes, &SocketAddr::new(0, 0), 0)?;
@@ -60,7 +107,7 @@ pub fn destroy(sockets: Vec<SocketId>) -> io::Result<()> {
     let socket = Socket::new(NETLINK_SOCK_DIAG)?;
     for id in sockets {
         let request = SockDiagDestroy::new(request(id, StateFlags::all()));
-        socket.send_to(&encode(request, 0), &SocketAddr::new(0, 0), 0)?;
+        socket.send_to(&encode(request, 0, &[]), &SocketAddr::new(0, 0), 0)?;
         std::thread::yield_now();
     }
     Ok(())
@@ -72,12 +119,41 @@ fn request(socket_id: SocketId, states: StateFlags) -> SockDiagMessage {
     SockDiagMessage::InetRequest(InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id })
 }
 
-fn encode(request: impl NetlinkSerializable, flags: u16) -> Vec<u8> {
+fn encode(request: impl NetlinkSerializable, flags: u16, attributes: &[u8]) -> Vec<u8> {
     let mut header = NetlinkHeader::default();
     header.flags = NLM_F_REQUEST | flags;
     let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));
     message.finalize();
     let mut bytes = vec![0; message.buffer_len()];
     message.serialize(&mut bytes);
+    bytes.extend(attributes);
+    // The header begins with the length of the whole message.
+    let length = bytes.len() as u32;
+    bytes.splice(..4, length.to_ne_bytes());
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn the_kernel_lists_only_the_given_addresses() {
+        let ip = |last: u8| IpAddr::from([127, 99, 5, last]);
+        let listeners = [1, 2, 3].map(|last| TcpListener::bind((ip(last), 0)).unwrap());
+        let _clients =
+            listeners.each_ref().map(|listener| TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        let _accepted = listeners.each_ref().map(|listener| listener.accept().unwrap());
+        let listed = |addresses: &[IpAddr]| {
+            let mut found = Vec::new();
+            let note = |socket: &InetResponse| found.push(socket.header.socket_id.source_address);
+            list_at(addresses, SocketId::new_v4(), StateFlags::ESTABLISHED, note).unwrap();
+            found.sort();
+            found
+        };
+        assert_eq!(listed(&[ip(1), "fd00::1".parse().unwrap(), ip(3)]), [ip(1), ip(3)]);
+        assert!(listed(&[]).is_empty());
+    }
 }

@@ -12,10 +12,11 @@ use vipd_net::sock_diag;
 pub(crate) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {
     let states = || StateFlags::all() - StateFlags::LISTEN - StateFlags::TIME_WAIT - StateFlags::CLOSE;
     let is_of_vip = |id: &SocketId| vips.iter().any(|vip| vip.ip() == id.source_address.to_canonical());
+    let addresses: Vec<_> = vips.iter().map(|vip| vip.ip()).collect();
     let mut found = Vec::new();
     // Always list both families, because a program that listens on [::] serves its IPv4 clients on IPv6 sockets.
     for family in [SocketId::new_v4(), SocketId::new_v6()] {
-        let listed = sock_diag::list(family, states(), |socket| {
+        let listed = sock_diag::list_at(&addresses, family, states(), |socket| {
             if is_of_vip(&socket.header.socket_id) {
                 found.push(socket.header.socket_id.clone());
             }

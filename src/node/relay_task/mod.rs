@@ -46,9 +46,9 @@ const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < OWNER_PRECEDENCE.as_milli
 const _: () =
     assert!(OWNER_PRECEDENCE.as_millis() + PROBE_INTERVAL.as_millis() < NEW_TARGET_LIFETIME.as_millis());
 
-/// After counting connections, wait at least this multiple of the time that the count took. This limits the load,
-/// because counting 100 000 connections is slow.
-const COUNT_PAUSE_FACTOR: u32 = 4;
+/// After counting connections, wait at least this multiple of the time that the count took. This limits the load to
+/// 5 % of a core, even if the VIPs have so many connections that counting them is slow.
+const COUNT_PAUSE_FACTOR: u32 = 20;
 
 /// How often the members' names are resolved again.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -132,6 +132,7 @@ impl<R: Relay> Task<R> {
     /// Counts or closes this host's connections.
     async fn tend_sockets(&self) {
         let (mut plan, mut fault) = (self.plan.clone(), LastingFault::default());
+        let mut took_before = Duration::ZERO;
         loop {
             let (wanted, began) = (plan.borrow_and_update().sockets, clock::now());
             let outcome = match wanted {
@@ -162,8 +163,9 @@ impl<R: Relay> Task<R> {
                 }
                 Some(_) | None => {}
             }
-            let pause = PROBE_INTERVAL.max(clock::now().since(began) * COUNT_PAUSE_FACTOR);
-            let pause = (!is_final).then_some(pause);
+            let took = clock::now().since(began);
+            let pause = (!is_final).then_some(count_pause(took_before, took));
+            took_before = took;
             until(&mut plan, pause, |plan| plan.sockets != wanted).await;
         }
     }
@@ -230,6 +232,12 @@ pub async fn close_unless_needed(kernel: &impl Relay, plan: &RelayPlan) -> Resul
     kernel.close().await
 }
 
+/// Returns the pause after a count, given how long the last two counts took. The faster one decides, because a single
+/// count can be slow by accident, and a drain or a stop may be waiting for the next.
+fn count_pause(took_before: Duration, took: Duration) -> Duration {
+    PROBE_INTERVAL.max(took.min(took_before) * COUNT_PAUSE_FACTOR)
+}
+
 /// Records the results of one round of probes in `view`. `asked` is the time at which the round began. Members that are
 /// no longer probed are removed from `view`.
 fn note_probes(view: &mut RelayView, asked: Time, now: Time, probes: Probes) {
@@ -274,5 +282,21 @@ impl Pace {
         let pause = if clock::now().since(self.changed) < QUICK_PERIOD { QUICK_INTERVAL } else { interval };
         until(&mut self.plans, Some(pause), |plan| *plan != self.plan).await;
         self.plan();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_counts_take_a_twentieth_of_a_core() {
+        let took = Duration::from_millis(300);
+        assert!(count_pause(took, took) >= 19 * took);
+    }
+
+    #[test]
+    fn one_slow_count_does_not_delay_the_next() {
+        assert_eq!(count_pause(Duration::from_millis(40), Duration::from_secs(2)), PROBE_INTERVAL);
     }
 }

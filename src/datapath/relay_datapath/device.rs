@@ -17,8 +17,8 @@ use rtnetlink::packet_route::link::{
     AfSpecInet, AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InetDevConf, InfoData, InfoVxlan, LinkAttribute,
     LinkExtentMask, LinkFlags, LinkInfo, LinkMessage,
 };
-use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags};
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric, RouteScope};
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteScope};
 use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 
 use super::{Family, Peer, RelayError};
@@ -110,6 +110,21 @@ pub(super) fn gateway(port: u16, family: Family, member: &Name) -> IpAddr {
                 .into()
         }
     }
+}
+
+/// Returns the gateway to which `route` leads, or `None` if its destination is outside the ranges of [`gateway`].
+fn gateway_of(route: &RouteMessage) -> Option<IpAddr> {
+    route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(ip)) if matches!(ip.octets(), [240..=247, ..]) => {
+            Some((*ip).into())
+        }
+        RouteAttribute::Destination(RouteAddress::Inet6(ip))
+            if matches!(ip.segments(), [0x100, 0, 0, 0, ..]) =>
+        {
+            Some((*ip).into())
+        }
+        _ => None,
+    })
 }
 
 /// FNV-1a
@@ -240,10 +255,61 @@ impl Device {
         })
         .await
     }
+
+    /// Deletes the gateways and tunnel entries of all members but `others`. It reads them from the kernel, because an
+    /// earlier vipd process may have added them.
+    pub(super) async fn disconnect_all_but(&self, others: &BTreeSet<Peer>) -> Result<(), RelayError> {
+        let routes = ask(|handle| async move { list_routes(&handle).await }).await?;
+        let own_routes =
+            routes.iter().filter(|route| route.attributes.contains(&RouteAttribute::Oif(self.index)));
+        let is_used =
+            |ip: &IpAddr| others.iter().any(|other| gateway(self.port, Family::of(*ip), &other.name) == *ip);
+        let unused: Vec<IpAddr> = own_routes.filter_map(gateway_of).filter(|ip| !is_used(ip)).collect();
+        request("cleaning up the forwarding VXLAN device", async |handle| {
+            for gateway in unused {
+                handle.route().del(route_to(self.index, gateway)).execute().await?;
+            }
+            for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
+                let entries = handle.neighbours().get().set_address_family(family).execute();
+                for entry in entries.try_collect::<Vec<_>>().await? {
+                    if entry.header.ifindex == self.index && is_of_former_member(&entry, others) {
+                        handle.neighbours().del(key_of(entry)).execute().await?;
+                    }
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// Returns true if `entry` has the MAC address of a member that is not in `others`. The kernel's own entries have
+/// multicast addresses.
+fn is_of_former_member(entry: &NeighbourMessage, others: &BTreeSet<Peer>) -> bool {
+    entry.attributes.iter().any(|attribute| {
+        let NeighbourAttribute::LinkLayerAddress(mac) = attribute else { return false };
+        mac.first().is_some_and(|first| first & 3 == 2)
+            && others.iter().all(|other| *mac != Mac::of(&other.name).0)
+    })
+}
+
+/// Strips `entry` down to what identifies it: the MAC address of a tunnel entry, or the IP address of a neighbour.
+fn key_of(mut entry: NeighbourMessage) -> NeighbourMessage {
+    let is_tunnel_entry = entry.header.family == AddressFamily::Bridge;
+    entry.attributes.retain(|attribute| match attribute {
+        NeighbourAttribute::LinkLayerAddress(_) => is_tunnel_entry,
+        NeighbourAttribute::Destination(_) => !is_tunnel_entry,
+        _ => false,
+    });
+    entry
 }
 
 async fn add_gateway(handle: &Handle, index: u32, gateway: IpAddr, mac: Mac) -> Result<(), rtnetlink::Error> {
     handle.neighbours().add(index, gateway).link_layer_address(&mac.0).replace().execute().await?;
+    handle.route().add(route_to(index, gateway)).replace().execute().await
+}
+
+fn route_to(index: u32, gateway: IpAddr) -> RouteMessage {
     let mut route = match gateway {
         IpAddr::V4(ip) => {
             RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(ip, 32).scope(RouteScope::Link).build()
@@ -253,7 +319,7 @@ async fn add_gateway(handle: &Handle, index: u32, gateway: IpAddr, mac: Mac) -> 
     route
         .attributes
         .extend([RouteAttribute::Oif(index), RouteAttribute::Metrics(vec![RouteMetric::Lock(MTU_LOCK)])]);
-    handle.route().add(route).replace().execute().await
+    route
 }
 
 /// Removes the device. Succeeds if it does not exist.

@@ -17,10 +17,15 @@ const NFNLGRP_NFTABLES: u32 = 7;
 const NFT_MSG_GETTABLE: u16 = 10 << 8 | 1;
 const NFT_MSG_GETCHAIN: u16 = 10 << 8 | 4;
 const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
+const NFT_MSG_GETSET: u16 = 10 << 8 | 10;
 const NFT_MSG_GETSETELEM: u16 = 10 << 8 | 13;
 const NFTA_TABLE_NAME: u16 = 1;
+const NFTA_CHAIN_TABLE: u16 = 1;
+const NFTA_CHAIN_NAME: u16 = 3;
 const NFTA_CHAIN_TYPE: u16 = 7;
 const NFTA_RULE_TABLE: u16 = 1;
+const NFTA_SET_TABLE: u16 = 1;
+const NFTA_SET_NAME: u16 = 2;
 const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;
 const NFTA_SET_ELEM_LIST_SET: u16 = 2;
 const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
@@ -71,6 +76,20 @@ impl Table {
     }
 }
 
+/// A chain or a set.
+pub(super) struct Part {
+    /// The words that precede the name in an nft command, such as `set ip vipd_7400`.
+    place: String,
+    pub(super) name: String,
+}
+
+impl Part {
+    /// Returns the nft command that deletes this part.
+    pub(super) fn deletion(&self) -> String {
+        format!("delete {} {}\n", self.place, self.name)
+    }
+}
+
 fn number(family: Family) -> u8 {
     match family {
         Family::V4 => NFPROTO_IPV4,
@@ -90,6 +109,33 @@ pub(super) async fn tables() -> io::Result<BTreeSet<Table>> {
             })?;
         }
         Ok(tables)
+    })
+    .await
+}
+
+/// Lists the chains and the sets of all tables named `table`.
+pub(super) async fn parts(table: String) -> io::Result<Vec<Part>> {
+    const KINDS: [(&str, u16, u16, u16); 2] = [
+        ("chain", NFT_MSG_GETCHAIN, NFTA_CHAIN_TABLE, NFTA_CHAIN_NAME),
+        ("set", NFT_MSG_GETSET, NFTA_SET_TABLE, NFTA_SET_NAME),
+    ];
+    ask(move |netlink| {
+        let mut parts = Vec::new();
+        for (family, keyword) in TABLE_FAMILIES {
+            for (kind, request, table_attribute, name_attribute) in KINDS {
+                netlink.dump(request, family, &[], |part| {
+                    let text =
+                        |attribute| str::from_utf8(value(part, &[attribute])?.strip_suffix(&[0])?).ok();
+                    if text(table_attribute) == Some(table.as_str())
+                        && let Some(name) = text(name_attribute)
+                    {
+                        parts
+                            .push(Part { place: format!("{kind} {keyword} {table}"), name: name.to_owned() });
+                    }
+                })?;
+            }
+        }
+        Ok(parts)
     })
     .await
 }

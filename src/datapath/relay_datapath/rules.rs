@@ -28,7 +28,7 @@ use super::device::{self, Mac, Segments};
 use super::leg::Leg;
 use super::sets::{self, ENTERED, SEARCHING, turn_on};
 use super::{Family, Peer, message};
-use vipd_model::{Secret, Vip};
+use vipd_model::{Name, Secret, Vip};
 
 /// A hook priority that runs before the host's `raw` rules (-300), so that they cannot drop vipd's messages.
 const BEFORE_FIREWALL: i32 = -350;
@@ -90,6 +90,14 @@ impl Rules {
     /// interrupted.
     pub(super) fn script(&self) -> String {
         self.families().into_iter().map(|family| Table::new(self, family).script()).collect()
+    }
+
+    /// Returns true if the chain or set `name` belongs to a member that these rules do not know. A member's chains and
+    /// sets are named `ROLE-MEMBER`, and no other name has a hyphen.
+    pub(super) fn is_of_former_member(&self, name: &str) -> bool {
+        let Some((role, member)) = name.split_once('-') else { return false };
+        role.chars().all(|c| c.is_ascii_lowercase())
+            && member.parse::<Name>().is_ok_and(|member| self.others.iter().all(|other| other.name != member))
     }
 
     /// Returns a script that makes the kernel reassemble IP fragments before the hooks run. The rules need whole

@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 
 use super::conntrack::{self, Nat};
 use super::device::{self, Device};
-use super::netfilter::{self, Changes, Table};
+use super::netfilter::{self, Changes, Part, Table};
 use super::rules::{self, Rules};
 use super::{Family, Host, Peer, RelayError, filters, nft};
 use vipd_model::Vip;
@@ -161,9 +161,17 @@ impl Upkeep {
         if let Some(entry) = &rules.entry {
             filters::deliver_on(entry, device).await?;
         }
+        // A failed cleanup harms nothing, because no rule uses what a former member has left. The next installation tries
+        // again. The routes go before the device is read back, because their number is part of its state.
+        if let Err(error) = device.disconnect_all_but(&rules.others).await {
+            warn!(%error, "the unused routes and tunnel entries of former members could not be deleted");
+        }
         let installed =
             Installed { rules, device: device::find(self.port()).await?, listing, is_guarded: true };
         installed.apply_guard().await;
+        if let Err(error) = delete_former_members(&installed.rules).await {
+            warn!(%error, "the unused nftables sets and chains of former members could not be deleted");
+        }
         Ok(installed)
     }
 
@@ -215,6 +223,16 @@ async fn load(deletions: String, rules: &Rules) -> Result<(), RelayError> {
         warn!(%error, "without the module nft_tproxy, a move breaks connections whose packets are fragmented");
     }
     Ok(())
+}
+
+/// Deletes the chains and sets of former members, which loading the rules leaves in place. This is a transaction of its
+/// own, so that its failure cannot keep the rules from loading.
+async fn delete_former_members(rules: &Rules) -> Result<(), RelayError> {
+    let parts =
+        netfilter::parts(rules::table(rules.own.address.port())).await.map_err(RelayError::of_rules)?;
+    let script: String =
+        parts.iter().filter(|part| rules.is_of_former_member(&part.name)).map(Part::deletion).collect();
+    if script.is_empty() { Ok(()) } else { nft::run(script).await }
 }
 
 /// Removes the filters, the tables and the device for `port`. If the tables cannot be removed, the device is kept too,

@@ -81,6 +81,53 @@ fn a_restart_of_vipd_keeps_the_directions() {
     });
 }
 
+/// Counts the other members' chains, sets, routes, neighbours and tunnel entries on `host`.
+fn entries_of_members(host: &Host) -> [usize; 5] {
+    [
+        "nft list ruleset | grep 'chain [a-z]*-'",
+        "nft list ruleset | grep 'set [a-z]*-'",
+        "(ip route show dev vipd7400; ip -6 route show dev vipd7400) | grep -E '^(24|100:)'",
+        "ip neighbour show dev vipd7400 nud permanent",
+        "bridge fdb show dev vipd7400",
+    ]
+    .map(|list| host.sh(&format!("{list} || true")).lines().count())
+}
+
+/// The relay of b keeps running, and that of a stands for a new vipd process.
+#[test]
+fn a_removed_member_leaves_nothing_behind() {
+    isolated("upkeep::a_removed_member_leaves_nothing_behind", || {
+        let mut group = Group::new();
+        let held = group.connect("a");
+        group.move_to("b", &["a"]);
+        group.route_to("b");
+        group.relays[0] = group.host("a").relay(false);
+        for (name, other) in [("a", "b"), ("b", "a")] {
+            let host = group.host(name);
+            assert_eq!(entries_of_members(host), [8, 16, 4, 4, 2]);
+            prepare(host, &group.relay(name), &[group.host(other)]).unwrap();
+            assert_eq!(entries_of_members(host), [4, 8, 2, 2, 1]);
+        }
+        group.assert_served(held, "a");
+    });
+}
+
+#[test]
+fn a_failed_cleanup_keeps_the_relay_working() {
+    isolated("upkeep::a_failed_cleanup_keeps_the_relay_working", || {
+        let group = Group::new();
+        let held = group.connect("a");
+        nft::replace(
+            "rules=$(cat); case $rules in *'delete set'*) touch /run/refused; exit 1;; esac; echo \"$rules\" | /run/nft -f -",
+        );
+        prepare(group.host("b"), &group.relay("b"), &[group.host("a")]).unwrap();
+        assert!(std::path::Path::new("/run/refused").exists());
+        group.move_to("b", &["a"]);
+        group.route_to("b");
+        group.assert_served(held, "a");
+    });
+}
+
 /// The device and the rules of another cluster stay.
 #[test]
 fn leftovers_of_an_old_port_are_removed() {

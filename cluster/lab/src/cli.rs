@@ -69,7 +69,15 @@ pub enum Verb {
         /// az-a, or a.
         member: String,
     },
-    /// Let frozen programs continue (SIGCONT).
+    /// Pause a whole host, as in a live migration: vipd and HAProxy freeze, and packets wait. `continue` ends it.
+    Pause {
+        /// az-a, or a.
+        member: String,
+        /// Wait for this many milliseconds, and then end the pause.
+        #[arg(long)]
+        ms: Option<u64>,
+    },
+    /// Let frozen programs continue (SIGCONT), and deliver the packets of a paused host.
     Continue(TargetArgs),
     /// Drop a member's packets.
     Cut {

@@ -76,7 +76,12 @@ pub enum Request {
         /// The member: `az-a` or `a`.
         member: String,
     },
-    /// Ends a stall, and sends SIGCONT.
+    /// Freezes both programs of a member, and makes its packets wait, until [`Continue`](Self::Continue).
+    Pause {
+        /// The member: `az-a` or `a`.
+        member: String,
+    },
+    /// Ends a stall or a pause, and sends SIGCONT.
     Continue(Target),
     /// Drops packets of a member.
     Cut {

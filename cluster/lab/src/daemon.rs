@@ -1,6 +1,7 @@
 //! The lab's only long-lived process. It runs in the router's namespace, acts as EC2 and IMDS, and is the parent of
 //! everything that runs in the zones.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use crate::ec2::state::netlink::Fib;
 use crate::ec2::state::{Mode, State};
 use crate::imds::Imds;
 use crate::ns;
+use crate::pause::Link;
 use crate::serve;
 use crate::serve::Options;
 use crate::spec::{EC2_ADDRESS, EC2_PORT, IMDS_ADDRESS, PROXY_PORT, Spec};
@@ -46,6 +48,8 @@ struct Daemon {
     imds: Arc<Imds>,
     supervisor: Mutex<Supervisor>,
     cuts: Mutex<Cuts>,
+    /// The links of the paused members.
+    paused: Mutex<BTreeMap<String, Link>>,
     shutdown: Notify,
 }
 
@@ -75,6 +79,7 @@ async fn serve(spec: Spec) -> anyhow::Result<()> {
         imds,
         supervisor: Mutex::default(),
         cuts: Mutex::default(),
+        paused: Mutex::default(),
         shutdown: Notify::new(),
     });
     daemon.filter().await?;
@@ -180,13 +185,8 @@ impl Daemon {
                 }
                 Ok(json!({"stalling": member, "at_boot_ns": boot_ns()}))
             }
-            Request::Continue(target) => {
-                for running in self.running(&target).await? {
-                    self.supervisor.lock().await.end_stall(&running).await;
-                    running.signal(Signal::CONT)?;
-                }
-                Ok(json!({"continued": target.member, "at_boot_ns": boot_ns()}))
-            }
+            Request::Pause { member } => self.pause(&member).await,
+            Request::Continue(target) => self.resume(&target).await,
             Request::Cut { member, parts, ways, percent } => {
                 let member = self.spec.zone(&member)?.member.clone();
                 let pairs: Vec<_> = parts
@@ -297,13 +297,14 @@ impl Daemon {
     async fn status(&self) -> anyhow::Result<Value> {
         let processes = self.supervisor.lock().await.view(&self.spec);
         let cuts = self.cuts.lock().await.clone();
+        let paused: Vec<String> = self.paused.lock().await.keys().cloned().collect();
         let (gone, checked) = {
             let state = self.ec2.state.lock().await;
             (state.gone.clone(), state.checked.clone())
         };
         Ok(json!({
             "name": self.spec.name, "dir": self.spec.dir, "daemon_pid": std::process::id(), "now_boot_ns": boot_ns(),
-            "processes": processes, "cuts": cuts.cut, "imds": self.imds_view(),
+            "processes": processes, "cuts": cuts.cut, "paused": paused, "imds": self.imds_view(),
             "enis_gone": gone, "enis_checked": checked,
         }))
     }
@@ -395,6 +396,33 @@ impl Daemon {
                 "exit_code": exit.code, "signal": exit.signal, "ms": ms, "at_boot_ns": began_ns}));
         }
         Ok(json!(ends))
+    }
+
+    async fn pause(&self, member: &str) -> anyhow::Result<Value> {
+        let zone = self.spec.zone(member)?;
+        let programs = self.running(&Target { member: zone.member.clone(), only: None }).await?;
+        let link = Link::new(&self.spec, zone)?;
+        self.paused.lock().await.insert(zone.member.clone(), link.clone());
+        tokio::task::spawn_blocking(move || link.hold()).await.context("tc was interrupted")??;
+        for running in programs {
+            running.freeze().await?;
+        }
+        Ok(json!({"paused": zone.member, "at_boot_ns": boot_ns()}))
+    }
+
+    /// Delivers the waiting packets first, so that a host whose programs were killed in a pause gets its link back.
+    async fn resume(&self, target: &Target) -> anyhow::Result<Value> {
+        let mut held_packets = 0;
+        for zone in self.members(target)? {
+            let Some(link) = self.paused.lock().await.remove(&zone.member) else { continue };
+            held_packets +=
+                tokio::task::spawn_blocking(move || link.release()).await.context("tc was interrupted")??;
+        }
+        for running in self.running(target).await? {
+            self.supervisor.lock().await.end_stall(&running).await;
+            running.signal(Signal::CONT)?;
+        }
+        Ok(json!({"continued": target.member, "held_packets": held_packets, "at_boot_ns": boot_ns()}))
     }
 
     async fn shut_down(&self, member: &str) -> anyhow::Result<Value> {

@@ -28,6 +28,7 @@ pub mod lifecycle;
 pub mod load;
 pub mod notice;
 pub mod ns;
+pub mod pause;
 pub mod security_groups;
 pub mod serve;
 pub mod spec;

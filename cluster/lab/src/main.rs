@@ -17,7 +17,7 @@ use vip_lab::ec2::faults::{Effect, Rule};
 use vip_lab::security_groups::{self, Tracking};
 use vip_lab::spec::{Spec, Vipd, default_dir};
 use vip_lab::topology::{Part, Way};
-use vip_lab::{chaos, daemon, demo, lifecycle, load, ns, watch};
+use vip_lab::{chaos, daemon, demo, lifecycle, load, ns, pause, watch};
 
 fn main() -> ExitCode {
     match run(Cli::parse()) {
@@ -72,6 +72,10 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Verb::ShutDown { member } => Request::ShutDown { member },
         Verb::Freeze(whom) => Request::Freeze(target(whom)),
         Verb::Stall { member } => Request::Stall { member },
+        Verb::Pause { member, ms: None } => Request::Pause { member },
+        Verb::Pause { member, ms: Some(ms) } => {
+            return print(&pause::run(&dir, &member, Duration::from_millis(ms))?);
+        }
         Verb::Continue(whom) => Request::Continue(target(whom)),
         Verb::Cut { member, from, direction, loss } => {
             Request::Cut { member, parts: parts(from), ways: ways(direction), percent: loss }

@@ -15,6 +15,8 @@ const SINGLE_FAULT_RECOVERY_LIMIT: Duration = Duration::from_secs(20);
 /// The longest hold after which an Elastic IP is sure to stay. vipd tolerates a silent vipd on the Elastic IP's host
 /// for 30 s, and the rest of an episode takes up to 10 s.
 const ATTENDED_HOLD_MAX: Duration = Duration::from_secs(20);
+/// The longest pause of a whole host that costs no connection.
+const PAUSE_MAX_MS: u64 = 1_500;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +28,7 @@ pub enum Kind {
     HaproxyFrozen,
     PortClosed,
     HostStalls,
+    HostPauses,
     HostCrashes,
     HostShutsDown,
     ZoneCutOff,
@@ -59,7 +62,7 @@ enum Part {
 }
 
 impl Kind {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::VipdKilled,
         Self::VipdFrozen,
         Self::VipdStopped,
@@ -67,6 +70,7 @@ impl Kind {
         Self::HaproxyFrozen,
         Self::PortClosed,
         Self::HostStalls,
+        Self::HostPauses,
         Self::HostCrashes,
         Self::HostShutsDown,
         Self::ZoneCutOff,
@@ -93,13 +97,20 @@ impl Kind {
         }
     }
 
+    /// Returns true if the open connections to `address` must survive this fault. A pause only delays them.
+    fn keeps_connections(self, address: Address) -> bool {
+        self == Self::HostPauses || self.is_harmless(address)
+    }
+
     /// Returns the affected parts of the member. A fault of EC2 has none, because it is not tied to one member.
     fn parts(self) -> &'static [Part] {
         match self {
             Self::VipdKilled | Self::VipdFrozen | Self::VipdStopped => &[Part::Vipd],
             Self::HaproxyKilled | Self::HaproxyFrozen | Self::PortClosed => &[Part::Haproxy],
             Self::HostStalls => &[Part::Vipd, Part::Haproxy],
-            Self::HostCrashes | Self::HostShutsDown => &[Part::Vipd, Part::Haproxy, Part::Link],
+            Self::HostPauses | Self::HostCrashes | Self::HostShutsDown => {
+                &[Part::Vipd, Part::Haproxy, Part::Link]
+            }
             Self::ZoneCutOff | Self::CutFromMembers | Self::CutFromEc2 => &[Part::Link],
             Self::SpotNotice | Self::Drain | Self::Transfer => &[Part::Orders],
             Self::Ec2Throttles
@@ -143,6 +154,9 @@ impl Fault {
         // Half of the faults hit the owner.
         let seat = if rng.bool() || kind == Kind::Transfer { 0 } else { rng.usize(1..members) };
         let at = Duration::from_millis(rng.u64(..3_000));
+        if kind == Kind::HostPauses {
+            return Self { kind, seat, at, lasts: Some(Duration::from_millis(rng.u64(300..=PAUSE_MAX_MS))) };
+        }
         // A drain never ends early, because the undrain needs a majority, which the other faults may have broken.
         let ends_early = rng.bool() && kind != Kind::Drain;
         Self { kind, seat, at, lasts: ends_early.then(|| Duration::from_millis(rng.u64(100..4_000))) }
@@ -186,7 +200,7 @@ impl Episode {
         let mut rng = Rng::with_seed(Rng::with_seed(seed).u64(..) ^ number).fork();
         let mut kinds = Kind::ALL.to_vec();
         if rng.bool() {
-            kinds.retain(|kind| kind.is_harmless(Address::Overlay));
+            kinds.retain(|kind| kind.keeps_connections(Address::Overlay));
         }
         let mut faults: Vec<Fault> = Vec::new();
         for _ in 0..rng.usize(2..=FAULTS_MAX) {
@@ -199,10 +213,16 @@ impl Episode {
         Self { faults, hold: Duration::from_millis(rng.u64(2_000..8_000)), members }
     }
 
+    /// Returns true if no request to `address` may fail.
     pub fn is_harmless(&self, address: Address) -> bool {
+        self.keeps_connections(address) && self.faults.iter().all(|fault| fault.kind.is_harmless(address))
+    }
+
+    /// Returns true if no open connection to `address` may be lost.
+    pub fn keeps_connections(&self, address: Address) -> bool {
         let is_unattended =
             self.hold > ATTENDED_HOLD_MAX && self.lasting().any(|fault| fault.kind.costs_a_vote());
-        self.faults.iter().all(|fault| fault.kind.is_harmless(address))
+        self.faults.iter().all(|fault| fault.kind.keeps_connections(address))
             && !(address == Address::Elastic && is_unattended)
     }
 
@@ -264,6 +284,19 @@ mod tests {
         assert!(draw(1) == draw(1) && draw(1) != draw(2));
         let faults: Vec<Fault> = draw(1).into_iter().flat_map(|episode| episode.faults).collect();
         assert!(Kind::ALL.iter().all(|kind| faults.iter().any(|fault| fault.kind == *kind)));
+    }
+
+    #[test]
+    fn a_pause_may_cost_requests_but_no_connection() {
+        let episode = |kinds: &[Kind]| {
+            let fault = |&kind| Fault { kind, seat: 0, at: Duration::ZERO, lasts: Some(Duration::ZERO) };
+            Episode { faults: kinds.iter().map(fault).collect(), hold: Duration::ZERO, members: 3 }
+        };
+        for address in [Address::Overlay, Address::Elastic] {
+            let pause = episode(&[Kind::HostPauses, Kind::Ec2Slow]);
+            assert!(pause.keeps_connections(address) && !pause.is_harmless(address));
+            assert!(!episode(&[Kind::HostPauses, Kind::HaproxyKilled]).keeps_connections(address));
+        }
     }
 
     #[test]

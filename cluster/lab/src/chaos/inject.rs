@@ -89,6 +89,9 @@ impl Injection<'_> {
             Kind::HostStalls => {
                 lab(vec![Request::Stall { member: member() }], vec![Request::Continue(both())])
             }
+            Kind::HostPauses => {
+                lab(vec![Request::Pause { member: member() }], vec![Request::Continue(both())])
+            }
             Kind::HostCrashes => {
                 lab(vec![cut(&EVERYTHING), Request::Kill(both())], vec![heal(), Request::Start(both())])
             }

@@ -4,6 +4,7 @@
 //!
 //! - clients are served within [a limit](Episode::recovery_limit) whenever that is possible;
 //! - no request fails and no connection is lost if all faults are harmless, or spare the only member that has clients;
+//! - no connection is lost if a host pauses briefly, and all other faults are harmless;
 //! - no member asks EC2 for a change after the owner of a newer claim has.
 
 mod clients;
@@ -17,7 +18,7 @@ use std::path::Path;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::Value;
 
 use crate::clock::boot_ns;
@@ -197,6 +198,10 @@ impl<'a> Run<'a> {
         })?;
         self.check_calls()?;
         check_outcomes(&outcomes, |address| spares_all_clients || episode.is_harmless(address))?;
+        if let Some(one) = outcomes.iter().find(|one| one.lost > 0 && episode.keeps_connections(one.address))
+        {
+            bail!("a short pause has cost {} connections of {}", one.lost, one.name);
+        }
         self.usage.read(&self.spec.member_dir(self.long_lived))?;
         Ok(next)
     }

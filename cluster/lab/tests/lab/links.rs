@@ -1,5 +1,6 @@
 //! Tests that the links between the hosts behave like real ones.
 
+use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::time::Duration;
 
@@ -65,6 +66,41 @@ fn a_packet_survives_seven_tunnel_hops() {
         );
     }
     wait_until("az-b answers", || lab.served_by("client", VIP).as_deref() == Some("az-b"));
+}
+
+/// The second round shows that a link can pause again.
+#[test]
+fn a_pause_delays_packets_and_loses_none() {
+    const PACKETS: u8 = 100;
+    let lab = Lab::bare("llf", &[]);
+    let bind = |host, address: &str| lab.within(host, || UdpSocket::bind(address));
+    let (host, client) = (bind("a", "10.0.1.10:9000"), bind("client", "10.0.9.10:9000"));
+    let directions = [(&client, &host), (&host, &client)];
+    let receive = |socket: &UdpSocket, timeout| {
+        let mut number = [0];
+        socket.set_read_timeout(Some(timeout)).unwrap();
+        socket.recv(&mut number).ok().map(|_| number[0])
+    };
+    for (from, to) in directions {
+        from.send_to(&[0], to.local_addr().unwrap()).unwrap();
+        assert_eq!(receive(to, Duration::from_secs(10)), Some(0));
+    }
+    for _ in 0..2 {
+        lab.ok(&["pause", "a"]);
+        let early = directions.map(|(from, to)| {
+            for number in 0..PACKETS {
+                from.send_to(&[number], to.local_addr().unwrap()).unwrap();
+            }
+            std::iter::from_fn(|| receive(to, Duration::from_millis(200))).count() as u8
+        });
+        assert!(early.iter().all(|count| *count <= 1), "{early:?} packets have passed");
+        lab.ok(&["continue", "a"]);
+        for ((_, to), first) in directions.into_iter().zip(early) {
+            let late: Option<BTreeSet<u8>> =
+                (first..PACKETS).map(|_| receive(to, Duration::from_secs(10))).collect();
+            assert_eq!(late, Some((first..PACKETS).collect()));
+        }
+    }
 }
 
 #[test]

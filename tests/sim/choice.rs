@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
+use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::Observed;
 use vipd_runtime::simulated::true_now;
 
@@ -115,7 +116,7 @@ impl World {
         let failover = self.failover_bound(2);
         while !self.env.ec2.routes().values().all(leads_there) {
             for (route, seen) in self.env.ec2.routes() {
-                let bound = failover + PROBES_TAKE * u32::from(route.is_elastic());
+                let bound = failover + (PROBES_TAKE + SILENCE_GRACE) * u32::from(route.is_elastic());
                 if !leads_there(&seen) && true_now() > died + bound {
                     return Err((SILENT, format!("nobody serves {route:?} after {bound:?}")));
                 }

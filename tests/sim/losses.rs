@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::{Observed, RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
@@ -19,7 +20,7 @@ const IN_TIME: &str = "one fault costs no more than the manual says";
 /// up to 50.
 const HANDOVER_TAKES: Duration = Duration::from_millis(150);
 
-/// CHOICE.md: an Elastic IP leaves a host that stalls about 0.7 seconds later than a route.
+/// How long the probes may need to tell that the HAProxy of a host that stalls does not answer.
 const STALL_DETECTION_TAKES: Duration = Duration::from_millis(900);
 
 /// CHOICE-RULES.md: a call that EC2 throttles is repeated within three seconds.
@@ -158,7 +159,8 @@ impl World {
         };
         match last_fault {
             LastFault::Haproxy => HANDOVER_TAKES,
-            LastFault::Stall if route.is_elastic() => failover + STALL_DETECTION_TAKES,
+            LastFault::Stall if route.is_elastic() => failover + STALL_DETECTION_TAKES + SILENCE_GRACE,
+            LastFault::Power if route.is_elastic() => failover + PROBES_TAKE + SILENCE_GRACE,
             _ if route.is_elastic() => failover + PROBES_TAKE,
             _ => failover,
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use vipd_api::proto;
+use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::{Observed, RouteKey, RouteMap, Routing};
 use vipd_runtime::simulated::{Simulation, true_now};
 
@@ -575,7 +576,7 @@ impl World {
             return Err((broken, words));
         }
         if elastic_ips > 0 {
-            self.run_until(died + bound + PROBES_TAKE).await;
+            self.run_until(died + bound + PROBES_TAKE + SILENCE_GRACE).await;
             let expected = if matches!(death, Death::Process | Death::Frozen) { elastic_ips } else { 0 };
             let found = count_here(&self.env.ec2.routes(), true);
             if found != expected {

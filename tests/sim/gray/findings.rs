@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
@@ -454,9 +455,10 @@ impl World {
             return self.until_served_within(limit).await;
         }
         // Packets may take longer than `limit` to follow an association, so the limit applies to what EC2 shows.
-        self.run_until(true_now() + limit).await;
+        let shown_after = limit + SILENCE_GRACE;
+        self.run_until(true_now() + shown_after).await;
         if !self.all_are_answered() {
-            return Err((SERVED, format!("after {limit:?} EC2 shows {:?}", self.env.ec2.routes())));
+            return Err((SERVED, format!("after {shown_after:?} EC2 shows {:?}", self.env.ec2.routes())));
         }
         self.run_until(self.env.ec2.settles_at().max(true_now())).await;
         self.served().map_err(|why| (SERVED, why))?;

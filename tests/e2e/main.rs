@@ -74,6 +74,7 @@ mod notices;
 mod orders;
 mod outage;
 mod panic;
+mod pause;
 mod pilot;
 mod probes;
 mod relay;

@@ -56,6 +56,11 @@ pub enum Act {
     Thaw {
         seat: usize,
     },
+    /// vipd, HAProxy and the host's network stand still, as in a live migration. Packets wait, and none is lost.
+    PauseHost {
+        seat: usize,
+        lasts: Duration,
+    },
     /// The member is cut off from all others, in both directions.
     Isolate {
         seat: usize,
@@ -164,6 +169,7 @@ impl Act {
             Act::CrashOwnerAndWipe { .. } => "crash of the owner",
             Act::Wipe { .. } => "wipe",
             Act::Freeze { .. } => "freeze",
+            Act::PauseHost { .. } => "host paused",
             Act::Isolate { .. } => "partition",
             Act::CutOneWay { .. } => "partition, one way",
             Act::CutFromOwner { .. } => "one cut off from the owner",
@@ -341,6 +347,24 @@ impl Schedule {
 /// Faults of every kind between `from` and `to`.
 pub fn all_faults(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     draw_faults(rng, seats, from, to, false)
+}
+
+/// The longest pause of a whole host that costs no connection.
+pub const SHORT_PAUSE_MAX: Duration = Duration::from_millis(1_500);
+
+/// The faults of [`all_faults`], while one host after another pauses. Every pause ends before `to`.
+pub fn all_faults_and_pauses(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+    let mut schedule = all_faults(rng, seats, from, to);
+    let mut at = from;
+    loop {
+        at += ms(rng, 20, 6_000);
+        let lasts = rng.random_range(Duration::from_millis(100)..=SHORT_PAUSE_MAX);
+        if at + lasts >= to {
+            return schedule;
+        }
+        schedule.add(at, Act::PauseHost { seat: rng.random_range(0..seats), lasts });
+        at += lasts;
+    }
 }
 
 /// The faults of [`all_faults`] that hit only vipd, its disk or EC2's API. Hosts, links and HAProxy keep working. Wall

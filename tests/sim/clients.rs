@@ -45,6 +45,8 @@ struct Connection {
     opened: Duration,
     ends: Duration,
     unanswered_since: Option<Duration>,
+    /// The paused host at which a packet waits.
+    held_at: Option<usize>,
 }
 
 struct Book {
@@ -87,6 +89,8 @@ pub struct ClientStats {
 pub struct Host {
     /// Whether the host has power.
     pub runs: bool,
+    /// Whether the whole host stands still. The packets of open connections wait, and new connections time out.
+    pub is_paused: bool,
     /// Whether HAProxy is working and clients can reach its ports.
     pub serves: bool,
     pub addresses: BTreeSet<Vip>,
@@ -222,11 +226,29 @@ impl Clients {
 
 impl Connection {
     /// Sends a packet. Returns false if the answer is a reset.
+    ///
+    /// A packet that has waited at a paused host enters there, even if the route has moved meanwhile.
     fn send_packet(&mut self, network: &Network<'_>, seen: &mut ClientStats) -> bool {
+        let resumed = self.held_at.take_if(|host| !network.hosts[*host].is_paused);
+        let resumed = resumed.filter(|host| network.hosts[*host].runs);
+        if resumed.is_some() && !self.send_through(resumed, network, seen) {
+            return false;
+        }
+        let entry = network.entry(self.table, self.vip);
+        if entry.is_some_and(|entry| network.hosts[entry].is_paused) {
+            network.referee.count("packet held by a paused host");
+            self.held_at = entry;
+            self.unanswered_since.get_or_insert(true_now());
+            return true;
+        }
+        self.send_through(entry, network, seen)
+    }
+
+    fn send_through(&mut self, entry: Option<usize>, network: &Network<'_>, seen: &mut ClientStats) -> bool {
         let socket = Some(self.at).filter(|at| self.closed.is_none() && network.hosts[*at].serves);
         let since = *self.unanswered_since.get_or_insert(true_now());
         seen.longest_wait = seen.longest_wait.max(true_now() - since);
-        let sent = network.entry(self.table, self.vip).and_then(|entry| {
+        let sent = entry.and_then(|entry| {
             let packet = Packet::Following { socket, is_noted: self.noted_by.contains(&entry) };
             let fate = network.send(entry, self.vip, packet);
             if ![Fate::Lost, Fate::Arrives(entry)].contains(&fate) {
@@ -263,7 +285,8 @@ impl Book {
     fn open(&mut self, network: &Network<'_>, vips: &[Vip], ends: Duration) {
         let (table, vip) = (self.rng.random_range(0..3), vips[self.rng.random_range(0..vips.len())]);
         let send = |entry| Some((entry, network.send(entry, vip, Packet::Opening).seat()?));
-        match network.entry(table, vip).and_then(send).filter(|(_, end)| network.hosts[*end].serves) {
+        let entry = network.entry(table, vip).filter(|entry| !network.hosts[*entry].is_paused);
+        match entry.and_then(send).filter(|(_, end)| network.hosts[*end].serves) {
             Some((entry, at)) => {
                 self.seen.opened += 1;
                 self.seen.forwarded += u64::from(entry != at);
@@ -276,6 +299,7 @@ impl Book {
                     opened: true_now(),
                     ends,
                     unanswered_since: None,
+                    held_at: None,
                 });
             }
             None => {

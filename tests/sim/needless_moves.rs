@@ -7,10 +7,11 @@ use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use vipd_datapath::relay_datapath::NEW_TARGET_LIFETIME;
 use vipd_engine::decide::Stop;
+use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::{Health, RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
-use crate::chaos::{self, Act};
+use crate::chaos::{self, Act, SHORT_PAUSE_MAX};
 use crate::conditions::Conditions;
 use crate::disk::Unsaved;
 use crate::ec2::{Reach, ReadTrouble, SwapTrouble};
@@ -32,6 +33,8 @@ pub const RETURNS: &str = "the leadership returns to the Elastic IPs";
 
 const LEFT_SOUND_MEMBER: &str = "a route leaves a member with sound links";
 
+const SUBSTITUTE_PAUSED: &str = "a paused host's substitute pauses too";
+
 const SEEDS: u64 = 6;
 
 /// The most seeds that a routing gets for its faults to take effect. Some faults hit a random member, and may miss.
@@ -39,6 +42,9 @@ const SEEDS_UNTIL_EFFECT: usize = 20;
 
 /// The maximum delay from EC2's response until packets follow an association.
 const ASSOCIATION_LAG: Duration = secs(4);
+
+/// The maximum route lag while hosts pause. In most runs packets follow a route during the pause, in others after it.
+const QUICK_ROUTE_LAG: Duration = secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Story {
@@ -76,10 +82,12 @@ pub enum Story {
     AddressesAreUnreadable,
     OnlyTheUnhealthyCalls,
     ControlPlaneFails,
+    HostPauses,
+    HostsPauseInTurn,
 }
 
 impl Story {
-    const ALL: [Self; 34] = [
+    const ALL: [Self; 36] = [
         Self::LinkIsCut,
         Self::LinkIsPoor,
         Self::OwnersLinksAreLossy,
@@ -114,7 +122,11 @@ impl Story {
         Self::AddressesAreUnreadable,
         Self::OnlyTheUnhealthyCalls,
         Self::ControlPlaneFails,
+        Self::HostPauses,
+        Self::HostsPauseInTurn,
     ];
+
+    const PAUSES: [Self; 2] = [Self::HostPauses, Self::HostsPauseInTurn];
 
     fn plans(self) -> impl Iterator<Item = Plan> {
         let routings: &[Routing] = match self {
@@ -127,7 +139,10 @@ impl Story {
             | Self::OnlyTheUnhealthyCalls => &[Routing::Zonal],
             _ => &[Routing::Single, Routing::Zonal],
         };
-        routings.iter().map(move |routing| plan(self, *routing))
+        let sizes: &[usize] = if Self::PAUSES.contains(&self) { &[3, 5] } else { &[3] };
+        sizes
+            .iter()
+            .flat_map(move |seats| routings.iter().map(move |routing| plan_for(self, *routing, *seats)))
     }
 
     /// Whether the story's faults have hit a message, a call, a probe or a process in the runs of `tally`.
@@ -168,13 +183,28 @@ impl Story {
             Self::DirectoryIsEmptied => has("wipe"),
             Self::AddressesAreUnreadable => has("read without addresses"),
             Self::ControlPlaneFails => has("fault of the control plane"),
+            Self::HostPauses => {
+                has("packet held by a paused host")
+                    && has("message held by a paused host")
+                    && has("call after the fault")
+            }
+            Self::HostsPauseInTurn => has("packet held by a paused host") && has(SUBSTITUTE_PAUSED),
         }
     }
 }
 
 /// Returns the plans of all stories in rotation, for the ordinary seeds.
 pub fn plan_in_turn(turn: u64) -> Plan {
-    let mut plans: Vec<Plan> = Story::ALL.into_iter().flat_map(Story::plans).collect();
+    rotate(&Story::ALL, turn)
+}
+
+/// Returns the plans in which hosts pause in rotation, for the search.
+pub fn plan_with_pauses(turn: u64) -> Plan {
+    rotate(&Story::PAUSES, turn)
+}
+
+fn rotate(stories: &[Story], turn: u64) -> Plan {
+    let mut plans: Vec<Plan> = stories.iter().flat_map(|story| story.plans()).collect();
     plans.swap_remove(turn as usize % plans.len())
 }
 
@@ -183,17 +213,22 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 pub fn plan(story: Story, routing: Routing) -> Plan {
-    let mut conditions = Conditions::none(3);
+    plan_for(story, routing, 3)
+}
+
+fn plan_for(story: Story, routing: Routing, seats: usize) -> Plan {
+    let mut conditions = Conditions::none(seats);
     (conditions.setup.routing, conditions.setup.elastic_ips) = (routing, ELASTIC_IPS.len());
     if story == Story::HaproxysRestart {
         conditions.setup.elastic_ips = 0;
     }
     Plan {
+        seats,
         faults: none,
         story: Storyline::Needless(story),
         conditions: Some(conditions),
         relay_limit: secs(600),
-        route_lag: ROUTE_LAG,
+        route_lag: if Story::PAUSES.contains(&story) { QUICK_ROUTE_LAG } else { ROUTE_LAG },
         ..Plan::default()
     }
 }
@@ -354,7 +389,7 @@ impl World {
             Story::AssociationIsLate => {
                 let route = self.elastic_ip_of(victim);
                 self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None });
-                self.wait(2).await;
+                self.run_until(true_now() + secs(2) + SILENCE_GRACE).await;
                 if seat_behind(&self.env.ec2.routes()[&route]) != Some(victim) {
                     self.env.referee.count("late association undoes a move");
                 }
@@ -505,7 +540,39 @@ impl World {
                 Ok((2, 2))
             }
             Story::ControlPlaneFails => self.control_plane_fails().await,
+            Story::HostPauses => {
+                self.pause_host(victim).await;
+                self.wait(10).await;
+                self.expect_no_reset((2, 0))
+            }
+            Story::HostsPauseInTurn => self.hosts_pause_in_turn(victim).await,
         }
+    }
+
+    /// Pauses a host, and waits until it runs again. Half of the pauses are as long as vipd promises to tolerate.
+    async fn pause_host(&mut self, seat: usize) {
+        let shorter = self.rng.random_range(Duration::from_millis(100)..SHORT_PAUSE_MAX);
+        let lasts = if self.rng.random() { SHORT_PAUSE_MAX } else { shorter };
+        self.act(Act::PauseHost { seat, lasts });
+        self.run_until(true_now() + lasts).await;
+    }
+
+    /// The second pause hits the member that has taken over a table, so that two former servers have connections.
+    async fn hosts_pause_in_turn(&mut self, first: usize) -> Result<Budget, BrokenProperty> {
+        let mut theirs = self.env.ec2.routes();
+        theirs.retain(|route, seen| !route.is_elastic() && seat_behind(seen) == Some(first));
+        self.pause_host(first).await;
+        self.wait_up_to(secs(3)).await;
+        let routes = self.env.ec2.routes();
+        let substitute =
+            theirs.keys().filter_map(|route| seat_behind(&routes[route])).find(|seat| *seat != first);
+        if substitute.is_some() {
+            self.env.referee.count(SUBSTITUTE_PAUSED);
+        }
+        self.pause_host(substitute.unwrap_or((first + 1) % self.seats.len())).await;
+        self.wait(10).await;
+        // Each pause may move a table away and back.
+        self.expect_no_reset((4, 0))
     }
 
     /// Waits until the members have listed the new port, and have probed it.
@@ -519,7 +586,12 @@ impl World {
         for _ in 0..8 {
             self.seats[seat].interface.set_stalled(true);
             self.act(Act::Freeze { seat });
-            self.has_lost_its_routes_after(seat, secs(2)).await?;
+            self.wait(2).await;
+            // Only an Elastic IP may wait out the grace.
+            let mut routes = self.env.ec2.routes();
+            routes.retain(|_, seen| seat_behind(seen) == Some(seat));
+            let has_only_elastic_ips = !routes.is_empty() && routes.keys().all(RouteKey::is_elastic);
+            self.has_lost_its_routes_after(seat, SILENCE_GRACE * u32::from(has_only_elastic_ips)).await?;
             self.wait_up_to(secs(3)).await;
             self.seats[seat].interface.set_stalled(false);
             self.act(Act::Thaw { seat });
@@ -682,7 +754,7 @@ impl World {
     }
 }
 
-/// Runs `story` with each of its routings. The seeds alternate between them, so a seed alone identifies a run.
+/// Runs `story` with each of its routings and group sizes. The seeds alternate between them, so a seed alone identifies a run.
 ///
 /// The faults must take effect with each routing, because a story without them would move nothing either. Seeds that
 /// are chosen by hand skip that check.
@@ -821,6 +893,18 @@ fn an_unreachable_member_loses_its_clients() {
 #[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn clients_avoid_a_repeatedly_stalling_host() {
     assert_story_holds(Story::HostStalls);
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn fault_90_a_short_pause_costs_no_connection() {
+    assert_story_holds(Story::HostPauses);
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn fault_90_two_pauses_in_a_row_cost_no_connection() {
+    assert_story_holds(Story::HostsPauseInTurn);
 }
 
 #[test]

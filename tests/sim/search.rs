@@ -12,11 +12,14 @@ use crate::conditions::{Conditions, Setup};
 use crate::runner::{OnViolation, Tally, run_seed_sequence, run_seeds_with};
 use crate::stories::{Storyline, none};
 use crate::world::Plan;
-use crate::{chaos, env_number};
+use crate::{chaos, env_number, needless_moves};
 
-/// One seed in eight is an ordinary seed. The others have lasting troubles, and two of them have overlapping faults
-/// first.
+/// One seed in eight is an ordinary seed, and one in 64 only pauses hosts. The others have lasting troubles, and two
+/// in eight have overlapping faults first.
 fn plan(seed: u64) -> Plan {
+    if seed % 64 == 62 {
+        return needless_moves::plan_with_pauses(seed / 64);
+    }
     if seed % 8 == 7 {
         return Plan::of_seed(seed / 8);
     }
@@ -30,7 +33,7 @@ fn plan(seed: u64) -> Plan {
     let mut plans = std::iter::repeat_with(|| Plan::of_seed(rng.random()));
     let plan = plans.find(|plan| plan.conditions.as_ref().is_some_and(is_wanted)).expect("endless plans");
     if seed % 8 < 2 {
-        return Plan { faults: chaos::all_faults, story: Storyline::HealingOnly, ..plan };
+        return Plan { faults: chaos::all_faults_and_pauses, story: Storyline::HealingOnly, ..plan };
     }
     Plan { faults: none, fault_duration: Duration::from_secs(2), story: Storyline::HealingOnly, ..plan }
 }

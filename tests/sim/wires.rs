@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -107,6 +108,8 @@ struct Net {
     troubles: BTreeMap<(usize, usize), LinkTrouble>,
     /// Hosts without power.
     powered_off: BTreeSet<usize>,
+    /// The latest pause of each host, in true time.
+    pauses: BTreeMap<usize, Range<Duration>>,
     quality: NetworkQuality,
     rng: SmallRng,
     message_counts: MessageCounts,
@@ -137,6 +140,10 @@ fn link(a: usize, b: usize) -> (usize, usize) {
     (a.min(b), a.max(b))
 }
 
+/// A paused host's messages arrive this many times faster than they were sent. They keep their order, and the last one
+/// arrives before any message that is sent after the pause.
+const CATCH_UP_FACTOR: u32 = 10_000;
+
 /// The cluster's name in the members' configuration.
 const CLUSTER: &str = "edge";
 
@@ -152,6 +159,7 @@ impl Wires {
             closed: BTreeSet::new(),
             troubles: BTreeMap::new(),
             powered_off: BTreeSet::new(),
+            pauses: BTreeMap::new(),
             quality: NetworkQuality::default(),
             rng: SmallRng::seed_from_u64(seed),
             message_counts: MessageCounts::default(),
@@ -171,6 +179,15 @@ impl Wires {
     /// Drops all further messages from `from` to `to`.
     pub fn cut(&self, from: usize, to: usize) {
         self.lock().cut.insert((from, to));
+    }
+
+    /// Makes the messages to `seat` wait for `duration`.
+    pub fn pause(&self, seat: usize, duration: Duration) {
+        self.lock().pauses.insert(seat, true_now()..true_now() + duration);
+    }
+
+    pub fn is_paused(&self, seat: usize) -> bool {
+        self.lock().pauses.get(&seat).is_some_and(|pause| pause.contains(&true_now()))
     }
 
     /// Whether packets go from `from` to `to`.
@@ -307,6 +324,10 @@ impl Wires {
                 return Leg::Lost;
             }
             Some(LinkTrouble::Lossy(_)) | None => {}
+        }
+        if let Some(pause) = net.pauses.get(&to).filter(|pause| pause.contains(&(now + takes))) {
+            self.referee.count("message held by a paused host");
+            takes = pause.end - now + (now + takes - pause.start) / CATCH_UP_FACTOR;
         }
         let overtakes = net.traffic.entry((from, to)).or_default().overtakes(now, now + takes);
         let fair = quality.latency_us == NetworkQuality::default().latency_us && quality.late == 0;

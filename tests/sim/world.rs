@@ -382,6 +382,7 @@ impl World {
         }
         let host = |seat: &Seat| Host {
             runs: seat.has_power,
+            is_paused: self.env.wires.is_paused(seat.index),
             serves: seat.serves() && self.env.firewalls.admits(seat.index, Source::Clients),
             addresses: seat.interface.present(),
         };
@@ -500,6 +501,11 @@ impl World {
             }
             Act::Freeze { seat } => self.with_process(seat, |process| process.host.freeze()),
             Act::Thaw { seat } => self.with_process(seat, |process| process.host.thaw()),
+            Act::PauseHost { seat, lasts } => {
+                env.wires.pause(seat, lasts);
+                self.with_process(seat, |process| process.host.freeze());
+                self.schedule.add(true_now() + lasts, Act::Thaw { seat });
+            }
             Act::Isolate { seat } => {
                 for other in (0..self.seats.len()).filter(|o| *o != seat) {
                     env.wires.cut(seat, other);

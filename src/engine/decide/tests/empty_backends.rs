@@ -32,6 +32,13 @@ impl World {
         self.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
     }
 
+    fn app_is_empty_on(&mut self, who: &str) {
+        let empty = DeclaredPart::new(app(), PartState::Lacking(Lack::Empty));
+        self.peer(who, |peer| {
+            peer.declared = [DeclaredPart { has_servers: Some(false), ..empty.clone() }].into_iter().collect()
+        });
+    }
+
     fn with_empty_app(at_b: Option<bool>, at_c: Option<bool>) -> Self {
         let mut w = Self::steady();
         w.app_works_on("b", at_b);
@@ -52,15 +59,23 @@ fn an_idle_empty_backend_fails_the_gate_and_moves_nobody() {
 #[test]
 fn rejected_clients_move_to_a_member_with_servers() {
     let mut w = World::with_empty_app(Some(true), Some(true));
-    let empty = DeclaredPart::new(app(), PartState::Lacking(Lack::Empty));
-    w.peer("b", |peer| {
-        peer.declared = [DeclaredPart { has_servers: Some(false), ..empty }].into_iter().collect()
-    });
+    w.app_is_empty_on("b");
     w.shows_app(false, 8);
     w.run(ms(2_900));
     assert_eq!(w.transfers(), [], "the others may be about to lose their servers too");
     w.run(ms(300));
     assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn rejected_clients_do_not_move_to_another_empty_backend() {
+    let mut w = World::with_empty_app(Some(true), Some(true));
+    w.app_is_empty_on("b");
+    let leaving = Peer { is_stopping: true, is_host_stopping: true, ..w.engine.peers()[&name("c")].clone() };
+    w.peer("c", |peer| *peer = leaving);
+    w.shows_app(false, 8);
+    w.run(secs(5));
+    assert!(w.engine.fitness().is_unhealthy() && w.transfers().is_empty(), "{:?}", w.transfers());
 }
 
 #[test]

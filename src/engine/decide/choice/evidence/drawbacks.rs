@@ -15,6 +15,8 @@ use vipd_model::{Declared, Health, PORTS_MAX, Part, PortSet};
 pub struct Drawbacks {
     /// The declared parts that work on another member, but not on this one. The flag is true if the part is expected.
     lacking: BTreeMap<Part, bool>,
+    /// The empty backends for which its clients have to leave.
+    emptied: Vec<Part>,
     /// The ports, declared or not, that the probes reach on another member, but not on this one.
     missing_ports: PortSet,
     /// Whether the probes reach any of its ports.
@@ -74,6 +76,7 @@ pub(crate) fn without_haproxy(why: &str) -> String {
 impl Drawbacks {
     pub const NONE: Self = Self {
         lacking: BTreeMap::new(),
+        emptied: Vec::new(),
         missing_ports: PortSet::EMPTY,
         is_reached: false,
         accepts_nobody: false,
@@ -92,6 +95,10 @@ impl Drawbacks {
     }
 
     fn in_declared_parts(&self, source: &Self) -> Drawback {
+        // A target whose backend is empty too looks healthy only until the clients arrive, and would pass them on.
+        if source.emptied.iter().any(|backend| self.lacking.contains_key(backend)) {
+            return Drawback::LosesParts(self.lacking.len());
+        }
         let is_shared = |part: &Part| source.lacking.contains_key(part);
         let lacking = || self.lacking.iter().filter(|(part, _)| !(source.serves && is_shared(part)));
         let expected = || lacking().filter(|(_, is_expected)| **is_expected);
@@ -135,7 +142,10 @@ impl Members<'_> {
         // A member that binds only the VIP cannot be probed.
         let is_vip_only = has_address && report.is_some_and(|report| report.service_ports.is_empty());
         let is_closed = !is_reached && !missing_ports.is_empty() && !is_vip_only;
+        let emptied =
+            parts().filter(|entry| entry.is_down_as_empty() && member.service() == Service::Partial);
         Drawbacks {
+            emptied: emptied.map(|entry| entry.part.clone()).collect(),
             accepts_nobody: is_closed || (!has_address && lacking.keys().any(Part::is_address)),
             lacking,
             missing_ports,

@@ -131,14 +131,15 @@ fn a_former_owner_that_cannot_serve_is_no_holder() {
 }
 
 #[test]
-fn a_lost_owners_kernel_must_answer_promptly() {
+fn a_lost_owners_kernel_must_answer_within_the_grace() {
     let mut w = failed_over();
     assert_eq!(w.holders(), ["a", "b"]);
-    w.run(ms(100));
-    w.relay_finds(silent("b", ms(401)));
-    assert_eq!(w.holders(), ["a", "b"], "one probe may get lost");
-    w.run(ms(200));
-    w.relay_finds(silent("b", ms(602)));
+    w.run(ms(1_800));
+    w.relay_finds(silent("b", ms(2_101)));
+    assert_eq!(w.holders(), ["a", "b"], "its machine may only have paused");
+    assert!(w.relay_plan().probe_interval(&name("a"), w.engine.relay.view()) < timing::PROBE_INTERVAL);
+    w.run(ms(250));
+    w.relay_finds(silent("b", ms(2_352)));
     assert_eq!(w.holders(), ["a"]);
     w.relay_finds(|_| {});
     assert_eq!(w.holders(), ["a", "b"]);

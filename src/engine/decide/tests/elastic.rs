@@ -1,6 +1,7 @@
 //! An owner with one Elastic IP and no overlay address.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use super::world::*;
 use crate::decide::*;
@@ -150,12 +151,18 @@ fn elastic_ips_wait_for_an_upgrade() {
 
 /// Returns this member as the new owner after b. b still serves the Elastic IP, and its port answers the probes.
 fn served_by_b(report: impl Fn(&mut Peer)) -> World {
+    served_by_b_after(secs(60), report)
+}
+
+/// `tenure` is how long b has been the owner.
+fn served_by_b_after(tenure: Duration, report: impl Fn(&mut Peer)) -> World {
     let mut w = World::with(|setup| {
         (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
     });
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
-    w.claimed_long_ago_by("b", 1);
+    w.claimed_by("b", 1, &[]);
+    w.now = w.now + tenure;
     w.apply(Term(1), &Command::AllUpgraded);
     let (epoch, elastic_ips) = (
         w.ledger.claim.as_ref().expect("a claim").epoch,
@@ -254,11 +261,8 @@ fn a_paused_host_keeps_its_elastic_ip() {
 #[test]
 fn a_cancelled_move_repeats_the_association_only_after_another_move() {
     for follows_move in [false, true] {
-        let mut w = served_by_b(|peer| peer.quarantined = true);
-        if follows_move {
-            w.lead(3);
-            w.run(secs(1));
-        }
+        let mut w =
+            served_by_b_after(secs(if follows_move { 5 } else { 60 }), |peer| peer.quarantined = true);
         w.hands.look = false;
         b_reports(&mut w, |peer| peer.health = Health::Unhealthy("connection refused".into()));
         w.run(ms(100));

@@ -270,7 +270,7 @@ fn an_exited_vipd_is_no_stalled_host() {
         let contact = Contact { ports, haproxy_answers: Some(false), ..Contact::default() };
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         reports(&mut w, "b", end);
-        w.run_with(&[C], secs(2));
+        w.run_with(&[C], secs(3));
         assert_eq!(servers(&w) == "bc", stays);
         assert!(
             !stays || !w.engine.probe_plan().unattended.contains(&name("b")),

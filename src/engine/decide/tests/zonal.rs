@@ -913,15 +913,17 @@ fn a_flapping_member_stops_getting_its_table() {
 
 #[test]
 fn a_silent_member_without_routes_holds_longer() {
-    for (is_drained, silence, holds) in [(false, 2, false), (true, 2, true), (true, 3, false)] {
+    for (is_drained, silence, holds) in
+        [(false, 2_000, true), (false, 2_700, false), (true, 2_700, true), (true, 3_000, false)]
+    {
         let mut w = with_relay();
         if is_drained {
             w.apply(Term(1), &Command::Drain { member: name("b") });
         }
         w.run(secs(5));
-        w.run_with(&[C], secs(silence));
-        w.relay_finds(super::former_owner::silent("b", secs(silence)));
+        w.run_with(&[C], ms(silence));
+        w.relay_finds(super::former_owner::silent("b", ms(silence)));
         let holders = w.relay_plan().directions.holders;
-        assert_eq!(holders.contains(&name("b")), holds, "drained: {is_drained}, silent for {silence} s");
+        assert_eq!(holders.contains(&name("b")), holds, "drained: {is_drained}, silent for {silence} ms");
     }
 }

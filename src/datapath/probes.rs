@@ -6,7 +6,7 @@
 //!                              --lists sockets-----> this host's kernel
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -165,9 +165,7 @@ impl<P: Prober> Task<P> {
                     next = next.into_iter().chain(port.due(*is_urgent, is_expected)).min();
                 }
             }
-            let refused =
-                ports.iter().filter(|(key, port)| is_listed(key) && port.has_answered && port.is_refused);
-            let refusing = refused.map(|((name, _), _)| name.clone()).collect();
+            let refusing = refusing(ports.iter().filter(|(key, _)| is_listed(key)));
             self.change_view(|view| (view.ports, view.refusing) = (found, refusing));
             let is_outdated =
                 |plan: &ProbePlan| plan.targets != targets || plan.expected_ports != expected_ports;
@@ -281,6 +279,15 @@ impl<P: Prober> Task<P> {
     }
 }
 
+/// One refused port is not enough. A closed port is probed rarely, so its refusal may date from before a pause.
+fn refusing<'a>(probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a Port)>) -> BTreeSet<Name> {
+    let mut members = BTreeMap::new();
+    for ((name, _), port) in probed.filter(|(_, port)| port.has_answered) {
+        *members.entry(name).or_insert(true) &= port.is_refused;
+    }
+    members.into_iter().filter(|(_, is_refused)| *is_refused).map(|(name, _)| name.clone()).collect()
+}
+
 /// Summarizes the probes by member. A port counts as closed if it has stopped answering at one of its addresses, and as
 /// unanswered if it is `expected` and has never answered at any.
 fn summary<'a>(
@@ -310,4 +317,19 @@ fn summary<'a>(
         Ports { open: those(State::Open), closed: those(State::Closed), unanswered: those(State::Unanswered) }
     };
     members.into_iter().map(|(name, all)| (name.clone(), ports(&all))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_refuses_only_if_all_its_known_ports_do() {
+        let key = |port| ("az-a".parse().unwrap(), SocketAddr::from(([10, 0, 1, 10], port)));
+        let refused = Port { has_answered: true, is_refused: true, ..Port::default() };
+        for (has_answered, is_refused, count) in [(true, true, 1), (true, false, 0), (false, false, 1)] {
+            let other = Port { has_answered, is_refused, ..Port::default() };
+            assert_eq!(refusing([(&key(80), &refused), (&key(443), &other)].into_iter()).len(), count);
+        }
+    }
 }

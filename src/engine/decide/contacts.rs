@@ -97,7 +97,7 @@ pub struct ProbeView {
     /// The frontends that bind a service port. `None` if haproxy.cfg does not tell.
     pub service_frontends: Option<BTreeSet<String>>,
     pub ports: BTreeMap<Name, Ports>,
-    /// The members that refuse connections to a port that used to be open, as opposed to not responding.
+    /// The members that refuse connections to all ports that used to be open, as opposed to not responding.
     pub refusing: BTreeSet<Name>,
     /// For the unattended members: whether HAProxy answers.
     pub haproxy_answers: BTreeMap<Name, bool>,

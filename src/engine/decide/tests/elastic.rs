@@ -257,6 +257,18 @@ fn a_paused_host_keeps_its_elastic_ip() {
     assert_eq!(w.associations(), 0);
 }
 
+#[test]
+fn the_third_stall_in_a_row_gets_no_grace() {
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    for associations in [0, 0, 1] {
+        b_stalls(&mut w);
+        w.run(ms(1_500));
+        assert_eq!(w.associations(), associations);
+        b_reports(&mut w, |peer| peer.quarantined = true);
+        w.run(ms(300));
+    }
+}
+
 /// No call has left for this move. But a read that follows another move closely may be out of date.
 #[test]
 fn a_cancelled_move_repeats_the_association_only_after_another_move() {
@@ -291,6 +303,9 @@ fn an_association_never_waits_for_routes() {
     w.lead(2);
     w.run(secs(2));
     assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }], at("eni-a"));
+    w.associate(own_allocation(), "eni-other", Ipv4Addr::new(10, 0, 3, 11));
+    w.run(secs(2));
+    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }], at("eni-a"), "a repair");
     assert!(w.told(is_swap).len() < 100, "the routes are still waiting for their budget");
 }
 

@@ -25,7 +25,7 @@ use crate::decide::Role;
 use crate::decide::choice::Facts;
 use crate::decide::presence::sync_allowance;
 use crate::decide::timing::{
-    OWNER_RESTART_WAIT, OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING, UNATTENDED_LIMIT,
+    OWNER_RESTART_WAIT, OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING, STALL_MEMORY, UNATTENDED_LIMIT,
 };
 use crate::ledger::{Cause, Kind};
 use vipd_model::{Health, Name, Routing, Time};
@@ -88,6 +88,8 @@ pub(crate) struct StandingRecord {
     failing: Option<(bool, Time)>,
     /// When the member was declared lost because its vipd was silent.
     pub lost_since: Option<Time>,
+    /// When the member came back from its last two losses, the earlier one first.
+    back_at: [Option<Time>; 2],
     /// When its vipd and its HAProxy were last silent together.
     stalled_at: Option<Time>,
     /// Set if the member is drained or stopping, whatever its health.
@@ -108,6 +110,7 @@ impl StandingRecord {
         may_share_failure: false,
         failing: None,
         lost_since: None,
+        back_at: [None; 2],
         stalled_at: None,
         departure: None,
         serving_since: None,
@@ -118,6 +121,11 @@ impl StandingRecord {
     /// routing, a silent, drained or stopping member loses them despite the pause.
     pub(crate) fn stays_in_pause(&self) -> bool {
         self.lost_since.is_none() && self.departure.is_none()
+    }
+
+    /// Returns true if the member has been lost twice lately, and has come back each time.
+    pub(crate) fn keeps_falling_silent(&self, now: Time) -> bool {
+        self.back_at[0].is_some_and(|at| now.since(at) < STALL_MEMORY)
     }
 
     pub(crate) fn has_stalled(&self, now: Time, min_hold: Duration) -> bool {
@@ -242,6 +250,9 @@ impl Facts<'_> {
             presence => presence,
         };
         let is_back = record.lost_since.is_some() && presence != Presence::Lost;
+        if is_back {
+            record.back_at = [record.back_at[1], Some(self.now)];
+        }
         record.lost_since = (presence == Presence::Lost).then(|| record.lost_since.unwrap_or(self.now));
         if record.lost_since.is_some() && self.members.has_silent_haproxy(member.name()) {
             record.stalled_at = Some(self.now);

@@ -121,7 +121,9 @@ impl Facts<'_> {
             return false;
         }
         let answers = self.members.answers_probes(name);
-        let may_be_paused = !member.has_exited() && !member.refuses_probes;
+        // A host that swaps would otherwise get a new grace for each stall.
+        let may_be_paused =
+            !member.has_exited() && !member.refuses_probes && !record.keeps_falling_silent(self.now);
         match record.lost_since {
             Some(since) if may_be_paused && self.now.since(since) < SILENCE_GRACE => true,
             Some(since) => {

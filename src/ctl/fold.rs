@@ -55,11 +55,10 @@ pub(crate) fn more_like<'a>(first: &str, folded: impl ExactSizeIterator<Item = &
         word.starts_with("rtb-") || word.starts_with("eipalloc-") || word.parse::<Vip>().is_ok()
     };
     let mut named: BTreeSet<&str> = words(first).collect();
-    let mut others = Vec::new();
-    for word in folded.flat_map(words).filter(is_resource) {
-        if named.insert(word) {
-            others.push(word);
-        }
+    let mut others: Vec<&str> =
+        folded.flat_map(words).filter(|word| is_value(word) && named.insert(word)).collect();
+    if others.iter().any(is_resource) {
+        others.retain(is_resource);
     }
     if others.is_empty() {
         return format!("and {count} more like this");
@@ -131,6 +130,13 @@ mod tests {
         let shown = alike(&entries, 2, |text| wording(text));
         let shown: Vec<_> = shown.iter().map(|(text, folded)| (**text, folded.len())).collect();
         assert_eq!(shown, [("a 1", 2), ("b 1", 0), ("c", 0), ("b 2", 0)]);
+    }
+
+    #[test]
+    fn folded_texts_are_named_by_what_differs() {
+        let of_ports = more_like("port 80 is closed", ["port 81 is closed", "port 82 is closed"].into_iter());
+        assert_eq!(of_ports, "and 2 more like this, for 81 and 82");
+        assert_eq!(more_like("rtb-0a, 3 s", ["rtb-0b, 4 s"].into_iter()), "and 1 more like this, for rtb-0b");
     }
 
     #[test]

@@ -153,9 +153,15 @@ fn a_silent_member_is_not_healthy() {
 #[test]
 fn more_proxies_down_names_the_setting() {
     let mut scene = Scene::steady();
-    let worse = proto::Member { serves_some_vips: true, proxies_down: Some(1), ..standby("az-b") };
+    let proxies_down_reason = "backend app has no server".into();
+    let worse = proto::Member {
+        serves_some_vips: true,
+        proxies_down: Some(1),
+        proxies_down_reason,
+        ..standby("az-b")
+    };
     scene.receive_report("az-b", proto::Member { health: "unhealthy".into(), ..worse });
-    assert!(scene.only_problem().remarks[0].contains("health.haproxy_serving = false"));
+    assert!(scene.view().status().problem_details[0].remarks[0].contains("health.haproxy_serving = false"));
 }
 
 #[test]

@@ -245,6 +245,10 @@ impl World {
         let owner = self.until_home().await?;
         let victim = self.victim(owner);
         self.env.clients.begin_again();
+        if Story::PAUSES.contains(&story) {
+            // Only open connections can be lost.
+            self.wait(3).await;
+        }
         self.begin_comparison();
         let calls = self.env.referee.calls();
         let (tables, elastic_ips) = self.inject_trouble(story, owner, victim).await?;

@@ -166,7 +166,7 @@ fn fault_47_an_unknown_table_is_reported() {
     let lab = Lab::up_with("wrongtable", &["--set", tables]);
     let gone = "does not exist in this region and account";
     lab.wait_for_status("az-a", "a table is missing", |s| {
-        s.problems.iter().any(|p| p.contains("rtb-0dead") && p.contains(gone))
+        s.warnings.iter().any(|p| p.contains("rtb-0dead") && p.contains(gone))
     });
     let words = "rtb-0dead is not to be found in eu-west-1, in this account";
     lab.wait_for_log("az-b", words);

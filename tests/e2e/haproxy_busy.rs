@@ -14,11 +14,15 @@ const WATCH_TIME: Duration = Duration::from_secs(5);
 
 impl Lab {
     pub fn haproxy_command(&self, member: &str, command: &str) {
+        assert_eq!(self.haproxy_response(member, command), "", "{command}");
+    }
+
+    pub fn haproxy_response(&self, member: &str, command: &str) -> String {
         let mut socket = UnixStream::connect(self.dir.join(member).join("haproxy.sock")).unwrap();
         socket.write_all(format!("{command}\n").as_bytes()).unwrap();
         let mut answer = String::new();
         socket.read_to_string(&mut answer).unwrap();
-        assert!(matches!(answer.trim(), "" | "Server deleted."), "{command}: {answer}");
+        answer.trim().to_owned()
     }
 
     /// Makes every HAProxy answer through a backend with one server. The restarts move the VIP, so this returns the new
@@ -118,15 +122,10 @@ fn a_backend_down_everywhere_moves_nothing() {
         lab.haproxy_command(member, "disable server app/one");
     }
     lab.wait_for_status(&owner, "it names the backend", |s| {
-        s.clients == "served" && s.warnings.concat().contains("backend app has no server")
+        s.clients == "unknown" && has_problem_text(s, "backend app has no server")
     });
     lab.gauge_is(&owner, "vipd_haproxy_backends_failing", Some("1"));
-    until("failing requests change the verdict", BOUND * 2, || {
-        assert_eq!(lab.get("client", &format!("{VIP}:8080"), "/")?.0, 503);
-        let status = lab.status(&owner)?;
-        let is_shown = status.clients == "unknown" && has_problem_text(&status, "backend app has no server");
-        holds(is_shown, || format!("{status:?}"))
-    });
+    assert_eq!(lab.get("client", &format!("{VIP}:8080"), "/").unwrap().0, 503);
     lab.assert_nothing_moves(&before);
 
     lab.haproxy_command(standbys[1], "enable server app/one");

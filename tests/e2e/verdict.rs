@@ -7,9 +7,8 @@ use serde_json::Value;
 use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::status::others;
 
-/// The server is HAProxy's own page for health checks.
-const SHOP: &str =
-    "frontend second\n bind *:8443\n default_backend shop\nbackend shop\n server one 127.0.0.1:8404\n";
+/// The server is HAProxy's own page for health checks. An idle connection would prevent its deletion.
+const SHOP: &str = "frontend second\n bind *:8443\n default_backend shop\nbackend shop\n server one 127.0.0.1:8404 pool-max-conn 0\n";
 
 const DECLARED: [&str; 4] =
     ["--set", "health.service_ports=[8080,8443]", "--set", r#"health.required_backends=["shop"]"#];
@@ -42,13 +41,18 @@ fn clients_leave_an_empty_backend_once() {
     let (lab, first) = start("emptied", &DECLARED, SHOP);
     lab.ok(&["vipctl", &first, "--", "in-service", "--all", "--wait", "20s"]);
     until("the shop answers", BOUND, || shop_answers(&lab));
-    let empty = |member: &str| lab.haproxy_command(member, "disable server shop/one; del server shop/one");
+    let empty = |member: &str| {
+        until("the server is deleted", BOUND, || {
+            let response = lab.haproxy_response(member, "disable server shop/one; del server shop/one");
+            holds(response == "Server deleted.", || response)
+        });
+    };
 
     empty(&first);
     assert!(shop_answers(&lab).is_err(), "the empty backend has to turn its clients away");
     until("another member serves the shop", BOUND * 3, || shop_answers(&lab));
     let (code, page) = lab.vipctl_json(&first, &["in-service"]);
-    assert!(code == 4 && page.to_string().contains("backend shop"), "{page}");
+    assert!(code == 4 && page.to_string().contains("backend shop (without any server)"), "{page}");
 
     let second = lab.wait_for_takeover_from(&first);
     others(&first).into_iter().filter(|member| **member != second).for_each(empty);

@@ -206,7 +206,8 @@ fn forwarding_continues_without_a_majority() {
     lab.ok(&["kill", &first, "--only", "haproxy"]);
     let second = lab.wait_for_forwarding_from(&first);
     let load = lab.load(&second);
-    for member in others(&first) {
+    // The owner goes last, or the third member could be elected before it is killed.
+    for member in others(&first).into_iter().filter(|member| *member != second).chain([second.as_str()]) {
         lab.ok(&["kill", member, "--only", "vipd"]);
     }
     // Wait until the owner's last forwarding directions have expired.

@@ -109,11 +109,10 @@ async fn counting_proxies_waits_for_server_checks() {
     );
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), None));
     wait_for_checkup(&mut checkups, |c| c.health == Health::Healthy).await;
-    assert!(
-        timeout(Duration::from_millis(1_500), checkups.wait_for(|c| c.proxies_down.is_some())).await.is_err()
-    );
+    let is_known = |c: &Checkup| c.proxies_down.as_ref().is_some_and(|down| !down.backends.are_some_unknown);
+    assert!(timeout(Duration::from_millis(1_500), checkups.wait_for(is_known)).await.is_err());
     drop(server);
-    let down = wait_for_checkup(&mut checkups, |c| c.proxies_down.is_some()).await.proxies_down.unwrap();
+    let down = wait_for_checkup(&mut checkups, is_known).await.proxies_down.unwrap();
     assert_eq!(down.why, "backend app has no server");
 }
 

@@ -15,7 +15,7 @@ use super::reason::Reason;
 /// could be as long as 1 MiB.
 const MAX_SHOWN_LINE_BYTES: usize = 400;
 
-/// Of a value that has more lines than this, such as a long list, only the first line is marked.
+/// The report marks only the first line of a value that has more lines than this, such as a long list.
 const MAX_SHOWN_LINES: usize = 12;
 
 /// If more mistakes than this are of one kind, as in a long list, only the first of them is shown.

@@ -63,6 +63,36 @@ fn a_check_sees_the_host_without_privileges() {
     booted.ok(&["test", "!", "-L", &format!("/etc/systemd/system/multi-user.target.wants/{UNIT}")]);
 }
 
+/// The script stands for `ping`: it needs a raw socket, and has a file that grants one to every user.
+#[test]
+#[ignore = "release: it boots one more host"]
+fn the_manuals_test_of_a_check_agrees_with_the_unit() {
+    let booted = configured("[health.checks.chk_db]\ninterval_ms = 200\ntimeout_ms = 10000\n");
+    booted.ok(&["install", "-m", "4755", "/usr/bin/perl", "/usr/local/bin/setuid-perl"]);
+    let script = "#!/bin/sh\nexec setuid-perl -e 'socket(S, 2, 3, 1) or die qq(no raw socket\\n)'\n";
+    booted.put("/etc/vipd/checks/chk_db", script.as_bytes());
+    booted.ok(&["chmod", "755", "/etc/vipd/checks/chk_db"]);
+    booted.ok(&["runuser", "-u", "vipd-check", "/etc/vipd/checks/chk_db"]);
+
+    let page = read("docs/MIGRATION.md");
+    let options = page.lines().find_map(|line| line.strip_prefix("$ systemd-run ")).unwrap();
+    let passes_by_hand = |more: &str| {
+        let options = options.replace(" /etc/vipd/", &format!(" {more} /etc/vipd/"));
+        booted.ok(&["sh", "-c", &format!("systemd-run {options}")]).trim() == "0"
+    };
+    booted.ok(&["systemctl", "start", "vipd-check@chk_db", "vipd"]);
+    wait_for_health(&booted, "vipd", "unhealthy", "no raw socket");
+    assert!(!passes_by_hand(""));
+
+    let lines = ["CapabilityBoundingSet=CAP_NET_RAW", "AmbientCapabilities=CAP_NET_RAW"];
+    assert!(lines.iter().all(|line| read("docs/LINUX.md").contains(&format!("`{line}`"))));
+    let drop_in = format!("[Service]\n{}\n", lines.join("\n"));
+    booted.put("/etc/systemd/system/vipd-check@chk_db.service.d/test.conf", drop_in.as_bytes());
+    booted.ok(&["sh", "-ec", "systemctl daemon-reload; systemctl restart vipd-check@chk_db"]);
+    wait_for_health(&booted, "vipd", "healthy", "");
+    assert!(passes_by_hand(&format!("-p {}", lines.join(" -p "))));
+}
+
 /// The drop-ins run the check as root, and connect it to the vipd of another cluster.
 #[test]
 #[ignore = "release: it boots one more host"]

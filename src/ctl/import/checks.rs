@@ -64,8 +64,7 @@ pub(super) struct External {
     /// The command for `/bin/sh`, as a single line of printable characters.
     pub command: String,
     pub timings: Timings,
-    /// Set if the command needs privileges, which means that the user has to rewrite it. The value explains the
-    /// problem.
+    /// Set if the command needs privileges that its unit does not have. The value explains the problem, and what to do.
     pub obstacle: Option<String>,
 }
 
@@ -213,15 +212,7 @@ impl<'a> Converter<'a> {
             Probe::Signal(_) => Vec::new(),
             _ => scripts.effects(self.context.vips).into_iter().chain(scripts.privileges()).collect(),
         };
-        let obstacle = effects.iter().find_map(|effect| match effect {
-            Effect::Signals => {
-                Some(format!("this sends signal 0, which fails for the user {CHECK_USER}. Use pgrep."))
-            }
-            Effect::NeedsRoot(what) => {
-                Some(format!("this uses {what}, which fails for the user {CHECK_USER}."))
-            }
-            _ => None,
-        });
+        let obstacle = effects.iter().find_map(Effect::obstacle);
         self.external(tracked, line, command, timings, obstacle, &format!(", no longer as {user}{note}"))?;
         if searches_command_lines(text) {
             let why = "it searches command lines, and that of vipctl check contains the check's name: make sure that the \

@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 
 use super::blocks::Statement;
+use vipd_config::CHECK_USER;
 
 /// The maximum size of a script. A larger file is assumed to be a binary or data, and is not scanned.
 const SCRIPT_MAX_BYTES: u64 = 256 * 1024;
@@ -24,6 +25,24 @@ const MOVES: [(&[&str], &str); 4] = [
     (&["changeresourcerecordsets"], "a DNS record"),
 ];
 
+/// Programs that open raw sockets. They usually get the right from a file capability or a setuid bit, and the unit of a
+/// check disables both.
+const RAW_SOCKET_PROGRAMS: [&str; 10] = [
+    "arping",
+    "check_dhcp",
+    "check_fping",
+    "check_icmp",
+    "check_ping",
+    "fping",
+    "fping6",
+    "ping",
+    "ping4",
+    "ping6",
+];
+
+/// The addresses and the command-line clients of the instance metadata service.
+const METADATA: [&str; 4] = ["169.254.169.254", "fd00:ec2::254", "ec2metadata", "ec2-metadata"];
+
 pub(super) enum Effect {
     Moves(&'static str),
     /// Associates or disassociates an Elastic IP.
@@ -36,6 +55,9 @@ pub(super) enum Effect {
     Signals,
     /// The script does something that requires root. The value describes it.
     NeedsRoot(&'static str),
+    /// The script runs this one of the `RAW_SOCKET_PROGRAMS`.
+    NeedsRawSocket(&'static str),
+    ReadsMetadata,
     /// The script runs a file that could not be scanned. The value is the file's path.
     Unknown(String),
 }
@@ -51,7 +73,33 @@ impl Effect {
             Self::ControlsKeepalived => "starts or stops keepalived".to_owned(),
             Self::Signals => "sends signal 0".to_owned(),
             Self::NeedsRoot(what) => format!("uses {what}"),
+            Self::NeedsRawSocket(program) => format!("runs {program}"),
+            Self::ReadsMetadata => "reads the instance metadata".to_owned(),
             Self::Unknown(path) => format!("runs {path}"),
+        }
+    }
+
+    /// If the effect fails in the unit of a check, returns the reason and the next step.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        const ALLOW: &str = "Allow it (docs/LINUX.md#the-unit-for-health-checks), or rewrite the check.";
+        let summary = self.summary();
+        match self {
+            Self::Signals => {
+                Some(format!("this {summary}, which fails for the user {CHECK_USER}. Use pgrep."))
+            }
+            Self::NeedsRoot(_) => {
+                Some(format!("this {summary}, which fails for the user {CHECK_USER}. Rewrite the check."))
+            }
+            Self::NeedsRawSocket(_) => Some(format!(
+                "this {summary}, which may need CAP_NET_RAW. The check's unit forbids that. {ALLOW}"
+            )),
+            Self::ReadsMetadata => Some(format!("this {summary}. The check's unit forbids that. {ALLOW}")),
+            Self::Moves(_)
+            | Self::ElasticIp
+            | Self::OtherRoute(_)
+            | Self::ControlsHaproxy
+            | Self::ControlsKeepalived
+            | Self::Unknown(_) => None,
         }
     }
 
@@ -81,6 +129,17 @@ impl Effect {
             Self::NeedsRoot(_) => {
                 "that needs root, so the check would fail on every member: rewrite it for an unprivileged user. A check \
                  needs no lock, because its runs never overlap"
+                    .to_owned()
+            }
+            Self::NeedsRawSocket(_) => {
+                "on many systems that needs the capability CAP_NET_RAW, which the unit vipd-check@ forbids, so the check \
+                 would fail on every member: add CapabilityBoundingSet=CAP_NET_RAW and AmbientCapabilities=CAP_NET_RAW to \
+                 the check's unit"
+                    .to_owned()
+            }
+            Self::ReadsMetadata => {
+                "the unit vipd-check@ blocks that address, because it serves the credentials of vipd's role, so the check \
+                 would fail on every member: do without the metadata, or add IPAddressDeny= to the check's unit"
                     .to_owned()
             }
             Self::Unknown(_) => {
@@ -162,12 +221,15 @@ impl Scripts {
         calls(&self.text(), &["assignprivateipaddresses", "assignipv6addresses", "attachnetworkinterface"])
     }
 
-    /// Returns the actions in the scripts that require root. These would fail in a check, because checks run
-    /// unprivileged.
+    /// Returns the actions in the scripts that the unit of a check does not allow.
     pub(super) fn privileges(&self) -> Vec<Effect> {
         let text = self.text();
         let uses: BTreeSet<&str> = text.lines().flat_map(privileges_in).collect();
-        uses.into_iter().map(Effect::NeedsRoot).collect()
+        let raw_sockets = RAW_SOCKET_PROGRAMS.into_iter().filter(|program| runs(&text, program));
+        let mut effects: Vec<Effect> = uses.into_iter().map(Effect::NeedsRoot).collect();
+        effects.extend(raw_sockets.map(Effect::NeedsRawSocket));
+        effects.extend(METADATA.iter().any(|word| text.contains(word)).then_some(Effect::ReadsMetadata));
+        effects
     }
 
     /// Returns each route table id in the scripts, and where it was found. An id is `rtb-` followed by at least eight
@@ -220,10 +282,26 @@ fn controls(text: &str, unit: &str) -> bool {
 
 /// Returns true if the command starts the `haproxy` binary. A configuration check with `-c` does not count.
 fn runs_haproxy(words: &[&str]) -> bool {
-    const BEFORE_PROGRAM: [&str; 11] =
-        ["if", "then", "else", "do", "exec", "sudo", "nohup", "env", "sh", "bash", "-c"];
-    let call: Vec<&str> = words.iter().copied().skip_while(|word| BEFORE_PROGRAM.contains(word)).collect();
+    let call = from_program(words);
     call.first() == Some(&"haproxy") && call.contains(&"-f") && !call.contains(&"-c")
+}
+
+/// Returns true if the text runs `program`, or names its file, as in `PING=/bin/ping`. The mere word does not count,
+/// because of `redis-cli ping` and `curl http://localhost/ping`.
+fn runs(text: &str, program: &str) -> bool {
+    let file = format!("bin/{program}");
+    commands(text).any(|words| from_program(&words).first() == Some(&program))
+        || words_of(text, "._-/").any(|word| word.ends_with(&file))
+}
+
+/// Returns the command's words from its program on. It skips the shell's keywords, and wrappers such as `timeout 5`.
+fn from_program<'a>(words: &[&'a str]) -> Vec<&'a str> {
+    const BEFORE_PROGRAM: [&str; 14] = [
+        "if", "elif", "then", "else", "while", "until", "do", "exec", "sudo", "nohup", "env", "timeout",
+        "sh", "bash",
+    ];
+    let is_option = |word: &str| word.starts_with(|c: char| c == '-' || c.is_ascii_digit());
+    words.iter().copied().skip_while(|word| BEFORE_PROGRAM.contains(word) || is_option(word)).collect()
 }
 
 /// Describes the operations in `line` that require root. Without root, they fail or print nothing.
@@ -262,7 +340,7 @@ fn sends_signal_0(words: &[&str]) -> bool {
 
 /// Returns the words of each simple command in the text.
 fn commands(text: &str) -> impl Iterator<Item = Vec<&str>> {
-    text.split(['\n', ';', '|', '&', '(', ')']).map(base_names)
+    text.split(['\n', ';', '|', '&', '(', ')', '`']).map(base_names)
 }
 
 /// Splits `command` into words, and reduces each path to its base name.

@@ -133,6 +133,7 @@ pub(super) fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Acco
     for (Part { instances, head }, port) in parts.iter().zip((PORT..).step_by(PORTS_EACH)) {
         let name = unique(head.word(1), &groups);
         let hosts = instances::hosts(instances, account);
+        instances::second_interfaces(instances, account);
         let of_others: Vec<_> = groups.iter().flat_map(|group| group.vips.iter().copied()).collect();
         let mut blocks = instances.clone();
         blocks.extend((head.keyword() == "vrrp_sync_group").then_some(head));

@@ -17,6 +17,11 @@ const OWNER_PRIORITY: u32 = 255;
 
 const NO_ADDRESS: &str = "this is not an IP address";
 const ON_LO: &str = "the VIP is on lo and has no network of its own: packets follow the route";
+const SECOND_INTERFACE: &str = "the VIP is on lo, and vipd points routes and Elastic IPs to the primary network \
+                                interface. If yours point to another one, set aws.eni to its id on each host";
+
+/// The usual names of an EC2 instance's primary network interface. Any other name but `lo` may be a second interface.
+const PRIMARY_INTERFACES: [&str; 4] = ["eth0", "ens3", "ens5", "enX0"];
 
 /// The hosts of a group. Empty if keepalived uses multicast, because its configuration then lists no hosts.
 #[derive(Default)]
@@ -137,9 +142,24 @@ fn take_vip(entry: &Statement, ip: IpAddr, prefix: u32, account: &mut Account) {
         return account.take(entry, 1);
     }
     account.take(entry, entry.words.len());
-    if !options.is_empty() && options != ["dev", "lo"] {
+    if options.windows(2).any(|pair| matches!(pair, [key, name] if *key == "dev" && may_be_second(name))) {
+        account.remark(entry, options.join(" "), SECOND_INTERFACE);
+    } else if !options.is_empty() && options != ["dev", "lo"] {
         account.remark(entry, options.join(" "), ON_LO);
     }
+}
+
+/// Reports each `interface` that may not be the primary one. keepalived puts the VIP there, so the routes probably point
+/// there too.
+pub(super) fn second_interfaces(instances: &[&Statement], account: &mut Account) {
+    let named = instances.iter().flat_map(|instance| instance.all(&["interface"]));
+    for statement in named.filter(|statement| may_be_second(statement.word(1))) {
+        account.leave_out(statement, SECOND_INTERFACE);
+    }
+}
+
+fn may_be_second(interface: &str) -> bool {
+    interface != "lo" && !PRIMARY_INTERFACES.contains(&interface)
 }
 
 pub(super) fn priority(instances: &[&Statement], hosts: &Hosts, account: &mut Account) -> Option<u32> {

@@ -57,11 +57,7 @@ pub(super) fn page(group: &Group) -> String {
     for check in &group.health.external {
         let mut entries = timings(check.timings);
         if let Some(obstacle) = &check.obstacle {
-            entries.push(entry(
-                "user",
-                MARK,
-                &format!("FILL IN: {obstacle} Rewrite the check, and delete this line"),
-            ));
+            entries.push(entry("user", MARK, &format!("FILL IN: {obstacle} Then delete this line")));
         }
         table(&mut page, &format!("[health.checks.{}]", check.name), entries);
     }

@@ -166,6 +166,13 @@ async fn a_privileged_check_must_be_edited() {
         ("sudo nginx -t", true),
         ("date >> /var/log/check.log", true),
         ("nginx -v > /dev/null", false),
+        ("ping -c 1 10.0.1.1", true),
+        ("timeout -k 1 5 /usr/bin/fping 10.0.1.1", true),
+        ("PING=/bin/ping; $PING 10.0.1.1 | grep -q ttl", true),
+        ("test -n `arping -c 1 10.0.1.1` || exit 1", true),
+        ("redis-cli ping", false),
+        ("wget -qO- http://127.0.0.1/ping", false),
+        ("wget -qO- http://169.254.169.254/latest/meta-data/tags", true),
     ] {
         let imported = script(command, "").await;
         let page = filled_in(&imported.pages()[0]);
@@ -173,6 +180,14 @@ async fn a_privileged_check_must_be_edited() {
         assert_eq!(imported.report["checks"][0]["script"].as_str().unwrap().contains("FILL IN"), is_marked);
         load_config(&page.replace("user = \"FILL IN\"", "")).unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_ping_in_a_script_names_the_capability() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = put(&dir, "gateway.sh", "#!/bin/sh\nif ! ping -q -c 1 \"$1\"; then exit 1; fi\n");
+    let imported = script(&format!("{path} 10.0.1.1"), "").await;
+    assert!(imported.says(2, "AmbientCapabilities=CAP_NET_RAW"), "{}", imported.report);
 }
 
 /// Such a check may exist only to mark the preferred host.

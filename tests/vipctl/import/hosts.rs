@@ -24,6 +24,20 @@ async fn a_vip_in_a_hosts_subnet_is_refused() {
 }
 
 #[tokio::test]
+async fn a_second_interface_needs_aws_eni() {
+    for (settings, is_reported) in [
+        ("interface eth1", true),
+        ("interface ens6", true),
+        ("virtual_ipaddress { 192.168.77.10 dev eth1 label eth1:1 }", true),
+        ("interface eth0", false),
+        ("virtual_ipaddress { 192.168.77.10 dev ens5 }", false),
+        ("virtual_ipaddress { 192.168.77.10 dev lo }", false),
+    ] {
+        assert_eq!(instance(settings).await.says(2, "set aws.eni"), is_reported, "{settings}");
+    }
+}
+
+#[tokio::test]
 async fn a_host_may_have_a_prefix() {
     let imported = instance("unicast_src_ip 10.0.1.10/32\nunicast_peer {\n10.0.2.10/24\n}").await;
     let config = imported.config();

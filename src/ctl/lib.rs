@@ -232,14 +232,16 @@ fn wrong_usage(wrong: &clap::Error) -> ExitCode {
         || arguments.windows(2).any(
             |pair| matches!(pair, [flag, value] if (flag == "-o" || flag == "--output") && value == "json"),
         );
+    let output = if wants_json { Output::Json } else { Output::Table };
     if let Some(next) = missing_verb(wrong) {
-        let output = if wants_json { Output::Json } else { Output::Table };
         if !wants_json && wrong.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             let _ = wrong.print();
         }
         Error::new(Kind::Usage, "a command is missing".to_owned(), next).report(output);
+    } else if let Some(error) = usage::move_by_another_name(wrong) {
+        error.report(output);
     } else if wants_json && !asked_for_help {
-        Error::new(Kind::Usage, cause_of(wrong), "see vipctl --help").report(Output::Json);
+        Error::new(Kind::Usage, cause_of(wrong), "see vipctl --help").report(output);
     } else {
         // Ignore a write error, because there is nowhere left to report it.
         let _ = wrong.print();

@@ -20,6 +20,6 @@ pub(crate) struct Arguments {}
 
 pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let request = OrderRequest { order: Order::Rebalance.into(), ..OrderRequest::default() };
-    let words = "the Elastic IPs that are out of place move now: vipctl routes shows where they are";
+    let words = "if an Elastic IP is out of place, it moves now: vipctl routes shows where each one is";
     order::give(client, output, request, None, words).await
 }

@@ -7,6 +7,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _};
 
 use crate::Cli;
+use crate::error::{Error, Kind};
 
 /// The commands that never contact a member. Their help hides the `CONNECTION_OPTIONS`.
 const LOCAL_COMMANDS: [&str; 5] = ["init", "install", "import", "certs", "completion"];
@@ -65,6 +66,15 @@ fn help_template(root: &Command) -> String {
         "{{about}}\n\n{WHERE_TO_BEGIN}\n\n{{usage-heading}} {{usage}}\n\n{}\n{heading}Options:{heading:#}\n{{options}}{{after-help}}",
         groups.join("\n")
     )
+}
+
+/// Returns a hint if the unknown command is the manual's word for a move. clap suggests only similar spellings.
+pub(crate) fn move_by_another_name(wrong: &clap::Error) -> Option<Error> {
+    let word = wrong.get(ContextKind::InvalidSubcommand)?.to_string();
+    let next = "vipctl transfer-leader --to NAME moves the VIP to a member, and vipctl drain NAME moves all clients off one";
+    ["failover", "switchover", "move"]
+        .contains(&word.as_str())
+        .then(|| Error::new(Kind::Usage, format!("there is no command {word}"), next))
 }
 
 /// Replaces the usage line in the error with the line from `--help`. clap's default line shows an option as required

@@ -17,6 +17,15 @@ async fn a_bare_transfer_target_gets_a_hint() {
 }
 
 #[tokio::test]
+async fn the_words_for_a_move_get_a_hint() {
+    for arguments in [&["failover"][..], &["switchover", "--to", "az-b"]] {
+        assert_usage_error(&vipctl(&[], arguments).await, "next: vipctl transfer-leader --to NAME");
+    }
+    let error = json(&vipctl(&[], &["-o", "json", "failover"]).await);
+    assert!(error["error"]["next"].as_str().unwrap().contains("vipctl drain NAME"), "{error}");
+}
+
+#[tokio::test]
 async fn usage_omits_options_from_the_environment() {
     for (arguments, usage) in [
         (&["drain"][..], "Usage: vipctl drain [OPTIONS] <NAME>"),

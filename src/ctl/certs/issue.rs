@@ -56,7 +56,7 @@ enum Which {
     Member,
     /// An operator, who may run every command
     Operator,
-    /// A viewer, who may use the commands that change nothing
+    /// A viewer, who may run status and some other commands that change nothing
     Viewer,
 }
 

@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
 # Runs the demo on a Debian machine. It installs what is missing, and runs `vip-lab demo`, which brings up three zones,
-# breaks them and takes them down again. Arguments go to `vip-lab demo`.
+# breaks them and takes them down again.
+#   ./cluster/demo.sh [OPTION...]   the options are those of `vip-lab demo --help`
 # In a release's archive, vip-lab is beside this script. In a checkout the script builds it, which needs Rust.
 set -euo pipefail
+case " $* " in *" -h "* | *" --help "*) exec sed -En '2,/^set /s/^# ?//p' "$0" ;; esac
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 cd "$here/.."
 if [[ -x "$here/vip-lab" ]]; then programs="$here"; else programs="${CARGO_TARGET_DIR:-target}/debug"; fi

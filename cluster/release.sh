@@ -4,6 +4,7 @@
 #   ./cluster/release.sh vX.Y.Z   the same, if that tag is this checkout's version
 #   ./cluster/release.sh deb      builds only the .deb for this machine, and prints its path
 set -euo pipefail
+case " $* " in *" -h "* | *" --help "*) exec sed -En '2,/^set /s/^# ?//p' "$0" ;; esac
 shopt -s inherit_errexit
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=cluster/setup.sh

@@ -2,6 +2,7 @@
 # Builds the manual as a site with navigation and search, and prints the path of its first page.
 #   ./cluster/scripts/site.sh     writes target/site
 set -euo pipefail
+case " $* " in *" -h "* | *" --help "*) exec sed -En '2,/^set /s/^# ?//p' "$0" ;; esac
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=cluster/setup.sh
 source cluster/setup.sh

@@ -4,6 +4,7 @@ fail() { echo "error: $*" >&2; exit 1; }
 
 added=$(dirname "$0")/aws.added kept='' mode=$*
 case $mode in
+-h | --help) exec sed -En '2,/^set /s/^# ?//p' "$0" ;;
 '' | --yes | --dry-run) ;;
 # aws.sh --prune lists there what the group still needs. That script has checked the account.
 --except-stdin) kept=$(cat) ;;

@@ -3,6 +3,7 @@ export AWS_PAGER='' AWS_DEFAULT_OUTPUT=text
 fail() { echo "error: $*" >&2; exit 1; }
 
 case $* in
+-h | --help) exec sed -En '2,/^set /s/^# ?//p' "$0" ;;
 --prune) prunes=yes ;;
 '') prunes='' policy=${policy_until_pruned:-$policy} ;;
 *) fail "the only option is --prune" ;;

@@ -59,14 +59,16 @@ pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -
         ("policy", exact),
     ];
     let variables = variables.map(|(name, value)| format!("{name}={}\n", shell_word(&value))).concat();
-    let purpose = "# Prepares AWS for a vipd cluster, and lists in aws.added what it has added. You can run it again.\n\
+    let purpose = "# Usage: sh aws.sh [--prune]\n\
+                   # Prepares AWS for a vipd cluster, and lists in aws.added what it has added. You can run it again.\n\
                    # It deletes only former rules of untracked. With --prune it removes all that it has added and the cluster no longer needs.";
     Ok(format!("{}{variables}\n{}", head(setup, purpose), include_str!("aws.sh")))
 }
 
 /// Returns the text of `aws-undo.sh`.
 pub(super) fn undo(setup: &Setup) -> String {
-    let purpose = "# Removes from AWS what aws.sh has added, as aws.added lists it. Stop vipd on all hosts first.\n\
+    let purpose = "# Usage: sh aws-undo.sh [--yes | --dry-run]\n\
+                   # Removes from AWS what aws.sh has added, as aws.added lists it. Stop vipd on all hosts first.\n\
                    # It prints the list and asks. With --yes it does not ask, and with --dry-run it only prints the list.";
     head(setup, purpose) + include_str!("aws-undo.sh")
 }

@@ -42,6 +42,16 @@ async fn undo_needs_confirmation_and_the_right_account() {
 }
 
 #[tokio::test]
+async fn the_scripts_print_their_help_without_calling_aws() {
+    let machine = Machine::with_group().await;
+    for script in ["aws.sh", "aws-undo.sh"] {
+        let said = machine.shell(&format!(": >calls; sh edge/{script} --help"));
+        assert!(said.starts_with(&format!("Usage: sh {script} [")), "{said}");
+        assert_eq!(machine.read("calls"), "");
+    }
+}
+
+#[tokio::test]
 async fn undo_keeps_preexisting_routes_and_policies() {
     let machine = Machine::with_group().await;
     machine.shell("ROUTED=192.168.77.10/32 POLICY=vipd-edge-vpc-1 sh edge/aws.sh");

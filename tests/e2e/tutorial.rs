@@ -1,9 +1,8 @@
-//! Types the commands of docs/TUTORIAL.md, and compares their output with the page.
+//! Pastes the commands of docs/TUTORIAL.md without a pause, and compares their output with the page.
 
 use std::process::Command;
-use std::time::Duration;
 
-use crate::lab::{BOUND, Lab, holds, programs_dir, text, until};
+use crate::lab::{Lab, programs_dir, text};
 use crate::machine;
 
 const PAGE: &str = include_str!("../../docs/TUTORIAL.md");
@@ -62,19 +61,12 @@ fn the_tutorial_matches_the_real_output() {
             exports += &format!("; {command}");
             continue;
         }
-        // The cluster allows one transfer a second, and no reader types faster than that.
-        if command.contains("transfer-leader") {
-            std::thread::sleep(Duration::from_secs(1));
-        }
-        // A reader would repeat a read-only command until the cluster has reacted.
-        let is_read_only = ["status", "history", "curl"].iter().any(|word| command.contains(word));
-        until(&command, if is_read_only { BOUND * 2 } else { Duration::ZERO }, || {
-            let script = format!("exec 2>&1; {exports}; timeout 60 {command}");
-            let output = Command::new("sh").args(["-c", &script]).output().unwrap();
-            let printed = text(&output.stdout);
-            assert!(is_read_only || output.status.success(), "{command}: {printed}");
-            let lines: Vec<_> = printed.replace(&dir, LAB_DIRECTORY).lines().map(normalize).collect();
-            holds(matches_page(&shown, &lines), || format!("it printed:\n{printed}"))
-        });
+        let script = format!("exec 2>&1; {exports}; timeout 90 {command}");
+        let output = Command::new("sh").args(["-c", &script]).output().unwrap();
+        let printed = text(&output.stdout);
+        // The exit code of `status` tells the cluster's state.
+        assert!(output.status.success() || command == "vipctl status", "{command}: {printed}");
+        let lines: Vec<_> = printed.replace(&dir, LAB_DIRECTORY).lines().map(normalize).collect();
+        assert!(matches_page(&shown, &lines), "{command} printed:\n{printed}");
     }
 }

@@ -52,6 +52,37 @@ fn credentials_come_from_a_credential_process() {
 }
 
 #[test]
+fn fault_44_a_route_changes_after_a_failed_renewal() {
+    fail_over_without_renewal("renewal", &["imds", "on", "--credentials", "off"]);
+}
+
+/// The SDK retries a server error, so each renewal also takes longer than a call to EC2 may.
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn fault_44_a_route_changes_after_a_slow_failed_renewal() {
+    fail_over_without_renewal("slowrenewal", &["imds", "off"]);
+}
+
+/// The credentials are valid, but expire so soon that a member renews them before each call. After `fault`, every renewal
+/// fails, and only the last credentials can change a route.
+fn fail_over_without_renewal(name: &str, fault: &[&str]) {
+    let lab = Lab::up_with(name, &["--no-vipd"]);
+    lab.ok(&["imds", "on", "--lifetime", "100"]);
+    lab.ok(&["start", "all", "--only", "vipd"]);
+    let first = lab.steady();
+    until("every member renews its credentials", BOUND, || {
+        let status = lab.ask(&Request::Status);
+        let issued = status["imds"]["issued"].as_array().unwrap();
+        let renews = |member: &&str| issued.iter().filter(|one| one["member"] == *member).count() > 1;
+        holds(MEMBERS.iter().all(renews), || format!("{issued:?}"))
+    });
+    lab.ok(fault);
+    lab.ok(&["kill", &first, "--only", "vipd"]);
+    lab.wait_for_takeover_from(&first);
+    lab.assert_fenced();
+}
+
+#[test]
 fn failover_works_through_a_proxy() {
     let lab = Lab::up_with("proxy", &["--no-vipd", "--proxy"]);
     for member in MEMBERS {

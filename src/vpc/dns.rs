@@ -92,7 +92,7 @@ mod tests {
         resolver.lock().insert("ec2.invalid".to_owned(), vec![IpAddr::from([127, 0, 0, 1])]);
         let port = server.local_addr().expect("its address").port();
         let config = aws_sdk_ec2::Config::builder()
-            .behavior_version_latest()
+            .behavior_version(crate::behavior_version())
             .region(aws_sdk_ec2::config::Region::new("eu-west-1"))
             .credentials_provider(aws_sdk_ec2::config::Credentials::new("id", "secret", None, None, "test"))
             .endpoint_url(format!("http://ec2.invalid:{port}"))

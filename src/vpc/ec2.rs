@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aws_config::identity::IdentityCache;
 use aws_config::sts::AssumeRoleProvider;
-use aws_config::{BehaviorVersion, Region, SdkConfig};
+use aws_config::{Region, SdkConfig};
 use aws_sdk_ec2::Client;
 use aws_sdk_ec2::config::retry::RetryConfig;
 use aws_sdk_ec2::config::timeout::TimeoutConfig;
@@ -123,7 +123,7 @@ impl Ec2 {
         };
         let proxy = Some(config).filter(|c| c.use_proxy).and_then(|_| Proxy::of_environment()).map(Arc::new);
         let network = Network::new(proxy, config.attempt_timeout);
-        let own = aws_config::defaults(BehaviorVersion::latest())
+        let own = aws_config::defaults(super::behavior_version())
             .region(Region::new(region))
             .http_client(network.credentials_client())
             .identity_cache(IdentityCache::lazy().buffer_time(RENEWAL_MARGIN).build())

@@ -13,7 +13,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_config::{BehaviorVersion, Region, SdkConfig};
+use aws_config::{Region, SdkConfig};
 use aws_sdk_ec2::config::{
     Credentials, HttpClient, RuntimeComponents, SharedCredentialsProvider, SharedHttpClient,
 };
@@ -75,7 +75,7 @@ impl FixedResponse {
     fn ec2(&self) -> Ec2 {
         let credentials = Credentials::new("AKIDEXAMPLE", "secret", None, None, "test");
         let sdk = SdkConfig::builder()
-            .behavior_version(BehaviorVersion::latest())
+            .behavior_version(super::behavior_version())
             .region(Region::new("eu-west-1"))
             .credentials_provider(SharedCredentialsProvider::new(credentials))
             .http_client(bounded(SharedHttpClient::new(self.clone())))

@@ -184,7 +184,9 @@ pub async fn region(endpoint: Option<&str>) -> Result<String, ImdsError> {
 }
 
 fn client(endpoint: Option<&str>, question: Question) -> Result<Client, ImdsError> {
-    let config = ProviderConfig::without_region().with_http_client(http_client(&Resolver::default()));
+    let config = ProviderConfig::without_region()
+        .with_behavior_version(Some(super::behavior_version()))
+        .with_http_client(http_client(&Resolver::default()));
     let builder = Client::builder()
         .configure(&config)
         .max_attempts(ATTEMPTS)

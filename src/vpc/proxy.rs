@@ -94,7 +94,7 @@ impl Proxy {
     /// Uses the proxy at `url` for every host but those in `except`, which has the syntax of NO_PROXY.
     pub fn at(url: &str, except: &str) -> Result<Self, ProxyError> {
         let config = ProxyConfig::all(url)?.no_proxy(except);
-        let matcher = Matcher::builder().all(url.to_owned()).no(except.to_owned()).build();
+        let matcher = Matcher::builder().all(url.to_owned()).no(except.to_owned()).build_lossy();
         Ok(Self { config, matcher, ways: Mutex::default() })
     }
 

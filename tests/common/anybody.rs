@@ -56,6 +56,7 @@ impl rustls::client::danger::ServerCertVerifier for Anybody {
 }
 
 pub fn config(shown: Option<Shown>, version: &'static rustls::SupportedProtocolVersion) -> Arc<ClientConfig> {
+    #[allow(deprecated, reason = "vipd uses ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let anybody = Anybody(provider.signature_verification_algorithms);
     let builder = ClientConfig::builder_with_provider(provider)

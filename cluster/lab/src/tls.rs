@@ -29,6 +29,7 @@ pub fn make(lab: &Path, host: &str) -> anyhow::Result<()> {
 pub fn acceptor(lab: &Path) -> anyhow::Result<TlsAcceptor> {
     let certificate = CertificateDer::from_pem_file(certificate(lab)).context("EC2's certificate")?;
     let key = PrivateKeyDer::from_pem_file(key(lab)).context("EC2's key")?;
+    #[allow(deprecated, reason = "vipd uses ring too")]
     let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

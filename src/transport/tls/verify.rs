@@ -20,6 +20,7 @@ use vipd_model::Name;
 
 /// Returns the `ring` crypto provider. The process-wide default is not used, because the AWS SDK brings its own
 /// provider.
+#[allow(deprecated, reason = "vipd uses ring although it has no post-quantum key exchange (decision 0005)")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -7,6 +7,8 @@ PORT=80
 RECOVERY_S=900 HOLD_S=15 WATCH_S=30 SHUTDOWN_S=120 REST_S=600
 # How long the trial waits for this machine's network, and how long the hosts run at most.
 NETWORK_S=300 LIFETIME_S=7200
+# This is termination_wait_s in main.tf.
+TERMINATION_WAIT_S=30
 
 # shellcheck source=cluster/trial/preflight.sh
 source "$here/preflight.sh"
@@ -273,6 +275,8 @@ instance_of() {
 sysrq() { on "$1" systemd-run --on-active=1 --timer-property=AccuracySec=1ms sh -c "echo $2 >/proc/sysrq-trigger"; }
 crash_host() { sysrq "$1" b; }
 power_off() { sysrq "$1" o; }
+# The hosts keep the default of policy.shutdown_wait_s.
+shutdown_wait_s() { echo 30; }
 reboot_host() { aws ec2 reboot-instances --instance-ids "$(instance_of "$1")"; }
 stop_host() { aws ec2 stop-instances --instance-ids "$(instance_of "$1")"; }
 start_host() {

@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # The trial against vip-lab, with the functions of aws.sh. It tests the trial itself, and proves nothing about AWS.
 
-PORT=8080 RECOVERY_S=60 HOLD_S=3 WATCH_S=8 SHUTDOWN_S=15 REST_S=10
+PORT=8080 RECOVERY_S=60 HOLD_S=3 WATCH_S=8 SHUTDOWN_S=15 REST_S=10 TERMINATION_WAIT_S=3
 
 lab() { vip-lab --name "$id" --dir "/dev/shm/$id" "$@" 9>&-; }
 
@@ -62,6 +62,7 @@ block_ec2() { for member in "${MEMBERS[@]}"; do lab cut "$member" --from ec2; do
 unblock_ec2() { for member in "${MEMBERS[@]}"; do lab heal "$member"; done; }
 isolate_host() { lab cut "$1"; }
 reconnect_host() { lab heal "$1"; }
+shutdown_wait_s() { sed -n 's/^shutdown_wait_s = //p' "/dev/shm/$id/az-a/vipd.toml"; }
 stop_host() { lab shut-down "$1"; }
 start_host() { lab heal "$1" && lab start "$1"; }
 reboot_host() { stop_host "$1" && sleep 2 && start_host "$1"; }
@@ -73,7 +74,7 @@ terminate_host() { stop_host "$1"; }
 scale_in() {
     lab notice "$1" termination
     hook_began=$SECONDS
-    on "$1" vipctl --endpoint "unix:/dev/shm/$id/$1/admin.sock" await-termination --wait 3s
+    on "$1" vipctl --endpoint "unix:/dev/shm/$id/$1/admin.sock" await-termination --wait "${TERMINATION_WAIT_S}s"
     stop_host "$1"
     lab notice "$1" none
 }

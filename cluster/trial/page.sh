@@ -8,9 +8,9 @@ tracked|tracked|**Open connections survive a move behind a security group that t
 untracked|untracked|Forwarding works, and open connections survive a move without tracking|none breaks
 call|speed|**\`ReplaceRoute\` is quick**|150 ms; a median up to 500 ms holds
 lag|speed|**Packets follow a changed route soon**|within 2000 ms
-reboot|reboot|**A host keeps its network while EC2 reboots it**|no gap; at most 1 hangs
-stop|stop|**A host keeps its network while EC2 stops it**|no gap; at most 1 hangs
-terminate|terminate|**A host keeps its network while EC2 terminates it**|no gap; at most 1 hangs
+reboot|reboot|**A host keeps its network while EC2 reboots it**|no gap; none breaks early; at most 1 hangs at the end
+stop|stop|**A host keeps its network while EC2 stops it**|no gap; none breaks early; at most 1 hangs at the end
+terminate|terminate|**A host keeps its network while EC2 terminates it**|no gap; none breaks early; at most 1 hangs at the end
 rest|rest|The default timings cause no election in an idle cluster|none
 idle|rest|An idle, tracked connection survives a move after more than 350 s|it does
 entries|rest|The members' probes release their tracking entries|fewer than 1000 stay in use
@@ -20,7 +20,7 @@ crash|crash|A route leaves a dead host quickly|2500 ms; up to 4000 ms holds
 isolation|isolation|A route leaves an isolated host quickly|2500 ms; up to 4000 ms holds
 elastic-ip|elastic_ip|Packets follow a moved Elastic IP soon|the new member answers within 8000 ms
 zonal|zonal|Zonal routing finds the tables' zones, and a drain breaks nothing|3 members serve; none breaks
-notice|scale_in|Auto Scaling announces a termination, and the clients leave that host|no gap; at most 1 hangs
+notice|scale_in|Auto Scaling announces a termination, and the clients leave that host|no gap; none breaks early; at most 1 hangs at the end
 hook|scale_in|That host completes its lifecycle hook|within 75 s; it times out after 90
 successor|scale_in|Its successor gets the interface and joins|within 20 minutes
 successor-of-dead|dead_host|The successor of a dead host joins|within 20 minutes
@@ -42,9 +42,12 @@ record() {
 # The exit codes of a step that a second attempt would not help: it gave up, or the user pressed ^C.
 GAVE_UP=99 INTERRUPTED=130
 
-# give_up REASON [EXIT_CODE]: ends the step for good. Its rows that have no verdict yet show this reason.
+# leave_unmeasured REASON: the step's rows that get no verdict show this reason.
+leave_unmeasured() { echo "$1" >"$dir/results/$step.why"; }
+
+# give_up REASON [EXIT_CODE]: ends the step for good.
 give_up() {
-    echo "$1" >"$dir/results/$step.why"
+    leave_unmeasured "$1"
     exit "${2:-$GAVE_UP}"
 }
 
@@ -78,7 +81,8 @@ write_page() {
     while IFS='|' read -r row step assumption assumed; do
         printf '| %s | %s | %s |\n' "$assumption" "$assumed" "$(result "$row" "$step")"
     done <<<"$ROWS"
-    printf '\nA gap is a time in which new connections failed or took a second or more. The members'\'' reports:\n\n'
+    printf '\nA gap is a time in which new connections failed or took a second or more. A connection breaks early if it\n'
+    printf 'hangs, is reset or fails before the leaving host has finished its wait for open connections. The members'\'' reports:\n\n'
     for member in "${MEMBERS[@]}"; do
         if [[ -s "$dir/reports/$member.tar.gz" ]]; then echo "- reports/$member.tar.gz"; else echo "- $member gave none"; fi
     done

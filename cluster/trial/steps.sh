@@ -96,32 +96,68 @@ HARM='def sum(f): map(f) | add;
 
 clients_run() { (($(on_client ss -Htn state established dst "$VIP" | wc -l) >= 10)); }
 
-# measure ROW HOLDS SECONDS FAULT...: watches the VIP for SECONDS while the fault happens, and judges what the watch prints by the
-# jq expression HOLDS. Sets fault_began and fault_ended for the steps that also judge a duration.
-measure() {
+# watch_fault ROW SECONDS FAULT...: watches the VIP for SECONDS while the fault happens, and writes logs/ROW.json. Sets
+# fault_began and fault_ended for the steps that also judge a duration.
+watch_fault() {
     local seen="$dir/logs/$1.json" watch
     # The watch of an attempt that broke off may still run, and its connections would pass for this one's.
     flock "$dir/private/watch.lock" true
-    { flock 8 && ctl -o json drill --port "$PORT" --vip "$VIP" --watch "$3s"; } 8>"$dir/private/watch.lock" >"$seen" &
+    { flock 8 && ctl -o json drill --port "$PORT" --vip "$VIP" --watch "$2s"; } 8>"$dir/private/watch.lock" >"$seen" &
     watch=$!
     within 20 clients_run
     fault_began=$SECONDS
-    "${@:4}"
+    "${@:3}"
     fault_ended=$SECONDS
     # A watch also exits with 1 if it has seen a gap.
     wait "$watch" || true
     is_true '.new_answered > 0' "$seen" || break_off "the client measured nothing: see logs/$step.log"
     is_true '.moves_unknown == null or .gaps != []' "$seen" || give_up "the cluster's history could not be read"
-    is_true '.moves + .gaps != []' "$seen" || give_up "the fault had no effect within $3 s"
-    judge "$1" "$seen" ".[0] | all(.gaps[]; .is_open | not) and $2" '.[0] |
+    is_true '.moves + .gaps != []' "$seen" || give_up "the fault had no effect within $2 s"
+}
+
+# describe_watch HELD: prints the jq expression for a watch's cell. HELD is a jq expression about the held connections.
+describe_watch() {
+    echo '.[0] |
         (if .gaps == [] then "no gap" else "gap of \(.longest_gap_ms) ms\(if .gaps[-1].is_open then " or more" else "" end)" end)
-        + ", \(.new_failed) of \(.new_failed + .new_answered) failed, \(.held_hung) of 10 held ones hung; "
+        + ", \(.new_failed) of \(.new_failed + .new_answered) failed, " + ('"$1"') + "; "
         + (.moves[0].reason // "no move" | split(": ")[0])'
 }
 
-# A host that leaves in order has to serve its open connections until it closes them. A cut network would leave
-# all ten hanging. A single one hangs if its request meets the moment at which the host goes off.
-NO_OUTAGE='.gaps == [] and .held_hung <= 1'
+# measure_gap ROW LIMIT_MS FAULT...: the row holds if new connections are served again within LIMIT_MS.
+measure_gap() {
+    watch_fault "$1" "$WATCH_S" "${@:3}"
+    judge "$1" "$dir/logs/$1.json" ".[0] | all(.gaps[]; .is_open | not) and .longest_gap_ms <= $2" \
+        "$(describe_watch '"\(.held_broken) held ones broke"')"
+}
+
+# Lists the seconds from the move to each held connection's break. The two times come from different hosts' clocks.
+BREAK_TIMES='def seconds: (.[:19] + "Z" | fromdate) + ("0" + .[19:-1] | tonumber);
+    [(.moves[0].at // empty | seconds) as $moved | .breaks[] | range(.connections) as $_ | (.at | seconds) - $moved]'
+
+# judge_departure ROW WAIT_S [CONDITION]: judges the watch of a host that leaves in order. CONDITION is a further jq expression.
+#
+# The host has to serve its open connections for WAIT_S after the move, and then ends them itself. So only the time tells an
+# outage from that end: a connection to a host without a network may hang, or the new owner may reset it first. A single
+# connection hangs at the end if its request meets the moment at which the host goes off.
+judge_departure() {
+    local seen="$dir/logs/$1.json" early holds
+    # The host's wait begins before the move, by up to a second.
+    early="($BREAK_TIMES | map(select(. < $2 - 1)))"
+    holds=".gaps == [] and $early == [] and .held_hung <= 1 and (${3:-true})"
+    if is_true "$holds and .held_broken + .held_closed < 10" "$seen"; then
+        leave_unmeasured "the host still served at the end of the watch"
+        return
+    fi
+    judge "$1" "$seen" ".[0] | $holds" "$(describe_watch "$early"' as $early |
+        "\($early | length) held ones broke early"
+        + if $early == [] then "" else ", from \($early | min | round) s after the move" end + " (\(.held_hung) hung)"')"
+}
+
+# measure_shutdown ROW FAULT...
+measure_shutdown() {
+    watch_fault "$1" "$SHUTDOWN_S" "${@:2}"
+    judge_departure "$1" "$(shutdown_wait_s)"
+}
 
 # vipd asks EC2 about a few permissions with each run of the doctor.
 knows_permissions() {
@@ -178,19 +214,19 @@ step_speed() {
 
 step_reboot() {
     own az-a
-    measure reboot "$NO_OUTAGE" "$SHUTDOWN_S" reboot_host az-a
+    measure_shutdown reboot reboot_host az-a
 }
 
 step_stop() {
     own az-b
     afterwards 'start_host az-b'
-    measure stop "$NO_OUTAGE" "$SHUTDOWN_S" stop_host az-b
+    measure_shutdown stop stop_host az-b
 }
 
 step_terminate() {
     own "$REPLACED"
     prepare_to_lose "$REPLACED"
-    measure terminate "$NO_OUTAGE" "$SHUTDOWN_S" terminate_host "$REPLACED"
+    measure_shutdown terminate terminate_host "$REPLACED"
     within 1200 has_successor "$REPLACED"
 }
 
@@ -232,26 +268,26 @@ step_rest() {
 step_haproxy() {
     own az-a
     afterwards 'start_haproxy az-a'
-    measure haproxy '.longest_gap_ms <= 300' "$WATCH_S" kill_haproxy az-a
+    measure_gap haproxy 300 kill_haproxy az-a
 }
 
 step_haproxy_no_ec2() {
     own az-b
     afterwards 'unblock_ec2; start_haproxy az-b'
     block_ec2
-    measure haproxy-no-ec2 '.longest_gap_ms <= 300' "$WATCH_S" kill_haproxy az-b
+    measure_gap haproxy-no-ec2 300 kill_haproxy az-b
 }
 
 step_crash() {
     own az-a
-    measure crash '.longest_gap_ms <= 4000' "$WATCH_S" crash_host az-a
+    measure_gap crash 4000 crash_host az-a
 }
 
 step_isolation() {
     own az-b
     # az-b misses the resets of its clients. Its dead sockets would swallow later connections from the same ports.
     afterwards 'reconnect_host az-b; restart_haproxy az-b || true'
-    measure isolation '.longest_gap_ms <= 4000' "$WATCH_S" isolate_host az-b
+    measure_gap isolation 4000 isolate_host az-b
 }
 
 step_elastic_ip() {
@@ -274,7 +310,8 @@ await_successor() {
 step_scale_in() {
     own "$REPLACED"
     prepare_to_lose "$REPLACED"
-    measure notice "$NO_OUTAGE"' and (.moves[0].reason | contains("notice"))' "$SHUTDOWN_S" scale_in "$REPLACED"
+    watch_fault notice $((TERMINATION_WAIT_S + SHUTDOWN_S)) scale_in "$REPLACED"
+    judge_departure notice $((TERMINATION_WAIT_S + $(shutdown_wait_s))) '.moves[0].reason | contains("notice")'
     # Both times come from polling, so the hook's timeout of 90 s may read as a few seconds less.
     record hook "$(jq -n "$fault_ended - $hook_began <= 75")" "after $((fault_ended - hook_began)) s"
     await_successor successor

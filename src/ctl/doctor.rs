@@ -21,7 +21,7 @@ const DEFAULT_CONFIG: &str = "/etc/vipd/vipd.toml";
 /// If a member has more similar findings than this, for example one for each VIP, only the first is printed.
 const ALIKE_MAX: usize = 8;
 
-/// Find everything that would make the next failover fail
+/// Look for known causes of a failed failover
 ///
 /// Each member examines itself: its EC2 permissions (by DryRun), the source/dest check, the route tables, the VIP's
 /// address, the clock, sysctls, HAProxy's bind lines, network agents, and its scheduling priority. Each member also

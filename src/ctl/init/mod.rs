@@ -55,8 +55,10 @@ use crate::{Output, certs, iam_policy, render};
 #[command(after_help = "\
 Examples:
   vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 80 --port 443 --required-backend shop
-  vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 443 --elastic-ip eipalloc-0a1b2c3d --clients 0.0.0.0/0
-  vipctl init lb-1=10.0.1.10 lb-2=10.0.2.10 --witness 10.0.3.10 --vip 192.168.77.10 --route-table rtb-0a")]
+  vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 443 --required-backend shop \\
+              --elastic-ip eipalloc-0a1b2c3d --clients 0.0.0.0/0
+  vipctl init lb-1=10.0.1.10 lb-2=10.0.2.10 --witness 10.0.3.10 --port 80 --required-backend shop \\
+              --vip 192.168.77.10 --route-table rtb-0a")]
 pub(crate) struct Arguments {
     /// The hosts with HAProxy, by private IPv4 address or instance id. Without a name, a member is named after its zone
     #[arg(value_name = "[NAME=]ADDRESS")]

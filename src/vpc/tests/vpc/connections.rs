@@ -36,7 +36,10 @@ async fn https_server() -> (String, PublicClient) {
     tokio::spawn(serve::http(listener, serve::Options { tls, idle_timeout: None }, router));
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(vip_lab::tls::certificate(dir.path())).unwrap()).unwrap();
-    (url, Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()))
+    let provider = Arc::clone(public_client().crypto_provider());
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+    (url, Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
 }
 
 async fn assert_swaps(ec2: &Ec2) {

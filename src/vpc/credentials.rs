@@ -3,6 +3,9 @@
 //! By default, the SDK fetches credentials as part of a request, so a timeout cancels the fetch and the next request
 //! starts from scratch. With a short `aws.attempt_timeout_ms`, a fetch that has to connect to STS or run a
 //! `credential_process` would never complete.
+//!
+//! While the instance metadata fails, AWS goes on accepting an instance's last credentials. So a request uses those
+//! instead of waiting for a slow renewal.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -19,6 +22,10 @@ use vipd_model::route::NEEDS_LOGIN;
 /// The timeout of one fetch. It is needed because a `credential_process` may hang. After a timeout, the next request
 /// starts a new fetch.
 const FETCH_MAX: Duration = Duration::from_secs(30);
+
+/// How long a request waits for the renewal that it has begun, if it could use the last credentials. The instance metadata
+/// responds within milliseconds, but the SDK retries a failure for seconds, which is longer than a request may take.
+const RENEWAL_WAIT: Duration = Duration::from_millis(100);
 
 type Fetch = Shared<BoxFuture<'static, Result<Credentials, String>>>;
 
@@ -52,10 +59,16 @@ impl Fetched {
     }
 
     async fn fetch(&self) -> Result<Credentials, CredentialsError> {
-        let fetch = {
+        let (wait, fetch) = {
             let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-            current.get_or_insert_with(|| self.begin()).clone()
+            let wait = if current.is_none() { RENEWAL_WAIT } else { Duration::ZERO };
+            (wait, current.get_or_insert_with(|| self.begin()).clone())
         };
+        if let Some(last) = self.source.fallback_on_interrupt()
+            && tokio::time::timeout(wait, fetch.clone()).await.is_err()
+        {
+            return Ok(last);
+        }
         let result = fetch.clone().await;
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         current.take_if(|now| now.ptr_eq(&fetch));
@@ -113,6 +126,7 @@ mod tests {
     struct Slow {
         asked: AtomicU32,
         go: Notify,
+        last: Option<Credentials>,
     }
 
     #[derive(Debug)]
@@ -129,6 +143,25 @@ mod tests {
                 Ok(Credentials::new("AKID", "secret", None, None, "test"))
             })
         }
+
+        fn fallback_on_interrupt(&self) -> Option<Credentials> {
+            self.0.last.clone()
+        }
+    }
+
+    #[tokio::test]
+    async fn the_last_credentials_bridge_a_slow_renewal() {
+        let last = Some(Credentials::new("LAST", "secret", None, None, "test"));
+        let slow = Arc::new(Slow { last, ..Slow::default() });
+        let fetched = Fetched::shared(SharedCredentialsProvider::new(Source(Arc::clone(&slow))));
+        for _ in 0..2 {
+            let credentials = tokio::time::timeout(FETCH_MAX / 2, fetched.provide_credentials()).await;
+            assert_eq!(credentials.unwrap().unwrap().access_key_id(), "LAST");
+        }
+        slow.go.notify_one();
+        tokio::task::yield_now().await;
+        assert_eq!(fetched.provide_credentials().await.unwrap().access_key_id(), "AKID");
+        assert_eq!(slow.asked.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test]

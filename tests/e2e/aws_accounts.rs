@@ -70,11 +70,11 @@ fn fail_over_without_renewal(name: &str, fault: &[&str]) {
     lab.ok(&["imds", "on", "--lifetime", "100"]);
     lab.ok(&["start", "all", "--only", "vipd"]);
     let first = lab.steady();
-    until("every member renews its credentials", BOUND, || {
+    until("every member has credentials, and the owner renews its own", BOUND, || {
         let status = lab.ask(&Request::Status);
         let issued = status["imds"]["issued"].as_array().unwrap();
-        let renews = |member: &&str| issued.iter().filter(|one| one["member"] == *member).count() > 1;
-        holds(MEMBERS.iter().all(renews), || format!("{issued:?}"))
+        let count = |member: &str| issued.iter().filter(|one| one["member"] == member).count();
+        holds(MEMBERS.iter().all(|member| count(member) > 0) && count(&first) > 1, || format!("{issued:?}"))
     });
     lab.ok(fault);
     lab.ok(&["kill", &first, "--only", "vipd"]);

@@ -61,7 +61,7 @@ output "vipd_toml" {
 }
 
 output "haproxy_filter" {
-  description = "With untracked: the line that admits only the named clients, for each frontend of haproxy.cfg that serves one of service_ports. It lacks the clients of rules that the module has not made."
+  description = "With untracked: the filter that admits only the named clients, for each frontend of haproxy.cfg that serves one of service_ports. It has several lines if the lists are long. It lacks the clients of rules that the module has not made."
   value       = local.haproxy_filter
 }
 

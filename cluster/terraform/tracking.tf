@@ -24,14 +24,22 @@ locals {
   exposed_interfaces = [for id in distinct(flatten(values(data.aws_network_interfaces.public)[*].ids)) : "${id} has a public address"]
 
   # The members' probes and the host's own connections have to pass too. In HAProxy, ::/0 would match IPv4 clients as well.
-  haproxy_sources = distinct([
+  haproxy_sources = distinct(flatten([
     for source in concat(var.client_cidrs, local.internet_cidrs, values(var.members)[*].private_ip, var.vips, ["127.0.0.0/8", "::1"]) :
-    source == "::/0" ? "2000::/3 fc00::/7" : source
-  ])
-  # dst_port spares the other ports, and a frontend on a local socket. Terraform cannot plan a read of another security
-  # group's rules before that group exists, so the line only names those groups.
+    source == "::/0" ? ["2000::/3", "fc00::/7"] : [source]
+  ]))
+  # dst_port spares the other ports, and a frontend on a local socket.
+  haproxy_line = "tcp-request connection reject if { dst_port ${join(" ", var.service_ports)} } !{ src ${join(" ", local.haproxy_sources)} }"
+  # HAProxy refuses a line of more than 64 words, but joins the lists of ACLs that have the same name.
+  haproxy_lines = length(split(" ", local.haproxy_line)) <= 64 ? [local.haproxy_line] : concat(
+    [for ports in chunklist(var.service_ports, 32) : "acl vipd_ports dst_port ${join(" ", ports)}"],
+    [for sources in chunklist(local.haproxy_sources, 32) : "acl vipd_clients src ${join(" ", sources)}"],
+    ["tcp-request connection reject if vipd_ports !vipd_clients"],
+  )
+  # Terraform cannot plan a read of another security group's rules before that group exists, so the filter only names
+  # those groups.
   haproxy_filter = join(" ", concat(
-    ["tcp-request connection reject if { dst_port ${join(" ", var.service_ports)} } !{ src ${join(" ", local.haproxy_sources)} }"],
+    [join("\n", local.haproxy_lines)],
     length(var.additional_security_group_ids) == 0 ? [] : [
       "# INCOMPLETE unless client_cidrs has each network that reaches these ports through ${join(", ", var.additional_security_group_ids)}"
     ],

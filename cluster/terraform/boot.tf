@@ -7,8 +7,9 @@ locals {
   ])
   vipd_toml = {
     for name, member in var.members : name => join("\n", [
-      "member = \"${name}\"",
-      var.vipd_toml != null ? var.vipd_toml : templatefile("${path.module}/vipd.toml.tftpl", {
+      "member = ${jsonencode(name)}",
+      # A string in JSON is one in TOML too, except that TOML wants the character DEL escaped.
+      var.vipd_toml != null ? var.vipd_toml : replace(templatefile("${path.module}/vipd.toml.tftpl", {
         cluster         = var.cluster
         members         = var.members
         vips            = var.vips
@@ -25,11 +26,11 @@ locals {
         operators       = length(var.operator_cidrs) > 0
         monitoring      = length(var.monitoring_cidrs) > 0
         crl             = var.crl_pem == null ? false : trimspace(var.crl_pem) != ""
-      }),
+      }), "\u007f", "\\u007f"),
     ])
   }
-  boot_scripts = {
-    for name, member in local.booted : name => templatefile("${path.module}/boot.sh.tftpl", {
+  boot_values = {
+    for name, member in local.booted : name => {
       vipd_toml  = local.vipd_toml[name]
       ca_pem     = coalesce(var.ca_pem, "none")
       crl_pem    = var.crl_pem == null ? "" : trimspace(var.crl_pem)
@@ -37,6 +38,13 @@ locals {
       group      = lookup(local.group_names, name, "")
       setup      = base64encode(var.setup_script)
       wait_s     = var.termination_wait_s
+    }
+  }
+  # The script has every value between single quotes, where only the apostrophe means something to the shell. Base64 would
+  # be as safe, but a third longer, and EC2 limits the user data to 16 KB.
+  boot_scripts = {
+    for name, texts in local.boot_values : name => templatefile("${path.module}/boot.sh.tftpl", {
+      for key, text in texts : key => replace(text, "'", "'\\''")
     })
   }
 }

@@ -1,7 +1,42 @@
 variable "cluster" {
-  description = "The group's name, as in vipd.toml."
+  description = "The cluster's name, as in vipd.toml. It has to be the name in the certificates (vipctl certs init --cluster)."
   type        = string
   default     = "edge"
+  # IAM allows only these characters in a role's name. None of them means anything to a shell or to systemd.
+  validation {
+    condition     = can(regex("^[\\w+=,.@-]*$", var.cluster))
+    error_message = "cluster has a character that AWS refuses in a name. Use a-z, 0-9 and -, and the same name as in the certificates."
+  }
+}
+
+locals {
+  # The same rule as that of Name in src/model.
+  name_pattern     = "^[a-z0-9][a-z0-9-]{0,62}$"
+  name_rule        = "Use 1 to 63 of a-z, 0-9 and -, a letter or digit first, and the same name as in the certificates."
+  misnamed_members = [for name in keys(var.members) : name if !can(regex(local.name_pattern, name))]
+}
+
+# vipd's rule holds only for the names that the module writes to a host. Other names only label resources, which a new name
+# would replace. Before Terraform 1.9, the validation of a variable cannot refer to another one.
+resource "terraform_data" "names" {
+  lifecycle {
+    precondition {
+      condition     = can(regex(local.name_pattern, var.cluster)) || length(local.booted) == 0 || var.vipd_toml != null
+      error_message = "Invalid value for variable cluster: vipd would refuse ${jsonencode(var.cluster)}. ${local.name_rule}"
+    }
+    precondition {
+      condition     = alltrue([for name in local.misnamed_members : var.vipd_toml == null ? length(local.booted) == 0 : !contains(keys(local.booted), name)])
+      error_message = "Invalid value for variable members: vipd would refuse ${jsonencode(local.misnamed_members)}. ${local.name_rule}"
+    }
+  }
+}
+
+# Only a warning, because the user may start vipd with another file.
+check "names_suit_vipd" {
+  assert {
+    condition     = can(regex(local.name_pattern, var.cluster)) && length(local.misnamed_members) == 0 ? true : length(local.booted) > 0 || var.vipd_toml != null
+    error_message = "vipd would refuse the output vipd_toml for the name of the cluster or of a member. ${local.name_rule} If your hosts have another file, pass it as vipd_toml to end this warning."
+  }
 }
 
 variable "vpc_id" {
@@ -28,6 +63,10 @@ variable "members" {
     condition     = length([for member in values(var.members) : member if !member.witness]) >= 2
     error_message = "At most all but two members may be witnesses: a witness never owns the VIP."
   }
+  validation {
+    condition     = alltrue([for member in values(var.members) : can(cidrnetmask("${member.private_ip}/32"))])
+    error_message = "Each private_ip must be one IPv4 address, such as \"10.0.1.10\"."
+  }
 }
 
 variable "vips" {
@@ -35,7 +74,7 @@ variable "vips" {
   type        = list(string)
   default     = ["192.168.77.10/32"]
   validation {
-    condition     = alltrue([for vip in var.vips : endswith(vip, strcontains(vip, ":") ? "/128" : "/32")])
+    condition     = alltrue([for vip in var.vips : can(cidrhost(vip, 0)) && endswith(vip, strcontains(vip, ":") ? "/128" : "/32")])
     error_message = "A VIP is one address: IPv4 with /32, IPv6 with /128."
   }
 }
@@ -135,6 +174,10 @@ variable "internet_ports" {
 variable "client_cidrs" {
   description = "Where clients come from. CIDRs: a reference to a security group may not match traffic to an overlay address."
   type        = list(string)
+  validation {
+    condition     = alltrue([for cidr in var.client_cidrs : can(cidrhost(cidr, 0))])
+    error_message = "client_cidrs takes CIDRs, such as \"10.0.0.0/16\", each in a string of its own."
+  }
 }
 
 variable "untracked" {
@@ -183,6 +226,10 @@ variable "additional_security_group_ids" {
   description = "Beside the module's own, on each member's interface: for SSH, or an agent."
   type        = list(string)
   default     = []
+  validation {
+    condition     = alltrue([for id in var.additional_security_group_ids : can(regex("^sg-\\w+$", id))])
+    error_message = "additional_security_group_ids takes ids, such as \"sg-0a1b2c3d\", each in a string of its own."
+  }
 }
 
 variable "ami_id" {

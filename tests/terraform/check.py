@@ -10,6 +10,7 @@ usage: check.py made OUTPUTS   checks the resources, and moves a route and the E
 
 import base64
 import json
+import shlex
 import sys
 import tomllib
 from pathlib import Path
@@ -94,7 +95,8 @@ def replaced_hosts_config(cluster: str, group: dict[str, Any]) -> dict[str, Any]
     versions = ec2.describe_launch_template_versions(LaunchTemplateId=found["LaunchTemplate"]["LaunchTemplateId"])
     template = versions["LaunchTemplateVersions"][0]["LaunchTemplateData"]
     assert template["NetworkInterfaces"][0]["NetworkInterfaceId"] == group["network_interfaces"]["replaced"], template
-    return tomllib.loads(base64.b64decode(template["UserData"]).decode().split("END-OF-VIPD-TOML")[1].lstrip("'"))
+    words = shlex.split(base64.b64decode(template["UserData"]).decode(), comments=True)
+    return tomllib.loads(words[words.index(">/etc/vipd/vipd.toml") - 1])
 
 
 def made(file: str) -> None:

@@ -2,6 +2,8 @@
 # Runs the tests that need Terraform. They belong to the release tier, because the AWS provider takes 1.3 GB.
 #   ./cluster/scripts/terraform.sh          the module against moto: validation by Terraform and OpenTofu, an upgrade from 0.4, a
 #                                           second plan, a fourth member, wrong arguments, untracked, a second Elastic IP, destroy
+#   ./cluster/scripts/terraform.sh text     only the first part of that: the boot script, the manual's setup_script and
+#                                           haproxy_filter, in real programs (tests/terraform/text)
 #   ./cluster/scripts/terraform.sh trial    cluster/trial against moto (tests/trial/moto.sh)
 #   ./cluster/scripts/terraform.sh booted [STEP...]    cluster/trial on booted Debian 13 hosts (tests/trial/booted), as root
 # Run the first after each change of the module, and commit tests/terraform/applied: tests/pack/terraform.rs compares that
@@ -13,7 +15,7 @@ cache="${XDG_CACHE_HOME:-$HOME/.cache}/vipd"
 packages=(terraform=1.15.5 opentofu=1.11.5 terraform-provider-aws=6.46.0)
 
 if [ "${1:-}" != --isolated ]; then
-    ./cluster/setup.sh python3-venv moto awscli jq openssh-client dpkg-dev
+    ./cluster/setup.sh python3-venv moto awscli jq openssh-client dpkg-dev curl haproxy
     if [ "$(cat "$cache/terraform/version" 2>/dev/null)" != "${packages[*]}" ]; then
         if ! command -v micromamba >/dev/null; then
             echo "error: Terraform and its provider come from conda-forge, and micromamba is missing" >&2
@@ -39,7 +41,7 @@ if [ "${1:-}" != --isolated ]; then
             exec tests/trial/booted/run.sh "$cache/debian-13" "$package" "$target/test-logs/booted" "${@:2}"
     fi
     # Without a network, no call can reach a real account.
-    exec unshare --map-root-user --net ./cluster/scripts/terraform.sh --isolated "$package"
+    exec unshare --map-root-user --net ./cluster/scripts/terraform.sh --isolated "$package" "${1:-}"
 fi
 
 ip link set lo up
@@ -49,7 +51,7 @@ export PATH="$cache/terraform/bin:$cache/moto/bin:$PATH" TF_CLI_CONFIG_FILE="$wo
 export CHECKPOINT_DISABLE=1 AWS_EC2_METADATA_DISABLED=true AWS_ENDPOINT_URL=http://127.0.0.1:5000
 export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_DEFAULT_REGION=eu-west-1
 printf 'provider_installation {\n  filesystem_mirror { path = "%s" }\n}\n' "$cache/terraform/plugins" >"$TF_CLI_CONFIG_FILE"
-terraform fmt -check -diff cluster/terraform cluster/trial tests/terraform
+terraform fmt -check -diff -recursive cluster/terraform cluster/trial tests/terraform
 cp -r --parents cluster/terraform tests/terraform "$work"
 cd "$work/tests/terraform"
 MOTO_AMIS_PATH="$repository/tests/trial/amis.json" python server.py >"$work/moto.log" 2>&1 &
@@ -66,6 +68,10 @@ step() {
     echo "terraform: $1"
     terraform "${@:2}" -no-color >"$work/step.log" 2>&1 || { tail -n 40 "$work/step.log" >&2 && return 1; }
 }
+
+echo "terraform: users' text, and the manual's setup_script"
+python -B text/main.py "$repository/docs"
+if [ "$3" = text ]; then exit; fi
 
 for tool in tofu terraform; do
     echo "$tool: validate"

@@ -77,6 +77,7 @@ mod panic;
 mod pause;
 mod pilot;
 mod probes;
+mod recipes;
 mod relay;
 mod reload;
 mod rescue;

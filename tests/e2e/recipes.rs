@@ -1,0 +1,572 @@
+//! Runs the recipes of docs/HAPROXY.md, as the page has them, on the HAProxy of every member.
+//!
+//! The test plays the servers. Each member has its own on 127.0.0.1, so they can fail for one member alone.
+
+use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+use crate::haproxy::MasterWorker;
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
+use crate::status::others;
+
+const PAGE: &str = include_str!("../../docs/HAPROXY.md");
+const EXAMPLE: &str = include_str!("../../cluster/deploy/haproxy/haproxy.cfg");
+
+const BASICS: &str = "What haproxy.cfg needs";
+const FAILED_SERVERS: &str = "When a member's servers fail";
+const RELOAD: &str = "Reload, restart or upgrade";
+const CHANGES: &str = "Add, rename or retire a port or a backend";
+
+/// No timeout may end a connection in place of a recipe. `fastinter` only shortens the tests.
+const DEFAULTS: &str = "global
+    nbthread 1
+    maxconn 1000
+defaults
+    mode http
+    timeout connect 2s
+    timeout client 1h
+    timeout server 1h
+    default-server fastinter 100ms
+";
+
+/// The name of each server, its address on the page, and its address in the lab.
+const SERVERS: [(&str, &str, &str); 3] = [
+    ("blue", "10.0.1.20:8080", "127.0.0.1:9020"),
+    ("green", "10.0.1.21:8080", "127.0.0.1:9021"),
+    ("sorry", "127.0.0.1:8081", "127.0.0.1:9022"),
+];
+
+const BLUE_SERVER: &str = "    server blue 10.0.1.20:8080 check\n";
+
+/// A server that hangs has to fail three checks of two seconds, and vipd then waits three seconds.
+const MOVE_BOUND: Duration = Duration::from_secs(40);
+
+fn section(heading: &str) -> &'static str {
+    let (_, rest) = PAGE.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("no {heading}"));
+    rest.split("\n## ").next().unwrap()
+}
+
+fn blocks(heading: &str, language: &str) -> Vec<&'static str> {
+    let fenced = section(heading).split("```").skip(1).step_by(2);
+    fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+}
+
+fn recipe(heading: &str) -> &'static str {
+    blocks(heading, "haproxy")[0]
+}
+
+/// Returns the sentences in which the page's table says how to add `part`, and how to retire it.
+fn steps(part: &str) -> [Vec<&'static str>; 2] {
+    let row = section(CHANGES).lines().find(|line| line.starts_with(&format!("| {part} |"))).unwrap();
+    [2, 3]
+        .map(|column| row.split('|').nth(column).unwrap().trim().trim_end_matches('.').split(". ").collect())
+}
+
+fn replaced(text: &str, old: &str, new: &str) -> String {
+    assert!(text.contains(old), "{old:?} is not in {text}");
+    text.replace(old, new)
+}
+
+/// Joins the sections of the same name, as a reader does who copies several recipes into one file.
+fn merge(text: &str) -> String {
+    let mut sections: Vec<(&str, String)> = Vec::new();
+    let mut current = 0;
+    for line in text.lines().filter(|line| !line.is_empty()) {
+        if !line.starts_with(' ') {
+            current = sections.iter().position(|(header, _)| *header == line).unwrap_or(sections.len());
+            if current < sections.len() {
+                continue;
+            }
+            sections.push((line, String::new()));
+        }
+        sections[current].1.extend([line, "\n"]);
+    }
+    sections.into_iter().map(|(_, lines)| lines).collect()
+}
+
+/// Writes the page's first block and `recipes` to the member's `haproxy.cfg`, with the lab's addresses.
+fn write_config(lab: &Lab, member: &str, recipes: &str) {
+    let dir = lab.dir.join(member);
+    let mut config = merge(&[DEFAULTS, recipe(BASICS), recipes].concat());
+    for (_, documented, real) in SERVERS {
+        config = config.replace(documented, real);
+    }
+    config = replaced(&config, "/run/haproxy/admin.sock", dir.join("haproxy.sock").to_str().unwrap());
+    std::fs::write(dir.join("haproxy.cfg"), replaced(&config, "bind *:80\n", "bind *:8080\n")).unwrap();
+}
+
+#[derive(Clone, Copy)]
+enum Fault {
+    Hangs,
+    Closes,
+}
+
+/// The faulty servers, by member and name.
+type Faults = Arc<Mutex<BTreeMap<(String, &'static str), Fault>>>;
+
+/// Reads the head of a request or a response.
+fn read_head(reader: &mut BufReader<TcpStream>) -> io::Result<String> {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        if reader.read_line(&mut head)? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(head)
+}
+
+/// Responds to `/server` with the names of the member and the server. Other paths get the member's name, as the lab's
+/// clients expect.
+fn serve(stream: TcpStream, member: &str, server: &'static str, faults: &Faults) -> io::Result<()> {
+    let mut reader = BufReader::new(stream);
+    loop {
+        let head = read_head(&mut reader)?;
+        let fault = faults.lock().unwrap().get(&(member.to_owned(), server)).copied();
+        match fault {
+            Some(Fault::Hangs) => continue,
+            Some(Fault::Closes) => return Ok(()),
+            None => {}
+        }
+        let body = if head.starts_with("GET /server ") {
+            format!("{member} {server}")
+        } else {
+            format!("{member}\n")
+        };
+        let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        reader.get_mut().write_all(response.as_bytes())?;
+    }
+}
+
+fn start_servers(lab: &Lab, member: &'static str, faults: &Faults) {
+    for (server, _, address) in SERVERS {
+        let listener = lab.in_namespace(member, || TcpListener::bind(address).unwrap());
+        let faults = Arc::clone(faults);
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let faults = Arc::clone(&faults);
+                std::thread::spawn(move || serve(stream, member, server, &faults));
+            }
+        });
+    }
+}
+
+/// Starts a lab without vipd. The page's file has no health frontend, so vipd will check only the socket.
+fn lab(name: &str) -> Lab {
+    let settings =
+        ["health.http=", "health.service_ports=[8080]", r#"health.required_backends=["application"]"#];
+    let mut options = vec!["--no-vipd"];
+    options.extend(settings.into_iter().flat_map(|setting| ["--set", setting]));
+    Lab::up_with(name, &[&options[..], &LONG_CHECK_TIMEOUT[..]].concat())
+}
+
+/// A cluster whose HAProxys run the page's recipes.
+struct Site<'a> {
+    lab: &'a Lab,
+    haproxys: BTreeMap<&'static str, MasterWorker<'a>>,
+    faults: Faults,
+    first_owner: String,
+}
+
+impl<'a> Site<'a> {
+    fn start(lab: &'a Lab, recipes: &str) -> Self {
+        let (faults, mut haproxys) = (Faults::default(), BTreeMap::new());
+        for member in MEMBERS {
+            start_servers(lab, member, &faults);
+            write_config(lab, member, recipes);
+            haproxys.insert(member, MasterWorker::start_through(lab, member, &[]));
+        }
+        for member in MEMBERS {
+            lab.ok(&["start", member, "--only", "vipd"]);
+        }
+        lab.ok(&["vipctl", "az-a", "--", "in-service", "--all", "--wait", "30s"]);
+        let first_owner = lab.steady();
+        // Otherwise the move itself might reset the connections that a recipe has to close.
+        lab.wait_until_moves_keep_connections(&first_owner);
+        Self { lab, haproxys, faults, first_owner }
+    }
+
+    fn reload(&self, member: &str, recipes: &str) {
+        write_config(self.lab, member, recipes);
+        self.haproxys[member].reload();
+    }
+
+    /// Reloads one HAProxy after the other, and asserts each time that all members are in service.
+    fn roll_out(&self, recipes: &str) {
+        for member in MEMBERS {
+            self.reload(member, recipes);
+            self.assert_in_service();
+        }
+    }
+
+    /// Changes a setting of one vipd after the other.
+    fn declare(&self, setting: &str) {
+        self.lab.configure(&[setting]);
+        for member in MEMBERS {
+            self.lab.reload(member);
+            self.assert_in_service();
+        }
+    }
+
+    fn assert_in_service(&self) {
+        self.lab.ok(&["vipctl", &self.first_owner, "--", "in-service", "--all", "--wait", "20s"]);
+    }
+
+    fn fail(&self, member: &str, server: &'static str, fault: Fault) {
+        self.faults.lock().unwrap().insert((member.to_owned(), server), fault);
+    }
+
+    /// Runs `work` under load. Asserts that no request fails, that nothing moves, and that nothing pages afterwards.
+    fn assert_harmless(&self, what: &str, work: impl FnOnce()) {
+        let (lab, owner) = (self.lab, self.first_owner.as_str());
+        let before = lab.status(owner).unwrap();
+        let load = lab.load(owner);
+        work();
+        lab.assert_nothing_moves(&before);
+        load.end(lab, owner).assert_none_failed(what, owner);
+        assert_eq!(lab.status(owner).unwrap().clients, "served");
+    }
+
+    /// Returns the names of the member and the server that answer a new connection to this port of the VIP.
+    fn answer(&self, port: u16) -> Result<String, String> {
+        let (code, body) = self.lab.get("client", &format!("{VIP}:{port}"), "/server")?;
+        holds(code == 200, || format!("the status is {code}")).map(|()| body)
+    }
+
+    fn wait_for_answer(&self, port: u16, server: &str) {
+        until(&format!("{server} answers on port {port}"), BOUND, || {
+            let answer = self.answer(port)?;
+            holds(answer == format!("{} {server}", self.first_owner), || answer)
+        });
+    }
+
+    /// Waits until new connections are served by another member than the first owner.
+    fn wait_for_move(&self) {
+        until("another member serves", MOVE_BOUND, || {
+            let answer = self.answer(8080)?;
+            holds(!answer.starts_with(&self.first_owner) && answer.ends_with("blue"), || answer)
+        });
+    }
+
+    /// Opens a connection to the VIP, and gets one response from the first owner.
+    fn connect(&self) -> Connection {
+        let stream = self.lab.in_namespace("client", || TcpStream::connect((VIP, 8080)).unwrap());
+        stream.set_read_timeout(Some(BOUND)).unwrap();
+        let mut connection = Connection(BufReader::new(stream));
+        assert_eq!(connection.get(), (200, format!("{} blue", self.first_owner)));
+        connection
+    }
+}
+
+/// An HTTP connection that its client keeps for as long as HAProxy does.
+struct Connection(BufReader<TcpStream>);
+
+impl Connection {
+    fn send(&mut self) {
+        self.0.get_mut().write_all(b"GET /server HTTP/1.1\r\nHost: shop\r\n\r\n").unwrap();
+    }
+
+    /// Returns the status code and the body.
+    fn get(&mut self) -> (u16, String) {
+        self.send();
+        let head = read_head(&mut self.0).unwrap().to_ascii_lowercase();
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+        let mut body = vec![0; length.parse().unwrap()];
+        self.0.read_exact(&mut body).unwrap();
+        (head.split(' ').nth(1).unwrap().parse().unwrap(), text(&body))
+    }
+
+    fn is_closed_within(&mut self, bound: Duration) -> bool {
+        self.0.get_ref().set_read_timeout(Some(bound)).unwrap();
+        match self.0.read_to_end(&mut Vec::new()) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => false,
+            Err(error) if error.kind() != ErrorKind::ConnectionReset => panic!("{error}"),
+            _ => true,
+        }
+    }
+}
+
+/// Lets the owner's server hang, and waits for the move. Returns a connection that has been idle meanwhile, and one that
+/// has sent a request to that server.
+fn hang_and_move(site: &Site<'_>) -> (Connection, Connection) {
+    let (idle, mut waiting) = (site.connect(), site.connect());
+    site.fail(&site.first_owner, "blue", Fault::Hangs);
+    waiting.send();
+    site.wait_for_move();
+    (idle, waiting)
+}
+
+#[test]
+fn open_connections_leave_a_failed_server() {
+    let lab = lab("rcpfail");
+    let site = Site::start(&lab, recipe(FAILED_SERVERS));
+    let (mut idle, mut waiting) = hang_and_move(&site);
+    assert!(waiting.is_closed_within(BOUND), "the request still waits for the failed server");
+    assert_eq!(idle.get().0, 503);
+    assert!(idle.is_closed_within(BOUND), "the client would go on getting 503");
+}
+
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn open_connections_stay_without_the_settings() {
+    let lab = lab("rcpstay");
+    let without = replaced(recipe(FAILED_SERVERS), " hdr Connection close", "");
+    let site = Site::start(&lab, &replaced(&without, " on-marked-down shutdown-sessions", ""));
+    let (mut idle, mut waiting) = hang_and_move(&site);
+    assert!(!waiting.is_closed_within(Duration::from_secs(1)));
+    assert_eq!([idle.get().0, idle.get().0], [503, 503]);
+}
+
+#[test]
+fn the_example_has_the_settings_of_the_page() {
+    let example = replaced(EXAMPLE, "admin.sock user haproxy", "admin.sock");
+    let lines = [BASICS, FAILED_SERVERS].into_iter().flat_map(|heading| recipe(heading).lines());
+    for line in lines.filter(|line| !line.trim().starts_with("server ")) {
+        assert!(example.lines().any(|has| has == line), "the example lacks {line:?}");
+    }
+}
+
+#[test]
+#[ignore = "release: it waits 30 seconds for the keepalives"]
+fn keepalives_turn_a_hang_into_a_reset() {
+    let lab = lab("rcpalive");
+    let site = Site::start(&lab, recipe(FAILED_SERVERS));
+    let (mut cut_off, mut sound) = (site.connect(), site.connect());
+    let port = cut_off.0.get_ref().local_addr().unwrap().port();
+    lab.drop_arriving(&site.first_owner, &format!("ip daddr {VIP} tcp sport {port}"));
+    // The kernel's timers for such times can be an eighth late.
+    assert!(cut_off.is_closed_within(Duration::from_secs(30) + BOUND), "the connection still hangs");
+    assert_eq!(sound.get().0, 200);
+}
+
+/// Runs a command line of the page on `member`. The shell commands in `systemctl` play that program.
+fn run_on(lab: &Lab, member: &str, line: &str, systemctl: &str) {
+    let script = format!(
+        r#"lab() {{ "$LAB" --name "$NAME" --dir "$DIR" "$@"; }}
+        vipctl() {{ lab vipctl {member} -- "$@"; }}
+        systemctl() {{ {systemctl}; }}
+        {}"#,
+        line.strip_prefix("$ ").unwrap().replace("az-a", member)
+    );
+    let mut shell = Command::new("bash");
+    shell.env("LAB", programs_dir().join("vip-lab")).env("NAME", &lab.name).env("DIR", &lab.dir);
+    let output = shell.args(["-c", &script]).output().unwrap();
+    assert!(output.status.success(), "{line}{}{}", text(&output.stdout), text(&output.stderr));
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn a_reload_fails_no_request() {
+    let lab = lab("rcpreload");
+    let site = Site::start(&lab, recipe(FAILED_SERVERS));
+    let owner = site.first_owner.as_str();
+    write_config(&lab, owner, &replaced(recipe(FAILED_SERVERS), SERVERS[0].1, SERVERS[1].1));
+    let reload = format!(r#"[ "$*" = "reload haproxy" ] && kill -USR2 "$(cat "$DIR/{owner}/master.pid")""#);
+    site.assert_harmless("a reload", || run_on(&lab, owner, blocks(RELOAD, "console")[0], &reload));
+    site.wait_for_answer(8080, "green");
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn a_restart_after_a_drain_fails_no_request() {
+    let lab = Lab::up_with("rcprestart", &LONG_CHECK_TIMEOUT);
+    let owner = lab.steady();
+    lab.wait_until_moves_keep_connections(&owner);
+    let load = lab.load(&owner);
+    let restart = format!(
+        r#"[ "$*" = "restart haproxy" ] && lab kill {owner} --only haproxy && lab start {owner} --only haproxy"#
+    );
+    run_on(&lab, &owner, blocks(RELOAD, "console")[1], &restart);
+    let next = lab.steady();
+    load.end(&lab, &next).assert_none_failed("a restart of HAProxy", &next);
+}
+
+/// Waits until every member expects the part. From then on, `in-service` fails if the part disappears.
+fn wait_until_expected(site: &Site<'_>, name: &str) {
+    until(&format!("every member expects {name}"), BOUND * 2, || {
+        let (_, status) = site.lab.vipctl_json(&site.first_owner, &["status"]);
+        let members = status["members"].as_array().into_iter().flatten();
+        let parts = members.filter_map(|member| member["declared"]["parts"].as_array()).flatten();
+        let count = parts.filter(|part| part["name"] == name && part["expected"] == true).count();
+        holds(count == MEMBERS.len(), || status.to_string())
+    });
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn adding_and_retiring_a_port_is_harmless() {
+    let lab = lab("rcpport");
+    let before = recipe(FAILED_SERVERS);
+    let site = Site::start(&lab, before);
+    let close_firewalls =
+        || MEMBERS.into_iter().for_each(|member| lab.drop_arriving(member, "tcp dport 8443"));
+    let follow = |step: &str| match step {
+        "Open the firewalls" => {
+            for member in MEMBERS {
+                lab.exec_in(member, &["nft", "delete table inet host"]);
+            }
+        }
+        "Add the `bind` line" => site.roll_out(&format!("{before}frontend service\n    bind *:8443\n")),
+        "Add the port to `health.service_ports`" => site.declare("health.service_ports=[8080,8443]"),
+        "Take the port out of the list" => site.declare("health.service_ports=[8080]"),
+        "Remove the `bind` line" => site.roll_out(before),
+        "Close the firewalls" => close_firewalls(),
+        _ => panic!("the test does not know the step {step:?}"),
+    };
+    close_firewalls();
+    let [add, retire] = steps("a port");
+    site.assert_harmless("a port that comes and goes", || {
+        add.into_iter().for_each(&follow);
+        site.wait_for_answer(8443, "blue");
+        wait_until_expected(&site, "8443");
+        retire.into_iter().for_each(&follow);
+    });
+    assert!(site.answer(8443).is_err());
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn renaming_a_backend_is_harmless() {
+    let lab = lab("rcprename");
+    let old = format!("backend application\n{BLUE_SERVER}");
+    let new = "backend shop\n    server green 10.0.1.21:8080 check\n";
+    let switch = "frontend service\n    default_backend shop\n";
+    let site = Site::start(&lab, &old);
+    let follow = |step: &str| match step {
+        "Add the section, with its servers" => site.roll_out(&format!("{old}{new}")),
+        "Add its name to `health.required_backends`" => {
+            site.declare(r#"health.required_backends=["application","shop"]"#);
+        }
+        "Take the name out of the list" => site.declare(r#"health.required_backends=["shop"]"#),
+        "Remove the section, or put its servers into maintenance" => site.roll_out(&format!("{new}{switch}")),
+        _ => panic!("the test does not know the step {step:?}"),
+    };
+    let [add, retire] = steps("a backend");
+    site.assert_harmless("a backend that is renamed", || {
+        add.into_iter().for_each(&follow);
+        wait_until_expected(&site, "shop");
+        site.roll_out(&format!("{old}{new}{switch}"));
+        retire.into_iter().for_each(&follow);
+    });
+    site.wait_for_answer(8080, "green");
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn a_switch_from_blue_to_green_is_harmless() {
+    let lab = lab("rcpgreen");
+    let blue = recipe("Blue and green");
+    let site = Site::start(&lab, blue);
+    site.wait_for_answer(8080, "blue");
+    let green = replaced(&replaced(blue, " disabled", ""), "20:8080 check", "20:8080 check disabled");
+    site.assert_harmless("a switch from blue to green", || {
+        site.roll_out(&green);
+        MEMBERS.into_iter().for_each(|member| site.fail(member, "blue", Fault::Closes));
+    });
+    site.wait_for_answer(8080, "green");
+    site.assert_in_service();
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn a_placeholder_reveals_an_empty_backend() {
+    let lab = lab("rcpempty");
+    let empty = recipe("Generated files");
+    let site = Site::start(&lab, &format!("{empty}{BLUE_SERVER}"));
+    let owner = site.first_owner.as_str();
+    site.wait_for_answer(8080, "blue");
+    wait_until_expected(&site, "application");
+    site.reload(owner, empty);
+    site.wait_for_move();
+
+    others(owner).into_iter().for_each(|member| site.reload(member, empty));
+    assert!(site.answer(8080).is_err());
+    until("in-service names every member", BOUND * 2, || {
+        let (code, page) = lab.vipctl_json(owner, &["in-service", "--all"]);
+        let said = page.to_string();
+        let is_named = |member: &&str| said.contains(&format!("{member}: it "));
+        holds(code == 4 && MEMBERS.iter().all(is_named), || page.to_string())
+    });
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn a_sorry_page_holds_no_client() {
+    let lab = lab("rcpsorry");
+    let site = Site::start(&lab, &[recipe(FAILED_SERVERS), recipe("A \"sorry\" page")].concat());
+    let mut idle = site.connect();
+    site.fail(&site.first_owner, "blue", Fault::Closes);
+    site.wait_for_move();
+    assert_eq!(idle.get().1, format!("{} sorry", site.first_owner));
+    assert!(idle.is_closed_within(BOUND), "the client would go on getting the page");
+}
+
+/// A `vipctl check` in a member's network namespace.
+struct Checker(Child);
+
+impl Checker {
+    fn start(lab: &Lab, member: &str, script: &Path) -> Self {
+        let mut command = Command::new(programs_dir().join("vipctl"));
+        command.arg(format!("--endpoint=unix:{}", lab.dir.join(member).join("admin.sock").display()));
+        command.args(["check", "--"]).arg(script).stdout(Stdio::null()).stderr(Stdio::null());
+        Self(lab.in_namespace(member, || command.spawn()).unwrap())
+    }
+}
+
+impl Drop for Checker {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Writes a self-signed certificate that expires in this year, with its key.
+fn write_certificate(lab: &Lab, year: i32) -> PathBuf {
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new(["shop.example.com".to_owned()]).unwrap();
+    params.not_after = date_time_ymd(year, 1, 1);
+    let path = lab.dir.join(format!("{year}.pem"));
+    std::fs::write(&path, params.self_signed(&key).unwrap().pem() + &key.serialize_pem()).unwrap();
+    path
+}
+
+/// Both tiers have `openssl`, because `ca-certificates` depends on it.
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn clients_avoid_an_expired_certificate() {
+    let lab = lab("rcpcert");
+    let (valid, expired) = (write_certificate(&lab, 2999), write_certificate(&lab, 2001));
+    let with = |certificate: &Path| {
+        let bind = format!("frontend service\n    bind *:443 ssl crt {}\n", certificate.display());
+        [recipe(FAILED_SERVERS), &bind].concat()
+    };
+    let script = lab.dir.join("certificate");
+    std::fs::write(&script, blocks("What vipd does not see", "sh")[0]).unwrap();
+    std::fs::set_permissions(&script, Permissions::from_mode(0o755)).unwrap();
+    lab.configure(&["health.checks.certificate={ timeout_ms = 5000 }"]);
+    let _checkers = MEMBERS.map(|member| Checker::start(&lab, member, &script));
+    let site = Site::start(&lab, &with(&valid));
+    let owner = site.first_owner.as_str();
+
+    let (stale, sound) = (others(owner)[0], others(owner)[1]);
+    site.reload(stale, &with(&expired));
+    until("only the member with the expired certificate is unhealthy", BOUND * 2, || {
+        let status = lab.status(owner)?;
+        let is_found = status.member(stale).health_reason.contains("Certificate will expire");
+        holds(is_found && status.member(sound).health == "healthy", || format!("{status:?}"))
+    });
+    site.fail(owner, "blue", Fault::Closes);
+    site.wait_for_move();
+    lab.client_reaches(sound);
+    let (address, trusted) = (format!("{VIP}:443"), valid.to_str().unwrap());
+    let client = ["openssl", "s_client", "-verify_return_error", "-CAfile", trusted, "-connect", &address];
+    lab.exec_in("client", &client);
+}

@@ -33,7 +33,7 @@ fn script(setup_base64: &str, vipd_toml: &str, ca: &str) -> String {
     for (name, value) in values {
         let place = format!("${{{name}}}");
         assert!(text.contains(&place), "{place}");
-        text = text.replace(&place, value);
+        text = text.replace(&place, &value.replace('\'', r"'\''"));
     }
     assert!(!text.contains("${"), "{text}");
     text

@@ -2,9 +2,12 @@
 # The trial in AWS: creates and removes main.tf, reaches its hosts, and causes the faults. Every call that changes
 # something names a resource by its id from Terraform's state.
 
-PORT=80
+# The ports of the two frontends in host.sh.
+PORT=80 IDLE_PORT=81
 # How long the cluster may take to recover; the wait before a fault; the watch of a fault and of a shutdown; the rest.
 RECOVERY_S=900 HOLD_S=15 WATCH_S=30 SHUTDOWN_S=120 REST_S=600
+# How many drills measure the speed of a move. Each makes two moves.
+DRILLS=5
 # How long the trial waits for this machine's network, and how long the hosts run at most.
 NETWORK_S=300 LIFETIME_S=7200
 # This is termination_wait_s in main.tf.
@@ -349,7 +352,7 @@ try_scripts() {
     fi
     # shellcheck disable=SC2046
     if "$dir/private/package/usr/bin/vipctl" init $(fact '.members[].address') --vpc "$(fact .vpc)" --vip "$second" \
-        --route-table "$(fact .table)" --port 8080 --cluster "$id" --dir "$files" &&
+        --route-table "$(fact .table)" --port 8080 --required-backend trial --cluster "$id" --dir "$files" &&
         sh "$files/aws.sh" && sh "$files/aws.sh" && [[ -n "$(route_target "$second")" ]] &&
         sh "$files/aws-undo.sh" --yes && sh "$files/aws-undo.sh" --yes && answer="$(route_target "$second")" && [[ -z "$answer" ]]; then
         record scripts true "they did"

@@ -33,12 +33,16 @@ defaults
     timeout connect 2s
     timeout client 1h
     timeout server 10s
+frontend trial
+    bind *:80
     option clitcpka
     clitcpka-idle 10s
     clitcpka-intvl 5s
     clitcpka-cnt 4
-frontend trial
-    bind *:80
+    http-request return status 200 content-type text/plain string "vipd trial\n"
+# This frontend has no keepalives, because AWS would never see an idle connection with them.
+frontend idle
+    bind *:81
     http-request return status 200 content-type text/plain string "vipd trial\n"
 END
 systemctl daemon-reload

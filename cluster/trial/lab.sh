@@ -1,7 +1,9 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # The trial against vip-lab, with the functions of aws.sh. It tests the trial itself, and proves nothing about AWS.
 
-PORT=8080 RECOVERY_S=60 HOLD_S=3 WATCH_S=8 SHUTDOWN_S=15 REST_S=10 TERMINATION_WAIT_S=3
+# The lab's only frontend has no keepalives.
+PORT=8080 IDLE_PORT=8080
+RECOVERY_S=60 HOLD_S=3 WATCH_S=8 SHUTDOWN_S=15 REST_S=10 TERMINATION_WAIT_S=3 DRILLS=2
 
 lab() { vip-lab --name "$id" --dir "/dev/shm/$id" "$@" 9>&-; }
 
@@ -24,7 +26,8 @@ site_await_api() { :; }
 site_check_hosts() { :; }
 
 site_create() {
-    lab up --mtu 9001 --zone-clients --elastic-ips 1 --set policy.min_hold_s=2 --set policy.shutdown_wait_s=3
+    lab up --mtu 9001 --zone-clients --elastic-ips 1 --set policy.min_hold_s=2 --set policy.shutdown_wait_s=3 \
+        --set "health.service_ports=[$PORT]" --set 'health.required_backends=["vip"]'
     lab ec2 delay 150
     lab ec2 lag 1000
 }

@@ -210,7 +210,8 @@ module "vipd" {
   setup_script                  = format(local.setup, "http://10.0.9.10:8000/vipd.deb", file("host.sh"))
   ca_pem                        = file("../pki/ca.pem")
   route_tables                  = { for name, table in aws_route_table.trial : name => table.id }
-  service_ports                 = [80]
+  service_ports                 = [80, 81]
+  required_backends             = ["trial", "idle"] # frontends, because HAProxy responds by itself
   client_cidrs                  = ["10.0.0.0/16"]
   operator_cidrs                = ["10.0.9.0/24"]
   additional_security_group_ids = [aws_security_group.member.id]

@@ -12,7 +12,7 @@ reboot|reboot|**A host keeps its network while EC2 reboots it**|no gap; none bre
 stop|stop|**A host keeps its network while EC2 stops it**|no gap; none breaks early; at most 1 hangs at the end
 terminate|terminate|**A host keeps its network while EC2 terminates it**|no gap; none breaks early; at most 1 hangs at the end
 rest|rest|The default timings cause no election in an idle cluster|none
-idle|rest|An idle, tracked connection survives a move after more than 350 s|it does
+idle|rest|An idle, tracked connection without keepalives survives a move after more than 350 s|it does
 entries|rest|The members' probes release their tracking entries|fewer than 1000 stay in use
 haproxy|haproxy|A dead HAProxy costs little|100 ms; up to 300 ms holds
 haproxy-no-ec2|haproxy_no_ec2|The same holds while EC2 is unreachable|100 ms; up to 300 ms holds

@@ -202,7 +202,7 @@ step_speed() {
     lags='map(select(.route_lag_ms) | .route_lag_ms + .move.phases_ms.verify)'
     afterwards 'use_elastic_ip yes'
     use_elastic_ip no
-    for _ in {1..5}; do
+    for _ in $(seq "$DRILLS"); do
         is_ready
         drill ctl --vip "$VIP"
     done
@@ -257,7 +257,7 @@ step_rest() {
     survived="$({
         rest_and_move >&2
         echo
-    } | on_client bash -c "$IDLE_CLIENT" "$VIP" "$PORT")"
+    } | on_client bash -c "$IDLE_CLIENT" "$VIP" "$IDLE_PORT")"
     record idle "$survived" "it $([[ "$survived" == true ]] && echo survived || echo broke) after $REST_S s"
     after="$(free_entries)"
     [[ -n "$before" && -n "$after" ]] || give_up "vipd reads no counters of ENA on these hosts"

@@ -24,8 +24,9 @@ setup_script() {
 shared_configuration() {
     render vipd.toml.tftpl "cluster = \"$id\", vips = [\"192.168.77.10/32\"], elastic_ips = [\"eipalloc-01\"], overlay = true,
         members = {for n, name in [\"az-a\", \"az-b\", \"az-c\"]: name => {private_ip = \"10.0.\${n + 1}.10\", witness = false}},
-        routing = \"single\", table_zones = \"\", route_tables = [\"rtb-0a\", \"rtb-0b\", \"rtb-0c\"], route_table_tag = null, backends = null,
-        assume_role_arn = null, create_missing = false, service_ports = [80], operators = true, monitoring = false, crl = false" |
+        routing = \"single\", table_zones = \"\", route_tables = [\"rtb-0a\", \"rtb-0b\", \"rtb-0c\"], route_table_tag = null,
+        backends = [\"trial\", \"idle\"],
+        assume_role_arn = null, create_missing = false, service_ports = [80, 81], operators = true, monitoring = false, crl = false" |
         sed -e '/^\[aws\]/a endpoint_url = "http://10.0.0.2:443"' \
             -e 's/^\[health\]/[raft]\nheartbeat_ms = 100\nelection_ms = [400, 800]\n\n&\ntimeout_ms = 600/'
 }

@@ -14,6 +14,7 @@
 #   cargo-fuzz runs the fuzz targets; it is built from source too
 #   mdbook     builds the manual's site; it is built from source too
 #   debian-13  the image of the hosts on which tests/trial/booted runs the trial; building it takes five minutes, as root
+#   newest-haproxy  the newest HAProxy of Debian unstable and experimental, with its own libraries; renewed after a week
 #   released   the previous release of vipd, from which the tests upgrade; it is built from the git history
 set -euo pipefail
 
@@ -151,6 +152,60 @@ setup_firewalls() {
     mv "$dir.part" "$dir"
 }
 
+# setup_download_newest DIRECTORY PACKAGE: downloads the newest version that Debian has, and all that it depends on, into
+# DIRECTORY/archives. apt keeps its state in DIRECTORY, so the machine's own lists and packages stay as they are.
+setup_download_newest() {
+    local mirror suite
+    # shellcheck disable=SC2016
+    mirror="$(apt-get indextargets --format '$(REPO_URI) $(RELEASE)' 'Origin: Debian' | awk '$2 ~ /^[a-z]+$/ && !found++ { print $1 }')"
+    if [[ -z "$mirror" ]]; then
+        echo "setup: apt knows no mirror of Debian, from which the newest $2 comes: run this on Debian, after apt-get update" >&2
+        return 1
+    fi
+    mkdir -p "$1"/{lists,archives}/partial "$1/empty"
+    touch "$1/status"
+    for suite in unstable experimental; do
+        echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $suite main"
+    done >"$1/sources.list"
+    # With equal priorities, the higher version wins.
+    printf 'Package: %s\nPin: release o=Debian\nPin-Priority: 500\n' "$2" >"$1/preferences"
+    cat >"$1/apt.conf" <<END
+Dir::State "$1"; Dir::State::status "$1/status"; Dir::Cache "$1";
+Dir::Etc { SourceList "$1/sources.list"; SourceParts "$1/empty"; Preferences "$1/preferences"; PreferencesParts "$1/empty"; };
+APT::Sandbox::User "root"; Acquire::Languages "none"; Debug::NoLocking "true";
+#clear APT::Update;
+#clear Acquire::IndexTargets::deb::DEP-11;
+END
+    apt-get -c "$1/apt.conf" update -qq --error-on=any >&2
+    apt-get -c "$1/apt.conf" install -y -qq --download-only --no-install-recommends "$2" >&2
+}
+
+# The program is then alone in "$(setup_tools_dir)/newest-haproxy/bin", which can go in front of the PATH.
+setup_newest_haproxy() {
+    local dir work package libraries
+    dir="$(setup_tools_dir)/newest-haproxy"
+    if [[ -n "$(find "$dir" -maxdepth 0 -mtime -7 2>/dev/null)" ]]; then return 0; fi
+    setup_packages debian-archive-keyring
+    echo "setup: unpacking Debian's newest HAProxy and its libraries into $dir" >&2
+    work="$dir.part"
+    rm -rf "$work"
+    mkdir -p "$work"/{patchelf,root,result/bin}
+    setup_unpack "$work/patchelf" patchelf
+    setup_download_newest "$work/apt" haproxy
+    for package in "$work"/apt/archives/*.deb; do dpkg-deb -x "$package" "$work/root"; done
+    libraries=("$work"/root/usr/lib/*-linux-gnu)
+    mv "${libraries[0]}" "$work/result/lib"
+    mv "$work/root/usr/sbin/haproxy" "$work/result/bin/"
+    # The program itself has to name its loader and its libraries, because a master process executes itself at each reload.
+    (
+        cd "$work/result"
+        ../patchelf/usr/bin/patchelf --set-interpreter "$dir/$(echo lib/ld-linux*)" --force-rpath --set-rpath "$dir/lib" bin/haproxy
+    )
+    rm -rf "$dir"
+    mv "$work/result" "$dir"
+    rm -rf "$work"
+}
+
 # setup_cargo NAME VERSION: builds a cargo subcommand of that version, unless it exists.
 setup_cargo() {
     local dir
@@ -254,7 +309,7 @@ setup() {
         case "$name" in
         # Build scripts that were written for 0.4 name it. The package no longer needs it.
         cargo-deb) ;;
-        moto | awscli | promtool | firewalls | cargo-deny | cargo-fuzz | mdbook | debian-13 | released) own+=("$name") ;;
+        moto | awscli | promtool | firewalls | cargo-deny | cargo-fuzz | mdbook | debian-13 | newest-haproxy | released) own+=("$name") ;;
         *) packages+=("$name") ;;
         esac
     done

@@ -4,15 +4,24 @@
 #   ./cluster/test.sh release [STEP...]    the release tier: also the slow tests, the searches and the fuzzers
 #   ./cluster/test.sh quick                only what needs no root and installs nothing
 set -euo pipefail
+
+QUICK=(format build lints units)
+DEFAULT=(tools "${QUICK[@]}" simulation adapters demo packages e2e)
+RELEASE=("${DEFAULT[@]}" programs slow-e2e newest-haproxy terraform trial site benchmarks dependencies fuzz)
+
+case " $* " in *" -h "* | *" --help "*)
+    sed -En '2,/^set /s/^# ?//p' "$0"
+    printf '\nThe steps:\n'
+    printf '  %-8s %s\n' quick "${QUICK[*]}" default "${DEFAULT[*]}" release "those, and ${RELEASE[*]:${#DEFAULT[@]}}"
+    exit 0
+    ;;
+esac
+
 cd "$(dirname "$0")/.."
 # shellcheck source=cluster/setup.sh
 source cluster/setup.sh
 # shellcheck source=cluster/scripts/targets.sh
 source cluster/scripts/targets.sh
-
-QUICK=(format build lints units)
-DEFAULT=(tools "${QUICK[@]}" simulation adapters demo packages e2e)
-RELEASE=("${DEFAULT[@]}" programs slow-e2e terraform trial site benchmarks dependencies fuzz)
 
 # A test may use only the tools of its own tier (tests/common/tool.rs).
 DEFAULT_TOOLS=(haproxy iproute2 nftables ethtool ca-certificates util-linux procps curl jq python3 systemd systemd-container
@@ -70,7 +79,7 @@ step_programs() {
 # The tests themselves limit how many labs run at a time (tests/e2e/machine.rs).
 run_e2e() {
     prepare_lab
-    RUST_TEST_THREADS=$((2 * $(nproc))) run_tests --test e2e
+    RUST_TEST_THREADS=$((2 * $(nproc))) run_tests --test e2e "$@"
 }
 
 step_e2e() { VIPD_MARKS='' run_e2e; }
@@ -78,6 +87,21 @@ step_e2e() { VIPD_MARKS='' run_e2e; }
 step_slow-e2e() {
     step_programs || echo "a program is missing, so the tests that need it will fail" >&2
     VIPD_TOOLS="$VIPD_TOOLS released" VIPD_IGNORED=--ignored run_e2e
+}
+
+# The tests that depend most on HAProxy's behaviour, once more. The tests and the lab find HAProxy on the PATH.
+step_newest-haproxy() {
+    local tests failure=0
+    prepare_lab
+    setup newest-haproxy
+    PATH="$(setup_tools_dir)/newest-haproxy/bin:$PATH"
+    haproxy -v
+    RUST_TEST_THREADS=4 run_tests --test health || failure=1
+    # run-tests.sh accepts only whole names.
+    mapfile -t tests < <(run_tests --test e2e -- --list |
+        sed -nE 's/^((declared|haproxy|haproxy_busy|load_balancer|recipes|verdict)::.*): test$/\1/p')
+    run_e2e -- "${tests[@]}"
+    return "$failure"
 }
 
 step_terraform() { ./cluster/scripts/terraform.sh; }

@@ -22,7 +22,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [simulation, programs e2e slow-e2e, adapters packages]
+        steps: [simulation, programs e2e slow-e2e, adapters packages newest-haproxy]
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm

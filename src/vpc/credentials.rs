@@ -24,8 +24,9 @@ use vipd_model::route::NEEDS_LOGIN;
 const FETCH_MAX: Duration = Duration::from_secs(30);
 
 /// How long a request waits for the renewal that it has begun, if it could use the last credentials. The instance metadata
-/// responds within milliseconds, but the SDK retries a failure for seconds, which is longer than a request may take.
-const RENEWAL_WAIT: Duration = Duration::from_millis(100);
+/// responds within milliseconds, but the SDK retries a failure for seconds. The wait is half of the lowest
+/// `aws.attempt_timeout_ms`.
+const RENEWAL_WAIT: Duration = Duration::from_millis(25);
 
 type Fetch = Shared<BoxFuture<'static, Result<Credentials, String>>>;
 
@@ -72,7 +73,9 @@ impl Fetched {
         let result = fetch.clone().await;
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         current.take_if(|now| now.ptr_eq(&fetch));
-        result.map_err(CredentialsError::provider_error)
+        result.or_else(|why| {
+            self.source.fallback_on_interrupt().ok_or_else(|| CredentialsError::provider_error(why))
+        })
     }
 }
 

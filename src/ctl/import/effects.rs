@@ -15,6 +15,9 @@ const SCRIPT_MAX_BYTES: u64 = 256 * 1024;
 /// The maximum number of files to scan for one command. A limit is needed because scripts may call other scripts.
 const FILES_MAX: usize = 32;
 
+/// The characters that separate simple commands in a shell script.
+const COMMAND_ENDS: [char; 7] = ['\n', ';', '|', '&', '(', ')', '`'];
+
 const SCRIPT_ENDINGS: [&str; 5] = [".sh", ".bash", ".py", ".rb", ".pl"];
 
 /// EC2 and Route 53 API calls, each with the resource that it moves. The names are in lower case, without `-` and `_`.
@@ -74,7 +77,7 @@ impl Effect {
             Self::Signals => "sends signal 0".to_owned(),
             Self::NeedsRoot(what) => format!("uses {what}"),
             Self::NeedsRawSocket(program) => format!("runs {program}"),
-            Self::ReadsMetadata => "reads the instance metadata".to_owned(),
+            Self::ReadsMetadata => "needs the instance metadata".to_owned(),
             Self::Unknown(path) => format!("runs {path}"),
         }
     }
@@ -138,7 +141,7 @@ impl Effect {
                     .to_owned()
             }
             Self::ReadsMetadata => {
-                "the unit vipd-check@ blocks that address, because it serves the credentials of vipd's role, so the check \
+                "the unit vipd-check@ blocks the metadata's address, because it serves the credentials of vipd's role, so the check \
                  would fail on every member: do without the metadata, or add IPAddressDeny= to the check's unit"
                     .to_owned()
             }
@@ -203,8 +206,7 @@ impl Scripts {
         if self.changes_routes() {
             effects.extend(other_destinations(&text, vips).map(Effect::OtherRoute));
         }
-        let controls_haproxy =
-            controls(&text, "haproxy") || commands(&text).any(|words| runs_haproxy(&words));
+        let controls_haproxy = controls(&text, "haproxy") || text.split(COMMAND_ENDS).any(runs_haproxy);
         effects.extend(controls_haproxy.then_some(Effect::ControlsHaproxy));
         effects.extend(controls(&text, "keepalived").then_some(Effect::ControlsKeepalived));
         effects.extend(commands(&text).any(|words| sends_signal_0(&words)).then_some(Effect::Signals));
@@ -228,7 +230,7 @@ impl Scripts {
         let raw_sockets = RAW_SOCKET_PROGRAMS.into_iter().filter(|program| runs(&text, program));
         let mut effects: Vec<Effect> = uses.into_iter().map(Effect::NeedsRoot).collect();
         effects.extend(raw_sockets.map(Effect::NeedsRawSocket));
-        effects.extend(METADATA.iter().any(|word| text.contains(word)).then_some(Effect::ReadsMetadata));
+        effects.extend(reads_metadata(&text).then_some(Effect::ReadsMetadata));
         effects
     }
 
@@ -281,27 +283,38 @@ fn controls(text: &str, unit: &str) -> bool {
 }
 
 /// Returns true if the command starts the `haproxy` binary. A configuration check with `-c` does not count.
-fn runs_haproxy(words: &[&str]) -> bool {
-    let call = from_program(words);
+fn runs_haproxy(command: &str) -> bool {
+    let call = from_program(command);
     call.first() == Some(&"haproxy") && call.contains(&"-f") && !call.contains(&"-c")
 }
 
-/// Returns true if the text runs `program`, or names its file, as in `PING=/bin/ping`. The mere word does not count,
-/// because of `redis-cli ping` and `curl http://localhost/ping`.
+/// Returns true if the text runs `program` with an argument, or names its file, as in `PING=/bin/ping`. The mere word does
+/// not count, because of `redis-cli ping` and `curl http://localhost/ping`.
 fn runs(text: &str, program: &str) -> bool {
     let file = format!("bin/{program}");
-    commands(text).any(|words| from_program(&words).first() == Some(&program))
+    let is_call = |words: &[&str]| matches!(words, [first, _, ..] if *first == program);
+    text.split(COMMAND_ENDS).any(|command| is_call(&from_program(command)))
         || words_of(text, "._-/").any(|word| word.ends_with(&file))
 }
 
-/// Returns the command's words from its program on. It skips the shell's keywords, and wrappers such as `timeout 5`.
-fn from_program<'a>(words: &[&'a str]) -> Vec<&'a str> {
-    const BEFORE_PROGRAM: [&str; 14] = [
-        "if", "elif", "then", "else", "while", "until", "do", "exec", "sudo", "nohup", "env", "timeout",
-        "sh", "bash",
-    ];
-    let is_option = |word: &str| word.starts_with(|c: char| c == '-' || c.is_ascii_digit());
-    words.iter().copied().skip_while(|word| BEFORE_PROGRAM.contains(word) || is_option(word)).collect()
+/// Returns the command's words from its program on. It skips assignments, the shell's keywords, and wrappers such as
+/// `timeout 5`.
+fn from_program(command: &str) -> Vec<&str> {
+    const KEYWORDS: [&str; 7] = ["if", "elif", "then", "else", "while", "until", "do"];
+    const WRAPPERS: [&str; 9] = ["exec", "command", "sudo", "nohup", "nice", "env", "timeout", "sh", "bash"];
+    let is_before = |word: &&str| {
+        KEYWORDS.contains(word)
+            || WRAPPERS.contains(word)
+            || word.starts_with(|c: char| c == '-' || c == '$' || c.is_ascii_digit())
+    };
+    let words = command.split_whitespace().filter(|word| !word.contains('=')).flat_map(base_names);
+    words.skip_while(is_before).collect()
+}
+
+/// The AWS CLI gets its credentials from the instance metadata.
+fn reads_metadata(text: &str) -> bool {
+    let mut lines = text.lines().filter(|line| !line.to_ascii_lowercase().contains("no_proxy="));
+    runs(text, "aws") || lines.any(|line| METADATA.iter().any(|word| line.contains(word)))
 }
 
 /// Describes the operations in `line` that require root. Without root, they fail or print nothing.
@@ -340,7 +353,7 @@ fn sends_signal_0(words: &[&str]) -> bool {
 
 /// Returns the words of each simple command in the text.
 fn commands(text: &str) -> impl Iterator<Item = Vec<&str>> {
-    text.split(['\n', ';', '|', '&', '(', ')', '`']).map(base_names)
+    text.split(COMMAND_ENDS).map(base_names)
 }
 
 /// Splits `command` into words, and reduces each path to its base name.

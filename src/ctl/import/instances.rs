@@ -21,7 +21,7 @@ const SECOND_INTERFACE: &str = "the VIP is on lo, and vipd points routes and Ela
                                 interface. If yours point to another one, set aws.eni to its id on each host";
 
 /// The usual names of an EC2 instance's primary network interface. Any other name but `lo` may be a second interface.
-const PRIMARY_INTERFACES: [&str; 4] = ["eth0", "ens3", "ens5", "enX0"];
+const PRIMARY_INTERFACES: [&str; 6] = ["eth0", "ens3", "ens5", "ens34", "enX0", "enp39s0"];
 
 /// The hosts of a group. Empty if keepalived uses multicast, because its configuration then lists no hosts.
 #[derive(Default)]

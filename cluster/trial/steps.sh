@@ -130,9 +130,9 @@ measure_gap() {
         "$(describe_watch '"\(.held_broken) held ones broke"')"
 }
 
-# Lists the seconds from the move to each held connection's break. The two times come from different hosts' clocks.
-BREAK_TIMES='def seconds: (.[:19] + "Z" | fromdate) + ("0" + .[19:-1] | tonumber);
-    [(.moves[0].at // empty | seconds) as $moved | .breaks[] | range(.connections) as $_ | (.at | seconds) - $moved]'
+# Defines after_move, the seconds from the move to a time. The two times come from different hosts' clocks.
+AFTER_MOVE='def seconds: (.[:19] + "Z" | fromdate) + ("0" + .[19:-1] | tonumber);
+    def after_move(time): (.moves[0].at // empty | seconds) as $moved | (time // empty | seconds) - $moved;'
 
 # judge_departure ROW WAIT_S [CONDITION]: judges the watch of a host that leaves in order. CONDITION is a further jq expression.
 #
@@ -142,9 +142,12 @@ BREAK_TIMES='def seconds: (.[:19] + "Z" | fromdate) + ("0" + .[19:-1] | tonumber
 judge_departure() {
     local seen="$dir/logs/$1.json" early holds
     # The host's wait begins before the move, by up to a second.
-    early="($BREAK_TIMES | map(select(. < $2 - 1)))"
+    early="($AFTER_MOVE [after_move(.breaks[] | range(.connections) as \$_ | .at) | select(. < $2 - 1)])"
     holds=".gaps == [] and $early == [] and .held_hung <= 1 and (${3:-true})"
-    if is_true "$holds and .held_broken + .held_closed < 10" "$seen"; then
+    if is_true "$holds and ($AFTER_MOVE any(after_move(.first_closed_at); . < $2 - 1))" "$seen"; then
+        leave_unmeasured "HAProxy closed the held connections early"
+        return
+    elif is_true "$holds and .held_broken + .held_closed < 10" "$seen"; then
         leave_unmeasured "the host still served at the end of the watch"
         return
     fi

@@ -145,11 +145,11 @@ const CUT: &str = r#"lab cut "$6""#;
 /// Resets the host's connections before the cut, so that none of them hangs.
 const RESET_AND_CUT: &str = r#"lab ns "$6" -- ss --kill --tcp state established sport = :8080; lab cut "$6""#;
 
-/// Runs a step whose host suffers `loss` during its shutdown, and returns the measurement of the row that has to fail.
+/// Runs a step whose host suffers `loss` during its shutdown.
 ///
 /// The loss comes after the packets have left the host, so only the open connections can show it. The host's wait is
 /// longer than in the trial's own lab, because a client takes over two seconds to notice a hang.
-fn lose_network(step: &str, assumption: &str, loss: &str) -> String {
+fn shut_down_with(step: &str, loss: &str) -> Rows {
     let change = format!(
         r#"case $5 in
 up) set -- "$@" --set policy.shutdown_wait_s=8 ;;
@@ -161,7 +161,12 @@ shut-down)
     exit ;;
 esac"#
     );
-    let rows = trial_with(&change, step);
+    trial_with(&change, step)
+}
+
+/// Returns the measurement of the row that has to fail for the `loss`.
+fn lose_network(step: &str, assumption: &str, loss: &str) -> String {
+    let rows = shut_down_with(step, loss);
     let (measured, verdict) = rows[assumption].clone();
     assert_eq!(verdict, FAILS, "{rows:#?}");
     assert!(measured.contains("10 held ones broke early"), "{measured}");
@@ -192,6 +197,14 @@ fn a_cut_in_a_termination_fails_its_row() {
 fn resets_after_a_notice_fail_their_row() {
     let measured = lose_network("scale_in", NOTICE, RESET_AND_CUT);
     assert!(measured.starts_with("no gap") && measured.contains("(0 hung)"), "{measured}");
+}
+
+/// Without open connections, nothing shows the cut.
+#[test]
+#[ignore = "release: a step of the trial"]
+fn a_host_that_closes_its_connections_first_gets_no_verdict() {
+    let rows = shut_down_with("stop", &format!(r#"lab kill "$6" --only haproxy; sleep 1; {CUT}"#));
+    assert_eq!(rows[STOP], ("HAProxy closed the held connections early".into(), "not measured".into()));
 }
 
 /// The host could still lose its network after the watch.

@@ -58,6 +58,8 @@ struct Page {
     longest_gap_ms: u128,
     gaps: Vec<Gap>,
     breaks: Vec<Break>,
+    /// When the service first closed a held connection cleanly.
+    first_closed_at: Option<String>,
     /// The moves since the watch began, oldest first.
     moves: Vec<Move>,
     /// Why `moves` may be incomplete.
@@ -98,6 +100,8 @@ pub(super) async fn run(drill: &Drill<'_>, time: Duration) -> Result<ExitCode, E
     let mut fates: Vec<_> = holders.join_all().await.into_iter().flatten().collect();
     fates.sort_by_key(|(at, _)| *at);
     let (gaps, breaks) = (gaps(&attempts, ended, &clock), breaks(&fates, &clock));
+    let first_closed = fates.iter().find(|(_, fate)| matches!(fate, Ok(Fate::Closed)));
+    let first_closed_at = first_closed.map(|(at, _)| clock.rfc3339(*at));
     let mut seen = Seen::default();
     attempts.into_iter().for_each(|attempt| seen.count(Outcome::New(attempt.result)));
     fates.into_iter().for_each(|(_, fate)| seen.count(Outcome::Held(fate)));
@@ -110,6 +114,7 @@ pub(super) async fn run(drill: &Drill<'_>, time: Duration) -> Result<ExitCode, E
         seen,
         gaps,
         breaks,
+        first_closed_at,
         moves,
         moves_unknown,
     };

@@ -424,10 +424,10 @@ fn adding_and_retiring_a_port_is_harmless() {
     close_firewalls();
     let [add, retire] = steps("a port");
     site.assert_harmless("a port that comes and goes", || {
-        add.into_iter().for_each(&follow);
+        add.into_iter().for_each(follow);
         site.wait_for_answer(8443, "blue");
         wait_until_expected(&site, "8443");
-        retire.into_iter().for_each(&follow);
+        retire.into_iter().for_each(follow);
     });
     assert!(site.answer(8443).is_err());
 }
@@ -446,15 +446,18 @@ fn renaming_a_backend_is_harmless() {
             site.declare(r#"health.required_backends=["application","shop"]"#);
         }
         "Take the name out of the list" => site.declare(r#"health.required_backends=["shop"]"#),
-        "Remove the section, or put its servers into maintenance" => site.roll_out(&format!("{new}{switch}")),
+        "Remove the section, or put its servers into maintenance" => {
+            site.roll_out(&format!("{}{new}{switch}", replaced(&old, " check", " check disabled")));
+            site.roll_out(&format!("{new}{switch}"));
+        }
         _ => panic!("the test does not know the step {step:?}"),
     };
     let [add, retire] = steps("a backend");
     site.assert_harmless("a backend that is renamed", || {
-        add.into_iter().for_each(&follow);
+        add.into_iter().for_each(follow);
         wait_until_expected(&site, "shop");
         site.roll_out(&format!("{old}{new}{switch}"));
-        retire.into_iter().for_each(&follow);
+        retire.into_iter().for_each(follow);
     });
     site.wait_for_answer(8080, "green");
 }

@@ -127,7 +127,7 @@ describe_watch() {
 measure_gap() {
     watch_fault "$1" "$WATCH_S" "${@:3}"
     judge "$1" "$dir/logs/$1.json" ".[0] | all(.gaps[]; .is_open | not) and .longest_gap_ms <= $2" \
-        "$(describe_watch '"\(.held_broken) held ones broke"')"
+        "$(describe_watch '"\(.held_broken + .held_closed) held ones ended (\(.held_hung) hung)"')"
 }
 
 # Defines after_move, the seconds from the move to a time. The two times come from different hosts' clocks.

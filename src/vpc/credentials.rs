@@ -65,7 +65,7 @@ impl Fetched {
             let wait = if current.is_none() { RENEWAL_WAIT } else { Duration::ZERO };
             (wait, current.get_or_insert_with(|| self.begin()).clone())
         };
-        if let Some(last) = self.source.fallback_on_interrupt()
+        if let Some(last) = self.last()
             && tokio::time::timeout(wait, fetch.clone()).await.is_err()
         {
             return Ok(last);
@@ -73,9 +73,13 @@ impl Fetched {
         let result = fetch.clone().await;
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         current.take_if(|now| now.ptr_eq(&fetch));
-        result.or_else(|why| {
-            self.source.fallback_on_interrupt().ok_or_else(|| CredentialsError::provider_error(why))
-        })
+        result.or_else(|why| self.last().ok_or_else(|| CredentialsError::provider_error(why)))
+    }
+
+    /// Returns the credentials that stay usable while a renewal fails. Only the instance's provider has such ones.
+    fn last(&self) -> Option<Credentials> {
+        // `SharedCredentialsProvider` does not pass this call on, so ask the provider inside it.
+        self.source.as_ref().fallback_on_interrupt()
     }
 }
 
@@ -85,10 +89,6 @@ impl ProvideCredentials for Fetched {
         Self: 'a,
     {
         future::ProvideCredentials::new(self.fetch())
-    }
-
-    fn fallback_on_interrupt(&self) -> Option<Credentials> {
-        self.source.fallback_on_interrupt()
     }
 }
 

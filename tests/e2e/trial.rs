@@ -203,7 +203,9 @@ fn resets_after_a_notice_fail_their_row() {
 #[test]
 #[ignore = "release: a step of the trial"]
 fn a_host_that_closes_its_connections_first_gets_no_verdict() {
-    let rows = shut_down_with("stop", &format!(r#"lab kill "$6" --only haproxy; sleep 1; {CUT}"#));
+    // A plain `wait` ignores that the lab's shutdown finds no HAProxy to stop.
+    let loss = format!(r#"lab kill "$6" --only haproxy; sleep 1; {CUT}; wait; exit"#);
+    let rows = shut_down_with("stop", &loss);
     assert_eq!(rows[STOP], ("HAProxy closed the held connections early".into(), "not measured".into()));
 }
 

@@ -76,13 +76,16 @@ fn the_manuals_test_of_a_check_agrees_with_the_unit() {
 
     let page = read("docs/MIGRATION.md");
     let options = page.lines().find_map(|line| line.strip_prefix("$ systemd-run ")).unwrap();
-    let passes_by_hand = |more: &str| {
+    // `systemd-run --wait` needs the system bus, which an ordinary host has.
+    booted.ok(&["systemctl", "start", "dbus.socket", "dbus.service"]);
+    let run_by_hand = |more: &str| {
         let options = options.replace(" /etc/vipd/", &format!(" {more} /etc/vipd/"));
-        booted.ok(&["sh", "-c", &format!("systemd-run {options}")]).trim() == "0"
+        booted.ok(&["sh", "-c", &format!("exec 2>&1; systemd-run {options}")])
     };
     booted.ok(&["systemctl", "start", "vipd-check@chk_db", "vipd"]);
     wait_for_health(&booted, "vipd", "unhealthy", "no raw socket");
-    assert!(!passes_by_hand(""));
+    let said = run_by_hand("");
+    assert!(said.starts_with("no raw socket") && !said.ends_with("\n0\n"), "{said}");
 
     let lines = ["CapabilityBoundingSet=CAP_NET_RAW", "AmbientCapabilities=CAP_NET_RAW"];
     assert!(lines.iter().all(|line| read("docs/LINUX.md").contains(&format!("`{line}`"))));
@@ -90,7 +93,7 @@ fn the_manuals_test_of_a_check_agrees_with_the_unit() {
     booted.put("/etc/systemd/system/vipd-check@chk_db.service.d/test.conf", drop_in.as_bytes());
     booted.ok(&["sh", "-ec", "systemctl daemon-reload; systemctl restart vipd-check@chk_db"]);
     wait_for_health(&booted, "vipd", "healthy", "");
-    assert!(passes_by_hand(&format!("-p {}", lines.join(" -p "))));
+    assert_eq!(run_by_hand(&format!("-p {}", lines.join(" -p "))), "0\n");
 }
 
 /// The drop-ins run the check as root, and connect it to the vipd of another cluster.

@@ -302,10 +302,14 @@ fn runs(text: &str, program: &str) -> bool {
 fn from_program(command: &str) -> Vec<&str> {
     const KEYWORDS: [&str; 7] = ["if", "elif", "then", "else", "while", "until", "do"];
     const WRAPPERS: [&str; 9] = ["exec", "command", "sudo", "nohup", "nice", "env", "timeout", "sh", "bash"];
+    let mut follows_timeout = false;
     let is_before = |word: &&str| {
-        KEYWORDS.contains(word)
+        // The limit may be a variable. Any other variable is the program itself, as in `$REDIS_CLI ping`.
+        let is_limit = std::mem::replace(&mut follows_timeout, *word == "timeout");
+        is_limit
+            || KEYWORDS.contains(word)
             || WRAPPERS.contains(word)
-            || word.starts_with(|c: char| c == '-' || c == '$' || c.is_ascii_digit())
+            || word.starts_with(|c: char| c == '-' || c.is_ascii_digit())
     };
     let words = command.split_whitespace().filter(|word| !word.contains('=')).flat_map(base_names);
     words.skip_while(is_before).collect()

@@ -175,6 +175,7 @@ async fn a_privileged_check_must_be_edited() {
         ("case $1 in ping) true; esac", false),
         ("no_proxy=169.254.169.254 wget -qO- http://127.0.0.1/ | grep -q ok", false),
         ("redis-cli ping", false),
+        ("timeout 5 $MYSQLADMIN ping -h 127.0.0.1 | grep -q alive", false),
         ("wget -qO- http://127.0.0.1/ping", false),
         ("wget -qO- http://169.254.169.254/latest/meta-data/tags", true),
     ] {

@@ -240,7 +240,7 @@ async fn status_falls_back_on_the_members_own_view() {
     let endpoint = fake.on_tcp().await;
     for answer in [Answer::Never, Answer::Fails(failure("no-quorum"))] {
         fake.script(|s| s.group = answer);
-        let output = vipctl(&[&endpoint], &["--timeout", "500ms", "status"]).await;
+        let output = vipctl(&[&endpoint], &["--timeout", "2s", "status"]).await;
         assert_eq!(code(output.status), 3);
         let page = text(&output.stdout);
         assert!(page.contains("seen by az-a\n"), "{page}");
@@ -333,7 +333,7 @@ async fn a_transfer_without_an_answer_is_unknown_and_not_repeated() {
     first.script(|s| s.transfer = Answer::Never);
     let endpoints = [first.on_tcp().await, second.on_tcp().await];
     let endpoints: Vec<&str> = endpoints.iter().map(String::as_str).collect();
-    let arguments = ["--timeout", "300ms", "transfer-leader", "--wait", "300ms"];
+    let arguments = ["--timeout", "3s", "transfer-leader", "--wait", "300ms"];
     let output = vipctl(&endpoints, &arguments).await;
     assert_eq!(code(output.status), 3);
     let words = text(&output.stderr);

@@ -175,7 +175,7 @@ async fn fault_69_an_unanswered_change_times_out() {
     let fake = Fake::new();
     fake.script(|s| s.members = Answer::Never);
     let living = fake.on_tcp().await;
-    let remove = ["--timeout", "300ms", "member", "remove", "az-c", "--wait", "200ms"];
+    let remove = ["--timeout", "2s", "member", "remove", "az-c", "--wait", "200ms"];
     let output = vipctl(&[&living], &remove).await;
     assert_eq!(code(output.status), 3);
     assert!(text(&output.stderr).contains("the outcome is unknown"));

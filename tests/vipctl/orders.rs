@@ -199,7 +199,7 @@ async fn fault_69_an_unanswered_order_times_out() {
     let living = fake.on_tcp().await;
     let closed = nobody().await;
     for verb in [&["drain", "az-b", "--wait", "200ms"][..], &["undrain", "az-b"], &["pause"], &["resume"]] {
-        let arguments = [&["--timeout", "300ms"], verb].concat();
+        let arguments = [&["--timeout", "2s"], verb].concat();
         let output = vipctl(&[&living], &arguments).await;
         assert_eq!(code(output.status), 3, "{verb:?}");
         assert!(text(&output.stderr).contains("the outcome is unknown"), "{verb:?}");

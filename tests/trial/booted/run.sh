@@ -86,5 +86,8 @@ timeout --kill-after 40 $((LIMIT_S - 100)) vip-lab --name "$LAB" ns router -- cl
 
 grep -q '^| The hosts boot.*| holds |$' vipd-trial/result.md || fail "the hosts did not come up"
 if grep '^  not finished' trial.log | grep -v 'no counters of ENA'; then fail "these steps did not finish"; fi
+if grep '| not measured |$' vipd-trial/result.md | grep -v -e 'no counters of ENA' -e 'did not run'; then
+    fail "these rows have no measurement"
+fi
 if grep 'gave none' vipd-trial/result.md; then fail "these reports are missing"; fi
 echo "every step has finished on the booted hosts"

@@ -82,7 +82,8 @@ write_page() {
         printf '| %s | %s | %s |\n' "$assumption" "$assumed" "$(result "$row" "$step")"
     done <<<"$ROWS"
     printf '\nA gap is a time in which new connections failed or took a second or more. A connection breaks early if it\n'
-    printf 'hangs, is reset or fails before the leaving host has finished its wait for open connections. The members'\'' reports:\n\n'
+    printf 'hangs, is reset or fails before the leaving host has finished its wait for open connections. A break in the last\n'
+    printf 'three seconds of that wait can go unnoticed. The members'\'' reports:\n\n'
     for member in "${MEMBERS[@]}"; do
         if [[ -s "$dir/reports/$member.tar.gz" ]]; then echo "- reports/$member.tar.gz"; else echo "- $member gave none"; fi
     done

@@ -143,6 +143,9 @@ fn serve(stream: TcpStream, member: &str, server: &'static str, faults: &Faults)
         };
         let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         reader.get_mut().write_all(response.as_bytes())?;
+        if head.contains(" HTTP/1.0\r\n") && !head.contains("keep-alive") {
+            return Ok(());
+        }
     }
 }
 
@@ -312,6 +315,17 @@ fn open_connections_leave_a_failed_server() {
     assert!(waiting.is_closed_within(BOUND), "the request still waits for the failed server");
     assert_eq!(idle.get().0, 503);
     assert!(idle.is_closed_within(BOUND), "the client would go on getting 503");
+}
+
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn open_connections_leave_a_failed_server_in_tcp_mode() {
+    let lab = lab("rcptcp");
+    let tcp = "frontend service\n    mode tcp\nbackend application\n    mode tcp\n";
+    let site = Site::start(&lab, &[recipe(FAILED_SERVERS), tcp].concat());
+    let (mut idle, mut waiting) = hang_and_move(&site);
+    assert!(waiting.is_closed_within(BOUND), "the request still waits for the failed server");
+    assert!(idle.is_closed_within(BOUND), "the idle connection still leads to the failed server");
 }
 
 #[test]

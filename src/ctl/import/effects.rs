@@ -16,7 +16,7 @@ const SCRIPT_MAX_BYTES: u64 = 256 * 1024;
 const FILES_MAX: usize = 32;
 
 /// The characters that separate simple commands in a shell script.
-const COMMAND_ENDS: [char; 7] = ['\n', ';', '|', '&', '(', ')', '`'];
+const COMMAND_ENDS: [char; 6] = ['\n', ';', '|', '&', '(', ')'];
 
 const SCRIPT_ENDINGS: [&str; 5] = [".sh", ".bash", ".py", ".rb", ".pl"];
 
@@ -157,7 +157,8 @@ impl Effect {
 
 /// A command, and the scripts that it runs.
 pub(super) struct Scripts {
-    /// `(origin, text)` for the command and for each script. The scripts' comment lines are stripped.
+    /// `(origin, text)` for the command and for each script. The scripts' comment lines are stripped, and continued
+    /// lines are joined.
     texts: Vec<(String, String)>,
     /// The programs and scripts that could not be read.
     pub unread: Vec<String>,
@@ -291,10 +292,11 @@ fn runs_haproxy(command: &str) -> bool {
 /// Returns true if the text runs `program` with an argument, or names its file, as in `PING=/bin/ping`. The mere word does
 /// not count, because of `redis-cli ping` and `curl http://localhost/ping`.
 fn runs(text: &str, program: &str) -> bool {
-    let file = format!("bin/{program}");
+    let files = ["/bin", "/sbin"].map(|dir| format!("{dir}/{program}"));
     let is_call = |words: &[&str]| matches!(words, [first, _, ..] if *first == program);
-    text.split(COMMAND_ENDS).any(|command| is_call(&from_program(command)))
-        || words_of(text, "._-/").any(|word| word.ends_with(&file))
+    let mut commands = text.split(COMMAND_ENDS).flat_map(|command| command.split('`'));
+    commands.any(|command| is_call(&from_program(command)))
+        || words_of(text, "._-/").any(|word| files.iter().any(|file| word.ends_with(file)))
 }
 
 /// Returns the command's words from its program on. It skips assignments, the shell's keywords, and wrappers such as
@@ -407,5 +409,5 @@ fn text_of(path: &str) -> Option<String> {
     }
     let text = String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned();
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    (!text.contains('\0')).then(|| lines.collect::<Vec<_>>().join("\n"))
+    (!text.contains('\0')).then(|| lines.collect::<Vec<_>>().join("\n").replace("\\\n", " "))
 }

@@ -177,6 +177,7 @@ async fn a_privileged_check_must_be_edited() {
         ("redis-cli ping", false),
         ("timeout 5 $MYSQLADMIN ping -h 127.0.0.1 | grep -q alive", false),
         ("wget -qO- http://127.0.0.1/ping", false),
+        ("wget -qO- http://127.0.0.1/cgi-bin/ping", false),
         ("wget -qO- http://169.254.169.254/latest/meta-data/tags", true),
     ] {
         let imported = script(command, "").await;
@@ -193,6 +194,14 @@ async fn a_ping_in_a_script_names_the_capability() {
     let path = put(&dir, "gateway.sh", "#!/bin/sh\nif ! ping -q -c 1 \"$1\"; then exit 1; fi\n");
     let imported = script(&format!("{path} 10.0.1.1"), "").await;
     assert!(imported.says(2, "AmbientCapabilities=CAP_NET_RAW"), "{}", imported.report);
+}
+
+#[tokio::test]
+async fn a_continued_line_begins_no_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = put(&dir, "database.sh", "#!/bin/sh\nmysqladmin -u monitor \\\n    ping --silent\n");
+    let imported = script(&path, "").await;
+    load_config(&filled_in(&imported.pages()[0])).unwrap();
 }
 
 /// Such a check may exist only to mark the preferred host.

@@ -30,6 +30,7 @@ async fn a_scripts_other_actions_are_reported() {
         ("/etc/init.d/haproxy $1".to_owned(), Some("starts or stops HAProxy")),
         ("/usr/sbin/haproxy -f /etc/haproxy/haproxy.cfg -D".to_owned(), Some("starts or stops HAProxy")),
         ("case $3 in MASTER) sudo haproxy -D -f a.cfg;; esac".to_owned(), Some("starts or stops HAProxy")),
+        ("haproxy -sf `pidof haproxy` -f a.cfg".to_owned(), Some("starts or stops HAProxy")),
         ("haproxy -c -f a.cfg; pgrep -f haproxy".to_owned(), None),
         (". /nowhere/more.sh".to_owned(), Some("runs /nowhere/more.sh: vipctl cannot read it")),
     ] {

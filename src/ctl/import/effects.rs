@@ -157,8 +157,8 @@ impl Effect {
 
 /// A command, and the scripts that it runs.
 pub(super) struct Scripts {
-    /// `(origin, text)` for the command and for each script. The scripts' comment lines are stripped, and continued
-    /// lines are joined.
+    /// `(origin, text)` for the command and for each script. The scripts' comments are stripped, and continued lines
+    /// are joined.
     texts: Vec<(String, String)>,
     /// The programs and scripts that could not be read.
     pub unread: Vec<String>,
@@ -408,6 +408,24 @@ fn text_of(path: &str) -> Option<String> {
         return None;
     }
     let text = String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned();
-    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let lines = text.lines().map(without_shell_comment);
     (!text.contains('\0')).then(|| lines.collect::<Vec<_>>().join("\n").replace("\\\n", " "))
+}
+
+/// Strips a comment, which starts at a `#` that begins a word outside quotes.
+fn without_shell_comment(line: &str) -> &str {
+    let mut quote = None;
+    let mut begins_word = true;
+    let mut characters = line.char_indices();
+    while let Some((at, c)) = characters.next() {
+        match (quote, c) {
+            (None, '#') if begins_word => return &line[..at],
+            (None | Some('"'), '\\') => _ = characters.next(),
+            (None, '"' | '\'') => quote = Some(c),
+            (Some(open), _) if open == c => quote = None,
+            _ => {}
+        }
+        begins_word = c.is_whitespace();
+    }
+    line
 }

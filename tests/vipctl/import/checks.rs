@@ -204,6 +204,24 @@ async fn a_continued_line_begins_no_command() {
     load_config(&filled_in(&imported.pages()[0])).unwrap();
 }
 
+#[tokio::test]
+async fn a_comment_runs_no_program() {
+    let dir = tempfile::tempdir().unwrap();
+    for (line, runs_ping) in [
+        ("pgrep haproxy  # cheaper than /bin/ping", false),
+        ("pgrep haproxy\t# it's local; ping is not", false),
+        ("echo \"it's up\" # then; ping 10.0.1.1", false),
+        ("test $# = 0 && ping -c 1 10.0.1.1", true),
+        ("echo 'try #1'; ping -c 1 10.0.1.1", true),
+        ("echo \"a \\\" #1\"; ping -c 1 10.0.1.1", true),
+        ("echo try\\ #1; ping -c 1 10.0.1.1", true),
+    ] {
+        let path = put(&dir, "check.sh", &format!("#!/bin/sh\n{line}\n"));
+        let imported = script(&path, "").await;
+        assert_eq!(imported.says(2, "CAP_NET_RAW"), runs_ping, "{line}");
+    }
+}
+
 /// Such a check may exist only to mark the preferred host.
 #[tokio::test]
 async fn a_weighted_check_gets_a_hint() {

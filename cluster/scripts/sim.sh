@@ -7,7 +7,8 @@
 #   ./cluster/scripts/sim.sh --search MINUTES [FROM]   searches for violations, on all cores
 #   ./cluster/scripts/sim.sh --figures SEEDS [FAULT]   what the clients lose in the search's first seeds, or in the first with
 #                                       that fault, such as "slow disk": run it before and after a change of a rule
-#   ./cluster/scripts/sim.sh 1000 [FROM]        this many ordinary seeds; prints faults by kind, calls, claims, violations
+#   ./cluster/scripts/sim.sh 1000 [FROM]        this many ordinary seeds; prints faults by kind, calls, claims, violations. Runs up
+#                                       to four times as many, until every kind of fault has happened
 #   ./cluster/scripts/sim.sh --seed N [TEST]    the transcript of one seed, and after a violation what each member reports; with
 #                                       TEST as that test runs it, which then fails because of the faults that it counts
 #                                       over many seeds

@@ -45,9 +45,11 @@ mod wires;
 mod world;
 mod zonal;
 
+use std::ops::Range;
+
 use crate::conditions::{Conditions, PERMISSIONS_KNOWN_AFTER};
 use crate::referee::Transcript;
-use crate::runner::{OnViolation, run_seeds_with, seeds_in_this_tier};
+use crate::runner::{OnViolation, run_seed_sequence, run_seeds_with, seeds_in_this_tier};
 use crate::stories::Death;
 use crate::world::{Plan, run};
 
@@ -126,18 +128,13 @@ fn assert_seeds_hold(from: u64, count: u64) {
 #[test]
 #[ignore = "release: it takes a thousand seeds to cover every kind of fault"]
 fn many_seeds_hold() {
+    let from = env_number("VIPD_SIM_FROM").unwrap_or(0);
     let seeds = env_number("VIPD_SIM_SEEDS").unwrap_or(1_000);
-    let tally = run_seeds_with(
-        env_number("VIPD_SIM_FROM").unwrap_or(0),
-        seeds,
-        &Plan::of_seed,
-        &[],
-        OnViolation::Continue,
-    );
+    let tally = run_seeds_with(from, seeds, &Plan::of_seed, &[], OnViolation::Continue);
     println!("{tally}");
     assert_eq!(tally.seeds, seeds);
     assert!(tally.failed.is_empty(), "{} seeds with a violation", tally.failed.len());
-    assert_eq!(tally.missing(), Vec::<&str>::new(), "faults that never happened");
+    assert_seeds_hold_until_faults_happen(tally.missing(), from + seeds..from + 4 * seeds);
     let (replayed, resumed) = tally.replayed;
     assert!(replayed >= tally.claims, "{replayed} entries were replayed, of {} claims alone", tally.claims);
     assert!(resumed * 100 <= replayed, "the replay resumed from a member's ledger {resumed} times");
@@ -150,6 +147,20 @@ fn many_seeds_hold() {
         Death::ALL.iter().all(|death| tally.failovers.contains_key(death)),
         "some way of losing the owner was never timed"
     );
+}
+
+/// Runs `seeds` in order until each of the `missing` kinds of fault has happened.
+///
+/// The rarest kinds take effect in only a few of a thousand seeds, so a fixed range can miss one by chance.
+fn assert_seeds_hold_until_faults_happen(mut missing: Vec<&str>, mut seeds: Range<u64>) {
+    const BATCH: usize = 100;
+    while !missing.is_empty() {
+        assert!(!seeds.is_empty(), "faults that never happened: {missing:?}");
+        println!("going on from seed {}, because these faults have not happened: {missing:?}", seeds.start);
+        let tally = run_seed_sequence(seeds.by_ref().take(BATCH), &Plan::of_seed, &[], OnViolation::Continue);
+        assert!(tally.failed.is_empty(), "{tally}");
+        missing.retain(|kind| !tally.has_happened(kind));
+    }
 }
 
 /// Few ordinary seeds cover known denials, because the members need minutes to learn which tables EC2 denies them.

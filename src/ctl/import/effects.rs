@@ -157,8 +157,8 @@ impl Effect {
 
 /// A command, and the scripts that it runs.
 pub(super) struct Scripts {
-    /// `(origin, text)` for the command and for each script. The scripts' comments are stripped, and continued lines
-    /// are joined.
+    /// `(origin, text)` for the command and for each script. The scripts' comment lines are stripped, and continued
+    /// lines are joined.
     texts: Vec<(String, String)>,
     /// The programs and scripts that could not be read.
     pub unread: Vec<String>,
@@ -226,7 +226,9 @@ impl Scripts {
 
     /// Returns the actions in the scripts that the unit of a check does not allow.
     pub(super) fn privileges(&self) -> Vec<Effect> {
-        let text = self.text();
+        // Only this scan skips trailing comments, because its findings keep the imported file from loading. The other
+        // scans must not miss a route table or a call behind a `#` that merely looks like a comment.
+        let text = self.text().lines().map(without_trailing_comment).collect::<Vec<_>>().join("\n");
         let uses: BTreeSet<&str> = text.lines().flat_map(privileges_in).collect();
         let raw_sockets = RAW_SOCKET_PROGRAMS.into_iter().filter(|program| runs(&text, program));
         let mut effects: Vec<Effect> = uses.into_iter().map(Effect::NeedsRoot).collect();
@@ -408,24 +410,23 @@ fn text_of(path: &str) -> Option<String> {
         return None;
     }
     let text = String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned();
-    let lines = text.lines().map(without_shell_comment);
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     (!text.contains('\0')).then(|| lines.collect::<Vec<_>>().join("\n").replace("\\\n", " "))
 }
 
-/// Strips a comment, which starts at a `#` that begins a word outside quotes.
-fn without_shell_comment(line: &str) -> &str {
+/// Strips a comment that starts at an unquoted `#` between blanks. Without the blanks it might be code, such as Ruby's
+/// `#{name}`.
+fn without_trailing_comment(line: &str) -> &str {
     let mut quote = None;
-    let mut begins_word = true;
     let mut characters = line.char_indices();
     while let Some((at, c)) = characters.next() {
         match (quote, c) {
-            (None, '#') if begins_word => return &line[..at],
+            (None, ' ' | '\t') if line[at + 1..].starts_with("# ") => return &line[..at],
             (None | Some('"'), '\\') => _ = characters.next(),
             (None, '"' | '\'') => quote = Some(c),
             (Some(open), _) if open == c => quote = None,
             _ => {}
         }
-        begins_word = c.is_whitespace();
     }
     line
 }

@@ -212,9 +212,10 @@ async fn a_comment_runs_no_program() {
         ("pgrep haproxy\t# it's local; ping is not", false),
         ("echo \"it's up\" # then; ping 10.0.1.1", false),
         ("test $# = 0 && ping -c 1 10.0.1.1", true),
-        ("echo 'try #1'; ping -c 1 10.0.1.1", true),
-        ("echo \"a \\\" #1\"; ping -c 1 10.0.1.1", true),
-        ("echo try\\ #1; ping -c 1 10.0.1.1", true),
+        ("host=${1%% #*}; ping -c 1 $host", true),
+        ("echo 'try # 1'; ping -c 1 10.0.1.1", true),
+        (r#"echo "a \" # 1"; ping -c 1 10.0.1.1"#, true),
+        (r"echo try\ # 1; ping -c 1 10.0.1.1", true),
     ] {
         let path = put(&dir, "check.sh", &format!("#!/bin/sh\n{line}\n"));
         let imported = script(&path, "").await;

@@ -19,6 +19,7 @@ async fn a_scripts_other_actions_are_reported() {
         ("# aws ec2 associate-address\necho start haproxy; systemctl reload haproxy".to_owned(), None),
         ("/etc/keepalived/cron stop".to_owned(), None),
         (format!("{ROUTE} 192.168.77.10/32; aws ec2 disassociate-address"), Some("moves an Elastic IP")),
+        (r#"X="$(grep " # " f)"; aws ec2 associate-address"#.to_owned(), Some("moves an Elastic IP")),
         (format!("python3 {inner}"), Some("does not move a network interface")),
         ("aws ec2 assign-private-ip-addresses".to_owned(), Some("does not move a secondary private address")),
         ("aws ec2 attach-network-interface".to_owned(), Some("does not move a network interface")),

@@ -49,7 +49,7 @@ use std::ops::Range;
 
 use crate::conditions::{Conditions, PERMISSIONS_KNOWN_AFTER};
 use crate::referee::Transcript;
-use crate::runner::{OnViolation, run_seed_sequence, run_seeds_with, seeds_in_this_tier};
+use crate::runner::{OnViolation, run_seeds_with, seeds_in_this_tier};
 use crate::stories::Death;
 use crate::world::{Plan, run};
 
@@ -152,15 +152,20 @@ fn many_seeds_hold() {
 /// Runs `seeds` in order until each of the `missing` kinds of fault has happened.
 ///
 /// The rarest kinds take effect in only a few of a thousand seeds, so a fixed range can miss one by chance.
-fn assert_seeds_hold_until_faults_happen(mut missing: Vec<&str>, mut seeds: Range<u64>) {
-    const BATCH: usize = 100;
-    while !missing.is_empty() {
-        assert!(!seeds.is_empty(), "faults that never happened: {missing:?}");
-        println!("going on from seed {}, because these faults have not happened: {missing:?}", seeds.start);
-        let tally = run_seed_sequence(seeds.by_ref().take(BATCH), &Plan::of_seed, &[], OnViolation::Continue);
+fn assert_seeds_hold_until_faults_happen(mut missing: Vec<&str>, seeds: Range<u64>) {
+    const BATCH: u64 = 100;
+    for from in seeds.clone().step_by(BATCH as usize) {
+        if missing.is_empty() {
+            break;
+        }
+        let count = BATCH.min(seeds.end - from);
+        let tally = run_seeds_with(from, count, &Plan::of_seed, &[], OnViolation::Continue);
         assert!(tally.failed.is_empty(), "{tally}");
+        let counts: Vec<_> = missing.iter().map(|kind| (kind, tally.count(kind))).collect();
+        println!("the missing faults in {count} more seeds from {from} on: {counts:?}");
         missing.retain(|kind| !tally.has_happened(kind));
     }
+    assert!(missing.is_empty(), "faults that never happened: {missing:?}");
 }
 
 /// Few ordinary seeds cover known denials, because the members need minutes to learn which tables EC2 denies them.

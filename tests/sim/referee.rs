@@ -360,6 +360,11 @@ impl Referee {
             book.see(&Observation::Applied { seat, applied: &applied, disk: &disk });
             book.follow_assignment(&applied.ledger.assignment);
             let epoch = applied.ledger.claim.as_ref().map_or(0, |c| c.epoch.0);
+            // A confirmed move makes the reads so far obsolete for good, even if an Elastic IP is reassigned afterwards.
+            let is_other = applied.ledger.owner().is_some_and(|owner| owner.as_str() != book.names[seat]);
+            if is_other && epoch >= book.invariants.newest_epoch && applied.ledger.owner_has_every_route() {
+                book.reads.remove(&seat);
+            }
             if epoch > book.invariants.newest_epoch {
                 book.invariants.newest_epoch = epoch;
                 book.epochs += 1;

@@ -20,9 +20,12 @@ use crate::world::World;
 
 pub mod findings;
 
-/// CHOICE-RULES.md: while its links lose packets, and for a while afterwards, the owner is slower to declare a member lost.
+/// CHOICE-RULES.md: while its links lose packets or are broken, and for a while afterwards, the owner is slower to declare
+/// a member lost.
 const LINKS_DISTRUSTED_FOR: Duration = Duration::from_secs(10);
 const VERDICT_TAKES: Duration = Duration::from_millis(2_500);
+
+const LOST_BESIDE_DISTRUST: &str = "follower lost after bad links";
 
 /// A member's position when the troubles begin: the owner is 0, and a witness is last.
 pub type Place = usize;
@@ -195,8 +198,7 @@ impl World {
 
     async fn run_gray_failure(&mut self, scenario: &Scenario) -> Result<(), BrokenProperty> {
         let owner = self.until_settled().await?;
-        let may_distrust_links =
-            self.faults.contains_key("bad network") && scenario.lead_time < LINKS_DISTRUSTED_FOR;
+        let distrusts_links_until = self.env.wires.last_disturbed().map(|at| at + LINKS_DISTRUSTED_FOR);
         let members = self.env.founders;
         let is_one_trouble =
             Faults::count(scenario.troubles.iter().map(Gray::part), members).class == Class::One;
@@ -231,8 +233,12 @@ impl World {
             self.comparison = None;
         }
         self.until_packets_follow().await;
-        let waits_for_verdict =
-            may_distrust_links && scenario.last_fault == LastFault::Power && victim != owner;
+        let waits_for_verdict = distrusts_links_until.is_some_and(|until| began < until)
+            && [LastFault::Power, LastFault::Stall].contains(&scenario.last_fault)
+            && victim != owner;
+        if waits_for_verdict {
+            self.env.referee.count(LOST_BESIDE_DISTRUST);
+        }
         let delay =
             |route: &RouteKey| scenario.allowed_delay(route) + VERDICT_TAKES * u32::from(waits_for_verdict);
         self.end_metering(&faults, scenario.last_fault, delay)?;

@@ -28,7 +28,7 @@ use crate::referee::Referee;
 use crate::seat::address;
 
 /// The latency and the error rates of the whole network.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NetworkQuality {
     /// The minimum and maximum one-way latency, in microseconds.
     pub latency_us: (u64, u64),
@@ -111,6 +111,8 @@ struct Net {
     /// The latest pause of each host, in true time.
     pauses: BTreeMap<usize, Range<Duration>>,
     quality: NetworkQuality,
+    /// When the last message was sent into a cut or a degraded network.
+    last_disturbed: Option<Duration>,
     rng: SmallRng,
     message_counts: MessageCounts,
     lines: Lines,
@@ -161,6 +163,7 @@ impl Wires {
             powered_off: BTreeSet::new(),
             pauses: BTreeMap::new(),
             quality: NetworkQuality::default(),
+            last_disturbed: None,
             rng: SmallRng::seed_from_u64(seed),
             message_counts: MessageCounts::default(),
             lines: Lines::default(),
@@ -239,6 +242,10 @@ impl Wires {
         drop(parts);
     }
 
+    pub fn last_disturbed(&self) -> Option<Duration> {
+        self.lock().last_disturbed
+    }
+
     pub fn message_counts(&self) -> MessageCounts {
         let net = self.lock();
         let (ended, ended_falsely, reset) = (net.lines.ended, net.lines.false_ends, net.lines.resets);
@@ -294,7 +301,11 @@ impl Wires {
 
     pub(crate) fn leg(&self, from: usize, to: usize) -> Leg {
         let mut net = self.lock();
-        if net.cut.contains(&(from, to)) {
+        let is_cut = net.cut.contains(&(from, to));
+        if is_cut || net.quality != NetworkQuality::default() {
+            net.last_disturbed = Some(true_now());
+        }
+        if is_cut {
             net.message_counts.cut += 1;
             return Leg::Lost;
         }

@@ -6,7 +6,7 @@ use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
-use super::{Gray, ONE_LINK, Scenario};
+use super::{Gray, LOST_BESIDE_DISTRUST, ONE_LINK, Scenario};
 use crate::budget;
 use crate::chaos::{self, Act, OrderKind};
 use crate::conditions::{Conditions, LastFault};
@@ -169,6 +169,17 @@ fn a_new_host_delays_no_failover() {
     let plan = with(zonal(gray_plan(&[], LastFault::Power)), |c| c.setup.min_hold_s = 3);
     let tally = assert_all_seeds_hold(2 * SEEDS, &Plan { faults: chaos::new_host, ..plan });
     assert_eq!(tally.count("wipe"), tally.seeds, "{tally}");
+}
+
+/// The owner distrusts its link to the only member that it could ask. That member's probes soon confirm a lost host, but
+/// they still reach the kernel of a stalled one.
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn a_recovered_link_delays_a_failover_within_the_limit() {
+    for last_fault in [LastFault::Stall, LastFault::Power] {
+        let plan = Plan { faults: chaos::one_cut_off, ..zonal(gray_plan(&[], last_fault)) };
+        assert_holds_with_effect(2 * SEEDS, &plan, |tally| tally.has_happened(LOST_BESIDE_DISTRUST));
+    }
 }
 
 /// With forwarding, the zone's clients must be served at once. Without it, they wait for `vipctl resume`.

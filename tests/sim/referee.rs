@@ -1,7 +1,7 @@
 //! The referee observes a run in true time, and checks the invariants. It never interferes. It sees only the members'
 //! messages, their calls to EC2, and the state that they publish.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use vipd_api::proto;
 use vipd_config::Timing;
 use vipd_engine::decide::{Gate, Permit, RaftView, Role};
-use vipd_engine::ledger::Assignment;
+use vipd_engine::ledger::{Assignment, Ledger};
 use vipd_model::route::Swap;
 use vipd_model::{
     EniId, Incarnation, Name, Observed, Resource, RouteKey, RouteMap, RouteTableId, Term, Time, Vip,
@@ -108,6 +108,8 @@ struct Book {
     zonal_ended: Option<Duration>,
     /// Each member's last two reads of the route tables, with their times.
     reads: BTreeMap<usize, [(Duration, RouteMap); 2]>,
+    /// The members whose ledger confirms that every route leads to another member.
+    knows_routes_left: BTreeSet<usize>,
     /// The actual target of each route, and when it was set.
     routes: BTreeMap<RouteKey, (EniId, Duration)>,
     /// How often each lasting trouble had an effect.
@@ -173,6 +175,7 @@ impl Referee {
             unassigned: BTreeMap::new(),
             zonal_ended: None,
             reads: BTreeMap::new(),
+            knows_routes_left: BTreeSet::new(),
             routes: BTreeMap::new(),
             counts: BTreeMap::new(),
             newest_term: 0,
@@ -360,11 +363,7 @@ impl Referee {
             book.see(&Observation::Applied { seat, applied: &applied, disk: &disk });
             book.follow_assignment(&applied.ledger.assignment);
             let epoch = applied.ledger.claim.as_ref().map_or(0, |c| c.epoch.0);
-            // A confirmed move makes the reads so far obsolete for good, even if an Elastic IP is reassigned afterwards.
-            let is_other = applied.ledger.owner().is_some_and(|owner| owner.as_str() != book.names[seat]);
-            if is_other && epoch >= book.invariants.newest_epoch && applied.ledger.owner_has_every_route() {
-                book.reads.remove(&seat);
-            }
+            book.forget_obsolete_reads(seat, &applied.ledger);
             if epoch > book.invariants.newest_epoch {
                 book.invariants.newest_epoch = epoch;
                 book.epochs += 1;
@@ -691,6 +690,18 @@ impl Book {
     fn log(&mut self, words: &str) {
         if let Some(lines) = &mut self.lines {
             lines.push(format!("{:>13.6} {words}", true_now().as_secs_f64()));
+        }
+    }
+
+    /// Forgets a member's reads when it learns that every route has moved to the newest owner. They stay obsolete even if
+    /// its ledger is later out of sync again, as during the move of an Elastic IP.
+    fn forget_obsolete_reads(&mut self, seat: usize, ledger: &Ledger) {
+        let claim = ledger.claim.as_ref().filter(|claim| claim.epoch.0 >= self.invariants.newest_epoch);
+        let is_others = claim.is_some_and(|claim| claim.member.as_str() != self.names[seat]);
+        if !is_others || !ledger.owner_has_every_route() {
+            self.knows_routes_left.remove(&seat);
+        } else if self.knows_routes_left.insert(seat) {
+            self.reads.remove(&seat);
         }
     }
 

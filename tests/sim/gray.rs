@@ -20,12 +20,12 @@ use crate::world::World;
 
 pub mod findings;
 
-/// CHOICE-RULES.md: while its links lose packets or are broken, and for a while afterwards, the owner is slower to declare
-/// a member lost.
+/// CHOICE-RULES.md: the owner is slower to declare a member lost while its links to the other members lose packets or
+/// are broken, and for a while afterwards.
 const LINKS_DISTRUSTED_FOR: Duration = Duration::from_secs(10);
 const VERDICT_TAKES: Duration = Duration::from_millis(2_500);
 
-const LOST_BESIDE_DISTRUST: &str = "follower lost after bad links";
+const LOST_AFTER_BAD_LINKS: &str = "follower lost after bad links";
 
 /// A member's position when the troubles begin: the owner is 0, and a witness is last.
 pub type Place = usize;
@@ -198,7 +198,6 @@ impl World {
 
     async fn run_gray_failure(&mut self, scenario: &Scenario) -> Result<(), BrokenProperty> {
         let owner = self.until_settled().await?;
-        let distrusts_links_until = self.env.wires.last_disturbed().map(|at| at + LINKS_DISTRUSTED_FOR);
         let members = self.env.founders;
         let is_one_trouble =
             Faults::count(scenario.troubles.iter().map(Gray::part), members).class == Class::One;
@@ -216,6 +215,12 @@ impl World {
         }
         let scenario =
             &Scenario { last_fault: self.survivable_fault(victim, scenario.last_fault), ..scenario.clone() };
+        let waits_for_verdict = [LastFault::Power, LastFault::Stall].contains(&scenario.last_fault)
+            && victim != owner
+            && self.distrusts_every_observer(owner, victim);
+        if waits_for_verdict {
+            self.env.referee.count(LOST_AFTER_BAD_LINKS);
+        }
         self.inject_last_fault(scenario.last_fault, victim);
         let (began, faults) = (true_now(), scenario.faults(members));
         let is_possible = self.could_serve_without(None);
@@ -233,12 +238,6 @@ impl World {
             self.comparison = None;
         }
         self.until_packets_follow().await;
-        let waits_for_verdict = distrusts_links_until.is_some_and(|until| began < until)
-            && [LastFault::Power, LastFault::Stall].contains(&scenario.last_fault)
-            && victim != owner;
-        if waits_for_verdict {
-            self.env.referee.count(LOST_BESIDE_DISTRUST);
-        }
         let delay =
             |route: &RouteKey| scenario.allowed_delay(route) + VERDICT_TAKES * u32::from(waits_for_verdict);
         self.end_metering(&faults, scenario.last_fault, delay)?;
@@ -249,6 +248,15 @@ impl World {
         }
         self.heal();
         self.until_recovered("after healing route = owner = address").await
+    }
+
+    /// Returns true if the owner may distrust its link to every member that it could ask about `silent`.
+    fn distrusts_every_observer(&self, owner: usize, silent: usize) -> bool {
+        let mut observers = (0..self.env.founders).filter(|seat| ![owner, silent].contains(seat));
+        observers.all(|observer| {
+            let disturbed = self.env.wires.last_disturbed(owner, observer);
+            disturbed.is_some_and(|at| true_now() < at + LINKS_DISTRUSTED_FOR)
+        })
     }
 
     /// Waits until nothing is left of the earlier faults, and the preferred member owns the VIP. Returns the owner.

@@ -178,6 +178,11 @@ impl Losses {
         }
     }
 
+    /// The longest outage for which vipd was responsible, in any run.
+    pub fn longest_own_share(&self) -> Duration {
+        self.0.values().flatten().map(|loss| loss.own_share).max().unwrap_or_default()
+    }
+
     pub fn extend(&mut self, other: &Self) {
         other.0.iter().for_each(|(key, losses)| self.0.entry(key.clone()).or_default().extend(losses));
     }

@@ -28,7 +28,7 @@ use crate::referee::Referee;
 use crate::seat::address;
 
 /// The latency and the error rates of the whole network.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct NetworkQuality {
     /// The minimum and maximum one-way latency, in microseconds.
     pub latency_us: (u64, u64),
@@ -111,8 +111,8 @@ struct Net {
     /// The latest pause of each host, in true time.
     pauses: BTreeMap<usize, Range<Duration>>,
     quality: NetworkQuality,
-    /// When the last message was sent into a cut or a degraded network.
-    last_disturbed: Option<Duration>,
+    /// When each link last lost a message, or delayed one by more than `HARMLESS_DELAY`.
+    last_disturbed: BTreeMap<(usize, usize), Duration>,
     rng: SmallRng,
     message_counts: MessageCounts,
     lines: Lines,
@@ -146,6 +146,9 @@ fn link(a: usize, b: usize) -> (usize, usize) {
 /// arrives before any message that is sent after the pause.
 const CATCH_UP_FACTOR: u32 = 10_000;
 
+/// A message that takes this long makes no acknowledgement late, even with the fastest timing profile.
+const HARMLESS_DELAY: Duration = Duration::from_millis(10);
+
 /// The cluster's name in the members' configuration.
 const CLUSTER: &str = "edge";
 
@@ -163,7 +166,7 @@ impl Wires {
             powered_off: BTreeSet::new(),
             pauses: BTreeMap::new(),
             quality: NetworkQuality::default(),
-            last_disturbed: None,
+            last_disturbed: BTreeMap::new(),
             rng: SmallRng::seed_from_u64(seed),
             message_counts: MessageCounts::default(),
             lines: Lines::default(),
@@ -242,8 +245,9 @@ impl Wires {
         drop(parts);
     }
 
-    pub fn last_disturbed(&self) -> Option<Duration> {
-        self.lock().last_disturbed
+    /// When the link between two members last lost or delayed a message.
+    pub fn last_disturbed(&self, a: usize, b: usize) -> Option<Duration> {
+        self.lock().last_disturbed.get(&link(a, b)).copied()
     }
 
     pub fn message_counts(&self) -> MessageCounts {
@@ -300,12 +304,16 @@ impl Wires {
     }
 
     pub(crate) fn leg(&self, from: usize, to: usize) -> Leg {
-        let mut net = self.lock();
-        let is_cut = net.cut.contains(&(from, to));
-        if is_cut || net.quality != NetworkQuality::default() {
-            net.last_disturbed = Some(true_now());
+        let leg = self.draw_leg(from, to);
+        if !matches!(leg, Leg::After(delay) if delay <= HARMLESS_DELAY) {
+            self.lock().last_disturbed.insert(link(from, to), true_now());
         }
-        if is_cut {
+        leg
+    }
+
+    fn draw_leg(&self, from: usize, to: usize) -> Leg {
+        let mut net = self.lock();
+        if net.cut.contains(&(from, to)) {
             net.message_counts.cut += 1;
             return Leg::Lost;
         }

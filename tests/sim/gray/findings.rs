@@ -6,7 +6,7 @@ use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
-use super::{Gray, LOST_BESIDE_DISTRUST, ONE_LINK, Scenario};
+use super::{Gray, LOST_AFTER_BAD_LINKS, ONE_LINK, Scenario};
 use crate::budget;
 use crate::chaos::{self, Act, OrderKind};
 use crate::conditions::{Conditions, LastFault};
@@ -171,15 +171,27 @@ fn a_new_host_delays_no_failover() {
     assert_eq!(tally.count("wipe"), tally.seeds, "{tally}");
 }
 
-/// The owner distrusts its link to the only member that it could ask. That member's probes soon confirm a lost host, but
-/// they still reach the kernel of a stalled one.
+/// The owner's link to one follower is cut for a while, so the owner has nobody reliable to ask about the other one.
+fn after_a_cut_link(last_fault: LastFault) -> Plan {
+    Plan { faults: chaos::one_cut_off, ..zonal(gray_plan(&[], last_fault)) }
+}
+
+/// The probes still reach the kernel of a stalled host, so the owner waits as long as the manual allows.
 #[test]
 #[ignore = "release: one of many stories; sim.sh --stories runs it too"]
-fn a_recovered_link_delays_a_failover_within_the_limit() {
-    for last_fault in [LastFault::Stall, LastFault::Power] {
-        let plan = Plan { faults: chaos::one_cut_off, ..zonal(gray_plan(&[], last_fault)) };
-        assert_holds_with_effect(2 * SEEDS, &plan, |tally| tally.has_happened(LOST_BESIDE_DISTRUST));
-    }
+fn a_stall_after_a_cut_link_is_noticed_late() {
+    assert_holds_with_effect(2 * SEEDS, &after_a_cut_link(LastFault::Stall), |tally| {
+        tally.losses.longest_own_share() > ms(2_000)
+    });
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn probes_confirm_a_lost_host_after_a_cut_link() {
+    assert_holds_with_effect(2 * SEEDS, &after_a_cut_link(LastFault::Power), |tally| {
+        assert!(tally.losses.longest_own_share() < ms(1_000), "{tally}");
+        tally.has_happened(LOST_AFTER_BAD_LINKS)
+    });
 }
 
 /// With forwarding, the zone's clients must be served at once. Without it, they wait for `vipctl resume`.

@@ -150,7 +150,10 @@ impl Plan {
         let comes = seed % 5 == 3;
         let seats = if seed % 8 == 4 { 5 } else { 3 };
         let newcomers = usize::from(comes);
-        let conditions = Conditions::of_seed(seed, seats, newcomers);
+        // A late call has to land under another owner, so no failback and no denial may bring the VIP back.
+        let has_late_call = seed % 2_000 == 102;
+        let conditions =
+            if has_late_call { Conditions::none(seats) } else { Conditions::of_seed(seed, seats, newcomers) };
         // A failback may happen at any time, so such a group skips the final steps, which need a group at rest.
         let fails_back = conditions.setup.preferred.is_some();
         Self {
@@ -163,7 +166,7 @@ impl Plan {
             faults: if comes { crate::chaos::member_changes } else { crate::chaos::all_faults },
             story: match seed {
                 _ if fails_back => Storyline::HealingOnly,
-                _ if seed % 2_000 == 102 => Storyline::HealingThenLate,
+                _ if has_late_call => Storyline::HealingThenLate,
                 _ if seed % 22 == 1 => Storyline::HealingThenByHand,
                 _ if seed % 11 == 1 => Storyline::Healing,
                 _ => Storyline::HealingOnly,

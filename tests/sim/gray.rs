@@ -103,12 +103,14 @@ impl Scenario {
         2 * (self.troubles.len().min(2) as u32 + u32::from(self.last_fault != LastFault::None))
     }
 
-    /// How much longer than usual the manual lets the clients of `route` wait because of the troubles.
-    fn allowed_delay(&self, route: &RouteKey) -> Duration {
+    /// How much longer than usual the manual lets the clients of `route` wait because of the troubles. `age` is the
+    /// time from the route's last change to the last fault.
+    fn allowed_delay(&self, route: &RouteKey, age: Option<Duration>) -> Duration {
         let read = READ_TAKES * u32::from(route.is_elastic());
         let delay = |trouble: &Gray| match trouble {
             Gray::Reads(ReadTrouble::Throttled) => THROTTLING_TAKES + read,
             Gray::Reads(ReadTrouble::Slow) => read,
+            Gray::Reads(ReadTrouble::Stale(lag)) if age.is_some_and(|age| age < *lag) => read,
             Gray::NoHaproxy(_) if route.is_elastic() => ABSENCE_TAKES,
             _ => Duration::ZERO,
         };
@@ -221,6 +223,7 @@ impl World {
         if waits_for_verdict {
             self.env.referee.count(LOST_AFTER_BAD_LINKS);
         }
+        let ages = self.env.referee.route_ages();
         self.inject_last_fault(scenario.last_fault, victim);
         let (began, faults) = (true_now(), scenario.faults(members));
         let is_possible = self.could_serve_without(None);
@@ -238,8 +241,10 @@ impl World {
             self.comparison = None;
         }
         self.until_packets_follow().await;
-        let delay =
-            |route: &RouteKey| scenario.allowed_delay(route) + VERDICT_TAKES * u32::from(waits_for_verdict);
+        let delay = |route: &RouteKey| {
+            scenario.allowed_delay(route, ages.get(route).copied())
+                + VERDICT_TAKES * u32::from(waits_for_verdict)
+        };
         self.end_metering(&faults, scenario.last_fault, delay)?;
         let is_compared = self.comparison.is_some();
         self.end_comparison(|_| scenario.moves_max())?;

@@ -26,7 +26,7 @@ const STALL_DETECTION_TAKES: Duration = Duration::from_millis(900);
 /// CHOICE-RULES.md: a call that EC2 throttles is repeated within three seconds.
 pub const THROTTLING_TAKES: Duration = Duration::from_secs(3);
 
-/// CHOICE-RULES.md: an Elastic IP waits a second for a read that is slow or fails.
+/// CHOICE-RULES.md: an Elastic IP waits a second for a read that is slow, fails, or misses its last move.
 pub const READ_TAKES: Duration = Duration::from_millis(1_100);
 
 /// CHOICE.md: an Elastic IP waits three seconds on a member whose vipd has never seen HAProxy.

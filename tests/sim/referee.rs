@@ -663,6 +663,13 @@ impl Referee {
         }
     }
 
+    /// How long ago each route last changed. Routes that have never changed are left out.
+    pub fn route_ages(&self) -> BTreeMap<RouteKey, Duration> {
+        let book = self.lock();
+        let changed = book.routes.iter().filter(|(_, (_, since))| !since.is_zero());
+        changed.map(|(route, (_, since))| (route.clone(), true_now() - *since)).collect()
+    }
+
     pub fn set_initial_routes(&self, routes: &RouteMap) {
         for (route, seen) in routes {
             if let Observed::Active(Some(eni)) = seen {

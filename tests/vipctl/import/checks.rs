@@ -217,7 +217,7 @@ async fn a_comment_runs_no_program() {
         (r#"echo "a \" # 1"; ping -c 1 10.0.1.1"#, true),
         (r"echo try\ # 1; ping -c 1 10.0.1.1", true),
     ] {
-        let path = put(&dir, "check.sh", &format!("#!/bin/sh\n{line}\n"));
+        let path = put(&dir, "check.sh", format!("#!/bin/sh\n{line}\n"));
         let imported = script(&path, "").await;
         assert_eq!(imported.says(2, "CAP_NET_RAW"), runs_ping, "{line}");
     }

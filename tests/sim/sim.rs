@@ -38,6 +38,7 @@ mod routine;
 mod runner;
 mod search;
 mod seat;
+mod stale_reads;
 mod stories;
 mod truth;
 mod upkeep;

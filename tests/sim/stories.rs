@@ -59,6 +59,8 @@ pub enum Storyline {
     Needless(crate::needless_moves::Story),
     /// One combination of a cluster's set-up, a member's state and an operator's action (`routine/`).
     Routine(crate::routine::Cell),
+    /// The owner changes while reads lag (`stale_reads.rs`).
+    SuccessorMissesAMove(crate::stale_reads::TermEnd),
     /// These six are in `elastic.rs`.
     FailbackSpreads,
     MovedByHand,
@@ -218,6 +220,7 @@ impl World {
             Storyline::Zonal(story) => self.zonal(story).await,
             Storyline::Needless(story) => self.needless(story).await.map(|()| None),
             Storyline::Routine(cell) => self.routine(cell).await.map(|()| None),
+            Storyline::SuccessorMissesAMove(end) => self.successor_misses_a_move(end).await.map(|()| None),
             Storyline::AssociationsLag => self.associations_lag().await.map(|()| None),
             Storyline::OwnerCannotRead => self.owner_cannot_read().await.map(|()| None),
             Storyline::ElectionDuringJoin => self.election_during_join().await.map(|()| None),

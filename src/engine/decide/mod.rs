@@ -47,6 +47,7 @@ mod handover;
 mod held_moves;
 mod host_notices;
 mod in_service;
+mod inherited;
 mod leader_died;
 mod membership;
 mod move_times;

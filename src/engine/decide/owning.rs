@@ -7,6 +7,7 @@ use super::assigning::Assigner;
 use super::choice::Facts;
 use super::choice::place::owner::{FitSince, HandoverPlan};
 use super::choice::stuck::turns::StrandedTimers;
+use super::inherited::InheritedMoves;
 use super::move_times::MoveTimes;
 use super::proposal::Proposal;
 use super::swaps::Swaps;
@@ -21,7 +22,7 @@ use super::{Effect, Engine, Notice, Now, Stage};
 use crate::ledger::{Claim, Command, Kind, REQUEST_IDS_KEPT};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::{CloudError, Explanation, Outcome, ROUTES_MAX, Swap, create_command};
-use vipd_model::{Epoch, Observed, Resource, RouteKey, Term, Time, WallMs};
+use vipd_model::{Epoch, Name, Observed, Resource, RouteKey, Term, Time, WallMs};
 
 /// The owner's state. It is created afresh for each claim.
 #[derive(Debug)]
@@ -31,6 +32,7 @@ pub(super) struct Owning {
     since: Time,
     move_times: MoveTimes,
     swaps: Swaps,
+    inherited: InheritedMoves,
     assigner: Assigner,
     stranded: StrandedTimers,
     refused: RefusedTargets,
@@ -61,6 +63,7 @@ impl Owning {
             since: now.time,
             move_times,
             swaps: engine.first_swaps(now.time, claim.kind),
+            inherited: InheritedMoves::at_claim(now.time, &engine.ledger.assignment),
             assigner: Assigner::begin(now.time, claim, &engine.ledger, engine.settings.tunable.failback),
             stranded: StrandedTimers::default(),
             refused: RefusedTargets::default(),
@@ -202,6 +205,7 @@ impl Engine {
             return self.begin_handover(now, o, plan, out);
         }
         self.review_assignment(now, &facts, &mut o, out);
+        self.reopen_inherited_moves(&facts, &mut o);
         self.repeat_failed_swaps(now, &mut o, out);
         self.swap(now, &mut o, out);
         self.record_what_ended(now, &mut o, out);
@@ -245,6 +249,27 @@ impl Engine {
         }
         (o.in_sync, o.has_to_correct) = (false, true);
         self.routes.restart_read(now);
+    }
+
+    /// Schedules a swap for the routes that the previous owner may have left on a member that fails or departs.
+    fn reopen_inherited_moves(&self, facts: &Facts<'_>, o: &mut Owning) {
+        // A swap can reset connections, so it waits for the reads wherever the choice would leave the clients alone.
+        let should_leave = |resource: &Resource, holder: &Name, server: &Name| {
+            let is_kept = self.standings.get(holder).is_some_and(|record| {
+                (facts.is_paused() && record.stays_in_pause())
+                    || (matches!(resource, Resource::ElasticIp(_)) && facts.keeps_elastic_ips(holder, record))
+            });
+            !is_kept && self.standings.gives_way(holder, server)
+        };
+        let doubtful = o.inherited.take_doubtful(facts.now, &self.ledger.assignment, should_leave);
+        if doubtful.is_empty() {
+            return;
+        }
+        for route in self.managed_routes().iter().filter(|route| doubtful.contains(&route.resource())) {
+            if o.swaps.record_mut(route).reopen(o.since) {
+                (o.in_sync, o.has_to_correct) = (false, true);
+            }
+        }
     }
 
     /// Retries the swaps that EC2 has not accepted, without waiting for a read. EC2 throttles reads and changes

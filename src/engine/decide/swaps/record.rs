@@ -163,6 +163,18 @@ impl RouteRecord {
         }
     }
 
+    /// Marks the route as needing a swap whatever the reads show, because a previous owner may have changed it as late
+    /// as `changed`. Returns false, and does nothing, if EC2 has accepted a swap of this owner since.
+    pub(crate) fn reopen(&mut self, changed: Time) -> bool {
+        if self.written.as_ref().is_some_and(|written| written.was_accepted) {
+            return false;
+        }
+        self.written_for_previous = self.written_for_previous.max(Some(changed));
+        self.needs_swap();
+        self.set_urgent(true);
+        true
+    }
+
     pub(super) fn on_sent(&mut self) {
         self.call = Call::InFlight;
         self.on_recorded();

@@ -164,18 +164,22 @@ fn served_by_b_after(tenure: Duration, report: impl Fn(&mut Peer)) -> World {
     w.claimed_by("b", 1, &[]);
     w.now = w.now + tenure;
     w.apply(Term(1), &Command::AllUpgraded);
-    let (epoch, elastic_ips) = (
-        w.ledger.claim.as_ref().expect("a claim").epoch,
-        [(Resource::ElasticIp(own_allocation()), name("b"))].into(),
-    );
-    let assign =
-        Command::Assign { epoch, version: 0, at: WallMs(0), layout: None, elastic_ips, reasons: [].into() };
-    w.apply(Term(1), &assign);
+    assign_to(&mut w, "b");
     b_reports(&mut w, report);
     b_answers(&mut w, true);
     w.lead(2);
     w.run(secs(1));
     w
+}
+
+/// Applies an assignment of the Elastic IP under the newest claim.
+fn assign_to(w: &mut World, who: &str) {
+    let (term, epoch, version) = (w.claim().term, w.claim().epoch, w.ledger.assignment.version);
+    let elastic_ips = [(Resource::ElasticIp(own_allocation()), name(who))].into();
+    w.apply(
+        term,
+        &Command::Assign { epoch, version, at: WallMs(0), layout: None, elastic_ips, reasons: [].into() },
+    );
 }
 
 fn b_reports(w: &mut World, change: impl Fn(&mut Peer)) {
@@ -286,6 +290,107 @@ fn a_cancelled_move_repeats_the_association_only_after_another_move() {
         assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own_allocation())), Some(&name("b")));
         assert_eq!(w.associations(), usize::from(follows_move));
     }
+}
+
+/// Returns this member before its election. The owner is c, which has `health`. It has assigned the Elastic IP to
+/// `servers` in turn, and no read has confirmed that. The reads show the address on b.
+fn assigned_by_c(servers: &[&str], health: &Health) -> World {
+    let mut w = World::with(|setup| {
+        (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
+    });
+    w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+    w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
+    w.claimed_long_ago_by("c", 1);
+    w.now = w.now + secs(60);
+    w.apply(Term(1), &Command::AllUpgraded);
+    servers.iter().for_each(|who| assign_to(&mut w, who));
+    b_reports(&mut w, |peer| peer.quarantined = true);
+    w.peer("c", |peer| (peer.eni, peer.health) = (Some(eni("eni-c")), health.clone()));
+    w
+}
+
+#[test]
+fn a_new_owner_distrusts_only_a_return_from_a_failed_member() {
+    let down = Health::Unhealthy("down".into());
+    for (servers, health, associations) in [
+        (&["b", "c"][..], &down, 1),
+        (&["b", "c", "b"], &down, 1),
+        (&["b", "c", "b"], &Health::Healthy, 0),
+        (&["b"], &down, 0),
+    ] {
+        let mut w = assigned_by_c(servers, health);
+        w.lead(2);
+        w.acknowledge();
+        w.apply_next();
+        assign_to(&mut w, "b");
+        w.run(secs(2));
+        assert_eq!(w.associations(), associations, "{servers:?}, and c is {health:?}");
+    }
+}
+
+#[test]
+fn an_inherited_move_stays_where_the_choice_would_leave_it() {
+    let down = Health::Unhealthy("down".into());
+    let cases: [(&str, &dyn Fn(&mut World)); 2] = [
+        ("a pause", &|w| _ = w.apply(Term(1), &Command::Pause { at: WallMs(0) })),
+        ("all fail", &|w| {
+            b_reports(w, |peer| peer.health = Health::Unhealthy("down".into()));
+            w.unhealthy();
+        }),
+    ];
+    for (case, begin) in cases {
+        let mut w = assigned_by_c(&["b", "c", "b"], &down);
+        begin(&mut w);
+        w.lead(2);
+        w.run(secs(5));
+        assert_eq!(w.associations(), 0, "{case}");
+    }
+}
+
+#[test]
+fn an_accepted_association_replaces_an_inherited_move() {
+    let mut w = assigned_by_c(&["b", "c", "b"], &Health::Healthy);
+    w.associate(own_allocation(), "eni-c", Ipv4Addr::new(10, 0, 3, 11));
+    w.lead(2);
+    w.run(secs(2));
+    assert_eq!(w.associations(), 1);
+    w.peer("c", |peer| peer.health = Health::Unhealthy("down".into()));
+    w.run(secs(3));
+    assert_eq!(w.associations(), 1);
+}
+
+#[test]
+fn a_silent_member_keeps_an_inherited_elastic_ip_briefly() {
+    let mut w = assigned_by_c(&["b", "c", "b"], &Health::Healthy);
+    w.peer("c", |peer| peer.reachable = false);
+    w.lead(2);
+    w.run(ms(1_900));
+    assert_eq!(w.associations(), 0);
+    w.run(secs(3));
+    assert_eq!(w.associations(), 1);
+}
+
+#[test]
+fn an_inherited_move_is_forgotten_after_the_read_lag() {
+    let mut w = assigned_by_c(&["b", "c", "b"], &Health::Healthy);
+    w.lead(2);
+    w.run(secs(16));
+    w.peer("c", |peer| peer.health = Health::Unhealthy("down".into()));
+    w.run(secs(3));
+    assert_eq!(w.associations(), 0);
+}
+
+/// The owner knows that no call has left for the move to c.
+#[test]
+fn an_owner_trusts_the_reads_after_its_own_cancelled_move() {
+    let mut w = assigned_by_c(&["b"], &Health::Unhealthy("down".into()));
+    let resources = vec![Resource::ElasticIp(own_allocation())];
+    w.apply(Term(1), &Command::Confirm { version: w.ledger.assignment.version, resources });
+    w.lead(2);
+    w.run(secs(1));
+    ["c", "b"].into_iter().for_each(|who| assign_to(&mut w, who));
+    w.run(secs(2));
+    assert_eq!(w.associations(), 0);
 }
 
 #[test]

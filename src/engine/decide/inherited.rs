@@ -1,0 +1,56 @@
+//! The reassignments that a new owner takes over unconfirmed, and that its reads may not show yet (FAULTS 42).
+//!
+//! Say that the previous owner has moved a route from b to c, c fails, and the route is assigned to b again. A lagging
+//! read shows it on b, as if no swap were needed, while its clients get nothing from c.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::timing::READ_LAG;
+use crate::ledger::Assignment;
+use vipd_model::{Name, Resource, Time};
+
+#[derive(Debug)]
+pub(super) struct InheritedMoves {
+    claimed: Time,
+    moves: BTreeMap<Resource, Move>,
+}
+
+#[derive(Debug)]
+struct Move {
+    /// The members that have served the resource since it was last confirmed.
+    from: BTreeSet<Name>,
+    to: Name,
+}
+
+impl InheritedMoves {
+    pub(super) fn at_claim(now: Time, assignment: &Assignment) -> Self {
+        let inherit = |(resource, from): (&Resource, &BTreeSet<Name>)| {
+            Some((
+                resource.clone(),
+                Move { from: from.clone(), to: assignment.servers.get(resource)?.clone() },
+            ))
+        };
+        Self { claimed: now, moves: assignment.unconfirmed.iter().filter_map(inherit).collect() }
+    }
+
+    /// Returns the resources that are assigned to a former server again, and that should leave every other member that
+    /// might have them. Each resource is returned only once. `should_leave` gets the resource, that other member, and
+    /// the assigned server.
+    pub(super) fn take_doubtful(
+        &mut self,
+        now: Time,
+        assignment: &Assignment,
+        should_leave: impl Fn(&Resource, &Name, &Name) -> bool,
+    ) -> BTreeSet<Resource> {
+        if now.since(self.claimed) >= READ_LAG {
+            self.moves.clear();
+        }
+        let is_doubtful = |resource: &Resource, Move { from, to }: &mut Move| {
+            assignment.servers.get(resource).is_some_and(|server| {
+                let mut others = from.iter().chain([&*to]).filter(|name| *name != server);
+                from.contains(server) && others.all(|name| should_leave(resource, name, server))
+            })
+        };
+        self.moves.extract_if(.., is_doubtful).map(|(resource, _)| resource).collect()
+    }
+}

@@ -1,0 +1,150 @@
+//! Stories in which a new owner's reads do not show the previous owner's last move yet (FAULTS 42).
+
+use std::time::Duration;
+
+use vipd_engine::decide::timing::SILENCE_GRACE;
+use vipd_model::Routing;
+use vipd_runtime::simulated::true_now;
+
+use crate::chaos::{Act, OrderKind};
+use crate::conditions::Conditions;
+use crate::disk::Unsaved;
+use crate::ec2::ReadTrouble;
+use crate::elastic::{ELASTIC_IPS, OWNER_HAS_READ};
+use crate::harm::NO_HARM;
+use crate::invariants::associated_once::READ_LAG;
+use crate::judge::SERVED;
+use crate::losses::READ_TAKES;
+use crate::runner::assert_holds_with_effect;
+use crate::seat::TABLES;
+use crate::stories::{BrokenProperty, Storyline, none};
+use crate::world::{Plan, World};
+
+const LAG: Duration = Duration::from_secs(12);
+
+/// For a minute after a change of the owner, the next owner distrusts all of its reads anyway.
+const CLAIM_IS_OLD: Duration = Duration::from_secs(65);
+
+/// The time for an election and a swap, with the slowest timing profile.
+const FAILOVER_TAKES: Duration = Duration::from_secs(2);
+
+const RESTART_TAKES: Duration = Duration::from_secs(4);
+
+/// How the previous owner's term ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TermEnd {
+    HaproxyDies,
+    HostIsLost,
+    Transfer,
+    VipdRestarts,
+    HostPauses,
+}
+
+impl World {
+    /// A short drain moves a member's clients to the owner, and then the owner's term ends. The reads of its successor
+    /// still show the clients where they were before the drain.
+    pub async fn successor_misses_a_move(&mut self, end: TermEnd) -> Result<(), BrokenProperty> {
+        let owner = self.until_home().await?;
+        let [successor, third] = [1, 2].map(|step| (owner + step) % self.seats.len());
+        let order = |what| Act::Order { via: owner, what };
+        self.act(order(OrderKind::Drain(third)));
+        self.run_until(true_now() + CLAIM_IS_OLD).await;
+
+        self.env.ec2.set_read_trouble(ReadTrouble::Stale(LAG));
+        self.act(order(OrderKind::Drain(successor)));
+        self.run_until(true_now() + Duration::from_secs(2)).await;
+        // After the undrain, a zone's table would return at once. Throttling keeps it on the owner.
+        if self.env.setup.elastic_ips == 0 {
+            self.env.ec2.throttle_next(TABLES.len());
+        }
+        self.act(order(OrderKind::Undrain(successor)));
+        self.run_until(true_now() + Duration::from_millis(100)).await;
+        assert_eq!(self.routed_to(), Some(owner), "the owner has all clients");
+
+        let term = self.env.referee.newest_term();
+        self.end_term(end, owner, successor).await?;
+        assert!(self.env.referee.newest_term() > term, "the term has ended");
+        Ok(())
+    }
+
+    async fn end_term(&mut self, end: TermEnd, owner: usize, successor: usize) -> Result<(), BrokenProperty> {
+        match end {
+            TermEnd::HaproxyDies => {
+                self.act(Act::Sick { seat: owner });
+                self.clients_reach(successor, FAILOVER_TAKES + READ_TAKES).await
+            }
+            TermEnd::HostIsLost => {
+                self.act(Act::Crash { seat: owner, unsaved: Unsaved::Lost, profile: None });
+                self.clients_reach(successor, FAILOVER_TAKES + READ_TAKES + SILENCE_GRACE).await
+            }
+            TermEnd::Transfer => {
+                self.act(Act::Transfer { via: owner, to: Some(successor) });
+                self.clients_stay_on(owner, READ_LAG + OWNER_HAS_READ).await
+            }
+            TermEnd::VipdRestarts => {
+                self.act(Act::Terminate { seat: owner });
+                self.clients_stay_on(owner, RESTART_TAKES).await?;
+                self.act(Act::Start { seat: owner });
+                self.clients_stay_on(owner, READ_LAG + OWNER_HAS_READ).await
+            }
+            // A host that has stalled may lose the Elastic IP later, when the reads show where it is.
+            TermEnd::HostPauses => {
+                self.act(Act::PauseHost { seat: owner, lasts: Duration::from_millis(1_500) });
+                self.clients_stay_on(owner, LAG / 2).await
+            }
+        }
+    }
+
+    async fn clients_reach(&mut self, seat: usize, within: Duration) -> Result<(), BrokenProperty> {
+        self.run_until(true_now() + within).await;
+        if self.routed_to() != Some(seat) {
+            return Err((SERVED, format!("after {within:?} EC2 has {:?}", self.env.ec2.routes())));
+        }
+        self.until_served().await
+    }
+
+    async fn clients_stay_on(&mut self, seat: usize, span: Duration) -> Result<(), BrokenProperty> {
+        let changes = self.env.ec2.changes();
+        self.run_until(true_now() + span).await;
+        if self.env.ec2.changes() != changes {
+            return Err((NO_HARM, format!("a served Elastic IP has left {seat}")));
+        }
+        Ok(())
+    }
+}
+
+fn assert_story_holds(end: TermEnd, vips: usize, elastic_ips: usize) {
+    let mut conditions = Conditions::none(Plan::default().seats);
+    (conditions.setup.vips, conditions.setup.elastic_ips) = (vips, elastic_ips);
+    conditions.setup.routing = Routing::Zonal;
+    let story = Storyline::SuccessorMissesAMove(end);
+    let plan = Plan { faults: none, story, conditions: Some(conditions), ..Plan::default() };
+    assert_holds_with_effect(8, &plan, |tally| tally.has_happened("read stale for long"));
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn elastic_ips_leave_a_dead_haproxy() {
+    assert_story_holds(TermEnd::HaproxyDies, 0, ELASTIC_IPS.len());
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn elastic_ips_leave_a_lost_host() {
+    assert_story_holds(TermEnd::HostIsLost, 0, ELASTIC_IPS.len());
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn route_tables_leave_a_lost_host() {
+    assert_story_holds(TermEnd::HostIsLost, 1, 0);
+}
+
+/// An association just in case would reset their connections.
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn elastic_ips_stay_on_a_working_haproxy() {
+    for end in [TermEnd::Transfer, TermEnd::VipdRestarts, TermEnd::HostPauses] {
+        assert_story_holds(end, 0, ELASTIC_IPS.len());
+    }
+}

@@ -20,13 +20,6 @@ use crate::world::World;
 
 pub mod findings;
 
-/// CHOICE-RULES.md: the owner is slower to declare a member lost while its links to the other members lose packets or
-/// are broken, and for a while afterwards.
-const LINKS_DISTRUSTED_FOR: Duration = Duration::from_secs(10);
-const VERDICT_TAKES: Duration = Duration::from_millis(2_500);
-
-const LOST_AFTER_BAD_LINKS: &str = "follower lost after bad links";
-
 /// A member's position when the troubles begin: the owner is 0, and a witness is last.
 pub type Place = usize;
 
@@ -217,12 +210,7 @@ impl World {
         }
         let scenario =
             &Scenario { last_fault: self.survivable_fault(victim, scenario.last_fault), ..scenario.clone() };
-        let waits_for_verdict = [LastFault::Power, LastFault::Stall].contains(&scenario.last_fault)
-            && victim != owner
-            && self.distrusts_every_observer(owner, victim);
-        if waits_for_verdict {
-            self.env.referee.count(LOST_AFTER_BAD_LINKS);
-        }
+        let aftermath = self.aftermath(owner, victim, scenario.last_fault);
         let ages = self.env.referee.route_ages();
         self.inject_last_fault(scenario.last_fault, victim);
         let (began, faults) = (true_now(), scenario.faults(members));
@@ -241,10 +229,7 @@ impl World {
             self.comparison = None;
         }
         self.until_packets_follow().await;
-        let delay = |route: &RouteKey| {
-            scenario.allowed_delay(route, ages.get(route).copied())
-                + VERDICT_TAKES * u32::from(waits_for_verdict)
-        };
+        let delay = |route: &RouteKey| scenario.allowed_delay(route, ages.get(route).copied()) + aftermath;
         self.end_metering(&faults, scenario.last_fault, delay)?;
         let is_compared = self.comparison.is_some();
         self.end_comparison(|_| scenario.moves_max())?;
@@ -253,15 +238,6 @@ impl World {
         }
         self.heal();
         self.until_recovered("after healing route = owner = address").await
-    }
-
-    /// Returns true if the owner may distrust its link to every member that it could ask about `silent`.
-    fn distrusts_every_observer(&self, owner: usize, silent: usize) -> bool {
-        let mut observers = (0..self.env.founders).filter(|seat| ![owner, silent].contains(seat));
-        observers.all(|observer| {
-            let disturbed = self.env.wires.last_disturbed(owner, observer);
-            disturbed.is_some_and(|at| true_now() < at + LINKS_DISTRUSTED_FOR)
-        })
     }
 
     /// Waits until nothing is left of the earlier faults, and the preferred member owns the VIP. Returns the owner.

@@ -32,6 +32,13 @@ pub const READ_TAKES: Duration = Duration::from_millis(1_100);
 /// CHOICE.md: an Elastic IP waits three seconds on a member whose vipd has never seen HAProxy.
 pub const ABSENCE_TAKES: Duration = Duration::from_secs(3);
 
+/// CHOICE-RULES.md: the owner is slower to declare a member lost while its links to the other members lose packets or
+/// are broken, and for a while afterwards.
+const LINKS_DISTRUSTED_FOR: Duration = Duration::from_secs(10);
+const VERDICT_TAKES: Duration = Duration::from_millis(2_500);
+
+pub const LOST_AFTER_BAD_LINKS: &str = "follower lost after bad links";
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the clients of the worst route have lost.
@@ -114,6 +121,31 @@ impl World {
         entry.is_some_and(|entry| self.seats[entry].has_power)
             && !route.is_elastic()
             && !self.env.relay_limit.is_zero()
+    }
+
+    /// How much longer than usual the manual lets clients wait because of earlier faults, if `last_fault` hits `victim`
+    /// now.
+    pub fn aftermath(&self, owner: usize, victim: usize, last_fault: LastFault) -> Duration {
+        let waits_for_verdict = [LastFault::Power, LastFault::Stall].contains(&last_fault)
+            && victim != owner
+            && self.distrusts_every_observer(owner, victim);
+        if waits_for_verdict {
+            self.env.referee.count(LOST_AFTER_BAD_LINKS);
+        }
+        // GLOSSARY.md: a member neither votes nor leads during its quarantine, which is shorter than two leases.
+        let others = self.seats.iter().filter(|seat| seat.index != victim);
+        let last_start = others.filter_map(|seat| Some(seat.process.as_ref()?.started)).max();
+        let quarantine_ends = last_start.unwrap_or_default() + 2 * self.timing().0;
+        VERDICT_TAKES * u32::from(waits_for_verdict) + quarantine_ends.saturating_sub(true_now())
+    }
+
+    /// Returns true if the owner may distrust its link to every member that it could ask about `silent`.
+    fn distrusts_every_observer(&self, owner: usize, silent: usize) -> bool {
+        let mut observers = (0..self.env.founders).filter(|seat| ![owner, silent].contains(seat));
+        observers.all(|observer| {
+            let disturbed = self.env.wires.last_disturbed(owner, observer);
+            disturbed.is_some_and(|at| true_now() < at + LINKS_DISTRUSTED_FOR)
+        })
     }
 
     /// Ends the metering, and keeps its result for the report. Fails if a single fault has cost more than the manual

@@ -348,6 +348,7 @@ impl World {
         self.until_packets_follow().await;
         let owner = self.until_owned().await?;
         let (victim, began) = (self.victim(owner), true_now());
+        let aftermath = self.aftermath(owner, victim, self.conditions.last);
         self.begin_metering();
         self.inject_last_fault(self.conditions.last, victim);
         self.until_served_within(budget::SERVED_WITHIN).await?;
@@ -358,7 +359,8 @@ impl World {
         }
         self.comes_to_rest(SHORT_REST, budget::SERVED_WITHIN).await?;
         let reads_are_slow = self.conditions.troubles.contains(&Trouble::ManyPages);
-        let delay = |route: &RouteKey| READ_TAKES * u32::from(reads_are_slow && route.is_elastic());
+        let delay =
+            |route: &RouteKey| READ_TAKES * u32::from(reads_are_slow && route.is_elastic()) + aftermath;
         self.end_metering(&faults, self.conditions.last, delay)
     }
 

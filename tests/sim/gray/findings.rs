@@ -6,13 +6,14 @@ use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
-use super::{Gray, LOST_AFTER_BAD_LINKS, ONE_LINK, Scenario};
+use super::{Gray, ONE_LINK, Scenario};
 use crate::budget;
 use crate::chaos::{self, Act, OrderKind};
 use crate::conditions::{Conditions, LastFault};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
 use crate::judge::{AT_REST, SERVED, SERVED_WITHIN};
+use crate::losses::LOST_AFTER_BAD_LINKS;
 use crate::moves::LONG_LIMIT;
 use crate::runner::{assert_all_seeds_hold, assert_holds, assert_holds_with_effect};
 use crate::seat::{Profile, TABLES, seat_behind};

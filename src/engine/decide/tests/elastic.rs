@@ -329,21 +329,19 @@ fn a_new_owner_distrusts_only_a_return_from_a_failed_member() {
 }
 
 #[test]
-fn an_inherited_move_stays_where_the_choice_would_leave_it() {
+fn an_inherited_move_stays_in_a_pause_or_if_all_fail() {
     let down = Health::Unhealthy("down".into());
-    let cases: [(&str, &dyn Fn(&mut World)); 2] = [
-        ("a pause", &|w| _ = w.apply(Term(1), &Command::Pause { at: WallMs(0) })),
-        ("all fail", &|w| {
-            b_reports(w, |peer| peer.health = Health::Unhealthy("down".into()));
-            w.unhealthy();
-        }),
-    ];
-    for (case, begin) in cases {
+    for is_paused in [true, false] {
         let mut w = assigned_by_c(&["b", "c", "b"], &down);
-        begin(&mut w);
+        if is_paused {
+            w.apply(Term(1), &Command::Pause { at: WallMs(0) });
+        } else {
+            b_reports(&mut w, |peer| peer.health = down.clone());
+            w.unhealthy();
+        }
         w.lead(2);
         w.run(secs(5));
-        assert_eq!(w.associations(), 0, "{case}");
+        assert_eq!(w.associations(), 0, "paused: {is_paused}");
     }
 }
 

@@ -25,7 +25,7 @@ CARGO_FUZZ_VERSION=0.13.2
 MDBOOK_VERSION=0.5.2
 # The previous release and its commit. No older version works in a group with this one.
 declare -gA RELEASED=(
-    [0.7]=6aadd0085de7ab919aa277af4badf951094ed365
+    [0.8]=bfbef2f61324390c60e210ae1711a255cac03911
 )
 
 # True if what the package is needed for exists, however it was installed.

@@ -59,7 +59,7 @@ pub fn declared(declared: &Declared) -> proto::Declared {
             Part::Vip(vip) => ("vip", vip.to_string()),
             Part::ElasticIps => ("elastic-ips", String::new()),
         };
-        // Version 0.7 would ignore a word that it does not know, and send clients to the empty backend.
+        // The reports and the JSON output have no word for an empty backend. `has_servers` tells it from a missing one.
         let state = if entry.state == EMPTY { MISSING } else { entry.state };
         proto::DeclaredPart {
             kind: kind.to_owned(),
@@ -116,9 +116,7 @@ pub fn read_declared(member: &proto::Member) -> Declared {
             ..DeclaredPart::new(Part::Port(port), state)
         })
     });
-    let mut declared: Declared = list.parts.iter().filter_map(read).chain(more_ports).collect();
-    declared.is_older = list.revision < DECLARED_REVISION;
-    declared
+    list.parts.iter().filter_map(read).chain(more_ports).collect()
 }
 
 /// Reads how many frontends and backends are down, from a report of either version.
@@ -164,7 +162,7 @@ mod tests {
             (1..=1000).map(port).chain([DeclaredPart { has_servers: Some(false), ..backend }]).collect();
         let report = proto::Member { declared: Some(declared(&list)), ..proto::Member::default() };
         assert_eq!(read_declared(&report), list);
-        assert_eq!(declared(&list).parts.last().unwrap().state, "missing", "version 0.7 knows that word");
+        assert_eq!(declared(&list).parts.last().unwrap().state, "missing");
         assert!(report.encoded_len() < 6000, "{}", report.encoded_len());
     }
 }

@@ -177,8 +177,6 @@ impl fmt::Display for DeclaredPart {
 pub struct Declared {
     /// Sorted by part.
     parts: Arc<[DeclaredPart]>,
-    /// True for a member of version 0.7, which may expect a port that has always been host-only.
-    pub is_older: bool,
 }
 
 impl Declared {
@@ -238,6 +236,6 @@ impl FromIterator<DeclaredPart> for Declared {
         let mut parts = Vec::from_iter(parts);
         parts.sort_by(|one, other| one.part.cmp(&other.part));
         parts.dedup_by(|later, first| later.part == first.part);
-        Self { parts: parts.into(), is_older: false }
+        Self { parts: parts.into() }
     }
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-const RELEASES: [(&str, &[u8]); 7] = [
+const RELEASES: [(&str, &[u8]); 8] = [
     ("0.1", include_bytes!("released/0.1.binpb")),
     ("0.2", include_bytes!("released/0.2.binpb")),
     ("0.3", include_bytes!("released/0.3.binpb")),
@@ -21,6 +21,7 @@ const RELEASES: [(&str, &[u8]); 7] = [
     ("0.5", include_bytes!("released/0.5.binpb")),
     ("0.6", include_bytes!("released/0.6.binpb")),
     ("0.7", include_bytes!("released/0.7.binpb")),
+    ("0.8", include_bytes!("released/0.8.binpb")),
 ];
 
 /// Returns one line for each method, message, field and enum value.

@@ -23,7 +23,7 @@ impl Engine {
                 Part::Backend(name) => backends.and_then(|all| all.has_servers.get(name)).copied(),
                 Part::Port(_) | Part::Vip(_) | Part::ElasticIps => None,
             };
-            let is_expected = self.declared.expects(&part) || self.is_told_to_expect(&part, seen);
+            let is_expected = self.declared.expects(&part) || self.is_told_to_expect(&part);
             let mut entry = self
                 .with_state(DeclaredPart { part, state: PartState::Unknown, is_expected, has_servers }, seen);
             entry.is_expected = is_expected || self.works_everywhere(&entry);
@@ -86,14 +86,8 @@ impl Engine {
         self.other_servers().flatten().any(|peer| peer.declared.state(port) == PartState::Served)
     }
 
-    fn is_told_to_expect(&self, part: &Part, seen: Option<PartState>) -> bool {
-        let is_for_clients = || {
-            !matches!(part, Part::Port(_))
-                || seen == Some(PartState::Served)
-                || self.is_offered_elsewhere(part)
-        };
-        let mut lists = self.peers.values().filter(|peer| peer.reachable).map(|peer| &peer.declared);
-        lists.any(|list| list.expects(part) && (!list.is_older || is_for_clients()))
+    fn is_told_to_expect(&self, part: &Part) -> bool {
+        self.peers.values().any(|peer| peer.reachable && peer.declared.expects(part))
     }
 
     /// Clients have never had a port that is only on the hosts' own addresses.

@@ -23,11 +23,6 @@ pub(super) fn expected(state: PartState) -> Declared {
     [DeclaredPart { is_expected: true, ..DeclaredPart::new(SHOP, state) }].into_iter().collect()
 }
 
-fn of_version_0_7(mut declared: Declared) -> Declared {
-    declared.is_older = true;
-    declared
-}
-
 impl World {
     /// Declares the port, and lets the local sockets show it in `state`.
     pub(super) fn declares(&mut self, state: PartState) {
@@ -107,17 +102,15 @@ fn a_part_is_not_expected_before_every_member_has_it() {
 
 #[test]
 fn a_new_host_learns_what_is_expected() {
-    for theirs in [expected(Served), of_version_0_7(expected(Served))] {
-        let mut w = World::steady();
-        w.lists("b", theirs.clone());
-        w.lists("c", theirs);
-        for (state, words) in [(Unknown, "has not seen port 8080"), (UNBOUND, "lacks port 8080")] {
-            w.declares(state);
-            assert!(w.gate().contains(words), "{}", w.gate());
-        }
-        w.declares(Served);
-        assert_eq!(w.gate(), "");
+    let mut w = World::steady();
+    w.lists("b", expected(Served));
+    w.lists("c", expected(Served));
+    for (state, words) in [(Unknown, "has not seen port 8080"), (UNBOUND, "lacks port 8080")] {
+        w.declares(state);
+        assert!(w.gate().contains(words), "{}", w.gate());
     }
+    w.declares(Served);
+    assert_eq!(w.gate(), "");
 }
 
 #[test]
@@ -139,17 +132,6 @@ fn a_port_that_was_served_is_lost_on_the_hosts_own_address() {
         w.declares(if state == Served { Served } else { HostOnly });
     }
     assert!(w.gate().contains("lacks port 8080 (bound only to the host's own address)"), "{}", w.gate());
-}
-
-#[test]
-fn an_older_member_cannot_make_a_host_only_port_expected() {
-    let mut w = World::steady();
-    w.lists("b", of_version_0_7(expected(HostOnly)));
-    w.lists("c", of_version_0_7(expected(Unknown)));
-    for state in [Unknown, HostOnly] {
-        w.declares(state);
-        assert_eq!(w.gate(), "");
-    }
 }
 
 #[test]

@@ -152,6 +152,8 @@ mutants! {
     NextTarget,
     /// Every read that contradicts an accepted association is taken for lag.
     LateAssociation,
+    /// Each silence of a host gets the whole grace, so a flapping link keeps its Elastic IP.
+    SharedGrace,
 }
 
 /// Whether this guard is removed.

@@ -10,6 +10,7 @@ use crate::chaos;
 use crate::conditions::Conditions;
 use crate::elastic;
 use crate::forwarding::{self, Fault};
+use crate::grace;
 use crate::gray::findings;
 use crate::harm::NO_HARM;
 use crate::invariants::associated_once::ASSOCIATED_ONCE;
@@ -143,7 +144,8 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::Spare
         | Mutant::ServeAfterZonal
         | Mutant::AssociateAgain
-        | Mutant::DisplaceForeignIp => unreachable!("{mutant:?} has a plan in `routing_case`"),
+        | Mutant::DisplaceForeignIp
+        | Mutant::SharedGrace => unreachable!("{mutant:?} has a plan in `routing_case`"),
         Mutant::KeepElasticIp | Mutant::MissedMove | Mutant::NextTarget | Mutant::LateAssociation => {
             unreachable!("{mutant:?} has a plan in `harm_case`")
         }
@@ -179,7 +181,7 @@ fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     })
 }
 
-/// The guards of zonal routing and of Elastic IPs are caught by the stories of `zonal.rs` and `elastic.rs`.
+/// The guards of zonal routing and of Elastic IPs are caught by the stories of those features.
 fn routing_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     Some(match mutant {
         Mutant::SwapRightRoutes => (zonal::plan(Story::LeaderChanges), &[zonal::UNTOUCHED]),
@@ -187,6 +189,7 @@ fn routing_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::ServeAfterZonal => (zonal::plan(Story::RoutingChanges), &[zonal::SEAMLESS]),
         Mutant::AssociateAgain => (elastic::plan(Storyline::AssociationsLag), &[ASSOCIATED_ONCE]),
         Mutant::DisplaceForeignIp => (elastic::plan(Storyline::ForeignIp), &[FREE_ADDRESS]),
+        Mutant::SharedGrace => (grace::plan(Storyline::LinkFlaps, Routing::Zonal), &[SERVED]),
         _ => return None,
     })
 }

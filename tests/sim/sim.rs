@@ -15,6 +15,7 @@ mod ec2;
 mod elastic;
 mod faults;
 mod forwarding;
+mod grace;
 mod gray;
 mod haproxy;
 mod harm;

@@ -61,6 +61,9 @@ pub enum Storyline {
     Routine(crate::routine::Cell),
     /// The owner changes while reads lag (`stale_reads.rs`).
     SuccessorMissesAMove(crate::stale_reads::TermEnd),
+    /// These two are in `grace.rs`.
+    LinkFlaps,
+    HostKeepsPausing,
     /// These six are in `elastic.rs`.
     FailbackSpreads,
     MovedByHand,
@@ -221,6 +224,8 @@ impl World {
             Storyline::Needless(story) => self.needless(story).await.map(|()| None),
             Storyline::Routine(cell) => self.routine(cell).await.map(|()| None),
             Storyline::SuccessorMissesAMove(end) => self.successor_misses_a_move(end).await.map(|()| None),
+            Storyline::LinkFlaps => self.link_flaps().await.map(|()| None),
+            Storyline::HostKeepsPausing => self.host_keeps_pausing().await.map(|()| None),
             Storyline::AssociationsLag => self.associations_lag().await.map(|()| None),
             Storyline::OwnerCannotRead => self.owner_cannot_read().await.map(|()| None),
             Storyline::ElectionDuringJoin => self.election_during_join().await.map(|()| None),

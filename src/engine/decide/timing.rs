@@ -203,6 +203,9 @@ const _: () = {
 /// may only have paused, as in a live migration, and neither step can be undone. Routes do not wait.
 pub const SILENCE_GRACE: Duration = Duration::from_secs(2);
 
+/// For this long after a host's silence, the part of [`SILENCE_GRACE`] that it has used is not available to the next one.
+pub(super) const GRACE_MEMORY: Duration = Duration::from_secs(60);
+
 /// How long a member keeps an Elastic IP if its vipd is silent but its HAProxy still answers. There is a limit
 /// because no health check runs meanwhile. The limit is long enough for a restart that takes 30 s.
 pub(super) const UNATTENDED_LIMIT: Duration = Duration::from_secs(35);

@@ -261,16 +261,60 @@ fn a_paused_host_keeps_its_elastic_ip() {
     assert_eq!(w.associations(), 0);
 }
 
+/// Lets b's host stall for `time`, and then run for `pause`.
+fn b_stalls_for(w: &mut World, time: Duration, pause: Duration) {
+    b_stalls(w);
+    w.run(time);
+    b_reports(w, |peer| peer.quarantined = true);
+    b_answers(w, true);
+    w.run(pause);
+}
+
 #[test]
 fn the_third_stall_in_a_row_gets_no_grace() {
     let mut w = served_by_b(|peer| peer.quarantined = true);
     for associations in [0, 0, 1] {
-        b_stalls(&mut w);
-        w.run(ms(1_500));
+        b_stalls_for(&mut w, ms(400), ms(300));
         assert_eq!(w.associations(), associations);
-        b_reports(&mut w, |peer| peer.quarantined = true);
-        w.run(ms(300));
     }
+}
+
+#[test]
+fn silences_within_a_minute_share_the_grace() {
+    for (pause, associations) in [(secs(50), 1), (secs(61), 0)] {
+        let mut w = served_by_b(|peer| peer.quarantined = true);
+        b_stalls_for(&mut w, ms(1_500), pause);
+        assert_eq!(w.associations(), 0);
+        b_stalls_for(&mut w, ms(1_500), secs(1));
+        assert_eq!(w.associations(), associations, "after {pause:?}");
+    }
+}
+
+#[test]
+fn an_absence_of_vipd_leaves_the_grace_whole() {
+    for has_exited in [true, false] {
+        let mut w = served_by_b(|peer| peer.quarantined = true);
+        b_reports(&mut w, |peer| (peer.reachable, peer.has_exited) = (false, has_exited));
+        w.run(secs(5));
+        b_reports(&mut w, |peer| peer.quarantined = true);
+        w.run(secs(2));
+        b_stalls_for(&mut w, ms(1_500), secs(1));
+        assert_eq!(w.associations(), 0, "exited: {has_exited}");
+    }
+}
+
+#[test]
+fn a_follower_remembers_a_silence_that_the_leader_has_seen() {
+    let mut w = assigned_by_c(&["b"], &Health::Healthy);
+    w.follow(1, Some(C));
+    b_answers(&mut w, false);
+    let missed = Contact { is_missed: true, ..Contact::default() };
+    w.now = w.now + ms(10);
+    w.peer("c", |peer| peer.contacts = [(name("b"), missed)].into());
+    w.run(ms(1_500));
+    w.peer("c", |_| {});
+    let grace = w.engine.standings.get(&name("b")).unwrap().grace;
+    assert_eq!(grace.left(w.now), ms(500));
 }
 
 /// No call has left for this move. But a read that follows another move closely may be out of date.

@@ -166,7 +166,5 @@ fn impact(states: &Members<'_>, target: &Target<'_>) -> Impact {
 }
 
 pub(super) fn seems_to_answer(states: &Members<'_>, member: &proto::Member) -> bool {
-    states
-        .named(&member.name)
-        .is_some_and(|state| states.answers_probes(state.name()) && !states.has_silent_haproxy(state.name()))
+    states.named(&member.name).is_some_and(|state| states.seems_to_answer(state.name()))
 }

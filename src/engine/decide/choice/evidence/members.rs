@@ -243,6 +243,11 @@ impl<'a> MemberState<'a> {
     pub fn has_exited(&self) -> bool {
         self.last_report().is_some_and(Peer::is_gone)
     }
+
+    /// Returns true if a pause of the whole machine could explain the member's silence.
+    pub fn may_be_paused(&self) -> bool {
+        !self.has_exited() && !self.refuses_probes
+    }
 }
 
 /// All members of the group, including learners and witnesses.
@@ -311,6 +316,11 @@ impl<'a> Members<'a> {
     pub fn has_silent_haproxy(&self, name: &Name) -> bool {
         self.contacts_with(name).filter_map(|contact| contact.haproxy_answers).max() == Some(false)
             && !self.get(name).is_some_and(MemberState::has_exited)
+    }
+
+    /// Returns true if the probes reach `name`, and its HAProxy does not seem to stall.
+    pub fn seems_to_answer(&self, name: &Name) -> bool {
+        self.answers_probes(name) && !self.has_silent_haproxy(name)
     }
 
     /// Returns the other members that are sending reports, are healthy, and are eligible to own the VIP.

@@ -8,11 +8,13 @@
 //! | What would clients lose there, compared with another member? | [`drawbacks`] |
 //! | What have clients lost by a move, and where did they have it? | [`losses`] |
 //! | Is it lost, and since when has it served? | [`standing`], with [`poor_links`] |
+//! | How long may its host be silent before it loses an Elastic IP? | [`grace`] |
 //! | Do clients reach the local member? | [`reachability`] |
 //! | Has it failed lately, and how long does it wait? | [`strikes`] |
 //! | What does `status` say about its clients? | [`verdict`] |
 
 pub(crate) mod drawbacks;
+mod grace;
 pub(crate) mod losses;
 pub(crate) mod members;
 mod poor_links;

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::drawbacks::{Drawback, Drawbacks};
+use super::grace::{Grace, Signs};
 use super::members::{Departure, MemberState};
 use super::poor_links::PoorLinks;
 use super::service::Service;
@@ -90,6 +91,7 @@ pub(crate) struct StandingRecord {
     pub lost_since: Option<Time>,
     /// When the member came back from its last two losses, the earlier one first.
     back_at: [Option<Time>; 2],
+    pub grace: Grace,
     /// When its vipd and its HAProxy were last silent together.
     stalled_at: Option<Time>,
     /// Set if the member is drained or stopping, whatever its health.
@@ -111,6 +113,7 @@ impl StandingRecord {
         failing: None,
         lost_since: None,
         back_at: [None; 2],
+        grace: Grace::UNUSED,
         stalled_at: None,
         departure: None,
         serving_since: None,
@@ -257,6 +260,7 @@ impl Facts<'_> {
         if record.lost_since.is_some() && self.members.has_silent_haproxy(member.name()) {
             record.stalled_at = Some(self.now);
         }
+        record.grace.follow(self.now, self.signs_of(&record, member));
         let standing = match presence {
             Presence::Present => self.reported_standing(&record, member),
             Presence::InDoubt | Presence::Heard(true) => Standing::InDoubt,
@@ -281,6 +285,24 @@ impl Facts<'_> {
             (record.standing, record.since) = (standing, self.now);
         }
         record
+    }
+
+    /// A follower would notice a silence only after seconds, so it goes by the leader's report. The follower may be the
+    /// owner during the next silence.
+    fn signs_of(&self, record: &StandingRecord, member: &MemberState<'_>) -> Signs {
+        let (members, name) = (&self.members, member.name());
+        let other_leader = self.raft.leader_name().filter(|leader| *leader != self.me());
+        let is_missed_by_leader = || {
+            other_leader.is_some_and(|leader| members.contact(leader, name).is_missed)
+                && !members.is_still_heard(name)
+        };
+        if member.is_me || (record.lost_since.is_none() && !is_missed_by_leader()) {
+            Signs::VipdIsHeard
+        } else if member.may_be_paused() && !members.seems_to_answer(name) {
+            Signs::None
+        } else {
+            Signs::HostRuns
+        }
     }
 
     /// Returns true if the clients of `silent` are best off where they are: its vipd does not respond but its HAProxy

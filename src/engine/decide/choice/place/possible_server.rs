@@ -8,7 +8,7 @@ use crate::decide::choice::evidence::drawbacks::{Drawback, Drawbacks};
 use crate::decide::choice::evidence::members::{Departure, MemberState};
 use crate::decide::choice::evidence::service::Service;
 use crate::decide::choice::evidence::standing::{Standing, StandingRecord, Standings};
-use crate::decide::timing::{ELASTIC_IP_PATIENCE, SILENCE_GRACE, UNATTENDED_LIMIT};
+use crate::decide::timing::{ELASTIC_IP_PATIENCE, UNATTENDED_LIMIT};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, NoticeUrgency};
 
@@ -114,21 +114,18 @@ impl Facts<'_> {
 
     /// Rule 4 of CHOICE-RULES.md: returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them
     /// while it is probably still serving their clients. The only immediate evidence of an outage is a failed health
-    /// check or a refused connection. Silence counts only after [`SILENCE_GRACE`].
+    /// check or a refused connection. Silence counts only after the host's grace (`evidence/grace.rs`).
     pub(crate) fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
         let Some(member) = self.members.get(name) else { return false };
         if self.is_known_to_fail(member) || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
             return false;
         }
         let answers = self.members.answers_probes(name);
-        // A host that swaps would otherwise get a new grace for each stall.
-        let may_be_paused =
-            !member.has_exited() && !member.refuses_probes && !record.keeps_falling_silent(self.now);
+        // A host that swaps stalls too often to be taken for a paused one, however short each stall is.
+        let has_grace = member.may_be_paused() && !record.keeps_falling_silent(self.now);
         match record.lost_since {
-            Some(since) if may_be_paused && self.now.since(since) < SILENCE_GRACE => true,
-            Some(since) => {
-                answers && !self.members.has_silent_haproxy(name) && self.now.since(since) < UNATTENDED_LIMIT
-            }
+            Some(since) if has_grace && self.now.since(since) < record.grace.left(self.now) => true,
+            Some(since) => self.members.seems_to_answer(name) && self.now.since(since) < UNATTENDED_LIMIT,
             None if member.is_stopping() => answers,
             None => {
                 let is_known_to_serve = answers && member.knows_private_ips && member.is_reporting();

@@ -1,0 +1,92 @@
+//! Tracks how much of [`SILENCE_GRACE`] a host has left.
+//!
+//! The grace is meant for a rare pause of the machine. If each silence got all of it, a host behind a flapping link would
+//! keep its Elastic IPs for ever. So a silence shares the grace with the two before it.
+
+use std::time::Duration;
+
+use crate::decide::timing::{GRACE_MEMORY, SILENCE_GRACE};
+use vipd_model::Time;
+use vipd_model::mutant::{self, Mutant};
+
+/// What the other members notice of a host.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Signs {
+    VipdIsHeard,
+    /// Only vipd is silent: HAProxy answers, or the host has shown that vipd has exited. That needs no grace.
+    HostRuns,
+    None,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Grace {
+    /// What the present silence has used so far.
+    present: Option<Use>,
+    /// The last two silences that have used any of the grace, the earlier one first.
+    past: [Option<Use>; 2],
+}
+
+/// The time within one silence in which the host has given no sign.
+#[derive(Clone, Copy, Debug)]
+struct Use {
+    from: Time,
+    until: Time,
+}
+
+impl Grace {
+    pub(super) const UNUSED: Self = Self { present: None, past: [None; 2] };
+
+    pub(super) fn follow(&mut self, now: Time, signs: Signs) {
+        match signs {
+            Signs::None => {
+                self.present =
+                    Some(Use { from: self.present.map_or(now, |present| present.from), until: now });
+            }
+            Signs::HostRuns => {}
+            Signs::VipdIsHeard => {
+                if let Some(ended) = self.present.take() {
+                    self.past = [self.past[1], Some(ended)];
+                }
+            }
+        }
+    }
+
+    /// How long the present or the next silence may last.
+    pub(crate) fn left(&self, now: Time) -> Duration {
+        let is_recent =
+            |past: &&Use| now.since(past.until) < GRACE_MEMORY && !mutant::on(Mutant::SharedGrace);
+        let used = self.past.iter().flatten().filter(is_recent).map(|past| past.until.since(past.from));
+        SILENCE_GRACE.saturating_sub(used.sum())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each silence is its start and its length in milliseconds.
+    fn left_at(now: u64, signs: Signs, silences: &[(u64, u64)]) -> u128 {
+        let mut grace = Grace::UNUSED;
+        for &(start, length) in silences {
+            grace.follow(Time::from_millis(start), signs);
+            grace.follow(Time::from_millis(start + length), signs);
+            grace.follow(Time::from_millis(start + length), Signs::VipdIsHeard);
+        }
+        grace.left(Time::from_millis(now)).as_millis()
+    }
+
+    #[test]
+    fn the_last_two_silences_count_for_a_minute() {
+        let silences = [(0, 900), (10_000, 500), (20_000, 300)];
+        assert_eq!(
+            [30_000, 70_500, 80_300].map(|now| left_at(now, Signs::None, &silences)),
+            [1200, 1700, 2000]
+        );
+        assert_eq!(left_at(10_000, Signs::None, &[(0, 2_500)]), 0);
+    }
+
+    #[test]
+    fn a_silence_of_vipd_alone_uses_nothing() {
+        assert_eq!(left_at(10_000, Signs::HostRuns, &[(0, 5_000)]), 2000);
+    }
+}

@@ -58,8 +58,24 @@ pub(super) struct Reading {
 pub(super) struct Reader {
     /// `health.required_backends`
     required: BTreeSet<String>,
-    /// Whether each backend was down, and when that was last known.
-    known: BTreeMap<String, (bool, Instant)>,
+    known: BTreeMap<String, KnownState>,
+}
+
+/// The last state that a process has shown for a backend on its own evidence.
+#[derive(Clone, Copy)]
+struct KnownState {
+    is_down: bool,
+    at: Instant,
+    pid: u64,
+}
+
+/// The backends of which a new process knows too little.
+#[derive(Default)]
+struct Pending<'a> {
+    /// A server may still be waiting for its first check.
+    unchecked: BTreeSet<&'a str>,
+    /// Every server is waiting for its address from DNS.
+    unresolved: BTreeSet<&'a str>,
 }
 
 impl Reader {
@@ -98,8 +114,15 @@ impl Reader {
             return None;
         }
         let (load, no_slot) = (load::load(info, &proxies), load::used_up(info, &proxies));
-        let unchecked = if is_new(info) { unchecked(&proxies, servers) } else { BTreeSet::new() };
-        let unknown = self.bridge_first_checks(now, &unchecked, &mut proxies);
+        let pending = if is_new(info) {
+            Pending {
+                unchecked: unchecked(&proxies, servers),
+                unresolved: unresolved(servers.unwrap_or_default()),
+            }
+        } else {
+            Pending::default()
+        };
+        let unknown = self.bridge_first_checks(now, info.number("Pid"), &pending, &mut proxies);
         Some(Reading {
             load,
             no_slot,
@@ -109,28 +132,33 @@ impl Reader {
         })
     }
 
-    /// Gives each `unchecked` backend the state that it had before the reload. A new process shows unchecked servers as up,
-    /// which would make this member look healthier than the others. Removes the backends that have no such state from
-    /// `proxies`, and returns their names.
+    /// Gives each unchecked backend the state that it had in an earlier process than `pid`. A new process shows unchecked
+    /// servers as up, which would make this member look healthier than the others. Removes the backends that have no such state
+    /// from `proxies`, and returns their names.
     fn bridge_first_checks<'a>(
         &mut self,
         now: Instant,
-        unchecked: &BTreeSet<&str>,
+        pid: u64,
+        pending: &Pending<'_>,
         proxies: &mut Vec<Proxy<'a>>,
     ) -> BTreeSet<&'a str> {
         let (mut before, mut unknown) = (std::mem::take(&mut self.known), BTreeSet::new());
         for backend in proxies.iter_mut().filter(|proxy| !proxy.is_frontend) {
-            let state = if unchecked.contains(backend.name) {
-                before.remove(backend.name).filter(|(_, at)| now - *at < FIRST_CHECKS)
+            let earlier =
+                before.remove(backend.name).filter(|known| known.pid != pid && now - known.at < FIRST_CHECKS);
+            let known = if pending.unchecked.contains(backend.name) {
+                match earlier {
+                    Some(earlier) => backend.is_down = earlier.is_down,
+                    None => unknown.extend([backend.name]),
+                }
+                earlier
+            } else if pending.unresolved.contains(backend.name) {
+                // The backend is down now, but that says nothing about the servers that DNS is going to name.
+                earlier
             } else {
-                Some((backend.is_down, now))
+                Some(KnownState { is_down: backend.is_down, at: now, pid })
             };
-            if let Some((is_down, at)) = state {
-                backend.is_down = is_down;
-                self.known.insert(backend.name.to_owned(), (is_down, at));
-            } else {
-                unknown.insert(backend.name);
-            }
+            self.known.extend(known.map(|known| (backend.name.to_owned(), known)));
         }
         proxies.retain(|proxy| proxy.is_frontend || !unknown.contains(proxy.name));
         unknown
@@ -159,6 +187,17 @@ fn unchecked<'a>(proxies: &[Proxy<'a>], servers: Option<&[Server<'a>]>) -> BTree
             return waiting.into_iter().map(|(backend, _)| backend).collect();
         }
     }
+}
+
+fn unresolved<'a>(servers: &[Server<'a>]) -> BTreeSet<&'a str> {
+    let backends = |is_unresolved: bool| -> BTreeSet<&str> {
+        servers
+            .iter()
+            .filter(|server| server.is_unresolved == is_unresolved)
+            .map(|server| server.backend)
+            .collect()
+    };
+    &backends(true) - &backends(false)
 }
 
 /// See [`Backends::has_server`].

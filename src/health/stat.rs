@@ -127,6 +127,8 @@ pub(super) struct Server<'a> {
     pub is_backup: bool,
     /// The server is waiting for the result of its first check. HAProxy shows it as up meanwhile.
     pub is_unchecked: bool,
+    /// The server has no address from DNS.
+    pub is_unresolved: bool,
 }
 
 impl<'a> Server<'a> {
@@ -142,6 +144,7 @@ impl<'a> Server<'a> {
             is_backup: backup == "1",
             // The asterisk marks a check that is running.
             is_unchecked: matches!(check, "INI" | "* INI"),
+            is_unresolved: status == "MAINT (resolution)",
         }
     }
 }

@@ -157,24 +157,62 @@ fn a_tracking_server_waits_for_the_tracked_one() {
     }
 }
 
+const UNCHECKED: &str = "UP,0,INI";
+const FAILED: &str = "DOWN,0,L4CON";
+const PASSED: &str = "UP,0,L4OK";
+const UNRESOLVED: &str = "MAINT (resolution),0,";
+
+impl Reader {
+    /// Returns the state of the backend `shop` in the new process `pid`, given the state of its only server.
+    fn sees_shop(&mut self, now: Instant, pid: u32, server: &str) -> &'static str {
+        let row = if server.starts_with("UP") {
+            "shop,BACKEND,UP,0,1,0,,0,1,0"
+        } else {
+            "shop,BACKEND,DOWN,0,1,0,,0,0,0"
+        };
+        let info = format!("Uptime_sec: 1\nPid: {pid}");
+        let backends = self.sees(now, &info, &[row], &[&format!("shop,{server}")]).down.backends;
+        match (backends.up.len(), backends.down.len()) {
+            (0, 0) => "unknown",
+            (0, _) => "down",
+            _ => "up",
+        }
+    }
+}
+
 #[test]
 fn a_reload_keeps_a_state_until_the_first_check() {
     let (mut reader, start) = (reader(), Instant::now());
-    let (down, up) = ("shop,BACKEND,DOWN,0,1,0,,0,0,0", "shop,BACKEND,UP,0,1,0,,0,1,0");
-    for (second, row, check, expected) in [
-        (0, down, "L4CON", (1, 0)),
-        (1, up, "INI", (1, 0)),
-        (119, up, "* INI", (1, 0)),
-        (120, up, "INI", (0, 0)),
-        (121, up, "L4OK", (0, 1)),
-        (122, up, "INI", (0, 1)),
+    for (second, pid, server, state) in [
+        (0, 1, FAILED, "down"),
+        (1, 2, UNCHECKED, "down"),
+        (119, 3, "UP,0,* INI", "down"),
+        (120, 3, UNCHECKED, "unknown"),
+        (121, 3, PASSED, "up"),
+        (122, 4, UNCHECKED, "up"),
     ] {
-        let (now, server) = (start + Duration::from_secs(second), format!("shop,UP,0,{check}"));
-        let backends = reader.sees(now, "Uptime_sec: 1", &[row], &[&server]).down.backends;
-        assert_eq!((backends.down.len(), backends.up.len()), expected, "second {second}");
+        assert_eq!(
+            reader.sees_shop(start + Duration::from_secs(second), pid, server),
+            state,
+            "second {second}"
+        );
     }
     reader.on_haproxy_lost();
-    assert!(reader.sees(start, "Uptime_sec: 1", &[up], &["shop,UP,0,INI"]).down.backends.up.is_empty());
+    assert_eq!(reader.sees_shop(start, 5, UNCHECKED), "unknown");
+}
+
+#[test]
+fn a_process_does_not_bridge_its_own_first_checks() {
+    let (mut reader, now) = (reader(), Instant::now());
+    assert_eq!([FAILED, UNCHECKED].map(|server| reader.sees_shop(now, 1, server)), ["down", "unknown"]);
+}
+
+#[test]
+fn a_wait_for_dns_is_not_remembered() {
+    let (mut reader, now) = (reader(), Instant::now());
+    let readings = [(1, PASSED), (2, UNRESOLVED), (2, UNCHECKED), (3, UNRESOLVED), (4, UNCHECKED)];
+    let states = readings.map(|(pid, server)| reader.sees_shop(now, pid, server));
+    assert_eq!(states, ["up", "down", "up", "down", "up"]);
 }
 
 #[test]

@@ -149,6 +149,11 @@ impl DeclaredPart {
         self.state == PartState::Lacking(Lack::Down) && self.has_servers == Some(false)
     }
 
+    /// Returns true for a backend that has no server at all, although it has servers on another member.
+    pub fn is_emptied(&self) -> bool {
+        self.state == PartState::Lacking(Lack::Empty) || self.is_down_as_empty()
+    }
+
     /// Returns true if this backend would serve the clients that are turned away by `failed`, its namesake on another member.
     /// A backend without servers only looks better for as long as it gets no requests.
     pub fn replaces(&self, failed: &Self) -> bool {

@@ -126,6 +126,7 @@ use presence::PastLeaders;
 use rejections::Rejections;
 use relay_plan::Relay;
 use routes::Routes;
+use shared_failure::Outdone;
 use silence::Silence;
 use stop::Stopping;
 use timing::{BUSY_TICK, IDLE_TICK, REST_TICK};
@@ -152,8 +153,7 @@ pub struct Engine {
     checkup: Checkup,
     rejections: Rejections,
     declared: Declared,
-    /// Since when this member has lacked a backend that works on another member.
-    lacks_backend_since: Option<Time>,
+    outdone: Outdone,
     contacts: Contacts,
     reachability: Reachability,
     disk: Disk,
@@ -218,7 +218,7 @@ impl Engine {
             checkup: Checkup::default(),
             rejections: Rejections::default(),
             declared: Declared::default(),
-            lacks_backend_since: None,
+            outdone: Outdone::default(),
             contacts: Contacts::default(),
             reachability: Reachability::default(),
             disk: Disk::default(),

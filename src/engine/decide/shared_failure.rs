@@ -8,8 +8,17 @@
 //! The members' backends differ during every rollout, so only two differences count as a failure: a backend in
 //! `health.required_backends` is down, or HAProxy serves nothing at all. In both cases it must work on another member.
 
+use super::timing::TEMPLATE_SPREAD;
 use super::{Engine, Peer};
-use vipd_model::{Declared, Lack, PartState, SERVER_SPREAD, Time};
+use vipd_model::{Declared, DeclaredPart, Lack, PartState, SERVER_SPREAD, Time};
+
+/// Since when this member has fallen short of another one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outdone {
+    since: Option<Time>,
+    /// The same, if an empty backend does not explain the difference.
+    by_failure_since: Option<Time>,
+}
 
 /// What one member's HAProxy serves.
 #[derive(Clone, Copy)]
@@ -25,10 +34,23 @@ impl<'a> Proxies<'a> {
         report.proxies_down.map(|_| Self { are_all_down, has_server, declared })
     }
 
-    /// Returns true if a required backend is down here, and works on `other`.
+    /// The required backends that are down here, and work on `other`.
+    fn backends_lost_to(self, other: Self) -> impl Iterator<Item = &'a DeclaredPart> {
+        let failed = self.declared.iter().filter(|entry| entry.state == PartState::Lacking(Lack::Down));
+        failed.filter(move |here| other.declared.get(&here.part).is_some_and(|there| there.replaces(here)))
+    }
+
     fn lack_backend_of(self, other: Self) -> bool {
-        let mut failed = self.declared.iter().filter(|entry| entry.state == PartState::Lacking(Lack::Down));
-        failed.any(|here| other.declared.get(&here.part).is_some_and(|there| there.replaces(here)))
+        self.backends_lost_to(other).next().is_some()
+    }
+
+    /// Returns true if an empty required backend may be all that `other` has over this member. Without that backend's servers,
+    /// a single idle backend that is down looks like a total failure.
+    fn are_only_emptier_than(self, other: Self) -> bool {
+        let are_frontends_down = self.are_all_down && self.has_server != Some(false);
+        self.declared.iter().any(DeclaredPart::is_emptied)
+            && self.backends_lost_to(other).all(DeclaredPart::is_emptied)
+            && !are_frontends_down
     }
 
     /// Returns true if `other` serves something that must work and has failed here, and lacks nothing in return. A
@@ -45,9 +67,17 @@ impl<'a> Proxies<'a> {
 }
 
 impl Engine {
-    pub(super) fn next_lacks_backend_since(&self, now: Time) -> Option<Time> {
-        let ours = self.own_proxies()?;
-        self.is_outdone(ours).then(|| self.lacks_backend_since.unwrap_or(now))
+    pub(super) fn next_outdone(&self, now: Time) -> Outdone {
+        let Some(ours) = self.own_proxies() else { return Outdone::default() };
+        let (mut is_outdone, mut has_failure) = (false, false);
+        for other in self.healthy_rivals().filter(|other| ours.fall_short_of(*other)) {
+            is_outdone = true;
+            has_failure |= !ours.are_only_emptier_than(other);
+        }
+        Outdone {
+            since: is_outdone.then(|| self.outdone.since.unwrap_or(now)),
+            by_failure_since: has_failure.then(|| self.outdone.by_failure_since.unwrap_or(now)),
+        }
     }
 
     /// Returns true if this member's health check failed so recently that the other members may not have noticed the
@@ -56,10 +86,16 @@ impl Engine {
         self.standings.get(&self.settings.me).is_some_and(|record| record.may_share_failure)
     }
 
-    /// Describes the frontends and backends that are down on this member, if it has lacked a backend for `SERVER_SPREAD`.
+    /// Describes the frontends and backends that are down on this member, if it has fallen short of another one for longer
+    /// than the spread.
     pub(super) fn proxy_problem(&self) -> Option<String> {
-        let since = self.lacks_backend_since?;
-        (self.now.since(since) >= SERVER_SPREAD).then(|| self.why_proxies_fail())
+        let has_lasted =
+            |since: Option<Time>, spread| since.is_some_and(|since| self.now.since(since) >= spread);
+        let longest_spread =
+            if self.settings.elastic_ips.is_empty() { SERVER_SPREAD } else { TEMPLATE_SPREAD };
+        let is_due = has_lasted(self.outdone.by_failure_since, SERVER_SPREAD)
+            || has_lasted(self.outdone.since, longest_spread);
+        is_due.then(|| self.why_proxies_fail())
     }
 
     /// Returns true if `report` shows that a member's HAProxy or service port has failed. Being unhealthy is not
@@ -73,9 +109,7 @@ impl Engine {
     fn is_outdone(&self, proxies: Proxies<'_>) -> bool {
         let counts_itself = || self.ineligible().is_none() && !self.health().is_unhealthy();
         let ours = self.own_proxies();
-        let mut theirs =
-            self.rivals().filter(|peer| !peer.health.is_unhealthy()).filter_map(Proxies::of_report);
-        theirs.any(|other| proxies.fall_short_of(other))
+        self.healthy_rivals().any(|other| proxies.fall_short_of(other))
             || ours.is_some_and(|ours| proxies.fall_short_of(ours) && counts_itself())
     }
 
@@ -88,10 +122,12 @@ impl Engine {
         })
     }
 
-    /// Returns the other members that are reachable and eligible to own the VIP.
-    fn rivals(&self) -> impl Iterator<Item = &Peer> {
+    /// The proxies of the other members that are reachable, not unhealthy, and eligible to own the VIP.
+    fn healthy_rivals(&self) -> impl Iterator<Item = Proxies<'_>> {
         let may_own = |name| !self.ledger.drained.contains(name) && !self.is_witness(name);
         let rivals = self.peers.iter().filter(move |(name, _)| may_own(*name)).map(|(_, peer)| peer);
-        rivals.filter(|peer| peer.reachable && peer.ineligible.is_none())
+        let is_fit =
+            |peer: &&Peer| peer.reachable && peer.ineligible.is_none() && !peer.health.is_unhealthy();
+        rivals.filter(is_fit).filter_map(Proxies::of_report)
     }
 }

@@ -88,7 +88,7 @@ impl Engine {
     fn run_passes(&mut self, now: Now, is_heartbeat: bool, is_report: bool, out: &mut Vec<Effect>) {
         // Assess the members first, because all the decisions below depend on the result.
         self.host_notices.follow(now.wall, self.settings.relay_limit, out);
-        self.lacks_backend_since = self.next_lacks_backend_since(now.time);
+        self.outdone = self.next_outdone(now.time);
         self.judge_members(is_heartbeat, is_report, out);
         // Do the leader's work. Apply operators' orders before advancing `self.stage`, so that a handover started by a
         // drain makes progress in this same step.

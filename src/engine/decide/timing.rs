@@ -214,6 +214,10 @@ pub(super) const UNATTENDED_LIMIT: Duration = Duration::from_secs(35);
 /// inconclusive. The wait is about as long as it would take to move the Elastic IP.
 pub(super) const ELASTIC_IP_PATIENCE: Duration = Duration::from_secs(3);
 
+/// Replaces `SERVER_SPREAD` for a backend without any server, in a cluster with Elastic IPs. Templates reach the hosts one by
+/// one, and a move would reset the connections of all other backends.
+pub const TEMPLATE_SPREAD: Duration = Duration::from_secs(30);
+
 /// How long a host delays its shutdown after EC2 shows that its last route has moved away. The host waits even if no
 /// packets arrive.
 pub(super) const LAST_ROUTE_WAIT: Duration = Duration::from_secs(5);

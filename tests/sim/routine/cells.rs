@@ -4,7 +4,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use vipd_model::{OnUnreachable, Routing};
+use vipd_engine::decide::timing::TEMPLATE_SPREAD;
+use vipd_model::{OnUnreachable, Routing, SERVER_SPREAD};
 
 use super::blocks::{Block, Topic};
 use super::observer::{Benefit, Harm};
@@ -355,6 +356,11 @@ impl Cell {
             Action::Rollout(Change::RemoveRequiredBackend, _) => Some(Benefit::App),
             _ => None,
         }
+    }
+
+    /// CHOICE.md: with Elastic IPs, clients leave an empty backend this much later than one that is down.
+    pub(super) fn template_wait(self) -> Duration {
+        if self.cluster.elastic_ips > 0 { TEMPLATE_SPREAD - SERVER_SPREAD } else { Duration::ZERO }
     }
 
     pub(super) fn plan(self) -> Plan {

@@ -153,7 +153,7 @@ impl Observer {
             self.failover_ends = true_now() + FAILOVER_TIME;
         }
         if self.cell.action == Action::Fault(Fault::EmptyBackend) {
-            self.failover_ends += FIRST_REJECTION;
+            self.failover_ends += FIRST_REJECTION + self.cell.template_wait();
         }
         for route in self.routes.values_mut() {
             route.first_benefits = Some(world.benefits_at(route.first_server));

@@ -9,7 +9,7 @@ fn app() -> Part {
 }
 
 impl World {
-    /// `has_servers` is `None` for a member of version 0.7.
+    /// `has_servers` is `None` for a member that does not say.
     fn app_works_on(&mut self, who: &str, has_servers: Option<bool>) {
         let entry = DeclaredPart { part: app(), state: PartState::Served, is_expected: true, has_servers };
         self.peer(who, |peer| {
@@ -36,6 +36,17 @@ impl World {
         let empty = DeclaredPart::new(app(), PartState::Lacking(Lack::Empty));
         self.peer(who, |peer| {
             peer.declared = [DeclaredPart { has_servers: Some(false), ..empty.clone() }].into_iter().collect()
+        });
+    }
+
+    fn b_serves_both(&mut self) {
+        let entry = |name: &str| DeclaredPart {
+            has_servers: Some(true),
+            ..DeclaredPart::new(Part::Backend(name.into()), PartState::Served)
+        };
+        self.peer("b", |peer| {
+            (peer.proxies_down, peer.has_server) = (Some(0), Some(true));
+            peer.declared = ["app", "db"].map(entry).into_iter().collect();
         });
     }
 
@@ -117,4 +128,51 @@ fn an_old_rejection_moves_nobody() {
     w.app_works_on("c", Some(true));
     w.run(secs(5));
     assert_eq!(w.transfers(), []);
+}
+
+/// The local `app` has just turned a client away. Both required backends work on b.
+fn emptied_beside_an_elastic_ip(change: impl Fn(&mut ProxiesDown)) -> World {
+    let mut w = World::with(|setup| setup.elastic_ips = vec![table("eipalloc-1")]);
+    w.event(Event::PrivateIps(Ok(vec![[10, 0, 1, 11].into()])));
+    w.follow(1, Some(B));
+    w.shows_app(false, 7);
+    w.shows_app(false, 8);
+    let mut checkup = w.engine.checkup().clone();
+    checkup.proxies_down.iter_mut().for_each(&change);
+    w.event(Event::Health(checkup));
+    w.b_serves_both();
+    w
+}
+
+fn fail_db(down: &mut ProxiesDown) {
+    down.backends.down.extend(down.backends.up.take("db"));
+}
+
+#[test]
+fn an_empty_backend_waits_for_the_templates_beside_an_elastic_ip() {
+    let idle_backend_is_down =
+        |down: &mut ProxiesDown| (down.is_total, down.backends.has_server) = (true, Some(false));
+    for change in [|_: &mut ProxiesDown| {}, idle_backend_is_down] {
+        let mut w = emptied_beside_an_elastic_ip(change);
+        w.run(ms(29_900));
+        assert_eq!(w.engine.fitness(), Health::Healthy);
+        w.run(ms(200));
+        assert!(w.engine.fitness().is_unhealthy());
+    }
+}
+
+#[test]
+fn a_failure_beside_an_empty_backend_has_its_own_wait() {
+    let disable_frontends = |down: &mut ProxiesDown| down.is_total = true;
+    for fail in [fail_db, disable_frontends] {
+        let mut w = emptied_beside_an_elastic_ip(|_| {});
+        w.run(secs(10));
+        let mut checkup = w.engine.checkup().clone();
+        checkup.proxies_down.iter_mut().for_each(fail);
+        w.event(Event::Health(checkup));
+        w.run(ms(2_900));
+        assert_eq!(w.engine.fitness(), Health::Healthy);
+        w.run(ms(200));
+        assert!(w.engine.fitness().is_unhealthy());
+    }
 }

@@ -43,7 +43,10 @@ impl Operator<'_> {
                 self.world.act(Act::Start { seat: OWNER });
             }
             Fault::RequiredBackend => self.reload_with(Flaw::BackendDown, OWNER)?,
-            Fault::EmptyBackend => self.reload_with(Flaw::BackendEmpty, OWNER)?,
+            Fault::EmptyBackend => {
+                self.reload_with(Flaw::BackendEmpty, OWNER)?;
+                self.wait(self.cell.template_wait()).await;
+            }
             Fault::UndeclaredBackend => self.fail_api(OWNER)?,
             Fault::PortLoss => self.reload_with(Flaw::PortMissing, OWNER)?,
         }

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use super::timing::UNATTENDED_LIMIT;
 use super::{Engine, Peer};
-use vipd_model::{Backends, Declared, DeclaredPart, Lack, Part, PartState};
+use vipd_model::{Backends, Declared, DeclaredPart, Health, Lack, Part, PartState};
 
 impl Engine {
     pub fn declared(&self) -> &Declared {
@@ -76,9 +77,18 @@ impl Engine {
 
     /// A backend that is empty on every member may be so on purpose, as one that only redirects.
     fn lacks_servers(&self, backend: &DeclaredPart) -> bool {
-        let mut elsewhere =
-            self.other_servers().flatten().filter_map(|peer| peer.declared.get(&backend.part));
-        backend.has_servers == Some(false) && elsewhere.any(|there| there.has_servers == Some(true))
+        let has_servers = |peer: &Peer| {
+            peer.declared.get(&backend.part).is_some_and(|there| there.has_servers == Some(true))
+        };
+        backend.has_servers == Some(false)
+            && self.other_servers().flatten().any(|peer| self.may_vouch(peer) && has_servers(peer))
+    }
+
+    /// Returns true if `report` still shows what that member's HAProxy has. A member whose HAProxy is down repeats its last
+    /// list, and misses the templates. A restart of its vipd changes nothing, so a silent member counts for a while.
+    fn may_vouch(&self, report: &Peer) -> bool {
+        !matches!(report.health, Health::Unhealthy(_) | Health::Absent(_))
+            && self.now.since(report.heard) < UNATTENDED_LIMIT
     }
 
     /// Returns true if another member offers the port to clients.

@@ -176,3 +176,26 @@ fn a_failure_beside_an_empty_backend_has_its_own_wait() {
         assert!(w.engine.fitness().is_unhealthy());
     }
 }
+
+#[test]
+fn a_member_without_a_working_haproxy_vouches_for_no_servers() {
+    for health in [Health::Unhealthy("down".into()), Health::Absent("no socket".into())] {
+        let mut w = World::with_empty_app(Some(false), Some(true));
+        assert!(w.gate().contains("lacks backend app"), "{}", w.gate());
+        let report = Peer { health, ..w.engine.peers()[&name("c")].clone() };
+        w.peer("c", |peer| *peer = report);
+        assert_eq!(w.gate(), "");
+    }
+}
+
+#[test]
+fn a_silent_member_vouches_for_its_servers_through_a_restart() {
+    let mut w = World::with_empty_app(Some(false), Some(true));
+    let report = Peer { reachable: false, ..w.engine.peers()[&name("c")].clone() };
+    w.peer("c", |peer| *peer = report);
+    for (wait, is_lacking) in [(34, true), (2, false)] {
+        w.run(secs(wait));
+        w.app_works_on("b", Some(false));
+        assert_eq!(w.gate().contains("lacks backend app"), is_lacking, "{}", w.gate());
+    }
+}

@@ -154,6 +154,8 @@ mutants! {
     LateAssociation,
     /// Each silence of a host gets the whole grace, so a flapping link keeps its Elastic IP.
     SharedGrace,
+    /// A read that may be out of date cancels a move, so an Elastic IP can go back and forth for ever.
+    CancelOnTrustedRead,
 }
 
 /// Whether this guard is removed.

@@ -15,12 +15,14 @@ use crate::gray::findings;
 use crate::harm::NO_HARM;
 use crate::invariants::associated_once::ASSOCIATED_ONCE;
 use crate::invariants::free_address::FREE_ADDRESS;
+use crate::invariants::no_storm::NO_STORM;
 use crate::judge::SERVED;
 use crate::kernels::LEASED_DIRECTIONS;
 use crate::moves;
 use crate::needless_moves;
 use crate::runner::{OnViolation, run_seeds};
 use crate::seat::Profile;
+use crate::stale_reads;
 use crate::stories::{self, Storyline};
 use crate::truth::TRUTH;
 use crate::upkeep;
@@ -113,7 +115,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::VoteOvertakesEntries => (chaos::two_leaders_in_one_save, &["what is acknowledged is saved"]),
         Mutant::ReadBack => (chaos::all_faults, &["a wrong route is right again within R"]),
         Mutant::Stray => (stories::none, &["a late write is repaired within R"]),
-        Mutant::RewriteBackoff => (chaos::calls_in_flight, &["a route is rewritten once a second at most"]),
+        Mutant::RewriteBackoff => (chaos::calls_in_flight, &[NO_STORM]),
         Mutant::ReleaseAddress => (chaos::all_faults, &["after healing route = owner = address"]),
         Mutant::DrainedLeader => (stories::none, &["a drained leader makes way"]),
         Mutant::OneSawTheEnd | Mutant::ResetIsFin | Mutant::OwnPromise => (chaos::false_ends, &[PROMISE]),
@@ -145,7 +147,8 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::ServeAfterZonal
         | Mutant::AssociateAgain
         | Mutant::DisplaceForeignIp
-        | Mutant::SharedGrace => unreachable!("{mutant:?} has a plan in `routing_case`"),
+        | Mutant::SharedGrace
+        | Mutant::CancelOnTrustedRead => unreachable!("{mutant:?} has a plan in `routing_case`"),
         Mutant::KeepElasticIp | Mutant::MissedMove | Mutant::NextTarget | Mutant::LateAssociation => {
             unreachable!("{mutant:?} has a plan in `harm_case`")
         }
@@ -190,6 +193,7 @@ fn routing_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::AssociateAgain => (elastic::plan(Storyline::AssociationsLag), &[ASSOCIATED_ONCE]),
         Mutant::DisplaceForeignIp => (elastic::plan(Storyline::ForeignIp), &[FREE_ADDRESS]),
         Mutant::SharedGrace => (grace::plan(Storyline::LinkFlaps, Routing::Zonal), &[SERVED]),
+        Mutant::CancelOnTrustedRead => (stale_reads::slow_disks(), &[NO_STORM]),
         _ => return None,
     })
 }

@@ -1,17 +1,18 @@
-//! Stories in which a new owner's reads do not show the previous owner's last move yet (FAULTS 42).
+//! Stories in which the owner's reads do not show the last move yet (FAULTS 42).
 
 use std::time::Duration;
 
+use rand::RngExt as _;
 use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{Act, OrderKind};
 use crate::conditions::Conditions;
-use crate::disk::Unsaved;
+use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::ReadTrouble;
 use crate::elastic::{ELASTIC_IPS, OWNER_HAS_READ};
-use crate::harm::NO_HARM;
+use crate::harm::{BUDGET, NO_HARM};
 use crate::invariants::associated_once::READ_LAG;
 use crate::judge::SERVED;
 use crate::losses::READ_TAKES;
@@ -23,12 +24,19 @@ use crate::world::{Plan, World};
 const LAG: Duration = Duration::from_secs(12);
 
 /// For a minute after a change of the owner, the next owner distrusts all of its reads anyway.
-const CLAIM_IS_OLD: Duration = Duration::from_secs(65);
+const OLD_CLAIM: Duration = Duration::from_secs(65);
+const RECENT_CLAIM: Duration = Duration::from_secs(20);
+
+const SLOW_SYNC: Duration = Duration::from_millis(300);
+const SHORT_LAG: Duration = Duration::from_millis(800);
 
 /// The time for an election and a swap, with the slowest timing profile.
 const FAILOVER_TAKES: Duration = Duration::from_secs(2);
 
-const RESTART_TAKES: Duration = Duration::from_secs(4);
+/// vipd is still away when the reads catch up.
+const RESTART_TAKES: Duration = Duration::from_secs(14);
+
+const LATE_CANCELLATION: &str = "move cancelled after its intent";
 
 /// How the previous owner's term ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,13 +50,22 @@ pub enum TermEnd {
 
 impl World {
     /// A short drain moves a member's clients to the owner, and then the owner's term ends. The reads of its successor
-    /// still show the clients where they were before the drain.
-    pub async fn successor_misses_a_move(&mut self, end: TermEnd) -> Result<(), BrokenProperty> {
-        let owner = self.until_home().await?;
+    /// still show the clients where they were before the drain. `tenure` is how long the owner has had the VIP by then.
+    pub async fn successor_misses_a_move(
+        &mut self,
+        end: TermEnd,
+        tenure: Duration,
+    ) -> Result<(), BrokenProperty> {
+        let first = self.until_home().await?;
+        let owner = (first + 1) % self.seats.len();
+        self.run_until(true_now() + Duration::from_secs(2)).await;
+        self.act(Act::Transfer { via: first, to: Some(owner) });
+        self.run_until(true_now() + FAILOVER_TAKES).await;
+        assert_eq!(self.permit_holder(), Some(owner), "the owner has changed");
         let [successor, third] = [1, 2].map(|step| (owner + step) % self.seats.len());
         let order = |what| Act::Order { via: owner, what };
         self.act(order(OrderKind::Drain(third)));
-        self.run_until(true_now() + CLAIM_IS_OLD).await;
+        self.run_until(true_now() + tenure).await;
 
         self.env.ec2.set_read_trouble(ReadTrouble::Stale(LAG));
         self.act(order(OrderKind::Drain(successor)));
@@ -87,12 +104,33 @@ impl World {
                 self.act(Act::Start { seat: owner });
                 self.clients_stay_on(owner, READ_LAG + OWNER_HAS_READ).await
             }
-            // A host that has stalled may lose the Elastic IP later, when the reads show where it is.
             TermEnd::HostPauses => {
                 self.act(Act::PauseHost { seat: owner, lasts: Duration::from_millis(1_500) });
-                self.clients_stay_on(owner, LAG / 2).await
+                self.clients_stay_on(owner, READ_LAG + OWNER_HAS_READ).await
             }
         }
+    }
+
+    /// A follower's HAProxy restarts, and may be back while the owner commits the intent to move its Elastic IP. The call
+    /// then leaves although the move is cancelled.
+    pub async fn haproxy_restarts_beside_slow_disks(&mut self) -> Result<(), BrokenProperty> {
+        self.until_home().await?;
+        self.seats.iter().for_each(|seat| seat.disk.set_trouble(Some(DiskTrouble::Slow(SLOW_SYNC))));
+        self.env.ec2.set_read_trouble(ReadTrouble::Stale(SHORT_LAG));
+        self.run_until(true_now() + READ_LAG).await;
+        let seat = (self.until_home().await? + 1) % self.seats.len();
+        let before = self.env.ec2.changes();
+        self.act(Act::Sick { seat });
+        let away = self.rng.random_range(SLOW_SYNC..3 * SLOW_SYNC);
+        self.run_until(true_now() + away).await;
+        self.act(Act::Well { seat });
+        self.run_until(true_now() + 2 * READ_LAG).await;
+        match self.env.ec2.changes() - before {
+            0 | 1 => {}
+            2 => self.env.referee.count(LATE_CANCELLATION),
+            moves => return Err((BUDGET, format!("one restart of HAProxy has caused {moves} moves"))),
+        }
+        self.until_served().await
     }
 
     async fn clients_reach(&mut self, seat: usize, within: Duration) -> Result<(), BrokenProperty> {
@@ -113,13 +151,28 @@ impl World {
     }
 }
 
-fn assert_story_holds(end: TermEnd, vips: usize, elastic_ips: usize) {
+fn plan(story: Storyline, vips: usize, elastic_ips: usize) -> Plan {
     let mut conditions = Conditions::none(Plan::default().seats);
     (conditions.setup.vips, conditions.setup.elastic_ips) = (vips, elastic_ips);
     conditions.setup.routing = Routing::Zonal;
-    let story = Storyline::SuccessorMissesAMove(end);
-    let plan = Plan { faults: none, story, conditions: Some(conditions), ..Plan::default() };
-    assert_holds_with_effect(8, &plan, |tally| tally.has_happened("read stale for long"));
+    Plan { faults: none, story, conditions: Some(conditions), ..Plan::default() }
+}
+
+pub fn slow_disks() -> Plan {
+    plan(Storyline::HaproxyRestartsBesideSlowDisks, 0, ELASTIC_IPS.len())
+}
+
+fn assert_story_holds(end: TermEnd, vips: usize, elastic_ips: usize) {
+    for tenure in [OLD_CLAIM, RECENT_CLAIM] {
+        let plan = plan(Storyline::SuccessorMissesAMove(end, tenure), vips, elastic_ips);
+        assert_holds_with_effect(8, &plan, |tally| tally.has_happened("read stale for long"));
+    }
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn a_cancelled_move_starts_no_ping_pong() {
+    assert_holds_with_effect(16, &slow_disks(), |tally| tally.has_happened(LATE_CANCELLATION));
 }
 
 #[test]

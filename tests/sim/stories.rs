@@ -59,8 +59,9 @@ pub enum Storyline {
     Needless(crate::needless_moves::Story),
     /// One combination of a cluster's set-up, a member's state and an operator's action (`routine/`).
     Routine(crate::routine::Cell),
-    /// The owner changes while reads lag (`stale_reads.rs`).
-    SuccessorMissesAMove(crate::stale_reads::TermEnd),
+    /// These two are in `stale_reads.rs`.
+    SuccessorMissesAMove(crate::stale_reads::TermEnd, Duration),
+    HaproxyRestartsBesideSlowDisks,
     /// These two are in `grace.rs`.
     LinkFlaps,
     HostKeepsPausing,
@@ -223,7 +224,12 @@ impl World {
             Storyline::Zonal(story) => self.zonal(story).await,
             Storyline::Needless(story) => self.needless(story).await.map(|()| None),
             Storyline::Routine(cell) => self.routine(cell).await.map(|()| None),
-            Storyline::SuccessorMissesAMove(end) => self.successor_misses_a_move(end).await.map(|()| None),
+            Storyline::SuccessorMissesAMove(end, tenure) => {
+                self.successor_misses_a_move(end, tenure).await.map(|()| None)
+            }
+            Storyline::HaproxyRestartsBesideSlowDisks => {
+                self.haproxy_restarts_beside_slow_disks().await.map(|()| None)
+            }
             Storyline::LinkFlaps => self.link_flaps().await.map(|()| None),
             Storyline::HostKeepsPausing => self.host_keeps_pausing().await.map(|()| None),
             Storyline::AssociationsLag => self.associations_lag().await.map(|()| None),

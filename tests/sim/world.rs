@@ -446,6 +446,7 @@ impl World {
             *self.faults.entry(kind).or_default() += 1;
         }
         self.env.referee.log(&format!("{act:?}"));
+        self.env.referee.see(&crate::invariants::Observation::Acts);
         let env = self.env.clone();
         match act {
             Act::Crash { seat, unsaved, profile } => {

@@ -16,6 +16,7 @@ use super::swaps::record::Progress;
 use super::timing::{ASSIGNMENT_REVIEW_INTERVAL, FIRST_ASSIGNMENT_WAIT, OWNER_WAIT};
 use super::{Effect, Engine, Notice, Now, Rationale};
 use crate::ledger::{Assignment, Cause, Claim, Command, Kind, Layout, Ledger, Reason};
+use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Name, Observed, Resource, RouteKey, RouteTableId, Routing, Time, cut};
 
 /// The maximum length of the text that explains a reassignment. It is limited because a single log entry has to hold
@@ -363,7 +364,11 @@ impl Engine {
         let blocked =
             server.filter(|server| self.is_read(route, owning) && self.is_undeliverable(route, server));
         let is_waiting = owning.swaps().is_waiting_for_ec2(&resource) || blocked.is_some();
-        let is_open = is_current && is_waiting && owning.assigner().order.is_none();
+        // A distrusted read may show the former server although the route has left it. A move that is cancelled for such a
+        // read needs a call too, and the next read would cancel that one.
+        let is_trusted =
+            !owning.swaps().distrusts_read_of(route, self.now) || mutant::on(Mutant::CancelOnTrustedRead);
+        let is_open = is_current && is_trusted && is_waiting && owning.assigner().order.is_none();
         let members = self.standings.iter().map(|(name, _)| name);
         // Ignore EC2's refusal of a member if the Elastic IP is still associated with that member. Leaving the address
         // in place needs no API call, so the refusal is no reason to move it.

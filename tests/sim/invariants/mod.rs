@@ -17,7 +17,7 @@
 //! | what is acknowledged is saved | Raft paper, section 5; FENCING.md, hole 8 | `acknowledged_saved` |
 //! | nothing acknowledged is lost: what is applied stays, and every later leader has it | Raft paper, section 5.4.3 | `nothing_lost` |
 //! | equal applied index means equal ledger; a snapshot and its tail equal a replay | Raft paper, section 7 | `same_ledger` |
-//! | a route is rewritten at most once a second | EC2's budget (FENCING.md, section 1) | `no_storm` |
+//! | a route is rewritten at most once a second, and does not keep changing its target | EC2's budget (FENCING.md, section 1) | `no_storm` |
 //! | a right association is not written again | AWS may bill each call | `associated_once` |
 //! | an Elastic IP goes to a free secondary address | it would displace another public address | `free_address` |
 //! | in calm, nothing moves | FAULTS 28, 29 | `no_flapping` |
@@ -39,7 +39,7 @@ pub mod healed;
 mod leased_call;
 mod no_call_after_transfer;
 mod no_flapping;
-mod no_storm;
+pub mod no_storm;
 mod nothing_lost;
 mod one_leader;
 mod one_permit;
@@ -170,6 +170,8 @@ pub enum Observation<'a> {
     },
     /// An address disappears from the interface of a member whose daemon is running.
     AddressLost(AddressLost<'a>),
+    /// A fault begins or ends, or an operator gives a command.
+    Acts,
     /// All faults have ended, and nothing may move.
     CalmBegins,
     /// Moves are allowed again.

@@ -319,7 +319,7 @@ fn a_follower_remembers_a_silence_that_the_leader_has_seen() {
 
 /// No call has left for this move. But a read that follows another move closely may be out of date.
 #[test]
-fn a_cancelled_move_repeats_the_association_only_after_another_move() {
+fn only_a_trusted_read_cancels_a_move() {
     for follows_move in [false, true] {
         let mut w =
             served_by_b_after(secs(if follows_move { 5 } else { 60 }), |peer| peer.quarantined = true);
@@ -331,7 +331,8 @@ fn a_cancelled_move_repeats_the_association_only_after_another_move() {
         w.run(ms(100));
         w.hands.look = true;
         w.run(secs(5));
-        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own_allocation())), Some(&name("b")));
+        let server = name(if follows_move { "a" } else { "b" });
+        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own_allocation())), Some(&server));
         assert_eq!(w.associations(), usize::from(follows_move));
     }
 }

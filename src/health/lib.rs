@@ -133,8 +133,8 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> 
     rx
 }
 
-/// How long a configuration reload waits for the first verdict of the new checks. This is ten times what a verdict
-/// usually needs (`interval + timeout x fall`).
+/// How long a configuration reload waits for the first verdict of the new checks. This is three times what a verdict
+/// needs with the slowest defaults (`interval + timeout x fall`).
 const FIRST_VERDICT_WAIT: Duration = Duration::from_secs(5);
 
 /// The delays between connection attempts. Retries are needed because nothing may be listening for a moment while

@@ -9,13 +9,17 @@ use super::Unique;
 use super::values::Checker;
 use crate::raw;
 use crate::reason::Reason;
-use crate::{CHECK_USER, ExternalCheck, HealthConfig, MAX_CHECKS};
+use crate::{CHECK_USER, ExternalCheck, HealthConfig, MAX_CHECKS, VipConfig};
 use vipd_model::REQUIRED_BACKENDS_MAX;
 
 /// The default interval and timeout. The median time to detect a frozen HAProxy is half an interval plus two timeouts:
 /// 400 ms. A busy HAProxy has 350 ms to answer, so a stall of 200 ms is tolerated.
 const INTERVAL_MS: u64 = 100;
 const TIMEOUT_MS: u64 = 175;
+
+/// The default timeout if the cluster has Elastic IPs, whose move resets every connection. HAProxy may then stall for 1.5 s,
+/// as long as its whole machine may pause.
+const ELASTIC_IP_TIMEOUT_MS: u64 = 750;
 
 /// External checks have a longer default interval and timeout, because each run starts a new process. Starting a
 /// process takes far longer than sending a request on an open connection.
@@ -27,12 +31,19 @@ const EXTERNAL_TIMEOUT_MS: u64 = 2000;
 const MAX_EXTERNAL_MS: u64 = 86_400_000;
 
 /// Checks `[health]`. `has_socket` is true if vipd has a socket on which external checks can report their results.
-pub(super) fn health(c: &mut Checker, health: Option<&raw::Health>, has_socket: bool) -> HealthConfig {
+pub(super) fn health(
+    c: &mut Checker,
+    health: Option<&raw::Health>,
+    has_socket: bool,
+    vip: Option<&VipConfig>,
+) -> HealthConfig {
     // Allow at most a minute. A slower health check would be useless for HAProxy.
     let interval = health.map_or(&None, |h| &h.interval_ms);
     let interval = c.number("health.interval_ms", interval, INTERVAL_MS, 1..=60_000);
     let timeout = health.map_or(&None, |h| &h.timeout_ms);
-    let timeout = c.number("health.timeout_ms", timeout, TIMEOUT_MS, 1..=60_000);
+    let has_elastic_ips = vip.is_some_and(|vip| !vip.elastic_ips.is_empty());
+    let default_timeout = if has_elastic_ips { ELASTIC_IP_TIMEOUT_MS } else { TIMEOUT_MS };
+    let timeout = c.number("health.timeout_ms", timeout, default_timeout, 1..=60_000);
     let given_fall = health.map_or(&None, |h| &h.fall);
     let socket = health.and_then(|h| h.haproxy_socket.as_ref());
     let serving = health.and_then(|h| h.haproxy_serving.as_ref());

@@ -68,7 +68,7 @@ fn assemble(
     }
     let timing = timing::timing(c, inner(&raw.raft));
     let check_socket = admin_socket.as_deref().and_then(check_socket_beside);
-    let health = health::health(c, inner(&raw.health), check_socket.is_some());
+    let health = health::health(c, inner(&raw.health), check_socket.is_some(), vip.as_ref());
     let policy = policy(c, raw);
     zonal_holds(c, raw, vip.as_ref(), policy);
     let limit = inner(&raw.relay).map_or(&None, |relay| &relay.limit_s);

@@ -248,7 +248,8 @@ pub const PORT_PROBE_MISSES: u32 = 3;
 /// A member's port counts as unreachable only after the members that probe it have found it closed for this long.
 pub(super) const UNREACHABLE_LIMIT: Duration = Duration::from_millis(2_500);
 
-/// How long an HAProxy that is asked may take to answer. The default health check allows the same time.
+/// How long an HAProxy that is asked may take to answer. The default health check allows the same time in a cluster without
+/// Elastic IPs. Their longer wait comes from [`SILENCE_GRACE`].
 pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(350);
 
 /// An HAProxy counts as silent if it has failed to answer twice within this time, so stalls that repeat add up.

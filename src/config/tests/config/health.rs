@@ -97,3 +97,16 @@ fn an_invalid_check_is_refused() {
     let many: String = (0..=MAX_CHECKS).map(|n| format!("[health.checks.c{n:02}]\n")).collect();
     refused_at(&least_and(&many), "c16", &["more than 16"]);
 }
+
+#[test]
+fn elastic_ips_lengthen_the_default_timeout() {
+    let with = |elastic_ips: &str, timeout: &str| {
+        let text = least_with("[vip]", &format!("[vip]\nelastic_ips = [{elastic_ips}]"));
+        parse(format!("{text}[health]\nhaproxy_socket = \"/run/haproxy/admin.sock\"\n{timeout}")).unwrap()
+    };
+    let address = "\"eipalloc-0a\"";
+    let configs = [with("", ""), with(address, ""), with(address, "timeout_ms = 175")];
+    assert_eq!(configs.each_ref().map(|config| config.health.timeout.as_millis()), [175, 750, 175]);
+    assert!(configs[1].timeline().contains("1600 ms   health.interval_ms"), "{}", configs[1].timeline());
+    assert_eq!(configs[1].warnings(), configs[2].warnings());
+}

@@ -30,6 +30,7 @@ type Unsettled = BTreeMap<RouteKey, u64>;
 pub(super) struct Swaps {
     records: BTreeMap<RouteKey, RouteRecord>,
     intent: Option<Intent>,
+    claimed: Time,
     /// When the latest intent was proposed. The claim counts as the first intent.
     proposed_at: Time,
     /// Swaps that are waiting to be sent. Their intent is already committed.
@@ -63,6 +64,7 @@ impl Swaps {
         Self {
             records: BTreeMap::new(),
             intent: None,
+            claimed: now,
             proposed_at: now,
             queue: Vec::new(),
             budgets: Budgets::default(),
@@ -78,7 +80,7 @@ impl Swaps {
 
     pub(super) fn on_proposed(&mut self, now: Time, serial: u64, swaps: Vec<Swap>) {
         self.proposed_at = now;
-        swaps.iter().for_each(|swap| self.record_mut(&swap.route).set_urgent(false));
+        swaps.iter().for_each(|swap| self.record_mut(&swap.route).on_proposed(now));
         if mutant::on(Mutant::Intent) {
             return self.enqueue(swaps);
         }
@@ -237,7 +239,13 @@ impl Swaps {
         is_unreadable: impl Fn(&RouteKey) -> bool,
     ) -> impl Iterator<Item = &RouteKey> {
         let is_overdue = move |(route, record): &(&RouteKey, &RouteRecord)| {
-            let since = record.ended().unwrap_or_default().max(self.proposed_at);
+            // An Elastic IP never waits for routes, whose intents may follow each other for a long time.
+            let proposed = if route.is_elastic() {
+                record.proposed_at().unwrap_or(self.claimed)
+            } else {
+                self.proposed_at
+            };
+            let since = record.ended().unwrap_or_default().max(proposed);
             // An urgent route skips the wait, unless it is an Elastic IP. An Elastic IP needs the read to show whether
             // the swap would displace another Elastic IP.
             let has_waited = now.since(since) >= READ_WAIT || (record.is_urgent() && !route.is_elastic());

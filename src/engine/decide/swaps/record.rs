@@ -28,6 +28,8 @@ const CHANGES_KEPT: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct RouteRecord {
+    /// When the last intent for this route was proposed.
+    proposed_at: Option<Time>,
     call: Call,
     /// The change that no read has confirmed yet.
     unconfirmed: Option<Unconfirmed>,
@@ -119,6 +121,7 @@ pub(crate) struct EndedCall {
 impl RouteRecord {
     pub(crate) const fn new() -> Self {
         Self {
+            proposed_at: None,
             call: Call::None,
             unconfirmed: None,
             contradicting_reads: None,
@@ -173,6 +176,11 @@ impl RouteRecord {
         self.needs_swap();
         self.set_urgent(true);
         true
+    }
+
+    pub(super) fn on_proposed(&mut self, now: Time) {
+        self.proposed_at = Some(now);
+        self.set_urgent(false);
     }
 
     pub(super) fn on_sent(&mut self) {
@@ -350,6 +358,10 @@ impl RouteRecord {
             Call::Ended(at) => Some(at),
             Call::None | Call::InFlight => None,
         }
+    }
+
+    pub(super) fn proposed_at(&self) -> Option<Time> {
+        self.proposed_at
     }
 
     pub(super) fn misplaced_at(&self) -> Option<&Observed> {

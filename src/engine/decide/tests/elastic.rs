@@ -457,6 +457,31 @@ fn an_association_never_waits_for_routes() {
     assert!(w.told(is_swap).len() < 100, "the routes are still waiting for their budget");
 }
 
+/// The reads hang, and EC2 refuses a route table, whose swap is proposed again and again.
+#[test]
+fn other_routes_do_not_prolong_an_elastic_ips_wait_for_a_read() {
+    for delay in (0..1_000).step_by(200).map(ms) {
+        let mut w = World::with(|setup| setup.elastic_ips = vec![own_allocation()]);
+        w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+        w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
+        w.claimed_long_ago_by("b", 1);
+        w.apply(Term(1), &Command::AllUpgraded);
+        assign_to(&mut w, "b");
+        b_reports(&mut w, |peer| peer.quarantined = true);
+        w.deny.insert(table("rtb-1"));
+        w.lead(2);
+        w.run(ms(100) + delay);
+        w.hands.look = false;
+        b_reports(&mut w, |peer| peer.health = Health::Unhealthy("connection refused".into()));
+        w.run(timing::READ_WAIT + ms(50));
+        assert_eq!(
+            w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }],
+            at("eni-a"),
+            "{delay:?}"
+        );
+    }
+}
+
 fn b_stalls(w: &mut World) {
     b_reports(w, |peer| peer.reachable = false);
     let haproxy_answers = [(name("b"), false)].into();

@@ -86,8 +86,18 @@ impl Engine {
         let has_address =
             |name: &&Name| self.destination(route, name).is_some_and(|to| observed.leads_to(route, &to));
         let found = self.standings.iter().map(|(name, _)| name).find(has_address)?;
-        (found != assignment.servers.get(&route.resource())? && self.may_keep_elastic_ip(found))
-            .then_some(found)
+        // A new owner may have cancelled a move that had already happened. The member then keeps the address as any server
+        // would, also while its vipd is away.
+        let resource = route.resource();
+        let keeps_inherited = || {
+            owning.inherited().may_have_reached(self.now, &resource, found)
+                && self
+                    .standings
+                    .get(found)
+                    .is_some_and(|record| self.facts().keeps_elastic_ips(found, record))
+        };
+        let may_keep = || self.may_keep_elastic_ip(found) || keeps_inherited();
+        (found != assignment.servers.get(&resource)? && may_keep()).then_some(found)
     }
 
     /// Returns true if `name` is fit to keep an Elastic IP that is assigned to another member.

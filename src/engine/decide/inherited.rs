@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::timing::READ_LAG;
+use super::timing::{MOVE_READ_LAG, READ_LAG};
 use crate::ledger::Assignment;
 use vipd_model::{Name, Resource, Time};
 
@@ -20,6 +20,7 @@ struct Move {
     /// The members that have served the resource since it was last confirmed.
     from: BTreeSet<Name>,
     to: Name,
+    is_reopened: bool,
 }
 
 impl InheritedMoves {
@@ -27,10 +28,20 @@ impl InheritedMoves {
         let inherit = |(resource, from): (&Resource, &BTreeSet<Name>)| {
             Some((
                 resource.clone(),
-                Move { from: from.clone(), to: assignment.servers.get(resource)?.clone() },
+                Move {
+                    from: from.clone(),
+                    to: assignment.servers.get(resource)?.clone(),
+                    is_reopened: false,
+                },
             ))
         };
         Self { claimed: now, moves: assignment.unconfirmed.iter().filter_map(inherit).collect() }
+    }
+
+    /// Returns true if the previous owner has lately sent `resource` to `member`, or was about to.
+    pub(super) fn may_have_reached(&self, now: Time, resource: &Resource, member: &Name) -> bool {
+        now.since(self.claimed) < MOVE_READ_LAG
+            && self.moves.get(resource).is_some_and(|moved| moved.to == *member)
     }
 
     /// Returns the resources that are assigned to a former server again, and that should leave every other member that
@@ -42,15 +53,21 @@ impl InheritedMoves {
         assignment: &Assignment,
         should_leave: impl Fn(&Resource, &Name, &Name) -> bool,
     ) -> BTreeSet<Resource> {
+        let mut doubtful = BTreeSet::new();
         if now.since(self.claimed) >= READ_LAG {
-            self.moves.clear();
+            return doubtful;
         }
-        let is_doubtful = |resource: &Resource, Move { from, to }: &mut Move| {
-            assignment.servers.get(resource).is_some_and(|server| {
-                let mut others = from.iter().chain([&*to]).filter(|name| *name != server);
-                from.contains(server) && others.all(|name| should_leave(resource, name, server))
-            })
-        };
-        self.moves.extract_if(.., is_doubtful).map(|(resource, _)| resource).collect()
+        for (resource, Move { from, to, is_reopened }) in &mut self.moves {
+            let Some(server) = assignment.servers.get(resource).filter(|server| from.contains(*server))
+            else {
+                continue;
+            };
+            let mut others = from.iter().chain([&*to]).filter(|name| *name != server);
+            if !*is_reopened && others.all(|name| should_leave(resource, name, server)) {
+                *is_reopened = true;
+                doubtful.insert(resource.clone());
+            }
+        }
+        doubtful
     }
 }

@@ -101,6 +101,10 @@ impl Owning {
         &mut self.swaps
     }
 
+    pub(super) fn inherited(&self) -> &InheritedMoves {
+        &self.inherited
+    }
+
     pub(super) fn assigner(&self) -> &Assigner {
         &self.assigner
     }

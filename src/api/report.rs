@@ -48,6 +48,7 @@ pub fn backends(down: &ProxiesDown) -> proto::Backends {
         on_backups,
         proxies_down: down.count,
         some_unknown: are_some_unknown,
+        required_unchecked: !down.backends.unchecked.is_empty(),
     }
 }
 

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use vipd_api::proto::{Member, Status};
+use vipd_api::report::read_declared;
 use vipd_api::words::HealthState;
+use vipd_model::Part;
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
@@ -44,15 +46,24 @@ struct Page {
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long the news of a reload may take to reach the asked member. vipd reads HAProxy's backends once a second, and a
+/// report takes up to half a second. `systemctl reload` may also return before the new process runs.
+const NEWS_DELAY: Duration = Duration::from_millis(1_500);
+
 pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
-    let until = Instant::now() + arguments.wait.unwrap_or_default();
-    let in_service = loop {
+    let started = Instant::now();
+    let (until, informed_at) = (started + arguments.wait.unwrap_or_default(), started + NEWS_DELAY);
+    let members = loop {
+        let is_informed = arguments.votes || Instant::now() >= informed_at;
         match ask(client, arguments).await {
-            Ok(names) => break names,
+            Ok(members) if is_informed || !members.iter().any(requires_backend) => break members,
+            // The answer may describe the HAProxy process from before a reload.
+            Ok(_) => sleep_until(informed_at).await,
             Err(error) if Instant::now() + POLL_INTERVAL > until => return Err(error),
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     };
+    let in_service: Vec<String> = members.into_iter().map(|member| member.name).collect();
     match output {
         Output::Table => render::print(&format!("in service: {}\n", clean(&in_service.join(", "))))?,
         Output::Json => render::print(&render::json(&Page { in_service })?)?,
@@ -60,9 +71,12 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Checks that the members selected by `arguments` are in service, and returns their names. Fails if any of them is
-/// not.
-pub(crate) async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, Error> {
+fn requires_backend(member: &Member) -> bool {
+    read_declared(member).iter().any(|entry| matches!(entry.part, Part::Backend(_)))
+}
+
+/// Checks that the members selected by `arguments` are in service, and returns them. Fails if any of them is not.
+pub(crate) async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<Member>, Error> {
     let all = arguments.all;
     let deadline = client.deadline();
     let mut session = client.connect_to_first(deadline).await?;
@@ -77,7 +91,7 @@ pub(crate) async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<St
         let next = "repair it, or wait for it with --wait 5m, before you replace or upgrade another host; vipctl status shows more";
         return Err(Error::new(Kind::Refused, cause, next));
     }
-    Ok(members.into_iter().map(|m| m.name.clone()).collect())
+    Ok(members.into_iter().cloned().collect())
 }
 
 /// Returns the member's local status. If the member has no status yet, the error explains why.

@@ -77,10 +77,18 @@ struct Processes {
     older: Option<(u32, Instant)>,
     /// See [`Checkup::two_processes`].
     both: Option<[u32; 2]>,
+    /// The last process that has answered the health check.
+    checked: Option<u32>,
+    /// The health check has come upon a new process since the last reading.
+    is_reading_outdated: bool,
 }
 
 impl Processes {
     fn on_probe(&mut self, checked: Option<u32>, now: Instant) {
+        if checked.is_some() && checked != self.checked {
+            self.checked = checked;
+            self.is_reading_outdated = checked != self.newest;
+        }
         let pair = checked.zip(self.newest).filter(|(checked, newest)| checked != newest);
         let known = self.older.filter(|(older, _)| Some(*older) == checked);
         self.older = pair.map(|(older, _)| known.unwrap_or((older, now)));
@@ -114,9 +122,9 @@ impl Board {
     /// Records the PID of the process that has just responded to the health check on the runtime socket.
     pub(super) fn show_checked_process(&self, process: Option<u32>) {
         let mut state = self.lock();
-        let before = state.processes.both;
+        let before = (state.processes.both, state.processes.is_reading_outdated);
         state.processes.on_probe(process, Instant::now());
-        if state.processes.both != before {
+        if (state.processes.both, state.processes.is_reading_outdated) != before {
             self.publish(&mut state);
         }
     }
@@ -127,7 +135,7 @@ impl Board {
     pub(super) fn show_reading(&self, reading: Option<Reading>) {
         let (mut state, now) = (self.lock(), Instant::now());
         if let Some(Reading { load, no_slot, is_idle, down, process }) = reading {
-            state.processes.newest = process;
+            (state.processes.newest, state.processes.is_reading_outdated) = (process, false);
             state.idle_at = is_idle.then_some(now);
             state.no_slot_at.retain(|_, at| now - *at < NO_SLOT_MEMORY);
             state.no_slot_at.extend(no_slot.into_iter().map(|limit| (limit, now)));
@@ -194,7 +202,11 @@ impl State {
         let health = combine(&verdicts);
         let count =
             self.proxies_down.as_ref().filter(|(at, _)| self.counts_proxies && at.elapsed() < COUNT_MEMORY);
-        let proxies_down = count.map(|(_, down)| down.clone());
+        let mut proxies_down = count.map(|(_, down)| down.clone());
+        if let Some(down) = proxies_down.as_mut().filter(|_| self.processes.is_reading_outdated) {
+            let required = &mut down.backends;
+            required.unchecked.extend(required.up.iter().cloned());
+        }
         let failing = || self.entries.iter().filter(|entry| entry.verdict.health.is_unhealthy());
         let spread = combine_spreads(failing().map(|entry| entry.spread), proxies_down.as_ref());
         let is_throttled = matches!(self.load(), Some(Load::Throttled(_)));
@@ -233,6 +245,34 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_reading_of_the_previous_process_checks_no_backend() {
+        let (tx, checkups) = watch::channel(Checkup::default());
+        let board = Board::new(Arc::new(tx), Vec::new(), true);
+        let read = |process| {
+            let mut down = ProxiesDown::default();
+            down.backends.up.insert("shop".to_owned());
+            board.show_reading(Some(Reading {
+                load: None,
+                no_slot: [].into(),
+                is_idle: true,
+                down,
+                process,
+            }));
+        };
+        let unchecked = || checkups.borrow().proxies_down.as_ref().map(|down| down.backends.unchecked.len());
+        read(Some(1));
+        board.show_checked_process(Some(1));
+        assert_eq!(unchecked(), Some(0));
+        board.show_checked_process(Some(2));
+        assert_eq!(unchecked(), Some(1));
+        read(Some(2));
+        assert_eq!(unchecked(), Some(0));
+        read(Some(3));
+        board.show_checked_process(Some(2));
+        assert_eq!(unchecked(), Some(0), "the check is on the older of two processes");
+    }
 
     #[test]
     fn only_a_lingering_old_process_is_reported() {

@@ -127,7 +127,14 @@ impl Reader {
             load,
             no_slot,
             is_idle: info.number("Idle_pct") >= IDLE_PERCENT,
-            down: Table { proxies: &proxies, servers, required: &self.required, unknown }.down(),
+            down: Table {
+                proxies: &proxies,
+                servers,
+                required: &self.required,
+                unchecked: pending.unchecked,
+                unknown,
+            }
+            .down(),
             process: info.process(),
         })
     }
@@ -210,6 +217,7 @@ struct Table<'a> {
     proxies: &'a [Proxy<'a>],
     servers: Option<&'a [Server<'a>]>,
     required: &'a BTreeSet<String>,
+    unchecked: BTreeSet<&'a str>,
     /// The backends whose state is not known yet. They are not among `proxies`.
     unknown: BTreeSet<&'a str>,
 }
@@ -250,6 +258,9 @@ impl Table<'_> {
         let mut backends =
             Backends { has_server, are_some_unknown: !self.unknown.is_empty(), ..Backends::default() };
         for name in self.required {
+            if self.unchecked.contains(name.as_str()) {
+                backends.unchecked.insert(name.clone());
+            }
             // A `listen` section has two rows, and is down if either is.
             let rows = || self.proxies.iter().filter(|proxy| proxy.name == name);
             let set = if rows().any(|row| row.is_unpublished) {

@@ -105,6 +105,9 @@ pub struct Backends {
     pub up: BTreeSet<String>,
     pub down: BTreeSet<String>,
     pub missing: BTreeSet<String>,
+    /// The required backends whose servers HAProxy's newest process has not checked yet. The state of such a backend, if it has
+    /// one, is that of an earlier process.
+    pub unchecked: BTreeSet<String>,
     /// These get no traffic (HAProxy 3.4).
     pub unpublished: BTreeSet<String>,
     /// Whether each required backend has servers, in whatever state. It is false only for one that is `up`.

@@ -388,6 +388,25 @@ fn a_reload_fails_no_request() {
     site.wait_for_answer(8080, "green");
 }
 
+/// The server accepts connections and never answers, so its first check takes two seconds to fail.
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn the_gate_stops_a_broken_reload_at_once() {
+    let lab = lab("rcpgate");
+    let sound = recipe(FAILED_SERVERS);
+    let site = Site::start(&lab, sound);
+    let (owner, standby) = (site.first_owner.as_str(), others(&site.first_owner)[0]);
+    wait_until_expected(&site, "application");
+    site.fail(standby, "green", Fault::Hangs);
+    for _ in 0..3 {
+        site.reload(standby, &replaced(sound, SERVERS[0].1, SERVERS[1].1));
+        let (code, said) = lab.vipctl_json(owner, &["in-service", "--all", "--wait", "5s"]);
+        assert!(code == 4 && said.to_string().contains("backend application"), "{said}");
+        site.reload(standby, sound);
+        site.assert_in_service();
+    }
+}
+
 #[test]
 #[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
 fn a_restart_after_a_drain_fails_no_request() {

@@ -51,6 +51,11 @@ impl Engine {
         if self.is_witness(&self.settings.me) {
             return None;
         }
+        if let Some(backend) = self.unchecked_backend().filter(|_| !self.health().is_unhealthy()) {
+            return Some(format!(
+                "it waits for the new HAProxy process to check the servers of backend {backend}"
+            ));
+        }
         // A lost part can make the member unhealthy too, but only this reason says how to retire the part.
         if let Some(why) = self.lacks_expected_part().filter(|_| !self.health().is_unhealthy()) {
             return Some(why);
@@ -77,6 +82,11 @@ impl Engine {
             (None, Some(why)) => Some(format!("EC2 answers it only with errors: {why}")),
             (None, None) => self.reached().is_none().then(|| "EC2 has not answered it yet".to_owned()),
         }
+    }
+
+    /// A required backend whose state is only remembered, or not known at all. A reload may have broken it.
+    fn unchecked_backend(&self) -> Option<&String> {
+        self.checkup.proxies_down.as_ref()?.backends.unchecked.first()
     }
 
     fn lacks_expected_part(&self) -> Option<String> {

@@ -202,6 +202,19 @@ fn a_reload_keeps_a_state_until_the_first_check() {
 }
 
 #[test]
+fn a_remembered_state_is_marked_as_unchecked() {
+    let (mut reader, now) = (reader(), Instant::now());
+    reader.sees_shop(now, 1, PASSED);
+    let rows = ["shop,BACKEND,UP,0,1,0,,0,1,0", "optional,BACKEND,UP,0,1,0,,0,1,0"];
+    for (check, unchecked) in [("INI", vec!["shop"]), ("L4OK", vec![])] {
+        let servers = [&format!("shop,UP,0,{check}"), "optional,UP,0,INI"];
+        let backends = reader.sees(now, "Uptime_sec: 1\nPid: 2", &rows, &servers).down.backends;
+        assert!(backends.up.contains("shop"));
+        assert_eq!(Vec::from_iter(backends.unchecked), unchecked);
+    }
+}
+
+#[test]
 fn a_process_does_not_bridge_its_own_first_checks() {
     let (mut reader, now) = (reader(), Instant::now());
     assert_eq!([FAILED, UNCHECKED].map(|server| reader.sees_shop(now, 1, server)), ["down", "unknown"]);

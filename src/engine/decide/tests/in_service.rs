@@ -51,6 +51,18 @@ fn each_problem_takes_a_member_out_of_service() {
         "not known: no check yet",
         |w| drop(w.event(Event::Health(Health::NotChecked.into()))),
     );
+    let shows_app = |w: &mut World, is_unchecked: bool| {
+        let up = ["app".to_owned()];
+        let unchecked = up.iter().filter(|_| is_unchecked).cloned().collect();
+        let backends = Backends { up: up.into(), unchecked, ..Backends::default() };
+        let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
+        w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+    };
+    w.assert_out_of_service_while(
+        |w| shows_app(w, true),
+        "to check the servers of backend app",
+        |w| shows_app(w, false),
+    );
     w.assert_out_of_service_while(
         |w| drop(w.event(Event::InterfaceGone(Some("lo is gone".into())))),
         "is not allowed to become the owner: lo is gone",

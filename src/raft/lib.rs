@@ -55,7 +55,7 @@ use tokio::sync::{Notify, mpsc, watch};
 pub use clones::{Stray, StrayKind};
 pub use delegated::{Delegated, Unanswered, Who};
 pub use lifeline::{End, Held, Lifelines};
-pub use reports::{Heard, REPORT_MAX_BYTES, Reports};
+pub use reports::{Heard, REPORT_MAX_BYTES, Reports, truncate_report};
 pub use serve::PeerService;
 
 use self::clones::Clones;

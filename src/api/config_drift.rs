@@ -82,13 +82,15 @@ impl Difference {
     }
 }
 
-/// Compares the members' settings and returns the differences. Ignores members that have not sent a report.
+/// Compares the members' settings and returns the differences. Ignores members that have not sent a report, and
+/// the lists of a report that had no room for them.
 pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
     let reported: Vec<_> =
         members.iter().filter(|m| !m.configured_vips.is_empty() || m.routing.is_some()).collect();
     let timings = |m: &proto::Member| vec![m.timings.clone()];
-    let mut all = of(Setting::Vips, &reported, |m| m.configured_vips.clone());
-    all.extend(of(Setting::Tables, &reported, |m| {
+    let complete: Vec<_> = reported.iter().copied().filter(|m| !m.settings_cut).collect();
+    let mut all = of(Setting::Vips, &complete, |m| m.configured_vips.clone());
+    all.extend(of(Setting::Tables, &complete, |m| {
         [&m.configured_tables[..], &m.configured_table_zones].concat()
     }));
     // A witness needs neither `vip.elastic_ips` nor `vip.routing`.
@@ -102,7 +104,8 @@ pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
 
 /// Returns the differences in `[health]`. They may be intentional, so they do not affect the group's state.
 pub fn health_differences(members: &[proto::Member]) -> Vec<Difference> {
-    let reported: Vec<_> = members.iter().filter(|m| !m.witness && !m.configured_health.is_empty()).collect();
+    let reported: Vec<_> =
+        members.iter().filter(|m| !m.witness && !m.settings_cut && !m.configured_health.is_empty()).collect();
     of(Setting::Health, &reported, |m| m.configured_health.clone())
 }
 

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::{Config, Routing, region_of_zone};
-use vipd_model::PORTS_MAX;
+use vipd_model::{PORTS_MAX, SHORTENED_PORTS};
 
 /// EC2's burst limit for mutating calls, per account, region and action (see the EC2 API throttling page).
 const EC2_BURST: usize = 50;
+
+/// The number of declared ports for which a member's report has room beside an ordinary configuration.
+const REPORTED_PORTS_MAX: usize = 2000;
 
 impl Config {
     /// Returns warnings about risky settings. Each warning is one or two sentences for the operator.
@@ -31,6 +34,11 @@ impl Config {
             };
             all.push(format!(
                 "the members probe only the lowest {PORTS_MAX} of health.service_ports, so they do not notice a firewall that closes {ports}"
+            ));
+        }
+        if self.health.service_ports.len() > REPORTED_PORTS_MAX {
+            all.push(format!(
+                "health.service_ports has more than {REPORTED_PORTS_MAX} ports, so the members may compare only the lowest {SHORTENED_PORTS}, and vipctl in-service may miss the loss of a higher one; list only a few ports of each range"
             ));
         }
         if self.tls.insecure {

@@ -338,6 +338,7 @@ mod tests {
             service_ports: Vec::new(),
             blind_check: String::new(),
             socket_moved: false,
+            settings_cut: false,
             unbound_ports: Vec::new(),
             declared: None,
             ec2_failure: None,

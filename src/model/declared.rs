@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use super::Vip;
 
+/// A report that is too long keeps only this many ports of each state, beyond those with an entry of their own.
+pub const SHORTENED_PORTS: usize = 256;
+
 /// One thing that clients are meant to get.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Part {

@@ -28,7 +28,7 @@ mod secret;
 mod shared_text;
 
 pub use checkup::{Backends, Checkup, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD};
-pub use declared::{Declared, DeclaredPart, Lack, Part, PartState};
+pub use declared::{Declared, DeclaredPart, Lack, Part, PartState, SHORTENED_PORTS};
 pub use disk::{Disk, DiskProblem};
 pub use host_notice::{HostNotice, NoticeKind, NoticeUrgency};
 pub use ineligible::Ineligible;

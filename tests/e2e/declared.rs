@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, holds, until};
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::status::others;
 
 const SECOND_FRONTEND: &str = "frontend second\n bind *:8443\n http-request return status 200\n";
@@ -92,4 +92,23 @@ fn doctor_asks_for_the_backends_once() {
             );
         }
     }
+}
+
+#[test]
+#[ignore = "release: a unit test proves that the report fits"]
+fn clients_fail_over_with_every_port_declared() {
+    let lab = Lab::up_with("allports", &[&["--no-vipd"], &LONG_CHECK_TIMEOUT[..]].concat());
+    let ports = format!("[health]\nservice_ports = {:?}\n", Vec::from_iter(1..=u16::MAX));
+    for member in MEMBERS {
+        let path = lab.dir.join(member).join("vipd.toml");
+        let text = std::fs::read_to_string(&path).unwrap();
+        let others: Vec<&str> = text.lines().filter(|line| !line.starts_with("service_ports")).collect();
+        std::fs::write(&path, others.join("\n").replacen("[health]\n", &ports, 1)).unwrap();
+    }
+    lab.ok(&["start", "all", "--only", "vipd"]);
+    let owner = lab.steady();
+    lab.client_reaches(&owner);
+    assert!(lab.status(&owner).unwrap().has_problem("port-unbound", others(&owner)[0]));
+    lab.ok(&["kill", &owner, "--only", "haproxy"]);
+    lab.client_reaches(&lab.wait_for_takeover_from(&owner));
 }

@@ -3,7 +3,7 @@
 use prost::Message as _;
 
 use vipd_api::proto;
-use vipd_model::truncate;
+use vipd_model::{SHORTENED_PORTS, truncate};
 
 /// The maximum size of a report. It is limited because the receiver stores the report and includes it in every status
 /// response. A report that covers 200 route tables (EC2's quota for a VPC) takes 11 KiB.
@@ -54,27 +54,55 @@ pub(super) fn check(report: &proto::Member) -> Result<(), TooLong> {
     if bytes > REPORT_MAX_BYTES || parts > PARTS_MAX { Err(TooLong { bytes, parts }) } else { Ok(()) }
 }
 
-/// Shrinks this member's report to fit the size limits. EC2 error messages are dropped first, starting with the last
-/// route table. They are dropped whole, because a truncated IAM policy line is useless. If the report is still too
-/// large, text fields are truncated, and finally list entries are dropped. Names, addresses and numbers are kept.
+/// Shrinks this member's report to fit the size limits. What the other members need least goes first. Names, addresses and
+/// numbers are kept.
 pub fn truncate_report(mut mine: proto::Member) -> proto::Member {
-    // The parts repeat an error's text, and only the cause is needed to group it with the first error.
-    if check(&mine).is_err() {
-        for parts in mine.rights.iter_mut().skip(1).filter_map(|right| right.error_parts.as_mut()) {
-            (parts.reason, parts.remedy) = Default::default();
+    let steps =
+        [drop_repeats, cut_ports, drop_later_errors, cut_texts, drop_details, cut_settings, drop_the_rest];
+    for shorten in steps {
+        if fits(&mine) {
+            break;
         }
+        shorten(&mut mine);
     }
+    mine
+}
+
+fn fits(report: &proto::Member) -> bool {
+    check(report).is_ok()
+}
+
+fn drop_repeats(mine: &mut proto::Member) {
+    // The parts repeat an error's text, and only the cause is needed to group it with the first error.
+    for parts in mine.rights.iter_mut().skip(1).filter_map(|right| right.error_parts.as_mut()) {
+        (parts.reason, parts.remedy) = Default::default();
+    }
+    // The members read the same facts from `declared`.
+    mine.unbound_ports.truncate(SHORTENED_PORTS);
+    if let Some(backends) = &mut mine.backends {
+        (backends.up, backends.down, backends.missing) = Default::default();
+    }
+}
+
+fn cut_ports(mine: &mut proto::Member) {
+    for group in mine.declared.iter_mut().flat_map(|declared| &mut declared.more_ports) {
+        group.ports.truncate(SHORTENED_PORTS);
+    }
+}
+
+/// Starts with the last route table. An error is dropped whole, because a truncated line of an IAM policy is useless.
+fn drop_later_errors(mine: &mut proto::Member) {
     for at in (1..mine.rights.len()).rev() {
-        if check(&mine).is_ok() {
-            return mine;
+        if fits(mine) {
+            return;
         }
         if let Some(right) = mine.rights.get_mut(at) {
             (right.error, right.error_parts) = Default::default();
         }
     }
-    if check(&mine).is_ok() {
-        return mine;
-    }
+}
+
+fn cut_texts(mine: &mut proto::Member) {
     (mine.cloud_error_parts, mine.not_eligible_parts) = (None, None);
     mine.rights.iter_mut().for_each(|right| right.error_parts = None);
     let texts = [
@@ -84,23 +112,41 @@ pub fn truncate_report(mut mine: proto::Member) -> proto::Member {
         &mut mine.not_eligible,
         &mut mine.cloud_error,
         &mut mine.config_refused,
+        &mut mine.proxies_down_reason,
     ];
-    for text in texts.into_iter().chain(mine.rights.iter_mut().map(|right| &mut right.error)) {
+    let errors = mine.rights.iter_mut().map(|right| &mut right.error);
+    for text in texts.into_iter().chain(&mut mine.not_in_service).chain(errors) {
         *text = truncate(text);
     }
-    while check(&mine).is_err()
+}
+
+fn drop_details(mine: &mut proto::Member) {
+    while !fits(mine)
         && (mine.unresolved.pop().is_some()
             || mine.rights.pop().is_some()
             || mine.blockers.pop().is_some()
             || mine.ec2_failure.take().is_some()
-            || mine.restart_for.pop().is_some()
-            || mine.configured_health.pop().is_some()
+            || mine.restart_for.pop().is_some())
+    {}
+}
+
+fn cut_settings(mine: &mut proto::Member) {
+    mine.settings_cut = true;
+    while !fits(mine)
+        && (mine.configured_health.pop().is_some()
             || mine.configured_table_zones.pop().is_some()
             || mine.configured_tables.pop().is_some()
-            || mine.configured_vips.pop().is_some()
-            || mine.declared.take().is_some())
+            || mine.configured_vips.pop().is_some())
     {}
-    mine
+}
+
+fn drop_the_rest(mine: &mut proto::Member) {
+    while !fits(mine)
+        && (mine.backends.as_mut().is_some_and(|backends| backends.on_backups.pop().is_some())
+            || mine.second_hosts.pop().is_some()
+            || mine.declared.take().is_some()
+            || mine.refused_vips.pop().is_some())
+    {}
 }
 
 #[cfg(test)]

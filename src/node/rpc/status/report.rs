@@ -97,6 +97,7 @@ impl View<'_> {
             haproxy_absent: matches!(fitness, Health::Absent(_)),
             blind_check: d.checkup().blind_check.clone().unwrap_or_default(),
             socket_moved: d.has_socket_moved(),
+            settings_cut: false,
             haproxy_busy: d.checkup().busy.clone().unwrap_or_default(),
             proxies_down: down.map(|down| down.count),
             proxies_down_reason: d.why_proxies_fail(),

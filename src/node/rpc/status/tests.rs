@@ -3,6 +3,7 @@
 mod causes;
 mod clients;
 mod harms;
+mod largest_file;
 mod way_out;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,65 @@
+//! A member's report fits, whatever its configuration lists.
+
+use super::*;
+use vipd_engine::decide::ProbeView;
+use vipd_model::{Backends, Checkup, Lack, Part, PartState, ProxiesDown, REQUIRED_BACKENDS_MAX};
+use vipd_raft::truncate_report;
+
+fn list(values: impl Iterator<Item = String>) -> String {
+    format!("{:?}", Vec::from_iter(values))
+}
+
+/// Declares `ports` and backends with the longest names. Every other port is unbound.
+fn scene(ports: u16, backends: usize, vips: usize, tables: usize) -> Scene {
+    let vips = list((1..=vips).map(|i| format!("fd00:7777:7777:7777:7777:7777:7777:{i:x}/128")));
+    let file = FILE
+        .replace(r#"["192.168.77.10/32"]"#, &vips)
+        .replace(r#"["rtb-0a"]"#, &list((0..tables).map(|i| format!("rtb-{i:017x}"))));
+    let health = format!(
+        "[health]\nhaproxy_socket = '/run/haproxy/admin.sock'\nservice_ports = {:?}\nrequired_backends = {}",
+        Vec::from_iter(1..=ports),
+        list((0..backends).map(|i| format!("{i:0100}")))
+    );
+    let mut scene = Scene::configured(&(file + &health), None);
+    scene.step(Event::Configured(crate::driver::tunable(&scene.config, &scene.local_host)));
+    let up = scene.config.health.required_backends.clone();
+    let backends = Backends { on_backups: up.clone(), up, ..Backends::default() };
+    let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
+    scene.step(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+    let state = |port: u16| {
+        if port.is_multiple_of(2) { PartState::Served } else { PartState::Lacking(Lack::Unbound) }
+    };
+    let parts = (1..=ports).map(|port| (Part::Port(port), state(port))).collect();
+    scene.step(Event::Probed(ProbeView { parts, ..ProbeView::default() }));
+    scene
+}
+
+#[test]
+fn the_report_of_the_largest_file_fits_and_invents_no_difference() {
+    for (vips, tables) in [(1, 1), (1, ROUTES_MAX), (ROUTES_MAX, 1)] {
+        let own = scene(u16::MAX, REQUIRED_BACKENDS_MAX, vips, tables).view().me();
+        let sent = proto::Member { name: "az-b".into(), ..truncate_report(own.clone()) };
+        assert!(is_accepted(&sent), "{vips} VIPs and {tables} tables: {} bytes", sent.encoded_len());
+        let members = [own, sent];
+        assert_eq!(vipd_api::config_drift::differences(&members), []);
+        assert_eq!(vipd_api::config_drift::health_differences(&members), []);
+    }
+}
+
+#[test]
+fn many_ports_displace_nothing_else() {
+    let own = scene(u16::MAX, 2, 1, 20).view().me();
+    let sent = truncate_report(own.clone());
+    let parts = |report: &proto::Member| report.declared.clone().unwrap().parts;
+    assert_eq!((parts(&sent), &sent.configured_tables), (parts(&own), &own.configured_tables));
+    assert!(!sent.settings_cut);
+}
+
+#[test]
+fn every_port_is_reported_unless_the_check_warns() {
+    for (ports, warns) in [(2000, false), (2001, true)] {
+        let scene = scene(ports, 2, 1, 20);
+        assert_eq!(scene.config.warnings().iter().any(|warning| warning.contains("may compare only")), warns);
+        assert_eq!(truncate_report(scene.view().me()).declared, scene.view().me().declared);
+    }
+}

@@ -205,11 +205,22 @@ impl Operator<'_> {
             self.world.env.clients.begin_again();
         }
         self.wait(if matches!(self.cell.state, State::NoEc2(_)) { LEARNING_OF_EC2 } else { LEARNING }).await;
+        self.wait(self.wait_on_empty_standby()).await;
         if self.cell.state == State::Restarted {
             self.restart(STANDBY).await?;
             self.wait(CHECK_INTERVAL).await;
         }
         self.check_state()
+    }
+
+    /// How much longer clients stay on a standby, if its required backend is empty.
+    fn wait_on_empty_standby(&self) -> Duration {
+        match self.cell.state {
+            State::BadStandby(Flaw::BackendEmpty) | State::BadStandbys(Flaw::BackendEmpty) => {
+                self.cell.template_wait()
+            }
+            _ => Duration::ZERO,
+        }
     }
 
     fn standbys(&self) -> impl Iterator<Item = usize> + use<> {
@@ -305,7 +316,7 @@ impl Operator<'_> {
 
     /// Gives clients that still lack a declared part the time to regain it.
     async fn await_return(&mut self) {
-        let end = true_now() + RETURN_TIMEOUT;
+        let end = true_now() + RETURN_TIMEOUT + self.wait_on_empty_standby();
         while true_now() < end
             && self.observer.iter().any(|observer| observer.stranded_clients(self.world).is_some())
         {

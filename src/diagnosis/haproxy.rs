@@ -8,6 +8,7 @@
 //! the `bind` line has the `transparent` option (bind(2), ip(7)). Neither is needed to bind a wildcard address.
 
 mod config;
+mod foreign_ports;
 mod launch;
 mod purpose;
 
@@ -18,6 +19,7 @@ use std::ops::RangeInclusive;
 
 use self::config::Bind;
 pub use self::config::sockets;
+pub use self::foreign_ports::foreign_ports;
 use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
 use vipd_api::problem::Names;

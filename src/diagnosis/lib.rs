@@ -76,6 +76,7 @@ fn host_prerequisites(
         Ok(network) => {
             let addresses = [&config.vip.addresses, private_ips].concat();
             all.extend(haproxy::bind_for_ports(root, network, &addresses, &config.health.service_ports));
+            all.extend(haproxy::foreign_ports(root, network, &config.health));
         }
         Err(error) => all.push(haproxy::unlisted(error)),
     }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use super::launch::{self, Launch, Variables};
 use super::purpose::Purposes;
@@ -20,6 +21,9 @@ const EXPANDED_MAX_BYTES: usize = 4096;
 
 /// The maximum number of HAProxy configuration files to read.
 const FILES_MAX: usize = 64;
+
+/// The maximum number of HAProxy processes whose files are read. Each reload may leave one.
+const HAPROXYS_MAX: usize = 16;
 
 /// A TCP address in a `bind` line.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,8 +73,21 @@ pub fn sockets(root: &Root) -> Vec<String> {
     parse(root).sockets
 }
 
+/// The binds of the HAProxy that has the runtime socket `socket`, because a host may run several. Returns `None` unless the
+/// ports of all its binds are known.
+pub(super) fn all_binds_beside(root: &Root, socket: Option<&Path>) -> Option<Vec<Bind>> {
+    let has_socket = |parser: &Parser| parser.sockets.iter().any(|path| Some(Path::new(path)) == socket);
+    let mut running = launch::find_all(root).take(HAPROXYS_MAX).map(|launch| parse_files(root, launch));
+    let Parser { finished, unread, .. } = running.find(has_socket).unwrap_or_else(|| parse(root));
+    let is_complete = unread.is_empty() && finished.iter().all(|bind| bind.ports.is_some());
+    (is_complete && !finished.is_empty()).then_some(finished)
+}
+
 fn parse(root: &Root) -> Parser {
-    let Launch { files, variables } = launch::find(root);
+    parse_files(root, launch::find(root))
+}
+
+fn parse_files(root: &Root, Launch { files, variables }: Launch) -> Parser {
     let mut parser = Parser { variables, ..Parser::default() };
     for (index, file) in files.into_iter().enumerate() {
         let text = if index < FILES_MAX { root.read(&file) } else { None };

@@ -22,7 +22,15 @@ pub(super) struct Launch {
 /// Finds out how the running HAProxy was started. Falls back to reading haproxy.service if the process is not visible,
 /// as is the case when vipd runs under its systemd unit.
 pub(super) fn find(root: &Root) -> Launch {
-    let Launch { mut files, variables } = of_process(root).unwrap_or_else(|| of_unit(root));
+    with_all_files(root, of_processes(root).next().unwrap_or_else(|| of_unit(root)))
+}
+
+/// Like [`find`], for each of the HAProxy processes that are visible, the newest first.
+pub(super) fn find_all(root: &Root) -> impl Iterator<Item = Launch> {
+    of_processes(root).map(|launch| with_all_files(root, launch))
+}
+
+fn with_all_files(root: &Root, Launch { mut files, variables }: Launch) -> Launch {
     if files.is_empty() {
         files.push("etc/haproxy/haproxy.cfg".to_owned());
     }
@@ -35,9 +43,9 @@ pub(super) fn find(root: &Root) -> Launch {
     Launch { files: files.into_iter().flat_map(in_folder).collect(), variables }
 }
 
-/// Reads the command line and environment of the newest HAProxy process in this network namespace. Older processes are
-/// ignored, because they are only draining their connections.
-fn of_process(root: &Root) -> Option<Launch> {
+/// Reads the command line and environment of the HAProxy processes in this network namespace. The newest comes first,
+/// because older ones are usually only draining their connections.
+fn of_processes(root: &Root) -> impl Iterator<Item = Launch> {
     let own = root.link("proc/self/ns/net");
     let processes = root.names("proc").into_iter().filter(|name| name.bytes().all(|b| b.is_ascii_digit()));
     let haproxys = processes.take(PROCESSES_MAX).filter_map(|pid| {
@@ -46,13 +54,15 @@ fn of_process(root: &Root) -> Option<Launch> {
         let is_ours = program == "haproxy" && root.link(&format!("proc/{pid}/ns/net")) == own;
         is_ours.then(|| (files(line.split('\0')), pid))
     });
-    let (files, pid) =
-        haproxys.filter(|(files, _)| !files.is_empty()).max_by_key(|(_, pid)| start_time(root, pid))?;
-    let environment = root.read(&format!("proc/{pid}/environ")).unwrap_or_default();
-    let variables = environment.split('\0').filter_map(|entry| entry.split_once('='));
-    Some(Launch {
-        files,
-        variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+    let mut haproxys: Vec<_> = haproxys.filter(|(files, _)| !files.is_empty()).collect();
+    haproxys.sort_by_cached_key(|(_, pid)| start_time(root, pid));
+    haproxys.into_iter().rev().map(|(files, pid)| {
+        let environment = root.read(&format!("proc/{pid}/environ")).unwrap_or_default();
+        let variables = environment.split('\0').filter_map(|entry| entry.split_once('='));
+        Launch {
+            files,
+            variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        }
     })
 }
 

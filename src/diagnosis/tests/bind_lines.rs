@@ -129,3 +129,26 @@ fn an_unread_file_is_named_and_proves_no_outage() {
     let host = (10..74).fold(host, |host, n| host.with(&format!("srv/more/{n}.cfg"), ""));
     assert!(check_bind(&host).finding.ends_with("has not read /srv/more/73.cfg"));
 }
+
+#[test]
+fn a_declared_port_of_another_process_needs_a_check() {
+    let second_haproxy = web_host("global\n stats socket /run/web.sock", &["0.0.0.0:1443", "0.0.0.0:22"])
+        .with("proc/7/cmdline", "haproxy\0-f\0/etc/haproxy/haproxy.cfg\0")
+        .with("proc/8/cmdline", "haproxy\0-f\0/srv/second.cfg\0")
+        .with("srv/second.cfg", "bind *:1443");
+    let find = |host: &Host, more: &str| {
+        let health = format!("haproxy_socket = \"/run/web.sock\"\nservice_ports = [80, 81, 1443]\n{more}");
+        let config = super::config(&format!("route_tables = [\"rtb-0a\"]\n[health]\n{health}"));
+        haproxy::foreign_ports(&host.root(), &host.1, &config.health)
+    };
+    let found = find(&second_haproxy, "").unwrap();
+    assert!(
+        found.finding.contains("declared port 1443:") && found.mend.contains("127.0.0.1:1443"),
+        "{found:?}"
+    );
+    assert!(find(&second_haproxy, "tcp = [\"127.0.0.1:1443\"]").is_none());
+    assert!(
+        find(&web_host(" bind \"$LISTEN\"", &["0.0.0.0:1443"]), "").is_none(),
+        "a bind line may have the port"
+    );
+}

@@ -1,0 +1,35 @@
+//! Finds the declared ports that another process than the checked HAProxy serves. vipd does not notice that such a process dies.
+
+use std::collections::BTreeSet;
+
+use super::config;
+use crate::finding::{Finding, Level};
+use crate::host::Root;
+use vipd_api::problem::Names;
+use vipd_config::HealthConfig;
+use vipd_net::survey::Network;
+
+pub fn foreign_ports(root: &Root, network: &Network, health: &HealthConfig) -> Option<Finding> {
+    let binds = config::all_binds_beside(root, health.haproxy_socket.as_deref())?;
+    let is_checked = |port: u16| health.tcp.iter().any(|address| address.ends_with(&format!(":{port}")));
+    let is_foreign = |port: &u16| {
+        health.service_ports.contains(port)
+            && !binds.iter().any(|bind| bind.has_port(*port))
+            && !is_checked(*port)
+    };
+    let listening = network.listeners.iter().map(|socket| socket.address.port());
+    let foreign: BTreeSet<u16> = listening.filter(is_foreign).collect();
+    let (first, ports) = (foreign.first()?, Names::of(&foreign));
+    Some(Finding::new(
+        Level::Warn,
+        "other-process",
+        format!(
+            "another process listens on the declared {} {ports}: HAProxy's configuration has no such bind line",
+            ports.pick("port", "ports")
+        ),
+        "if that process dies, its clients stay on this member, and vipctl status still calls them served",
+        format!(
+            "check each such port in [health], for example with tcp = [\"127.0.0.1:{first}\"] (health.tcp)"
+        ),
+    ))
+}

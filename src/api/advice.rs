@@ -1,7 +1,7 @@
 //! The problems and remedies that `status` and `doctor` both show.
 
 use super::problem::{Kind, Names, per_member};
-use super::words::GroupState;
+use super::words::{GroupState, printed_reason};
 use crate::proto::{self, Problem};
 use vipd_model::{DiskProblem, Release, UPGRADE_ADVICE};
 
@@ -11,6 +11,13 @@ pub const NO_QUORUM: &str = "no majority: the routes stay as they are, and the V
 /// The advice shown when a member is unhealthy because it lacks a backend that works on another member.
 pub const PROXIES_MAY_DIFFER: &str = "if that is intended, take the name out of health.required_backends, or set \
                                       health.haproxy_serving = false on every member";
+
+/// Begins a remedy of which vipd cannot tell whether it helps.
+pub const TRIAL: &str = "as a trial: ";
+
+/// The remedy if HAProxy passes its checks, but its frontends and backends cannot be read.
+pub const READ_ROWS: &str = "compare `ls /proc/PID/fd | wc -l` of HAProxy with its limit in /proc/PID/limits, and raise \
+                             that; `ss -xp` shows who holds connections to the socket";
 
 /// The note below the advice of `status` and `doctor` in a group that `vipctl init` has set up.
 pub const CHANGES_GO_THROUGH_INIT: &str =
@@ -44,7 +51,10 @@ pub fn held(status: &proto::Status) -> Vec<Problem> {
             format!("the VIP waits {left} s on {on} (policy.min_hold_s) before it goes back to {to}");
         let remedy =
             remedy.clone().unwrap_or_else(|| format!("vipctl transfer-leader --to {to} moves it now"));
-        Problem::new(Kind::MoveWaits, summary).because(reason).of_members([on, to]).with_remedy(remedy)
+        Problem::new(Kind::MoveWaits, summary)
+            .because(&printed_reason(reason))
+            .of_members([on, to])
+            .with_remedy(remedy)
     });
     paused.into_iter().chain(waits).collect()
 }

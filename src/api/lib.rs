@@ -5,6 +5,7 @@
 #![warn(unreachable_pub)]
 
 pub mod advice;
+pub mod backups;
 pub mod clients;
 pub mod config_drift;
 pub mod errors;

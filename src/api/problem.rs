@@ -56,6 +56,8 @@ words! {
         ClientsStay = "clients-stay",
         HostNotice = "host-notice",
         ProxiesDown = "proxies-down",
+        FrontendFails = "frontend-fails",
+        HaproxyDelays = "haproxy-delays",
         BackendUnchecked = "backend-unchecked",
         BackupsOnly = "backups-only",
         TableAbsent = "table-absent",
@@ -95,6 +97,8 @@ impl Kind {
             Self::ClientsStay
             | Self::HostNotice
             | Self::ProxiesDown
+            | Self::FrontendFails
+            | Self::HaproxyDelays
             | Self::BackendUnchecked
             | Self::BackupsOnly
             | Self::TableAbsent

@@ -45,7 +45,7 @@ const ANSWER: Shape = Shape(&[
     (21, FLAT),
     (40, Shape(&[(1, MEMBER), (4, FLAT)])),
 ]);
-const MEMBER: Shape = Shape(&[(80, FLAT), (160, FLAT), (165, FLAT), (166, FLAT)]);
+const MEMBER: Shape = Shape(&[(80, FLAT), (160, FLAT), (165, FLAT), (166, FLAT), (168, FLAT)]);
 const FLAT: Shape = Shape(&[]);
 
 /// Subtracts the number of fields in a message from the budget `left`. Returns false if the budget is exceeded.

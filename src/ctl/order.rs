@@ -42,9 +42,7 @@ pub(crate) fn show(output: Output, orders: &StandingOrders, words: &str) -> Resu
         Output::Table => {
             let moved = orders.last_move.as_ref().map(render::whole_move);
             render::print(&format!("{}{}\n", moved.unwrap_or_default(), tone(Tone::Good, words)))?;
-            for warning in &orders.warnings {
-                render::complain(&format!("{} {}\n", tone(Tone::Warn, "warning:"), render::clean(warning)));
-            }
+            render::warn(&orders.warnings);
         }
         Output::Json => render::print(&render::json(orders)?)?,
     }

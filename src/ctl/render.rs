@@ -218,7 +218,7 @@ pub(crate) fn move_in_words(m: &Move) -> String {
         words.push_str(&format!(", term {}", m.term));
     }
     if !m.reason.is_empty() {
-        words.push_str(&format!(": {}", clean(&m.reason)));
+        words.push_str(&format!(": {}", clean(&vipd_api::words::printed_reason(&m.reason))));
     }
     words
 }
@@ -314,6 +314,13 @@ pub(crate) fn complain(text: &str) {
     let text = paint(text, AutoStream::choice(&err));
     // Ignore a write error, because there is nowhere left to report it.
     let _ = err.lock().write_all(text.as_bytes());
+}
+
+/// Prints each warning to standard error.
+pub(crate) fn warn(warnings: &[String]) {
+    for warning in warnings {
+        complain(&format!("{} {}\n", tone(Tone::Warn, "warning:"), clean(warning)));
+    }
 }
 
 /// Writes `text` to standard output, ignoring write failures. If a JSON error report is lost this way, the exit code

@@ -163,7 +163,8 @@ pub(crate) fn page(status: &Status) -> String {
     if let Some(last) = &status.last_move {
         // If there are problems, abbreviate the move to leave room for them. `vipctl history` shows it in full.
         let has_room = status.problems.is_empty();
-        let reason = if has_room { last.reason.clone() } else { cut(&last.reason, BRIEF_REASON_MAX) };
+        let reason = vipd_api::words::printed_reason(&last.reason);
+        let reason = if has_room { reason } else { cut(&reason, BRIEF_REASON_MAX) };
         let words = render::move_in_words(&Move { reason, ..last.clone() });
         page.push('\n');
         let at = tone(Tone::Dim, &render::time_ms(&last.at));

@@ -73,6 +73,9 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: Arguments) -
         }
         Output::Json => render::print(&render::json(&last_move)?)?,
     }
+    if !arguments.dry_run {
+        render::warn(&answer.warnings);
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -147,6 +147,9 @@ fn lasting(status: &Status) -> Status {
         member.learner_for_s = member.learner_for_s.map(|_| 0);
         member.silent_ms = member.silent_ms.map(|_| 0);
         member.rights.iter_mut().for_each(|right| right.age_ms = 0);
+        for frontend in member.rejections.iter_mut().flat_map(|all| &mut all.failing_frontends) {
+            (frontend.requests, frontend.failed) = (0, 0);
+        }
         if let Some(relay) = &mut member.relay {
             relay.ends_in_s = relay.ends_in_s.map(|_| 0);
         }
@@ -343,6 +346,7 @@ mod tests {
             declared: None,
             ec2_failure: None,
             rejections: None,
+            choices: Vec::new(),
             peer_port_refuses: false,
             closed_port: None,
             notice: None,

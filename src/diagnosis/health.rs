@@ -2,6 +2,7 @@
 
 use super::finding::{Finding, Level};
 use super::host::Root;
+use vipd_api::advice::READ_ROWS;
 use vipd_api::advice::{PROXIES_MAY_DIFFER, two_haproxys};
 use vipd_api::problem::Names;
 use vipd_api::proto;
@@ -72,7 +73,7 @@ pub fn blind_check(checkup: &Checkup) -> Option<Finding> {
         CHECK,
         found,
         "what only this check would notice moves no client",
-        OPEN_SOCKET,
+        if checkup.are_rows_unread { READ_ROWS } else { OPEN_SOCKET },
     ))
 }
 

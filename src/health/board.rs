@@ -20,12 +20,20 @@ const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// reading is late, or happens to find a free connection slot.
 const LOAD_MEMORY: Duration = Duration::from_millis(1_500);
 
-/// How long HAProxy counts as having no free slot. A few readings in a row may each find one that a client has just left.
+/// How long HAProxy counts as having no free slot, or a queue. A few readings in a row may each find a slot that a client has
+/// just left.
 const NO_SLOT_MEMORY: Duration = Duration::from_millis(3_500);
 
 /// How long the last `proxies_down` count stays valid while readings fail. Otherwise one late reading would reset the timer
 /// that tracks how long this member has lacked a backend that another member has.
 const COUNT_MEMORY: Duration = FIRST_CHECKS;
+
+/// Readings that fail for this long count as a check that cannot look. A reload makes one or two fail.
+const UNREAD_MAX: Duration = Duration::from_secs(5);
+
+const ROWS_UNREAD: &str = "HAProxy answers no new connection to its runtime socket, so its frontends and backends are \
+                           unknown; it may have run out of file descriptors, or others may hold all connections \
+                           (`stats maxconn`)";
 
 /// Two HAProxy processes are reported only after they have run side by side for this long. A brief overlap is normal
 /// during a reload.
@@ -57,6 +65,10 @@ struct State {
     idle_at: Option<Instant>,
     /// The newest load, and when it was read.
     load: Option<(Instant, Load)>,
+    /// The newest rate limit or queue, and when it was read.
+    delay: Option<(Instant, String)>,
+    /// Since when every reading has failed, although HAProxy passes its checks and is not full.
+    unread_since: Option<Instant>,
     /// When a reading last found each limit used up.
     no_slot_at: BTreeMap<NoSlot, Instant>,
     /// The latest count of proxies that are down, and when it was read.
@@ -134,15 +146,22 @@ impl Board {
     /// HAProxy is down, the proxy count and the PID are cleared.
     pub(super) fn show_reading(&self, reading: Option<Reading>) {
         let (mut state, now) = (self.lock(), Instant::now());
-        if let Some(Reading { load, no_slot, is_idle, down, process }) = reading {
+        if let Some(Reading { load, delay, no_slot, is_idle, down, process }) = reading {
+            state.unread_since = None;
+            state.delay = delay.map(|why| (now, why)).or(state.delay.take());
             (state.processes.newest, state.processes.is_reading_outdated) = (process, false);
             state.idle_at = is_idle.then_some(now);
             state.no_slot_at.retain(|_, at| now - *at < NO_SLOT_MEMORY);
             state.no_slot_at.extend(no_slot.into_iter().map(|limit| (limit, now)));
             state.load = load.map(|load| (now, load)).or(state.load.take());
             state.proxies_down = Some((now, down));
-        } else if state.checkup().has_local_failure() {
-            (state.proxies_down, state.processes.newest) = (None, None);
+        } else {
+            let checkup = state.checkup();
+            if checkup.has_local_failure() {
+                (state.proxies_down, state.processes.newest) = (None, None);
+            }
+            let is_unexplained = checkup.health == Health::Healthy && checkup.busy.is_none();
+            state.unread_since = is_unexplained.then(|| state.unread_since.unwrap_or(now));
         }
         self.publish(&mut state);
     }
@@ -225,8 +244,15 @@ impl State {
             }
         };
         let blind = self.entries.iter().find_map(|entry| entry.verdict.blindness());
+        let are_rows_unread = self.counts_proxies
+            && blind.is_none()
+            && self.unread_since.is_some_and(|since| since.elapsed() >= UNREAD_MAX);
+        let blind = blind.or(are_rows_unread.then_some(ROWS_UNREAD));
+        let delay = self.delay.as_ref().filter(|(at, _)| at.elapsed() < NO_SLOT_MEMORY);
         Checkup {
             no_slot,
+            delay: delay.map(|(_, why)| why.clone()),
+            are_rows_unread,
             // An unknown health has that reason already.
             blind_check: blind.filter(|_| !health.is_unknown()).map(str::to_owned),
             has_only_lost_socket: health.is_unhealthy() && failing().all(|entry| entry.has_lost_socket),
@@ -255,6 +281,7 @@ mod tests {
             down.backends.up.insert("shop".to_owned());
             board.show_reading(Some(Reading {
                 load: None,
+                delay: None,
                 no_slot: [].into(),
                 is_idle: true,
                 down,
@@ -272,6 +299,23 @@ mod tests {
         read(Some(3));
         board.show_checked_process(Some(2));
         assert_eq!(unchecked(), Some(0), "the check is on the older of two processes");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rows_that_stay_unread_are_a_blind_check() {
+        for (busy, seconds, is_blind) in [(None, 4, false), (None, 6, true), (Some("maxconn"), 60, false)] {
+            let (tx, checkups) = watch::channel(Checkup::default());
+            let verdict = Verdict { health: Health::Healthy, is_weak: false };
+            let board = Board::new(Arc::new(tx), vec![verdict], true);
+            board.lock().entries[0].busy = busy.map(str::to_owned);
+            for _ in 0..seconds {
+                board.show_reading(None);
+                tokio::time::advance(Duration::from_secs(1)).await;
+            }
+            let checkup = checkups.borrow().clone();
+            assert_eq!((checkup.are_rows_unread, checkup.blind_check.is_some()), (is_blind, is_blind));
+            assert_eq!(checkup.health, Health::Healthy);
+        }
     }
 
     #[test]

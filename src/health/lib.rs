@@ -31,11 +31,11 @@ mod proxies;
 mod socket;
 mod stat;
 mod tcp;
+mod traffic;
 
 #[cfg(debug_assertions)]
 pub use socket::fuzz;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -54,6 +54,7 @@ use self::proxies::Reader;
 pub use self::proxies::propose_backends;
 use self::socket::RuntimeSocket;
 use self::tcp::TcpCheck;
+use self::traffic::Meter;
 use vipd_config::{HealthConfig, InForce};
 use vipd_model::Checkup;
 use vipd_runtime::fault;
@@ -85,8 +86,9 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     let board = Board::new(tx, checks.iter().map(unjudged).collect(), config.haproxy_serving);
     let reading_due = Arc::new(Notify::new());
     if let Some(path) = &config.haproxy_socket {
-        let required = config.required_backends.clone();
-        board.run_while_read(read_proxies(path.clone(), required, board.clone(), Arc::clone(&reading_due)));
+        let meter = Meter::new(checks_a_service_port(config).then_some(config.interval));
+        let reader = Reader::new(config.required_backends.clone(), meter);
+        board.run_while_read(read_proxies(path.clone(), reader, board.clone(), Arc::clone(&reading_due)));
     }
     for (place, check) in checks.into_iter().enumerate() {
         let runner = Runner {
@@ -101,6 +103,11 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
         board.run_while_read(runner.run());
     }
     rx
+}
+
+fn checks_a_service_port(config: &HealthConfig) -> bool {
+    let target = config.http.as_deref().and_then(|url| url.parse::<Target>().ok());
+    target.is_some_and(|target| config.service_ports.contains(&target.port()))
 }
 
 /// Like [`spawn`], but restarts the checks when their configuration changes. The old verdict stays in effect for up to
@@ -272,8 +279,7 @@ impl Runner {
     }
 }
 
-async fn read_proxies(path: PathBuf, required: BTreeSet<String>, board: Board, is_due: Arc<Notify>) {
-    let mut reader = Reader::new(required);
+async fn read_proxies(path: PathBuf, mut reader: Reader, board: Board, is_due: Arc<Notify>) {
     loop {
         let started = Instant::now();
         board.show_reading(reader.read(&path).await);

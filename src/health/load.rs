@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::stat::{Info, Proxy, Usage};
+use super::stat::{Info, Proxy, Server, Usage, shown};
 use vipd_model::NoSlot;
 
 /// A limit counts as reached when its usage is at least this percentage. The value is below 100 because even a full
@@ -29,24 +29,35 @@ pub(super) enum Load {
 
 /// Describes the first limit that is reached.
 pub(super) fn load(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<Load> {
-    let frontend = |usage: fn(&Proxy<'_>) -> Usage, setting| {
-        let mut frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
-        let (proxy, limit) =
-            frontends.find_map(|proxy| Some((proxy, usage(proxy).reached(REACHED_PERCENT)?)))?;
-        Some(format!("frontend {} has reached its {setting} of {limit}", proxy.shown_name()))
-    };
+    let full = global(info, &GLOBAL_LIMITS, REACHED_PERCENT)
+        .or_else(|| frontend(proxies, |proxy| proxy.sessions, "maxconn"));
+    full.map(Load::Full).or_else(|| throttle(info, proxies).map(Load::Throttled))
+}
+
+/// Describes the first rate limit or queue that delays clients. A single server's queue is no [`Load`], because it does not
+/// excuse a health check that times out.
+pub(super) fn delay(info: &Info<'_>, proxies: &[Proxy<'_>], servers: &[Server<'_>]) -> Option<String> {
+    throttle(info, proxies).or_else(|| {
+        let server = servers.iter().find(|server| server.has_queue)?;
+        let (name, backend) = (shown(server.name), shown(server.backend));
+        Some(format!("server {name} of backend {backend} has reached its maxconn"))
+    })
+}
+
+fn throttle(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<String> {
     let queue = || {
         let backend = proxies.iter().find(|proxy| proxy.queued > 0)?;
         Some(format!("the servers of backend {} have reached their maxconn", backend.shown_name()))
     };
-    let full =
-        global(info, &GLOBAL_LIMITS, REACHED_PERCENT).or_else(|| frontend(|proxy| proxy.sessions, "maxconn"));
-    let throttled = || {
-        global(info, &GLOBAL_RATES, REACHED_PERCENT)
-            .or_else(|| frontend(|proxy| proxy.rate, "rate-limit"))
-            .or_else(queue)
-    };
-    full.map(Load::Full).or_else(|| throttled().map(Load::Throttled))
+    global(info, &GLOBAL_RATES, REACHED_PERCENT)
+        .or_else(|| frontend(proxies, |proxy| proxy.rate, "rate-limit"))
+        .or_else(queue)
+}
+
+fn frontend(proxies: &[Proxy<'_>], usage: fn(&Proxy<'_>) -> Usage, setting: &str) -> Option<String> {
+    let mut frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
+    let (proxy, limit) = frontends.find_map(|proxy| Some((proxy, usage(proxy).reached(REACHED_PERCENT)?)))?;
+    Some(format!("frontend {} has reached its {setting} of {limit}", proxy.shown_name()))
 }
 
 /// The limits on connections that are used up completely.

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::load::{self, Load};
 use super::stat::{self, Info, Proxy, Server};
+use super::traffic::{self, Meter};
 use vipd_config::HealthConfig;
 use vipd_model::{Backends, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX};
 
@@ -46,6 +47,8 @@ const COUNTERS_MAX: usize = 64;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Reading {
     pub load: Option<Load>,
+    /// See [`vipd_model::Checkup::delay`].
+    pub delay: Option<String>,
     pub no_slot: BTreeSet<NoSlot>,
     /// HAProxy has processor time to spare.
     pub is_idle: bool,
@@ -59,6 +62,7 @@ pub(super) struct Reader {
     /// `health.required_backends`
     required: BTreeSet<String>,
     known: BTreeMap<String, KnownState>,
+    meter: Meter,
 }
 
 /// The last state that a process has shown for a backend on its own evidence.
@@ -79,8 +83,8 @@ struct Pending<'a> {
 }
 
 impl Reader {
-    pub(super) fn new(required: BTreeSet<String>) -> Self {
-        Self { required, known: BTreeMap::new() }
+    pub(super) fn new(required: BTreeSet<String>, meter: Meter) -> Self {
+        Self { required, known: BTreeMap::new(), meter }
     }
 
     /// Returns `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
@@ -88,7 +92,8 @@ impl Reader {
         let answer = ask(path, COMMANDS).await?;
         let (info, proxies) = stat::split(&answer)?;
         // The list of servers may be large, so it is read only when it matters.
-        let table = if self.needs_servers(&info, &proxies) { ask(path, SERVERS_COMMAND).await } else { None };
+        let needs_servers = self.needs_servers(Instant::now(), &info, &proxies);
+        let table = if needs_servers { ask(path, SERVERS_COMMAND).await } else { None };
         self.interpret(Instant::now(), &info, proxies, table.as_deref().and_then(stat::servers).as_deref())
     }
 
@@ -97,9 +102,13 @@ impl Reader {
         self.known.clear();
     }
 
-    fn needs_servers(&self, info: &Info<'_>, proxies: &[Proxy<'_>]) -> bool {
+    fn needs_servers(&self, now: Instant, info: &Info<'_>, proxies: &[Proxy<'_>]) -> bool {
         let is_on_backups = |proxy: &Proxy<'_>| proxy.is_on_backups && self.required.contains(proxy.name);
-        is_new(info) || has_server(proxies) == Some(false) || proxies.iter().any(is_on_backups)
+        let may_have_queue = |proxy: &Proxy<'_>| proxy.has_queued_lately && proxy.sessions.used > 0;
+        is_new(info)
+            || has_server(proxies) == Some(false)
+            || proxies.iter().any(|proxy| is_on_backups(proxy) || may_have_queue(proxy))
+            || self.meter.wants_servers(now)
     }
 
     /// `servers` is `None` if they were not read.
@@ -114,6 +123,8 @@ impl Reader {
             return None;
         }
         let (load, no_slot) = (load::load(info, &proxies), load::used_up(info, &proxies));
+        let delay = load::delay(info, &proxies, servers.unwrap_or_default());
+        let traffic = self.meter.add(now, info.number("Pid"), &proxies, servers.unwrap_or_default());
         let pending = if is_new(info) {
             Pending {
                 unchecked: unchecked(&proxies, servers),
@@ -123,18 +134,19 @@ impl Reader {
             Pending::default()
         };
         let unknown = self.bridge_first_checks(now, info.number("Pid"), &pending, &mut proxies);
+        let table = Table {
+            proxies: &proxies,
+            servers,
+            required: &self.required,
+            unchecked: pending.unchecked,
+            unknown,
+        };
         Some(Reading {
             load,
+            delay,
             no_slot,
             is_idle: info.number("Idle_pct") >= IDLE_PERCENT,
-            down: Table {
-                proxies: &proxies,
-                servers,
-                required: &self.required,
-                unchecked: pending.unchecked,
-                unknown,
-            }
-            .down(),
+            down: ProxiesDown { traffic, ..table.down() },
             process: info.process(),
         })
     }
@@ -231,7 +243,7 @@ impl Table<'_> {
         let has_open_frontend = self.proxies.iter().any(|proxy| proxy.is_frontend && proxy.works());
         let backends = self.backends();
         let are_all_backends_down = backends.has_server == Some(false);
-        let mut named: Vec<String> = down.iter().copied().take(NAMED_MAX).map(why_down).collect();
+        let mut named: Vec<String> = down.iter().take(NAMED_MAX).map(|proxy| self.why_down(proxy)).collect();
         if down.len() > NAMED_MAX {
             named.push(format!("and {} more are down", down.len() - NAMED_MAX));
         }
@@ -243,6 +255,7 @@ impl Table<'_> {
             why: named.join(", "),
             backends,
             counters: self.counters(),
+            traffic: BTreeMap::new(),
         }
     }
 
@@ -288,7 +301,11 @@ impl Table<'_> {
 
     /// Returns true if `backend` has a server that is no backup, in whatever state.
     fn has_active_server(&self, backend: &str) -> bool {
-        self.servers.into_iter().flatten().any(|server| server.backend == backend && !server.is_backup)
+        self.servers_of(backend).any(|server| !server.is_backup)
+    }
+
+    fn servers_of(&self, backend: &str) -> impl Iterator<Item = &Server<'_>> {
+        self.servers.into_iter().flatten().filter(move |server| server.backend == backend)
     }
 
     /// The counters of the required backends, and the highest of the other backends that do not work.
@@ -297,22 +314,34 @@ impl Table<'_> {
         let (required, mut others): (Vec<_>, Vec<_>) =
             backends.partition(|backend| self.required.contains(backend.name));
         others.retain(|backend| !backend.works());
-        others.sort_by_key(|backend| Reverse(backend.turned_away));
-        let counters = |&Proxy { name, requests, turned_away, queued, .. }: &Proxy<'_>| {
-            (name.to_owned(), Counters { requests, turned_away, has_queue: queued > 0 })
-        };
-        required.into_iter().chain(others.into_iter().take(COUNTERS_MAX)).map(counters).collect()
+        others.sort_by_key(|backend| Reverse(backend.counts.turned_away));
+        let counted = required.into_iter().chain(others.into_iter().take(COUNTERS_MAX));
+        counted.map(|backend| (backend.name.to_owned(), self.counters_of(backend))).collect()
     }
-}
 
-fn why_down(proxy: &Proxy<'_>) -> String {
-    let name = proxy.shown_name();
-    if proxy.is_frontend {
-        format!("frontend {name} is disabled")
-    } else if proxy.is_unpublished {
-        format!("backend {name} is unpublished")
-    } else {
-        format!("backend {name} has no server")
+    fn counters_of(&self, backend: &Proxy<'_>) -> Counters {
+        let frontend = self.proxies.iter().find(|row| row.is_frontend && row.name == backend.name);
+        Counters {
+            requests: backend.counts.sessions,
+            turned_away: backend.counts.turned_away,
+            has_queue: backend.queued > 0 || self.servers_of(backend.name).any(|server| server.has_queue),
+            handed_over: frontend.map_or(0, |frontend| traffic::handed_over(frontend, backend)),
+        }
+    }
+
+    fn why_down(&self, proxy: &Proxy<'_>) -> String {
+        let name = proxy.shown_name();
+        if proxy.is_frontend {
+            format!("frontend {name} is disabled")
+        } else if proxy.is_unpublished {
+            format!("backend {name} is unpublished")
+        } else if !self.unchecked.contains(proxy.name)
+            && self.servers_of(proxy.name).any(|server| server.is_up)
+        {
+            format!("backend {name} has only servers of weight 0")
+        } else {
+            format!("backend {name} has no server that is up")
+        }
     }
 }
 

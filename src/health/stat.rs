@@ -15,20 +15,27 @@ pub(super) fn servers(table: &str) -> Option<Vec<Server<'_>>> {
     Some(rows(table, Server::COLUMNS)?.map(Server::of_row).collect())
 }
 
-/// Returns the cells of the named columns. Splitting at commas is safe, because these columns come before any column that
-/// may contain a comma.
+/// Returns the cells of the named columns. Splitting at commas is safe, because only a server's row may have a comma in a
+/// cell, and that comes after the columns that vipd reads there. The cells of a column that HAProxy lacks are empty.
 fn rows<'a, const N: usize>(table: &'a str, names: [&str; N]) -> Option<impl Iterator<Item = [&'a str; N]>> {
     let mut lines = table.lines();
     let header = lines.next()?.strip_prefix("# ")?;
-    let mut places = [0; N];
-    for (place, name) in places.iter_mut().zip(names) {
-        *place = header.split(',').position(|column| column == name)?;
-    }
-    let width = places.iter().max()? + 1;
+    let place = |name| header.split(',').position(|column| column == name);
+    place("pxname").and(place("svname")).and(place("status"))?;
+    let places = names.map(place);
+    let width = places.iter().flatten().max()? + 1;
     Some(lines.map(move |line| {
         let cells: Vec<&str> = line.split(',').take(width).collect();
-        places.map(|place| cells.get(place).copied().unwrap_or_default())
+        places.map(|place| place.and_then(|place| cells.get(place)).copied().unwrap_or_default())
     }))
+}
+
+fn number(cell: &str) -> u64 {
+    cell.parse().unwrap_or_default()
+}
+
+pub(super) fn sum(counts: impl IntoIterator<Item = u64>) -> u64 {
+    counts.into_iter().fold(0, u64::saturating_add)
 }
 
 /// The response to `show info`.
@@ -78,19 +85,24 @@ pub(super) struct Proxy<'a> {
     pub sessions: Usage,
     pub rate: Usage,
     pub queued: u64,
-    pub requests: u64,
-    pub turned_away: u64,
+    /// Some of the backend's last thousand requests have waited in a queue, which may have been a server's own.
+    pub has_queued_lately: bool,
+    pub is_http: bool,
+    pub counts: Counts,
 }
 
 impl<'a> Proxy<'a> {
-    pub(super) const COLUMNS: [&'static str; 12] = [
-        "pxname", "svname", "status", "scur", "slim", "rate", "rate_lim", "qcur", "act", "bck", "econ",
-        "stot",
+    #[rustfmt::skip]
+    pub(super) const COLUMNS: [&'static str; 28] = [
+        "pxname", "svname", "status", "scur", "slim", "rate", "rate_lim", "qcur", "act", "bck",
+        "econ", "stot", "req_tot", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other",
+        "ereq", "dreq", "dcon", "dses", "intercepted", "cli_abrt", "bout",
+        "qtime", "mode",
     ];
 
-    fn of_row([name, kind, status, numbers @ ..]: [&'a str; 12]) -> Option<Self> {
-        let [sessions, sessions_limit, rate, rate_limit, queued, active, backups, turned_away, requests] =
-            numbers.map(|cell| cell.parse::<u64>().unwrap_or_default());
+    fn of_row([name, kind, status, numbers @ .., queue_time, mode]: [&'a str; 28]) -> Option<Self> {
+        let [sessions, sessions_limit, rate, rate_limit, queued, active, backups, counts @ ..] =
+            numbers.map(number);
         let without_mark = status.strip_suffix(" (UNPUB)");
         let is_down = matches!(without_mark.unwrap_or(status), "DOWN" | "STOP" | "PAUSED");
         matches!(kind, "FRONTEND" | "BACKEND").then_some(Self {
@@ -103,8 +115,9 @@ impl<'a> Proxy<'a> {
             sessions: Usage { used: sessions, limit: sessions_limit },
             rate: Usage { used: rate, limit: rate_limit },
             queued,
-            requests,
-            turned_away,
+            has_queued_lately: number(queue_time) > 0,
+            is_http: mode == "http",
+            counts: Counts::of_cells(counts),
         })
     }
 
@@ -113,7 +126,81 @@ impl<'a> Proxy<'a> {
     }
 
     pub(super) fn shown_name(&self) -> String {
-        self.name.chars().filter(char::is_ascii_graphic).take(NAME_MAX).collect()
+        shown(self.name)
+    }
+}
+
+/// Returns `name` in a form that is safe in a reason.
+pub(super) fn shown(name: &str) -> String {
+    name.chars().filter(char::is_ascii_graphic).take(NAME_MAX).collect()
+}
+
+/// The counters of a frontend or a backend. HAProxy counts a request when it arrives, and its response when that ends.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Counts {
+    /// The requests that have reached no server.
+    pub turned_away: u64,
+    /// A frontend's connections, or a backend's requests.
+    pub sessions: u64,
+    pub http_requests: u64,
+    /// The responses with a status below 400.
+    pub successes: u64,
+    pub client_errors: u64,
+    /// The responses with a status of 500 or more, and the requests that have ended without any.
+    pub failures: u64,
+    /// What was no valid request, such as an empty connection. HAProxy counts it as a request, and as a client error too.
+    pub invalid: u64,
+    pub denied_requests: u64,
+    pub denied_connections: u64,
+    /// The requests that a frontend has answered itself.
+    pub intercepted: u64,
+    /// The clients that have given up.
+    pub aborts: u64,
+    pub bytes_out: u64,
+}
+
+impl Counts {
+    fn of_cells([turned_away, sessions, http_requests, cells @ ..]: [u64; 16]) -> Self {
+        let [of_100, of_200, of_300, client_errors, of_500, other, cells @ ..] = cells;
+        let [invalid, denied_requests, dcon, dses, intercepted, aborts, bytes_out] = cells;
+        Self {
+            turned_away,
+            sessions,
+            http_requests,
+            successes: sum([of_100, of_200, of_300]),
+            client_errors,
+            failures: sum([of_500, other]),
+            invalid,
+            denied_requests,
+            denied_connections: sum([dcon, dses]),
+            intercepted,
+            aborts,
+            bytes_out,
+        }
+    }
+
+    /// By how much each counter has grown. One that was cleared has not grown.
+    pub(super) fn since(self, before: Self) -> Self {
+        let growth = |count: fn(&Self) -> u64| count(&self).saturating_sub(count(&before));
+        Self {
+            turned_away: growth(|of| of.turned_away),
+            sessions: growth(|of| of.sessions),
+            http_requests: growth(|of| of.http_requests),
+            successes: growth(|of| of.successes),
+            client_errors: growth(|of| of.client_errors),
+            failures: growth(|of| of.failures),
+            invalid: growth(|of| of.invalid),
+            denied_requests: growth(|of| of.denied_requests),
+            denied_connections: growth(|of| of.denied_connections),
+            intercepted: growth(|of| of.intercepted),
+            aborts: growth(|of| of.aborts),
+            bytes_out: growth(|of| of.bytes_out),
+        }
+    }
+
+    /// The HTTP requests that have no complete response yet.
+    pub(super) fn unfinished(self) -> u64 {
+        self.http_requests.saturating_sub(sum([self.successes, self.client_errors, self.failures]))
     }
 }
 
@@ -129,13 +216,29 @@ pub(super) struct Server<'a> {
     pub is_unchecked: bool,
     /// The server has no address from DNS.
     pub is_unresolved: bool,
+    /// Requests that stick to this server wait for it. The backend's row does not show them.
+    pub has_queue: bool,
+    /// The responses with a status below 400. Unlike a proxy, a server counts one as soon as it begins.
+    pub successes: u64,
 }
 
 impl<'a> Server<'a> {
-    pub(super) const COLUMNS: [&'static str; 6] =
-        ["pxname", "status", "bck", "check_status", "svname", "tracked"];
+    pub(super) const COLUMNS: [&'static str; 10] = [
+        "pxname",
+        "status",
+        "bck",
+        "check_status",
+        "svname",
+        "tracked",
+        "qcur",
+        "hrsp_1xx",
+        "hrsp_2xx",
+        "hrsp_3xx",
+    ];
 
-    fn of_row([backend, status, backup, check, name, tracked]: [&'a str; 6]) -> Self {
+    fn of_row(
+        [backend, status, backup, check, name, tracked, queued, successes @ ..]: [&'a str; 10],
+    ) -> Self {
         Self {
             backend,
             name,
@@ -145,6 +248,8 @@ impl<'a> Server<'a> {
             // The asterisk marks a check that is running.
             is_unchecked: matches!(check, "INI" | "* INI"),
             is_unresolved: status == "MAINT (resolution)",
+            has_queue: number(queued) > 0,
+            successes: sum(successes.map(number)),
         }
     }
 }

@@ -31,9 +31,13 @@ pub struct Checkup {
     /// The member is unhealthy only because nothing listens on the runtime socket any more. Either HAProxy has died, or its
     /// socket has another path.
     pub has_only_lost_socket: bool,
-    /// A rate limit or a backend's queue delays clients. This is normal in some deployments, so it is not treated as a
-    /// problem.
+    /// A rate limit or a backend's queue delays clients, and with them the health checks.
     pub is_throttled: bool,
+    /// Describes a rate limit or a queue that delays clients, also a single server's queue. It only leads to a warning.
+    pub delay: Option<String>,
+    /// HAProxy has not shown its frontends and backends for some seconds, so `proxies_down` may be out of date.
+    /// `blind_check` says so too.
+    pub are_rows_unread: bool,
     /// `None` if HAProxy's frontends and backends were not read.
     pub proxies_down: Option<ProxiesDown>,
     /// The id of HAProxy's newest process, if its runtime socket is checked. A reload changes it.
@@ -77,6 +81,44 @@ pub struct ProxiesDown {
     pub backends: Backends,
     /// The counters of the backends that are required, or that do not work.
     pub counters: BTreeMap<String, Counters>,
+    /// The frontends that have had clients.
+    pub traffic: BTreeMap<String, Traffic>,
+}
+
+/// What has become of a frontend's clients since vipd began to read its counters. A reload does not reset the counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Traffic {
+    pub is_http: bool,
+    /// The valid HTTP requests, or the TCP connections, that no rule has denied.
+    pub requests: u64,
+    /// The HTTP responses with a status below 500, or the TCP connections that may have got data.
+    pub answered: u64,
+    pub denied: u64,
+}
+
+impl Traffic {
+    pub fn is_none(self) -> bool {
+        (self.requests, self.answered, self.denied) == (0, 0, 0)
+    }
+
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    #[must_use]
+    pub fn since(self, before: Self) -> Self {
+        self.combine(before, u64::saturating_sub)
+    }
+
+    fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
+        Self {
+            is_http: self.is_http,
+            requests: operation(self.requests, other.requests),
+            answered: operation(self.answered, other.answered),
+            denied: operation(self.denied, other.denied),
+        }
+    }
 }
 
 /// What has become of a backend's requests. A reload may reset the counts.
@@ -86,7 +128,10 @@ pub struct Counters {
     pub requests: u64,
     /// HAProxy's `econ`: the requests that have reached no server.
     pub turned_away: u64,
+    /// Requests wait in the queue of the backend, or of one of its servers.
     pub has_queue: bool,
+    /// The clients that a `listen` section has passed to other backends. They are not among `requests`.
+    pub handed_over: u64,
 }
 
 /// The maximum number of names in `health.required_backends`. Every report carries them.

@@ -27,7 +27,9 @@ mod route_key;
 mod secret;
 mod shared_text;
 
-pub use checkup::{Backends, Checkup, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD};
+pub use checkup::{
+    Backends, Checkup, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD, Traffic,
+};
 pub use declared::{Declared, DeclaredPart, Lack, Part, PartState, SHORTENED_PORTS};
 pub use disk::{Disk, DiskProblem};
 pub use host_notice::{HostNotice, NoticeKind, NoticeUrgency};

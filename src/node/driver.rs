@@ -12,6 +12,7 @@
 //! Each task makes one call with a deadline. If the engine needs the result, the task sends it as an event. `step`
 //! keeps the number of tasks small. A panic anywhere terminates the process (`bin/vipd/phases.rs`).
 
+mod choices;
 mod failures;
 pub mod gauges;
 mod held_moves;
@@ -29,6 +30,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::choices::Choices;
 use self::failures::Failures;
 use self::held_moves::HeldMoves;
 pub use self::inputs::Inputs;
@@ -57,6 +59,7 @@ use vipd_model::{Incarnation, Member, Name, Vip};
 use vipd_net::NetError;
 use vipd_raft::{Group, Heard};
 use vipd_runtime as runtime;
+use vipd_runtime::change_log::ChangeLog;
 use vipd_runtime::clock;
 use vipd_runtime::dns;
 use vipd_runtime::fault;
@@ -121,6 +124,9 @@ pub struct Driver<C, N> {
     waits_for: Option<Name>,
     held_moves: HeldMoves,
     parts: Parts,
+    choices: Choices,
+    /// The verdict about the clients, since this member has become the owner.
+    verdict: ChangeLog<&'static str>,
     without_majority: Lasting,
     /// The members that do not answer, by name.
     silent: BTreeMap<Name, Lasting>,
@@ -221,6 +227,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             waits_for: None,
             held_moves: HeldMoves::default(),
             parts: Parts::default(),
+            choices: Choices::default(),
+            verdict: ChangeLog::default(),
             without_majority: Lasting::default(),
             silent: BTreeMap::new(),
             failures: Failures::default(),
@@ -347,6 +355,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Update::Probes(view) => Event::Probed(view),
             Update::Stop(what) => what.map_or(Event::Tick, |what| self.stop(what)),
             Update::Heard(heard) => {
+                choices::log_new(&self.heard, &heard);
                 (self.heard, self.reports_due) = (heard, clock::now());
                 Event::Tick
             }

@@ -122,7 +122,8 @@ fn a_backend_down_everywhere_moves_nothing() {
         lab.haproxy_command(member, "disable server app/one");
     }
     lab.wait_for_status(&owner, "it names the backend", |s| {
-        s.clients == "unknown" && has_problem_text(s, "backend app has no server")
+        let _ = lab.get("client", &format!("{VIP}:8080"), "/");
+        s.clients == "unknown" && has_problem_text(s, "cannot serve: backend app has no server that is up")
     });
     lab.gauge_is(&owner, "vipd_haproxy_backends_failing", Some("1"));
     assert_eq!(lab.get("client", &format!("{VIP}:8080"), "/").unwrap().0, 503);

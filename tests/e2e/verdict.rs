@@ -126,3 +126,51 @@ fn a_listed_table_that_does_not_exist_is_a_warning() {
     let is_paged = metrics.lines().any(|line| line.starts_with("vipd_route_in_sync") && line.ends_with(" 0"));
     assert!(!is_paged && metrics.contains("\nvipd_route_tables_absent 1"), "{metrics}");
 }
+
+fn journals_say(lab: &Lab, members: &[&str], words: &[&str]) {
+    for member in members {
+        until(&format!("the journal of {member} says {words:?}"), BOUND, || {
+            let journal = lab.log(member);
+            holds(journal.lines().any(|line| words.iter().all(|word| line.contains(word))), || journal)
+        });
+    }
+}
+
+#[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
+fn a_frontend_that_fails_its_clients_is_suspected() {
+    let (lab, owner) = start("norule", &DECLARED, &SHOP.replace(" default_backend shop\n", ""));
+    assert!(shop_answers(&lab).is_err());
+    let status = await_status(&lab, &owner, "unknown", "to frontend second");
+    assert!(status["state"] == "steady" && status["outage_suspected"] == false, "{status}");
+    lab.gauge_is(&owner, "vipd_haproxy_frontends_failing", Some("1"));
+    journals_say(&lab, &[&owner], &["the verdict about the clients", "unknown", "to frontend second"]);
+}
+
+#[test]
+fn clients_that_haproxy_answers_itself_are_served() {
+    let rule = " http-request return status 200 if { nbsrv(shop) lt 1 }\n default_backend";
+    let (lab, owner) = start("ownpage", &DECLARED[..2], &SHOP.replace(" default_backend", rule));
+    MEMBERS.iter().for_each(|member| lab.haproxy_command(member, "disable server shop/one"));
+    await_status(&lab, &owner, "served", "backend shop has no server that is up");
+    assert_eq!(shop_answers(&lab), Ok(()));
+    journals_say(&lab, &[&owner], &["the verdict about the clients", "served"]);
+}
+
+#[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
+fn a_move_onto_backups_is_announced_and_explained() {
+    let (lab, owner) =
+        start("ontobackups", &DECLARED, &format!("{SHOP} server spare 127.0.0.1:8404 backup\n"));
+    let standbys = others(&owner);
+    for member in &standbys {
+        lab.haproxy_command(member, "disable server shop/one");
+        await_status(&lab, &owner, "served", &format!("{member} run"));
+    }
+    let warning = format!("on backup servers alone on {}, but not on {owner}", standbys[0]);
+    for command in [&["transfer-leader", "--dry-run"][..], &["drain", &owner]] {
+        let (code, page) = lab.vipctl_json(&owner, command);
+        assert!(code == 0 && page["warnings"].to_string().contains(&warning), "{page}");
+    }
+    journals_say(&lab, &standbys, &["another member has chosen", standbys[1]]);
+}

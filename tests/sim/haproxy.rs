@@ -84,7 +84,9 @@ impl Backends {
             is_total: has_server == Some(false),
             are_all_servers_down: has_server == Some(false),
             has_disabled_frontend: false,
-            why: Vec::from_iter(down.iter().map(|name| format!("backend {name} has no server"))).join(", "),
+            why: Vec::from_iter(down.iter().map(|name| format!("backend {name} has no server that is up")))
+                .join(", "),
+            traffic: BTreeMap::new(),
             counters: counted
                 .map(|name| (name.to_owned(), self.counters.get(name).copied().unwrap_or_default()))
                 .collect(),

@@ -943,6 +943,20 @@ tests:
     alert_rule_test:
       - {eval_time: 120s, alertname: VipdBackendDown}
       - {eval_time: 190s, alertname: VipdBackendDown, exp_alerts: [*VipdBackendDown]}
+  - name: 'a frontend fails for a moment, and later for long'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_haproxy_frontends_failing{job="vipd-edge",instance="az-a"}', values: '0 1 1 0x5 1x10'}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: VipdFrontendFailing}
+      - eval_time: 130s
+        alertname: VipdFrontendFailing
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
+            exp_annotations:
+              summary: 'Most requests to a frontend on az-a get a 5xx or no response'
+              description: 'Try a request from a client. vipctl status names the frontend and the counts.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem'
   - name: 'EC2 fails az-a from 60 s to 180 s, and az-b for two requests'
     interval: 10s
     input_series:

@@ -164,6 +164,15 @@ groups:
           summary: "A backend or a frontend is down on {{ $labels.instance }}, which serves clients"
           description: "The requests that need it fail. vipctl status names it."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem"
+      - alert: VipdFrontendFailing
+        # Only a warning, because a scanner on a quiet site looks the same.
+        expr: vipd_haproxy_frontends_failing > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Most requests to a frontend on {{ $labels.instance }} get a 5xx or no response"
+          description: "Try a request from a client. vipctl status names the frontend and the counts."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem"
       - alert: VipdMoveResetsConnections
         expr: max by (job, member) (vipd_move_resets_connections) == 1
         for: 15m

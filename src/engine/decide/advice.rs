@@ -1,17 +1,17 @@
 //! Finds the command that ends an outage, for `status`. A command is advised only if the code that judges operators'
 //! requests would accept it now, and if the choice would then take the clients to a member that serves them.
 
-use super::choice::evidence::members::MemberState;
+use super::choice::Facts;
+use super::choice::evidence::standing::Standings;
 use super::what_if::resume;
 use super::{Directive, Engine, Hold, Refusal, Request, RequestId, Requested, WhilePaused};
+use crate::ledger::Ledger;
 use vipd_model::{Name, Resource, Time};
 
 /// How an operator gets clients off a member on which vipd leaves them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WayOut {
     Command(Advice),
-    /// Only drained members would serve the clients, and this is one of them.
-    Undrain(Name),
     /// `target` would serve the clients, but no command takes them there now.
     Refused {
         target: Name,
@@ -21,7 +21,8 @@ pub enum WayOut {
     Nowhere,
 }
 
-/// Commands that the owner would accept now. There is one, unless a drain alone would pass the clients to another bad member.
+/// Commands that the owner would accept now. There is one, unless a drain alone would pass the clients to another bad member,
+/// or only a drained member would serve them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Advice {
     pub steps: Vec<Step>,
@@ -30,6 +31,7 @@ pub struct Advice {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
+    Undrain(Name),
     Drain(Name),
     TransferTo(Name),
 }
@@ -68,18 +70,21 @@ impl Engine {
                 if needs_vip { (of_vip, true) } else { (own, stays_in_pause) }
             }
         };
-        hold.filter(|hold| (is_paused && stays_in_pause) || !matches!(hold, Hold::Pause { .. }))
+        match (hold?, is_paused && stays_in_pause) {
+            (Hold::Pause { .. }, false) => None,
+            (Hold::Drain { target }, true) => Some(Hold::DrainAndPause { target }),
+            (hold, _) => Some(hold),
+        }
     }
 
-    /// The members that would serve every client, drained or not. `is_spared` is false for a member on
-    /// which the clients would meet a fault that only `status` knows of.
-    pub fn refuges(&self, is_spared: impl Fn(&Name) -> bool) -> Vec<Name> {
+    /// The members that would serve every client as far as the engine knows, drained or not.
+    pub fn refuges(&self) -> Vec<Name> {
         let members = self.members();
-        let is_refuge = |member: &&MemberState<'_>| members.could_serve(member) && is_spared(member.name());
-        let mut refuges: Vec<Name> =
-            members.iter().filter(is_refuge).map(|member| member.name().clone()).collect();
-        refuges.sort();
-        refuges
+        members
+            .iter()
+            .filter(|member| members.could_serve(member))
+            .map(|member| member.name().clone())
+            .collect()
     }
 
     /// Finds the cheapest command that takes the clients of `resource` from `server` to one of `refuges`. Returns `None` unless
@@ -90,69 +95,16 @@ impl Engine {
         let others = refuges.iter().filter(|name| *name != server);
         let (drained, undrained): (Vec<&Name>, Vec<&Name>) =
             others.partition(|name| self.ledger.drained.contains(*name));
-        let Some(&target) = undrained.first() else {
-            return Some(drained.first().map_or(WayOut::Nowhere, |&name| WayOut::Undrain(name.clone())));
-        };
-        let drains = self.drains_off(now, resource, server, &undrained);
-        let transfers = undrained.iter().filter(|to| self.can_follow_vip(resource, to));
-        let transfers = transfers.filter_map(|to| self.transfer_advice(now, to));
-        // The drain wins a tie, because it leaves the target to the choice.
-        let accepted = drains.clone().into_iter().chain(transfers);
-        Some(match accepted.min_by_key(|advice| advice.force.severity()) {
-            Some(advice) => WayOut::Command(advice),
-            None => WayOut::Refused { target: target.clone(), why: drains.err().unwrap_or_default() },
+        let adviser = |undrained| Adviser { engine: self, now, undrained };
+        Some(match drained.first() {
+            Some(&name) if undrained.is_empty() => adviser(Some(name)).way_out(resource, server, &[name]),
+            _ => adviser(None).way_out(resource, server, &undrained),
         })
     }
 
     /// The command that moves the VIP to `to` now, if the owner would accept one.
     pub fn transfer_advice(&self, now: Time, to: &Name) -> Option<Advice> {
-        let step = Step::TransferTo(to.clone());
-        let force = self.force_for(now, &step).ok()?;
-        Some(Advice { steps: vec![step], force: self.priced(force, &self.settings.me, to) })
-    }
-
-    /// The drains that take `resource` from `server` to one of `refuges`, or else why there are none. No command names the
-    /// target of a zone's table, so each other member that would get the table has to be drained too.
-    fn drains_off(
-        &self,
-        now: Time,
-        resource: &Resource,
-        server: &Name,
-        refuges: &[&Name],
-    ) -> Result<Advice, String> {
-        let (mut drained, mut force, mut next) = (Vec::new(), Force::NotNeeded, server.clone());
-        while !refuges.contains(&&next) {
-            if !drained.is_empty() && self.follows_vip(resource) {
-                return Err(format!("a drain would take them to {next}, which does not serve them either"));
-            }
-            let needed =
-                self.force_for(now, &Step::Drain(next.clone())).map_err(|refusal| refusal.without_quote())?;
-            force = std::cmp::max_by_key(needed, force, Force::severity);
-            drained.push(next);
-            next = (self.server_after_drains(now, &drained, &force, resource))
-                .ok_or("a drain would leave them where they are")?;
-        }
-        Ok(Advice {
-            steps: drained.into_iter().map(Step::Drain).collect(),
-            force: self.priced(force, server, &next),
-        })
-    }
-
-    /// Judges `step` as if an operator had requested it, first without `--force` and then with it.
-    fn force_for(&self, now: Time, step: &Step) -> Result<Force, Refusal> {
-        let judge = |force: &Force| match step {
-            Step::Drain(name) => self.check_order(now, &request(now, force), &Directive::Drain(name.clone())),
-            Step::TransferTo(name) => self.target(now, Some(name), &request(now, force)).map(drop),
-        };
-        if judge(&Force::NotNeeded).is_ok() {
-            return Ok(Force::NotNeeded);
-        }
-        let force = match judge(&Force::OverridesPause) {
-            Ok(()) => Force::OverridesPause,
-            Err(Refusal::NobodyFit(objections)) => Force::Costs(objections),
-            Err(refusal) => Force::Costs(refusal.without_quote()),
-        };
-        judge(&force).map(|()| force)
+        Adviser { engine: self, now, undrained: None }.transfer(to)
     }
 
     /// A refusal lists the objections to every member. The operator needs only that to the member which gets the clients.
@@ -165,22 +117,6 @@ impl Engine {
         }
     }
 
-    /// The member that would serve `resource` after these drains. `None` if it would stay on a drained member.
-    fn server_after_drains(
-        &self,
-        now: Time,
-        drained: &[Name],
-        force: &Force,
-        resource: &Resource,
-    ) -> Option<Name> {
-        if self.follows_vip(resource) && drained.contains(&self.settings.me) {
-            let next_owner = self.target(now, None, &request(now, force)).ok()?.name;
-            return self.can_follow_vip(resource, &next_owner).then_some(next_owner);
-        }
-        let mut next = self.assignment_after(|ledger| ledger.drained.extend(drained.iter().cloned()))?;
-        next.servers.remove(resource).filter(|server| !drained.contains(server))
-    }
-
     /// Returns true if a requested move of the VIP takes `resource` along.
     fn follows_vip(&self, resource: &Resource) -> bool {
         !self.ledger.assignment.is_zonal || !self.ledger.assignment.servers.contains_key(resource)
@@ -190,6 +126,120 @@ impl Engine {
         self.follows_vip(resource)
             && (matches!(resource, Resource::Table(_)) || self.can_receive_elastic_ips(to))
     }
+}
+
+/// Judges commands as the owner would, possibly after an undrain.
+struct Adviser<'a> {
+    engine: &'a Engine,
+    now: Time,
+    undrained: Option<&'a Name>,
+}
+
+impl Adviser<'_> {
+    fn way_out(&self, resource: &Resource, server: &Name, refuges: &[&Name]) -> WayOut {
+        let Some(&target) = refuges.first() else { return WayOut::Nowhere };
+        // A zone's table returns to its member by itself.
+        if self.undrained.is_some() && self.assigned_after(&[], resource).as_ref() == Some(target) {
+            return WayOut::Command(self.advice([], Force::NotNeeded));
+        }
+        let drains = self.drains_off(resource, server, refuges);
+        let transfers = refuges.iter().filter(|to| self.engine.can_follow_vip(resource, to));
+        // The drain wins a tie, because it leaves the target to the choice.
+        let accepted = drains.clone().into_iter().chain(transfers.filter_map(|to| self.transfer(to)));
+        match accepted.min_by_key(|advice| advice.force.severity()) {
+            Some(advice) => WayOut::Command(advice),
+            None => WayOut::Refused { target: target.clone(), why: drains.err().unwrap_or_default() },
+        }
+    }
+
+    fn advice(&self, steps: impl IntoIterator<Item = Step>, force: Force) -> Advice {
+        Advice { steps: self.undrained.cloned().map(Step::Undrain).into_iter().chain(steps).collect(), force }
+    }
+
+    fn transfer(&self, to: &Name) -> Option<Advice> {
+        let force = force_for(|force| self.successor(Some(to), force).map(drop)).ok()?;
+        let force = self.engine.priced(force, &self.engine.settings.me, to);
+        Some(self.advice([Step::TransferTo(to.clone())], force))
+    }
+
+    /// The drains that take `resource` from `server` to one of `refuges`, or else why there are none. No command names the
+    /// target of a zone's table, so each other member that would get the table has to be drained too.
+    fn drains_off(&self, resource: &Resource, server: &Name, refuges: &[&Name]) -> Result<Advice, String> {
+        let (mut drained, mut force, mut next) = (Vec::new(), Force::NotNeeded, server.clone());
+        while !refuges.contains(&&next) {
+            if !drained.is_empty() && self.engine.follows_vip(resource) {
+                return Err(format!("a drain would take them to {next}, which does not serve them either"));
+            }
+            let needed = force_for(|force| self.check_drain(&next, force))
+                .map_err(|refusal| refusal.without_quote())?;
+            force = std::cmp::max_by_key(needed, force, Force::severity);
+            drained.push(next);
+            next = (self.server_after_drains(&drained, &force, resource))
+                .ok_or("a drain would leave them where they are")?;
+        }
+        Ok(self.advice(drained.into_iter().map(Step::Drain), self.engine.priced(force, server, &next)))
+    }
+
+    /// The member that would serve `resource` after these drains. `None` if it would stay on a drained member.
+    fn server_after_drains(&self, drained: &[Name], force: &Force, resource: &Resource) -> Option<Name> {
+        if self.engine.follows_vip(resource) && drained.contains(&self.engine.settings.me) {
+            let next_owner = self.successor(None, force).ok()?;
+            return self.engine.can_follow_vip(resource, &next_owner).then_some(next_owner);
+        }
+        self.assigned_after(drained, resource).filter(|server| !drained.contains(server))
+    }
+
+    fn assigned_after(&self, drained: &[Name], resource: &Resource) -> Option<Name> {
+        let orders = |ledger: &mut Ledger| {
+            self.undrain(ledger);
+            ledger.drained.extend(drained.iter().cloned());
+        };
+        self.engine.assignment_after(orders)?.servers.remove(resource)
+    }
+
+    fn successor(&self, to: Option<&Name>, force: &Force) -> Result<Name, Refusal> {
+        let request = request(self.now, force);
+        self.judge(|facts, _| self.engine.target_among(facts, self.now, to, &request))
+            .map(|successor| successor.name)
+    }
+
+    fn check_drain(&self, name: &Name, force: &Force) -> Result<(), Refusal> {
+        let (request, drain) = (request(self.now, force), Directive::Drain(name.clone()));
+        self.judge(|facts, standings| {
+            self.engine.check_order_among(facts, standings, self.now, &request, &drain)
+        })
+    }
+
+    /// Runs the owner's `check` of a request on the facts that the undrain would leave.
+    fn judge<T>(
+        &self,
+        check: impl FnOnce(&Facts<'_>, &Standings) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let engine = self.engine;
+        if self.undrained.is_none() {
+            return check(&engine.facts(), &engine.standings);
+        }
+        let ask =
+            |facts: &Facts<'_>, _: &_| check(facts, &engine.standings.next(facts, engine.lease_deadline()));
+        engine.after_order(|ledger| self.undrain(ledger), ask).unwrap_or(Err(Refusal::NotLeader))
+    }
+
+    fn undrain(&self, ledger: &mut Ledger) {
+        ledger.drained.retain(|name| Some(name) != self.undrained);
+    }
+}
+
+/// Finds the option with which `judge` accepts a command: first without `--force`, and then with it.
+fn force_for(judge: impl Fn(&Force) -> Result<(), Refusal>) -> Result<Force, Refusal> {
+    if judge(&Force::NotNeeded).is_ok() {
+        return Ok(Force::NotNeeded);
+    }
+    let force = match judge(&Force::OverridesPause) {
+        Ok(()) => Force::OverridesPause,
+        Err(Refusal::NobodyFit(objections)) => Force::Costs(objections),
+        Err(refusal) => Force::Costs(refusal.without_quote()),
+    };
+    judge(&force).map(|()| force)
 }
 
 /// A request with just the options that `force` stands for. `--force` sets both of them, and the checks read nothing else.

@@ -33,6 +33,7 @@ impl Engine {
             Event::ProposalFailed(command) => self.proposal_failed(now, &command),
             Event::Health(checkup) => {
                 self.rejections.on_checkup(now.time, &checkup);
+                self.answers.on_checkup(now.time, &checkup);
                 self.checkup = checkup;
             }
             Event::Disk(disk) => self.disk = disk,
@@ -67,7 +68,11 @@ impl Engine {
     }
 
     fn on_applied(&mut self, now: Now, ledger: Arc<Ledger>, index: u64, out: &mut Vec<Effect>) {
-        if (&ledger.drained, ledger.paused) != (&self.ledger.drained, self.ledger.paused) {
+        // After a start, the member applies its own log again, or gets a snapshot. Neither changes anything in the group.
+        let known_until = self.first_log_end.filter(|_| self.ledger.claim.is_some()).unwrap_or(u64::MAX);
+        if index > known_until
+            && (&ledger.drained, ledger.paused) != (&self.ledger.drained, self.ledger.paused)
+        {
             let (drained, paused) = (ledger.drained.clone(), ledger.paused.is_some());
             out.push(Effect::Report(Notice::Orders { drained, paused }));
         }
@@ -87,12 +92,13 @@ impl Engine {
         self.relay.on_applied(now, &ledger, self.settings.relay_limit);
         let routing = self.routing();
         (self.ledger, self.applied) = (ledger, index);
-        if self.routing() != routing {
+        if self.routing() != routing && self.ledger.assignment.version > known_until {
             out.push(Effect::Report(Notice::Routing(self.routing())));
         }
     }
 
     fn on_raft_changed(&mut self, now: Now, view: RaftView) {
+        self.first_log_end.get_or_insert(view.last_index);
         let before = std::mem::replace(&mut self.raft, view);
         if before.membership != self.raft.membership {
             self.changing.membership_came(now);

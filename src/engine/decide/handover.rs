@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::choice::Facts;
 use super::choice::eligible::objections::TargetFilter;
 use super::choice::place::owner::{HandoverPlan, Successor};
 use super::claiming::Claiming;
@@ -158,8 +159,19 @@ impl Engine {
         to: Option<&Name>,
         request: &Request,
     ) -> Result<Successor, Refusal> {
+        self.target_among(&self.facts(), now, to, request)
+    }
+
+    /// Like [`Self::target`], with facts that may be those after another order.
+    pub(super) fn target_among(
+        &self,
+        facts: &Facts<'_>,
+        now: Time,
+        to: Option<&Name>,
+        request: &Request,
+    ) -> Result<Successor, Refusal> {
         self.may_move_now(now, request.while_paused)?;
-        self.facts().requested_successor(to, request.departure())
+        facts.requested_successor(to, request.departure())
     }
 
     /// Checks that a requested move or rebalance can start now.

@@ -51,6 +51,9 @@ impl Engine {
         if self.is_witness(&self.settings.me) {
             return None;
         }
+        if let Some(why) = self.checkup.blind_check.as_ref().filter(|_| self.checkup.are_rows_unread) {
+            return Some(format!("a health check cannot look at HAProxy: {why}"));
+        }
         if let Some(backend) = self.unchecked_backend().filter(|_| !self.health().is_unhealthy()) {
             return Some(format!(
                 "it waits for the new HAProxy process to check the servers of backend {backend}"

@@ -29,6 +29,7 @@
 
 mod address;
 mod advice;
+mod answers;
 mod assigning;
 mod backoff;
 mod choice;
@@ -78,6 +79,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use advice::{Advice, Force, Step, WayOut};
+pub use answers::{Tally, WithoutServers};
 pub use choice::evidence::members::Members;
 pub use choice::evidence::reachability::PortVerdict;
 pub use choice::evidence::verdict::Verdict;
@@ -108,6 +110,7 @@ pub use vipd_model::route::Fenced;
 
 use crate::ledger::Ledger;
 use address::Addresses;
+use answers::Answers;
 use choice::evidence::losses::Losses;
 use choice::evidence::reachability::Reachability;
 use choice::evidence::standing::Standings;
@@ -152,6 +155,9 @@ pub struct Engine {
     applied: u64,
     checkup: Checkup,
     rejections: Rejections,
+    answers: Answers,
+    /// The last index of the log when this vipd started.
+    first_log_end: Option<u64>,
     declared: Declared,
     outdone: Outdone,
     contacts: Contacts,
@@ -217,6 +223,8 @@ impl Engine {
             applied: 0,
             checkup: Checkup::default(),
             rejections: Rejections::default(),
+            answers: Answers::default(),
+            first_log_end: None,
             declared: Declared::default(),
             outdone: Outdone::default(),
             contacts: Contacts::default(),

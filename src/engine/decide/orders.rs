@@ -4,6 +4,8 @@
 //! A drained owner hands over only after the ledger has the order. If it handed over first and then died, the order
 //! would be lost, and the VIP could come back to a member that its operator believes to be drained.
 
+use super::choice::Facts;
+use super::choice::evidence::standing::Standings;
 use super::proposal::Proposal;
 use super::{Directive, Effect, Engine, Now, Refusal, Request, Role, WhilePaused};
 use crate::ledger::{Cause, Command, Ledger};
@@ -126,6 +128,18 @@ impl Engine {
         request: &Request,
         directive: &Directive,
     ) -> Result<(), Refusal> {
+        self.check_order_among(&self.facts(), &self.standings, now, request, directive)
+    }
+
+    /// Like [`Self::check_order`], with facts that may be those after another order.
+    pub(super) fn check_order_among(
+        &self,
+        facts: &Facts<'_>,
+        standings: &Standings,
+        now: Time,
+        request: &Request,
+        directive: &Directive,
+    ) -> Result<(), Refusal> {
         if self.raft.role != Role::Leader {
             return Err(Refusal::NotLeader);
         }
@@ -139,12 +153,12 @@ impl Engine {
         match directive {
             Directive::Drain(name) if !known(name) => Err(Refusal::Unknown(name.clone())),
             Directive::Drain(name) if self.ledger.owner() == Some(name) => {
-                self.target(now, None, request).map(drop)
+                self.target_among(facts, now, None, request).map(drop)
             }
             Directive::Drain(name) if self.ledger.assignment.has_server(name) => match request.while_paused {
                 WhilePaused::Refuse if self.ledger.paused.is_some() => Err(Refusal::Paused),
                 WhilePaused::Refuse | WhilePaused::Move => {
-                    self.facts().check_substitutes(&self.standings, name, request.departure())
+                    facts.check_substitutes(standings, name, request.departure())
                 }
             },
             // Allow undraining a member that has left the group, if the ledger still lists it as drained.

@@ -6,15 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Engine;
-use super::timing::{REJECTION_MEMORY, REJECTION_SPAN};
+use super::answers::{READINGS_MIN, WithoutServers};
+use super::timing::{DELAY_SPAN, REJECTION_MEMORY, REJECTION_SPAN};
 use vipd_model::{Backends, Checkup, Counters, NoSlot, Part, Time, truncate};
-
-/// The number of readings in which a counter has to rise. A stray request and its retry make only two.
-const RISES_MIN: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
     full_since: BTreeMap<NoSlot, Time>,
+    delayed_since: Option<Time>,
     /// The backends that are required, or do not work.
     backends: BTreeMap<String, History>,
 }
@@ -42,6 +41,11 @@ struct History {
     condition: Condition,
     latest: Counters,
     rises: Option<Rises>,
+    /// The backend has had servers while this vipd has been watching it.
+    has_had_servers: bool,
+    /// The backend belongs to a `listen` section without servers that passes its clients to other backends. It gets only the
+    /// leftovers, such as connections that close without a word.
+    is_router: bool,
     /// By how much the counters have grown in each reading of the last [`REJECTION_MEMORY`].
     growth: VecDeque<(Time, Counters)>,
 }
@@ -58,12 +62,18 @@ impl Rejections {
     pub(super) fn on_checkup(&mut self, now: Time, checkup: &Checkup) {
         let since = |limit: &NoSlot| (limit.clone(), self.full_since.get(limit).copied().unwrap_or(now));
         self.full_since = checkup.no_slot.iter().map(since).collect();
+        self.delayed_since = checkup.delay.as_ref().map(|_| self.delayed_since.unwrap_or(now));
         let mut before = std::mem::take(&mut self.backends);
         let Some(down) = &checkup.proxies_down else { return };
         for (name, &latest) in &down.counters {
             let condition = Condition::of(name, &down.backends);
-            let mut history = (before.remove(name).filter(|history| history.condition == condition))
-                .unwrap_or(History { condition, latest, rises: None, growth: VecDeque::new() });
+            let mut history = match before.remove(name) {
+                Some(history) if history.condition == condition => history,
+                earlier => {
+                    History::new(condition, latest, earlier.is_some_and(|history| history.has_had_servers))
+                }
+            };
+            history.has_had_servers |= down.backends.has_servers.get(name) == Some(&true);
             history.add(now, latest);
             self.backends.insert(name.clone(), history);
         }
@@ -80,7 +90,14 @@ impl Rejections {
 }
 
 impl History {
+    fn new(condition: Condition, latest: Counters, has_had_servers: bool) -> Self {
+        Self { condition, latest, rises: None, has_had_servers, is_router: false, growth: VecDeque::new() }
+    }
+
     fn add(&mut self, now: Time, counters: Counters) {
+        // A section that has lost its servers may always have passed a few clients on, and now fails the rest.
+        let own_clients = if self.has_had_servers { counters.requests } else { 0 };
+        self.is_router |= self.condition == Condition::Empty && counters.handed_over > own_clients;
         let before = std::mem::replace(&mut self.latest, counters);
         self.growth.retain(|(at, _)| now.since(*at) < REJECTION_MEMORY);
         // A reload resets the counters, so a lower value neither continues nor ends a series.
@@ -106,19 +123,21 @@ impl History {
     /// A backend that is up has to turn most of its requests away, because a busy one always loses a few.
     fn keeps_rejecting(&self, now: Time) -> bool {
         let is_lasting =
-            |rises: Rises| rises.count >= RISES_MIN && rises.latest.since(rises.first) >= REJECTION_SPAN;
+            |rises: Rises| rises.count >= READINGS_MIN && rises.latest.since(rises.first) >= REJECTION_SPAN;
         let sum = |count: fn(&Counters) -> u64| {
             self.growth.iter().map(|(_, growth)| u128::from(count(growth))).sum::<u128>()
         };
         let loses_most = || 2 * sum(|growth| growth.turned_away) > sum(|growth| growth.requests);
-        self.recent_rises(now).is_some_and(is_lasting) && (self.condition == Condition::Down || loses_most())
+        !self.is_router
+            && self.recent_rises(now).is_some_and(is_lasting)
+            && (self.condition == Condition::Down || loses_most())
     }
 
     /// Why a backend that HAProxy calls up turns clients away.
     fn cause(&self) -> Option<&'static str> {
         match self.condition {
             Condition::Down => None,
-            Condition::Empty => Some("it has no server at all"),
+            Condition::Empty => Some("it has no server configured"),
             Condition::Up if self.growth.iter().any(|(_, growth)| growth.has_queue) => {
                 Some("they time out in its queue while its servers are at their maxconn")
             }
@@ -130,16 +149,24 @@ impl History {
 impl Engine {
     /// Returns true if a limit that concerns the declared service has had no free slot for some seconds.
     pub fn stays_full(&self) -> bool {
-        let service_frontends = self.contacts.view().service_frontends.as_ref();
         let concerns_service = |limit: &NoSlot| match limit {
             NoSlot::Anywhere => true,
-            NoSlot::Frontend(name) => {
-                self.settings.tunable.required_backends.contains(name)
-                    || service_frontends.is_none_or(|frontends| frontends.contains(name))
-            }
+            NoSlot::Frontend(name) => self.is_service_frontend(name),
         };
         let mut limits = self.rejections.full_since.iter();
         limits.any(|(limit, since)| self.now.since(*since) >= REJECTION_SPAN && concerns_service(limit))
+    }
+
+    /// Describes a rate limit or a queue that keeps delaying clients.
+    pub fn lasting_delay(&self) -> Option<&str> {
+        let since = self.rejections.delayed_since?;
+        self.checkup.delay.as_deref().filter(|_| self.now.since(since) >= DELAY_SPAN)
+    }
+
+    /// The backends that would turn a client away, because they are down or have no server.
+    pub fn broken_backends(&self) -> impl Iterator<Item = &String> {
+        let all = self.rejections.backends.iter();
+        all.filter(|(_, history)| history.condition != Condition::Up).map(|(name, _)| name)
     }
 
     /// The backends that keep turning clients away.
@@ -169,8 +196,9 @@ impl Engine {
             let why = |cause| format!("backend {name} turns most requests away, because {cause}");
             hidden.extend(history.cause().map(|cause| (name, why(cause))));
         }
-        hidden
-            .extend(self.down_as_empty().map(|name| (name, format!("backend {name} has no server at all"))));
+        hidden.extend(
+            self.down_as_empty().map(|name| (name, format!("backend {name} has no server configured"))),
+        );
         let reasons = [truncate(&Vec::from_iter(hidden.into_values()).join(", ")), down.why.clone()];
         Vec::from_iter(reasons.into_iter().filter(|why| !why.is_empty())).join(", ")
     }
@@ -189,7 +217,9 @@ impl Engine {
     /// Returns true if HAProxy runs, but probably serves nobody.
     pub fn is_haproxy_useless(&self) -> bool {
         self.checkup.proxies_down.as_ref().filter(|down| down.is_total).is_some_and(|down| {
-            down.has_disabled_frontend || down.are_all_servers_down || !self.failing_backends().is_empty()
+            down.has_disabled_frontend
+                || self.without_servers() == Some(WithoutServers::TurnedAway)
+                || !self.failing_backends().is_empty()
         })
     }
 }
@@ -203,7 +233,8 @@ mod tests {
     fn is_rejecting(readings: impl IntoIterator<Item = (u64, bool, u64, u64)>) -> bool {
         let (mut rejections, mut now) = (Rejections::default(), Time::from_millis(0));
         for (second, is_up, requests, turned_away) in readings {
-            let counters = [("app".to_owned(), Counters { requests, turned_away, has_queue: false })].into();
+            let counters =
+                [("app".to_owned(), Counters { requests, turned_away, ..Counters::default() })].into();
             let backends =
                 Backends { up: is_up.then(|| "app".to_owned()).into_iter().collect(), ..Backends::default() };
             let down = ProxiesDown { counters, backends, ..ProxiesDown::default() };

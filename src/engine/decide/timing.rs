@@ -318,6 +318,12 @@ pub(super) const EC2_THROTTLING_SPAN: Duration = Duration::from_secs(30);
 /// How long HAProxy has to turn clients away before `status` counts them as harmed. A short burst changes no verdict.
 pub(super) const REJECTION_SPAN: Duration = Duration::from_secs(4);
 
+/// How long most requests of a frontend have to fail before the verdict is `unknown`. A deployment is over sooner.
+pub(super) const SUSPICION_SPAN: Duration = Duration::from_secs(15);
+
+/// How long a queue or a rate limit has to delay clients before `status` warns. Both exist to absorb a burst.
+pub(super) const DELAY_SPAN: Duration = Duration::from_secs(10);
+
 /// A backend has stopped turning clients away once its counter has rested for this long. The time bridges a reload, and is
 /// too short for one burst to raise an alert, which takes 30 s.
 pub(super) const REJECTION_MEMORY: Duration = Duration::from_secs(15);

@@ -1,7 +1,7 @@
 use super::*;
 
 fn reader() -> Reader {
-    Reader::new(["shop", "mail", "typo"].map(String::from).into())
+    Reader::new(["shop", "mail", "typo"].map(String::from).into(), Meter::default())
 }
 
 impl Reader {
@@ -11,7 +11,7 @@ impl Reader {
             format!("Name: HAProxy\n{info}\n\n# {},\n{}\n\n", Proxy::COLUMNS.join(","), rows.join("\n"));
         let table = format!("# {}\n{}\n\n", Server::COLUMNS.join(","), servers.join("\n"));
         let (info, proxies) = stat::split(&answer).unwrap();
-        let servers = stat::servers(&table).filter(|_| self.needs_servers(&info, &proxies));
+        let servers = stat::servers(&table).filter(|_| self.needs_servers(now, &info, &proxies));
         self.interpret(now, &info, proxies, servers.as_deref()).unwrap()
     }
 }
@@ -57,8 +57,8 @@ fn proxies_that_are_down_are_counted() {
         (&[open, statistics][..], 0, false, None, ""),
         (&[open, paused, up], 1, false, Some(true), "frontend api is disabled"),
         (&[paused, up], 1, true, Some(true), "frontend api is disabled"),
-        (&[open, up, empty], 1, false, Some(true), "backend db has no server"),
-        (&[open, statistics, empty], 1, true, Some(false), "backend db has no server"),
+        (&[open, up, empty], 1, false, Some(true), "backend db has no server that is up"),
+        (&[open, statistics, empty], 1, true, Some(false), "backend db has no server that is up"),
     ] {
         let down = reading("Pid: 1", rows).down;
         let found = (down.count, down.is_total, down.backends.has_server, down.why.as_str());
@@ -83,9 +83,24 @@ fn counters_are_kept_of_backends_that_are_down_or_required() {
         "shop,BACKEND,UP,0,1,0,,2,1,0,7,9",
         "api,BACKEND,UP,0,1,0,,0,1,0,7,9",
     ];
-    let db = Counters { requests: 6, turned_away: 5, has_queue: false };
-    let shop = Counters { requests: 9, turned_away: 7, has_queue: true };
+    let db = Counters { requests: 6, turned_away: 5, ..Counters::default() };
+    let shop = Counters { requests: 9, turned_away: 7, has_queue: true, handed_over: 0 };
     assert_eq!(with_servers(&rows, &[]).counters, [("db".to_owned(), db), ("shop".to_owned(), shop)].into());
+}
+
+#[test]
+fn the_queue_of_a_single_server_is_seen() {
+    let backend = format!("shop,BACKEND,UP,9,1,0,,0,2,0{},40", ",".repeat(16));
+    let servers = ["shop,UP,0,L4OK,one,,0", "shop,UP,0,L4OK,two,,7"];
+    let reading = reader().sees(Instant::now(), "Uptime_sec: 999", &[&backend], &servers);
+    assert_eq!(reading.delay.as_deref(), Some("server two of backend shop has reached its maxconn"));
+    assert!(reading.down.counters["shop"].has_queue && reading.load.is_none());
+}
+
+#[test]
+fn a_listen_section_counts_the_clients_that_it_hands_over() {
+    let rows = ["shop,FRONTEND,OPEN,3,100,0,0,,,,,214", "shop,BACKEND,UP,0,1,0,,0,0,0,11,11"];
+    assert_eq!(with_servers(&rows, &[]).counters["shop"].handed_over, 200);
 }
 
 #[test]
@@ -120,6 +135,7 @@ fn a_server_of_weight_zero_is_up() {
     ] {
         let down = with_servers(&["shop,BACKEND,DOWN,0,1,0,,0,0,0"], &[&format!("shop,{status},0,")]);
         assert_eq!(down.are_all_servers_down, !is_up, "{status}");
+        assert_eq!(down.why.ends_with("has only servers of weight 0"), is_up, "{status}");
     }
     assert!(!with_servers(&["shop,BACKEND,UP,0,1,0,,0,0,0"], &[]).are_all_servers_down, "it only redirects");
 }

@@ -6,6 +6,7 @@ use super::{Answer, understand};
 use crate::Target;
 use crate::proxies::Reader;
 use crate::stat;
+use crate::traffic::Meter;
 
 /// The maximum number of prefixes that are parsed, to imitate a response that arrives in parts.
 const PREFIXES_MAX: usize = 64;
@@ -24,7 +25,7 @@ pub fn haproxy(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     if let Some((info, proxies)) = stat::split(&text) {
         let servers = text.split_once("\n\n").and_then(|(_, table)| stat::servers(table));
-        let mut reader = Reader::new(["app".to_owned()].into());
+        let mut reader = Reader::new(["app".to_owned()].into(), Meter::default());
         drop(reader.interpret(Instant::now(), &info, proxies, servers.as_deref()));
     }
     if let Ok(url) = std::str::from_utf8(data) {

@@ -101,7 +101,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_haproxy_proxies_down",
-        help: "Frontends that accept no connection, and backends without a server",
+        help: "Frontends that accept no connection, and backends without a server that is up",
         read: Always(|s| s.engine().checkup().proxies_down.as_ref().map_or(0, |down| down.count).into()),
     },
     Row {
@@ -109,6 +109,11 @@ const ROWS: &[Row] = &[
         help: "Backends that are required and down on this member, or that keep turning clients away. At least 1 \
                if all are down, or if a frontend is disabled",
         read: Always(|s| s.engine().failing_proxies() as f64),
+    },
+    Row {
+        name: "vipd_haproxy_frontends_failing",
+        help: "Frontends of the service on which most HTTP requests have been getting a 5xx or no response for 15 s",
+        read: Always(|s| s.engine().failing_frontends().count() as f64),
     },
     Row {
         name: "vipd_declared_parts_lost",

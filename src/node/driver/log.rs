@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use super::Driver;
+use vipd_api::clients::Clients;
+use vipd_api::words::printed_reason;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::{Change, Exit, Notice, Rationale, Refusal, Waits};
 use vipd_engine::ledger::{Kind, Phases, cause};
 use vipd_model::route::{Outcome, Swap};
 use vipd_model::{Checkup, EniId, Health, Member, Name, Observed, Resource, RouteKey, UPGRADE_ADVICE};
+use vipd_runtime::change_log::ChangeLog;
+use vipd_runtime::clock;
 
 /// A problem is logged once this many consecutive checks have found it. The checks run once a second.
 const LASTS: u32 = 3;
@@ -84,6 +88,27 @@ pub(super) fn exit(exit: Exit) {
 }
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
+    /// Logs each change of the verdict about the clients. Only the owner does, because it knows most about the routes.
+    pub(super) fn log_verdict(&mut self, now: vipd_model::Time) {
+        if !self.engine.is_owner() {
+            self.verdict = ChangeLog::default();
+            return;
+        }
+        // A move has its own lines, and counts as done after a few seconds at the latest.
+        if self.engine.ledger().claim.as_ref().is_some_and(|claim| !claim.done) {
+            return;
+        }
+        let to = self.view().verdict();
+        let Some(change) = self.verdict.observe(now, &to) else { return };
+        let (from, left_out) = (Some(change.from).filter(|from| !from.is_empty()), change.left_out);
+        if to == Clients::Served.word() {
+            tracing::info!(from, to, left_out, "the verdict about the clients");
+        } else {
+            let cause = self.view().cause_of_verdict();
+            tracing::warn!(from, to, cause, left_out, "the verdict about the clients");
+        }
+    }
+
     /// Logs that a move is delayed by `policy.min_hold_s`. The message is not repeated while the target stays the same.
     pub(super) fn log_waiting_move(&mut self, now: vipd_model::Time) {
         let waits = self.engine.waits(now);
@@ -92,7 +117,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             return;
         }
         if let Some(Waits { to, left, reason }) = waits {
-            tracing::info!(%to, left_s = left.as_secs(), %reason, "a move waits for policy.min_hold_s");
+            tracing::info!(%to, left_s = left.as_secs(), reason = %printed_reason(&reason), "a move waits for policy.min_hold_s");
         }
         self.waits_for = to;
     }
@@ -141,6 +166,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     }
 
     pub(super) fn report(&mut self, notice: Notice) {
+        self.choices.on_notice(clock::now(), clock::wall(), &notice);
         match notice {
             Notice::MembersChanged { change, outcome: Ok(()) } => {
                 tracing::info!(change = in_words(&change), "the members have changed")
@@ -178,6 +204,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 tracing::warn!(%reason, "not claiming the VIP, although no other member is allowed to own it")
             }
             Notice::HandingOver { to, why: Rationale { reason, passed_over } } => {
+                let reason = printed_reason(&reason);
                 tracing::info!(%to, %reason, passed_over = sentences(&passed_over), "handing over");
             }
             Notice::CalledOff(reason) => tracing::warn!(%reason, "the handover is called off"),
@@ -220,7 +247,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 self.adapters.metrics.reassignments.inc_by(is_in_history.into());
                 let (count, first, passed_over) =
                     (resources.len(), first_of(&resources), sentences(&passed_over));
-                tracing::info!(%from, %to, count, ?first, %reason, passed_over, "routes go to another member");
+                tracing::info!(%from, %to, count, ?first, reason = %printed_reason(&reason), passed_over, "routes go to another member");
             }
             Notice::Routing(routing) => tracing::info!(routing = routing.word(), "the routing has changed"),
             Notice::Contended { route, times } => {
@@ -277,7 +304,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 
     fn move_ended(&mut self, kind: Kind) {
         if let Some(last) = self.engine.ledger().last_move().filter(|_| kind != Kind::Renewal) {
-            tracing::info!(kind = kind.label(), reason = %last.reason, "the move has ended");
+            tracing::info!(kind = kind.label(), reason = %printed_reason(&last.reason), "the move has ended");
             self.adapters.metrics.moved(kind.label(), cause::label(last));
             self.unmeasured = Some(last.epoch);
         }

@@ -6,6 +6,7 @@ use super::Driver;
 use super::gauges::Snapshot;
 use crate::metrics::Gauge;
 use crate::rpc::http::Readiness;
+use vipd_api::proto;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_runtime::clock;
@@ -13,7 +14,8 @@ use vipd_runtime::clock;
 impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Updates the report to the other members, and the answers to health checks.
     pub(super) fn publish(&self) {
-        self.adapters.group.reports().set(self.view().me());
+        let choices = self.choices.recent(clock::now());
+        self.adapters.group.reports().set(proto::Member { choices, ..self.view().me() });
         let readiness = Readiness {
             ready: self.view().has_quorum(),
             owner: self.engine.owns(clock::now()),
@@ -29,7 +31,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.adapters.stamp.send_if_modified(|old| std::mem::replace(old, stamp) != stamp);
     }
 
-    /// Logs changed parts, delayed moves, loss of quorum and unresponsive members, at most once a second.
+    /// Logs changed parts, the verdict, delayed moves, loss of quorum and unresponsive members, at most once a second.
     pub(super) fn log_state(&mut self) {
         let now = clock::now();
         if now.since(self.state_logged) < Duration::from_secs(1) {
@@ -37,6 +39,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
         self.state_logged = now;
         self.parts.log_changes(now, &self.engine);
+        self.log_verdict(now);
         self.log_waiting_move(now);
         self.held_moves.log_changes(now, &self.engine);
         self.failures.follow_routes(&self.engine);

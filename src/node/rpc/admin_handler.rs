@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::delegated;
 use crate::metrics::Gauge;
 use vipd_api::advice::add_older_members;
+use vipd_api::backups;
 use vipd_api::proto;
 use vipd_api::routes;
 use vipd_api::words::FailureKind;
@@ -489,11 +490,13 @@ impl AdminHandler {
         let status = self.ask(Query::Status).await?;
         let is_drain = request.order() == proto::order_request::Order::Drain;
         let elastic = routes::elastic_ips_move(&before, &request.member).filter(|_| is_drain);
+        let resets = last_move.iter().filter_map(|made| resets(&before, &made.to));
+        let warnings = resets.chain(elastic).chain(backups::on_moves(&before, &status)).collect();
         Ok(proto::StandingOrders {
             drained: status.members.into_iter().filter(|m| m.drained).map(|m| m.name).collect(),
             paused: status.paused,
             paused_since: status.paused_since,
-            warnings: last_move.iter().filter_map(|made| resets(&before, &made.to)).chain(elastic).collect(),
+            warnings,
             last_move,
         })
     }
@@ -512,11 +515,13 @@ impl AdminHandler {
             mode: if request.dry_run { TransferMode::DryRun } else { TransferMode::Do },
             by: RequestedBy::Operator,
         };
+        let before = self.ask(Query::Status).await?;
         let answer = self.request(what, request.force, request.wait_ms).await?;
         match answer {
             Ok(Answer::Moved(epoch)) => {
                 let last_move = self.made(epoch).await?;
-                Ok(proto::TransferLeaderResponse { last_move, ..Default::default() })
+                let warnings = backups::on_moves(&before, &self.ask(Query::Status).await?);
+                Ok(proto::TransferLeaderResponse { last_move, warnings, ..Default::default() })
             }
             // The engine never returns `Kept` for a transfer request.
             Ok(Answer::Kept) => Ok(proto::TransferLeaderResponse::default()),
@@ -528,11 +533,13 @@ impl AdminHandler {
                     reason: Reason::asked().text,
                     ..proto::Move::default()
                 };
-                let status = self.ask(Query::Status).await?;
-                // With zonal routing, changing the owner does not move the Elastic IPs, so do not warn about them.
+                let status = before;
+                // With zonal routing, changing the owner moves no client, so do not warn about that.
                 let owner = status.owner.as_deref().filter(|_| !routes::is_zonal(&status));
                 let elastic = owner.and_then(|owner| routes::elastic_ips_move(&status, owner));
-                let warnings = resets(&status, to.as_str()).into_iter().chain(elastic).collect();
+                let backups = owner.and_then(|owner| backups::on_move(&status, owner, to.as_str()));
+                let warnings =
+                    resets(&status, to.as_str()).into_iter().chain(elastic).chain(backups).collect();
                 let (rights, not_asked) = rights(status, &to);
                 let last_move = Some(would);
                 Ok(proto::TransferLeaderResponse { last_move, dry_run: true, rights, not_asked, warnings })

@@ -4,6 +4,7 @@ mod advice;
 mod certificates;
 mod clients;
 mod declared;
+mod doubts;
 mod harm;
 mod history;
 mod hosts;
@@ -24,7 +25,7 @@ use tokio::sync::watch;
 use self::harm::Impact;
 pub use self::history::a_move;
 use vipd_api::clients::Clients;
-use vipd_api::problem::Severity;
+use vipd_api::problem::{Kind, Severity};
 use vipd_api::proto;
 use vipd_api::report::read_proxies_down;
 use vipd_api::words::{GroupState, HealthState, MemberRole};
@@ -78,6 +79,13 @@ pub struct View<'a> {
     pub blockers: &'a watch::Receiver<Vec<proto::Blocker>>,
 }
 
+/// What the clients get.
+struct Judgement {
+    clients: Clients,
+    outage: Option<proto::Problem>,
+    outage_suspected: bool,
+}
+
 /// The maximum length of a member's `unfit` reason. It is sized for an IAM denial, which includes EC2's message
 /// (`WORDS_MAX`), the ARN, and the line to add to the policy.
 const DENIAL_MAX: usize = 1024;
@@ -89,24 +97,7 @@ impl View<'_> {
         let members = self.members();
         let vips = self.vips();
         let of_members = self.member_problems(&members);
-        let routes = self.judge_routes(&members, &vips, &of_members);
-        let (mut clients, mut outage, mut outage_suspected) = (Clients::Unknown, None, false);
-        // A host outside the group receives no reports, so it cannot tell whether clients are served.
-        if !self.is_outside() {
-            let may_be_outdated = d.may_have_missed_a_move(self.has_quorum());
-            clients = if may_be_outdated { Clients::Unknown } else { clients::summarize(&routes) };
-            outage = self.outage(&members, &routes, &of_members, may_be_outdated);
-            // A member that is merely behind with its log leaves the suspicion to the others.
-            let is_behind = may_be_outdated && self.has_quorum();
-            outage_suspected = clients == Clients::Unknown
-                && !is_behind
-                && routes.iter().any(|route| route.impact >= Impact::Suspected);
-            if routes.iter().all(|route| route.impact == Impact::None)
-                && let Some(unmanaged) = self.unmanaged_outage(&members)
-            {
-                (clients, outage, outage_suspected) = (Clients::Unknown, Some(unmanaged), true);
-            }
-        }
+        let Judgement { clients, outage, outage_suspected } = self.judge(&members, &vips, &of_members);
         let claim = d.ledger().claim.as_ref();
         let paused_since = d.ledger().paused.map(WallMs::rfc3339);
         let mut status = proto::Status {
@@ -144,6 +135,56 @@ impl View<'_> {
         }
         problems.into_iter().for_each(|problem| status.add_problem(problem));
         status
+    }
+
+    /// The verdict about the clients in one word. It costs less than the whole status.
+    pub fn verdict(&self) -> &'static str {
+        let members = self.members();
+        let judgement = self.judge(&members, &self.vips(), &self.member_problems(&members));
+        if judgement.outage_suspected { "probably-not-served" } else { judgement.clients.word() }
+    }
+
+    /// Explains a verdict other than `served`.
+    pub fn cause_of_verdict(&self) -> String {
+        let problems = self.status().problem_details;
+        let first =
+            |kinds: &[Kind]| kinds.iter().find_map(|kind| problems.iter().find(|of| of.kind() == *kind));
+        let cause = first(&[Kind::NotServed, Kind::MaybeNotServed]).or_else(|| first(&doubts::REASONS));
+        (cause.or(problems.first())).map_or_else(
+            || "no read or report confirms yet where every route leads".to_owned(),
+            proto::Problem::statement,
+        )
+    }
+
+    /// `problems` are those of the members.
+    fn judge(
+        &self,
+        members: &[proto::Member],
+        vips: &[proto::VipRoutes],
+        problems: &[proto::Problem],
+    ) -> Judgement {
+        // A host outside the group receives no reports, so it cannot tell whether clients are served.
+        if self.is_outside() {
+            return Judgement { clients: Clients::Unknown, outage: None, outage_suspected: false };
+        }
+        let routes = self.judge_routes(members, vips, problems);
+        if routes.iter().all(|route| route.impact == Impact::None)
+            && let Some(unmanaged) = self.unmanaged_outage(members)
+        {
+            return Judgement { clients: Clients::Unknown, outage: Some(unmanaged), outage_suspected: true };
+        }
+        let may_be_outdated = self.engine.may_have_missed_a_move(self.has_quorum());
+        let clients = if may_be_outdated { Clients::Unknown } else { clients::summarize(&routes) };
+        // A member that is merely behind with its log leaves the suspicion to the others.
+        let is_behind = may_be_outdated && self.has_quorum();
+        let outage_suspected = clients == Clients::Unknown
+            && !is_behind
+            && routes.iter().any(|route| route.impact >= Impact::Suspected);
+        Judgement {
+            clients,
+            outage: self.outage(members, &routes, problems, may_be_outdated),
+            outage_suspected,
+        }
     }
 
     fn state(&self, is_degraded: bool) -> GroupState {
@@ -221,6 +262,7 @@ impl View<'_> {
             heard.map(|(_, member)| proto::Member::clone(member)).unwrap_or_default()
         };
         member.name = m.name.to_string();
+        member.choices.clear();
         member.proxies_down = read_proxies_down(&member);
         member.peer.clone_from(&m.peer);
         member.admin = m.admin.clone().unwrap_or_default();

@@ -41,8 +41,12 @@ pub(super) fn check(report: &proto::Member) -> Result<(), TooLong> {
         .backends
         .as_ref()
         .map_or(0, |of| of.up.len() + of.down.len() + of.missing.len() + of.on_backups.len());
+    let rejections = (report.rejections.as_ref())
+        .map_or(0, |of| of.failing_frontends.len() + of.turning_away.len() + of.broken.len());
     let parts = report.rights.len()
         + backends
+        + rejections
+        + report.choices.len()
         + report.declared.as_ref().map_or(0, |declared| declared.parts.len() + declared.more_ports.len())
         + report.blockers.iter().map(|blocker| 1 + blocker.vips.len()).sum::<usize>()
         + report.second_hosts.len()
@@ -57,8 +61,16 @@ pub(super) fn check(report: &proto::Member) -> Result<(), TooLong> {
 /// Shrinks this member's report to fit the size limits. What the other members need least goes first. Names, addresses and
 /// numbers are kept.
 pub fn truncate_report(mut mine: proto::Member) -> proto::Member {
-    let steps =
-        [drop_repeats, cut_ports, drop_later_errors, cut_texts, drop_details, cut_settings, drop_the_rest];
+    let steps = [
+        drop_explanations,
+        drop_repeats,
+        cut_ports,
+        drop_later_errors,
+        cut_texts,
+        drop_details,
+        cut_settings,
+        drop_the_rest,
+    ];
     for shorten in steps {
         if fits(&mine) {
             break;
@@ -70,6 +82,14 @@ pub fn truncate_report(mut mine: proto::Member) -> proto::Member {
 
 fn fits(report: &proto::Member) -> bool {
     check(report).is_ok()
+}
+
+/// These only improve another member's journal and advice.
+fn drop_explanations(mine: &mut proto::Member) {
+    mine.choices.clear();
+    if let Some(rejections) = &mut mine.rejections {
+        (rejections.turning_away, rejections.broken) = Default::default();
+    }
 }
 
 fn drop_repeats(mine: &mut proto::Member) {

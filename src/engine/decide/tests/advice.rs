@@ -84,9 +84,31 @@ fn a_command_that_force_cannot_help_is_not_advised() {
 
 #[test]
 fn a_drained_member_has_to_be_undrained_first() {
+    let undrain = || Step::Undrain(name("c"));
     let mut w = World::steady();
     w.apply(Term(2), &Command::Drain { member: name("c") });
-    assert_eq!(way_out(&w, "rtb-1", "a", &["c"]), WayOut::Undrain(name("c")));
+    let steps = vec![undrain(), Step::TransferTo(name("c"))];
+    assert_eq!(way_out(&w, "rtb-1", "a", &["c"]), WayOut::Command(Advice { steps, force: Force::NotNeeded }));
+
+    let mut w = World::in_zones();
+    w.order(1, Directive::Drain(name("c")), WhilePaused::Refuse);
+    w.run(secs(30));
+    assert_eq!(w.targets(), "aba");
+    assert_eq!(way_out(&w, "rtb-3", "a", &["c"]), command(undrain(), Force::NotNeeded), "the table returns");
+    let WayOut::Command(advice) = way_out(&w, "rtb-2", "b", &["c"]) else { panic!("no command") };
+    assert_eq!(advice.steps[..2], [undrain(), Step::Drain(name("b"))]);
+}
+
+#[test]
+fn an_undrain_does_not_end_a_pause() {
+    let mut w = World::steady();
+    w.apply(Term(2), &Command::Drain { member: name("c") });
+    w.peer("b", dead);
+    w.event(Event::Health(Health::Unhealthy("dead".into()).into()));
+    w.run(secs(1));
+    assert_eq!(w.engine.hold(&table("rtb-1")), Some(Hold::Drain { target: name("c") }));
+    w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+    assert_eq!(w.engine.hold(&table("rtb-1")), Some(Hold::DrainAndPause { target: name("c") }));
 }
 
 #[test]

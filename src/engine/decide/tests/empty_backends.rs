@@ -26,7 +26,7 @@ impl World {
             ..Backends::default()
         };
         let counters =
-            [("app".to_owned(), Counters { requests: turned_away, turned_away, has_queue: false })];
+            [("app".to_owned(), Counters { requests: turned_away, turned_away, ..Counters::default() })];
         let proxies_down =
             Some(ProxiesDown { backends, counters: counters.into(), ..ProxiesDown::default() });
         self.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
@@ -115,7 +115,7 @@ fn an_empty_backend_stays_down_until_it_has_a_server() {
     w.shows_app(false, 8);
     w.run(secs(30));
     w.shows_app(false, 0);
-    assert_eq!(w.engine.fitness(), Health::Unhealthy("backend app has no server at all".into()));
+    assert_eq!(w.engine.fitness(), Health::Unhealthy("backend app has no server configured".into()));
     w.shows_app(true, 0);
     assert_eq!(w.engine.fitness(), Health::Healthy);
 }

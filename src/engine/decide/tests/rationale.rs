@@ -159,7 +159,7 @@ fn a_cancelled_move_says_so() {
     w.finish(&route::Outcome::Refused(route::CloudError::Throttled { action: "ReplaceRoute" }));
     w.reports("b", |_| {});
     w.run(secs(1));
-    assert_eq!(last_reason(&w), "b has recovered before EC2 accepted the move");
+    assert_eq!(last_reason(&w), "the move is cancelled while the last read still shows b");
 }
 
 #[test]
@@ -201,4 +201,18 @@ fn a_pause_holds_a_return() {
     assert!(held(&mut w, 1).is_empty());
     w.apply(Term(1), &Command::Drain { member: name("b") });
     assert!(w.engine.held_moves(w.now).is_empty(), "the table leaves in spite of the pause");
+}
+
+#[test]
+fn only_a_new_entry_changes_the_routing() {
+    let zonal = World::in_zones().ledger;
+    let single = Ledger { assignment: Default::default(), ..zonal.clone() };
+    for (log_end, is_news) in [(zonal.assignment.version, false), (zonal.assignment.version - 1, true)] {
+        let mut w = World::new();
+        w.event(Event::Raft(RaftView { last_index: log_end, ..RaftView::default() }));
+        w.event(Event::Applied { ledger: single.clone().into(), index: 1 });
+        let effects =
+            w.event(Event::Applied { ledger: zonal.clone().into(), index: zonal.assignment.version });
+        assert_eq!(effects.contains(&Effect::Report(Notice::Routing(Routing::Zonal))), is_news);
+    }
 }

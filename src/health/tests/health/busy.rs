@@ -113,7 +113,7 @@ async fn counting_proxies_waits_for_server_checks() {
     assert!(timeout(Duration::from_millis(1_500), checkups.wait_for(is_known)).await.is_err());
     drop(server);
     let down = wait_for_checkup(&mut checkups, is_known).await.proxies_down.unwrap();
-    assert_eq!(down.why, "backend app has no server");
+    assert_eq!(down.why, "backend app has no server that is up");
 }
 
 /// Starts an HTTP server, and returns its URL and a flag. Once the flag is set, the server ignores new connections, but

@@ -2,29 +2,63 @@
 
 use super::View;
 use super::clients::{JudgedRoute, Target};
-use super::harm;
+use super::harm::{self, Recurs};
+use vipd_api::advice::TRIAL;
 use vipd_api::proto::{self, Problem};
 use vipd_api::routes::key;
+use vipd_api::words::HealthState;
 use vipd_engine::decide::{Advice, Force, Hold, Step, WayOut};
 use vipd_model::Name;
 
 pub(super) const NO_ALTERNATIVE: &str = "no other member can serve, so a move would not help";
 
+/// The members to which the clients of a route could go.
+#[derive(Debug, Default)]
+pub(super) struct Refuges {
+    /// These would serve the clients in full.
+    pub sure: Vec<Name>,
+    /// vipd has no proof either way for these.
+    pub possible: Vec<Name>,
+}
+
+impl Refuges {
+    pub(super) fn are_none(&self) -> bool {
+        self.sure.is_empty() && self.possible.is_empty()
+    }
+}
+
 impl View<'_> {
-    /// The members on which the clients of a route would be served in full. `problems` are those of the members.
+    /// `problems` are those of the members.
     pub(super) fn refuges(
         &self,
         members: &[proto::Member],
         problems: &[Problem],
         judged: &JudgedRoute<'_>,
-    ) -> Vec<Name> {
-        let would_fail = |member: &proto::Member| {
-            let may_recur =
-                matches!(&judged.target, Target::Harmed(server, harm) if harm.may_recur(server, member));
-            may_recur || harm::worst(problems, member, judged.vip).is_some()
+    ) -> Refuges {
+        let (could_serve, mut refuges) = (self.engine.refuges(), Refuges::default());
+        let server = match &judged.target {
+            Target::Member(server, _) | Target::Presumed(server, _) | Target::Harmed(server, _) => {
+                Some(&server.name)
+            }
+            _ => None,
         };
-        let is_spared = |name: &Name| members.iter().any(|m| m.name == name.as_str() && !would_fail(m));
-        self.engine.refuges(is_spared)
+        for member in members.iter().filter(|member| Some(&member.name) != server) {
+            let Ok(name) = member.name.parse::<Name>() else { continue };
+            let recurs = match &judged.target {
+                _ if harm::worst(problems, member, judged.vip).is_some() => Recurs::Yes,
+                Target::Harmed(server, harm) => harm.recurs(server, member),
+                _ => Recurs::No,
+            };
+            match (recurs, could_serve.contains(&name)) {
+                (Recurs::No, true) => refuges.sure.push(name),
+                (Recurs::Perhaps, true) => refuges.possible.push(name),
+                (Recurs::No | Recurs::Perhaps, false) if is_unjudged(member) => refuges.possible.push(name),
+                _ => {}
+            }
+        }
+        refuges.sure.sort();
+        refuges.possible.sort();
+        refuges
     }
 
     /// `None` if only another member can tell.
@@ -44,10 +78,17 @@ impl View<'_> {
     }
 }
 
+/// Returns true for a member that may serve clients, although its checks cannot tell.
+fn is_unjudged(member: &proto::Member) -> bool {
+    let may_own = member.reachable && member.voter && !member.witness && member.not_eligible.is_empty();
+    may_own && member.health() == HealthState::Unknown && !member.haproxy_absent
+}
+
 /// The command line, followed by `effect` and by what `--force` overrides.
 pub(super) fn command(Advice { steps, force }: &Advice, effect: &str) -> String {
     let option = if *force == Force::NotNeeded { "" } else { " --force" };
     let line = |step: &Step| match step {
+        Step::Undrain(name) => format!("vipctl undrain {name}"),
         Step::Drain(name) => format!("vipctl drain {name}{option}"),
         Step::TransferTo(name) => format!("vipctl transfer-leader --to {name}{option}"),
     };
@@ -59,6 +100,21 @@ pub(super) fn command(Advice { steps, force }: &Advice, effect: &str) -> String 
     }
 }
 
+/// Words a command that may or may not help. `moves_elastic_ip` is true if trying it has a price.
+pub(super) fn trial(advice: &Advice, moves_elastic_ip: bool) -> [String; 2] {
+    let price = if moves_elastic_ip { ", which resets the connections of an Elastic IP" } else { "" };
+    let undo = |step: &Step| match step {
+        Step::Drain(name) => Some(format!("vipctl undrain {name}")),
+        Step::Undrain(_) | Step::TransferTo(_) => None,
+    };
+    let undo = Vec::from_iter(advice.steps.iter().filter_map(undo)).join(" && ");
+    let doubt = "vipd cannot tell whether the other members fail in the same way";
+    [
+        format!("{TRIAL}{}", command(advice, price)),
+        if undo.is_empty() { doubt.to_owned() } else { format!("{doubt}; if they do: {undo}") },
+    ]
+}
+
 /// Returns the step that lets the engine move the clients, if an operator's order holds them.
 pub(super) fn release_step(hold: &Hold) -> Option<String> {
     match hold {
@@ -66,10 +122,11 @@ pub(super) fn release_step(hold: &Hold) -> Option<String> {
             Some(format!("{target} could serve, but the cluster is paused: vipctl resume"))
         }
         Hold::Drain { target } => Some(undrain_step(target)),
+        Hold::DrainAndPause { target } => Some(format!("{} && vipctl resume", undrain_step(target))),
         Hold::NoTarget => None,
     }
 }
 
-pub(super) fn undrain_step(name: &Name) -> String {
+fn undrain_step(name: &Name) -> String {
     format!("{name} could serve, but an operator has drained it: vipctl undrain {name}")
 }

@@ -60,8 +60,14 @@ fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
     let is_optional = m.proxies_down > Some(0)
         && !m.all_proxies_down
         && read_declared(m).lacking_for(Lack::Down).next().is_none();
-    let remark =
-        is_optional.then(|| "this moves no client unless health.required_backends has the name".to_owned());
+    let remark = if read_rejections(m).idle_without_servers {
+        Some(
+            "no server is up, and too few clients have come to show whether HAProxy answers them itself"
+                .to_owned(),
+        )
+    } else {
+        is_optional.then(|| "this moves no client unless health.required_backends has the name".to_owned())
+    };
     (!m.proxies_down_reason.is_empty() && !read_rejections(m).serves_nobody).then(|| {
         let problem = Problem::new(Kind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
         Problem { remarks: Vec::from_iter(remark), ..problem }.because(&m.proxies_down_reason).with_remedy(

@@ -25,12 +25,30 @@ pub(super) struct Harm {
     pub problem: Problem,
 }
 
+/// Whether clients would meet a harm again on another member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Recurs {
+    No,
+    Perhaps,
+    Yes,
+}
+
 impl Harm {
-    /// Returns true if the clients of `server` may meet this harm on `other` too, although `other` does not show it. A member
+    /// Judges whether the clients of `server` would meet this harm on `other` too, although `other` does not show it. A member
     /// without clients turns none away, even if the same backend is down there.
-    pub(super) fn may_recur(&self, server: &proto::Member, other: &proto::Member) -> bool {
-        let is_rejection = self.impact == Impact::Partial && self.problem.kind() == Kind::ProxiesDown;
-        is_rejection && (other.proxies_down.is_none() || other.proxies_down >= server.proxies_down)
+    pub(super) fn recurs(&self, server: &proto::Member, other: &proto::Member) -> Recurs {
+        if self.impact != Impact::Partial || self.problem.kind() != Kind::ProxiesDown {
+            return Recurs::No;
+        }
+        let (failing, there) = (read_rejections(server).turning_away, read_rejections(other));
+        let fails_there = |name: &String| there.broken.contains(name) || there.turning_away.contains(name);
+        if !failing.is_empty() && failing.iter().all(fails_there) {
+            Recurs::Yes
+        } else if other.proxies_down.is_none() || other.proxies_down >= server.proxies_down {
+            Recurs::Perhaps
+        } else {
+            Recurs::No
+        }
     }
 }
 
@@ -47,7 +65,7 @@ fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Op
     let (impact, clause) = match problem.kind() {
         Kind::CannotAnswer => return blocked(member, vip),
         Kind::HaproxyCannotServe => {
-            (Impact::Suspected, "where HAProxy has no open frontend or no server".to_owned())
+            (Impact::Suspected, "where HAProxy has no open frontend, or no server that is up".to_owned())
         }
         Kind::HaproxyBusy => read_rejections(member)
             .stays_full
@@ -65,6 +83,8 @@ fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Op
         | Kind::HealthUnknown
         | Kind::CheckBlind
         | Kind::NotEligible => return None,
+        // This is only a suspicion (`doubts.rs`).
+        Kind::FrontendFails => return None,
         // These concern the path to a member, which `targets.rs` and `unmanaged.rs` follow.
         Kind::NotServed
         | Kind::MaybeNotServed
@@ -103,6 +123,7 @@ fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Op
         | Kind::ClientsStay
         | Kind::HostNotice
         | Kind::BackupsOnly
+        | Kind::HaproxyDelays
         | Kind::SmallGroup
         | Kind::CrossesZones
         | Kind::LearnerLingers

@@ -2,7 +2,7 @@
 //! why the VIP is not moving. The remedy is the step that ends the outage soonest.
 
 use super::View;
-use super::advice::{NO_ALTERNATIVE, command, release_step, undrain_step};
+use super::advice::{NO_ALTERNATIVE, Refuges, command, release_step, trial};
 use super::clients::{JudgedRoute, Target};
 use super::harm::Impact;
 use super::ports::closed_port;
@@ -13,9 +13,9 @@ use vipd_api::rescue;
 use vipd_api::routes::{CREATE_BY_SCRIPT, in_words, key};
 use vipd_api::words::RouteState;
 use vipd_config::OnQuorumLoss;
-use vipd_engine::decide::{Advice, Force, Verdict, WayOut};
-use vipd_model::Name;
+use vipd_engine::decide::{Force, Verdict, WayOut};
 use vipd_model::route::Explanation;
+use vipd_model::{Name, Resource};
 
 impl View<'_> {
     /// Returns the error from this member's failed attempt to change `route`. Returns `None` if this member is not the
@@ -154,7 +154,7 @@ impl View<'_> {
         &self,
         mut outage: Problem,
         members: &[proto::Member],
-        refuges: &[Name],
+        refuges: &Refuges,
         judged: &JudgedRoute<'_>,
     ) -> Problem {
         // The same clients would fill the next HAProxy.
@@ -162,7 +162,7 @@ impl View<'_> {
             return outage;
         }
         if !self.has_quorum() {
-            return self.without_majority(outage, members, refuges, judged);
+            return self.without_majority(outage, members, &refuges.sure, judged);
         }
         if self.is_contended(judged.vip, judged.route) {
             return Problem { remarks: Vec::new(), ..outage }
@@ -179,21 +179,21 @@ impl View<'_> {
                 (Some(step), Target::Member(_, Verdict::NoAddress)) => outage.then(&step),
                 (Some(step), _) => Problem { remarks: Vec::new(), ..outage }.with_remedy(step),
                 (None, Target::Harmed(member, _) | Target::Member(member, Verdict::PortClosed)) => {
-                    with_way_out(outage, self.way_out(judged, member, refuges), judged)
+                    self.with_way_out(outage, judged, member, refuges)
                 }
                 // The port of a frozen HAProxy answers too, and only an operator can tell the difference.
                 (
                     None,
                     Target::Member(member, Verdict::Silent) | Target::Presumed(member, Verdict::Silent),
                 ) if self.keeps_table_while_silent(member, judged.route) => {
-                    match self.way_out(judged, member, refuges) {
+                    match self.way_out(judged, member, &refuges.sure) {
                         Some(WayOut::Command(advice)) => {
                             outage.first(&format!("if its clients fail: {}", command(&advice, "")))
                         }
-                        way_out => with_way_out(outage, way_out, judged),
+                        _ => self.with_way_out(outage, judged, member, refuges),
                     }
                 }
-                (None, _) if hold.is_some() => outage.with_remark(NO_ALTERNATIVE),
+                (None, _) if hold.is_some() && refuges.are_none() => outage.with_remark(NO_ALTERNATIVE),
                 (None, _) => outage,
             };
         };
@@ -208,11 +208,56 @@ impl View<'_> {
         let is_zonal = self.engine.ledger().assignment.is_zonal;
         match (release, self.engine.members().drained_caller().filter(|_| is_zonal)) {
             (Some(step), _) => outage.then(&step),
-            (None, Some(name)) => outage
-                .then(&format!("{name} reaches EC2, but an operator has drained it: vipctl undrain {name}")),
+            (None, Some(name)) => {
+                let resume = if self.engine.ledger().paused.is_some() { " && vipctl resume" } else { "" };
+                outage.then(&format!(
+                    "{name} reaches EC2, but an operator has drained it: vipctl undrain {name}{resume}"
+                ))
+            }
             // The operator need not move the VIP, because another member gets a turn within seconds.
             (None, None) => outage,
         }
+    }
+
+    /// Adds the engine's advice for clients that it sees no motive to move.
+    fn with_way_out(
+        &self,
+        outage: Problem,
+        judged: &JudgedRoute<'_>,
+        server: &proto::Member,
+        refuges: &Refuges,
+    ) -> Problem {
+        let is_trial = refuges.sure.is_empty();
+        let targets = if is_trial { &refuges.possible } else { &refuges.sure };
+        let is_backend =
+            matches!(&judged.target, Target::Harmed(_, harm) if harm.problem.kind() == Kind::ProxiesDown);
+        match self.way_out(judged, server, targets) {
+            Some(WayOut::Command(advice)) => {
+                // vipd moves clients by itself for a required backend. Any other one may matter less than what the move costs.
+                let comes_last = is_backend && matches!(advice.force, Force::Costs(_));
+                let add = if comes_last { Problem::then } else { Problem::first };
+                if !is_trial {
+                    return add(outage, &command(&advice, ""));
+                }
+                let [step, doubt] = trial(&advice, self.has_elastic_ip(server));
+                add(outage, &step).with_remark(doubt)
+            }
+            Some(WayOut::Refused { target, why }) => {
+                let could = if is_trial { "might" } else { "could" };
+                outage.with_remark(format!(
+                    "{target} {could} serve, but no command moves the clients there now: {why}"
+                ))
+            }
+            Some(WayOut::Nowhere) => outage.with_remark(NO_ALTERNATIVE),
+            None => outage,
+        }
+    }
+
+    fn has_elastic_ip(&self, member: &proto::Member) -> bool {
+        let mut servers = self.engine.ledger().assignment.servers.iter();
+        servers.any(|(resource, server)| {
+            matches!(resource, Resource::ElasticIp(_)) && server.as_str() == member.name
+        })
     }
 
     /// Without a majority only an operator can change a route. Advises that first, if a member is left that could serve.
@@ -289,22 +334,4 @@ impl View<'_> {
 
 fn points_to(kind: Kind, member: &proto::Member, state: &str) -> Problem {
     Problem::new(kind, format!("points to {}, {state}", member.name)).of_members([&member.name])
-}
-
-/// Adds the engine's advice for clients that it sees no motive to move.
-fn with_way_out(outage: Problem, way_out: Option<WayOut>, judged: &JudgedRoute<'_>) -> Problem {
-    let is_backend =
-        matches!(&judged.target, Target::Harmed(_, harm) if harm.problem.kind() == Kind::ProxiesDown);
-    match way_out {
-        // vipd moves clients by itself for a required backend. Any other one may matter less than what the move costs.
-        Some(WayOut::Command(advice @ Advice { force: Force::Costs(_), .. })) if is_backend => {
-            outage.then(&command(&advice, ""))
-        }
-        Some(WayOut::Command(advice)) => outage.first(&command(&advice, "")),
-        Some(WayOut::Undrain(name)) => outage.first(&undrain_step(&name)),
-        Some(WayOut::Refused { target, why }) => outage
-            .with_remark(format!("{target} could serve, but no command moves the clients there now: {why}")),
-        Some(WayOut::Nowhere) => outage.with_remark(NO_ALTERNATIVE),
-        None => outage,
-    }
 }

@@ -13,6 +13,15 @@ pub(super) fn port_verdict(member: &proto::Member) -> Option<PortVerdict> {
 }
 
 pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem> {
+    let problem = failed_probes(member, who)?;
+    // The clients that wait for a full HAProxy fill the kernel's queue, so the probes fail too.
+    Some(match member.haproxy_busy.as_str() {
+        "" => problem,
+        limit => problem.first(&format!("raise the limit in haproxy.cfg, because HAProxy is busy: {limit}")),
+    })
+}
+
+fn failed_probes(member: &proto::Member, who: &Names) -> Option<Problem> {
     let cause = format!("no other member can connect to its port {}", member.closed_port?);
     let closed = |more: &str| {
         let is_unbound =

@@ -2,8 +2,10 @@
 //! are shared with `doctor`.
 
 use super::certificates::{expired_certificates, expiry, lifetime};
-use super::{View, declared, ports, unmanaged};
-use vipd_api::advice::{NO_QUORUM, PROXIES_MAY_DIFFER, disk_remedy, held, lingering, too_old, two_haproxys};
+use super::{View, declared, doubts, ports, unmanaged};
+use vipd_api::advice::{
+    NO_QUORUM, PROXIES_MAY_DIFFER, READ_ROWS, disk_remedy, held, lingering, too_old, two_haproxys,
+};
 use vipd_api::config_drift::{Difference, differences};
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
@@ -68,6 +70,7 @@ impl View<'_> {
         all.extend(per_member(members, second_haproxy));
         all.extend(per_member(members, limited_haproxy));
         all.extend(declared::warnings(members));
+        all.extend(doubts::warnings(members));
         all.extend(per_member(members, |m, _| self.sick_disk(m)));
         all
     }
@@ -331,7 +334,11 @@ fn blind_check(m: &proto::Member, who: &Names) -> Option<Problem> {
     (m.reachable && !m.witness && !m.blind_check.is_empty()).then(|| {
         Problem::new(Kind::CheckBlind, format!("a health check on {who} cannot look at HAProxy"))
             .because(&m.blind_check)
-            .with_remedy("check the settings of [health], and that vipd may open the socket")
+            .with_remedy(if read_rejections(m).rows_unread {
+                READ_ROWS
+            } else {
+                "check the settings of [health], and that vipd may open the socket"
+            })
     })
 }
 
@@ -418,7 +425,9 @@ fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
         let problem =
             Problem::new(Kind::HaproxyBusy, format!("HAProxy on {who} is busy, so new clients wait"));
         let problem = problem.because(&m.haproxy_busy).with_remedy("raise the limit in haproxy.cfg");
-        Some(problem.with_remark("a move of the VIP would not help"))
+        Some(problem.with_remark(
+            "vipd moves no client for that, because the same clients could fill the next HAProxy",
+        ))
     } else {
         None
     }

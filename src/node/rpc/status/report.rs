@@ -13,12 +13,20 @@ use vipd_api::report::{
 };
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
-use vipd_engine::decide::{Contact, Peer, Permission, PortVerdict, Ports, RelayReport, Role};
+use vipd_engine::decide::{
+    Contact, Peer, Permission, PortVerdict, Ports, RelayReport, Role, Tally, WithoutServers,
+};
 use vipd_model::{
-    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Routing, Time, truncate,
+    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Routing, Time, cut,
+    truncate,
 };
 use vipd_net::ports::ADDRESSES_MAX;
 use vipd_runtime::clock;
+
+/// How many frontends and backends a report lists for each kind of trouble, and the length of their names.
+const FRONTENDS_NAMED: usize = 3;
+const BACKENDS_NAMED: usize = 16;
+const PROXY_NAME_MAX: usize = 96;
 
 impl View<'_> {
     /// This member's own state, which it also sends to the others.
@@ -103,12 +111,8 @@ impl View<'_> {
             proxies_down_reason: d.why_proxies_fail(),
             all_proxies_down: down.is_some_and(|down| down.is_total),
             backends: down.map(backends),
-            rejections: Some(proto::Rejections {
-                stays_full: d.stays_full(),
-                backends: truncate(&Names::of(d.rejecting_backends()).to_string()),
-                failing_backends: u32::try_from(d.failing_backends().len()).unwrap_or(u32::MAX),
-                serves_nobody: d.is_haproxy_useless(),
-            }),
+            rejections: Some(self.rejections()),
+            choices: Vec::new(),
             healthy_peers: d.healthy_peers().into_iter().map(ToString::to_string).collect(),
             disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
             disk_pending_ms: Some(millis(d.disk().pending)),
@@ -153,6 +157,28 @@ impl View<'_> {
                 .checkup()
                 .two_processes
                 .map(|[older, newer]| proto::HaproxyProcesses { older, newer }),
+        }
+    }
+
+    fn rejections(&self) -> proto::Rejections {
+        let d = self.engine;
+        let frontend = |(name, tally): (&String, Tally)| proto::FailingFrontend {
+            name: cut(name, PROXY_NAME_MAX),
+            requests: tally.asked,
+            failed: tally.failed(),
+        };
+        let name = |name: &String| cut(name, PROXY_NAME_MAX);
+        proto::Rejections {
+            stays_full: d.stays_full(),
+            backends: truncate(&Names::of(d.rejecting_backends()).to_string()),
+            failing_backends: u32::try_from(d.failing_backends().len()).unwrap_or(u32::MAX),
+            serves_nobody: d.is_haproxy_useless(),
+            failing_frontends: d.failing_frontends().take(FRONTENDS_NAMED).map(frontend).collect(),
+            idle_without_servers: d.without_servers() == Some(WithoutServers::Unknown),
+            rows_unread: d.checkup().are_rows_unread,
+            delay: d.lasting_delay().unwrap_or_default().to_owned(),
+            turning_away: d.rejecting_backends().take(BACKENDS_NAMED).map(name).collect(),
+            broken: d.broken_backends().take(BACKENDS_NAMED).map(name).collect(),
         }
     }
 

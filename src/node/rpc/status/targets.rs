@@ -2,14 +2,14 @@
 
 use super::View;
 use super::clients::{JudgedRoute, Target};
+use super::doubts::is_in_doubt;
 use super::harm::{self, Impact};
 use vipd_api::proto;
 use vipd_api::relay::{forwards_to, has_failing_handshakes};
-use vipd_api::report::read_declared;
 use vipd_api::routes::{is_leftover, key};
 use vipd_api::words::RouteState;
 use vipd_engine::decide::{Members, Role, Verdict};
-use vipd_model::{DeclaredPart, Name, Part, PartState, RouteKey};
+use vipd_model::{Name, RouteKey};
 
 impl View<'_> {
     pub(super) fn judge_routes<'a>(
@@ -27,7 +27,7 @@ impl View<'_> {
                         match harm::worst(problems, member, vip) {
                             Some(harm) => Target::Harmed(member, Box::new(harm)),
                             None if self.is_contended(vip, route) => Target::Contended,
-                            None if has_unseen_backend(member) => Target::Member(member, Verdict::Unknown),
+                            None if is_in_doubt(member) => Target::Member(member, Verdict::Unknown),
                             None => Target::Member(member, verdict),
                         }
                     }
@@ -140,13 +140,6 @@ impl View<'_> {
         let is_rescued = !assignment.is_zonal && !key.is_elastic() && members.iter().any(gets_clients);
         (!may_be_swapped && !is_rescued).then_some(last)
     }
-}
-
-/// Returns true if `member` cannot read the state of a required backend.
-fn has_unseen_backend(member: &proto::Member) -> bool {
-    let is_unseen =
-        |entry: &DeclaredPart| matches!(entry.part, Part::Backend(_)) && entry.state == PartState::Unknown;
-    !member.blind_check.is_empty() && read_declared(member).iter().any(is_unseen)
 }
 
 fn impact(states: &Members<'_>, target: &Target<'_>) -> Impact {

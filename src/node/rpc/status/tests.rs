@@ -2,6 +2,7 @@
 
 mod causes;
 mod clients;
+mod doubts;
 mod harms;
 mod largest_file;
 mod way_out;

@@ -1,9 +1,10 @@
 //! Tries the advice at the end of a cell. If clients are not served, and the first advice is a command of `vipctl`, vipd has to
-//! accept that command, and the clients have to be better off.
+//! accept that command, and the clients have to be better off, unless the advice calls itself a trial.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use vipd_api::advice::TRIAL;
 use vipd_api::clients::Clients;
 use vipd_api::proto::order_request::Order;
 use vipd_api::proto::{self, OrderRequest, Status, TransferLeaderRequest};
@@ -51,6 +52,10 @@ impl Operator<'_> {
                 Err(failure) => return Err(format!("vipd answers: {}", failure.cause)),
                 Ok(()) => {}
             }
+        }
+        // A trial promises no relief.
+        if remedy.starts_with(TRIAL) {
+            return Ok(());
         }
         let end = true_now() + RELIEF_TIMEOUT;
         loop {

@@ -129,7 +129,7 @@ impl Grounds<'_> {
 /// Explains why the ledger changes, although the clients stay on `member`.
 fn why_not_taken_from(member: &Name, state: Option<&ResourceState>) -> String {
     if state.is_some_and(|state| state.still_at.as_ref() == Some(member)) {
-        format!("{member} has recovered before EC2 accepted the move")
+        format!("the move is cancelled while the last read still shows {member}")
     } else {
         format!("the Elastic IP is on {member} already")
     }

@@ -33,6 +33,7 @@ pub struct Staying {
 pub enum Hold {
     Pause { target: Name },
     Drain { target: Name },
+    DrainAndPause { target: Name },
     NoTarget,
 }
 

@@ -92,7 +92,7 @@ fn an_order_blocking_failover_is_named_first() {
     scene.step(Event::Peer(name.clone(), Peer { quarantined: true, ..scene.engine.peers()[&name].clone() }));
     assert!(scene.first_problem("not-served").contains("az-c could serve"), "the engine would refuse az-b");
     scene.change_ledger(|ledger| ledger.drained = ["az-b", "az-c"].map(|n| n.parse().unwrap()).into());
-    assert!(scene.first_problem("not-served").ends_with("vipctl undrain az-b"));
+    assert!(scene.first_problem("not-served").ends_with("vipctl undrain az-b && vipctl resume"));
     for name in ["az-b", "az-c"] {
         scene.receive_report(name, proto::Member { health: "unhealthy".into(), ..standby(name) });
     }

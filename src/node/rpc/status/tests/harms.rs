@@ -2,12 +2,12 @@
 
 use super::clients::{active, standby};
 use super::*;
-use vipd_engine::decide::ProbeView;
+use vipd_engine::decide::{PortVerdict, ProbeView};
 use vipd_model::{Backends, Checkup, Counters, NoSlot, ProxiesDown};
 
 impl Scene {
     /// Advances the time by a second, and delivers `checkup`.
-    fn check(&mut self, checkup: Checkup) {
+    pub(super) fn check(&mut self, checkup: Checkup) {
         self.now = self.now + Duration::from_secs(1);
         self.renew_lease();
         self.step(Event::Health(checkup));
@@ -33,9 +33,9 @@ pub(super) fn declared(parts: &[(&str, &str, &str)], expected: bool) -> Option<p
 }
 
 fn app_is_down(turned_away: u64, is_total: bool) -> Checkup {
-    let why = "backend app has no server".to_owned();
+    let why = "backend app has no server that is up".to_owned();
     let counters =
-        [("app".to_owned(), Counters { requests: turned_away, turned_away, has_queue: false })].into();
+        [("app".to_owned(), Counters { requests: turned_away, turned_away, ..Counters::default() })].into();
     let down = ProxiesDown { count: 1, is_total, why, counters, ..ProxiesDown::default() };
     Checkup { proxies_down: Some(down), ..Health::Healthy.into() }
 }
@@ -47,51 +47,96 @@ fn a_backend_matters_once_it_turns_clients_away() {
         (0..6).for_each(|_| scene.check(app_is_down(0, is_total)));
         assert_eq!((scene.first_problem("served").as_str(), scene.engine.failing_backends().len()), ("", 0));
         (1..6).for_each(|count| scene.check(app_is_down(count, is_total)));
-        assert!(scene.first_problem(clients).contains("backend app has no server"));
+        assert!(scene.first_problem(clients).contains("backend app has no server that is up"));
         assert_eq!(scene.engine.failing_backends().len(), 1);
     }
 }
 
 #[test]
-fn a_drain_is_advised_only_if_others_look_better() {
+fn only_proof_rules_a_drain_out() {
     let mut scene = Scene::steady();
     (0..6).for_each(|count| scene.check(app_is_down(count, false)));
-    for (count, is_advised) in [(0, true), (1, false)] {
-        scene.standbys_have_down(count);
+    for (broken, advice) in [
+        (None, "is up; vipctl drain az-a;"),
+        (Some("certbot"), "is up; as a trial: vipctl drain az-a;"),
+        (Some("app"), "a move would not help"),
+    ] {
+        for name in ["az-b", "az-c"] {
+            let broken = Vec::from_iter(broken.map(str::to_owned));
+            let proxies_down = u32::try_from(broken.len()).ok();
+            let rejections = Some(proto::Rejections { broken, ..proto::Rejections::default() });
+            scene.receive_report(name, proto::Member { proxies_down, rejections, ..standby(name) });
+        }
         let line = scene.first_problem("partly-served");
-        assert!(
-            line.contains("vipctl drain az-a") == is_advised && line.contains("required_backends"),
-            "{line}"
-        );
+        assert!(line.contains(advice) && line.contains("required_backends"), "{line}");
+        assert_eq!(line.contains("vipctl drain"), broken != Some("app"), "{line}");
+    }
+}
+
+#[test]
+fn a_known_limit_comes_before_the_firewall() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0b")]);
+    scene.renew_lease();
+    let closed = proto::Member {
+        closed_port: Some(80),
+        closed_port_verdict: PortVerdict::Unconfirmed.word().to_owned(),
+        vip_local: true,
+        ..standby("az-b")
+    };
+    for (limit, remedy) in [("", "firewall"), ("its global maxconn of 40", "maxconn of 40")] {
+        scene.receive_report("az-b", proto::Member { haproxy_busy: limit.into(), ..closed.clone() });
+        let first = scene.view().status().problem_details.remove(0);
+        assert!(first.remedy.contains(remedy) && first.line().contains("firewall"), "{first:#?}");
+    }
+}
+
+#[test]
+fn a_router_is_not_judged_by_its_leftovers() {
+    // Each second has one leftover.
+    for (had_servers, handed_over, clients) in
+        [(false, 0, "partly-served"), (false, 1, "served"), (true, 1, "partly-served"), (true, 200, "served")]
+    {
+        let mut scene = Scene::steady();
+        for second in 0..9 {
+            let has_servers = [("app".to_owned(), had_servers && second == 0)].into();
+            let backends = Backends { up: ["app".to_owned()].into(), has_servers, ..Backends::default() };
+            // A reload resets the counters.
+            let handed_over = if second < 3 { handed_over } else { 0 };
+            let counters = Counters { requests: second, turned_away: second, has_queue: false, handed_over };
+            let down = ProxiesDown {
+                backends,
+                counters: [("app".to_owned(), counters)].into(),
+                ..Default::default()
+            };
+            scene.check(Checkup { proxies_down: Some(down), ..Health::Healthy.into() });
+        }
+        assert_eq!(scene.view().verdict(), clients, "{had_servers}, {handed_over}");
     }
 }
 
 #[test]
 fn a_required_backend_that_is_up_can_fail_its_clients() {
-    for (has_servers, has_queue, cause) in
-        [(false, false, "no server at all"), (true, true, "in its queue"), (true, false, "cannot connect")]
-    {
+    for (has_servers, has_queue, cause) in [
+        (false, false, "no server configured"),
+        (true, true, "in its queue"),
+        (true, false, "cannot connect"),
+    ] {
         let mut scene = Scene::steady();
         for count in 0..6 {
             let has_servers = [("app".to_owned(), has_servers)].into();
             let backends = Backends { up: ["app".to_owned()].into(), has_servers, ..Backends::default() };
-            let counters =
-                [("app".to_owned(), Counters { requests: count, turned_away: count, has_queue })].into();
+            let counters = [(
+                "app".to_owned(),
+                Counters { requests: count, turned_away: count, has_queue, handed_over: 0 },
+            )]
+            .into();
             let down = ProxiesDown { backends, counters, ..ProxiesDown::default() };
             scene.check(Checkup { proxies_down: Some(down), ..Health::Healthy.into() });
         }
         let line = scene.first_problem("partly-served");
         assert!(line.contains("backend app turns most requests away") && line.contains(cause), "{line}");
     }
-}
-
-#[test]
-fn an_haproxy_without_any_server_up_is_suspected() {
-    let mut scene = Scene::steady();
-    let mut checkup = app_is_down(0, true);
-    checkup.proxies_down.as_mut().unwrap().are_all_servers_down = true;
-    scene.check(checkup);
-    assert!(scene.first_problem("unknown").starts_with("clients are probably not served"));
 }
 
 #[test]

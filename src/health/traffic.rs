@@ -1,0 +1,198 @@
+//! Measures what each frontend answers, from the growth of HAProxy's counters between two readings.
+//!
+//! The counters need three corrections, each because of what HAProxy 2.6 and 3.4 do:
+//! - A status below 500 is no answer if the request was invalid or denied, or if its client had given up.
+//! - A frontend counts a response when it ends, so an open WebSocket looks like a request that hangs. Only the servers' rows
+//!   tell the two apart.
+//! - vipd's own health check is no client.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::stat::{Counts, Proxy, Server, sum};
+use vipd_model::Traffic;
+
+/// The maximum number of frontends whose traffic is passed on, because each health check copies it.
+const FRONTENDS_MAX: usize = 256;
+
+/// The servers' rows are read once a frontend has gathered this many unfinished requests. A quiet site often has one.
+const BACKLOG_MIN: u64 = 3;
+
+/// How long the servers' rows stay wanted. It exceeds the gap after which the engine forgets an unanswered request.
+const SERVERS_WANTED_FOR: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+pub(super) struct Meter {
+    /// The interval of `health.http`, if that check asks a frontend which also serves clients.
+    check_interval: Option<Duration>,
+    previous: Option<Sample>,
+    frontends: BTreeMap<String, Frontend>,
+    wants_servers_until: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Frontend {
+    total: Traffic,
+    /// The requests that have stayed unfinished since the frontend last kept up with its clients.
+    backlog: u64,
+}
+
+/// The counters of one reading, by the proxy's name.
+struct Sample {
+    at: Instant,
+    pid: u64,
+    frontends: BTreeMap<String, Counts>,
+    backends: BTreeMap<String, Counts>,
+    /// The sum of [`Server::successes`] for each backend. Empty if the servers were not read.
+    begun: BTreeMap<String, u64>,
+}
+
+/// What an interval's counters of the frontends do not show. No row says which frontend has sent a request to a backend, so
+/// each count is only an upper limit for any one frontend.
+#[derive(Clone, Copy, Default)]
+struct Corrections {
+    /// The client errors that HAProxy has noted for clients that gave up.
+    aborts: u64,
+    /// The responses that have begun, and not ended.
+    open_streams: u64,
+    own_checks: u64,
+}
+
+impl Meter {
+    pub(super) fn new(check_interval: Option<Duration>) -> Self {
+        Self { check_interval, ..Self::default() }
+    }
+
+    /// Returns true if the servers' rows may explain why requests stay unfinished, or fail.
+    pub(super) fn wants_servers(&self, now: Instant) -> bool {
+        self.wants_servers_until.is_some_and(|until| now < until)
+    }
+
+    /// Adds a reading, and returns the traffic of each frontend that has had any.
+    pub(super) fn add(
+        &mut self,
+        now: Instant,
+        pid: u64,
+        proxies: &[Proxy<'_>],
+        servers: &[Server<'_>],
+    ) -> BTreeMap<String, Traffic> {
+        let sample = Sample::new(now, pid, proxies, servers);
+        self.frontends.retain(|name, _| sample.frontends.contains_key(name));
+        // A new process counts from zero, or from the values in a `stats-file`.
+        if let Some(before) = self.previous.take().filter(|before| before.pid == pid) {
+            let corrections = self.corrections(&before, &sample);
+            for proxy in proxies {
+                let Some(growth) = before.growth_of(proxy) else { continue };
+                let is_unexplained = if proxy.is_frontend {
+                    self.add_growth(proxy, growth, corrections)
+                } else {
+                    proxy.works() && proxy.has_servers && growth.turned_away > 0
+                };
+                if is_unexplained {
+                    self.wants_servers_until = Some(now + SERVERS_WANTED_FOR);
+                }
+            }
+        }
+        self.previous = Some(sample);
+        self.frontends.iter().map(|(name, frontend)| (name.clone(), frontend.total)).collect()
+    }
+
+    fn corrections(&self, before: &Sample, sample: &Sample) -> Corrections {
+        let checks =
+            |interval: Duration| (sample.at - before.at).as_millis() / interval.as_millis().max(1) + 1;
+        let own_checks = u64::try_from(self.check_interval.map_or(0, checks)).unwrap_or(u64::MAX);
+        let mut all = Corrections { own_checks, ..Corrections::default() };
+        for (name, counts) in &sample.backends {
+            let Some(growth) = before.backends.get(name).map(|earlier| counts.since(*earlier)) else {
+                continue;
+            };
+            let begun = sample.begun.get(name).zip(before.begun.get(name));
+            let begun = begun.map_or(0, |(now, earlier)| now.saturating_sub(*earlier));
+            all.aborts = sum([all.aborts, growth.aborts.min(growth.client_errors)]);
+            all.open_streams = sum([all.open_streams, begun.saturating_sub(growth.successes)]);
+        }
+        all
+    }
+
+    /// Returns true if the frontend's unfinished requests are piling up.
+    fn add_growth(&mut self, proxy: &Proxy<'_>, growth: Counts, corrections: Corrections) -> bool {
+        let traffic = if proxy.is_http { http_traffic(growth, corrections) } else { tcp_traffic(growth) };
+        let is_new = !self.frontends.contains_key(proxy.name);
+        if is_new && (traffic.is_none() || self.frontends.len() >= FRONTENDS_MAX) {
+            return false;
+        }
+        let frontend = self.frontends.entry(proxy.name.to_owned()).or_default();
+        frontend.total = traffic.plus(frontend.total);
+        if growth.http_requests == 0 {
+            return false;
+        }
+        let falls_behind = growth.unfinished() > growth.http_requests / 2;
+        frontend.backlog = if falls_behind { sum([frontend.backlog, growth.unfinished()]) } else { 0 };
+        frontend.backlog >= BACKLOG_MIN
+    }
+}
+
+impl Sample {
+    fn new(at: Instant, pid: u64, proxies: &[Proxy<'_>], servers: &[Server<'_>]) -> Self {
+        let counts = |is_frontend: bool| {
+            let rows = proxies.iter().filter(|proxy| proxy.is_frontend == is_frontend);
+            rows.map(|proxy| (proxy.name.to_owned(), proxy.counts)).collect()
+        };
+        let of_backend = |servers: &[Server<'_>]| {
+            Some((servers.first()?.backend.to_owned(), sum(servers.iter().map(|server| server.successes))))
+        };
+        let begun =
+            servers.chunk_by(|one, next| one.backend == next.backend).filter_map(of_backend).collect();
+        Self { at, pid, frontends: counts(true), backends: counts(false), begun }
+    }
+
+    fn growth_of(&self, proxy: &Proxy<'_>) -> Option<Counts> {
+        let rows = if proxy.is_frontend { &self.frontends } else { &self.backends };
+        Some(proxy.counts.since(*rows.get(proxy.name)?))
+    }
+}
+
+fn http_traffic(growth: Counts, corrections: Corrections) -> Traffic {
+    // A denial can have any status, and the usual one is 403. A rejection has none, and counts as a failure.
+    let own_checks = corrections.own_checks.min(growth.intercepted).min(growth.successes);
+    let no_answers = sum([growth.invalid, growth.denied_requests, corrections.aborts]);
+    Traffic {
+        is_http: true,
+        requests: growth.http_requests.saturating_sub(sum([
+            growth.invalid,
+            growth.denied_requests,
+            own_checks,
+        ])),
+        answered: sum([
+            growth.successes - own_checks,
+            growth.client_errors.saturating_sub(no_answers),
+            corrections.open_streams.min(growth.unfinished()),
+        ]),
+        denied: sum([growth.denied_requests, growth.denied_connections]),
+    }
+}
+
+/// HAProxy does not count which TCP connections were answered, but none was if it has sent nothing.
+fn tcp_traffic(growth: Counts) -> Traffic {
+    let requests = growth.sessions.saturating_sub(growth.denied_requests);
+    Traffic {
+        is_http: false,
+        requests,
+        answered: if growth.bytes_out > 0 { requests } else { 0 },
+        denied: sum([growth.denied_requests, growth.denied_connections]),
+    }
+}
+
+/// The clients that a `listen` section has certainly passed to other backends than its own.
+pub(super) fn handed_over(frontend: &Proxy<'_>, backend: &Proxy<'_>) -> u64 {
+    let Counts { sessions, http_requests, invalid, denied_requests, intercepted, .. } = frontend.counts;
+    let arrived = if frontend.is_http { http_requests } else { sessions };
+    // An open session may still be waiting for its backend.
+    let kept = [backend.counts.sessions, invalid, denied_requests, intercepted, frontend.sessions.used];
+    arrived.saturating_sub(sum(kept))
+}

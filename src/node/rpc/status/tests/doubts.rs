@@ -1,0 +1,111 @@
+//! Tests what the frontends' answers mean for the verdict.
+
+use super::*;
+use vipd_engine::decide::ProbeView;
+use vipd_model::{Checkup, ProxiesDown, Traffic};
+
+const ANSWERED: Traffic = Traffic { is_http: true, requests: 4, answered: 4, denied: 0 };
+const FAILED: Traffic = Traffic { answered: 0, ..ANSWERED };
+const DENIED: Traffic = Traffic { requests: 0, answered: 0, denied: 4, ..ANSWERED };
+const NOBODY: Traffic = Traffic { denied: 0, ..DENIED };
+
+impl Scene {
+    /// A steady group whose service has the frontend `web`.
+    fn with_frontend() -> Self {
+        let mut scene = Self::steady();
+        let service_frontends = Some(["web".to_owned()].into());
+        scene.step(Event::Probed(ProbeView { service_frontends, ..ProbeView::default() }));
+        scene
+    }
+
+    /// Lets `seconds` pass, in each of which `frontend` has the traffic `each`.
+    fn serve(&mut self, seconds: u32, frontend: &str, each: Traffic, proxies: &ProxiesDown) {
+        for _ in 0..seconds {
+            let before =
+                self.engine.checkup().proxies_down.iter().flat_map(|down| down.traffic.get(frontend));
+            let traffic =
+                [(frontend.to_owned(), each.plus(before.copied().next().unwrap_or_default()))].into();
+            let proxies_down = Some(ProxiesDown { traffic, ..proxies.clone() });
+            self.check(Checkup { proxies_down, ..Health::Healthy.into() });
+        }
+    }
+}
+
+#[test]
+fn a_failing_frontend_is_only_a_suspicion() {
+    let mut scene = Scene::with_frontend();
+    scene.serve(15, "web", FAILED, &ProxiesDown::default());
+    assert_eq!(scene.view().verdict(), "served");
+    scene.serve(1, "web", FAILED, &ProxiesDown::default());
+    let status = scene.view().status();
+    assert_eq!((&*status.clients, &*status.state, status.outage_suspected), ("unknown", "steady", false));
+    assert!(
+        status.problems.is_empty() && status.warnings[0].contains("64 of 64 to frontend web"),
+        "{status:#?}"
+    );
+    assert!(scene.view().cause_of_verdict().contains("frontend web"));
+    scene.serve(3, "web", ANSWERED, &ProxiesDown::default());
+    assert_eq!(scene.view().verdict(), "served");
+}
+
+#[test]
+fn other_traffic_raises_no_suspicion() {
+    for (frontend, each) in
+        [("web", DENIED), ("statistics", FAILED), ("web", Traffic { is_http: false, ..FAILED })]
+    {
+        let mut scene = Scene::with_frontend();
+        scene.serve(30, frontend, each, &ProxiesDown::default());
+        assert_eq!(scene.view().verdict(), "served", "{frontend}: {each:?}");
+    }
+    let mut scene = Scene::with_frontend();
+    for _ in 0..9 {
+        scene.serve(1, "web", Traffic { requests: 1, ..FAILED }, &ProxiesDown::default());
+        scene.serve(3, "web", NOBODY, &ProxiesDown::default());
+    }
+    assert_eq!(scene.view().verdict(), "served", "a few requests");
+}
+
+#[test]
+fn without_servers_the_frontends_decide() {
+    let why = "backend certbot has no server that is up".to_owned();
+    let no_server =
+        ProxiesDown { count: 1, is_total: true, are_all_servers_down: true, why, ..Default::default() };
+    for (frontend, each, verdict) in [
+        ("web", ANSWERED, "served"),
+        ("web", FAILED, "probably-not-served"),
+        ("web", DENIED, "probably-not-served"),
+        ("web", Traffic { is_http: false, ..FAILED }, "probably-not-served"),
+        ("web", NOBODY, "unknown"),
+        ("statistics", ANSWERED, "unknown"),
+    ] {
+        let mut scene = Scene::with_frontend();
+        scene.serve(20, frontend, ANSWERED, &ProxiesDown::default());
+        scene.serve(5, frontend, each, &no_server);
+        assert_eq!(scene.view().verdict(), verdict, "{frontend}: {each:?}");
+        scene.serve(15, frontend, NOBODY, &no_server);
+        assert_eq!(scene.view().verdict(), "unknown", "{frontend}: {each:?}");
+        assert!(scene.view().status().warnings[0].contains("too few clients have come"));
+    }
+}
+
+#[test]
+fn a_lasting_queue_gets_a_warning() {
+    let mut scene = Scene::steady();
+    let queue = Checkup { delay: Some("the servers of backend app".into()), ..Health::Healthy.into() };
+    (0..10).for_each(|_| scene.check(queue.clone()));
+    assert_eq!(scene.view().status().warnings, [""; 0]);
+    scene.check(queue);
+    let status = scene.view().status();
+    assert!(status.warnings[0].contains("the servers of backend app"), "{status:#?}");
+    assert_eq!((&*status.clients, &*status.state), ("served", "steady"));
+}
+
+#[test]
+fn unread_rows_end_the_verdict_and_the_gate() {
+    let mut scene = Scene::steady();
+    let blind_check = Some("no new connection".to_owned());
+    scene.check(Checkup { blind_check, are_rows_unread: true, ..Health::Healthy.into() });
+    assert_eq!(scene.view().verdict(), "unknown");
+    assert!(scene.view().cause_of_verdict().ends_with("cannot look at HAProxy: no new connection"));
+    assert!(scene.view().not_in_service().unwrap().ends_with("no new connection"));
+}

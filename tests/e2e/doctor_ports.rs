@@ -127,14 +127,21 @@ fn vipd_starts_although_its_ports_are_busy() {
 
 #[test]
 #[ignore = "release: it checks one more finding of the doctor"]
-fn a_foreign_listen_address_stops_vipd() {
+fn vipd_waits_for_a_late_address() {
     let lab = Lab::up_with("notlocal", &["--no-vipd", "--set", "metrics.listen=192.0.2.1:9407"]);
-    // The start may fail, because the lab may notice that the process has exited.
-    lab.run(&["start", "az-a", "--only", "vipd"]);
-    lab.wait_for_log("az-a", "this host does not have the address 192.0.2.1; correct metrics.listen");
-    until("vipd has exited", BOUND, || {
-        let status = lab.ask(&Request::Status);
-        let is_it = |p: &Value| p["member"] == "az-a" && p["process"] == "vipd" && p["exit"]["code"] == 1;
-        holds(status["processes"].as_array().unwrap().iter().any(is_it), || status.to_string())
+    let (own, addresses) = ("10.0.3.10/24", |member, change, address| {
+        lab.exec_in(member, &["ip", "address", change, address, "dev", "eth0"]);
     });
+    addresses("az-c", "delete", own);
+    std::thread::scope(|scope| {
+        scope.spawn(|| lab.run(&["start", "all", "--only", "vipd"]));
+        lab.wait_for_log("az-c", "this host does not have the address 10.0.3.10; correct peer.listen");
+        addresses("az-c", "add", own);
+        lab.exec_in("az-c", &["ip", "route", "add", "default", "via", "10.0.3.1"]);
+    });
+    lab.ok(&["vipctl", "az-a", "--", "in-service", "--all", "--wait", "40s"]);
+
+    lab.wait_for_log("az-a", "this host does not have the address 192.0.2.1; correct metrics.listen");
+    addresses("az-a", "add", "192.0.2.1/32");
+    until("the metrics port answers", BOUND, || lab.get("az-a", "192.0.2.1:9407", "/livez"));
 }

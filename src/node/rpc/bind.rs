@@ -11,10 +11,10 @@ use vipd_net::survey::{self, Listener};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long vipd waits at startup for an outgoing connection to release a port. The timeout is longer than TIME_WAIT
+/// How long vipd waits at startup for an address, or for an outgoing connection to release a port. The timeout is longer than TIME_WAIT
 /// (60 s), and shorter than systemd's start timeout (90 s). The wait also spaces out repeated failed starts, so they do
 /// not hit the unit's start rate limit.
-const SOURCE_PORT_TIMEOUT: Duration = Duration::from_secs(65);
+const START_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// The error returned if vipd cannot listen on `address`. `key` is the configuration key that sets the address.
 #[derive(Debug, thiserror::Error)]
@@ -31,15 +31,26 @@ enum Cause {
     Listener,
     /// The port is in use but has no listener, so it is presumably the source port of an outgoing connection.
     SourcePort,
+    /// The address is wrong, or has not been configured yet, as with slow DHCP or an interface that is attached late.
+    NoAddress,
     Other(io::Error),
 }
 
 impl BindError {
-    /// Returns true if another socket is using the port. A later attempt may then succeed with the same configuration.
-    pub(super) fn is_busy(&self) -> bool {
+    /// Returns true if a later attempt may succeed with the same configuration.
+    pub(super) fn may_pass(&self) -> bool {
         match &self.cause {
-            Cause::Listener | Cause::SourcePort => true,
+            Cause::Listener | Cause::SourcePort | Cause::NoAddress => true,
             Cause::Other(error) => error.kind() == ErrorKind::AddrInUse,
+        }
+    }
+
+    /// Returns what may come without an operator's help, if anything.
+    fn awaited(&self) -> Option<&'static str> {
+        match self.cause {
+            Cause::SourcePort => Some("the port"),
+            Cause::NoAddress => Some("the address"),
+            Cause::Listener | Cause::Other(_) => None,
         }
     }
 
@@ -53,10 +64,11 @@ impl BindError {
                 "an outgoing connection has {port} as its source port (ss -tanp 'sport = :{port}' shows it); to keep \
                  the kernel from choosing that port again, add it to the sysctl net.ipv4.ip_local_reserved_ports"
             ),
+            Cause::NoAddress => format!(
+                "this host does not have the address {}; correct {key}, unless the network is still starting",
+                self.address.ip()
+            ),
             Cause::Other(error) => match error.kind() {
-                ErrorKind::AddrNotAvailable => {
-                    format!("this host does not have the address {}; correct {key}", self.address.ip())
-                }
                 ErrorKind::PermissionDenied => {
                     format!(
                         "{error}; a port below 1024 needs CAP_NET_BIND_SERVICE, so choose a higher one for {key}"
@@ -73,6 +85,7 @@ pub(super) async fn now(key: &'static str, address: SocketAddr) -> Result<TcpLis
     let failed = |cause| BindError { key, address, cause };
     let in_use = match TcpListener::bind(address).await {
         Err(error) if error.kind() == ErrorKind::AddrInUse => error,
+        Err(error) if error.kind() == ErrorKind::AddrNotAvailable => return Err(failed(Cause::NoAddress)),
         other => return other.map_err(|error| failed(Cause::Other(error))),
     };
     let cause = match survey::listeners().await {
@@ -89,22 +102,20 @@ fn collides(other: &Listener, address: SocketAddr) -> bool {
     other.address.port() == address.port() && (address.ip().is_unspecified() || other.covers(address.ip()))
 }
 
-/// Binds a port that vipd cannot run without. If an outgoing connection uses the port as its source port, waits for
-/// that connection to release it.
+/// Binds a port that vipd cannot run without. Waits for a missing address, and for an outgoing connection that uses the port
+/// as its source port.
 pub(super) async fn required(key: &'static str, address: SocketAddr) -> Result<TcpListener, BindError> {
-    match now(key, address).await {
-        Err(error @ BindError { cause: Cause::SourcePort, .. }) => {
-            tracing::warn!("{error}; waiting up to {} s for the port", SOURCE_PORT_TIMEOUT.as_secs());
-        }
-        other => return other,
-    }
-    let deadline = Instant::now() + SOURCE_PORT_TIMEOUT;
+    let (deadline, mut logged) = (Instant::now() + START_TIMEOUT, None);
     loop {
-        sleep(RETRY_INTERVAL).await;
-        match now(key, address).await {
-            Err(BindError { cause: Cause::SourcePort, .. }) if Instant::now() < deadline => {}
-            other => return other,
+        let error = match now(key, address).await {
+            Ok(listener) => return Ok(listener),
+            Err(error) => error,
+        };
+        let Some(awaited) = error.awaited().filter(|_| Instant::now() < deadline) else { return Err(error) };
+        if logged.replace(awaited) != Some(awaited) {
+            tracing::warn!("{error}; waiting up to {} s for {awaited}", START_TIMEOUT.as_secs());
         }
+        sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -188,7 +188,7 @@ pub async fn monitors(
     let routes = router(metrics, member, readiness);
     match bind::now(key, address).await {
         Ok(listener) => drop(tokio::spawn(http::serve(listener, routes))),
-        Err(error) if error.is_busy() => {
+        Err(error) if error.may_pass() => {
             tracing::warn!("{error}; vipd runs without the metrics port, and keeps trying");
             let report =
                 move |error: Option<BindError>| drop(problem.send_replace(error.map(|e| e.to_string())));

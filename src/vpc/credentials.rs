@@ -4,17 +4,18 @@
 //! starts from scratch. With a short `aws.attempt_timeout_ms`, a fetch that has to connect to STS or run a
 //! `credential_process` would never complete.
 //!
-//! While the instance metadata fails, AWS goes on accepting an instance's last credentials. So a request uses those
-//! instead of waiting for a slow renewal.
+//! While the instance metadata fails, a request uses the instance's last credentials instead of waiting for a slow renewal.
+//! AWS might refuse them once they have expired, so they are refreshed long before that.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aws_credential_types::provider::error::CredentialsError;
 use aws_credential_types::provider::future;
 use aws_sdk_ec2::config::{Credentials, ProvideCredentials, SharedCredentialsProvider};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
+use tokio::task::AbortHandle;
 
 use super::errors::{short, whole_chain};
 use vipd_model::route::NEEDS_LOGIN;
@@ -28,6 +29,11 @@ const FETCH_MAX: Duration = Duration::from_secs(30);
 /// `aws.attempt_timeout_ms`.
 const RENEWAL_WAIT: Duration = Duration::from_millis(25);
 
+/// The instance's credentials are refreshed after a sixth of their remaining life, within these limits. The metadata has new
+/// ones every hour, and each is good for six.
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(30 * 60);
+
 type Fetch = Shared<BoxFuture<'static, Result<Credentials, String>>>;
 
 /// Fetches credentials from `source` in a separate task, one fetch at a time.
@@ -39,11 +45,38 @@ pub(super) struct Fetched {
     /// The cause of an earlier failure. It is kept because the SDK reports the details of a broken AWS profile only on
     /// the first failure.
     cause: Arc<Mutex<String>>,
+    refreshing: AbortHandle,
+}
+
+impl Drop for Fetched {
+    fn drop(&mut self) {
+        self.refreshing.abort();
+    }
+}
+
+/// Keeps the credentials fresh that the instance's provider falls back on. The SDK itself asks only shortly before they expire.
+async fn refresh(source: SharedCredentialsProvider) {
+    let last = || source.as_ref().fallback_on_interrupt();
+    loop {
+        let left = last().and_then(|last| last.expiry()?.duration_since(SystemTime::now()).ok());
+        tokio::time::sleep((left.unwrap_or_default() / 6).clamp(REFRESH_INTERVAL_MIN, REFRESH_INTERVAL_MAX))
+            .await;
+        if last().is_some() {
+            // A request reports a failure when it matters.
+            let _ = tokio::time::timeout(FETCH_MAX, source.provide_credentials()).await;
+        }
+    }
 }
 
 impl Fetched {
     pub(super) fn shared(source: SharedCredentialsProvider) -> SharedCredentialsProvider {
-        SharedCredentialsProvider::new(Self { source, current: Mutex::default(), cause: Arc::default() })
+        let refreshing = tokio::spawn(refresh(source.clone())).abort_handle();
+        SharedCredentialsProvider::new(Self {
+            source,
+            current: Mutex::default(),
+            cause: Arc::default(),
+            refreshing,
+        })
     }
 
     fn begin(&self) -> Fetch {
@@ -165,6 +198,19 @@ mod tests {
         tokio::task::yield_now().await;
         assert_eq!(fetched.provide_credentials().await.unwrap().access_key_id(), "AKID");
         assert_eq!(slow.asked.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_instances_credentials_are_refreshed_within_an_hour() {
+        let six_hours = Some(SystemTime::now() + Duration::from_secs(6 * 3600));
+        for (last, fetches) in
+            [(Some(Credentials::new("LAST", "secret", None, six_hours, "test")), 1), (None, 0)]
+        {
+            let slow = Arc::new(Slow { last, ..Slow::default() });
+            let _fetched = Fetched::shared(SharedCredentialsProvider::new(Source(Arc::clone(&slow))));
+            tokio::time::sleep(Duration::from_secs(3599)).await;
+            assert_eq!(slow.asked.load(Ordering::Relaxed), fetches);
+        }
     }
 
     #[tokio::test]

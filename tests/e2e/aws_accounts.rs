@@ -2,6 +2,8 @@
 //! partitions, and replaced hosts.
 
 use std::os::unix::fs::PermissionsExt as _;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use vip_lab::control::Request;
 
@@ -80,6 +82,30 @@ fn fail_over_without_renewal(name: &str, fault: &[&str]) {
     lab.ok(&["kill", &first, "--only", "vipd"]);
     lab.wait_for_takeover_from(&first);
     lab.assert_fenced();
+}
+
+/// The metadata fails before the SDK would have renewed the first credentials, which it does 240 s before they expire.
+#[test]
+#[ignore = "release: it waits seven minutes for credentials to expire"]
+fn a_route_changes_after_the_first_credentials_have_expired() {
+    const LIFETIME: Duration = Duration::from_secs(330);
+    let lab = Lab::up_with("expiry", &["--no-vipd"]);
+    lab.ok(&["imds", "on", "--lifetime", &LIFETIME.as_secs().to_string()]);
+    lab.ok(&["start", "all", "--only", "vipd"]);
+    let first = lab.steady();
+    let expiry = Instant::now() + LIFETIME;
+    sleep(Duration::from_secs(75));
+    lab.ok(&["imds", "off"]);
+
+    sleep(expiry.duration_since(Instant::now()) + Duration::from_secs(2));
+    lab.ok(&["kill", &first, "--only", "vipd"]);
+    lab.wait_for_takeover_from(&first);
+    until("EC2 refuses the last credentials too", Duration::from_secs(120), || {
+        let calls = lab.calls();
+        holds(calls.iter().any(|call| call.outcome.contains("RequestExpired")), || {
+            format!("{:?}", calls.last())
+        })
+    });
 }
 
 #[test]

@@ -23,6 +23,15 @@ const MAX_TOKENS: usize = 1024;
 const ROLE: &str = "vipd";
 const TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";
 const TOKEN: &str = "x-aws-ec2-metadata-token";
+/// A session token goes on with the Unix time at which it expires.
+const SESSION_TOKEN: &str = "lab-session-token-";
+
+/// Returns true if a request is signed with credentials that this service has issued, and that have expired.
+pub fn has_expired(headers: &HeaderMap) -> bool {
+    let token = headers.get("x-amz-security-token").and_then(|value| value.to_str().ok());
+    let end = token.and_then(|token| token.strip_prefix(SESSION_TOKEN)?.parse::<u64>().ok());
+    end.is_some_and(|end| end < unix_ms() / 1_000)
+}
 
 pub struct Imds {
     spec: Spec,
@@ -152,10 +161,11 @@ impl Imds {
                 let lifetime_s = self.lifetime_s.load(Ordering::Relaxed);
                 let issued = Issued { member: zone.member.clone(), at_boot_ns: boot_ns(), lifetime_s };
                 self.issued.lock().unwrap_or_else(PoisonError::into_inner).push(issued);
+                let token = format!("{SESSION_TOKEN}{}", (unix_ms() / 1_000).saturating_add(lifetime_s));
                 serde_json::json!({
                     "Code": "Success", "LastUpdated": time_from_now(0), "Type": "AWS-HMAC",
                     "AccessKeyId": format!("ASIALAB{}", zone.letter.to_uppercase()),
-                    "SecretAccessKey": "lab-secret", "Token": "lab-session-token", "Expiration": time_from_now(lifetime_s),
+                    "SecretAccessKey": "lab-secret", "Token": token, "Expiration": time_from_now(lifetime_s),
                 })
                 .to_string()
             }

@@ -138,7 +138,10 @@ async fn handle(ec2: Arc<Ec2>, source: SocketAddr, request: Request, received_ns
     if let Some(association) = params.get("AssociationId") {
         call.table = ec2.state.lock().await.addresses.allocation_of(association).map(|ip| ip.id.clone());
     }
-    let verdict = ec2.faults.lock().await.judge(&call, received_ns);
+    let mut verdict = ec2.faults.lock().await.judge(&call, received_ns);
+    if crate::imds::has_expired(&head.headers) {
+        verdict.effect = Some(Effect::Error { code: "RequestExpired".into() });
+    }
     call.faults.clone_from(&verdict.names);
     let id = {
         let mut calls = ec2.calls.lock().await;

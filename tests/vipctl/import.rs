@@ -330,7 +330,9 @@ async fn the_file_encoding_changes_nothing() {
 async fn import_refuses_bad_input_and_overwriting() {
     let dir = tempfile::tempdir().unwrap();
     let instance = "vrrp_instance A {\n}\n";
+    let long_parameter = format!("$A={}\n{}", "x".repeat(60_000), "$A\n".repeat(100_000));
     for (text, cause) in [
+        (long_parameter.as_str(), "the parameters expand to more than 8 MiB"),
         ("", "has no vrrp_instance"),
         ("frontend web\n  bind *:80\n", "has no vrrp_instance"),
         ("vrrp_instance A {\n  priority 1\n", "keepalived.conf:1: the block that begins here is not closed"),

@@ -18,6 +18,9 @@ const FILES_MAX: usize = 256;
 /// The maximum number of lines during parameter expansion. Exceeding it indicates a recursive parameter.
 const LINES_MAX: usize = 200_000;
 
+/// The maximum size of all the values that replace parameters. A long value in many lines would use up the memory.
+const EXPANDED_MAX_BYTES: usize = 8 << 20;
+
 /// Limits on nested parameter expansion: the number of substitutions per line, and the length of the expanded line.
 const ROUNDS_MAX: usize = 32;
 const LINE_MAX: usize = 64 * 1024;
@@ -63,13 +66,18 @@ pub(super) enum SourceError {
     TooManyFiles(String),
     #[error("{0}: the parameters make more than 200000 lines: does one contain itself?")]
     TooManyLines(Place),
+    #[error(
+        "{0}: the parameters expand to more than 8 MiB: does one contain itself, or is a long one used very often?"
+    )]
+    TooManyBytes(Place),
 }
 
 /// Returns the lines of `path` and of the files that it includes. Like keepalived's `-i` option, `config_id` determines
 /// which conditional `@` lines apply.
 pub(super) fn read(path: &Path, config_id: &str, account: &mut Account) -> Result<Vec<Line>, SourceError> {
     let (parameters, lines) = (BTreeMap::new(), Vec::new());
-    let mut reader = Reader { config_id, account, files: 0, expansions: 0, parameters, lines };
+    let mut reader =
+        Reader { config_id, account, files: 0, expansions: 0, expanded_bytes: 0, parameters, lines };
     reader.file(path)?;
     Ok(reader.lines)
 }
@@ -80,6 +88,7 @@ struct Reader<'a> {
     files: usize,
     /// The number of multi-line parameter expansions so far.
     expansions: usize,
+    expanded_bytes: usize,
     parameters: BTreeMap<String, Parameter>,
     lines: Vec<Line>,
 }
@@ -146,7 +155,11 @@ impl Reader<'_> {
             match self.file(&file) {
                 Ok(()) => self.account.take_line(at),
                 // Stop here, because the includes or parameters would recurse for ever.
-                Err(error @ (SourceError::TooManyFiles(_) | SourceError::TooManyLines(_))) => {
+                Err(
+                    error @ (SourceError::TooManyFiles(_)
+                    | SourceError::TooManyLines(_)
+                    | SourceError::TooManyBytes(_)),
+                ) => {
                     return Err(error);
                 }
                 // Report the error and continue with the remaining files.
@@ -184,7 +197,11 @@ impl Reader<'_> {
                 self.parameters.insert(name.to_owned(), parameter(&line.at, value, lines));
                 return Ok(None);
             }
-            match self.replaced(text) {
+            let replaced = self.replaced(text);
+            if self.expanded_bytes > EXPANDED_MAX_BYTES {
+                return Err(SourceError::TooManyBytes(line.at));
+            }
+            match replaced {
                 Replaced::Nothing => break,
                 Replaced::Text(text) => line.text = text,
                 Replaced::Lines(of_value) => {
@@ -226,6 +243,7 @@ impl Reader<'_> {
                     for at in parameter.unused.drain(..) {
                         self.account.take_line(&at);
                     }
+                    self.expanded_bytes += parameter.value.iter().map(String::len).sum::<usize>();
                     match parameter.value.as_slice() {
                         [one] => one,
                         several => return Replaced::Lines(several.to_vec()),

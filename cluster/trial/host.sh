@@ -15,8 +15,8 @@ systemctl enable --now trial-deadline
 # The client serves the package as soon as run.sh has reached it.
 curl --fail --silent --show-error --retry 120 --retry-delay 5 --retry-all-errors --output /tmp/vipd.deb "$PACKAGE_URL"
 export DEBIAN_FRONTEND=noninteractive
-# A timer of the new host may hold apt's lock.
-until apt-get update; do sleep 5; done
+# A timer of the new host may hold apt's lock, and the mirror may not be reachable yet.
+until apt-get update --error-on=any; do sleep 5; done
 apt-get -o DPkg::Lock::Timeout=300 install --yes haproxy chrony awscli nftables /tmp/vipd.deb
 
 # A killed HAProxy has to stay dead until the trial starts it.

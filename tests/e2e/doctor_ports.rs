@@ -4,7 +4,6 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use serde_json::Value;
-use vip_lab::control::Request;
 
 use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, until};
 use crate::status::others;

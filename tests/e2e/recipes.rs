@@ -340,6 +340,57 @@ fn open_connections_stay_without_the_settings() {
 }
 
 #[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn http2_connections_leave_a_failed_server() {
+    let lab = lab("rcphttp2");
+    let certificate = write_certificate(&lab, 2999);
+    let tls =
+        format!("frontend service\n    bind *:443 ssl crt {} alpn h2,http/1.1\n", certificate.display());
+    let with = [recipe(FAILED_SERVERS), &tls].concat();
+    let site = Site::start(&lab, &with);
+    let owner = site.first_owner.as_str();
+    let connections_for_three_requests = || {
+        let curl = "curl -sk --noproxy '*' -o /dev/null -w '%{num_connects}' 'https://127.0.0.1/[1-3]'; true";
+        lab.exec_in(owner, &["sh", "-c", curl]).matches(['1', '2']).count()
+    };
+    assert_eq!(connections_for_three_requests(), 1);
+    site.fail(owner, "blue", Fault::Closes);
+    site.wait_for_move();
+    assert_eq!(connections_for_three_requests(), 3);
+
+    let rule = with.lines().find(|line| line.contains("fc_http_major")).unwrap();
+    site.reload(owner, &replaced(&replaced(&with, rule, ""), "8080 check", "8080 disabled"));
+    until("the connection stays without the rule", BOUND, || {
+        holds(connections_for_three_requests() == 1, String::new)
+    });
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn only_later_servers_lose_their_connections_in_maintenance() {
+    let lab = lab("rcporder");
+    let admin = "global\n    stats socket ipv4@127.0.0.1:9999 level admin\n";
+    let above = [recipe(FAILED_SERVERS), admin].concat();
+    let line = above.lines().find(|line| line.contains("default-server")).unwrap();
+    let below = format!("{}backend application\n{line}\n", replaced(&above, line, ""));
+    let site = Site::start(&lab, &above);
+    let owner = site.first_owner.as_str();
+    lab.ok(&["vipctl", owner, "--", "pause"]);
+    for (recipes, is_cut) in [(&above, true), (&below, false)] {
+        site.faults.lock().unwrap().clear();
+        site.reload(owner, &replaced(recipes, "8080 check", "8080 check inter 1m"));
+        site.assert_in_service();
+        let mut waiting = site.connect();
+        site.fail(owner, "blue", Fault::Hangs);
+        waiting.send();
+        assert!(!waiting.is_closed_within(Duration::from_millis(500)));
+        let mut socket = lab.in_namespace(owner, || TcpStream::connect("127.0.0.1:9999").unwrap());
+        socket.write_all(b"disable server application/app-1\n").unwrap();
+        assert_eq!(waiting.is_closed_within(Duration::from_secs(3)), is_cut);
+    }
+}
+
+#[test]
 fn the_example_has_the_settings_of_the_page() {
     let example = replaced(EXAMPLE, "admin.sock user haproxy", "admin.sock");
     let lines = [BASICS, FAILED_SERVERS].into_iter().flat_map(|heading| recipe(heading).lines());
@@ -543,6 +594,20 @@ fn a_sorry_page_holds_no_client() {
     site.wait_for_move();
     assert_eq!(idle.get().1, format!("{} sorry", site.first_owner));
     assert!(idle.is_closed_within(BOUND), "the client would go on getting the page");
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn a_replica_holds_no_client() {
+    let lab = lab("rcpreplica");
+    let tcp = ["frontend service", "backend application", "backend sorry"]
+        .map(|of| format!("{of}\n    mode tcp\n"));
+    let site =
+        Site::start(&lab, &[recipe(FAILED_SERVERS), recipe("A \"sorry\" page"), &tcp.concat()].concat());
+    let owner = site.first_owner.as_str();
+    site.fail(owner, "blue", Fault::Closes);
+    site.wait_for_move();
+    assert_eq!(lab.get(owner, "127.0.0.1:8080", "/server"), Ok((200, format!("{owner} sorry"))));
 }
 
 /// A `vipctl check` in a member's network namespace.

@@ -860,7 +860,7 @@ tests:
             exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'Clients of vipd-edge are probably not served'
-              description: 'A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says.'
+              description: 'A route points to a member that seems unable to serve. Run vipctl status, and do what its first next: says.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
       - eval_time: 8m
         alertname: VipdClientsProbablyNotServed
@@ -868,7 +868,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'Clients of vipd-edge are probably not served'
-              description: 'A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says.'
+              description: 'A route points to a member that seems unable to serve. Run vipctl status, and do what its first next: says.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
   - name: 'an outage pages on time and without a break while the members take turns'
     interval: 10s

@@ -34,7 +34,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Clients of {{ $labels.job }} are probably not served"
-          description: "A route points to a member that is silent or not reached. Run vipctl status, and do what its first next: says."
+          description: "A route points to a member that seems unable to serve. Run vipctl status, and do what its first next: says."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
       - alert: VipdNoLeader
         expr: max by (job) (vipd_has_leader) == 0

@@ -48,12 +48,19 @@ impl World {
     pub async fn host_keeps_pausing(&mut self) -> Result<(), BrokenProperty> {
         let seat = self.settled_server().await?;
         let changes = self.env.ec2.changes();
+        let (lasts, is_break) = (Duration::from_secs(1), self.rng.random_bool(0.5));
         for _ in 0..6 {
-            self.act(Act::PauseHost { seat, lasts: Duration::from_secs(1) });
+            if is_break {
+                self.act(Act::Isolate { seat });
+                self.run_until(true_now() + lasts).await;
+                self.act(Act::HealWires);
+            } else {
+                self.act(Act::PauseHost { seat, lasts });
+            }
             self.run_until(true_now() + Duration::from_secs(10)).await;
         }
         if self.env.ec2.changes() != changes {
-            return Err((NO_HARM, format!("short pauses have cost {seat} an Elastic IP")));
+            return Err((NO_HARM, format!("short pauses or breaks have cost {seat} an Elastic IP")));
         }
         Ok(())
     }

@@ -206,6 +206,9 @@ pub const SILENCE_GRACE: Duration = Duration::from_secs(2);
 /// For this long after a host's silence, the part of [`SILENCE_GRACE`] that it has used is not available to the next one.
 pub(super) const GRACE_MEMORY: Duration = Duration::from_secs(60);
 
+/// The start of a silence that uses no grace if nobody probes the host. The probes would need about as long to notice it.
+pub(super) const UNPROBED_ALLOWANCE: Duration = Duration::from_millis(350);
+
 /// How long a member keeps an Elastic IP if its vipd is silent but its HAProxy still answers. There is a limit
 /// because no health check runs meanwhile. The limit is long enough for a restart that takes 30 s.
 pub(super) const UNATTENDED_LIMIT: Duration = Duration::from_secs(35);

@@ -304,6 +304,19 @@ fn an_absence_of_vipd_leaves_the_grace_whole() {
 }
 
 #[test]
+fn a_member_that_is_cut_off_uses_up_nobodys_grace() {
+    let mut w = assigned_by_c(&["b"], &Health::Healthy);
+    w.follow(1, Some(C));
+    b_answers(&mut w, false);
+    for is_heard in [false, true] {
+        ["b", "c"].into_iter().for_each(|who| drop(w.peer(who, |peer| peer.reachable = is_heard)));
+        w.run(secs(10));
+    }
+    let grace = w.engine.standings.get(&name("b")).unwrap().grace;
+    assert_eq!(grace.left(w.now), secs(2));
+}
+
+#[test]
 fn a_follower_remembers_a_silence_that_the_leader_has_seen() {
     let mut w = assigned_by_c(&["b"], &Health::Healthy);
     w.follow(1, Some(C));

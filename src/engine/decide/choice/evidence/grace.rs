@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::decide::timing::{GRACE_MEMORY, SILENCE_GRACE};
+use crate::decide::timing::{GRACE_MEMORY, SILENCE_GRACE, UNPROBED_ALLOWANCE};
 use vipd_model::Time;
 use vipd_model::mutant::{self, Mutant};
 
@@ -13,8 +13,11 @@ use vipd_model::mutant::{self, Mutant};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Signs {
     VipdIsHeard,
-    /// Only vipd is silent: HAProxy answers, or the host has shown that vipd has exited. That needs no grace.
+    /// Only vipd is silent: HAProxy answers, or the host has shown that vipd has exited. Or the silence may be the observer's
+    /// own. Neither uses the grace.
     HostRuns,
+    /// vipd is silent, and nobody probes the host.
+    Unprobed,
     None,
 }
 
@@ -38,9 +41,10 @@ impl Grace {
 
     pub(super) fn follow(&mut self, now: Time, signs: Signs) {
         match signs {
-            Signs::None => {
+            Signs::Unprobed | Signs::None => {
+                let begin = if signs == Signs::Unprobed { now + UNPROBED_ALLOWANCE } else { now };
                 self.present =
-                    Some(Use { from: self.present.map_or(now, |present| present.from), until: now });
+                    Some(Use { from: self.present.map_or(begin, |present| present.from), until: now });
             }
             Signs::HostRuns => {}
             Signs::VipdIsHeard => {
@@ -83,6 +87,11 @@ mod tests {
             [1200, 1700, 2000]
         );
         assert_eq!(left_at(10_000, Signs::None, &[(0, 2_500)]), 0);
+    }
+
+    #[test]
+    fn without_probes_two_short_pauses_leave_room_for_a_third() {
+        assert!(left_at(20_000, Signs::Unprobed, &[(0, 850), (10_000, 850)]) > 850);
     }
 
     #[test]

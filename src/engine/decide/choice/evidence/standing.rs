@@ -22,6 +22,7 @@ use super::grace::{Grace, Signs};
 use super::members::{Departure, MemberState};
 use super::poor_links::PoorLinks;
 use super::service::Service;
+use crate::decide::Ports;
 use crate::decide::Role;
 use crate::decide::choice::Facts;
 use crate::decide::presence::sync_allowance;
@@ -260,7 +261,7 @@ impl Facts<'_> {
         if record.lost_since.is_some() && self.members.has_silent_haproxy(member.name()) {
             record.stalled_at = Some(self.now);
         }
-        record.grace.follow(self.now, self.signs_of(&record, member));
+        record.grace.follow(self.now, self.signs_of(&record, member, watched));
         let standing = match presence {
             Presence::Present => self.reported_standing(&record, member),
             Presence::InDoubt | Presence::Heard(true) => Standing::InDoubt,
@@ -288,20 +289,22 @@ impl Facts<'_> {
     }
 
     /// A follower would notice a silence only after seconds, so it goes by the leader's report. The follower may be the
-    /// owner during the next silence.
-    fn signs_of(&self, record: &StandingRecord, member: &MemberState<'_>) -> Signs {
+    /// owner during the next silence. A member that is cut off misses everybody, so a leader trusts itself only with a lease.
+    fn signs_of(&self, record: &StandingRecord, member: &MemberState<'_>, watched: Duration) -> Signs {
         let (members, name) = (&self.members, member.name());
         let other_leader = self.raft.leader_name().filter(|leader| *leader != self.me());
-        let is_missed_by_leader = || {
-            other_leader.is_some_and(|leader| members.contact(leader, name).is_missed)
-                && !members.is_still_heard(name)
-        };
-        if member.is_me || (record.lost_since.is_none() && !is_missed_by_leader()) {
+        let is_missed_by_leader = other_leader.is_some_and(|leader| members.contact(leader, name).is_missed)
+            && !members.is_still_heard(name);
+        let is_lost = record.lost_since.is_some();
+        let is_confirmed = is_missed_by_leader || (is_lost && !watched.is_zero());
+        if member.is_me || !(is_lost || is_missed_by_leader) {
             Signs::VipdIsHeard
-        } else if member.may_be_paused() && !members.seems_to_answer(name) {
-            Signs::None
-        } else {
+        } else if !is_confirmed || !member.may_be_paused() || members.seems_to_answer(name) {
             Signs::HostRuns
+        } else if members.contacts_with(name).all(|contact| contact.ports == Ports::default()) {
+            Signs::Unprobed
+        } else {
+            Signs::None
         }
     }
 

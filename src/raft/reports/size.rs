@@ -64,8 +64,8 @@ pub fn truncate_report(mut mine: proto::Member) -> proto::Member {
     let steps = [
         drop_explanations,
         drop_repeats,
-        cut_ports,
         drop_later_errors,
+        cut_ports,
         cut_texts,
         drop_details,
         cut_settings,

@@ -48,6 +48,7 @@ pub fn backends(down: &ProxiesDown) -> proto::Backends {
         on_backups,
         proxies_down: down.count,
         some_unknown: are_some_unknown,
+        // A change of this field sends the report at once, and with it the reason why the member is not in service.
         required_unchecked: !down.backends.unchecked.is_empty(),
     }
 }

@@ -46,8 +46,8 @@ struct Page {
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the news of a reload may take to reach the asked member. vipd reads HAProxy's backends once a second, and a
-/// report takes up to half a second. `systemctl reload` may also return before the new process runs.
+/// How long the news of a reload may take to reach the asked member. `systemctl reload` may return a second before the
+/// new process runs. The next health check then sees the new process id, and the report leaves at once.
 const NEWS_DELAY: Duration = Duration::from_millis(1_500);
 
 pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {

@@ -460,6 +460,22 @@ fn the_gate_stops_a_broken_reload_at_once() {
 
 #[test]
 #[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn the_gate_stops_a_broken_restart_at_once() {
+    let lab = lab("rcpgaterst");
+    let sound = recipe(FAILED_SERVERS);
+    let mut site = Site::start(&lab, sound);
+    let standby = others(&site.first_owner)[0];
+    wait_until_expected(&site, "application");
+    site.fail(standby, "green", Fault::Hangs);
+    write_config(&lab, standby, &replaced(sound, SERVERS[0].1, SERVERS[1].1));
+    site.haproxys.remove(standby);
+    site.haproxys.insert(standby, MasterWorker::start_through(&lab, standby, &[]));
+    let (code, said) = lab.vipctl_json(&site.first_owner, &["in-service", "--all", "--wait", "5s"]);
+    assert!(code == 4 && said.to_string().contains("backend application"), "{said}");
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
 fn a_restart_after_a_drain_fails_no_request() {
     let lab = Lab::up_with("rcprestart", &LONG_CHECK_TIMEOUT);
     let owner = lab.steady();

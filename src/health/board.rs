@@ -166,6 +166,11 @@ impl Board {
         self.publish(&mut state);
     }
 
+    /// Records the load of a reading that is not complete yet.
+    pub(super) fn show_load(&self, load: Load) {
+        self.lock().load = Some((Instant::now(), load));
+    }
+
     /// Returns false before the first reading, and after HAProxy has died.
     pub(super) fn knows_proxies(&self) -> bool {
         self.lock().proxies_down.is_some()

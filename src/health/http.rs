@@ -47,12 +47,6 @@ pub struct Target {
     path: Uri,
 }
 
-impl Target {
-    pub(super) fn port(&self) -> u16 {
-        self.port
-    }
-}
-
 /// An error from parsing the URL of an HTTP check.
 #[derive(Debug, thiserror::Error)]
 pub enum UrlError {

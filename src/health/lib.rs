@@ -86,7 +86,7 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     let board = Board::new(tx, checks.iter().map(unjudged).collect(), config.haproxy_serving);
     let reading_due = Arc::new(Notify::new());
     if let Some(path) = &config.haproxy_socket {
-        let meter = Meter::new(checks_a_service_port(config).then_some(config.interval));
+        let meter = Meter::new(config.http.as_ref().map(|_| config.interval));
         let reader = Reader::new(config.required_backends.clone(), meter);
         board.run_while_read(read_proxies(path.clone(), reader, board.clone(), Arc::clone(&reading_due)));
     }
@@ -103,11 +103,6 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
         board.run_while_read(runner.run());
     }
     rx
-}
-
-fn checks_a_service_port(config: &HealthConfig) -> bool {
-    let target = config.http.as_deref().and_then(|url| url.parse::<Target>().ok());
-    target.is_some_and(|target| config.service_ports.contains(&target.port()))
 }
 
 /// Like [`spawn`], but restarts the checks when their configuration changes. The old verdict stays in effect for up to
@@ -282,7 +277,7 @@ impl Runner {
 async fn read_proxies(path: PathBuf, mut reader: Reader, board: Board, is_due: Arc<Notify>) {
     loop {
         let started = Instant::now();
-        board.show_reading(reader.read(&path).await);
+        board.show_reading(reader.read(&path, |load| board.show_load(load)).await);
         if !board.knows_proxies() {
             reader.on_haproxy_lost();
         }

@@ -88,11 +88,17 @@ impl Reader {
     }
 
     /// Returns `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
-    pub(super) async fn read(&mut self, path: &Path) -> Option<Reading> {
+    /// If the servers have to be read too, `on_load` gets HAProxy's load before that, because a check may be waiting for it.
+    pub(super) async fn read(&mut self, path: &Path, on_load: impl FnOnce(Load)) -> Option<Reading> {
         let answer = ask(path, COMMANDS).await?;
         let (info, proxies) = stat::split(&answer)?;
         // The list of servers may be large, so it is read only when it matters.
         let needs_servers = self.needs_servers(Instant::now(), &info, &proxies);
+        if let Some(load) =
+            load::load(&info, &proxies).filter(|_| needs_servers && info.number("Stopping") == 0)
+        {
+            on_load(load);
+        }
         let table = if needs_servers { ask(path, SERVERS_COMMAND).await } else { None };
         self.interpret(Instant::now(), &info, proxies, table.as_deref().and_then(stat::servers).as_deref())
     }
@@ -325,7 +331,7 @@ impl Table<'_> {
             requests: backend.counts.sessions,
             turned_away: backend.counts.turned_away,
             has_queue: backend.queued > 0 || self.servers_of(backend.name).any(|server| server.has_queue),
-            handed_over: frontend.map_or(0, |frontend| traffic::handed_over(frontend, backend)),
+            handed_over: frontend.map_or(0, |frontend| traffic::handed_over(frontend, backend, self.proxies)),
         }
     }
 

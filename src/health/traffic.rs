@@ -28,7 +28,7 @@ const SERVERS_WANTED_FOR: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub(super) struct Meter {
-    /// The interval of `health.http`, if that check asks a frontend which also serves clients.
+    /// The interval of `health.http`, if that check is on.
     check_interval: Option<Duration>,
     previous: Option<Sample>,
     frontends: BTreeMap<String, Frontend>,
@@ -85,11 +85,14 @@ impl Meter {
         self.frontends.retain(|name, _| sample.frontends.contains_key(name));
         // A new process counts from zero, or from the values in a `stats-file`.
         if let Some(before) = self.previous.take().filter(|before| before.pid == pid) {
-            let corrections = self.corrections(&before, &sample);
+            let (corrections, checked) =
+                (Self::corrections(&before, &sample), self.own_checks(&before, now, proxies));
             for proxy in proxies {
                 let Some(growth) = before.growth_of(proxy) else { continue };
                 let is_unexplained = if proxy.is_frontend {
-                    self.add_growth(proxy, growth, corrections)
+                    let own_checks =
+                        checked.filter(|(name, _)| *name == proxy.name).map_or(0, |(_, count)| count);
+                    self.add_growth(proxy, growth, Corrections { own_checks, ..corrections })
                 } else {
                     proxy.works() && proxy.has_servers && growth.turned_away > 0
                 };
@@ -102,11 +105,21 @@ impl Meter {
         self.frontends.iter().map(|(name, frontend)| (name.clone(), frontend.total)).collect()
     }
 
-    fn corrections(&self, before: &Sample, sample: &Sample) -> Corrections {
-        let checks =
-            |interval: Duration| (sample.at - before.at).as_millis() / interval.as_millis().max(1) + 1;
-        let own_checks = u64::try_from(self.check_interval.map_or(0, checks)).unwrap_or(u64::MAX);
-        let mut all = Corrections { own_checks, ..Corrections::default() };
+    /// Finds the frontend that answers vipd's own checks, and how many there can have been. That is the frontend whose count of
+    /// its own answers is nearest to the rate of the checks.
+    fn own_checks<'a>(&self, before: &Sample, now: Instant, proxies: &[Proxy<'a>]) -> Option<(&'a str, u64)> {
+        let checks = (now - before.at).as_millis().checked_div(self.check_interval?.as_millis())?;
+        let checks = u64::try_from(checks).ok()?;
+        let frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
+        let intercepted =
+            frontends.filter_map(|proxy| Some((proxy.name, before.growth_of(proxy)?.intercepted)));
+        let candidates = intercepted.filter(|(_, count)| *count > 0 && *count >= checks / 2);
+        let (name, _) = candidates.min_by_key(|(_, count)| count.abs_diff(checks))?;
+        Some((name, checks + 1))
+    }
+
+    fn corrections(before: &Sample, sample: &Sample) -> Corrections {
+        let mut all = Corrections::default();
         for (name, counts) in &sample.backends {
             let Some(growth) = before.backends.get(name).map(|earlier| counts.since(*earlier)) else {
                 continue;
@@ -189,10 +202,16 @@ fn tcp_traffic(growth: Counts) -> Traffic {
 }
 
 /// The clients that a `listen` section has certainly passed to other backends than its own.
-pub(super) fn handed_over(frontend: &Proxy<'_>, backend: &Proxy<'_>) -> u64 {
+pub(super) fn handed_over(frontend: &Proxy<'_>, backend: &Proxy<'_>, proxies: &[Proxy<'_>]) -> u64 {
     let Counts { sessions, http_requests, invalid, denied_requests, intercepted, .. } = frontend.counts;
     let arrived = if frontend.is_http { http_requests } else { sessions };
-    // An open session may still be waiting for its backend.
-    let kept = [backend.counts.sessions, invalid, denied_requests, intercepted, frontend.sessions.used];
-    arrived.saturating_sub(sum(kept))
+    let open_elsewhere = |is_frontend: bool| {
+        let others =
+            proxies.iter().filter(|proxy| proxy.is_frontend == is_frontend && proxy.name != frontend.name);
+        sum(others.map(|proxy| proxy.sessions.used))
+    };
+    // An open session may still be waiting for its backend, unless other backends have more sessions than other frontends.
+    let undecided =
+        frontend.sessions.used.saturating_sub(open_elsewhere(false).saturating_sub(open_elsewhere(true)));
+    arrived.saturating_sub(sum([backend.counts.sessions, invalid, denied_requests, intercepted, undecided]))
 }

@@ -101,6 +101,8 @@ fn the_queue_of_a_single_server_is_seen() {
 fn a_listen_section_counts_the_clients_that_it_hands_over() {
     let rows = ["shop,FRONTEND,OPEN,3,100,0,0,,,,,214", "shop,BACKEND,UP,0,1,0,,0,0,0,11,11"];
     assert_eq!(with_servers(&rows, &[]).counters["shop"].handed_over, 200);
+    let pools = ["shop,FRONTEND,OPEN,3,100,0,0,,,,,14", rows[1], "db,BACKEND,UP,3,1,0,,0,1,0,0,3"];
+    assert_eq!(with_servers(&pools, &[]).counters["shop"].handed_over, 3);
 }
 
 #[test]

@@ -85,6 +85,21 @@ fn the_own_health_check_is_no_client() {
 }
 
 #[test]
+fn a_frontend_for_health_checks_takes_them_all() {
+    let (mut meter, start) = (Meter::new(Some(Duration::from_millis(100))), Instant::now());
+    let rows = [("health", 10), ("web", 6)].map(|(name, count)| {
+        format!(
+            "pxname={name} svname=FRONTEND mode=http req_tot={count} hrsp_3xx={count} intercepted={count}"
+        )
+    });
+    let [_, traffic] = [0, 1].map(|second| {
+        let answer = format!("Pid: 1\n\n{}\n\n", table(&Proxy::COLUMNS, &[&rows[0], &rows[1]], second));
+        meter.add(start + Duration::from_secs(second), 1, &stat::split(&answer).unwrap().1, &[])
+    });
+    assert_eq!((traffic.get("health"), traffic["web"].answered), (None, 6));
+}
+
+#[test]
 fn a_reload_adds_no_traffic() {
     let (mut meter, start) = (Meter::default(), Instant::now());
     let second = Second { frontend: "req_tot=10 hrsp_2xx=10", ..Second::default() };

@@ -20,7 +20,10 @@ const SUSPICIOUS_FAILURES: u64 = 10;
 pub(super) const READINGS_MIN: u32 = 3;
 
 #[derive(Debug, Default)]
-pub(super) struct Answers(BTreeMap<String, Frontend>);
+pub(super) struct Answers {
+    /// `None` while HAProxy's rows are unknown.
+    frontends: Option<BTreeMap<String, Frontend>>,
+}
 
 #[derive(Debug)]
 struct Frontend {
@@ -106,11 +109,13 @@ impl Series {
 
 impl Answers {
     pub(super) fn on_checkup(&mut self, now: Time, checkup: &Checkup) {
-        let mut before = std::mem::take(&mut self.0);
+        let (is_first, mut before) = (self.frontends.is_none(), self.frontends.take().unwrap_or_default());
         let Some(down) = &checkup.proxies_down else { return };
+        let frontends = self.frontends.insert(BTreeMap::new());
         for (name, &latest) in &down.traffic {
             let mut frontend = before.remove(name).unwrap_or_else(|| Frontend {
-                latest: Traffic::default(),
+                // The totals outlast a restart of HAProxy.
+                latest: if is_first { latest } else { Traffic::default() },
                 requests: Series::default(),
                 without_servers: Series::default(),
             });
@@ -122,7 +127,7 @@ impl Answers {
             } else {
                 frontend.without_servers = Series::default();
             }
-            self.0.insert(name.clone(), frontend);
+            frontends.insert(name.clone(), frontend);
         }
     }
 }
@@ -149,17 +154,17 @@ impl Engine {
     }
 
     fn service_frontends(&self) -> impl Iterator<Item = (&String, &Frontend)> {
-        self.answers.0.iter().filter(|(name, _)| self.is_service_frontend(name))
+        self.answers.frontends.iter().flatten().filter(|(name, _)| self.is_service_frontend(name))
     }
 
     /// The service's frontends on which most HTTP requests keep getting a 5xx or no response, with the counts since that began.
     pub fn failing_frontends(&self) -> impl Iterator<Item = (&String, Tally)> {
-        self.service_frontends().filter(|(_, frontend)| frontend.latest.is_http).filter_map(
-            |(name, frontend)| {
-                let tally = frontend.requests.has_failed_for(SUSPICION_SPAN, self.now)?;
-                (tally.failed() >= SUSPICIOUS_FAILURES).then_some((name, tally))
-            },
-        )
+        let http = self.service_frontends().filter(|(_, frontend)| frontend.latest.is_http);
+        let failing = http.filter_map(|(name, frontend)| {
+            Some((name, frontend.requests.has_failed_for(SUSPICION_SPAN, self.now)?))
+        });
+        let all: BTreeMap<_, _> = self.rejections.doubtful_routers(self.now).chain(failing).collect();
+        all.into_iter().filter(|(_, tally)| tally.failed() >= SUSPICIOUS_FAILURES)
     }
 
     /// Returns `None` while a server is up.

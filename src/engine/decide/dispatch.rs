@@ -98,7 +98,7 @@ impl Engine {
     }
 
     fn on_raft_changed(&mut self, now: Now, view: RaftView) {
-        self.first_log_end.get_or_insert(view.last_index);
+        self.first_log_end = self.first_log_end.or((view.last_index > 0).then_some(view.last_index));
         let before = std::mem::replace(&mut self.raft, view);
         if before.membership != self.raft.membership {
             self.changing.membership_came(now);

@@ -6,9 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Engine;
-use super::answers::{READINGS_MIN, WithoutServers};
+use super::answers::{READINGS_MIN, Tally, WithoutServers};
 use super::timing::{DELAY_SPAN, REJECTION_MEMORY, REJECTION_SPAN};
 use vipd_model::{Backends, Checkup, Counters, NoSlot, Part, Time, truncate};
+
+/// A `listen` section that has had servers counts as a router once it has handed over this many more clients than it has kept.
+const ROUTER_LEAD: u64 = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
@@ -16,6 +19,8 @@ pub(super) struct Rejections {
     delayed_since: Option<Time>,
     /// The backends that are required, or do not work.
     backends: BTreeMap<String, History>,
+    /// The required backends that have had servers since vipd started.
+    had_servers: BTreeSet<String>,
 }
 
 /// What HAProxy says about a backend. Its rejections count only for as long as that stays the same.
@@ -41,8 +46,6 @@ struct History {
     condition: Condition,
     latest: Counters,
     rises: Option<Rises>,
-    /// The backend has had servers while this vipd has been watching it.
-    has_had_servers: bool,
     /// The backend belongs to a `listen` section without servers that passes its clients to other backends. It gets only the
     /// leftovers, such as connections that close without a word.
     is_router: bool,
@@ -67,13 +70,15 @@ impl Rejections {
         let Some(down) = &checkup.proxies_down else { return };
         for (name, &latest) in &down.counters {
             let condition = Condition::of(name, &down.backends);
-            let mut history = match before.remove(name) {
-                Some(history) if history.condition == condition => history,
-                earlier => {
-                    History::new(condition, latest, earlier.is_some_and(|history| history.has_had_servers))
-                }
-            };
-            history.has_had_servers |= down.backends.has_servers.get(name) == Some(&true);
+            let mut history = (before.remove(name).filter(|history| history.condition == condition))
+                .unwrap_or_else(|| History::new(condition, latest));
+            if down.backends.has_servers.get(name) == Some(&true) && !self.had_servers.contains(name) {
+                self.had_servers.insert(name.clone());
+            }
+            // A section that has lost its servers may always have passed a few clients on, and now fails the rest.
+            let own_clients =
+                if self.had_servers.contains(name) { latest.requests.saturating_add(ROUTER_LEAD) } else { 0 };
+            history.is_router |= condition == Condition::Empty && latest.handed_over > own_clients;
             history.add(now, latest);
             self.backends.insert(name.clone(), history);
         }
@@ -84,20 +89,33 @@ impl Rejections {
         self.backends.get(name).is_some_and(|history| history.recent_rises(now).is_some())
     }
 
+    /// Returns true if a backend that HAProxy calls down has lately turned a client away.
+    pub(super) fn has_busy_backend_down(&self, now: Time) -> bool {
+        let mut down = self.backends.values().filter(|history| history.condition == Condition::Down);
+        down.any(|history| history.recent_rises(now).is_some())
+    }
+
     fn rejecting(&self, now: Time) -> impl Iterator<Item = (&String, &History)> {
-        self.backends.iter().filter(move |(_, history)| history.keeps_rejecting(now))
+        self.backends.iter().filter(move |(_, history)| !history.is_router && history.keeps_rejecting(now))
+    }
+
+    /// The routers that have had only leftovers since HAProxy's reload. Either no client has come, or the reload has lost
+    /// their rules.
+    pub(super) fn doubtful_routers(&self, now: Time) -> impl Iterator<Item = (&String, Tally)> {
+        self.backends.iter().filter_map(move |(name, history)| {
+            let Counters { requests, turned_away, handed_over, .. } = history.latest;
+            let tally = Tally { asked: requests, answered: requests.saturating_sub(turned_away) };
+            (history.is_router && handed_over == 0 && history.keeps_rejecting(now)).then_some((name, tally))
+        })
     }
 }
 
 impl History {
-    fn new(condition: Condition, latest: Counters, has_had_servers: bool) -> Self {
-        Self { condition, latest, rises: None, has_had_servers, is_router: false, growth: VecDeque::new() }
+    fn new(condition: Condition, latest: Counters) -> Self {
+        Self { condition, latest, rises: None, is_router: false, growth: VecDeque::new() }
     }
 
     fn add(&mut self, now: Time, counters: Counters) {
-        // A section that has lost its servers may always have passed a few clients on, and now fails the rest.
-        let own_clients = if self.has_had_servers { counters.requests } else { 0 };
-        self.is_router |= self.condition == Condition::Empty && counters.handed_over > own_clients;
         let before = std::mem::replace(&mut self.latest, counters);
         self.growth.retain(|(at, _)| now.since(*at) < REJECTION_MEMORY);
         // A reload resets the counters, so a lower value neither continues nor ends a series.
@@ -128,9 +146,7 @@ impl History {
             self.growth.iter().map(|(_, growth)| u128::from(count(growth))).sum::<u128>()
         };
         let loses_most = || 2 * sum(|growth| growth.turned_away) > sum(|growth| growth.requests);
-        !self.is_router
-            && self.recent_rises(now).is_some_and(is_lasting)
-            && (self.condition == Condition::Down || loses_most())
+        self.recent_rises(now).is_some_and(is_lasting) && (self.condition == Condition::Down || loses_most())
     }
 
     /// Why a backend that HAProxy calls up turns clients away.

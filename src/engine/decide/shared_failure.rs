@@ -70,9 +70,10 @@ impl Engine {
     pub(super) fn next_outdone(&self, now: Time) -> Outdone {
         let Some(ours) = self.own_proxies() else { return Outdone::default() };
         let (mut is_outdone, mut has_failure) = (false, false);
+        let is_total_failure = ours.are_all_down && self.rejections.has_busy_backend_down(now);
         for other in self.healthy_rivals().filter(|other| ours.fall_short_of(*other)) {
             is_outdone = true;
-            has_failure |= !ours.are_only_emptier_than(other);
+            has_failure |= is_total_failure || !ours.are_only_emptier_than(other);
         }
         Outdone {
             since: is_outdone.then(|| self.outdone.since.unwrap_or(now)),

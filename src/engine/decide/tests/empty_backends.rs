@@ -164,8 +164,14 @@ fn an_empty_backend_waits_for_the_templates_beside_an_elastic_ip() {
 #[test]
 fn a_failure_beside_an_empty_backend_has_its_own_wait() {
     let disable_frontends = |down: &mut ProxiesDown| down.is_total = true;
-    for fail in [fail_db, disable_frontends] {
-        let mut w = emptied_beside_an_elastic_ip(|_| {});
+    let lose_the_last_backend_in_use = |down: &mut ProxiesDown| {
+        (down.is_total, down.backends.has_server) = (true, Some(false));
+        down.counters.insert("blog".into(), Counters { requests: 1, turned_away: 1, ..Counters::default() });
+    };
+    for fail in [fail_db, disable_frontends, lose_the_last_backend_in_use] {
+        let mut w = emptied_beside_an_elastic_ip(|down| {
+            down.counters.insert("blog".into(), Counters::default());
+        });
         w.run(secs(10));
         let mut checkup = w.engine.checkup().clone();
         checkup.proxies_down.iter_mut().for_each(fail);

@@ -208,7 +208,7 @@ fn only_a_new_entry_changes_the_routing() {
     let zonal = World::in_zones().ledger;
     let single = Ledger { assignment: Default::default(), ..zonal.clone() };
     for (log_end, is_news) in [(zonal.assignment.version, false), (zonal.assignment.version - 1, true)] {
-        let mut w = World::new();
+        let mut w = World::zonal_with(|_| {});
         w.event(Event::Raft(RaftView { last_index: log_end, ..RaftView::default() }));
         w.event(Event::Applied { ledger: single.clone().into(), index: 1 });
         let effects =

@@ -5,6 +5,7 @@ use super::clients::{JudgedRoute, Target};
 use super::harm::{self, Recurs};
 use vipd_api::advice::TRIAL;
 use vipd_api::proto::{self, Problem};
+use vipd_api::report::read_rejections;
 use vipd_api::routes::key;
 use vipd_api::words::HealthState;
 use vipd_engine::decide::{Advice, Force, Hold, Step, WayOut};
@@ -38,11 +39,13 @@ impl View<'_> {
         let (could_serve, mut refuges) = (self.engine.refuges(), Refuges::default());
         let server = match &judged.target {
             Target::Member(server, _) | Target::Presumed(server, _) | Target::Harmed(server, _) => {
-                Some(&server.name)
+                Some(*server)
             }
             _ => None,
         };
-        for member in members.iter().filter(|member| Some(&member.name) != server) {
+        // Backends that are all down do not rule a member out if the clients do without them already.
+        let needs_no_backend = server.is_some_and(lives_without_backends);
+        for member in members.iter().filter(|member| server.is_none_or(|server| server.name != member.name)) {
             let Ok(name) = member.name.parse::<Name>() else { continue };
             let recurs = match &judged.target {
                 _ if harm::worst(problems, member, judged.vip).is_some() => Recurs::Yes,
@@ -52,7 +55,9 @@ impl View<'_> {
             match (recurs, could_serve.contains(&name)) {
                 (Recurs::No, true) => refuges.sure.push(name),
                 (Recurs::Perhaps, true) => refuges.possible.push(name),
-                (Recurs::No | Recurs::Perhaps, false) if is_unjudged(member) => refuges.possible.push(name),
+                (Recurs::No | Recurs::Perhaps, false) if is_unjudged(member, needs_no_backend) => {
+                    refuges.possible.push(name)
+                }
                 _ => {}
             }
         }
@@ -78,10 +83,19 @@ impl View<'_> {
     }
 }
 
-/// Returns true for a member that may serve clients, although its checks cannot tell.
-fn is_unjudged(member: &proto::Member) -> bool {
+/// Returns true for a member that may serve clients, although its checks or its backends do not show that.
+fn is_unjudged(member: &proto::Member, needs_no_backend: bool) -> bool {
     let may_own = member.reachable && member.voter && !member.witness && member.not_eligible.is_empty();
-    may_own && member.health() == HealthState::Unknown && !member.haproxy_absent
+    may_own
+        && match member.health() {
+            HealthState::Unknown => !member.haproxy_absent,
+            HealthState::Healthy => needs_no_backend && lives_without_backends(member),
+            HealthState::Unhealthy => false,
+        }
+}
+
+fn lives_without_backends(member: &proto::Member) -> bool {
+    member.all_proxies_down && !read_rejections(member).serves_nobody
 }
 
 /// The command line, followed by `effect` and by what `--force` overrides.

@@ -15,6 +15,7 @@ impl Scene {
         let mut scene = Self::steady();
         let service_frontends = Some(["web".to_owned()].into());
         scene.step(Event::Probed(ProbeView { service_frontends, ..ProbeView::default() }));
+        scene.serve(1, "web", NOBODY, &ProxiesDown::default());
         scene
     }
 
@@ -84,8 +85,19 @@ fn without_servers_the_frontends_decide() {
         assert_eq!(scene.view().verdict(), verdict, "{frontend}: {each:?}");
         scene.serve(15, frontend, NOBODY, &no_server);
         assert_eq!(scene.view().verdict(), "unknown", "{frontend}: {each:?}");
-        assert!(scene.view().status().warnings[0].contains("too few clients have come"));
+        assert!(scene.view().status().warnings[0].contains("vipd cannot tell whether HAProxy answers"));
     }
+}
+
+#[test]
+fn earlier_answers_vouch_for_no_restarted_haproxy() {
+    let mut scene = Scene::with_frontend();
+    scene.serve(20, "web", ANSWERED, &ProxiesDown::default());
+    let before = scene.engine.checkup().proxies_down.clone().unwrap();
+    scene.check(Health::Healthy.into());
+    let proxies_down = Some(ProxiesDown { is_total: true, are_all_servers_down: true, ..before });
+    scene.check(Checkup { proxies_down, ..Health::Healthy.into() });
+    assert_eq!(scene.view().verdict(), "unknown");
 }
 
 #[test]

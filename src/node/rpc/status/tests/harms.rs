@@ -74,6 +74,22 @@ fn only_proof_rules_a_drain_out() {
 }
 
 #[test]
+fn a_redirector_is_worth_a_trial() {
+    let mut scene = Scene::steady();
+    scene.check(app_is_down(0, true));
+    for name in ["az-b", "az-c"] {
+        let rejections = Some(proto::Rejections::default());
+        let report =
+            proto::Member { proxies_down: Some(1), all_proxies_down: true, rejections, ..standby(name) };
+        scene.receive_report(name, report);
+    }
+    let vips = vec![scene.config.vip.addresses[0].to_string()];
+    scene.blockers = watch::channel(vec![proto::Blocker { vips, ..proto::Blocker::default() }]).1;
+    let outage = scene.view().status().problem_details.remove(0);
+    assert!(!outage.line().contains("would not help"), "{outage:#?}");
+}
+
+#[test]
 fn a_known_limit_comes_before_the_firewall() {
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0b")]);
@@ -93,16 +109,19 @@ fn a_known_limit_comes_before_the_firewall() {
 
 #[test]
 fn a_router_is_not_judged_by_its_leftovers() {
-    // Each second has one leftover.
-    for (had_servers, handed_over, clients) in
-        [(false, 0, "partly-served"), (false, 1, "served"), (true, 1, "partly-served"), (true, 200, "served")]
-    {
+    // Each second has one leftover. A reload resets the count of clients that were handed over.
+    for (had_servers, handed_over, clients) in [
+        (false, [0, 0], "partly-served"),
+        (false, [1, 1], "served"),
+        (false, [1, 0], "unknown"),
+        (true, [5, 5], "partly-served"),
+        (true, [200, 200], "served"),
+    ] {
         let mut scene = Scene::steady();
-        for second in 0..9 {
+        for second in 0..12 {
             let has_servers = [("app".to_owned(), had_servers && second == 0)].into();
             let backends = Backends { up: ["app".to_owned()].into(), has_servers, ..Backends::default() };
-            // A reload resets the counters.
-            let handed_over = if second < 3 { handed_over } else { 0 };
+            let handed_over = handed_over[usize::from(second > 3)];
             let counters = Counters { requests: second, turned_away: second, has_queue: false, handed_over };
             let down = ProxiesDown {
                 backends,
@@ -111,7 +130,7 @@ fn a_router_is_not_judged_by_its_leftovers() {
             };
             scene.check(Checkup { proxies_down: Some(down), ..Health::Healthy.into() });
         }
-        assert_eq!(scene.view().verdict(), clients, "{had_servers}, {handed_over}");
+        assert_eq!(scene.view().verdict(), clients, "{had_servers}, {handed_over:?}");
     }
 }
 

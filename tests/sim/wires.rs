@@ -111,8 +111,9 @@ struct Net {
     /// The latest pause of each host, in true time.
     pauses: BTreeMap<usize, Range<Duration>>,
     quality: NetworkQuality,
-    /// When each link last lost a message, or delayed one by more than `HARMLESS_DELAY`.
+    /// When each link last lost a message, or delayed one by more than `harmless_delay`.
     last_disturbed: BTreeMap<(usize, usize), Duration>,
+    harmless_delay: Duration,
     rng: SmallRng,
     message_counts: MessageCounts,
     lines: Lines,
@@ -146,9 +147,6 @@ fn link(a: usize, b: usize) -> (usize, usize) {
 /// arrives before any message that is sent after the pause.
 const CATCH_UP_FACTOR: u32 = 10_000;
 
-/// A message that takes this long makes no acknowledgement late, even with the fastest timing profile.
-const HARMLESS_DELAY: Duration = Duration::from_millis(10);
-
 /// The cluster's name in the members' configuration.
 const CLUSTER: &str = "edge";
 
@@ -167,6 +165,7 @@ impl Wires {
             pauses: BTreeMap::new(),
             quality: NetworkQuality::default(),
             last_disturbed: BTreeMap::new(),
+            harmless_delay: Duration::ZERO,
             rng: SmallRng::seed_from_u64(seed),
             message_counts: MessageCounts::default(),
             lines: Lines::default(),
@@ -245,6 +244,12 @@ impl Wires {
         drop(parts);
     }
 
+    /// The owner distrusts a link once its newest acknowledged append is 5/8 of `election_max` old. The next append leaves when
+    /// that one is acknowledged, so four messages have to fit into this time.
+    pub fn derive_harmless_delay(&self, election_max: Duration) {
+        self.lock().harmless_delay = election_max * 5 / 8 / 4;
+    }
+
     /// When the link between two members last lost or delayed a message.
     pub fn last_disturbed(&self, a: usize, b: usize) -> Option<Duration> {
         self.lock().last_disturbed.get(&link(a, b)).copied()
@@ -305,8 +310,9 @@ impl Wires {
 
     pub(crate) fn leg(&self, from: usize, to: usize) -> Leg {
         let leg = self.draw_leg(from, to);
-        if !matches!(leg, Leg::After(delay) if delay <= HARMLESS_DELAY) {
-            self.lock().last_disturbed.insert(link(from, to), true_now());
+        let mut net = self.lock();
+        if !matches!(leg, Leg::After(delay) if delay <= net.harmless_delay) {
+            net.last_disturbed.insert(link(from, to), true_now());
         }
         leg
     }

@@ -267,6 +267,7 @@ impl World {
         }
         let (exits_tx, exits) = mpsc::unbounded_channel();
         let profile = plan.profile.unwrap_or(Profile::ALL[rng.random_range(0..3)]);
+        wires.derive_harmless_delay(election_max(profile));
         let ppm = RATES_APART_PPM / 2;
         let extreme = plan.clocks == Clocks::Extreme;
         let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965), plan.relay_limit);
@@ -347,12 +348,7 @@ impl World {
 
     /// The lease, and the longest election timeout.
     pub fn timing(&self) -> (Duration, Duration) {
-        let ms = match self.profile {
-            Profile::Steady => 300,
-            Profile::Balanced => 200,
-            Profile::Fast => 120,
-        };
-        (Duration::from_millis(ms), Duration::from_millis(ms))
+        (election_max(self.profile), election_max(self.profile))
     }
 
     /// Advances the simulation to the time `end`, injecting scheduled faults and running the checks.
@@ -834,4 +830,12 @@ impl World {
 /// Rounds `span` up to a multiple of [`CHECK_INTERVAL`].
 fn round_up_to_checks(span: Duration) -> Duration {
     Duration::from_millis(span.as_nanos().div_ceil(CHECK_INTERVAL.as_nanos()) as u64)
+}
+
+pub fn election_max(profile: Profile) -> Duration {
+    Duration::from_millis(match profile {
+        Profile::Steady => 300,
+        Profile::Balanced => 200,
+        Profile::Fast => 120,
+    })
 }

@@ -5,7 +5,6 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::net::UnixStream;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -252,16 +251,4 @@ fn frequent_reloads_fail_no_request() {
     }
     load.end(&lab, "az-b").assert_none_failed("eight reloads", "az-b");
     assert_eq!(lab.swaps().len(), swaps, "a reload has moved a route");
-}
-
-#[test]
-#[ignore = "release: a variant of a case in the default tier"]
-fn haproxy_accepts_the_recipe_for_patroni() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("haproxy.cfg");
-    let blocks = documented_blocks();
-    assert!(blocks[1].starts_with("listen postgres"), "{blocks:?}");
-    std::fs::write(&file, format!("defaults\n    mode tcp\n    timeout connect 2s\n{}", blocks[1])).unwrap();
-    let checked = Command::new("haproxy").args(["-c", "-f"]).arg(&file).output().unwrap();
-    assert!(checked.status.success(), "{}", text(&checked.stderr));
 }

@@ -53,6 +53,14 @@ resource "aws_launch_template" "member" {
       condition     = var.vipd_toml != null || local.has_tables || local.elastic_ips_only
       error_message = "Set route_tables, route_table_ids or route_table_tag: vipd does not start without a route table."
     }
+    precondition {
+      condition     = local.user_data_min <= local.user_data_max
+      error_message = "The user data of ${each.key} has more than ${local.user_data_min} bytes. ${local.user_data_advice}"
+    }
+    precondition {
+      condition     = local.user_data_min > local.user_data_max || local.user_data_bytes[each.key] <= local.user_data_max
+      error_message = "The user data of ${each.key} has ${local.user_data_bytes[each.key]} bytes. ${local.user_data_advice}"
+    }
   }
 }
 

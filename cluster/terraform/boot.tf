@@ -1,6 +1,16 @@
 # What a host needs to start vipd by itself: its configuration, the boot script, and a role that may read its key.
 
 locals {
+  # An editor on Windows may have added carriage returns, and a byte order mark. Neither a shell nor vipd accepts them here.
+  texts = {
+    for name, text in {
+      setup_script = var.setup_script
+      user_data    = var.user_data
+      vipd_toml    = var.vipd_toml
+      ca_pem       = var.ca_pem
+      crl_pem      = var.crl_pem
+    } : name => text == null ? "" : replace(trimprefix(text, "\uFEFF"), "\r\n", "\n")
+  }
   # The entries of an inline table in TOML.
   table_zones = join(", ", [
     for key, zone in var.table_zones : "${jsonencode(lookup(local.tables, key, key))} = ${jsonencode(zone)}"
@@ -9,7 +19,7 @@ locals {
     for name, member in var.members : name => join("\n", [
       "member = ${jsonencode(name)}",
       # A string in JSON is one in TOML too, except that TOML wants the character DEL escaped.
-      var.vipd_toml != null ? var.vipd_toml : replace(templatefile("${path.module}/vipd.toml.tftpl", {
+      var.vipd_toml != null ? local.texts.vipd_toml : replace(templatefile("${path.module}/vipd.toml.tftpl", {
         cluster         = var.cluster
         members         = var.members
         vips            = var.vips
@@ -25,18 +35,18 @@ locals {
         backends        = var.required_backends
         operators       = length(var.operator_cidrs) > 0
         monitoring      = length(var.monitoring_cidrs) > 0
-        crl             = var.crl_pem == null ? false : trimspace(var.crl_pem) != ""
+        crl             = trimspace(local.texts.crl_pem) != ""
       }), "\u007f", "\\u007f"),
     ])
   }
   boot_values = {
     for name, member in local.booted : name => {
       vipd_toml  = local.vipd_toml[name]
-      ca_pem     = coalesce(var.ca_pem, "none")
-      crl_pem    = var.crl_pem == null ? "" : trimspace(var.crl_pem)
+      ca_pem     = coalesce(local.texts.ca_pem, "none")
+      crl_pem    = trimspace(local.texts.crl_pem)
       secret_arn = coalesce(member.secret_arn, "none")
       group      = lookup(local.group_names, name, "")
-      setup      = base64encode(var.setup_script)
+      setup      = base64encode(local.texts.setup_script)
       wait_s     = var.termination_wait_s
     }
   }
@@ -47,6 +57,26 @@ locals {
       for key, text in texts : key => replace(text, "'", "'\\''")
     })
   }
+
+  user_data_max = 16384
+  # length counts characters, so the bytes are taken from Base64. A size is no secret, and an error could not show one.
+  user_data_bytes = {
+    for name, text in merge(local.boot_scripts, { for name, text in local.texts : "var.${name}" => text }) :
+    name => nonsensitive(sensitive(floor(length(trimsuffix(trimsuffix(base64encode(text), "="), "=")) * 3 / 4)))
+  }
+  # A plan does not know the whole script if the same apply creates a route table or a secret. It does know this much.
+  user_data_min = sum([
+    length(replace(file("${path.module}/boot.sh.tftpl"), "/\\$\\{\\w+\\}/", "")),
+    ceil(local.user_data_bytes["var.setup_script"] * 4 / 3),
+    local.user_data_bytes["var.vipd_toml"],
+    local.user_data_bytes["var.ca_pem"],
+    max(0, local.user_data_bytes["var.crl_pem"] - 1),
+  ])
+  user_data_advice = join(" ", [
+    "EC2 allows ${local.user_data_max}. setup_script takes ${ceil(local.user_data_bytes["var.setup_script"] * 4 / 3)},",
+    "vipd_toml ${local.user_data_bytes["var.vipd_toml"]}, ca_pem ${local.user_data_bytes["var.ca_pem"]} and crl_pem ${local.user_data_bytes["var.crl_pem"]}.",
+    "Shrink the largest: let setup_script download haproxy.cfg, compress that file with base64gzip, or put it into the image.",
+  ])
 }
 
 # A role for each: a host can read its own member's key only.

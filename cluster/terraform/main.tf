@@ -91,7 +91,7 @@ resource "aws_instance" "member" {
   ami                  = var.ami_id
   instance_type        = var.instance_type
   key_name             = var.key_name
-  user_data            = lookup(local.boot_scripts, each.key, var.user_data == "" ? null : var.user_data)
+  user_data            = lookup(local.boot_scripts, each.key, local.texts.user_data == "" ? null : local.texts.user_data)
   iam_instance_profile = try(aws_iam_instance_profile.member[each.key].name, aws_iam_instance_profile.vipd[0].name)
   # The provider would otherwise switch the interface's check on again.
   source_dest_check = local.elastic_ips_only
@@ -119,6 +119,14 @@ resource "aws_instance" "member" {
     precondition {
       condition     = !contains(keys(local.booted), each.key) || (var.ca_pem != null && each.value.secret_arn != null)
       error_message = "Set ca_pem, and secret_arn of ${each.key}: start_vipd gets the certificates by them."
+    }
+    precondition {
+      condition     = !contains(keys(local.booted), each.key) || local.user_data_min <= local.user_data_max
+      error_message = "The user data of ${each.key} has more than ${local.user_data_min} bytes. ${local.user_data_advice}"
+    }
+    precondition {
+      condition     = local.user_data_min > local.user_data_max || lookup(local.user_data_bytes, each.key, 0) <= local.user_data_max
+      error_message = "The user data of ${each.key} has ${lookup(local.user_data_bytes, each.key, 0)} bytes. ${local.user_data_advice}"
     }
   }
 }

@@ -30,8 +30,10 @@ locals {
   ]))
   # dst_port spares the other ports, and a frontend on a local socket.
   haproxy_line = "tcp-request connection reject if { dst_port ${join(" ", var.service_ports)} } !{ src ${join(" ", local.haproxy_sources)} }"
-  # HAProxy refuses a line of more than 64 words, but joins the lists of ACLs that have the same name.
-  haproxy_lines = length(split(" ", local.haproxy_line)) <= 64 ? [local.haproxy_line] : concat(
+  # HAProxy refuses a line of more than 64 words, but joins the lists of ACLs that have the same name. For HAProxy 2.6,
+  # the comment below is one more word.
+  haproxy_words = length(split(" ", local.haproxy_line)) + min(1, length(var.additional_security_group_ids))
+  haproxy_lines = local.haproxy_words <= 64 ? [local.haproxy_line] : concat(
     [for ports in chunklist(var.service_ports, 32) : "acl vipd_ports dst_port ${join(" ", ports)}"],
     [for sources in chunklist(local.haproxy_sources, 32) : "acl vipd_clients src ${join(" ", sources)}"],
     ["tcp-request connection reject if vipd_ports !vipd_clients"],

@@ -5,12 +5,14 @@ usage: main.py DOCS [TEST...]   cluster/scripts/terraform.sh runs a copy of this
 
 import base64
 import functools
+import http.server
 import json
 import re
 import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import tomllib
 import unittest
 from pathlib import Path
@@ -23,7 +25,10 @@ DOCS = Path(sys.argv.pop(1))
 
 # What means something to a shell, to a here-document, to TOML or to Terraform's templates.
 ODD = "O'Brien '\\'' \"ü😀\" $HOME $(touch /ran) `touch /ran` ${x} %{x} %s \\n \\ <&> \x01\x7f\t\r\nEND-OF-CA\nEND-OF-VIPD-TOML\nEND\n#."
+# The module turns the line ends of Windows into those of Linux.
+WRITTEN = ODD.replace("\r\n", "\n")
 HAPROXY_CFG = f"# {ODD}\n"
+WINDOWS = {"vipd_toml": "cluster = 1\n[vip]", "ca_pem": "the\nCA", "crl_pem": "the\nlist", "setup_script": '#!/bin/sh\ncp "$0" /run/setup\n'}
 SECRET = f"arn:aws:ssm:eu-west-1:123456789012:parameter/{ODD.splitlines()[0]}"
 
 
@@ -34,6 +39,7 @@ def networks(count: int) -> list[str]:
 # Each filter also admits three members, the VIP and two local networks. With one port, 47 networks fill HAProxy's line.
 FILTERS: dict[str, dict[str, Any]] = {
     "full_line": {"client_cidrs": networks(47)},
+    "with_comment": {"client_cidrs": networks(47), "additional_security_group_ids": ["sg-0a"]},
     "one_more": {"client_cidrs": networks(48)},
     "fifty": {"client_cidrs": networks(49) + ["::/0"], "additional_security_group_ids": ["sg-0a"]},
     "many_ports": {"client_cidrs": networks(1), "service_ports": list(range(80, 150))},
@@ -49,6 +55,7 @@ ACCEPTED: dict[str, dict[str, Any]] = {
         "secret_arn": SECRET,
         "setup_script": f"#!/bin/sh\nexec cp \"$0\" /run/setup\n{ODD}",
     },
+    "windows": {name: "\ufeff" + text.replace("\n", "\r\n") for name, text in WINDOWS.items()},
     "modules_file": {"route_table_tag": {"key": "team's name", "value": ODD}, "assume_role_arn": f"arn:aws:iam::123456789012:role/{ODD}"},
     "longest_name": {"cluster": "0" + "-" * 62},
     # vipd never sees these names.
@@ -131,11 +138,19 @@ class BootScript(unittest.TestCase):
         host = self.new_host()
         host.use_own_image()
         self.boot(host, "own_file")
-        self.assertEqual(host.read("/etc/vipd/vipd.toml"), f'member = "a"\n{ODD}\n')
-        self.assertEqual(host.read("/etc/vipd/ca.pem"), f"{ODD}\n")
-        self.assertEqual(host.read("/etc/vipd/crl.pem"), f"{ODD}\n")
-        self.assertEqual(host.read("/run/setup"), ACCEPTED["own_file"]["setup_script"])
+        self.assertEqual(host.read("/etc/vipd/vipd.toml"), f'member = "a"\n{WRITTEN}\n')
+        self.assertEqual(host.read("/etc/vipd/ca.pem"), f"{WRITTEN}\n")
+        self.assertEqual(host.read("/etc/vipd/crl.pem"), f"{WRITTEN}\n")
+        self.assertEqual(host.read("/run/setup"), ACCEPTED["own_file"]["setup_script"].replace(ODD, WRITTEN))
         self.assertIn(f"--name {SECRET} --with-decryption", host.read("/var/log/aws"))
+
+    def test_text_from_windows_works(self) -> None:
+        host = self.new_host()
+        host.use_own_image()
+        self.boot(host, "windows")
+        self.assertEqual(host.read("/etc/vipd/vipd.toml"), f'member = "a"\n{WINDOWS["vipd_toml"]}\n')
+        self.assertEqual(host.read("/etc/vipd/ca.pem") + host.read("/etc/vipd/crl.pem"), "the\nCA\nthe\nlist\n")
+        self.assertEqual(host.read("/run/setup"), WINDOWS["setup_script"])
 
     def test_arguments_arrive_unchanged_in_vipd_toml(self) -> None:
         host = self.new_host()
@@ -178,6 +193,30 @@ class BootScript(unittest.TestCase):
         code, output = host.boot(user_data("manual"))
         self.assertEqual(code, 1, output)
         self.assertFalse((host.root / "var/log/systemctl").exists(), output)
+
+    def test_empty_package_stops_the_boot(self) -> None:
+        host = self.new_host()
+        host.use_stock_image("debian")
+        host.write("/srv/vipd.deb", "")
+        code, output = host.boot(user_data("manual"))
+        self.assertEqual((code, output.splitlines()[-1]), (1, "the package is empty"), output)
+
+    def test_manuals_download_follows_a_redirection(self) -> None:
+        server = self.enterContext(http.server.HTTPServer(("127.0.0.1", 0), Redirects))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.shutdown)
+        (options,) = re.findall(r"retry curl (.*) --output", (DOCS / "TERRAFORM.md").read_text())
+        command = ["curl", *options.split(), "--silent", "--noproxy", "*", f"http://127.0.0.1:{server.server_port}/moved"]
+        self.assertEqual(subprocess.run(command, capture_output=True, check=True).stdout, b"the package")
+
+
+class Redirects(http.server.BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        is_moved = self.path == "/moved"
+        self.send_response_only(302 if is_moved else 200)
+        self.send_header("Location", "/file")
+        self.end_headers()
+        self.wfile.write(b"" if is_moved else b"the package")
 
 
 class Filter(unittest.TestCase):
@@ -228,6 +267,9 @@ class Filter(unittest.TestCase):
         self.assertNotIn("\n", outputs("full_line")["haproxy_filter"])
         self.check("full_line")
 
+    def test_filter_takes_a_comment_after_a_full_line(self) -> None:
+        self.check("with_comment")
+
     def test_filter_takes_one_network_more(self) -> None:
         self.check("one_more")
 
@@ -249,6 +291,23 @@ class Plan(unittest.TestCase):
 
     def test_plan_refuses_text_in_place_of_an_address_or_id(self) -> None:
         self.check_refused(WRONG_VALUES)
+
+    def test_plan_refuses_more_user_data_than_ec2_takes(self) -> None:
+        room = 16384 - len(user_data("longest_name").encode())
+        cluster = ACCEPTED["longest_name"]["cluster"]
+        # The module's CA has six bytes, and each of these letters has two.
+        cases = {str(more): {"cluster": cluster, "ca_pem": "ü" * 100 + "x" * (room + 6 - 200 + more)} for more in (0, 1)}
+        (error,) = plan(cases)
+        self.assertRegex(error, r"^The user data of a has 16385 bytes\..* ca_pem \d{5} ")
+
+    def test_page_gives_the_room_for_haproxy_cfg(self) -> None:
+        (kilobytes,) = re.findall(r"leaves (\d+) KB for `haproxy.cfg`", (DOCS / "TERRAFORM.md").read_text())
+        self.addCleanup((HERE / "haproxy.cfg").write_bytes, HAPROXY_CFG.encode())
+        for size, is_refused in ((int(kilobytes), False), (int(kilobytes) + 1, True)):
+            (HERE / "haproxy.cfg").write_text("#" * size * 1000)
+            # That is the size of a certificate of `vipctl certs init`.
+            errors = plan({"manual": {"ca_pem": "x" * 700}})
+            self.assertEqual(["setup_script takes" in error for error in errors], [True] * is_refused, errors)
 
     def test_plan_only_warns_of_names_that_reach_no_host(self) -> None:
         (check,) = (one for one in accepted()["checks"] if one["address"]["name"] == "names_suit_vipd")

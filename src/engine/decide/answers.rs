@@ -16,6 +16,9 @@ const RECOVERY_WINDOW: Duration = Duration::from_secs(5);
 /// Fewer failed requests than this raise no suspicion.
 const SUSPICIOUS_FAILURES: u64 = 10;
 
+/// An HAProxy without servers counts as serving only with this many answers for each failed request.
+const ANSWERS_PER_FAILURE: u64 = 10;
+
 /// The number of readings in which clients have to fail. A stray request and its retry make only two.
 pub(super) const READINGS_MIN: u32 = 3;
 
@@ -123,7 +126,10 @@ impl Answers {
             frontend.latest = latest;
             frontend.requests.add(now, Tally { asked: requests, answered });
             if down.are_all_servers_down {
-                frontend.without_servers.add(now, Tally { asked: requests.saturating_add(denied), answered });
+                // A client that follows a redirect and then fails has had an answer too, so each failure cancels one.
+                let followed = answered.min(requests.saturating_sub(answered));
+                let asked = requests.saturating_add(denied) - followed;
+                frontend.without_servers.add(now, Tally { asked, answered: answered - followed });
             } else {
                 frontend.without_servers = Series::default();
             }
@@ -138,7 +144,7 @@ pub enum WithoutServers {
     /// HAProxy answers them itself, for example with a redirect.
     Answered,
     TurnedAway,
-    /// Too few clients have come to tell.
+    /// Some requests fail, or too few have come to tell.
     Unknown,
 }
 
@@ -170,18 +176,23 @@ impl Engine {
     /// Returns `None` while a server is up.
     pub fn without_servers(&self) -> Option<WithoutServers> {
         self.checkup.proxies_down.as_ref().filter(|down| down.are_all_servers_down)?;
-        let series = || self.service_frontends().map(|(name, frontend)| (name, &frontend.without_servers));
+        let frontends = || self.service_frontends().map(|(_, frontend)| frontend);
+        if frontends().any(|of| of.without_servers.has_failed_for(REJECTION_SPAN, self.now).is_some()) {
+            return Some(WithoutServers::TurnedAway);
+        }
         // A page of statistics is answered too, so only a frontend that is known to serve clients can vouch for them.
-        let answers = |(name, series): (&String, &Series)| {
-            self.is_known_service_frontend(name) && series.within(REJECTION_MEMORY, self.now).answered > 0
+        let vouches = |(name, frontend): (&String, &Frontend)| {
+            self.is_known_service_frontend(name)
+                && frontend.without_servers.within(REJECTION_MEMORY, self.now).answered > 0
         };
-        Some(if series().any(|(_, series)| series.has_failed_for(REJECTION_SPAN, self.now).is_some()) {
-            WithoutServers::TurnedAway
-        } else if series().any(answers) && series().all(|(_, series)| series.failures(self.now).is_none()) {
-            WithoutServers::Answered
-        } else {
-            WithoutServers::Unknown
-        })
+        // A monitor's answers may outnumber the clients that fail.
+        let is_sound = |frontend: &Frontend| {
+            let tally = frontend.requests.within(REJECTION_MEMORY, self.now);
+            tally.failed() <= tally.answered / ANSWERS_PER_FAILURE
+                && frontend.without_servers.failures(self.now).is_none()
+        };
+        let is_answered = self.service_frontends().any(vouches) && frontends().all(is_sound);
+        Some(if is_answered { WithoutServers::Answered } else { WithoutServers::Unknown })
     }
 }
 
@@ -218,7 +229,7 @@ mod tests {
     #[test]
     fn slow_responses_are_no_failures() {
         let takes_eight_seconds =
-            |second: u64| (u64::from(second % 4 == 0), u64::from(second % 4 == 1 && second > 8));
+            |second: u64| (u64::from(second.is_multiple_of(4)), u64::from(second % 4 == 1 && second > 8));
         assert_eq!(suspicious(200, takes_eight_seconds), [0; 0]);
     }
 }

@@ -62,8 +62,8 @@ fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
         && read_declared(m).lacking_for(Lack::Down).next().is_none();
     let remark = if read_rejections(m).idle_without_servers {
         Some(
-            "no server is up, and vipd cannot tell whether HAProxy answers the clients itself: too few have come to a \
-             frontend that is in health.required_backends, or that binds a service port in haproxy.cfg"
+            "no server is up, and vipd cannot tell whether HAProxy answers the clients itself: some requests fail, or too \
+             few have come to a frontend that is in health.required_backends, or that binds a service port in haproxy.cfg"
                 .to_owned(),
         )
     } else {

@@ -76,12 +76,16 @@ fn without_servers_the_frontends_decide() {
         ("web", FAILED, "probably-not-served"),
         ("web", DENIED, "probably-not-served"),
         ("web", Traffic { is_http: false, ..FAILED }, "probably-not-served"),
+        // Each client follows a redirect, and then fails.
+        ("web", Traffic { answered: 2, ..ANSWERED }, "probably-not-served"),
+        ("web", Traffic { answered: 3, ..ANSWERED }, "unknown"),
+        ("web", Traffic { denied: 3, ..ANSWERED }, "served"),
         ("web", NOBODY, "unknown"),
         ("statistics", ANSWERED, "unknown"),
     ] {
         let mut scene = Scene::with_frontend();
         scene.serve(20, frontend, ANSWERED, &ProxiesDown::default());
-        scene.serve(5, frontend, each, &no_server);
+        scene.serve(8, frontend, each, &no_server);
         assert_eq!(scene.view().verdict(), verdict, "{frontend}: {each:?}");
         scene.serve(15, frontend, NOBODY, &no_server);
         assert_eq!(scene.view().verdict(), "unknown", "{frontend}: {each:?}");

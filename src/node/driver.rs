@@ -350,7 +350,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Update::Health(checkup) => {
                 self.log_health(&checkup.health);
                 self.log_busy(&checkup);
-                Event::Health(checkup)
+                Event::Health(*checkup)
             }
             Update::Probes(view) => Event::Probed(view),
             Update::Stop(what) => what.map_or(Event::Tick, |what| self.stop(what)),

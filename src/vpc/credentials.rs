@@ -19,6 +19,7 @@ use tokio::task::AbortHandle;
 
 use super::errors::{short, whole_chain};
 use vipd_model::route::NEEDS_LOGIN;
+use vipd_runtime::clock;
 
 /// The timeout of one fetch. It is needed because a `credential_process` may hang. After a timeout, the next request
 /// starts a new fetch.
@@ -54,11 +55,15 @@ impl Drop for Fetched {
     }
 }
 
+fn wall_time() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(clock::wall().0)
+}
+
 /// Keeps the credentials fresh that the instance's provider falls back on. The SDK itself asks only shortly before they expire.
 async fn refresh(source: SharedCredentialsProvider) {
     let last = || source.as_ref().fallback_on_interrupt();
     loop {
-        let left = last().and_then(|last| last.expiry()?.duration_since(SystemTime::now()).ok());
+        let left = last().and_then(|last| last.expiry()?.duration_since(wall_time()).ok());
         tokio::time::sleep((left.unwrap_or_default() / 6).clamp(REFRESH_INTERVAL_MIN, REFRESH_INTERVAL_MAX))
             .await;
         if last().is_some() {
@@ -202,7 +207,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_instances_credentials_are_refreshed_within_an_hour() {
-        let six_hours = Some(SystemTime::now() + Duration::from_secs(6 * 3600));
+        let six_hours = Some(wall_time() + Duration::from_secs(6 * 3600));
         for (last, fetches) in
             [(Some(Credentials::new("LAST", "secret", None, six_hours, "test")), 1), (None, 0)]
         {

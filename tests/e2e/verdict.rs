@@ -130,7 +130,7 @@ fn a_listed_table_that_does_not_exist_is_a_warning() {
 fn journals_say(lab: &Lab, members: &[&str], words: &[&str]) {
     for member in members {
         until(&format!("the journal of {member} says {words:?}"), BOUND, || {
-            let journal = lab.log(member);
+            let journal = lab.vipd_log(member);
             holds(journal.lines().any(|line| words.iter().all(|word| line.contains(word))), || journal)
         });
     }

@@ -37,7 +37,7 @@ impl HeldMoves {
             for Staying { resources, motive: reason, why: held_by, .. } in held {
                 let count = (!resources.is_empty()).then_some(resources.len());
                 let first = count.map(|_| tracing::field::debug(first_of(resources)));
-                tracing::info!(%on, count, first, reason = %printed_reason(&reason), held_by, left_out, "a move is held");
+                tracing::info!(%on, count, first, reason = %printed_reason(reason), held_by, left_out, "a move is held");
             }
         }
         self.0.retain(|_, log| !log.is_unused());

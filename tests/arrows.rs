@@ -123,7 +123,7 @@ fn one_script_sets_the_version() {
     let script = format!(
         "git ls-files -z Cargo.toml '*Cargo.lock' README.md docs cluster/scripts/version.sh | xargs -0 cp --parents -t \"$0\"
          cd \"$0\"; cluster/scripts/version.sh 91.2.3 >&2
-         grep -rnwF {version} Cargo.toml README.md docs || true
+         grep -rnwP '(?<![0-9][.])\\Q{version}\\E' Cargo.toml README.md docs || true
          grep -h -A1 '^name = \"vip' Cargo.lock tests/fuzz/Cargo.lock | grep -F '\"{version}\"' || true
          grep -h -B1 -F '\"91.2.3\"' Cargo.lock | grep '^name' | grep -v '\"vip' || true"
     );

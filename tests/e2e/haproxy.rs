@@ -91,9 +91,24 @@ impl<'a> MasterWorker<'a> {
 
     /// `wrapper` is a command that runs its further arguments, such as `env`.
     pub fn start_through(lab: &'a Lab, member: &'a str, wrapper: &[&str]) -> Self {
+        lab.ok(&["kill", member, "--only", "haproxy"]);
+        Self::run(lab, member, wrapper)
+    }
+
+    /// Stops HAProxy, and starts it again once it has exited.
+    pub fn restart(self) -> Self {
+        let (lab, member, workers) = (self.lab, self.member, self.workers());
+        drop(self);
+        until("the workers have exited", BOUND, || {
+            let runs = |worker: &String| std::fs::exists(format!("/proc/{worker}")).unwrap();
+            holds(!workers.iter().any(runs), || format!("{workers:?}"))
+        });
+        Self::run(lab, member, &[])
+    }
+
+    fn run(lab: &'a Lab, member: &'a str, wrapper: &[&str]) -> Self {
         let dir = lab.dir.join(member);
         let (cfg, pid) = (dir.join("haproxy.cfg"), dir.join("master.pid"));
-        lab.ok(&["kill", member, "--only", "haproxy"]);
         let (cfg, pid_file) = (cfg.to_str().unwrap(), pid.to_str().unwrap());
         let mut command = vec!["ns", member, "--"];
         command.extend_from_slice(wrapper);

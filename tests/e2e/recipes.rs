@@ -468,8 +468,7 @@ fn the_gate_stops_a_broken_restart_at_once() {
     wait_until_expected(&site, "application");
     site.fail(standby, "green", Fault::Hangs);
     write_config(&lab, standby, &replaced(sound, SERVERS[0].1, SERVERS[1].1));
-    site.haproxys.remove(standby);
-    site.haproxys.insert(standby, MasterWorker::start_through(&lab, standby, &[]));
+    let _restarted = site.haproxys.remove(standby).unwrap().restart();
     let (code, said) = lab.vipctl_json(&site.first_owner, &["in-service", "--all", "--wait", "5s"]);
     assert!(code == 4 && said.to_string().contains("backend application"), "{said}");
 }

@@ -69,7 +69,7 @@ fn a_rule_that_rejects_by_nbsrv_hides_no_outage() {
     until("the shop answers", BOUND, || shop_answers(&lab));
     MEMBERS.iter().for_each(|member| lab.haproxy_command(member, "disable server shop/one"));
     assert!(shop_answers(&lab).is_err());
-    assert_eq!(await_status(&lab, &owner, "unknown", "no server")["outage_suspected"], true);
+    assert_eq!(await_status(&lab, &owner, "unknown", "runs, but cannot serve")["outage_suspected"], true);
 }
 
 #[test]

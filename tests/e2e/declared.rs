@@ -97,6 +97,7 @@ fn doctor_asks_for_the_backends_once() {
 #[test]
 #[ignore = "release: a unit test proves that the report fits"]
 fn clients_fail_over_with_every_port_declared() {
+    crate::machine::whole("so many ports load the machine");
     let lab = Lab::up_with("allports", &[&["--no-vipd"], &LONG_CHECK_TIMEOUT[..]].concat());
     let ports = format!("[health]\nservice_ports = {:?}\n", Vec::from_iter(1..=u16::MAX));
     for member in MEMBERS {

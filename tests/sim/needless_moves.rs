@@ -376,7 +376,8 @@ impl World {
                 self.wait(1).await;
                 self.wait_up_to(secs(8)).await;
                 self.act(Act::Well { seat: victim });
-                self.wait(3).await;
+                // The refusals make the members take turns, and a move cannot be cancelled within 15 s of the previous one.
+                self.wait(3 + 15).await;
                 self.heal();
                 Ok((2, 0))
             }

@@ -179,7 +179,7 @@ impl Counts {
         }
     }
 
-    /// By how much each counter has grown. One that was cleared has not grown.
+    /// Returns the growth of each counter. A counter that was cleared has not grown.
     pub(super) fn since(self, before: Self) -> Self {
         let growth = |count: fn(&Self) -> u64| count(&self).saturating_sub(count(&before));
         Self {

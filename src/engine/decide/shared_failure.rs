@@ -12,11 +12,12 @@ use super::timing::TEMPLATE_SPREAD;
 use super::{Engine, Peer};
 use vipd_model::{Declared, DeclaredPart, Lack, PartState, SERVER_SPREAD, Time};
 
-/// Since when this member has fallen short of another one.
+/// Tracks how long this member's HAProxy has served less than that of a healthy member.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Outdone {
+    /// When the difference began, whatever its cause.
     since: Option<Time>,
-    /// The same, if an empty backend does not explain the difference.
+    /// When a difference began that an empty backend does not explain.
     by_failure_since: Option<Time>,
 }
 

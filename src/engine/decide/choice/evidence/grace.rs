@@ -13,9 +13,9 @@ use vipd_model::mutant::{self, Mutant};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Signs {
     VipdIsHeard,
-    /// Only vipd is silent: HAProxy answers, or the host has shown that vipd has exited. Or the silence may be the observer's
-    /// own. Neither uses the grace.
-    HostRuns,
+    /// vipd is silent, but the host may well be running: HAProxy answers, the host has shown that vipd has exited, or no leader
+    /// has confirmed the silence. This uses none of the grace.
+    HostMayRun,
     /// vipd is silent, and nobody probes the host.
     Unprobed,
     None,
@@ -46,7 +46,7 @@ impl Grace {
                 self.present =
                     Some(Use { from: self.present.map_or(begin, |present| present.from), until: now });
             }
-            Signs::HostRuns => {}
+            Signs::HostMayRun => {}
             Signs::VipdIsHeard => {
                 if let Some(ended) = self.present.take() {
                     self.past = [self.past[1], Some(ended)];
@@ -96,6 +96,6 @@ mod tests {
 
     #[test]
     fn a_silence_of_vipd_alone_uses_nothing() {
-        assert_eq!(left_at(10_000, Signs::HostRuns, &[(0, 5_000)]), 2000);
+        assert_eq!(left_at(10_000, Signs::HostMayRun, &[(0, 5_000)]), 2000);
     }
 }

@@ -300,7 +300,7 @@ impl Facts<'_> {
         if member.is_me || !(is_lost || is_missed_by_leader) {
             Signs::VipdIsHeard
         } else if !is_confirmed || !member.may_be_paused() || members.seems_to_answer(name) {
-            Signs::HostRuns
+            Signs::HostMayRun
         } else if members.contacts_with(name).all(|contact| contact.ports == Ports::default()) {
             Signs::Unprobed
         } else {

@@ -286,3 +286,22 @@ fn truncated_or_stopping_responses_are_ignored() {
     assert!((0..answer.len()).all(|cut| parse(&answer[..cut]).is_none()));
     assert_eq!(parse(&answer.replace("Stopping: 0", "Stopping: 1")), None);
 }
+
+#[tokio::test]
+async fn the_load_does_not_wait_for_the_servers() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("admin.sock");
+    let listener = tokio::net::UnixListener::bind(&path).unwrap();
+    let load = std::cell::OnceCell::new();
+    let haproxy = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.read_exact(&mut [0; COMMANDS.len()]).await.unwrap();
+        let (info, columns) = ("Uptime_sec: 1\nMaxconn: 100\nCurrConns: 100", Proxy::COLUMNS.join(","));
+        stream.write_all(format!("{info}\n\n# {columns}\nweb,FRONTEND,OPEN\n\n").as_bytes()).await.unwrap();
+        drop(stream);
+        let _request_for_servers = listener.accept().await.unwrap();
+        assert!(matches!(load.get(), Some(Load::Full(_))), "{load:?}");
+    };
+    let mut reader = reader();
+    tokio::join!(haproxy, reader.read(&path, |early| load.set(early).unwrap()));
+}

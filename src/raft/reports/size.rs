@@ -231,4 +231,15 @@ mod tests {
         assert!(left_out.iter().all(|r| !r.allowed && !r.route_table.is_empty()));
         assert!(!mine.rights[0].error.is_empty());
     }
+
+    #[test]
+    fn later_errors_give_way_to_the_ports() {
+        let ports = proto::DeclaredPorts { ports: (1..=2000).collect(), ..proto::DeclaredPorts::default() };
+        let declared = Some(proto::Declared { more_ports: vec![ports], ..proto::Declared::default() });
+        let rights = vec![proto::Right { error: "x".repeat(500), ..proto::Right::default() }; 20];
+        let own = proto::Member { declared: declared.clone(), rights, ..proto::Member::default() };
+        assert!(!fits(&own));
+        let sent = truncate_report(own);
+        assert_eq!((check(&sent), sent.declared), (Ok(()), declared));
+    }
 }

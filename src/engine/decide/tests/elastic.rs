@@ -790,6 +790,34 @@ fn a_lagging_read_reassigns_no_elastic_ip() {
     }
 }
 
+/// The first read of the new owner is out of date, so it cancels a move that EC2 has carried out.
+#[test]
+fn an_inherited_move_stays_on_a_host_that_has_paused() {
+    for (is_inherited, server) in [(true, "b"), (false, "a")] {
+        let mut w = zonal_after_b(false);
+        w.settle();
+        w.follow(2, Some(B));
+        w.claimed_long_ago_by("b", 2);
+        if is_inherited {
+            assign_to(&mut w, "b");
+        }
+        w.reports("c", |_| {});
+        b_stalls(&mut w);
+        w.lead(3);
+        w.acknowledge();
+        w.apply_next();
+        assign_to(&mut w, "a");
+        w.run(ms(1_500));
+        zonal_b_reports(&mut w, |_| {});
+        b_answers(&mut w, true);
+        w.run(secs(1));
+        assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+        w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
+        w.run(secs(20));
+        assert_eq!(server_and_target(&w), (server, at(&format!("eni-{server}"))));
+    }
+}
+
 /// The former server has recovered meanwhile, but does not get the Elastic IP back.
 #[test]
 fn an_ineffective_association_is_repeated() {

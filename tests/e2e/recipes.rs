@@ -613,7 +613,7 @@ fn a_sorry_page_holds_no_client() {
 
 #[test]
 #[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
-fn a_replica_holds_no_client() {
+fn a_replica_does_not_hold_the_vip() {
     let lab = lab("rcpreplica");
     let tcp = ["frontend service", "backend application", "backend sorry"]
         .map(|of| format!("{of}\n    mode tcp\n"));

@@ -56,6 +56,7 @@ ACCEPTED: dict[str, dict[str, Any]] = {
         "setup_script": f"#!/bin/sh\nexec cp \"$0\" /run/setup\n{ODD}",
     },
     "windows": {name: "\ufeff" + text.replace("\n", "\r\n") for name, text in WINDOWS.items()},
+    "own_user_data": {"user_data": "\ufeff#!/bin/sh\r\ntrue\r\n"},
     "modules_file": {"route_table_tag": {"key": "team's name", "value": ODD}, "assume_role_arn": f"arn:aws:iam::123456789012:role/{ODD}"},
     "longest_name": {"cluster": "0" + "-" * 62},
     # vipd never sees these names.
@@ -151,6 +152,11 @@ class BootScript(unittest.TestCase):
         self.assertEqual(host.read("/etc/vipd/vipd.toml"), f'member = "a"\n{WINDOWS["vipd_toml"]}\n')
         self.assertEqual(host.read("/etc/vipd/ca.pem") + host.read("/etc/vipd/crl.pem"), "the\nCA\nthe\nlist\n")
         self.assertEqual(host.read("/run/setup"), WINDOWS["setup_script"])
+
+    def test_user_data_from_windows_works(self) -> None:
+        address = 'module.case["own_user_data"].aws_instance.member["b"]'
+        (instance,) = (one for one in accepted()["resource_changes"] if one["address"] == address)
+        self.assertEqual(instance["change"]["after"]["user_data"], "#!/bin/sh\ntrue\n")
 
     def test_arguments_arrive_unchanged_in_vipd_toml(self) -> None:
         host = self.new_host()
@@ -299,6 +305,10 @@ class Plan(unittest.TestCase):
         cases = {str(more): {"cluster": cluster, "ca_pem": "ü" * 100 + "x" * (room + 6 - 200 + more)} for more in (0, 1)}
         (error,) = plan(cases)
         self.assertRegex(error, r"^The user data of a has 16385 bytes\..* ca_pem \d{5} ")
+
+    def test_plan_refuses_too_much_user_data_beside_unknown_values(self) -> None:
+        (error,) = plan({str(size): {"is_secret_new": True, "setup_script": "#" * size} for size in (3_000, 12_000)})
+        self.assertRegex(error, r"^The user data of a has more than \d{5} bytes\..* setup_script takes 16000,")
 
     def test_page_gives_the_room_for_haproxy_cfg(self) -> None:
         (kilobytes,) = re.findall(r"leaves (\d+) KB for `haproxy.cfg`", (DOCS / "TERRAFORM.md").read_text())

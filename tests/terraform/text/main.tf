@@ -18,13 +18,18 @@ data "aws_subnet" "default" {
   default_for_az    = true
 }
 
+# A plan does not know this value, as if the same apply created the secret.
+resource "terraform_data" "secret" {
+  input = "arn:aws:ssm:eu-west-1:123456789012:parameter/vipd"
+}
+
 module "case" {
   source                        = "../../../cluster/terraform"
   for_each                      = var.cases
   vpc_id                        = data.aws_subnet.default.vpc_id
   ami_id                        = "ami-03cf127a"
   route_table_ids               = ["rtb-0a"]
-  user_data                     = ""
+  user_data                     = try(each.value.user_data, "")
   accept_connection_tracking    = true
   cluster                       = try(each.value.cluster, "edge")
   vips                          = try(each.value.vips, ["192.168.77.10/32"])
@@ -42,7 +47,7 @@ module "case" {
       subnet_id    = data.aws_subnet.default.id
       private_ip   = try(each.value.private_ips[index], "10.0.${index + 1}.10")
       auto_scaling = index == 0 && try(each.value.auto_scaling, true)
-      secret_arn   = try(each.value.secret_arn, "arn:aws:ssm:eu-west-1:123456789012:parameter/vipd")
+      secret_arn   = try(each.value.is_secret_new, false) ? terraform_data.secret.output : try(each.value.secret_arn, terraform_data.secret.input)
     }
   }
 }

@@ -10,6 +10,7 @@ trap '(($? == 0)) || { set +e; trap - ERR; tail -n 15 said ./*/logs/{boot,destro
 trial="$(cd "$(dirname "$0")/../../cluster/trial" && pwd)"
 package="$1"
 "$(dirname "$0")/cli.sh"
+"$(dirname "$0")/mirror.sh"
 cd "$(mktemp -d -p .)"
 export AWS_DEFAULT_OUTPUT=text
 export PATH="$PWD/bin:$PATH"

@@ -67,6 +67,6 @@ pub fn metrics(problem: String) -> Finding {
         "metrics",
         problem,
         "Prometheus and other monitors do not reach this member, so its alerts cannot fire",
-        "free the port, and vipd listens within a second; or change metrics.listen and restart vipd",
+        "vipd listens within a second once the address exists and the port is free; or change metrics.listen and restart vipd",
     )
 }

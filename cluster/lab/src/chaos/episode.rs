@@ -226,6 +226,13 @@ impl Episode {
             && !(address == Address::Elastic && is_unattended)
     }
 
+    /// Returns true if a fault of this `kind` may leave its host without any sign. A silent vipd alone does not, because
+    /// HAProxy still answers. A second fault can hide that answer.
+    pub fn may_silence_host(&self, kind: Kind) -> bool {
+        kind.costs_a_vote()
+            && !(kind.is_harmless(Address::Overlay) && self.keeps_connections(Address::Overlay))
+    }
+
     /// Returns true if no fault hits the owner, and the owner keeps its majority.
     pub fn spares_the_owner(&self) -> bool {
         let lost_votes = self.faults.iter().filter(|fault| fault.kind.costs_a_vote()).count();
@@ -297,6 +304,9 @@ mod tests {
             assert!(pause.keeps_connections(address) && !pause.is_harmless(address));
             assert!(!episode(&[Kind::HostPauses, Kind::HaproxyKilled]).keeps_connections(address));
         }
+        let pause = episode(&[Kind::HostPauses, Kind::VipdFrozen]);
+        assert!(pause.may_silence_host(Kind::HostPauses) && !pause.may_silence_host(Kind::VipdFrozen));
+        assert!(episode(&[Kind::VipdFrozen, Kind::HaproxyFrozen]).may_silence_host(Kind::VipdFrozen));
     }
 
     #[test]

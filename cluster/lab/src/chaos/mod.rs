@@ -4,7 +4,8 @@
 //!
 //! - clients are served within [a limit](Episode::recovery_limit) whenever that is possible;
 //! - no request fails and no connection is lost if all faults are harmless, or spare the only member that has clients;
-//! - no connection is lost if a host pauses briefly, and all other faults are harmless;
+//! - no connection is lost if a host pauses briefly, and all other faults are harmless. An Elastic IP may still leave a host
+//!   that was silent in the last minute too;
 //! - no member asks EC2 for a change after the owner of a newer claim has.
 
 mod clients;
@@ -37,6 +38,8 @@ use usage::Usage;
 /// After a member's port was closed, the member backs off for about this long before it gives up its clients again
 /// (docs/HEALTH.md).
 const PORT_BACKOFF_PERIOD: Duration = Duration::from_secs(300);
+/// For this long, a host's silence shortens the time for which its Elastic IPs tolerate the next one (docs/CHOICE.md).
+const GRACE_MEMORY: Duration = Duration::from_secs(60);
 /// How long the group may take to become steady again. This covers the backoff after a member's second failure.
 const STEADY_LIMIT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -83,6 +86,7 @@ struct Run<'a> {
     /// EC2's calls before this time have been checked.
     checked_ns: u64,
     port_closed_at: BTreeMap<String, Instant>,
+    silent_at: BTreeMap<String, Instant>,
     /// The number of episodes in which clients had to be served during the faults.
     judged: u64,
 }
@@ -98,6 +102,7 @@ impl<'a> Run<'a> {
             fence: Fence::default(),
             checked_ns: 0,
             port_closed_at: BTreeMap::new(),
+            silent_at: BTreeMap::new(),
             judged: 0,
         }
     }
@@ -178,12 +183,11 @@ impl<'a> Run<'a> {
     fn play_episode(&mut self, episode: &Episode, owner: &str) -> anyhow::Result<String> {
         let clients = clients::start(self.spec)?;
         let spares_all_clients = episode.spares_the_owner() && self.owner_has_all_clients()?;
-        let closures = episode.faults.iter().filter(|fault| fault.kind == Kind::PortClosed);
-        let closed: Vec<String> =
-            closures.map(|fault| self.injection(fault, owner).member.to_owned()).collect();
-        let mut earlier = closed.iter().filter_map(|member| self.port_closed_at.get(member));
+        let closed = self.members_hit(episode, owner, |kind| kind == Kind::PortClosed);
         let may_back_off =
-            episode.keeps_a_port_closed() && earlier.any(|at| at.elapsed() < PORT_BACKOFF_PERIOD);
+            episode.keeps_a_port_closed() && is_recent(&self.port_closed_at, &closed, PORT_BACKOFF_PERIOD);
+        let silent = self.members_hit(episode, owner, |kind| episode.may_silence_host(kind));
+        let has_full_grace = !is_recent(&self.silent_at, &silent, GRACE_MEMORY);
         let is_service_due = spares_all_clients || (episode.allows_service() && !may_back_off);
         self.judged += u64::from(is_service_due);
         let served = self.run_faults(episode, owner, &clients, is_service_due);
@@ -192,14 +196,16 @@ impl<'a> Run<'a> {
         self.port_closed_at.extend(closed.into_iter().map(|member| (member, Instant::now())));
         let next = retry(STEADY_LIMIT, || self.steady_owner())
             .context("the group is not steady after the faults")?;
+        self.silent_at.extend(silent.into_iter().map(|member| (member, Instant::now())));
         let outcomes = scope(|scope| {
             let threads: Vec<_> = clients.into_iter().map(|client| scope.spawn(|| client.end())).collect();
             threads.into_iter().map(join_thread).collect::<anyhow::Result<Vec<_>>>()
         })?;
         self.check_calls()?;
         check_outcomes(&outcomes, |address| spares_all_clients || episode.is_harmless(address))?;
-        if let Some(one) = outcomes.iter().find(|one| one.lost > 0 && episode.keeps_connections(one.address))
-        {
+        let must_keep =
+            |address| episode.keeps_connections(address) && (has_full_grace || address == Address::Overlay);
+        if let Some(one) = outcomes.iter().find(|one| one.lost > 0 && must_keep(one.address)) {
             bail!("a short pause has cost {} connections of {}", one.lost, one.name);
         }
         self.usage.read(&self.spec.member_dir(self.long_lived))?;
@@ -249,6 +255,11 @@ impl<'a> Run<'a> {
         lasting.sort_by_key(|fault| fault.kind == Kind::Drain);
         lasting.into_iter().try_for_each(|fault| self.injection(fault, owner).end())?;
         are_served(boot_ns()).context("clients are not served after the faults")
+    }
+
+    fn members_hit(&self, episode: &Episode, owner: &str, is_wanted: impl Fn(Kind) -> bool) -> Vec<String> {
+        let faults = episode.faults.iter().filter(|fault| is_wanted(fault.kind));
+        faults.map(|fault| self.injection(fault, owner).member.to_owned()).collect()
     }
 
     fn injection(&self, fault: &Fault, owner: &str) -> Injection<'a> {
@@ -322,6 +333,11 @@ fn check_outcomes(outcomes: &[Outcome], are_harmless: impl Fn(Address) -> bool) 
         Some(one) => Err(anyhow!("harmless faults have hurt {}", one.name)),
         None => Ok(()),
     }
+}
+
+/// Returns true if the time of one of `members` lies within the last `period`.
+fn is_recent(times: &BTreeMap<String, Instant>, members: &[String], period: Duration) -> bool {
+    members.iter().filter_map(|member| times.get(member)).any(|at| at.elapsed() < period)
 }
 
 fn retry<T>(limit: Duration, attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {

@@ -8,7 +8,7 @@
 //! The members' backends differ during every rollout, so only two differences count as a failure: a backend in
 //! `health.required_backends` is down, or HAProxy serves nothing at all. In both cases it must work on another member.
 
-use super::timing::TEMPLATE_SPREAD;
+use super::timing::{REPORT_TIMEOUT, TEMPLATE_SPREAD};
 use super::{Engine, Peer};
 use vipd_model::{Declared, DeclaredPart, Lack, PartState, SERVER_SPREAD, Time};
 
@@ -72,7 +72,10 @@ impl Engine {
         let Some(ours) = self.own_proxies() else { return Outdone::default() };
         let (mut is_outdone, mut has_failure) = (false, false);
         let is_total_failure = ours.are_all_down && self.rejections.has_busy_backend_down(now);
-        for other in self.healthy_rivals().filter(|other| ours.fall_short_of(*other)) {
+        // At a handover the followers close their lifelines, so the former owner may take them for exited until their next
+        // reports. Its Elastic IPs would wait twice if that gap restarted the wait.
+        let is_recent = |peer: &Peer| peer.reachable || now.since(peer.heard) < REPORT_TIMEOUT;
+        for other in self.rivals(is_recent).filter(|other| ours.fall_short_of(*other)) {
             is_outdone = true;
             has_failure |= is_total_failure || !ours.are_only_emptier_than(other);
         }
@@ -97,7 +100,8 @@ impl Engine {
             if self.settings.elastic_ips.is_empty() { SERVER_SPREAD } else { TEMPLATE_SPREAD };
         let is_due = has_lasted(self.outdone.by_failure_since, SERVER_SPREAD)
             || has_lasted(self.outdone.since, longest_spread);
-        is_due.then(|| self.why_proxies_fail())
+        (is_due && self.own_proxies().is_some_and(|ours| self.has_better_rival(ours)))
+            .then(|| self.why_proxies_fail())
     }
 
     /// Returns true if `report` shows that a member's HAProxy or service port has failed. Being unhealthy is not
@@ -111,7 +115,7 @@ impl Engine {
     fn is_outdone(&self, proxies: Proxies<'_>) -> bool {
         let counts_itself = || self.ineligible().is_none() && !self.health().is_unhealthy();
         let ours = self.own_proxies();
-        self.healthy_rivals().any(|other| proxies.fall_short_of(other))
+        self.has_better_rival(proxies)
             || ours.is_some_and(|ours| proxies.fall_short_of(ours) && counts_itself())
     }
 
@@ -124,12 +128,16 @@ impl Engine {
         })
     }
 
-    /// The proxies of the other members that are reachable, not unhealthy, and eligible to own the VIP.
-    fn healthy_rivals(&self) -> impl Iterator<Item = Proxies<'_>> {
+    fn has_better_rival(&self, proxies: Proxies<'_>) -> bool {
+        self.rivals(|peer| peer.reachable).any(|other| proxies.fall_short_of(other))
+    }
+
+    /// The proxies of the other members that are present, not unhealthy, and eligible to own the VIP.
+    fn rivals(&self, is_present: impl Fn(&Peer) -> bool) -> impl Iterator<Item = Proxies<'_>> {
         let may_own = |name| !self.ledger.drained.contains(name) && !self.is_witness(name);
         let rivals = self.peers.iter().filter(move |(name, _)| may_own(*name)).map(|(_, peer)| peer);
         let is_fit =
-            |peer: &&Peer| peer.reachable && peer.ineligible.is_none() && !peer.health.is_unhealthy();
+            move |peer: &&Peer| is_present(peer) && peer.ineligible.is_none() && !peer.health.is_unhealthy();
         rivals.filter(is_fit).filter_map(Proxies::of_report)
     }
 }

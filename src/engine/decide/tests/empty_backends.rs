@@ -161,6 +161,22 @@ fn an_empty_backend_waits_for_the_templates_beside_an_elastic_ip() {
     }
 }
 
+/// A handover causes the short gap.
+#[test]
+fn only_a_long_gap_in_the_reports_restarts_the_wait() {
+    for (gap, is_wait_over) in [(ms(100), true), (secs(3), false)] {
+        let mut w = emptied_beside_an_elastic_ip(|_| {});
+        w.run(secs(31));
+        w.b_serves_both();
+        let report = w.engine.peers()[&name("b")].clone();
+        w.event(Event::Peer(name("b"), Peer { reachable: false, has_exited: true, ..report }));
+        w.run(gap);
+        assert_eq!(w.engine.fitness(), Health::Healthy, "no other member is known to serve more");
+        w.b_serves_both();
+        assert_eq!(w.engine.fitness().is_unhealthy(), is_wait_over, "after {gap:?}");
+    }
+}
+
 #[test]
 fn a_failure_beside_an_empty_backend_has_its_own_wait() {
     let disable_frontends = |down: &mut ProxiesDown| down.is_total = true;

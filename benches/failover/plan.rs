@@ -220,7 +220,8 @@ impl Group {
     }
 
     fn with_elastic_ip(system: System) -> Self {
-        let faults = [Fault::Transfer, Fault::HaproxyKilled, Fault::HostFrozen, Fault::ZoneCut];
+        let faults =
+            [Fault::Transfer, Fault::HaproxyKilled, Fault::HaproxyFrozen, Fault::HostFrozen, Fault::ZoneCut];
         Self { layout: Layout::ElasticIp, ..Self::with_lag(system, SHORT_LAG_MS, &faults) }
     }
 

@@ -383,6 +383,8 @@ impl World {
             }
             // HAProxy recovers after the first call has failed, and before the second call, which would succeed.
             Story::HaproxyRecoversAtOnce => {
+                // If the owner changes twice within a minute, the new one distrusts its reads, and cancels no move.
+                self.wait(60).await;
                 (0..3).for_each(|seat| self.env.ec2.set_swap_trouble(seat, SwapTrouble::InvalidParameter));
                 self.act(Act::Sick { seat: victim });
                 self.run_until(true_now() + Duration::from_millis(400)).await;

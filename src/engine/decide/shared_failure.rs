@@ -73,8 +73,11 @@ impl Engine {
         let (mut is_outdone, mut has_failure) = (false, false);
         let is_total_failure = ours.are_all_down && self.rejections.has_busy_backend_down(now);
         // At a handover the followers close their lifelines, so the former owner may take them for exited until their next
-        // reports. Its Elastic IPs would wait twice if that gap restarted the wait.
-        let is_recent = |peer: &Peer| peer.reachable || now.since(peer.heard) < REPORT_TIMEOUT;
+        // reports. Its Elastic IPs would wait twice if that gap restarted the wait. A member without clients does restart
+        // it, so that it does not turn unhealthy the moment that a restarted vipd reports.
+        let has_clients = self.ledger.assignment.has_server(&self.settings.me);
+        let is_recent =
+            |peer: &Peer| peer.reachable || (has_clients && now.since(peer.heard) < REPORT_TIMEOUT);
         for other in self.rivals(is_recent).filter(|other| ours.fall_short_of(*other)) {
             is_outdone = true;
             has_failure |= is_total_failure || !ours.are_only_emptier_than(other);

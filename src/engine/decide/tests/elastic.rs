@@ -173,7 +173,7 @@ fn served_by_b_after(tenure: Duration, report: impl Fn(&mut Peer)) -> World {
 }
 
 /// Applies an assignment of the Elastic IP under the newest claim.
-fn assign_to(w: &mut World, who: &str) {
+pub(super) fn assign_to(w: &mut World, who: &str) {
     let (term, epoch, version) = (w.claim().term, w.claim().epoch, w.ledger.assignment.version);
     let elastic_ips = [(Resource::ElasticIp(own_allocation()), name(who))].into();
     w.apply(

@@ -163,9 +163,12 @@ fn an_empty_backend_waits_for_the_templates_beside_an_elastic_ip() {
 
 /// A handover causes the short gap.
 #[test]
-fn only_a_long_gap_in_the_reports_restarts_the_wait() {
-    for (gap, is_wait_over) in [(ms(100), true), (secs(3), false)] {
+fn a_short_gap_in_the_reports_restarts_no_wait_of_clients() {
+    for (server, gap, is_wait_over) in [("a", ms(100), true), ("a", secs(3), false), ("b", ms(100), false)] {
         let mut w = emptied_beside_an_elastic_ip(|_| {});
+        w.claimed_by("b", 1, &[]);
+        w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
+        super::elastic::assign_to(&mut w, server);
         w.run(secs(31));
         w.b_serves_both();
         let report = w.engine.peers()[&name("b")].clone();
@@ -173,7 +176,7 @@ fn only_a_long_gap_in_the_reports_restarts_the_wait() {
         w.run(gap);
         assert_eq!(w.engine.fitness(), Health::Healthy, "no other member is known to serve more");
         w.b_serves_both();
-        assert_eq!(w.engine.fitness().is_unhealthy(), is_wait_over, "after {gap:?}");
+        assert_eq!(w.engine.fitness().is_unhealthy(), is_wait_over, "on {server}, after {gap:?}");
     }
 }
 

@@ -141,6 +141,7 @@ fn vipd_waits_for_a_late_address() {
     lab.ok(&["vipctl", "az-a", "--", "in-service", "--all", "--wait", "40s"]);
 
     lab.wait_for_log("az-a", "this host does not have the address 192.0.2.1; correct metrics.listen");
+    wait_for_finding(&lab, "az-a", "metrics", "warn", &["192.0.2.1", "once the address exists"]);
     addresses("az-a", "add", "192.0.2.1/32");
     until("the metrics port answers", BOUND, || lab.get("az-a", "192.0.2.1:9407", "/livez"));
 }

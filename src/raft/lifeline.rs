@@ -194,7 +194,8 @@ impl Lifelines {
                 };
                 // A FIN means that the follower's process has exited, with two exceptions. The follower may have
                 // renewed its lifeline, in which case the new one is already open. Or it may follow another leader, in
-                // which case this member no longer leads.
+                // which case this member no longer leads. At a handover the FIN can arrive just before this member steps
+                // down. The follower then counts as exited until its next report.
                 if ended && self.leads() && !self.0.lifelines.holds(from) {
                     self.0.forget(from);
                 }

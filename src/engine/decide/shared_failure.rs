@@ -72,13 +72,8 @@ impl Engine {
         let Some(ours) = self.own_proxies() else { return Outdone::default() };
         let (mut is_outdone, mut has_failure) = (false, false);
         let is_total_failure = ours.are_all_down && self.rejections.has_busy_backend_down(now);
-        // At a handover the followers close their lifelines, so the former owner may take them for exited until their next
-        // reports. Its Elastic IPs would wait twice if that gap restarted the wait. A member without clients does restart
-        // it, so that it does not turn unhealthy the moment that a restarted vipd reports.
-        let has_clients = self.ledger.assignment.has_server(&self.settings.me);
-        let is_recent =
-            |peer: &Peer| peer.reachable || (has_clients && now.since(peer.heard) < REPORT_TIMEOUT);
-        for other in self.rivals(is_recent).filter(|other| ours.fall_short_of(*other)) {
+        let rivals = self.rivals(|peer| self.keeps_wait_running(peer, now));
+        for other in rivals.filter(|other| ours.fall_short_of(*other)) {
             is_outdone = true;
             has_failure |= is_total_failure || !ours.are_only_emptier_than(other);
         }
@@ -86,6 +81,16 @@ impl Engine {
             since: is_outdone.then(|| self.outdone.since.unwrap_or(now)),
             by_failure_since: has_failure.then(|| self.outdone.by_failure_since.unwrap_or(now)),
         }
+    }
+
+    /// Returns true if the wait of [`Outdone`] goes on against `peer`.
+    ///
+    /// At a handover the former owner may take its followers for exited until their next reports. An Elastic IP or a zone's
+    /// table must not wait twice for that, so their member ignores a short gap. Any other member restarts its wait.
+    /// Otherwise a standby would turn unhealthy as soon as a restarted vipd reports, and the VIP could move twice.
+    fn keeps_wait_running(&self, peer: &Peer, now: Time) -> bool {
+        let may_hold_resources = self.ledger.assignment.may_lead_to(&self.settings.me);
+        peer.reachable || (may_hold_resources && now.since(peer.heard) < REPORT_TIMEOUT)
     }
 
     /// Returns true if this member's health check failed so recently that the other members may not have noticed the
@@ -103,6 +108,7 @@ impl Engine {
             if self.settings.elastic_ips.is_empty() { SERVER_SPREAD } else { TEMPLATE_SPREAD };
         let is_due = has_lasted(self.outdone.by_failure_since, SERVER_SPREAD)
             || has_lasted(self.outdone.since, longest_spread);
+        // The wait may outlast a gap in the reports, but only a reachable member makes this one unhealthy.
         (is_due && self.own_proxies().is_some_and(|ours| self.has_better_rival(ours)))
             .then(|| self.why_proxies_fail())
     }

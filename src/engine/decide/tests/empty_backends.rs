@@ -1,5 +1,7 @@
 //! A required backend without any server. HAProxy calls it up, whether it redirects or turns every client away.
 
+use std::time::Duration;
+
 use super::world::*;
 use crate::decide::*;
 use vipd_model::*;
@@ -161,23 +163,36 @@ fn an_empty_backend_waits_for_the_templates_beside_an_elastic_ip() {
     }
 }
 
-/// A handover causes the short gap.
+/// Lets `b` seem exited for `gap`, as at a handover, after this member has waited for `waited`. The Elastic IP has been
+/// assigned to each of `servers` in turn. Returns true if this member is unhealthy 31 seconds after its wait began.
+fn is_wait_over_after_a_gap(servers: &[&str], waited: Duration, gap: Duration) -> bool {
+    let mut w = emptied_beside_an_elastic_ip(|_| {});
+    w.claimed_by("b", 1, &[]);
+    w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
+    servers.iter().for_each(|server| super::elastic::assign_to(&mut w, server));
+    w.run(waited);
+    w.b_serves_both();
+    let report = w.engine.peers()[&name("b")].clone();
+    w.event(Event::Peer(name("b"), Peer { reachable: false, has_exited: true, ..report }));
+    w.run(gap);
+    assert_eq!(w.engine.fitness(), Health::Healthy, "no other member is known to serve more");
+    w.b_serves_both();
+    w.run(secs(31).saturating_sub(waited + gap));
+    w.engine.fitness().is_unhealthy()
+}
+
 #[test]
-fn a_short_gap_in_the_reports_restarts_no_wait_of_clients() {
-    for (server, gap, is_wait_over) in [("a", ms(100), true), ("a", secs(3), false), ("b", ms(100), false)] {
-        let mut w = emptied_beside_an_elastic_ip(|_| {});
-        w.claimed_by("b", 1, &[]);
-        w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
-        super::elastic::assign_to(&mut w, server);
-        w.run(secs(31));
-        w.b_serves_both();
-        let report = w.engine.peers()[&name("b")].clone();
-        w.event(Event::Peer(name("b"), Peer { reachable: false, has_exited: true, ..report }));
-        w.run(gap);
-        assert_eq!(w.engine.fitness(), Health::Healthy, "no other member is known to serve more");
-        w.b_serves_both();
-        assert_eq!(w.engine.fitness().is_unhealthy(), is_wait_over, "on {server}, after {gap:?}");
+fn an_elastic_ip_waits_only_once_across_a_handover() {
+    for waited in [secs(10), secs(31)] {
+        assert!(is_wait_over_after_a_gap(&["a"], waited, ms(100)));
+        assert!(is_wait_over_after_a_gap(&["a", "b"], waited, ms(100)), "EC2 has not moved the address yet");
     }
+}
+
+#[test]
+fn a_gap_restarts_the_wait_if_long_or_on_a_standby() {
+    assert!(!is_wait_over_after_a_gap(&["a"], secs(31), secs(3)));
+    assert!(!is_wait_over_after_a_gap(&["b"], secs(31), ms(100)));
 }
 
 #[test]

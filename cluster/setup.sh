@@ -25,7 +25,7 @@ CARGO_FUZZ_VERSION=0.13.2
 MDBOOK_VERSION=0.5.2
 # The previous release and its commit. No older version works in a group with this one.
 declare -gA RELEASED=(
-    [0.8]=bfbef2f61324390c60e210ae1711a255cac03911
+    [0.9]=84272755b1f09598ca236a1530ad4384819a5764
 )
 
 # True if what the package is needed for exists, however it was installed.

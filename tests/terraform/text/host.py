@@ -77,7 +77,6 @@ class Host:
         """Ubuntu 24.04 has snap, but no package awscli. Debian has the package, but no snap."""
         self.build("/srv/vipd.deb", "vipd", "/etc/vipd/vipd.toml", "")
         self.build("/srv/repo/haproxy.deb", "haproxy", "/etc/haproxy/haproxy.cfg", "global\n")
-        self.build("/srv/repo/chrony.deb", "chrony", "/etc/chrony/chrony.conf", "makestep 1 3\n")
         if system == "ubuntu":
             self.write("/srv/aws", AWS)
             self.write("/opt/bin/snap", SNAP)

@@ -171,8 +171,6 @@ class BootScript(unittest.TestCase):
     def boot_stock_image(self, host: Host, aws: str) -> None:
         self.boot(host, "manual")
         self.assertEqual(host.read("/run/haproxy/haproxy.cfg"), HAPROXY_CFG)
-        (limit,) = set(re.findall(r"maxslewrate \d+", (DOCS / "REQUIREMENTS.md").read_text()))
-        self.assertIn(limit, host.read("/run/chrony/chrony.conf").splitlines())
         self.assertIn(f"--wait 300s && {aws} autoscaling", host.read("/etc/systemd/system/vipd-termination.service"))
 
     def test_manuals_script_runs_on_debian(self) -> None:

@@ -1,13 +1,15 @@
 //! Detects settings that should be identical on all members but are not (FAULTS 62). Each member includes its settings
 //! in its report.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use hyper::Uri;
 
-use crate::proto;
+use crate::problem::{Kind, Names};
+use crate::proto::{self, Problem};
 use vipd_config::Config;
 use vipd_model::{cut, truncate};
 
@@ -107,6 +109,31 @@ pub fn health_differences(members: &[proto::Member]) -> Vec<Difference> {
     let reported: Vec<_> =
         members.iter().filter(|m| !m.witness && !m.settings_cut && !m.configured_health.is_empty()).collect();
     of(Setting::Health, &reported, |m| m.configured_health.clone())
+}
+
+/// Warns if the members trust different CAs. That is normal only while a CA is being replaced.
+pub fn differing_cas(members: &[proto::Member]) -> Option<Problem> {
+    let mut by_cas: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for member in members.iter().filter(|member| !member.trusted_cas.is_empty()) {
+        by_cas.entry(&member.trusted_cas).or_default().push(&member.name);
+    }
+    let mut sets: Vec<Vec<&str>> = by_cas.into_values().collect();
+    sets.sort_by_key(|names| (Reverse(names.len()), names.first().copied()));
+    let (most, others) = sets.split_first()?;
+    if others.is_empty() {
+        return None;
+    }
+    let odd = Names::of(others.concat());
+    let summary = format!(
+        "{odd} {} other CAs than {}, so a certificate may work on only some of the members",
+        odd.pick("trusts", "trust"),
+        Names::of(most)
+    );
+    let problem = Problem::new(Kind::CasDiffer, summary)
+        .of_members(others.concat())
+        .with_remedy("put the same CAs into tls.ca on every member; vipctl certs show FILE lists them")
+        .with_remark("the difference is expected during the steps of CERTIFICATES.md, \"Replace the CA\"");
+    Some(problem)
 }
 
 /// Returns the `[health]` settings that a member includes in its report. File paths, host names and addresses are
@@ -250,6 +277,21 @@ mod tests {
             ["the members' [health] differs: http = \"http://HOST:8404/up\" on az-a, az-b, not on az-c"]
         );
         assert_eq!(differences(&members), []);
+    }
+
+    #[test]
+    fn members_with_other_cas_are_named() {
+        let warning = |cas: &[&str]| {
+            let member = |(cas, name): (&&str, char)| proto::Member {
+                name: name.into(),
+                trusted_cas: (*cas).to_owned(),
+                ..proto::Member::default()
+            };
+            differing_cas(&Vec::from_iter(cas.iter().zip('a'..).map(member))).map(|problem| problem.summary)
+        };
+        assert!(warning(&["old", "new", "new"]).unwrap().starts_with("a trusts other CAs than b and c,"));
+        assert_eq!(warning(&["new", "new", ""]), None, "c does not say");
+        assert_eq!(warning(&["", ""]), None);
     }
 
     #[test]

@@ -61,6 +61,7 @@ words! {
         BackendUnchecked = "backend-unchecked",
         BackupsOnly = "backups-only",
         TableAbsent = "table-absent",
+        CasDiffer = "cas-differ",
         SmallGroup = "small-group",
         CrossesZones = "crosses-zones",
         LearnerLingers = "learner-lingers",
@@ -102,6 +103,7 @@ impl Kind {
             | Self::BackendUnchecked
             | Self::BackupsOnly
             | Self::TableAbsent
+            | Self::CasDiffer
             | Self::SmallGroup
             | Self::CrossesZones
             | Self::LearnerLingers

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::finding::{Finding, Level};
 use vipd_api::advice::{NO_QUORUM, held, lingering};
 use vipd_api::clients::Clients;
-use vipd_api::config_drift::{Setting, differences, health_differences};
+use vipd_api::config_drift::{Setting, differences, differing_cas, health_differences};
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
 use vipd_api::relay as moves;
@@ -26,6 +26,7 @@ pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding
     all.extend(zones(status));
     all.extend(routes(status));
     all.extend(agree(status));
+    all.extend(findings("tls", differing_cas(&status.members)));
     all.extend(relay(status));
     all.extend(findings("relay", moves::broken_paths(&status.members, status.owner.as_deref())));
     all.extend(findings("relay", moves::failing_handshakes(&status.members)));
@@ -54,6 +55,9 @@ fn finding(check: &'static str, problem: &Problem) -> Finding {
         ),
         Kind::Paused => (Level::Warn, "an unhealthy owner keeps the VIP"),
         Kind::MoveWaits => (Level::Warn, "only a failover from a dead owner does not wait"),
+        Kind::CasDiffer => {
+            (Level::Warn, "a member may accept a retired CA's certificates, or refuse those of a new CA")
+        }
         Kind::LearnerLingers => {
             (Level::Warn, "it neither votes nor owns: an add or a replace was not finished")
         }

@@ -10,7 +10,7 @@ use vipd_api::proto;
 use vipd_config::{Config, ConfigError};
 use vipd_net::survey::{self, Network};
 use vipd_runtime::clock;
-use vipd_transport::tls::{Credentials, Files};
+use vipd_transport::tls::Transport;
 
 const CHECK: &str = "vipd";
 
@@ -70,7 +70,7 @@ fn refused(path: &Path, error: &ConfigError) -> Finding {
 }
 
 fn credentials(config: &Config) -> Option<Finding> {
-    let error = Credentials::of_member(Files::of(&config.tls)?, &config.cluster, &config.member).err()?;
+    let error = Transport::of_member(config).err()?;
     Some(Finding::new(Level::Fail, CHECK, error.to_string(), CANNOT_START, error.next()))
 }
 

@@ -389,8 +389,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             strays: self.adapters.group.strays(),
             unresolved: dns::failures(),
             now: clock::now(),
-            certificate: self.adapters.credentials.as_ref().map(|c| c.lifetime()),
-            ca: self.adapters.credentials.as_ref().and_then(|c| c.ca_lifetime()),
+            credentials: self.adapters.credentials.as_deref(),
             unmanaged: &self.adapters.unmanaged,
             blockers: &self.adapters.blockers,
         }

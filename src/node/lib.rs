@@ -9,5 +9,6 @@
 pub mod driver;
 pub mod metrics;
 pub mod relay_task;
+pub mod revocations;
 pub mod rpc;
 pub mod systemd;

@@ -37,7 +37,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Renewal {
     /// The age at which a gRPC connection is replaced. The other end closes the connection after an hour
-    /// (`conn/caller.rs`), so that a member cannot stay connected with a revoked or expired certificate.
+    /// (`conn/caller.rs`), so that a member cannot stay connected with an expired certificate.
     pub calls: Duration,
     /// The age at which a lifeline is replaced. A stateful firewall, such as a security group, forgets an idle
     /// connection and would then drop its FIN. The firewall's idle timeout can be as short as 60 s (EC2's
@@ -244,7 +244,12 @@ struct Slot {
     renew: Time,
     /// When to close this connection, even if no replacement could be opened.
     ends: Time,
+    /// The certificates that both ends had at their last exchange of reports.
+    certificates: Option<Certificates>,
 }
+
+/// The start and the end of the validity of two members' certificates. They change when a certificate is replaced.
+pub(super) type Certificates = [(Option<String>, Option<String>); 2];
 
 impl Links {
     pub(super) fn new(dial: Arc<dyn Dial>, greeting: proto::HelloRequest, renewal: Renewal) -> Self {
@@ -255,7 +260,7 @@ impl Links {
         let client = self.dial.client(member, address)?;
         let now = clock::now();
         let (renew, ends) = (now + self.renewal.calls, now + self.renewal.ends);
-        Ok(Slot { member: member.to_owned(), client, silent_since: None, renew, ends })
+        Ok(Slot { member: member.to_owned(), client, silent_since: None, renew, ends, certificates: None })
     }
 
     /// Opens a lifeline to `member` at `address`.
@@ -322,7 +327,20 @@ impl Links {
         if !matches!(runtime::timeout(RENEW_DEADLINE, client.hello(greeting)).await, Ok(Ok(_))) {
             return tracing::debug!(%member, "an old connection could not be renewed");
         }
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner).insert(address, slot);
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let certificates = slots.remove(&address).and_then(|old| old.certificates);
+        slots.insert(address, Slot { certificates, ..slot });
+    }
+
+    /// Replaces the connection to `address` soon if either end has a new certificate. The old certificate may be revoked
+    /// next, or its CA removed. That would end the connection, and the next heartbeat would wait for a handshake.
+    pub(super) fn note_certificates(&self, address: &str, certificates: Certificates) {
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(slot) = slots.get_mut(address) else { return };
+        if slot.certificates.as_ref().is_some_and(|before| *before != certificates) {
+            slot.renew = clock::now();
+        }
+        slot.certificates = Some(certificates);
     }
 
     /// Records the result of a call. Any response, even a refusal, shows that the channel works.

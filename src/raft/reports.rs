@@ -49,6 +49,7 @@ fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
         || (&old.backends, &old.declared, &old.blockers) != (&new.backends, &new.declared, &new.blockers)
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
+        || old.revocation_lists != new.revocation_lists
 }
 
 fn missed(report: &proto::Member) -> impl Iterator<Item = &String> {
@@ -234,6 +235,7 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
     if shared.copies.is_reverted() {
         OLDER_COPY.clone_into(&mut member.not_eligible);
     }
+    let own_certificate = certificate(&member);
     let request = proto::ReportRequest {
         envelope: Some(shared.envelope(id)),
         member: Some(member),
@@ -263,6 +265,7 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
             tunnel_secret,
             ..
         }) if theirs.name == node.name => {
+            shared.links.note_certificates(&node.peer, [own_certificate, certificate(&theirs)]);
             shared.clones.note_answer(id, process, asked);
             shared.keep_roster(id, membership, &members);
             shared.reports.secrets.learn(&node.name, tunnel_secret.as_deref());
@@ -277,6 +280,10 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
         }
     }
     id
+}
+
+fn certificate(report: &proto::Member) -> (Option<String>, Option<String>) {
+    (report.certificate_from.clone(), report.certificate_expires.clone())
 }
 
 #[cfg(test)]

@@ -83,6 +83,7 @@ mod reload;
 mod rescue;
 mod restart;
 mod restored;
+mod revocation;
 mod rolling;
 mod routine;
 mod secrets;

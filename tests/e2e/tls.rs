@@ -10,7 +10,7 @@ fn vipctl_as(lab: &Lab, who: &str, verb: &[&str]) -> (i32, Value) {
     vipctl_at(lab, "az-a", who, verb)
 }
 
-fn vipctl_at(lab: &Lab, member: &str, who: &str, verb: &[&str]) -> (i32, Value) {
+pub fn vipctl_at(lab: &Lab, member: &str, who: &str, verb: &[&str]) -> (i32, Value) {
     let zone = MEMBERS.iter().position(|m| *m == member).unwrap() + 1;
     let endpoint = format!("https://10.0.{zone}.10:7401");
     let file = |name: &str| lab.dir.join(name).display().to_string();

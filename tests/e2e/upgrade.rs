@@ -107,6 +107,25 @@ fn members_upgrade_and_downgrade() {
     lab.assert_fenced();
 }
 
+/// az-c neither offers nor takes a revocation list.
+#[test]
+#[ignore = "release: it needs the previous release"]
+fn a_revocation_spreads_beside_the_previous_release() {
+    let lab = Lab::up_with_program("upgradelist", &released("vipd"), &[]);
+    lab.steady();
+    for member in ["az-a", "az-b"] {
+        lab.restart_with(member, &programs_dir().join("vipd"));
+    }
+    lab.revoke_operator_at("az-a");
+    until("az-b has the list", BOUND, || lab.refuses_operator("az-b"));
+    lab.wait_for_service();
+    let owner = lab.steady();
+    if owner != "az-c" {
+        lab.assert_transfer(&owner, "az-c");
+    }
+    lab.assert_transfer("az-c", "az-b");
+}
+
 /// An earlier move has left connections on a former owner. The routes are late, so each version forwards to the other.
 #[test]
 #[ignore = "release: it needs the previous release"]

@@ -16,7 +16,7 @@ use vipd_api::proto::{HelloRequest, StatusRequest};
 use vipd_node::rpc::listen::{routes, serve_operators_until, serve_peers_until};
 use vipd_raft::{Dial as _, GrpcDialer};
 use vipd_transport::conn::caller::Age;
-use vipd_transport::tls::{Credentials, ExpectedPeer, Files, Transport};
+use vipd_transport::tls::{Credentials, ExpectedPeer, Transport};
 
 use crate::member::{self, handler, name};
 use crate::pki::{Kind, Pki};
@@ -28,7 +28,6 @@ const AGE: Age = Age { max: Duration::from_millis(500), grace: Duration::from_mi
 
 struct Ports {
     pki: Pki,
-    mine: Arc<Credentials>,
     peer: SocketAddr,
     operators: SocketAddr,
     _member: member::Member,
@@ -37,10 +36,9 @@ struct Ports {
 
 async fn ports() -> Ports {
     let pki = Pki::new();
-    pki.revoke(&[], 30);
-    let files = Files { crl: Some(pki.path("crl.pem")), ..pki.issue("member/az-a") };
+    let files = pki.issue("member/az-a");
     let mine = Arc::new(Credentials::of_member(files, &name("edge"), &name("az-a")).unwrap());
-    let transport = Transport::Mutual(Arc::clone(&mine));
+    let transport = Transport::Mutual(mine);
     let member = member::new(None).await;
     let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (peers, persons) = (bind().await, bind().await);
@@ -48,7 +46,7 @@ async fn ports() -> Ports {
     serve_peers_until(peers, &transport, member.starting.service(), member.starting.lifelines(), AGE);
     let (handler, kept) = handler();
     serve_operators_until(persons, &transport, routes(handler).await.unwrap(), AGE);
-    Ports { pki, mine, peer, operators, _member: member, _kept: Box::new(kept) }
+    Ports { pki, peer, operators, _member: member, _kept: Box::new(kept) }
 }
 
 /// A channel that connects again by itself, and how often it did.
@@ -100,13 +98,13 @@ where
     Ok(())
 }
 
-async fn greet(channel: &Channel, who: &str) -> Result<(), Status> {
+pub async fn greet(channel: &Channel, who: &str) -> Result<(), Status> {
     let hello = HelloRequest { cluster: "edge".into(), member: who.into(), incarnation: 5 };
     PeerClient::new(channel.clone()).hello(hello).await.map(drop)
 }
 
 /// The desk belongs to no group, and says so: it was reached.
-async fn ask(channel: &Channel) -> Result<(), Status> {
+pub async fn ask(channel: &Channel) -> Result<(), Status> {
     match AdminClient::new(channel.clone()).get_status(StatusRequest::default()).await {
         Err(status) if status.code() == Code::Aborted => Ok(()),
         other => other.map(drop),
@@ -144,7 +142,7 @@ where
 }
 
 #[tokio::test]
-async fn fault_64_who_is_taken_back_or_over_goes_when_the_connection_ends() {
+async fn fault_64_an_expired_member_is_refused_when_its_connection_ends() {
     let ports = ports().await;
     let kind = |serial, ends_in_s| Kind { serial: Some(serial), ends_in_s, ..Kind::default() };
     let member = |who: &str, kind: &Kind| {
@@ -152,64 +150,13 @@ async fn fault_64_who_is_taken_back_or_over_goes_when_the_connection_ends() {
         Credentials::of_member(files, &name("edge"), &name(who)).unwrap()
     };
     let (b, _) = channel(member("az-b", &kind(11, None)), ports.peer);
-    let (c, _) = channel(member("az-c", &kind(12, None)), ports.peer);
-    let files = ports.pki.issue_as("alice", "operator/alice", &kind(13, None));
-    let (alice, _) = channel(Credentials::of_person(files).unwrap(), ports.operators);
-    for (who, channel) in [("az-b", &b), ("az-c", &c)] {
-        greet(channel, who).await.expect("is let in");
-    }
-    ask(&alice).await.expect("is let in");
+    greet(&b, "az-b").await.expect("is let in");
     // Made and shown at once: it ends soon, and not before it was let in.
     let (over, _) = channel(member("az-b", &kind(14, Some(5))), ports.peer);
     greet(&over, "az-b").await.expect("is let in");
 
-    ports.pki.revoke(&[12, 13], 30);
-    ports.mine.reload().unwrap();
-    is_let_in_no_more(|| greet(&c, "az-c"), "it is revoked").await;
-    is_let_in_no_more(|| ask(&alice), "it is revoked").await;
     is_let_in_no_more(|| greet(&over, "az-b"), "it has expired").await;
     is_let_in(&b, "az-b").await;
-}
-
-#[tokio::test]
-async fn fault_64_whom_this_member_has_called_goes_although_it_closes_nothing() {
-    let pki = Pki::new();
-    pki.revoke(&[], 30);
-    let files = pki.issue_as("az-a", "member/az-a", &Kind { serial: Some(21), ..Kind::default() });
-    let theirs = Credentials::of_member(files, &name("edge"), &name("az-a")).unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let member = member::new(None).await;
-    // It lets connections grow older than this test.
-    member.serve(listener, &Transport::Mutual(Arc::new(theirs)));
-
-    let files = Files { crl: Some(pki.path("crl.pem")), ..pki.issue("member/az-b") };
-    let mine = Arc::new(Credentials::of_member(files, &name("edge"), &name("az-b")).unwrap());
-    let closed_at = AGE.max + AGE.grace;
-    let carrier =
-        GrpcDialer::closing(Transport::Mutual(Arc::clone(&mine)), closed_at).dial("az-a", &address).unwrap();
-    let greet = || {
-        let mut client = PeerClient::new(carrier.clone());
-        async move {
-            let hello = HelloRequest { cluster: "edge".into(), member: "az-b".into(), incarnation: 5 };
-            client.hello(hello).await.map(drop)
-        }
-    };
-    let begun = Instant::now();
-    greet().await.expect("is called");
-    pki.revoke(&[21], 30);
-    mine.reload().unwrap();
-    loop {
-        assert!(begun.elapsed() < BOUND, "it is called as before");
-        let Err(status) = greet().await else { continue };
-        let (words, took) = (in_full(&status), begun.elapsed());
-        assert!(took >= closed_at, "it had its time: {took:?}: {words}");
-        if words.contains("it is revoked") {
-            break;
-        }
-        // A call that is under way then is lost with the connection, and the next may meet its end.
-        assert!(words.contains("timed out") || words.contains("connection closed"), "{words}");
-    }
 }
 
 async fn is_let_in(channel: &Channel, who: &str) {

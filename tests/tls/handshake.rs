@@ -159,7 +159,7 @@ async fn a_close_notify_is_no_fin_and_a_fin_is_one() {
             let (mut wire, _) = a.accept(Port::Peer, listener.accept().await.unwrap().0).await.unwrap();
             if with_notice {
                 // A shutdown says close_notify, and then closes this direction.
-                let Wire::Tls(tls) = &mut wire else { panic!("it is TLS") };
+                let Wire::Tls(tls, _) = &mut wire else { panic!("it is TLS") };
                 let tokio_rustls::TlsStream::Server(tls) = tls.as_mut() else {
                     panic!("it is the server's end")
                 };

@@ -38,7 +38,7 @@ enum Ending {
 }
 
 async fn say_notice(wire: &mut Wire) {
-    let Wire::Tls(tls) = wire else { panic!("it is TLS") };
+    let Wire::Tls(tls, _) = wire else { panic!("it is TLS") };
     let tokio_rustls::TlsStream::Server(tls) = tls.as_mut() else { panic!("it is the server's end") };
     let (tcp, session) = tls.get_mut();
     session.send_close_notify();

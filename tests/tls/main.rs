@@ -11,6 +11,8 @@ mod lifeline;
 mod local;
 mod material;
 mod member;
+mod open_connections;
+mod peer_lists;
 mod pem;
 mod pki;
 mod places;

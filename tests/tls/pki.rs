@@ -104,6 +104,10 @@ impl Pki {
 impl Pki {
     /// Takes back the certificates with these serial numbers; the list should be renewed after so many days.
     pub fn revoke(&self, serials: &[u64], days: i64) -> PathBuf {
+        self.write_list("crl.pem", 1, serials, days)
+    }
+
+    pub fn write_list(&self, file: &str, number: u64, serials: &[u64], days: i64) -> PathBuf {
         let now = OffsetDateTime::now_utc();
         let entry = |serial: &u64| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -114,12 +118,12 @@ impl Pki {
         let list = CertificateRevocationListParams {
             this_update: now - Duration::days(30),
             next_update: now + Duration::days(days),
-            crl_number: SerialNumber::from(1),
+            crl_number: SerialNumber::from(number),
             issuing_distribution_point: None,
             revoked_certs: serials.iter().map(entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let path = self.path("crl.pem");
+        let path = self.path(file);
         fs::write(&path, list.signed_by(&self.issuer).unwrap().pem().unwrap()).unwrap();
         path
     }

@@ -8,11 +8,11 @@ use vipd_transport::tls::{Credentials, ExpectedPeer, Files, LoadError, Port};
 use crate::handshake::{meet, member, member_a, name};
 use crate::pki::{Kind, Pki};
 
-fn issue_with_serial(pki: &Pki, who: &str, serial: u64) -> Files {
+pub fn issue_with_serial(pki: &Pki, who: &str, serial: u64) -> Files {
     pki.issue_as(who, who, &Kind { serial: Some(serial), ..Kind::default() })
 }
 
-fn with_crl(pki: &Pki, files: Files) -> Files {
+pub fn with_crl(pki: &Pki, files: Files) -> Files {
     Files { crl: Some(pki.path("crl.pem")), ..files }
 }
 

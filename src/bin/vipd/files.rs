@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use vipd_config::{Config, InForce};
-use vipd_transport::tls::Credentials;
+use vipd_transport::tls::{Credentials, Transport};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -52,7 +52,7 @@ fn take_changed(credentials: &Credentials) {
 
 fn start_problem(path: &Path) -> Option<String> {
     let problem = match Config::load(path) {
-        Ok(config) => super::transport(&config).err().map(|error| format!("{error}; {}", error.next())),
+        Ok(config) => Transport::of_member(&config).err().map(|error| format!("{error}; {}", error.next())),
         Err(error) => Some(error.to_string()),
     };
     problem.map(|why| why.chars().take(PROBLEM_MAX).collect())

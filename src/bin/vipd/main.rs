@@ -14,14 +14,13 @@ mod wait;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
-use std::sync::Arc;
 
 use clap::{CommandFactory as _, Parser};
 
 use vipd_config::Config;
 use vipd_node::systemd::dump_no_core;
 use vipd_raft::store::StoreError;
-use vipd_transport::tls::{Credentials, Files, LoadError, Transport};
+use vipd_transport::tls::Transport;
 
 use phases::{StartOver, run};
 use place::InsideTheVpc;
@@ -81,7 +80,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    let load = || transport(&config);
+    let load = || Transport::of_member(&config);
     let transport = match if args.check { load() } else { wait::for_files(load, &mut has_waited) } {
         Ok(transport) => transport,
         Err(error) => {
@@ -153,18 +152,6 @@ fn start_again() -> ExitCode {
     };
     tracing::error!(%error, "vipd cannot start itself again; whoever started it has to");
     ExitCode::FAILURE
-}
-
-/// Builds the transport for connections from members and operators. The TLS files are loaded and validated here, before
-/// anything starts.
-fn transport(config: &Config) -> Result<Transport, LoadError> {
-    match Files::of(&config.tls) {
-        None => Ok(Transport::Insecure),
-        Some(files) => {
-            let credentials = Credentials::of_member(files, &config.cluster, &config.member)?;
-            Ok(Transport::Mutual(Arc::new(credentials)))
-        }
-    }
 }
 
 /// Prints `text` to standard output. A broken pipe, for example from piping into `head`, is not an error.

@@ -25,6 +25,7 @@ use vipd_net::ports::KernelProber;
 use vipd_net::{LoopGuard, may_configure};
 use vipd_node::driver::{Adapters, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
 use vipd_node::metrics::Metrics;
+use vipd_node::revocations;
 use vipd_node::rpc::admin_handler::{AdminHandler, Query};
 use vipd_node::rpc::http::Readiness;
 use vipd_node::rpc::listen;
@@ -227,7 +228,8 @@ impl Daemon {
         let daemon = Self {
             in_force: watch::Sender::new(InForce::new(Arc::clone(&config))),
             gate: Arc::new(Gate::new(config.timing.margin())),
-            handler: AdminHandler::new(queries_tx, group.subscribe()),
+            handler: AdminHandler::new(queries_tx, group.subscribe())
+                .with_credentials(transport.credentials().cloned()),
             pulse: Pulse::default(),
             events: events_tx,
             readiness: watch::Sender::default(),
@@ -368,12 +370,15 @@ impl Daemon {
         unmanaged_rx
     }
 
-    /// Starts watching the configuration and the certificates. Returns a `Reloader`, which reloads them on SIGHUP.
+    /// Starts watching the configuration, the certificates and the other members' revocation lists.
+    /// Returns a `Reloader`, which reloads them on SIGHUP.
     fn watch_files(&self, path: PathBuf, log: log::Filter, found: &Found) -> reload::Reloader {
         let credentials = self.transport.credentials().cloned();
         tokio::spawn(files::watch(path.clone(), credentials.clone(), self.in_force.clone()));
         if let Some(credentials) = &credentials {
             tokio::spawn(Arc::clone(credentials).warn_as_it_ages());
+            tokio::spawn(revocations::keep(Arc::clone(credentials), self.config.data_dir.clone()));
+            tokio::spawn(revocations::fetch(found.group.clone(), Arc::clone(credentials)));
         }
         reload::Reloader {
             path,

@@ -64,8 +64,13 @@ impl Reloader {
     async fn take_over(&self, before: &InForce) -> anyhow::Result<InForce> {
         let newer = read(&self.path).await?;
         let after = before.reload(newer);
-        if let Some(credentials) = &self.credentials {
-            credentials.reload().map_err(|error| anyhow::anyhow!("{error}; {}", error.next()))?;
+        if let Some(credentials) = self.credentials.clone() {
+            // A reload verifies every open connection again, which must not delay the heartbeats.
+            let reloaded = tokio::task::spawn_blocking(move || credentials.reload());
+            reloaded
+                .await
+                .context("the TLS files were not read")?
+                .map_err(|error| anyhow::anyhow!("{error}; {}", error.next()))?;
         }
         self.log.set(after.config.log.as_deref())?;
         self.cloud.set_tables(&after.config.aws);

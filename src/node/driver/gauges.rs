@@ -11,14 +11,13 @@ use vipd_api::routes::is_leftover;
 use vipd_engine::decide::{Engine, Role};
 use vipd_model::{DiskProblem, NoticeKind, Routing};
 use vipd_runtime::clock;
-use vipd_transport::tls::{Credentials, Lifetime};
+use vipd_transport::tls::Lifetime;
 
 /// What the gauges are read from.
 pub(super) struct Snapshot<'a> {
     pub(super) view: View<'a>,
     pub(super) lifelines: usize,
     pub(super) lease_lowest: Duration,
-    pub(super) credentials: Option<&'a Credentials>,
     pub(super) status: Status,
 }
 
@@ -195,22 +194,22 @@ const ROWS: &[Row] = &[
     Row {
         name: "vipd_certificate_expiry_seconds",
         help: "Until this member's certificate expires, less than 0 if it has expired; absent without TLS",
-        read: IfKnown(|s| s.view.certificate.map(seconds_left)),
+        read: IfKnown(|s| Some(seconds_left(s.view.credentials?.lifetime()))),
     },
     Row {
         name: "vipd_certificate_lifetime_seconds",
         help: "How long this member's certificate is valid in all; absent without TLS",
-        read: IfKnown(|s| Some(s.view.certificate?.seconds() as f64)),
+        read: IfKnown(|s| Some(s.view.credentials?.lifetime().seconds() as f64)),
     },
     Row {
         name: "vipd_ca_expiry_seconds",
         help: "Until the CA of this member's certificate expires; absent without TLS",
-        read: IfKnown(|s| s.credentials?.ca_lifetime().map(seconds_left)),
+        read: IfKnown(|s| s.view.credentials?.ca_lifetime().map(seconds_left)),
     },
     Row {
         name: "vipd_ca_lifetime_seconds",
         help: "How long that CA is valid in all; absent without TLS",
-        read: IfKnown(|s| Some(s.credentials?.ca_lifetime()?.seconds() as f64)),
+        read: IfKnown(|s| Some(s.view.credentials?.ca_lifetime()?.seconds() as f64)),
     },
     Row {
         name: "vipd_relayed_connections",

@@ -52,7 +52,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             view: self.view(),
             lifelines: self.adapters.group.lifelines(),
             lease_lowest: self.lease_low.lowest().unwrap_or_default(),
-            credentials: self.adapters.credentials.as_deref(),
             status: self.view().status(),
         };
         snapshot.gauges()

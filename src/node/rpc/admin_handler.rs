@@ -25,7 +25,7 @@ use vipd_model::{Epoch, Member, Name, USUAL_PRIORITY, truncate};
 use vipd_raft::{self as raft, Group, Unanswered, Who};
 use vipd_runtime as runtime;
 use vipd_runtime::log_limit::Refusals;
-use vipd_transport::tls::Principal;
+use vipd_transport::tls::{Credentials, Principal};
 
 /// Requests to the driver.
 pub enum Query {
@@ -258,6 +258,8 @@ pub struct AdminHandler {
     queries: mpsc::Sender<Query>,
     group: tokio::sync::watch::Receiver<Option<Group>>,
     examiner: Arc<OnceLock<Arc<dyn Examiner>>>,
+    /// The source of the revocation lists that other members ask for. `None` without TLS.
+    credentials: Option<Arc<Credentials>>,
     /// The caller's identity, which is sent along with requests to other members.
     who: Arc<Who>,
     /// Rate-limits the log messages about requests delegated by other members.
@@ -266,7 +268,18 @@ pub struct AdminHandler {
 
 impl AdminHandler {
     pub fn new(queries: mpsc::Sender<Query>, group: tokio::sync::watch::Receiver<Option<Group>>) -> Self {
-        Self { queries, group, examiner: Arc::default(), who: Arc::default(), refusals: Arc::default() }
+        Self {
+            queries,
+            group,
+            examiner: Arc::default(),
+            credentials: None,
+            who: Arc::default(),
+            refusals: Arc::default(),
+        }
+    }
+
+    pub fn with_credentials(self, credentials: Option<Arc<Credentials>>) -> Self {
+        Self { credentials, ..self }
     }
 
     /// Returns a copy of this handler that acts on behalf of `who`. Delegated requests carry that identity.
@@ -574,6 +587,10 @@ impl AdminHandler {
                 Ok(examiner) => raft::Answer::ServicePorts(examiner.service_ports().await),
                 Err(Failure(failure)) => raft::Answer::Failure(failure),
             },
+            raft::Verb::RevocationList(request) => {
+                let der = self.credentials.as_ref().and_then(|credentials| credentials.list(&request.id));
+                raft::Answer::RevocationList(proto::RevocationList { der: der.unwrap_or_default() })
+            }
             raft::Verb::Transfer(request) => match self.transfer_here(&request).await {
                 Ok(response) => raft::Answer::Transfer(response),
                 Err(Undone::NotLeader) => raft::Answer::Failure(Failure::no_leader().0),

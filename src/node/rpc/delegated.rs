@@ -14,7 +14,7 @@ use vipd_transport::tls::Principal;
 /// on their own behalf.
 fn method(verb: &Verb) -> Option<&'static str> {
     match verb {
-        Verb::Status(_) => None,
+        Verb::Status(_) | Verb::RevocationList(_) => None,
         Verb::Examine(_) | Verb::ServicePorts(_) => Some("/vipd.v1.Admin/Diagnose"),
         Verb::Transfer(_) => Some("/vipd.v1.Admin/TransferLeader"),
         Verb::Order(_) => Some("/vipd.v1.Admin/Order"),
@@ -49,7 +49,7 @@ pub(super) fn admit(delegated: &Delegated, refusals: &Refusals) -> Result<(), De
 
 fn changes(verb: &Verb) -> bool {
     match verb {
-        Verb::Status(_) | Verb::Examine(_) | Verb::ServicePorts(_) => false,
+        Verb::Status(_) | Verb::Examine(_) | Verb::ServicePorts(_) | Verb::RevocationList(_) => false,
         Verb::Transfer(request) => !request.dry_run,
         Verb::Order(_) => true,
         Verb::Members(request) => request.change() != proto::members_request::Change::List,

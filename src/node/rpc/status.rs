@@ -24,6 +24,7 @@ use tokio::sync::watch;
 
 use self::harm::Impact;
 pub use self::history::a_move;
+use crate::revocations;
 use vipd_api::clients::Clients;
 use vipd_api::problem::{Kind, Severity};
 use vipd_api::proto;
@@ -35,7 +36,7 @@ use vipd_model::route::UnmanagedRoute;
 use vipd_model::{EniId, Incarnation, Member, Name, Time, WallMs, cut};
 use vipd_raft::{Heard, Stray};
 use vipd_runtime::dns::Unresolved;
-use vipd_transport::tls::Lifetime;
+use vipd_transport::tls::Credentials;
 
 /// Facts about this member's host.
 #[derive(Clone, Debug)]
@@ -69,10 +70,8 @@ pub struct View<'a> {
     /// The names that do not resolve on this host.
     pub unresolved: Vec<Unresolved>,
     pub now: Time,
-    /// The lifetime of this member's certificate. `None` without TLS.
-    pub certificate: Option<Lifetime>,
-    /// The lifetime of the CA that has issued it.
-    pub ca: Option<Lifetime>,
+    /// `None` without TLS.
+    pub credentials: Option<&'a Credentials>,
     /// The routes for the VIPs in tables that vipd does not manage.
     pub unmanaged: &'a watch::Receiver<Vec<UnmanagedRoute>>,
     /// The findings of `doctor` because of which clients get no answer from this member.
@@ -228,7 +227,15 @@ impl View<'_> {
     /// replacement must wait for `None` before it proceeds to the next host.
     pub fn not_in_service(&self) -> Option<String> {
         let cannot_start = || Some(format!("it would not start again: {}", self.start_problem?));
-        self.engine.not_in_service(self.has_quorum(), self.quarantined).or_else(cannot_start)
+        self.engine
+            .not_in_service(self.has_quorum(), self.quarantined)
+            .or_else(|| self.lacks_list())
+            .or_else(cannot_start)
+    }
+
+    fn lacks_list(&self) -> Option<String> {
+        let (member, _) = revocations::missing(self.credentials?, self.heard, self.now).next()?;
+        Some(format!("it has not fetched the newer revocation list from {member} yet"))
     }
 
     fn is_drained(&self, name: &Name) -> bool {

@@ -131,6 +131,26 @@ async fn renewing_a_connection_delays_no_call() {
     }
 }
 
+#[tokio::test]
+async fn a_new_certificate_renews_the_connection_once() {
+    let (events, _) = tokio::sync::mpsc::channel(1);
+    let (starting, _dir) = crate::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
+    let address = serve(&starting, tonic::transport::Server::builder()).await.to_string();
+    let connected = Arc::new(AtomicUsize::new(0));
+    let links = Links::new(Arc::new(SlowDialer(Arc::clone(&connected))), greeting(), Renewal::USUAL);
+    let call =
+        |deadline| links.call("az-b", &address, deadline, |mut c| async move { c.hello(greeting()).await });
+    call(TEST_TIMEOUT).await.unwrap();
+    for (issued, connections) in [("Monday", 1), ("Tuesday", 2)] {
+        let until = clock::now() + CONNECT_DELAY * 5 / 2;
+        while clock::now() < until {
+            links.note_certificates(&address, [(None, None), (Some(issued.to_owned()), None)]);
+            call(CALL_TIMEOUT).await.expect("no call waits for the handshake");
+        }
+        assert_eq!(connected.load(Ordering::SeqCst), connections);
+    }
+}
+
 /// Starts a member behind a proxy that keeps its first connection open indefinitely and drops all later ones. Returns
 /// the proxy's address, a receiver that resolves when the first connection closes, and a guard that keeps the member
 /// alive.

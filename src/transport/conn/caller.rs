@@ -15,8 +15,8 @@ use super::limiter::ConnectionSlot;
 use crate::conn::max_age::MaxAge;
 use crate::tls::Principal;
 
-/// When a connection reaches this age, vipd asks the client to close it (HTTP/2 GOAWAY). This prevents a caller from
-/// staying connected with a revoked or expired certificate. Members replace their connections before they reach this
+/// When a connection reaches this age, vipd asks the client to close it (HTTP/2 GOAWAY). This prevents a member from
+/// staying connected with an expired certificate. Members replace their connections before they reach this
 /// age (`raft/links.rs`).
 const AGE_MAX: Duration = Duration::from_secs(3600);
 

@@ -1,8 +1,8 @@
 //! A connection that is closed when it reaches a maximum age, regardless of what the peer does.
 //!
 //! A member limits the age of both its outgoing connections (`raft/links.rs`) and its incoming connections
-//! (`conn/caller.rs`). The peer is authenticated only during the handshake. Without a limit, a peer whose certificate
-//! was revoked would keep its connection.
+//! (`conn/caller.rs`). The expiry of a member's certificate is checked only during the handshake
+//! (`tls/sessions.rs`). Without a limit, a member whose certificate has expired would keep its connection.
 
 use std::future::Future as _;
 use std::io;

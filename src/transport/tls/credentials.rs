@@ -1,8 +1,10 @@
-//! The local certificate and key, and the trusted CA. A reload replaces them atomically.
+//! The local certificate and key, the trusted CAs and the revocation lists. A reload replaces them atomically.
+
+mod exchange;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -15,14 +17,19 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio::sync::watch;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use self::exchange::Refused;
+pub use self::exchange::kept_lists;
 use super::error::{ConnectError, LoadError};
 use super::expiry::Lifetime;
 use super::identity::{Identity, Port, Principal, Role};
 use super::material::{Files, Material, Version};
+use super::sessions::{Session, Sessions};
 use super::verify::{Clients, ExpectedPeer, Server, provider};
 use super::wire::Wire;
+use vipd_config::Config;
 use vipd_model::{Name, WallMs};
 use vipd_runtime::clock;
 use vipd_runtime::dns;
@@ -43,12 +50,17 @@ const LINGER: Duration = Duration::from_millis(500);
 /// reads the alert: its part of the handshake, and one request.
 const LINGER_BYTES: u64 = 64 * 1024;
 
-/// The certificate, key and CA that are currently in use. A reload does not affect established connections.
+/// The certificate, key, CAs and revocation lists that are currently in use.
 #[derive(Debug)]
 pub struct Credentials {
     files: Files,
     wanted: Wanted,
     ready: RwLock<Arc<Ready>>,
+    /// Held while the next `ready` is built from the current one, so that a concurrent change loses no list.
+    changing: Mutex<()>,
+    changed: watch::Sender<()>,
+    sessions: Sessions,
+    refused: Mutex<Refused>,
 }
 
 /// Whose certificate the file must contain.
@@ -81,16 +93,35 @@ impl Credentials {
     }
 
     fn load(files: Files, wanted: Wanted) -> Result<Self, LoadError> {
-        let ready = Ready::read(&files, &wanted)?;
-        Ok(Self { files, wanted, ready: RwLock::new(Arc::new(ready)) })
+        let (version, material) = read(&files, &wanted)?;
+        Ok(Self {
+            files,
+            wanted,
+            ready: RwLock::new(Arc::new(Ready::new(version, material)?)),
+            changing: Mutex::default(),
+            changed: watch::Sender::default(),
+            sessions: Sessions::default(),
+            refused: Mutex::default(),
+        })
     }
 
-    /// Reloads the files. If anything is wrong with them, the old credentials stay in use. Open connections keep the
-    /// credentials with which they were made.
+    /// Reloads the files, and ends the connections that they no longer allow. If anything is wrong with the files, the old
+    /// credentials stay in use. A revocation list stays in use if it is newer than the one in the file.
     pub fn reload(&self) -> Result<(), LoadError> {
-        let ready = Arc::new(Ready::read(&self.files, &self.wanted)?);
-        *self.ready.write().unwrap_or_else(PoisonError::into_inner) = ready;
+        let (version, material) = read(&self.files, &self.wanted)?;
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let material = material.with_known_lists(&self.files, self.ready().material.lists.iter())?;
+        self.replace(Ready::new(version, material)?);
+        // A new CA may make a refused list acceptable.
+        *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = Refused::default();
         Ok(())
+    }
+
+    fn replace(&self, ready: Ready) {
+        let ready = Arc::new(ready);
+        *self.ready.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&ready);
+        self.sessions.verify_again(&ready.material.issued);
+        self.changed.send_replace(());
     }
 
     /// Whether a file has changed since it was read.
@@ -119,7 +150,7 @@ impl Credentials {
 
     /// Returns the earliest `nextUpdate` time of the revocation lists, or `None` if no list has that field.
     pub fn next_list(&self) -> Option<WallMs> {
-        self.ready().material.next_list
+        self.ready().material.lists.iter().filter_map(|list| list.next_update).min()
     }
 
     /// Performs the handshake with a client on one of the ports, without a deadline. A refused client gets a TLS alert,
@@ -138,69 +169,91 @@ impl Credentials {
                 return Err(ConnectError::Handshake(error));
             }
         };
-        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let identity = shown.and_then(|leaf| Identity::of_certificate(leaf).ok());
-        // This should not fail, because the verifier has just parsed the same certificate. If it does, refuse the
-        // client.
-        let identity = identity.ok_or_else(|| {
-            ConnectError::Handshake(io::Error::other(rustls::Error::NoCertificatesPresented))
-        })?;
-        Ok((Wire::Tls(Box::new(stream.into())), Principal::Proven(identity)))
+        let (wire, identity) = self.register(stream.into(), &ready)?;
+        Ok((wire, Principal::Proven(identity)))
     }
 
     /// Connects to the member at `address` (`host:port`), without a deadline.
     pub async fn connect(&self, whom: ExpectedPeer, address: &str) -> Result<Wire, ConnectError> {
-        let config = self.client(whom).map_err(|e| ConnectError::Handshake(io::Error::other(e)))?;
+        let ready = self.ready();
+        let config =
+            client(&ready.material, whom).map_err(|e| ConnectError::Handshake(io::Error::other(e)))?;
         let tcp = tcp(address).await?;
         // This server name is a placeholder that is neither sent nor verified. The server is identified by the URI in
         // its certificate instead.
         let name = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
         let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
-        Ok(Wire::Tls(Box::new(stream.map_err(ConnectError::Handshake)?.into())))
+        let (wire, _) = self.register(stream.map_err(ConnectError::Handshake)?.into(), &ready)?;
+        Ok(wire)
     }
 
-    fn client(&self, whom: ExpectedPeer) -> Result<ClientConfig, rustls::Error> {
-        let ready = self.ready();
-        let server = Server {
-            issued: ready.material.issued.clone(),
-            cluster: ready.material.identity.cluster.clone(),
-            whom,
-            algorithms: provider().signature_verification_algorithms,
-        };
-        let mut config = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(server))
-            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&ready.material.key))));
-        config.enable_sni = false;
-        // Disable resumption, because no certificate is presented or verified in a resumed session.
-        config.resumption = Resumption::disabled();
-        Ok(config)
+    /// Records a connection whose handshake has used `ready`, so that a later revocation ends it.
+    fn register(
+        &self,
+        stream: TlsStream<TcpStream>,
+        ready: &Arc<Ready>,
+    ) -> Result<(Wire, Identity), ConnectError> {
+        // This should not fail, because the verifier has just parsed the same certificate.
+        let session = stream.get_ref().1.peer_certificates().and_then(Session::new).ok_or_else(|| {
+            ConnectError::Handshake(io::Error::other(rustls::Error::NoCertificatesPresented))
+        })?;
+        let session = Arc::new(session);
+        self.sessions.add(&session);
+        // A list may have arrived during the handshake.
+        let current = self.ready();
+        if !Arc::ptr_eq(ready, &current) {
+            session.verify_again(&current.material.issued);
+        }
+        let identity = session.identity.clone();
+        Ok((Wire::Tls(Box::new(stream), session), identity))
     }
 }
 
 impl Ready {
-    fn read(files: &Files, wanted: &Wanted) -> Result<Self, LoadError> {
-        let version = files.version();
-        let material = Material::read(files, clock::wall())?;
-        let found = &material.identity;
-        let other =
-            |wanted: String| LoadError::Other { path: files.cert.clone(), found: found.to_string(), wanted };
-        match wanted {
-            Wanted::Member { cluster, name } => {
-                let mine = Identity { cluster: cluster.clone(), role: Role::Member, name: name.clone() };
-                if *found != mine {
-                    return Err(other(mine.to_string()));
-                }
-            }
-            Wanted::Person if found.role == Role::Member => {
-                return Err(other("for operators and viewers".to_owned()));
-            }
-            Wanted::Person => {}
-        }
-        let (peer, operators) = (server(&material, Port::Peer)?, server(&material, Port::Operators)?);
+    fn new(version: Version, material: Material) -> Result<Self, rustls::Error> {
+        let peer = server(&material, Port::Peer)?;
+        let operators = server(&material, Port::Operators)?;
         Ok(Self { version, peer, operators, material })
     }
+}
+
+fn read(files: &Files, wanted: &Wanted) -> Result<(Version, Material), LoadError> {
+    let version = files.version();
+    let material = Material::read(files, clock::wall())?;
+    let found = &material.identity;
+    let other =
+        |wanted: String| LoadError::Other { path: files.cert.clone(), found: found.to_string(), wanted };
+    match wanted {
+        Wanted::Member { cluster, name } => {
+            let mine = Identity { cluster: cluster.clone(), role: Role::Member, name: name.clone() };
+            if *found != mine {
+                return Err(other(mine.to_string()));
+            }
+        }
+        Wanted::Person if found.role == Role::Member => {
+            return Err(other("for operators and viewers".to_owned()));
+        }
+        Wanted::Person => {}
+    }
+    Ok((version, material))
+}
+
+fn client(material: &Material, whom: ExpectedPeer) -> Result<ClientConfig, rustls::Error> {
+    let server = Server {
+        issued: material.issued.clone(),
+        cluster: material.identity.cluster.clone(),
+        whom,
+        algorithms: provider().signature_verification_algorithms,
+    };
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(server))
+        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&material.key))));
+    config.enable_sni = false;
+    // Disable resumption, because no certificate is presented or verified in a resumed session.
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 fn server(material: &Material, port: Port) -> Result<Arc<ServerConfig>, rustls::Error> {
@@ -263,6 +316,14 @@ pub enum Transport {
 }
 
 impl Transport {
+    /// Loads and validates a member's TLS files, together with the revocation lists in its data directory.
+    pub fn of_member(config: &Config) -> Result<Self, LoadError> {
+        let Some(files) = Files::of(&config.tls) else { return Ok(Transport::Insecure) };
+        let credentials = Credentials::of_member(files, &config.cluster, &config.member)?;
+        credentials.restore_lists(&kept_lists(&config.data_dir))?;
+        Ok(Transport::Mutual(Arc::new(credentials)))
+    }
+
     pub async fn accept(&self, port: Port, stream: TcpStream) -> Result<(Wire, Principal), ConnectError> {
         match self {
             Transport::Insecure => Ok((Wire::Plain(stream), Principal::Unproven)),

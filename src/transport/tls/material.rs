@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use rustls::{CertRevocationListError, RootCertStore};
+use rustls::{CertRevocationListError, CertificateError, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
@@ -18,14 +18,14 @@ use super::chain::{Flaw, flaw, own_key_flaw};
 use super::error::{LoadError, Refusal, refusal};
 use super::expiry::Lifetime;
 use super::identity::{Identity, IdentityError};
+use super::lists::{LISTS_MAX, List, ListError, Lists, fingerprint_of_cas};
 use super::pem::{self, PemError, Wanted};
-use super::shown::next_list;
 use super::verify::{Issued, provider};
 use vipd_config::{Tls, key_exposure};
 use vipd_model::WallMs;
 
 /// The maximum size of a TLS file. A chain of ten certificates takes 20 KiB.
-const FILE_MAX: u64 = 1 << 20;
+pub(super) const FILE_MAX: u64 = 1 << 20;
 
 /// The paths of the TLS files: the CA certificates, our own certificate and key, and the revocation lists.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ impl Files {
 }
 
 /// A certificate, with its matching private key and the CA that issued it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Material {
     pub identity: Identity,
     /// All certificates of the chain are valid from this time until `until`.
@@ -70,8 +70,11 @@ pub struct Material {
     pub until: WallMs,
     /// The lifetime of the CA in `tls.ca` that has issued the chain.
     pub ca: Option<Lifetime>,
-    /// The earliest `nextUpdate` time of the revocation lists.
-    pub next_list: Option<WallMs>,
+    /// Identifies the CAs in `tls.ca`.
+    pub(super) trusted_cas: String,
+    /// The CAs whose lists another member may provide: those in `tls.ca`, and the intermediate ones in `tls.cert`.
+    list_signers: Vec<CertificateDer<'static>>,
+    pub(super) lists: Lists,
     pub(super) issued: Issued,
     pub(super) key: Arc<CertifiedKey>,
 }
@@ -105,15 +108,64 @@ impl Material {
             }
             Err(error) => return Err(error.into()),
         }
-        let at = UnixTime::since_unix_epoch(Duration::from_millis(now.max(from).0));
         let lists = read_crls(files.crl.as_deref())?;
-        let next_list = lists.iter().filter_map(|list| next_list(list)).min();
-        let issued = Issued::new(roots, lists).map_err(|source| unfit_list(files.crl.as_deref(), source))?;
+        let issued = Issued::new(Arc::new(roots), &lists)
+            .map_err(|source| unfit_list(files.crl.as_deref(), source))?;
         issued
-            .check(identity.role, &key.cert, at)
+            .check(identity.role, &key.cert, now.max(from))
             .map_err(|error| unfit(files, &error, flaw(identity.role, &key.cert, &cas)))?;
-        let ca = issuer_lifetime(&key.cert, &cas);
-        Ok(Self { identity, from, until, ca, next_list, issued, key: Arc::new(key) })
+        Ok(Self {
+            ca: issuer_lifetime(&key.cert, &cas),
+            trusted_cas: fingerprint_of_cas(&cas),
+            list_signers: cas.iter().chain(key.cert.iter().filter(|der| is_ca(der))).cloned().collect(),
+            key: Arc::new(key),
+            identity,
+            from,
+            until,
+            lists,
+            issued,
+        })
+    }
+
+    /// Returns this material with a list that does not come from `tls.crl`. The list may revoke the own certificate.
+    pub(super) fn with_list(&self, list: List) -> Result<Self, ListError> {
+        if !self.lists.lack(&list.version) {
+            return Err(ListError::NotNewer);
+        }
+        if !list.is_signed_by(&self.list_signers) {
+            return Err(ListError::Untrusted);
+        }
+        if self.lists.get(&list.version.id).is_none() && self.lists.iter().len() >= LISTS_MAX {
+            return Err(ListError::TooMany);
+        }
+        let mut material = self.clone();
+        material.lists.insert(list);
+        material.issued = self.issued.with_lists(&material.lists)?;
+        // TLS refuses all certificates of a CA whose list it cannot use, for example if the CA may not sign lists.
+        match material.verify_own_chain() {
+            Ok(()) | Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) => Ok(material),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Adds those of the lists in `known` that are newer than `tls.crl`, and whose CA is still trusted. Fails if one of them
+    /// revokes the own certificate, because every other member would refuse that certificate.
+    pub(super) fn with_known_lists<'a>(
+        mut self,
+        files: &Files,
+        known: impl IntoIterator<Item = &'a List>,
+    ) -> Result<Self, LoadError> {
+        for list in known {
+            if let Ok(newer) = self.with_list(list.clone()) {
+                newer.verify_own_chain().map_err(|error| unfit(files, &error, None))?;
+                self = newer;
+            }
+        }
+        Ok(self)
+    }
+
+    fn verify_own_chain(&self) -> Result<(), rustls::Error> {
+        self.issued.verify(&self.key.cert, self.until)
     }
 }
 
@@ -149,10 +201,15 @@ fn trust(cas: &[CertificateDer<'_>]) -> Result<RootCertStore, rustls::Error> {
     Ok(roots)
 }
 
-/// Reads the revocation lists from a PEM file. Returns an empty vector if no file is configured.
-fn read_crls(path: Option<&Path>) -> Result<Vec<CertificateRevocationListDer<'static>>, LoadError> {
-    let Some(path) = path else { return Ok(Vec::new()) };
-    objects("tls.crl", path, Wanted::List)
+/// Reads the revocation lists from a PEM file. Returns no lists if no file is configured.
+fn read_crls(path: Option<&Path>) -> Result<Lists, LoadError> {
+    let mut lists = Lists::default();
+    let Some(path) = path else { return Ok(lists) };
+    for der in objects::<CertificateRevocationListDer<'static>>("tls.crl", path, Wanted::List)? {
+        let list = List::parse(der);
+        lists.insert(list.map_err(|_| unfit_list(Some(path), CertRevocationListError::ParseError.into()))?);
+    }
+    Ok(lists)
 }
 
 /// Builds the error that explains why every member would reject this certificate.
@@ -249,7 +306,7 @@ fn expired(path: &Path, chain: &[CertificateDer<'_>], until: WallMs, now: WallMs
     }
 }
 
-fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs), IdentityError> {
+pub(super) fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs), IdentityError> {
     let mut from = WallMs(0);
     let mut until = WallMs(u64::MAX);
     for der in chain {

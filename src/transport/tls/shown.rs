@@ -93,7 +93,7 @@ pub struct Revoked {
 }
 
 /// Returns the time at which a revocation list is due to be replaced, or `None` if it has no `nextUpdate` field.
-pub(super) fn next_list(der: &[u8]) -> Option<WallMs> {
+fn next_list(der: &[u8]) -> Option<WallMs> {
     let (_, list) = CertificateRevocationList::from_der(der).ok()?;
     list.next_update().map(|at| wall(at.timestamp()))
 }

@@ -3,11 +3,12 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
@@ -16,7 +17,8 @@ use rustls::{
 };
 
 use super::identity::{Identity, IdentityError, Port, Role};
-use vipd_model::Name;
+use super::lists::Lists;
+use vipd_model::{Name, WallMs};
 
 /// Returns the `ring` crypto provider. The process-wide default is not used, because the AWS SDK brings its own
 /// provider.
@@ -72,23 +74,30 @@ impl Issued {
     /// Creates a verifier that accepts certificates issued by `roots`, unless they are revoked in `lists`. Certificates
     /// from a CA that has no revocation list are accepted, which matters during a CA rotation. A list stays in use
     /// after its `nextUpdate` time. Otherwise, forgetting to renew the list would take the group down.
-    pub(super) fn new(
-        roots: RootCertStore,
-        lists: Vec<CertificateRevocationListDer<'static>>,
-    ) -> Result<Self, Error> {
-        let roots = Arc::new(roots);
+    pub(super) fn new(roots: Arc<RootCertStore>, lists: &Lists) -> Result<Self, Error> {
+        let lists = lists.iter().map(|list| list.der.clone());
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
         let clients = clients.with_crls(lists).allow_unknown_revocation_status().build();
         Ok(Self { roots, clients: clients.map_err(|e| Error::General(e.to_string()))? })
     }
 
-    /// Verifies that `chain` is valid for `role`. A member's certificate must be valid for both server and client use.
-    pub(super) fn check(&self, role: Role, chain: &[CertificateDer<'_>], at: UnixTime) -> Result<(), Error> {
+    /// Returns a verifier with the same CAs, and with other lists.
+    pub(super) fn with_lists(&self, lists: &Lists) -> Result<Self, Error> {
+        Self::new(Arc::clone(&self.roots), lists)
+    }
+
+    /// Verifies that `chain` is valid for a client.
+    pub(super) fn verify(&self, chain: &[CertificateDer<'_>], at: WallMs) -> Result<(), Error> {
         let (leaf, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        self.clients.verify_client_cert(leaf, rest, at)?;
-        match role {
-            Role::Member => self.is_server(leaf, rest, at),
-            Role::Operator | Role::Viewer => Ok(()),
+        self.clients.verify_client_cert(leaf, rest, unix_time(at)).map(drop)
+    }
+
+    /// Verifies that `chain` is valid for `role`. A member's certificate must be valid for both server and client use.
+    pub(super) fn check(&self, role: Role, chain: &[CertificateDer<'_>], at: WallMs) -> Result<(), Error> {
+        self.verify(chain, at)?;
+        match (role, chain) {
+            (Role::Member, [leaf, rest @ ..]) => self.is_server(leaf, rest, unix_time(at)),
+            _ => Ok(()),
         }
     }
 
@@ -102,6 +111,10 @@ impl Issued {
         let leaf = ParsedCertificate::try_from(leaf)?;
         verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, rest, at, algorithms.all)
     }
+}
+
+fn unix_time(at: WallMs) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(at.0))
 }
 
 /// Verifies client certificates. A certificate must be issued by the CA, belong to this cluster, and have a role that

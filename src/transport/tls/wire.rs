@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -9,12 +10,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use super::error::explain_rejection;
+use super::sessions::Session;
 
 /// A plain TCP or TLS connection. Callers can use both kinds in the same way.
 #[derive(Debug)]
 pub enum Wire {
     Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    /// Every operation fails once the session has ended.
+    Tls(Box<TlsStream<TcpStream>>, Arc<Session>),
 }
 
 impl Wire {
@@ -22,7 +25,14 @@ impl Wire {
     pub fn tcp(&self) -> &TcpStream {
         match self {
             Wire::Plain(tcp) => tcp,
-            Wire::Tls(tls) => tls.get_ref().0,
+            Wire::Tls(tls, _) => tls.get_ref().0,
+        }
+    }
+
+    fn check(&self, cx: &Context<'_>) -> io::Result<()> {
+        match self {
+            Wire::Plain(_) => Ok(()),
+            Wire::Tls(_, session) => session.check(cx),
         }
     }
 
@@ -32,42 +42,46 @@ impl Wire {
     pub fn is_fin(&self, read: &io::Result<usize>) -> bool {
         match (self, read) {
             (Wire::Plain(_), Ok(0)) => true,
-            (Wire::Tls(_), Err(error)) => error.kind() == io::ErrorKind::UnexpectedEof,
-            (Wire::Plain(_), Ok(_) | Err(_)) | (Wire::Tls(_), Ok(_)) => false,
+            (Wire::Tls(..), Err(error)) => error.kind() == io::ErrorKind::UnexpectedEof,
+            (Wire::Plain(_), Ok(_) | Err(_)) | (Wire::Tls(..), Ok(_)) => false,
         }
     }
 }
 
 impl AsyncRead for Wire {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.check(cx)?;
         match self.get_mut() {
             Wire::Plain(tcp) => Pin::new(tcp).poll_read(cx, into),
             // With TLS 1.3, a client does not learn that its certificate was rejected until its first read after the
             // handshake (RFC 8446, section 4.4.2.4).
-            Wire::Tls(tls) => Pin::new(tls).poll_read(cx, into).map_err(explain_rejection),
+            Wire::Tls(tls, _) => Pin::new(tls).poll_read(cx, into).map_err(explain_rejection),
         }
     }
 }
 
 impl AsyncWrite for Wire {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check(cx)?;
         match self.get_mut() {
             Wire::Plain(tcp) => Pin::new(tcp).poll_write(cx, bytes),
-            Wire::Tls(tls) => Pin::new(tls).poll_write(cx, bytes),
+            Wire::Tls(tls, _) => Pin::new(tls).poll_write(cx, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check(cx)?;
         match self.get_mut() {
             Wire::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
-            Wire::Tls(tls) => Pin::new(tls).poll_flush(cx),
+            Wire::Tls(tls, _) => Pin::new(tls).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check(cx)?;
         match self.get_mut() {
             Wire::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
-            Wire::Tls(tls) => Pin::new(tls).poll_shutdown(cx),
+            Wire::Tls(tls, _) => Pin::new(tls).poll_shutdown(cx),
         }
     }
 
@@ -76,16 +90,17 @@ impl AsyncWrite for Wire {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check(cx)?;
         match self.get_mut() {
             Wire::Plain(tcp) => Pin::new(tcp).poll_write_vectored(cx, slices),
-            Wire::Tls(tls) => Pin::new(tls).poll_write_vectored(cx, slices),
+            Wire::Tls(tls, _) => Pin::new(tls).poll_write_vectored(cx, slices),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
             Wire::Plain(tcp) => tcp.is_write_vectored(),
-            Wire::Tls(tls) => tls.is_write_vectored(),
+            Wire::Tls(tls, _) => tls.is_write_vectored(),
         }
     }
 }

@@ -23,7 +23,10 @@ pub fn operator(data: &[u8]) {
 /// Converts a request as the handler does.
 pub fn verb(verb: &raft::Verb) {
     match verb {
-        raft::Verb::Status(_) | raft::Verb::Examine(_) | raft::Verb::ServicePorts(_) => {}
+        raft::Verb::Status(_)
+        | raft::Verb::Examine(_)
+        | raft::Verb::ServicePorts(_)
+        | raft::Verb::RevocationList(_) => {}
         raft::Verb::Transfer(request) => {
             drop(request.to.as_deref().map(member).transpose());
             assert!(wait(request.wait_ms) <= LONGEST_WAIT);

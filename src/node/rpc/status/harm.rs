@@ -119,6 +119,7 @@ fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Op
         | Kind::Namesake
         | Kind::SlowLink
         | Kind::CertificateExpires
+        | Kind::CasDiffer
         | Kind::OwnViewOnly
         | Kind::ClientsStay
         | Kind::HostNotice

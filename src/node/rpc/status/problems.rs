@@ -6,7 +6,7 @@ use super::{View, declared, doubts, ports, unmanaged};
 use vipd_api::advice::{
     NO_QUORUM, PROXIES_MAY_DIFFER, READ_ROWS, disk_remedy, held, lingering, too_old, two_haproxys,
 };
-use vipd_api::config_drift::{Difference, differences};
+use vipd_api::config_drift::{Difference, differences, differing_cas};
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
 use vipd_api::report::{read_disk, read_rejections};
@@ -16,6 +16,7 @@ use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::{PortVerdict, Staying};
 use vipd_model::{DiskProblem, Name, truncate};
 use vipd_runtime::clock;
+use vipd_transport::tls::Credentials;
 
 pub(super) const WAIT_FOR_EC2: &str = "wait for EC2, and do not stop or reboot a host until it works again";
 
@@ -51,7 +52,9 @@ impl View<'_> {
         all.extend(per_member(members, |m, who| refused_file(m, who, status.set_up_by_init)));
         all.extend(per_member(members, needs_restart));
         all.extend(per_member(members, |m, _| self.too_far(m)));
-        all.extend(per_member(members, |m, _| expiry(m, self.ca, status.set_up_by_init)));
+        let ca = self.credentials.and_then(Credentials::ca_lifetime);
+        all.extend(per_member(members, |m, _| expiry(m, ca, status.set_up_by_init)));
+        all.extend(differing_cas(members));
         all.extend(self.engine.size_warning().map(|warning| Problem::new(Kind::SmallGroup, warning)));
         // Warn only about tables that belong to a zone. For any other table, cross-zone traffic is expected.
         all.extend(routes::crossing(status, |route| route.zone.is_some()));

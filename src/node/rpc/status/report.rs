@@ -22,6 +22,7 @@ use vipd_model::{
 };
 use vipd_net::ports::ADDRESSES_MAX;
 use vipd_runtime::clock;
+use vipd_transport::tls::Credentials;
 
 /// How many frontends and backends a report lists for each kind of trouble, and the length of their names.
 const FRONTENDS_NAMED: usize = 3;
@@ -39,6 +40,7 @@ impl View<'_> {
         let fitness = d.fitness();
         let (word, reason) = health(&fitness);
         let raft = d.raft();
+        let certificate = self.credentials.map(Credentials::lifetime);
         let down = d.checkup().proxies_down.as_ref();
         let elastic_ips = || self.config.vip.elastic_ips.iter();
         let table_zone = |(table, zone): (_, &Option<Name>)| {
@@ -88,9 +90,11 @@ impl View<'_> {
             configured_vips: self.config.vip.addresses.iter().map(ToString::to_string).collect(),
             configured_tables: self.configured_tables(),
             timings: timings(self.config),
-            certificate_expires: self.certificate.map(|of| of.until.rfc3339()),
-            certificate_days: self.certificate.map(|of| of.seconds_left(clock::wall()).div_euclid(86_400)),
-            certificate_from: self.certificate.map(|of| of.from.rfc3339()),
+            certificate_expires: certificate.map(|of| of.until.rfc3339()),
+            certificate_days: certificate.map(|of| of.seconds_left(clock::wall()).div_euclid(86_400)),
+            certificate_from: certificate.map(|of| of.from.rfc3339()),
+            trusted_cas: self.credentials.map(Credentials::trusted_cas).unwrap_or_default(),
+            revocation_lists: self.credentials.map(Credentials::list_versions).unwrap_or_default(),
             round_trip_ms: None,
             round_trip_least_ms: None,
             peer_port_refuses: false,

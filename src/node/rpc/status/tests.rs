@@ -201,8 +201,7 @@ impl Scene {
             strays: Vec::new(),
             unresolved: Vec::new(),
             now: self.now,
-            certificate: None,
-            ca: None,
+            credentials: None,
             unmanaged: &self.unmanaged,
             blockers: &self.blockers,
         }

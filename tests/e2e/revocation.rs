@@ -1,0 +1,147 @@
+//! A revocation list reaches every member, whichever files that member has.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
+use crate::status::others;
+use crate::tls::vipctl_at;
+
+impl Lab {
+    /// Runs `vipctl certs` in a copy of the CA's directory, so that the members do not see the new files by themselves.
+    fn certs(&self, arguments: &[&str]) {
+        let copy = self.ca_copy();
+        if !copy.exists() {
+            assert!(
+                Command::new("cp").arg("-a").arg(self.dir.join("pki")).arg(&copy).status().unwrap().success()
+            );
+        }
+        let mut vipctl = Command::new(env!("CARGO_BIN_EXE_vipctl"));
+        let output = vipctl.arg("certs").args(arguments).current_dir(copy).output().unwrap();
+        assert!(output.status.success(), "{}", text(&output.stderr));
+    }
+
+    fn ca_copy(&self) -> PathBuf {
+        self.dir.join("laptop")
+    }
+
+    /// Restarts `member` with a copy of the shared file `pki/NAME`, and returns the path of that copy.
+    fn give_own_file(&self, member: &str, name: &str) -> PathBuf {
+        let (shared, own) = (self.dir.join("pki").join(name), self.dir.join(member).join(name));
+        fs::copy(&shared, &own).unwrap();
+        let config = self.dir.join(member).join("vipd.toml");
+        let before = fs::read_to_string(&config).unwrap();
+        fs::write(&config, before.replace(shared.to_str().unwrap(), own.to_str().unwrap())).unwrap();
+        self.ok(&["stop", member, "--only", "vipd"]);
+        self.ok(&["start", member, "--only", "vipd"]);
+        self.wait_for_service();
+        own
+    }
+
+    pub fn wait_for_service(&self) {
+        let (code, said) = self.vipctl_json("az-a", &["in-service", "--all", "--wait", "30s"]);
+        assert_eq!(code, 0, "{said}");
+    }
+
+    /// Revokes the operator's certificate, and gives the list only to `member`.
+    pub fn revoke_operator_at(&self, member: &str) {
+        let path = self.give_own_file(member, "crl.pem");
+        self.certs(&["revoke", "operator", "lab"]);
+        fs::copy(self.ca_copy().join("crl.pem"), path).unwrap();
+        self.reload(member);
+    }
+
+    pub fn refuses_operator(&self, member: &str) -> Result<(), String> {
+        let (code, answer) = vipctl_at(self, member, "pki/operator-lab", &["status"]);
+        holds(code == 5 && answer.to_string().contains("it is revoked"), || format!("{member}: {answer}"))
+    }
+}
+
+#[test]
+fn a_member_that_was_down_gets_the_list_and_keeps_it() {
+    let lab = Lab::up("missed");
+    lab.steady();
+    let list = lab.give_own_file("az-a", "crl.pem");
+    assert_eq!(vipctl_at(&lab, "az-c", "pki/operator-lab", &["status"]).0, 0);
+    lab.ok(&["stop", "az-c", "--only", "vipd"]);
+    lab.certs(&["revoke", "operator", "lab"]);
+    fs::copy(lab.ca_copy().join("crl.pem"), list).unwrap();
+    lab.reload("az-a");
+    until("az-b has the list", BOUND, || lab.refuses_operator("az-b"));
+
+    // az-c hears the others, but cannot ask them for the list.
+    let block = "table inet test { chain out { type filter hook output priority 0; tcp dport 7400 drop; }; }";
+    lab.exec_in("az-c", &["nft", block]);
+    lab.ok(&["start", "az-c", "--only", "vipd"]);
+    until("az-c waits for the list", BOUND, || {
+        let (code, said) = lab.vipctl_json("az-c", &["in-service"]);
+        holds(code == 4 && said.to_string().contains("newer revocation list"), || said.to_string())
+    });
+    lab.exec_in("az-c", &["nft", "delete table inet test"]);
+    lab.wait_for_service();
+    lab.refuses_operator("az-c").unwrap();
+    assert_eq!(vipctl_at(&lab, "az-c", "pki/viewer-lab", &["status"]).0, 0);
+
+    lab.ok(&["stop", "all", "--only", "vipd"]);
+    lab.ok(&["start", "az-c", "--only", "vipd"]);
+    until("az-c refuses the operator without the others", BOUND, || lab.refuses_operator("az-c"));
+}
+
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn a_revoked_owner_is_cut_off_and_clients_move() {
+    let lab = Lab::up("stolen");
+    let standby = others(&lab.steady())[0];
+    let list = lab.give_own_file(standby, "crl.pem");
+    let owner = lab.steady();
+    let certificate = lab.dir.join(&owner).join(format!("{owner}.pem"));
+    lab.certs(&["revoke", certificate.to_str().unwrap()]);
+    fs::copy(lab.ca_copy().join("crl.pem"), list).unwrap();
+    lab.reload(standby);
+    let successor = lab.wait_for_takeover_from(&owner);
+    lab.client_reaches(&successor);
+    lab.assert_fenced();
+}
+
+/// The members' open connections were made with the old certificates.
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn revoking_a_replaced_certificate_moves_nothing() {
+    let lab = Lab::up("rekey");
+    let owner = lab.steady();
+    let term = lab.status(&owner).unwrap().term;
+    for member in MEMBERS {
+        let file = |end: &str| format!("{member}.{end}");
+        lab.certs(&["revoke", lab.dir.join(member).join(file("pem")).to_str().unwrap()]);
+        lab.certs(&["issue", "member", member, "--days", "8", "--out", "new"]);
+        for name in [file("pem"), file("key")] {
+            fs::copy(lab.ca_copy().join("new").join(&name), lab.dir.join(member).join(&name)).unwrap();
+        }
+        // The new certificate and the list arrive together, as they do in a bundle.
+        fs::copy(lab.ca_copy().join("crl.pem"), lab.dir.join("pki/crl.pem")).unwrap();
+        lab.reload(member);
+        lab.wait_for_status(others(member)[0], "the new certificate", |status| {
+            status.member(member).certificate_days == Some(7)
+        });
+        lab.wait_for_service();
+    }
+    assert_eq!((lab.steady(), lab.status(&owner).unwrap().term), (owner, term));
+}
+
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn status_and_doctor_name_a_member_with_other_cas() {
+    let lab = Lab::up("cas");
+    lab.steady();
+    let path = lab.give_own_file("az-c", "ca.pem");
+    lab.certs(&["init", "--cluster", "edge", "--dir", "next"]);
+    let both = [path.clone(), lab.ca_copy().join("next/ca.pem")].map(|path| fs::read(path).unwrap());
+    fs::write(path, both.concat()).unwrap();
+    lab.reload("az-c");
+    let status =
+        lab.wait_for_status("az-a", "the warning", |status| status.has_problem("cas-differ", "az-c"));
+    assert_eq!(status.state, "steady");
+    let doctor = text(&lab.vipctl("az-a", &["doctor"]).stdout);
+    assert!(doctor.contains("az-c trusts other CAs than az-a and az-b"), "{doctor}");
+}

@@ -1,4 +1,5 @@
-//! Checks that every item in the protobuf files of a release still exists, with the same name, number and type.
+//! Checks that every item in the protobuf files of the previous release still exists, with the same name, number and
+//! type. A field or an enum value may be deleted if its number is `reserved`.
 //!
 //! To store the descriptors of a release, run this command in its checkout:
 //!
@@ -8,80 +9,132 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use prost::Message as _;
-use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
+use prost_types::descriptor_proto::ReservedRange;
+use prost_types::enum_descriptor_proto::EnumReservedRange;
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FieldDescriptorProto, FileDescriptorSet,
+};
+use vipd_model::Release;
 
-const RELEASES: [(&str, &[u8]); 8] = [
-    ("0.1", include_bytes!("released/0.1.binpb")),
-    ("0.2", include_bytes!("released/0.2.binpb")),
-    ("0.3", include_bytes!("released/0.3.binpb")),
-    ("0.4", include_bytes!("released/0.4.binpb")),
-    ("0.5", include_bytes!("released/0.5.binpb")),
-    ("0.6", include_bytes!("released/0.6.binpb")),
-    ("0.7", include_bytes!("released/0.7.binpb")),
-    ("0.8", include_bytes!("released/0.8.binpb")),
-];
-
-/// Returns one line for each method, message, field and enum value.
-fn items(descriptors: &[u8]) -> BTreeSet<String> {
-    let mut lines = BTreeSet::new();
-    for file in FileDescriptorSet::decode(descriptors).unwrap().file {
-        for service in &file.service {
-            lines.extend(service.method.iter().map(|method| {
-                let streams = (method.client_streaming(), method.server_streaming());
-                format!(
-                    "{}/{}: {} -> {} {streams:?}",
-                    service.name(),
-                    method.name(),
-                    method.input_type(),
-                    method.output_type()
-                )
-            }));
-        }
-        add_types(file.package(), &file.message_type, &file.enum_type, &mut lines);
-    }
-    lines
+/// The number of a field or an enum value.
+struct Number {
+    /// The full name of the message or enum.
+    of: String,
+    value: i32,
 }
 
-fn add_types(
-    scope: &str,
-    messages: &[DescriptorProto],
-    enums: &[EnumDescriptorProto],
-    lines: &mut BTreeSet<String>,
-) {
-    for one in enums {
-        lines.extend(
-            one.value
-                .iter()
-                .map(|value| format!("{scope}.{}.{} = {}", one.name(), value.name(), value.number())),
-        );
+#[derive(Default)]
+struct Interface {
+    /// One line for each method, message, field and enum value.
+    items: BTreeMap<String, Option<Number>>,
+    /// The reserved numbers, with the full name of their message or enum.
+    reserved: Vec<(String, RangeInclusive<i32>)>,
+}
+
+impl Interface {
+    fn decode(descriptors: &[u8]) -> Self {
+        let mut interface = Self::default();
+        for file in FileDescriptorSet::decode(descriptors).unwrap().file {
+            for service in &file.service {
+                for method in &service.method {
+                    let streams = (method.client_streaming(), method.server_streaming());
+                    let line = format!(
+                        "{}/{}: {} -> {} {streams:?}",
+                        service.name(),
+                        method.name(),
+                        method.input_type(),
+                        method.output_type()
+                    );
+                    interface.items.insert(line, None);
+                }
+            }
+            interface.add_types(file.package(), &file.message_type, &file.enum_type);
+        }
+        interface
     }
-    for message in messages {
-        let name = format!("{scope}.{}", message.name());
-        lines.extend(message.field.iter().map(|field| {
-            let shape = (field.label(), field.r#type(), field.type_name(), field.oneof_index.is_some());
-            format!("{name}.{} = {} {shape:?}", field.name(), field.number())
-        }));
-        add_types(&name, &message.nested_type, &message.enum_type, lines);
-        lines.insert(name);
+
+    fn add_types(&mut self, scope: &str, messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) {
+        for one in enums {
+            let name = format!("{scope}.{}", one.name());
+            for value in &one.value {
+                let line = format!("{name}.{} = {}", value.name(), value.number());
+                self.items.insert(line, Some(Number { of: name.clone(), value: value.number() }));
+            }
+            for range in &one.reserved_range {
+                self.reserved.push((name.clone(), range.start()..=range.end()));
+            }
+        }
+        for message in messages {
+            let name = format!("{scope}.{}", message.name());
+            for field in &message.field {
+                let shape = (field.label(), field.r#type(), field.type_name(), field.oneof_index.is_some());
+                let line = format!("{name}.{} = {} {shape:?}", field.name(), field.number());
+                self.items.insert(line, Some(Number { of: name.clone(), value: field.number() }));
+            }
+            // A message's range excludes its end, unlike an enum's.
+            for range in &message.reserved_range {
+                self.reserved.push((name.clone(), range.start()..=range.end() - 1));
+            }
+            self.add_types(&name, &message.nested_type, &message.enum_type);
+            self.items.insert(name, None);
+        }
+    }
+
+    fn reserves(&self, number: &Number) -> bool {
+        self.reserved.iter().any(|(of, range)| *of == number.of && range.contains(&number.value))
+    }
+
+    /// Returns the items of `other` that this interface neither has nor reserves.
+    fn lacks<'a>(&self, other: &'a Self) -> Vec<&'a str> {
+        let mut lacking = Vec::new();
+        for (line, number) in &other.items {
+            let is_reserved = number.as_ref().is_some_and(|number| self.reserves(number));
+            if !self.items.contains_key(line) && !is_reserved {
+                lacking.push(line.as_str());
+            }
+        }
+        lacking
     }
 }
 
 #[test]
-fn released_items_still_exist() {
-    let today = items(vipd_api::proto::DESCRIPTORS);
-    for (version, descriptors) in RELEASES {
-        let released = items(descriptors);
-        assert!(released.len() > 100, "{version}: {released:?}");
-        let gone: Vec<_> = released.difference(&today).collect();
-        assert!(gone.is_empty(), "{version} has these; restore them, and mark them as deprecated: {gone:#?}");
+fn released_items_exist_or_are_reserved() {
+    let path = format!("{}/tests/released/{}.binpb", env!("CARGO_MANIFEST_DIR"), Release::PREVIOUS);
+    let descriptors = std::fs::read(&path);
+    assert!(descriptors.is_ok(), "{path} is missing: CONTRIBUTING.md, \"Release\"");
+    let released = Interface::decode(&descriptors.unwrap());
+    assert!(released.items.len() > 100, "{:?}", released.items.keys());
+    let gone = Interface::decode(vipd_api::proto::DESCRIPTORS).lacks(&released);
+    assert!(gone.is_empty(), "the previous release has these; restore them, or reserve their numbers: {gone:#?}");
+}
+
+#[test]
+fn only_its_own_reserved_number_excuses_a_deletion() {
+    let mut message = DescriptorProto { name: Some("M".into()), ..Default::default() };
+    let mut one = EnumDescriptorProto { name: Some("E".into()), ..Default::default() };
+    let (mut later_message, mut later_enum) = (message.clone(), one.clone());
+    for number in [1, 2, 3].map(Some) {
+        message.field.push(FieldDescriptorProto { number, ..Default::default() });
+        one.value.push(EnumValueDescriptorProto { number, ..Default::default() });
     }
+    later_message.reserved_range.push(ReservedRange { start: Some(1), end: Some(2) });
+    later_enum.reserved_range.push(EnumReservedRange { start: Some(2), end: Some(3) });
+
+    let mut released = Interface::default();
+    released.add_types("v1", &[message], &[one]);
+    let mut later = Interface::default();
+    later.add_types("v1", &[later_message], &[later_enum]);
+    let gone: Vec<_> = later.lacks(&released).into_iter().filter_map(|line| line.split(" (").next()).collect();
+    assert_eq!(gone, ["v1.E. = 1", "v1.M. = 2", "v1.M. = 3"]);
 }
 
 #[test]
 fn reflection_omits_only_relay() {
-    let omitted = &items(vipd_api::proto::DESCRIPTORS) - &items(vipd_api::SERVED_DESCRIPTORS);
-    assert!(matches!(&Vec::from_iter(&omitted)[..], [one] if one.starts_with("Peer/Relay:")), "{omitted:?}");
+    let all = Interface::decode(vipd_api::proto::DESCRIPTORS);
+    let omitted = Interface::decode(vipd_api::SERVED_DESCRIPTORS).lacks(&all);
+    assert!(matches!(&omitted[..], [one] if one.starts_with("Peer/Relay:")), "{omitted:?}");
 }

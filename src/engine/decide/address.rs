@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::timing::{
     ADDRESS_LINGER, ADDRESS_RETRY, ADDRESS_TIMEOUT, CLOSE_WAIT, QUORUM_WAIT, READ_LAG, REFUSAL_PENALTY,
-    ROUTE_LAG_MAX,
+    ROUTE_LAG_MAX, on_slewed_clock,
 };
 use super::{Effect, Engine, Notice, Now, Permit, Settings, Stage};
 use vipd_model::mutant::{self, Mutant};
@@ -302,13 +302,14 @@ impl Addresses {
         }
     }
 
-    /// Makes the addresses expire at `until`, so that the kernel removes them even if vipd has exited.
+    /// Makes the addresses expire soon after `until`, so that the kernel removes them even if vipd has exited.
     fn limit(&mut self, now: Now, until: Time, out: &mut Vec<Effect>) {
         for vip in self.present.clone() {
             if self.life.get(&vip) != Some(&Life::Limited) && self.may_try(now, vip) {
                 self.begin(now, vip, Attempt::Limit);
                 // The expiry is for a vipd that has stopped. A running vipd closes the connections first.
-                out.push(Effect::LimitAddress(vip, until.since(now.time) + CLOSE_WAIT));
+                let lifetime = on_slewed_clock(until.since(now.time) + CLOSE_WAIT);
+                out.push(Effect::LimitAddress(vip, lifetime));
             }
         }
     }

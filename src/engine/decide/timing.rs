@@ -437,6 +437,12 @@ pub(super) const STALL_GRACE: Duration = Duration::from_millis(1_500);
 /// resets.
 pub const CLOSE_WAIT: Duration = Duration::from_secs(3);
 
+/// Returns the lifetime that lasts at least `span` in the kernel. Unlike the engine's clock, the kernel's is slewed, and
+/// chrony makes it up to a twelfth faster.
+pub(super) fn on_slewed_clock(span: Duration) -> Duration {
+    span.saturating_add(span / 12)
+}
+
 /// How long a former owner keeps its connections while the owner's host does not answer probes.
 pub(super) const CUT_OFF_GRACE: Duration = Duration::from_secs(15);
 

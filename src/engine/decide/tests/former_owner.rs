@@ -155,15 +155,19 @@ fn a_move_predicts_connection_resets() {
     assert_eq!(w.engine.resets_connections(&name("b")), None, "a drained owner keeps them");
 }
 
+/// The kernel needs the address to send the resets at vipd's limit.
+#[test]
+fn fault_23_the_address_outlasts_the_limit_on_a_fast_clock() {
+    let w = World::former_owner();
+    let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
+    let lasts = limit.div_f64(1.083_333);
+    assert!(lasts > LIMIT && lasts <= LIMIT + timing::CLOSE_WAIT + ms(1), "{limit:?}");
+}
+
 #[test]
 fn the_address_stays_until_connections_end() {
     let mut w = World::former_owner();
     assert_eq!(w.relay_plan().sockets, Sockets::Count);
-    let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
-    assert!(
-        limit <= LIMIT + timing::CLOSE_WAIT && limit > LIMIT,
-        "vipd's limit expires before the kernel's: {limit:?}"
-    );
     w.run_by(secs(300), ms(100));
     assert_eq!(w.reported_connections(), Some(5));
     w.relay_counts(0);
@@ -476,7 +480,7 @@ fn a_restart_does_not_extend_the_limit() {
     w.run_by(secs(190), ms(100));
     assert_eq!(w.present.len(), 1);
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
-    assert!(limit <= secs(200) + timing::CLOSE_WAIT, "{limit:?}");
+    assert!(limit <= timing::on_slewed_clock(secs(200) + timing::CLOSE_WAIT), "{limit:?}");
     w.run_by(secs(15), ms(100));
     assert!(w.present.is_empty());
 }

@@ -47,8 +47,8 @@ use shared_text::SharedText;
 /// and `vipd --check` prints it.
 pub const CANDIDATE_STAGGER: Duration = Duration::from_millis(8);
 
-/// An instant on `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (clock_gettime(2)). Only
-/// `clock.rs` reads this clock. Instants from different machines or different boots cannot be compared.
+/// An instant on the clock of `runtime/clock.rs`, which is not slewed, and keeps running while the machine is suspended.
+/// Instants from different processes cannot be compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Time(Duration);
 

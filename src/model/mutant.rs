@@ -156,6 +156,10 @@ mutants! {
     SharedGrace,
     /// A read that may be out of date cancels a move, so an Elastic IP can go back and forth for ever.
     CancelOnTrustedRead,
+    /// Leases and promises are measured on a clock that the time service slews (F-a).
+    SlewedClock,
+    /// A sleep ends early on a clock that is slewed forwards, so elections stay off after a quarantine.
+    EarlyTimer,
 }
 
 /// Whether this guard is removed.

@@ -11,7 +11,7 @@ use vipd_model::{Incarnation, Term, Time};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
 
-/// Times are nanoseconds on CLOCK_BOOTTIME.
+/// Times are nanoseconds on `clock::now`.
 pub(super) struct Contacts {
     /// When this process began to track its contacts.
     started: Time,

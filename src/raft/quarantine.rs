@@ -15,7 +15,7 @@ use vipd_runtime::clock;
 pub(super) struct Quarantine {
     /// How long a member is quarantined after it wrongly believed the leader dead: a lease plus its margin.
     length: Duration,
-    /// When the quarantine ends, in nanoseconds on CLOCK_BOOTTIME; `u64::MAX` until the first quarantine is set.
+    /// When the quarantine ends, in nanoseconds on `clock::now`; `u64::MAX` until the first quarantine is set.
     until: AtomicU64,
 }
 

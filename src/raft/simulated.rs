@@ -17,9 +17,9 @@ use rand::rngs::SmallRng;
 
 use vipd_model::Time;
 use vipd_runtime::Elapsed;
-use vipd_runtime::simulated::{Host, JoinHandle, Sleep, nanos, now, random_u64, sleep_from_now};
+use vipd_runtime::simulated::{Host, JoinHandle, Sleep, nanos, random_u64, sleep_from_now, slewed_now};
 
-/// The runtime that openraft uses: the simulated one, on the clock of the current member.
+/// The runtime that openraft uses: the simulated one, on the slewed clock of the current member, as with tokio.
 #[derive(Debug)]
 pub enum Runtime {}
 
@@ -49,7 +49,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Moment) -> Sleep {
-        Self::sleep(deadline.0.since(now()))
+        Self::sleep(deadline.0.since(slewed_now()))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Timeout<F> {
@@ -57,7 +57,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Moment, future: F) -> Timeout<F> {
-        Self::timeout(deadline.0.since(now()), future)
+        Self::timeout(deadline.0.since(slewed_now()), future)
     }
 
     fn is_panic(error: &Infallible) -> bool {
@@ -105,7 +105,7 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// A moment on the current member's clock.
+/// A moment on the current member's slewed clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(Time);
 
@@ -150,7 +150,7 @@ impl Sub<Moment> for Moment {
 
 impl openraft_rt::Instant for Moment {
     fn now() -> Self {
-        Self(now())
+        Self(slewed_now())
     }
 
     fn checked_add(&self, duration: Duration) -> Option<Self> {

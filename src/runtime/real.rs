@@ -14,12 +14,8 @@ where
     tokio::spawn(task);
 }
 
-pub async fn sleep(duration: Duration) {
-    tokio::time::sleep(duration).await;
-}
-
-/// Returns the result of `work`, or `Elapsed` if it does not complete within `duration`.
-pub async fn timeout<F: Future + Send>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
+/// Returns the result of `work`, or `Elapsed` if it does not complete within `duration` on `CLOCK_MONOTONIC`.
+pub(super) async fn slewed_timeout<F: Future>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
     tokio::time::timeout(duration, work).await.map_err(|_| Elapsed)
 }
 

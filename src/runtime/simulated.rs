@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 pub use self::executor::{Simulation, Sleep, random_u64, true_now};
-pub use self::host::Host;
+pub use self::host::{Host, HostClock};
 use super::Elapsed;
 use vipd_model::Time;
 
@@ -34,19 +34,22 @@ where
     executor::spawn_on(Host::current(), async move { drop(task.await) });
 }
 
-/// Returns after `duration` on the current member's clock.
-pub async fn sleep(duration: Duration) {
-    sleep_from_now(duration).await;
-}
-
-/// Ends `duration` from now, on the current member's clock.
+/// Ends `duration` from now, on the current member's slewed clock.
 pub fn sleep_from_now(duration: Duration) -> Sleep {
-    Simulation::sleep(Host::with_current(|host| host.truly(duration)).unwrap_or(duration))
+    Simulation::sleep(
+        Host::with_current(|host| host.clock().timer_in_true_time(duration)).unwrap_or(duration),
+    )
 }
 
-/// The result of `work` if it ends within `duration` on the current member's clock.
-pub async fn timeout<F: Future + Send>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
+/// The result of `work` if it ends within `duration` on the current member's slewed clock.
+pub(super) async fn slewed_timeout<F: Future>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
     sleep_from_now(duration).limit(work).await
+}
+
+/// The time on the current member's slewed clock, on which its timers run. Outside of the members, true time.
+#[inline]
+pub fn slewed_now() -> Time {
+    Host::with_current(|host| host.clock().slewed_now()).unwrap_or_else(now)
 }
 
 /// The time on the current member's clock. Outside of the members, true time.

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use crate::chaos::{self, Act, Schedule};
 use crate::conditions::{Conditions, LastFault, Trouble};
 use crate::disk::DiskQuality;
+use crate::gray::findings;
 use crate::modes::assert_holds_in_each_mode;
 use crate::runner::{Tally, assert_holds, assert_holds_with_effect};
 use crate::stories::{self, Storyline};
@@ -65,6 +66,37 @@ fn fault_23_the_fence_tolerates_clock_drift() {
     assert_holds_with_effect(SEEDS, &plan, |tally| {
         tally.calls > 0 && tally.count("clock of another rate") >= 2 * tally.seeds
     });
+}
+
+/// In every seed one clock is slewed forwards and one backwards, so their rates are almost 18 % apart.
+#[test]
+fn fault_23_the_fence_tolerates_opposite_slewing() {
+    for faults in [chaos::calls_in_flight as Faults, chaos::brief_partitions] {
+        let plan = Plan { faults, story: Storyline::HealingOnly, clocks: Clocks::Slewed, ..Plan::default() };
+        assert_holds_with_effect(SEEDS, &plan, |tally| tally.calls > 0);
+    }
+}
+
+/// Each run ends with the loss of the owner, so the failover has to keep its usual bound too.
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn fault_23_slewed_clocks_tolerate_other_faults() {
+    for faults in [chaos::all_faults as Faults, chaos::restarts, chaos::power_failures, chaos::false_ends] {
+        assert_holds(SEEDS, &Plan { faults, clocks: Clocks::Slewed, ..Plan::default() });
+    }
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn fault_23_slewed_clocks_tolerate_slow_round_trips() {
+    assert_holds(SEEDS, &Plan { clocks: Clocks::Slewed, ..findings::story_plan(Storyline::SlowRoundTrips) });
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn fault_23_slewed_clocks_work_beside_the_previous_release() {
+    let plan = Plan { faults: chaos::calls_in_flight, clocks: Clocks::Slewed, ..Plan::default() };
+    assert_holds_with_effect(SEEDS, &Plan { previous_release: Some(2), ..plan }, |tally| tally.calls > 0);
 }
 
 #[test]

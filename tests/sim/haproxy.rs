@@ -25,8 +25,6 @@ impl Backend {
 pub struct Backends {
     states: BTreeMap<&'static str, Backend>,
     counters: BTreeMap<&'static str, Counters>,
-    /// vipd does not read whether a backend has servers, like version 0.7.
-    pub are_servers_unread: bool,
 }
 
 impl Backends {
@@ -95,11 +93,7 @@ impl Backends {
                 up: required_if(|backend| backend.is_some_and(|backend| backend != Backend::Down)),
                 down: required_if(|backend| backend == Some(Backend::Down)),
                 missing: required_if(|backend| backend.is_none()),
-                has_servers: required
-                    .iter()
-                    .filter(|_| !self.are_servers_unread)
-                    .filter_map(has_servers)
-                    .collect(),
+                has_servers: required.iter().filter_map(has_servers).collect(),
                 ..vipd_model::Backends::default()
             },
         })

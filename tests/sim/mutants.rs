@@ -26,7 +26,7 @@ use crate::stale_reads;
 use crate::stories::{self, Storyline};
 use crate::truth::TRUTH;
 use crate::upkeep;
-use crate::world::{Faults, Plan, Report};
+use crate::world::{Clocks, Faults, Plan, Report};
 use crate::zonal::{self, Story};
 
 /// How many seeds it may take to catch a mutant.
@@ -74,6 +74,10 @@ const FIT: &str = "no call by a drained or quarantined member";
 fn case(mutant: Mutant) -> Option<Case> {
     let (faults, caught_by): (Faults, &'static [&'static str]) = match mutant {
         Mutant::Drift | Mutant::Margin => (chaos::calls_in_flight, &[LEASED]),
+        Mutant::SlewedClock => (chaos::brief_partitions, &[PROMISE, LEASED, ONE_PERMIT]),
+        Mutant::EarlyTimer => {
+            (chaos::power_failures, &["another owns within B", "after healing route = owner = address"])
+        }
         Mutant::SendTime => (chaos::calls_in_flight, &[LEASED, ONE_PERMIT]),
         Mutant::GrantedLength => (chaos::restarts, &[LEASED, ONE_PERMIT]),
         Mutant::QuarantineCampaign => (chaos::restarts, &[PROMISE, FIT]),
@@ -228,8 +232,19 @@ fn trial(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         caught_by.iter().all(|property| [LEASED, ONE_PERMIT, CLAIMED, PROMISE, FIT, DEAF].contains(property));
     let story = if is_fence { Storyline::HealingOnly } else { story };
     let route_lag = if matches!(story, Storyline::Forwarding(_)) { moves::ROUTE_LAG } else { Duration::ZERO };
-    let plan =
-        Plan { faults, story, profile, newcomers, relay_limit, route_lag, max_downtime, ..Plan::default() };
+    let clocks =
+        if matches!(mutant, Mutant::SlewedClock | Mutant::EarlyTimer) { Clocks::Slewed } else { Clocks::Off };
+    let plan = Plan {
+        faults,
+        story,
+        profile,
+        clocks,
+        newcomers,
+        relay_limit,
+        route_lag,
+        max_downtime,
+        ..Plan::default()
+    };
     Some((Plan { fault_duration: fault_duration(mutant), conditions: conditions(mutant), ..plan }, caught_by))
 }
 

@@ -460,7 +460,8 @@ impl Referee {
             (Request::Append(asked), Response::Append(answer)) => {
                 // The promise is measured from the send time, as the leader measures it. Waiting for the disk does not
                 // extend it.
-                let until = left + life.host.truly(Duration::from_millis(answer.granted_ms));
+                let until =
+                    left + life.host.clock().promise_in_true_time(Duration::from_millis(answer.granted_ms));
                 if let Some(id) = accepted(asked, answer) {
                     let (disk, to_term) = (life.disk.clone(), asked.vote.map_or(0, |vote| vote.term));
                     book.see(&Observation::Appended {
@@ -752,6 +753,9 @@ impl Book {
             let (term, epoch, now) = (call.permit.term(), call.permit.epoch(), life.host.now());
             let open = life.gate.current();
             let open = open.is_some_and(|p| (p.term(), p.epoch()) == (term, epoch) && now < p.deadline());
+            // A timer ends the attempt, and timers are late on a clock that is slewed backwards.
+            let slew = life.host.clock().slew_ppm.min(0) as f64 / 1e6;
+            let passed = passed.mul_f64(1.0 + slew);
             call.age += passed;
             call.lease = self.longest_lease;
             call.shut_for = if open { Duration::ZERO } else { call.shut_for + passed };

@@ -24,7 +24,7 @@ use vipd_raft::direct::Port;
 use vipd_raft::store::DurableState as _;
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
-use vipd_runtime::simulated::{Host, true_now};
+use vipd_runtime::simulated::{Host, HostClock, true_now};
 use vipd_transport::tls::{self, Principal};
 
 use crate::clients::Clients;
@@ -129,8 +129,7 @@ pub struct Seat {
     pub disk: Disk,
     pub interface: SimInterface,
     pub profile: Profile,
-    pub fast_ppm: i64,
-    pub base: Duration,
+    pub clock: HostClock,
     pub health: Health,
     pub backends: Backends,
     /// Each reload and each restart of HAProxy changes this id.
@@ -233,8 +232,7 @@ impl Seat {
         index: usize,
         seed: u64,
         profile: Profile,
-        fast_ppm: i64,
-        base: Duration,
+        clock: HostClock,
         interface: SimInterface,
         routing: Routing,
     ) -> Self {
@@ -243,8 +241,7 @@ impl Seat {
             disk: Disk::new(seed),
             interface,
             profile,
-            fast_ppm,
-            base,
+            clock,
             health: Health::Healthy,
             backends: Backends::default(),
             haproxy_process: 0,
@@ -265,7 +262,7 @@ impl Seat {
         if self.disk.hangs() {
             return;
         }
-        let host = Host::new(self.fast_ppm, self.base);
+        let host = Host::new(self.clock);
         let listed = if self.lives == 0 { env.founders } else { env.names.len() };
         let config =
             Arc::new(self.keys.apply_to(config(env, listed, self.index, self.profile, self.routing)));

@@ -34,6 +34,7 @@ mod mutants;
 mod needless_moves;
 mod panics;
 mod ports;
+mod previous_release;
 mod referee;
 mod routine;
 mod runner;

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use vipd_api::proto::{self, TransferLeaderRequest};
 use vipd_engine::decide::Stop;
 use vipd_model::{EniId, Health, Observed, RouteKey, Routing, Vip};
-use vipd_runtime::simulated::{Simulation, true_now};
+use vipd_runtime::simulated::{HostClock, Simulation, true_now};
 
 use crate::chaos::{Act, Cut, OrderKind, Schedule};
 use crate::clients::{Clients, Host, Network};
@@ -26,6 +26,7 @@ use crate::kernels::Kernels;
 use crate::losses::{Losses, Meter};
 use crate::members::Changes;
 use crate::ports::{Firewalls, SECOND_PORT, SERVICE_PORT, Source};
+use crate::previous_release;
 use crate::referee::{Referee, Transcript, Violation};
 use crate::routine::Outcome;
 use crate::seat::{Environment, KILLED, Profile, Seat, TABLES, eni, seat_behind};
@@ -73,6 +74,9 @@ pub type Faults = fn(&mut SmallRng, usize, Duration, Duration) -> Schedule;
 /// Two clocks' rates differ by at most one per cent (FAULTS 23).
 const RATES_APART_PPM: i64 = 10_000;
 
+/// chrony's default `maxslewrate`. systemd-timesyncd slews more slowly.
+const SLEW_PPM: i64 = 83_333;
+
 /// How far the members' clock rates are off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Clocks {
@@ -80,6 +84,8 @@ pub enum Clocks {
     Off,
     /// Each clock is fast or slow by exactly half a per cent.
     Extreme,
+    /// As `Extreme`, and each time service slews its clock further in the same direction, as fast as chrony does.
+    Slewed,
 }
 
 /// The parameters of a run.
@@ -94,6 +100,8 @@ pub struct Plan {
     pub fault_duration: Duration,
     pub profile: Option<Profile>,
     pub clocks: Clocks,
+    /// The seat that runs the previous release.
+    pub previous_release: Option<usize>,
     /// With `None`, the group has one VIP, no witness and no lasting trouble.
     pub conditions: Option<Conditions>,
     /// `relay.limit_s`. With zero the clients keep no connections.
@@ -116,6 +124,7 @@ impl Default for Plan {
             fault_duration: Duration::from_secs(12),
             profile: None,
             clocks: Clocks::Off,
+            previous_release: None,
             conditions: None,
             relay_limit: Duration::ZERO,
             route_lag: Duration::ZERO,
@@ -269,7 +278,7 @@ impl World {
         let profile = plan.profile.unwrap_or(Profile::ALL[rng.random_range(0..3)]);
         wires.derive_harmless_delay(election_max(profile));
         let ppm = RATES_APART_PPM / 2;
-        let extreme = plan.clocks == Clocks::Extreme;
+        let extreme = plan.clocks != Clocks::Off;
         let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965), plan.relay_limit);
         let mut seats: Vec<Seat> = (0..names.len())
             .map(|index| {
@@ -280,10 +289,16 @@ impl World {
                     drawn if extreme => drawn.signum().max(0) * 2 * ppm - ppm,
                     drawn => drawn,
                 };
+                let slew_ppm = if plan.clocks == Clocks::Slewed { fast_ppm.signum() * SLEW_PPM } else { 0 };
+                let clock = HostClock { base, fast_ppm, slew_ppm, measures_slewed: false };
                 let interface = SimInterface::new(index, referee.clone(), clients.clone(), setup.lifetime());
-                Seat::new(index, rng.random(), profile, fast_ppm, base, interface, setup.routing)
+                Seat::new(index, rng.random(), profile, clock, interface, setup.routing)
             })
             .collect();
+        if let Some(seat) = plan.previous_release {
+            previous_release::adapt_clock(&mut seats[seat].clock);
+            wires.set_previous_release(seat);
+        }
         if setup.names_ports {
             seats.iter_mut().for_each(|seat| seat.keys.service_ports = [SERVICE_PORT, SECOND_PORT].into());
         }
@@ -304,7 +319,7 @@ impl World {
             relay_limit,
             uses_codec,
         };
-        let off = seats.iter().filter(|s| s.fast_ppm != 0).count();
+        let off = seats.iter().filter(|s| s.clock.fast_ppm != 0).count();
         let faults = BTreeMap::from([
             ("clock of another rate", off as u64),
             ("zonal routing", u64::from(setup.routing == Routing::Zonal)),

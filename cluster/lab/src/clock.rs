@@ -2,8 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// CLOCK_BOOTTIME in nanoseconds. vipd's leases use the same clock, so a call's time can be compared with a lease's
-/// end.
+/// CLOCK_BOOTTIME in nanoseconds. vipd's fault points record their hits on the same clock.
 pub fn boot_ns() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::executor::{spawn_on, true_nanos};
 use super::{JoinHandle, nanos};
+use crate::clock::{Clock, KernelClock};
 use vipd_model::{Time, WallMs};
 
 thread_local! {
@@ -20,16 +21,63 @@ const WALL_AT_START_MS: i64 = 1_700_000_000_000;
 
 const MILLION: i64 = 1_000_000;
 
+/// The clocks of a virtual member's kernel.
+#[derive(Clone, Copy, Debug)]
+pub struct HostClock {
+    /// The time on these clocks at true time zero.
+    pub base: Duration,
+    /// Parts per million by which the hardware's clock is fast.
+    pub fast_ppm: i64,
+    /// Parts per million that the time service adds to the rate of the slewed clocks.
+    pub slew_ppm: i64,
+    /// The member reads `CLOCK_BOOTTIME` instead of a [`Clock`].
+    pub measures_slewed: bool,
+}
+
+impl HostClock {
+    #[inline]
+    fn read(&self, clock: KernelClock) -> i64 {
+        let passed = true_nanos().cast_signed();
+        nanos(self.base).cast_signed() + passed + passed * self.ppm_of(clock) / MILLION
+    }
+
+    fn ppm_of(&self, clock: KernelClock) -> i64 {
+        match clock {
+            KernelClock::Raw => self.fast_ppm,
+            KernelClock::Monotonic | KernelClock::Boottime => self.fast_ppm + self.slew_ppm,
+        }
+    }
+
+    pub(super) fn slewed_now(&self) -> Time {
+        Time::from_nanos(self.read(KernelClock::Monotonic).cast_unsigned())
+    }
+
+    /// How long a timer of this length takes in true time.
+    pub(super) fn timer_in_true_time(&self, span: Duration) -> Duration {
+        self.in_true_time(KernelClock::Monotonic, span)
+    }
+
+    /// How long a promise of this length has to last in true time.
+    pub fn promise_in_true_time(&self, span: Duration) -> Duration {
+        self.in_true_time(if self.measures_slewed { KernelClock::Boottime } else { KernelClock::Raw }, span)
+    }
+
+    /// Converts a span on `clock` to true time, rounded up. The span is capped at a day.
+    fn in_true_time(&self, clock: KernelClock, span: Duration) -> Duration {
+        let ppm = self.ppm_of(clock);
+        let span = nanos(span.min(Duration::from_secs(86_400)));
+        let ahead = span.cast_signed() * ppm / (MILLION + ppm);
+        Duration::from_nanos(span.saturating_add_signed(2 - ahead))
+    }
+}
+
 /// One life of a virtual member, from its start to its death. Cheap to clone.
 #[derive(Clone)]
 pub struct Host(Arc<Inner>);
 
-#[derive(Default)]
 struct Inner {
-    /// Parts per million by which its clock is fast.
-    fast_ppm: i64,
-    /// The time on its clock at true time zero, in nanoseconds.
-    base: u64,
+    kernel: HostClock,
+    clock: Clock,
     /// How far its wall clock was stepped.
     wall_ms: AtomicI64,
     is_dead: AtomicBool,
@@ -39,9 +87,16 @@ struct Inner {
 }
 
 impl Host {
-    /// A living member whose clock showed `base` at true time zero and is fast by `fast_ppm`.
-    pub fn new(fast_ppm: i64, base: Duration) -> Self {
-        Self(Arc::new(Inner { fast_ppm, base: nanos(base), ..Inner::default() }))
+    /// A living member.
+    pub fn new(kernel: HostClock) -> Self {
+        Self(Arc::new(Inner {
+            kernel,
+            clock: Clock::new(|id| kernel.read(id)),
+            wall_ms: AtomicI64::new(0),
+            is_dead: AtomicBool::new(false),
+            is_frozen: AtomicBool::new(false),
+            waiting: Mutex::default(),
+        }))
     }
 
     /// The member whose task is being polled; `None` outside of the members.
@@ -109,9 +164,15 @@ impl Host {
     /// The time on its clock.
     #[inline]
     pub fn now(&self) -> Time {
-        let passed = true_nanos();
-        let ahead = passed.cast_signed() * self.0.fast_ppm / MILLION;
-        Time::from_nanos((self.0.base + passed).saturating_add_signed(ahead))
+        let kernel = self.clock();
+        if kernel.measures_slewed {
+            return kernel.slewed_now();
+        }
+        self.0.clock.now(|id| kernel.read(id))
+    }
+
+    pub fn clock(&self) -> &HostClock {
+        &self.0.kernel
     }
 
     pub fn step_wall(&self, by_ms: i64) {
@@ -123,13 +184,5 @@ impl Host {
         let passed_ms = true_nanos().cast_signed() / MILLION;
         let ms = WALL_AT_START_MS + passed_ms + self.0.wall_ms.load(Ordering::Relaxed);
         WallMs(u64::try_from(ms).unwrap_or(0))
-    }
-
-    /// Converts a span on this member's clock to true time, rounded up so that no timer is early. The span is capped at
-    /// a day.
-    pub fn truly(&self, span: Duration) -> Duration {
-        let span = nanos(span.min(Duration::from_secs(86_400)));
-        let ahead = span.cast_signed() * self.0.fast_ppm / (MILLION + self.0.fast_ppm);
-        Duration::from_nanos(span.saturating_add_signed(2 - ahead))
     }
 }

@@ -20,7 +20,7 @@ const CLAIMED: &str = "no permit without a committed claim";
 const RISING: &str = "no call with a lower epoch after a higher one";
 const MOVES: &str = "another member owns the VIP in the last term";
 
-/// The drift is the limit that FENCING.md states.
+/// The drift is the limit that FENCING.md states, and the slewing is chrony's default limit.
 const CALM: Bounds = Bounds {
     terms: 3,
     ticks: 2,
@@ -29,6 +29,7 @@ const CALM: Bounds = Bounds {
     transfers: 0,
     false_ends: 0,
     drift_percent: 6,
+    slew_ppm: 83_333,
 };
 const CRASH: Bounds = Bounds { crashes: 1, ..CALM };
 const TRANSFER: Bounds = Bounds { transfers: 1, ..CALM };
@@ -208,6 +209,7 @@ fn each_guard_is_needed() {
     for (guard, bounds, property) in [
         (Mutant::Drift, short(CALM), ONE_PERMIT),
         (Mutant::Margin, short(CALM), ONE_PERMIT),
+        (Mutant::SlewedClock, Bounds { drift_percent: 0, ..short(CALM) }, ONE_PERMIT),
         (Mutant::SendTime, short(CALM), ONE_PERMIT),
         (Mutant::OwnPromise, short(CALM), ONE_PERMIT),
         (Mutant::VoteShutsGate, short(CALM), ONE_PERMIT),

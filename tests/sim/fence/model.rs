@@ -1,4 +1,4 @@
-//! Three members that run the shipped `Voter`, `Leader`, `Lease`, `Promise` and `Gate`.
+//! Three members that run the shipped `Voter`, `Leader`, `Lease`, `Promise`, `Gate` and `Clock`.
 //!
 //! Raft is reduced to its guarantees: a member's term is on disk and never falls, it votes once in a term, and a
 //! majority elects and commits. Each step names the shipped code whose calls it restates.
@@ -10,6 +10,7 @@ use vipd_config::Timing;
 use vipd_engine::decide::{AppendVerdict, Ballot, Gate, Leader, Lease, Permit, Promise, Voter};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Incarnation, Term, Time};
+use vipd_runtime::clock::{Clock, KernelClock};
 
 /// A member believes for one second that a leader has died. The lease is half of that, so that the belief can expire
 /// within the bounds.
@@ -33,6 +34,8 @@ pub struct Bounds {
     pub false_ends: usize,
     /// How much faster the clocks that measure promises run than those that measure leases.
     pub drift_percent: u32,
+    /// How fast the time services slew: forwards where a promise is measured, and backwards where a lease is.
+    pub slew_ppm: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -162,12 +165,21 @@ fn is_fresh(bounds: &Bounds, sent: u32, now: Time) -> bool {
 /// Every promise is measured by the fastest clock and every lease by the slowest, which is worse than any real group.
 impl Bounds {
     fn fast(&self, tick: u32) -> Time {
-        Time::default() + LEASE * tick / self.ticks_per_lease
+        measure(LEASE * tick / self.ticks_per_lease, self.slew_ppm)
     }
 
     fn slow(&self, tick: u32) -> Time {
-        Time::default() + LEASE * tick / self.ticks_per_lease * 100 / (100 + self.drift_percent)
+        measure(LEASE * tick / self.ticks_per_lease * 100 / (100 + self.drift_percent), -self.slew_ppm)
     }
+}
+
+/// Returns what the shipped `Clock` shows when the hardware's clock shows `raw`.
+fn measure(raw: Duration, slew_ppm: i64) -> Time {
+    let raw = i64::try_from(raw.as_nanos()).expect("a few leases");
+    Clock::new(|_| 0).now(|clock| match clock {
+        KernelClock::Raw => raw,
+        KernelClock::Monotonic | KernelClock::Boottime => raw + raw * slew_ppm / 1_000_000,
+    })
 }
 
 impl World {

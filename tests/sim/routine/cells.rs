@@ -28,7 +28,7 @@ pub struct Cluster {
     pub routing: Routing,
     pub elastic_ips: usize,
     pub witnesses: usize,
-    /// The member that reports its backends as version 0.7 does.
+    /// The member that runs the previous release.
     pub older: Option<usize>,
 }
 
@@ -376,6 +376,7 @@ impl Cell {
             conditions: Some(Conditions { setup, ..Conditions::none(3) }),
             relay_limit: Duration::from_secs(600),
             route_lag: Duration::from_secs(3),
+            previous_release: self.cluster.older,
             ..Plan::default()
         }
     }

@@ -103,7 +103,6 @@ impl Operator<'_> {
     async fn prepare(&mut self) -> Result<(), BrokenProperty> {
         for seat in 0..self.world.seats.len() {
             self.world.seats[seat].change_backends(|backends| {
-                backends.are_servers_unread = self.cell.cluster.older == Some(seat);
                 backends.replace(
                     APP,
                     if self.cell.state == State::Redirects { Backend::Redirects } else { Backend::Up },

@@ -118,7 +118,7 @@ fn a_sole_member_needs_no_acknowledgement() {
     assert_eq!(w.gate.map(|p| p.deadline()), Some(Time::MAX));
 }
 
-/// `CLOCK_BOOTTIME` keeps running during a suspension, so whichever thread wakes first finds the lease expired.
+/// The clock keeps running during a suspension, so whichever thread wakes first finds the lease expired.
 #[test]
 fn fault_24_a_suspension_closes_the_gate() {
     let gate = |w: &World| {

@@ -399,8 +399,8 @@ fn forwarded_way_in(config: &Config, seen: &Seen) -> Option<Finding> {
 /// Compares this host's clock with EC2's. EC2 refuses a request whose time is five minutes off.
 fn clock(seen: &Seen) -> Finding {
     let check = "clock";
-    let mend = "install chrony with the lines `server 169.254.169.123 prefer iburst` and `maxslewrate 1000`; systemctl \
-                enable --now chrony (chronyd on RHEL and Amazon Linux)";
+    let mend = "install chrony with the line `server 169.254.169.123 prefer iburst`; systemctl enable --now chrony \
+                (chronyd on RHEL and Amazon Linux)";
     let Some(ahead) = seen.clock_ahead else {
         return Finding::new(
             Level::Warn,

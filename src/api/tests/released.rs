@@ -109,7 +109,10 @@ fn released_items_exist_or_are_reserved() {
     let released = Interface::decode(&descriptors.unwrap());
     assert!(released.items.len() > 100, "{:?}", released.items.keys());
     let gone = Interface::decode(vipd_api::proto::DESCRIPTORS).lacks(&released);
-    assert!(gone.is_empty(), "the previous release has these; restore them, or reserve their numbers: {gone:#?}");
+    assert!(
+        gone.is_empty(),
+        "the previous release has these; restore them, or reserve their numbers: {gone:#?}"
+    );
 }
 
 #[test]
@@ -128,7 +131,8 @@ fn only_its_own_reserved_number_excuses_a_deletion() {
     released.add_types("v1", &[message], &[one]);
     let mut later = Interface::default();
     later.add_types("v1", &[later_message], &[later_enum]);
-    let gone: Vec<_> = later.lacks(&released).into_iter().filter_map(|line| line.split(" (").next()).collect();
+    let gone: Vec<_> =
+        later.lacks(&released).into_iter().filter_map(|line| line.split(" (").next()).collect();
     assert_eq!(gone, ["v1.E. = 1", "v1.M. = 2", "v1.M. = 3"]);
 }
 

@@ -2,8 +2,8 @@
 //! response.
 
 use std::mem;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use aws_sdk_ec2::config::interceptors::{
     AfterDeserializationInterceptorContextRef, BeforeTransmitInterceptorContextMut,
@@ -32,7 +32,7 @@ pub(super) struct Call {
     pub(super) action: &'static str,
     tail: String,
     fence: Option<Arc<AttemptFence>>,
-    signed: Arc<AtomicBool>,
+    access_key: Arc<OnceLock<String>>,
     signed_at: Arc<AtomicI64>,
     clock: Arc<ClockOffset>,
 }
@@ -91,12 +91,12 @@ impl Call {
         clock: &Arc<ClockOffset>,
     ) -> Self {
         let signed_at = Arc::new(AtomicI64::new(UNKNOWN));
-        Self { action, tail, fence, signed: Arc::default(), signed_at, clock: Arc::clone(clock) }
+        Self { action, tail, fence, access_key: Arc::default(), signed_at, clock: Arc::clone(clock) }
     }
 
-    /// Returns true if the request was signed, which proves that credentials were available.
-    pub(super) fn signed(&self) -> bool {
-        self.signed.load(Ordering::Acquire)
+    /// Returns the id of the access key that signed the request, or `None` if the request was not signed.
+    pub(super) fn access_key(&self) -> Option<&str> {
+        self.access_key.get().map(String::as_str)
     }
 
     /// Returns the timestamp in the request's signature, in seconds since 1970.
@@ -114,6 +114,11 @@ impl Call {
         request.headers_mut().try_insert(header, agent)?;
         Ok(())
     }
+}
+
+/// Extracts `KEY` from `AWS4-HMAC-SHA256 Credential=KEY/20261217/...`.
+fn access_key(authorization: &str) -> Option<&str> {
+    authorization.split_once("Credential=")?.1.split('/').next()
 }
 
 /// Parses `20261217T224800Z` into seconds since 1970.
@@ -148,8 +153,9 @@ impl Intercept for Call {
         _: &RuntimeComponents,
         _: &mut ConfigBag,
     ) -> Result<(), BoxError> {
-        self.signed.store(true, Ordering::Release);
         let request = context.request_mut();
+        let access_key = request.headers().get("authorization").and_then(access_key);
+        self.access_key.get_or_init(|| access_key.unwrap_or_default().to_owned());
         let signed_at = request.headers().get("x-amz-date").and_then(signature_time).unwrap_or(UNKNOWN);
         self.signed_at.store(signed_at, Ordering::Relaxed);
         self.append_tail(request, "user-agent")?;

@@ -1,133 +1,163 @@
-//! Fetches credentials in the background, so that a request's timeout does not cancel the fetch.
+//! Caches AWS credentials. Every request is signed with those that were fetched last, and the SDK caches none.
 //!
-//! By default, the SDK fetches credentials as part of a request, so a timeout cancels the fetch and the next request
-//! starts from scratch. With a short `aws.attempt_timeout_ms`, a fetch that has to connect to STS or run a
-//! `credential_process` would never complete.
+//! A background task fetches new ones long before they expire, and after EC2 has refused them. A request waits for that task
+//! only until the first credentials arrive, so a slow source delays no failover. A request's timeout cancels no fetch.
 //!
-//! While the instance metadata fails, a request uses the instance's last credentials instead of waiting for a slow renewal.
-//! AWS might refuse them once they have expired, so they are refreshed long before that.
+//! A failed fetch leaves the last credentials in use, even after they have expired. Only AWS knows whether they still work: it
+//! extends those of an instance while the instance metadata fails.
 
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use aws_credential_types::provider::error::CredentialsError;
 use aws_credential_types::provider::future;
 use aws_sdk_ec2::config::{Credentials, ProvideCredentials, SharedCredentialsProvider};
-use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, Shared};
-use tokio::task::AbortHandle;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::errors::{short, whole_chain};
 use vipd_model::route::NEEDS_LOGIN;
 use vipd_runtime::clock;
 
-/// The timeout of one fetch. It is needed because a `credential_process` may hang. After a timeout, the next request
-/// starts a new fetch.
-const FETCH_MAX: Duration = Duration::from_secs(30);
+/// The timeout of one fetch. It is needed because a `credential_process` may hang.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a request waits for the renewal that it has begun, if it could use the last credentials. The instance metadata
-/// responds within milliseconds, but the SDK retries a failure for seconds. The wait is half of the lowest
-/// `aws.attempt_timeout_ms`.
-const RENEWAL_WAIT: Duration = Duration::from_millis(25);
-
-/// The instance's credentials are refreshed after a sixth of their remaining life, within these limits. The metadata has new
-/// ones every hour, and each is good for six.
+/// Credentials are refreshed after a sixth of their remaining life, within these limits. The instance metadata has new ones
+/// every hour, and each is good for six.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(30 * 60);
 
-type Fetch = Shared<BoxFuture<'static, Result<Credentials, String>>>;
+/// The refresh interval of credentials that have no expiry. A `credential_process` may rotate such keys.
+const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// Fetches credentials from `source` in a separate task, one fetch at a time.
-#[derive(Debug)]
-pub(super) struct Fetched {
-    source: SharedCredentialsProvider,
-    /// The fetch in progress, or a finished fetch whose result nobody has collected yet.
-    current: Mutex<Option<Fetch>>,
-    /// The cause of an earlier failure. It is kept because the SDK reports the details of a broken AWS profile only on
-    /// the first failure.
-    cause: Arc<Mutex<String>>,
-    refreshing: AbortHandle,
+/// The shortest time between two fetches that refusals cause. A role that lacks a permission is refused again and again.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+
+/// The credentials of one source. The background task exits when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub(super) struct Cache {
+    fetched: watch::Receiver<Fetched>,
+    /// Asks the task for a fetch.
+    demand: watch::Sender<()>,
 }
 
-impl Drop for Fetched {
-    fn drop(&mut self) {
-        self.refreshing.abort();
+#[derive(Debug, Default)]
+struct Fetched {
+    /// The result of the last fetch that succeeded.
+    credentials: Option<Credentials>,
+    /// Why the last fetch failed, if it did.
+    failure: Option<String>,
+}
+
+impl Cache {
+    /// Creates an empty cache, which fetches nothing before the first request. `signer` has the credentials with which
+    /// `source` calls STS, if it does.
+    pub(super) fn new(source: SharedCredentialsProvider, signer: Option<Cache>) -> Self {
+        let (publish, fetched) = watch::channel(Fetched::default());
+        let (demand, demanded) = watch::channel(());
+        let task = Task { source, signer, publish, demanded, cause: String::new() };
+        tokio::spawn(task.run());
+        Self { fetched, demand }
     }
-}
 
-fn wall_time() -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_millis(clock::wall().0)
-}
+    /// Fetches new credentials soon, if the refused request was signed with the present ones. Returns why the last fetch
+    /// failed, if that is the reason why the request had no newer ones.
+    pub(super) fn note_refusal(&self, access_key: &str) -> Option<String> {
+        let fetched = self.fetched.borrow();
+        if fetched.credentials.as_ref()?.access_key_id() != access_key {
+            return None;
+        }
+        self.demand.send_replace(());
+        fetched.failure.clone()
+    }
 
-/// Keeps the credentials fresh that the instance's provider falls back on. The SDK itself asks only shortly before they expire.
-async fn refresh(source: SharedCredentialsProvider) {
-    let last = || source.as_ref().fallback_on_interrupt();
-    loop {
-        let left = last().and_then(|last| last.expiry()?.duration_since(wall_time()).ok());
-        tokio::time::sleep((left.unwrap_or_default() / 6).clamp(REFRESH_INTERVAL_MIN, REFRESH_INTERVAL_MAX))
-            .await;
-        if last().is_some() {
-            // A request reports a failure when it matters.
-            let _ = tokio::time::timeout(FETCH_MAX, source.provide_credentials()).await;
+    async fn credentials(&self) -> Result<Credentials, CredentialsError> {
+        let mut fetched = self.fetched.clone();
+        if let Some(credentials) = &fetched.borrow().credentials {
+            return Ok(credentials.clone());
+        }
+        self.demand.send_replace(());
+        // Report an earlier failure without waiting. A fetch may take longer than a request's timeout, which would hide the cause.
+        let has_ended = |fetched: &Fetched| fetched.credentials.is_some() || fetched.failure.is_some();
+        let fetched = fetched.wait_for(has_ended).await.map_err(CredentialsError::provider_error)?;
+        match &fetched.credentials {
+            Some(credentials) => Ok(credentials.clone()),
+            None => Err(CredentialsError::provider_error(fetched.failure.clone().unwrap_or_default())),
         }
     }
 }
 
-impl Fetched {
-    pub(super) fn shared(source: SharedCredentialsProvider) -> SharedCredentialsProvider {
-        let refreshing = tokio::spawn(refresh(source.clone())).abort_handle();
-        SharedCredentialsProvider::new(Self {
-            source,
-            current: Mutex::default(),
-            cause: Arc::default(),
-            refreshing,
-        })
-    }
-
-    fn begin(&self) -> Fetch {
-        let (source, cause) = (self.source.clone(), Arc::clone(&self.cause));
-        let task = tokio::spawn(async move {
-            let Ok(result) = tokio::time::timeout(FETCH_MAX, source.provide_credentials()).await else {
-                return Err(format!("no credentials within {} s", FETCH_MAX.as_secs()));
-            };
-            result.map_err(|error| {
-                in_words(&whole_chain(&error), &mut cause.lock().unwrap_or_else(PoisonError::into_inner))
-            })
-        });
-        task.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string()))).boxed().shared()
-    }
-
-    async fn fetch(&self) -> Result<Credentials, CredentialsError> {
-        let (wait, fetch) = {
-            let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-            let wait = if current.is_none() { RENEWAL_WAIT } else { Duration::ZERO };
-            (wait, current.get_or_insert_with(|| self.begin()).clone())
-        };
-        if let Some(last) = self.last()
-            && tokio::time::timeout(wait, fetch.clone()).await.is_err()
-        {
-            return Ok(last);
-        }
-        let result = fetch.clone().await;
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        current.take_if(|now| now.ptr_eq(&fetch));
-        result.or_else(|why| self.last().ok_or_else(|| CredentialsError::provider_error(why)))
-    }
-
-    /// Returns the credentials that stay usable while a renewal fails. Only the instance's provider has such ones.
-    fn last(&self) -> Option<Credentials> {
-        // `SharedCredentialsProvider` does not pass this call on, so ask the provider inside it.
-        self.source.as_ref().fallback_on_interrupt()
-    }
-}
-
-impl ProvideCredentials for Fetched {
+impl ProvideCredentials for Cache {
     fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
     where
         Self: 'a,
     {
-        future::ProvideCredentials::new(self.fetch())
+        future::ProvideCredentials::new(self.credentials())
     }
+}
+
+/// The background task of a [`Cache`]. It makes one fetch at a time.
+struct Task {
+    source: SharedCredentialsProvider,
+    signer: Option<Cache>,
+    publish: watch::Sender<Fetched>,
+    demanded: watch::Receiver<()>,
+    /// The cause of an earlier failure. It is kept because the SDK reports the details of a broken AWS profile only on
+    /// the first failure.
+    cause: String,
+}
+
+impl Task {
+    async fn run(mut self) {
+        let mut pause_end = Instant::now();
+        loop {
+            let interval = self.publish.borrow().credentials.as_ref().map(refresh_interval);
+            let demand = async {
+                sleep_until(pause_end).await;
+                self.demanded.changed().await
+            };
+            tokio::select! {
+                () = sleep(interval.unwrap_or_default()), if interval.is_some() => {}
+                demand = demand => match demand {
+                    Ok(()) if interval.is_some() => pause_end = Instant::now() + REFUSAL_PAUSE,
+                    // Without any credentials, no request can succeed before a fetch does.
+                    Ok(()) => {}
+                    Err(_cache_is_dropped) => return,
+                },
+            }
+            self.refresh().await;
+        }
+    }
+
+    async fn refresh(&mut self) {
+        let result = match timeout(FETCH_TIMEOUT, self.source.provide_credentials()).await {
+            Ok(result) => result.map_err(|error| in_words(&whole_chain(&error), &mut self.cause)),
+            Err(_) => Err(format!("no credentials within {} s", FETCH_TIMEOUT.as_secs())),
+        };
+        // This fetch has also served the demands that arrived while it ran.
+        self.demanded.mark_unchanged();
+        match result {
+            Ok(credentials) => {
+                self.publish.send_replace(Fetched { credentials: Some(credentials), failure: None });
+            }
+            Err(failure) => {
+                // STS may have refused the credentials of a former role.
+                if let Some(signer) = &self.signer {
+                    signer.demand.send_replace(());
+                }
+                self.publish.send_modify(|fetched| fetched.failure = Some(failure));
+            }
+        }
+    }
+}
+
+fn refresh_interval(credentials: &Credentials) -> Duration {
+    let Some(expiry) = credentials.expiry() else { return KEY_REFRESH_INTERVAL };
+    let left = expiry.duration_since(wall_time()).unwrap_or_default();
+    (left / 6).clamp(REFRESH_INTERVAL_MIN, REFRESH_INTERVAL_MAX)
+}
+
+fn wall_time() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(clock::wall().0)
 }
 
 /// Rewords the SDK's error for a user of vipd. The result is saved in `cause` and reused later, because the SDK
@@ -157,81 +187,143 @@ fn in_words(text: &str, cause: &mut String) -> String {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
+    use std::sync::{Arc, Mutex};
 
-    use tokio::sync::Notify;
+    use futures_util::FutureExt as _;
 
     use super::*;
 
-    /// The state of a credentials source that responds only when `go` is notified, and counts its requests.
-    #[derive(Debug, Default)]
-    struct Slow {
-        asked: AtomicU32,
-        go: Notify,
-        last: Option<Credentials>,
+    /// How long the source takes for each response. The tests' clock is paused, so `sleep` takes no real time.
+    const DELAY: Duration = Duration::from_secs(1);
+    const SIX_HOURS: Duration = Duration::from_secs(6 * 3600);
+
+    #[derive(Clone, Copy, Debug)]
+    enum Response {
+        /// Credentials with this lifetime. Their access key is `KEY1` for the first request, and so on.
+        Valid(Duration),
+        Error,
+        Never,
     }
 
-    #[derive(Debug)]
-    struct Source(Arc<Slow>);
+    #[derive(Clone, Debug)]
+    struct Source {
+        requests: Arc<AtomicU32>,
+        response: Arc<Mutex<Response>>,
+    }
+
+    impl Source {
+        fn respond(&self, response: Response) {
+            *self.response.lock().unwrap() = response;
+        }
+
+        fn requests(&self) -> u32 {
+            self.requests.load(Ordering::Relaxed)
+        }
+    }
 
     impl ProvideCredentials for Source {
         fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
         where
             Self: 'a,
         {
-            self.0.asked.fetch_add(1, Ordering::Relaxed);
-            future::ProvideCredentials::new(async {
-                self.0.go.notified().await;
-                Ok(Credentials::new("AKID", "secret", None, None, "test"))
+            let key = format!("KEY{}", self.requests.fetch_add(1, Ordering::Relaxed) + 1);
+            let response = *self.response.lock().unwrap();
+            future::ProvideCredentials::new(async move {
+                sleep(DELAY).await;
+                match response {
+                    Response::Valid(life) => {
+                        Ok(Credentials::new(key, "secret", None, Some(wall_time() + life), "test"))
+                    }
+                    Response::Error => Err(CredentialsError::provider_error("no role")),
+                    Response::Never => std::future::pending().await,
+                }
             })
-        }
-
-        fn fallback_on_interrupt(&self) -> Option<Credentials> {
-            self.0.last.clone()
         }
     }
 
-    #[tokio::test]
-    async fn the_last_credentials_bridge_a_slow_renewal() {
-        let last = Some(Credentials::new("LAST", "secret", None, None, "test"));
-        let slow = Arc::new(Slow { last, ..Slow::default() });
-        let fetched = Fetched::shared(SharedCredentialsProvider::new(Source(Arc::clone(&slow))));
-        for _ in 0..2 {
-            let credentials = tokio::time::timeout(FETCH_MAX / 2, fetched.provide_credentials()).await;
-            assert_eq!(credentials.unwrap().unwrap().access_key_id(), "LAST");
-        }
-        slow.go.notify_one();
-        tokio::task::yield_now().await;
-        assert_eq!(fetched.provide_credentials().await.unwrap().access_key_id(), "AKID");
-        assert_eq!(slow.asked.load(Ordering::Relaxed), 1);
+    fn empty(response: Response) -> (Cache, Source) {
+        let source = Source { requests: Arc::default(), response: Arc::new(Mutex::new(response)) };
+        (Cache::new(SharedCredentialsProvider::new(source.clone()), None), source)
+    }
+
+    async fn filled(life: Duration) -> (Cache, Source) {
+        let (cache, source) = empty(Response::Valid(life));
+        cache.credentials().await.unwrap();
+        (cache, source)
+    }
+
+    /// Returns the access key that a request gets without any wait.
+    fn key(cache: &Cache) -> String {
+        cache.credentials().now_or_never().expect("no wait").unwrap().access_key_id().to_owned()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_instances_credentials_are_refreshed_within_an_hour() {
-        let six_hours = Some(wall_time() + Duration::from_secs(6 * 3600));
-        for (last, fetches) in
-            [(Some(Credentials::new("LAST", "secret", None, six_hours, "test")), 1), (None, 0)]
+    async fn requests_get_the_refreshed_credentials() {
+        let (cache, _) = filled(SIX_HOURS).await;
+        sleep(REFRESH_INTERVAL_MAX - DELAY).await;
+        assert_eq!(key(&cache), "KEY1");
+        sleep(DELAY * 3).await;
+        assert_eq!(key(&cache), "KEY2");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusals_cause_fetches_at_a_limited_rate() {
+        let (cache, source) = filled(SIX_HOURS).await;
+        cache.note_refusal("KEY1");
+        sleep(DELAY * 2).await;
+        assert_eq!(key(&cache), "KEY2", "the first refusal waits for no pause");
+        for _ in 0..600 {
+            cache.note_refusal(&key(&cache));
+            sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(source.requests(), 2 + 6);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_of_other_credentials_causes_no_fetch() {
+        let (cache, source) = filled(SIX_HOURS).await;
+        cache.note_refusal("KEY0");
+        sleep(REFUSAL_PAUSE * 2).await;
+        assert_eq!(source.requests(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn expired_credentials_outlast_an_outage_of_their_source() {
+        for (outage, cause) in [(Response::Error, "no role"), (Response::Never, "no credentials within 30 s")]
         {
-            let slow = Arc::new(Slow { last, ..Slow::default() });
-            let _fetched = Fetched::shared(SharedCredentialsProvider::new(Source(Arc::clone(&slow))));
-            tokio::time::sleep(Duration::from_secs(3599)).await;
-            assert_eq!(slow.asked.load(Ordering::Relaxed), fetches);
+            let (cache, source) = filled(Duration::ZERO).await;
+            source.respond(outage);
+            for _ in 0..100 {
+                sleep(DELAY).await;
+                assert_eq!(key(&cache), "KEY1");
+            }
+            assert!(cache.note_refusal("KEY1").unwrap().contains(cause));
+            source.respond(Response::Valid(SIX_HOURS));
+            sleep(FETCH_TIMEOUT + REFRESH_INTERVAL_MIN + DELAY).await;
+            assert_ne!(key(&cache), "KEY1");
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_fetch_outlives_its_cancelled_request() {
-        let slow = Arc::new(Slow::default());
-        let fetched = Fetched::shared(SharedCredentialsProvider::new(Source(Arc::clone(&slow))));
+        let (cache, source) = empty(Response::Valid(SIX_HOURS));
         for _ in 0..3 {
-            assert!(fetched.provide_credentials().now_or_never().is_none(), "given up at once");
-            tokio::task::yield_now().await;
+            assert!(timeout(DELAY / 4, cache.credentials()).await.is_err());
         }
-        slow.go.notify_one();
-        fetched.provide_credentials().await.unwrap();
-        assert_eq!(slow.asked.load(Ordering::Relaxed), 1);
-        slow.go.notify_one();
-        fetched.provide_credentials().await.unwrap();
-        assert_eq!(slow.asked.load(Ordering::Relaxed), 2, "a collected result is not cached");
+        sleep(REFUSAL_PAUSE * 2).await;
+        assert_eq!((key(&cache).as_str(), source.requests()), ("KEY1", 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_failure_reaches_the_next_request() {
+        let (cache, source) = empty(Response::Error);
+        assert!(timeout(DELAY / 4, cache.credentials()).await.is_err());
+        sleep(DELAY).await;
+        source.respond(Response::Valid(SIX_HOURS));
+        let error = cache.credentials().now_or_never().unwrap().unwrap_err();
+        assert!(whole_chain(&error).contains("no role"), "{error:?}");
+        sleep(DELAY * 2).await;
+        assert_eq!(key(&cache), "KEY2");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aws_config::identity::IdentityCache;
 use aws_config::sts::AssumeRoleProvider;
-use aws_config::{Region, SdkConfig};
+use aws_config::{ConfigLoader, Region, SdkConfig};
 use aws_sdk_ec2::Client;
 use aws_sdk_ec2::config::retry::RetryConfig;
 use aws_sdk_ec2::config::timeout::TimeoutConfig;
@@ -22,7 +22,7 @@ use aws_sdk_ec2::types::{AttributeBooleanValue, Filter, NetworkInterface, RouteT
 use futures_util::future::{join_all, try_join_all};
 
 use super::call::{Call, ClockOffset};
-use super::credentials::Fetched;
+use super::credentials::Cache;
 use super::errors::{Attempt, Effect, Failure};
 use super::fence::AttemptFence;
 use super::http::{IDLE_MAX, Network};
@@ -48,9 +48,6 @@ const DESCRIBE_INTERFACES: &str = "DescribeNetworkInterfaces";
 /// The maximum number of pages per read. Even the smallest page size allows 500 tables, and a VPC has at most 200 by
 /// default.
 const PAGES_MAX: usize = 100;
-/// Credentials are renewed this long before they expire. Jitter may shorten the margin by up to half. Every member
-/// calls EC2 at least once a minute, so the renewal happens during a routine call and does not delay a swap.
-const RENEWAL_MARGIN: Duration = Duration::from_secs(240);
 
 /// Describes a completed request, for the metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -83,6 +80,8 @@ pub struct Ec2 {
     /// The client for calls about this member's own interface. It uses the instance's credentials, even if the tables
     /// belong to another account.
     own: Client,
+    /// The instance's credentials, and those of the assumed role. Empty if the caller supplied them through `with_config`.
+    credentials: Vec<Cache>,
     cluster: Name,
     member: Name,
     vips: Vec<Vip>,
@@ -117,28 +116,43 @@ impl Ec2 {
         member: &Name,
         vips: &[Vip],
     ) -> Result<Ec2, ConnectError> {
+        Self::connect_with(aws_config::defaults(super::behavior_version()), config, cluster, member, vips)
+            .await
+    }
+
+    /// Like [`Ec2::connect`], but `loader` may name another source of credentials, or another endpoint for STS.
+    pub async fn connect_with(
+        loader: ConfigLoader,
+        config: &AwsConfig,
+        cluster: &Name,
+        member: &Name,
+        vips: &[Vip],
+    ) -> Result<Ec2, ConnectError> {
         let region = match &config.region {
             Some(region) => region.clone(),
             None => imds::region(None).await?,
         };
         let proxy = Some(config).filter(|c| c.use_proxy).and_then(|_| Proxy::of_environment()).map(Arc::new);
         let network = Network::new(proxy, config.attempt_timeout);
-        let own = aws_config::defaults(super::behavior_version())
-            .region(Region::new(region))
-            .http_client(network.credentials_client())
-            .identity_cache(IdentityCache::lazy().buffer_time(RENEWAL_MARGIN).build())
-            .load()
-            .await;
-        let own = fetched(own);
-        let external_id = config.assume_role_external_id.as_deref();
-        let for_tables = match &config.assume_role_arn {
-            Some(role) => assume(own.clone(), role, external_id, cluster, member).await,
-            None => own.clone(),
-        };
+        let loader = loader.region(Region::new(region)).http_client(network.credentials_client());
+        let mut credentials = Vec::new();
+        let mut own = loader.identity_cache(IdentityCache::no_cache()).load().await;
+        if let Some(source) = own.credentials_provider() {
+            let cache = Cache::new(source, None);
+            own = signed_by(&own, &cache);
+            credentials.push(cache);
+        }
+        let mut for_tables = own.clone();
+        if let Some(role) = &config.assume_role_arn {
+            let source = assume(&own, role, config.assume_role_external_id.as_deref(), cluster, member).await;
+            let cache = Cache::new(source, credentials.first().cloned());
+            for_tables = signed_by(&own, &cache);
+            credentials.push(cache);
+        }
         let http = network.ec2_client();
         let for_tables = for_tables.into_builder().http_client(http.clone()).build();
         let ec2 = Self::new(network, &for_tables, config, cluster, member, vips);
-        Ok(Ec2 { own: client(&own, config, http), may_ask_imds: true, ..ec2 })
+        Ok(Ec2 { own: client(&own, config, http), credentials, may_ask_imds: true, ..ec2 })
     }
 
     /// Creates a client with the region, credentials and HTTP client (if any) from `sdk`. The timeout and retry
@@ -167,6 +181,7 @@ impl Ec2 {
         Ec2 {
             own: client.clone(),
             client,
+            credentials: Vec::new(),
             cluster: cluster.clone(),
             member: member.clone(),
             vips: vips.to_vec(),
@@ -215,8 +230,8 @@ impl Ec2 {
         self
     }
 
-    /// Makes `n` small concurrent reads (at most 64). This keeps one connection open per read, and keeps the
-    /// credentials fresh. Waits for all reads to finish, and then returns the first error, if any.
+    /// Makes `n` small concurrent reads (at most 64). This keeps one connection open per read. Waits for all reads to
+    /// finish, and then returns the first error, if any.
     pub async fn warm(&self, n: usize, stamp: Stamp) -> Result<(), CloudError> {
         let Some(filter) = self.tables_now().filters().into_iter().next() else {
             return Ok(());
@@ -438,15 +453,33 @@ impl Ec2 {
                 action: call.action,
                 endpoint: &self.endpoint,
                 timeout: self.timeout_of(call),
-                signed: call.signed(),
+                signed: call.access_key().is_some(),
                 signed_at: call.signed_at(),
                 nothing_left: call.shut(),
             };
-            attempt.failure(&error)
+            let mut failure = attempt.failure(&error);
+            self.renew_if_refused(call, &mut failure.error);
+            failure
         });
         let outcome = result.as_ref().err().map_or("ok", Failure::label);
         (self.on_request)(Request { operation: call.action, outcome, took });
         result
+    }
+
+    /// Asks for new credentials if EC2 has refused those of `call`. A denial counts too, because the instance may have
+    /// another role by now. If the last renewal has failed, adds its cause to `error`.
+    fn renew_if_refused(&self, call: &Call, error: &mut CloudError) {
+        let Some(access_key) = call.access_key() else { return };
+        if !matches!(error, CloudError::Credentials { .. } | CloudError::Unauthorized { .. }) {
+            return;
+        }
+        for cache in &self.credentials {
+            if let Some(cause) = cache.note_refusal(access_key)
+                && let CloudError::Credentials { message } = error
+            {
+                *message = format!("{message} (the last renewal failed: {cause})");
+            }
+        }
     }
 }
 
@@ -544,27 +577,23 @@ fn client(sdk: &SdkConfig, config: &AwsConfig, http: SharedHttpClient) -> Client
     Client::from_conf(builder.build())
 }
 
-/// Returns an SDK configuration that assumes `role`, using the credentials in `own` to call STS.
+/// Returns a source of credentials for `role`. It calls STS with the credentials in `own`.
 async fn assume(
-    own: SdkConfig,
+    own: &SdkConfig,
     role: &str,
     external_id: Option<&str>,
     cluster: &Name,
     member: &Name,
-) -> SdkConfig {
+) -> SharedCredentialsProvider {
     // STS requires a session name of 2 to 64 characters.
     let session: String = format!("vipd-{cluster}-{member}").chars().take(64).collect();
-    let mut provider = AssumeRoleProvider::builder(role).session_name(session).configure(&own);
+    let mut provider = AssumeRoleProvider::builder(role).session_name(session).configure(own);
     if let Some(id) = external_id {
         provider = provider.external_id(id);
     }
-    let provider = SharedCredentialsProvider::new(provider.build().await);
-    fetched(own.into_builder().credentials_provider(provider).build())
+    SharedCredentialsProvider::new(provider.build().await)
 }
 
-fn fetched(sdk: SdkConfig) -> SdkConfig {
-    match sdk.credentials_provider() {
-        Some(provider) => sdk.into_builder().credentials_provider(Fetched::shared(provider)).build(),
-        None => sdk,
-    }
+fn signed_by(sdk: &SdkConfig, cache: &Cache) -> SdkConfig {
+    sdk.to_builder().credentials_provider(SharedCredentialsProvider::new(cache.clone())).build()
 }

@@ -43,9 +43,6 @@ mod user_agent;
 pub mod warm;
 
 /// Returns the set of defaults that the AWS SDK uses in vipd. It is named, so that an update of the SDK changes none.
-///
-/// In this version the provider of the instance's credentials keeps the last ones while the instance metadata fails.
-/// Later versions leave that to their default cache, which `Ec2::connect` replaces.
 #[allow(deprecated, reason = "the SDK deprecates every version but its newest")]
 pub fn behavior_version() -> aws_config::BehaviorVersion {
     aws_config::BehaviorVersion::v2026_01_12()

@@ -1,6 +1,6 @@
 //! Keeps EC2's IP addresses cached and `aws.warm_connections` connections open, so that they are ready for a failover.
 //!
-//! The routes are also read periodically (see `decide`), which keeps the credentials fresh and one connection open.
+//! The routes are also read periodically (see `decide`), which keeps one connection open.
 
 use std::sync::Arc;
 use std::time::Duration;

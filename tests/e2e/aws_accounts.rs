@@ -65,26 +65,27 @@ fn fault_44_a_route_changes_after_a_slow_failed_renewal() {
     fail_over_without_renewal("slowrenewal", &["imds", "off"]);
 }
 
-/// The credentials are valid, but expire so soon that a member renews them before each call. After `fault`, every renewal
-/// fails, and only the last credentials can change a route.
+/// The credentials expire so soon that a member renews them every 15 seconds. After `fault`, every renewal fails, and only
+/// the last credentials can change a route.
 fn fail_over_without_renewal(name: &str, fault: &[&str]) {
     let lab = Lab::up_with(name, &["--no-vipd"]);
-    lab.ok(&["imds", "on", "--lifetime", "100"]);
+    lab.ok(&["imds", "on", "--lifetime", "90"]);
     lab.ok(&["start", "all", "--only", "vipd"]);
     let first = lab.steady();
-    until("every member has credentials, and the owner renews its own", BOUND, || {
+    until("every member has credentials", BOUND, || {
         let status = lab.ask(&Request::Status);
         let issued = status["imds"]["issued"].as_array().unwrap();
         let count = |member: &str| issued.iter().filter(|one| one["member"] == member).count();
-        holds(MEMBERS.iter().all(|member| count(member) > 0) && count(&first) > 1, || format!("{issued:?}"))
+        holds(MEMBERS.iter().all(|member| count(member) > 0), || format!("{issued:?}"))
     });
     lab.ok(fault);
+    sleep(Duration::from_secs(16));
     lab.ok(&["kill", &first, "--only", "vipd"]);
     lab.wait_for_takeover_from(&first);
     lab.assert_fenced();
 }
 
-/// The metadata fails before the SDK would have renewed the first credentials, which it does 240 s before they expire.
+/// The metadata fails after the first renewal, so only the renewed credentials are still valid.
 #[test]
 #[ignore = "release: it waits seven minutes for credentials to expire"]
 fn a_route_changes_after_the_first_credentials_have_expired() {

@@ -82,8 +82,8 @@ fn tagged_tables_are_known_in_advance() {
     lab.assert_fenced();
 }
 
-/// One response holds all 25 tables, so the cluster reads twelve times a minute (docs/AWS.md, "What it costs"). These
-/// reads also renew the credentials minutes before they expire, so that no failover waits for them.
+/// One response holds all 25 tables, so the cluster reads twelve times a minute (docs/AWS.md, "What it costs"). The
+/// credentials are renewed minutes before they expire, so that no failover waits for them.
 #[test]
 #[ignore = "release: it waits for a minute"]
 fn an_idle_cluster_reads_rarely() {

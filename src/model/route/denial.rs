@@ -91,6 +91,13 @@ fn statement_to_add(action: &str, resource: &str, caller: &Caller<'_>) -> String
 /// Returns a description of the credentials problem in `message`, and advice on how to fix it.
 pub(super) fn credentials(message: &str) -> (&'static str, &'static str) {
     let none = "no usable AWS credentials";
+    // This comes first, because a denied renewal is also the cause when the role's last credentials expire.
+    if message.contains("sts:AssumeRole") {
+        let trust = "allow sts:AssumeRole on aws.assume_role_arn in the policy of the instance's role, and name the \
+                     instance's role in the trust policy of the other one. If that policy asks for an external ID, set \
+                     aws.assume_role_external_id";
+        return (none, trust);
+    }
     if ["RequestExpired", "ExpiredToken"].iter().any(|code| message.contains(code)) {
         let renew = "renew AWS_SESSION_TOKEN or the profile that they come from, and restart vipd (those of an \
                      instance's role renew by themselves while the instance metadata service answers)";
@@ -101,14 +108,9 @@ pub(super) fn credentials(message: &str) -> (&'static str, &'static str) {
         .any(|code| message.contains(code))
     {
         let replace = "if the environment or a profile has keys, correct or remove them, and restart vipd: they are used \
-                       before the instance's role. Otherwise see whether the account has enabled this region";
+                       before the instance's role. Otherwise check that the instance has a role, and that the account \
+                       has enabled this region. vipd uses a new role without a restart";
         return ("AWS rejects the credentials", replace);
-    }
-    if message.contains("sts:AssumeRole") {
-        let trust = "allow sts:AssumeRole on aws.assume_role_arn in the policy of the instance's role, and name the \
-                     instance's role in the trust policy of the other one. If that policy asks for an external ID, set \
-                     aws.assume_role_external_id";
-        return (none, trust);
     }
     if message.contains(NEEDS_LOGIN) {
         return (
@@ -260,5 +262,7 @@ mod tests {
             "User: arn:aws:sts::1:assumed-role/vipd/i is not authorized to perform: sts:AssumeRole on it",
         );
         assert!(denied.contains("trust policy"), "{denied}");
+        let not_renewed = text("ReplaceRoute: RequestExpired (the last renewal failed: sts:AssumeRole)");
+        assert!(not_renewed.contains("trust policy"), "{not_renewed}");
     }
 }

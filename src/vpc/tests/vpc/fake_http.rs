@@ -18,6 +18,7 @@ pub struct Asked {
     pub path: String,
     /// By lower-case name.
     pub headers: BTreeMap<String, String>,
+    pub body: Vec<u8>,
     /// The form in the body.
     pub form: BTreeMap<String, String>,
 }
@@ -199,6 +200,7 @@ fn parse(buffer: &[u8]) -> Option<(Asked, usize)> {
     }
     let length = asked.header("content-length").parse().unwrap_or(0);
     let body = buffer.get(head_end + 4..head_end + 4 + length)?;
+    asked.body = body.to_vec();
     for pair in body.split(|b| *b == b'&').filter(|pair| !pair.is_empty()) {
         let pair = String::from_utf8_lossy(pair).into_owned();
         let (name, value) = pair.split_once('=')?;

@@ -4,6 +4,7 @@
 mod answers;
 mod by_proxy;
 mod connections;
+mod credentials;
 mod fake_http;
 mod fence;
 mod instance;
@@ -11,6 +12,7 @@ mod listed_and_tagged;
 mod mutated;
 mod other_vpc;
 mod reads;
+mod signature;
 
 use std::sync::Arc;
 use std::time::Duration;

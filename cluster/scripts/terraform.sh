@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the tests that need Terraform. They belong to the release tier, because the AWS provider takes 1.3 GB.
-#   ./cluster/scripts/terraform.sh          the module against moto: validation by Terraform and OpenTofu, an upgrade from 0.4, a
-#                                           second plan, a fourth member, wrong arguments, untracked, a second Elastic IP, destroy
+#   ./cluster/scripts/terraform.sh          the module against moto: validation by Terraform and OpenTofu, an upgrade from the
+#                                           previous release, a second plan, a fourth member, wrong arguments, untracked, a second
+#                                           Elastic IP, destroy
 #   ./cluster/scripts/terraform.sh text     only the first part of that: the boot script, the manual's setup_script and
 #                                           haproxy_filter, in real programs (tests/terraform/text)
 #   ./cluster/scripts/terraform.sh trial    cluster/trial against moto (tests/trial/moto.sh)
@@ -80,17 +81,16 @@ for tool in tofu terraform; do
     "$tool" validate -json | jq -e '.diagnostics | if . == [] then true else error end' >/dev/null
 done
 
-# The hosts of a user who applied the module of 0.4 have to stay.
+# The hosts and the settings of a user who applied the previous release's module have to stay.
+previous="$(sed -n '/^declare -gA RELEASED=(/,/^)/s/.*\]=\([0-9a-f]*\).*/\1/p' "$repository/cluster/setup.sh" | tail -n 1)"
 mv "$work/cluster/terraform" "$work/module"
-git -C "$repository" archive d339dee cluster/terraform | tar -x -C "$work"
-# That module lacks the argument setup_script, which main.tf sets.
-cp "$work/module/variables.tf" "$work/cluster/terraform"
-step "apply the module of 0.4" apply -auto-approve -parallelism=40 -target module.vipd
+git -C "$repository" archive "$previous" cluster/terraform | tar -x -C "$work"
+step "apply the previous release's module" apply -auto-approve -parallelism=40 -target module.vipd
 rm -r "$work/cluster/terraform"
 mv "$work/module" "$work/cluster/terraform"
 step "plan the upgrade" plan -target module.vipd -out plan
-terraform show -json plan | jq -e '[.resource_changes[] | select(.type == "aws_instance").change.actions[]] == ["no-op", "no-op"]' >/dev/null
-step "destroy the module of 0.4" destroy -auto-approve -parallelism=40
+terraform show -json plan | python check.py upgraded
+step "destroy the previous release's cluster" destroy -auto-approve -parallelism=40
 
 step "a first plan" plan
 tr -s ' \n' ' ' <"$work/step.log" | grep -qF "untracked = true ends that"
@@ -125,6 +125,7 @@ cp terraform.tfstate earlier.json
 step "a second Elastic IP" apply -auto-approve -var elastic_ip_count=2 -target module.public.aws_network_interface.member
 python check.py kept earlier.json 2
 step destroy destroy -auto-approve -parallelism=40
+python check.py destroyed <"$work/step.log"
 
 # The sum is that of the copy, which is what was applied.
 cd "$work"

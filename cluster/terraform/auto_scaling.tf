@@ -5,6 +5,16 @@ locals {
   group_names = { for name, member in local.replaced : name => "vipd-${var.cluster}-${name}" }
 }
 
+# A launch template can encrypt the root volume only by the name of its device.
+data "aws_ami" "member" {
+  count              = length(local.replaced) > 0 && var.root_device_name == null ? 1 : 0
+  include_deprecated = true
+  filter {
+    name   = "image-id"
+    values = [var.ami_id]
+  }
+}
+
 resource "aws_launch_template" "member" {
   for_each      = local.replaced
   name_prefix   = "${substr("vipd-${var.cluster}-${each.key}", 0, 90)}-"
@@ -23,20 +33,18 @@ resource "aws_launch_template" "member" {
   metadata_options {
     http_endpoint = "enabled"
     http_tokens   = "required"
-    # 2: a container is one hop away.
-    http_put_response_hop_limit = 2
+    # A container with a network of its own is a second hop, so it cannot get the role's credentials.
+    http_put_response_hop_limit = 1
   }
   tag_specifications {
     resource_type = "instance"
     tags          = merge(var.tags, { Name = local.group_names[each.key] })
   }
-  dynamic "block_device_mappings" {
-    for_each = var.root_device_name[*]
-    content {
-      device_name = block_device_mappings.value
-      ebs {
-        encrypted = true
-      }
+  # The root volume holds the member's key.
+  block_device_mappings {
+    device_name = coalesce(var.root_device_name, one(data.aws_ami.member[*].root_device_name))
+    ebs {
+      encrypted = true
     }
   }
   tag_specifications {
@@ -102,6 +110,8 @@ resource "aws_autoscaling_group" "member" {
     aws_eip.member,
     aws_iam_role_policy.boot,
     aws_iam_role_policy.member_routes,
+    # The hosts have to be gone before Terraform deletes the routes, or vipd would create them again.
+    aws_route.vip,
   ]
 }
 

@@ -30,7 +30,7 @@ locals {
         route_tables    = distinct(concat(var.route_table_ids, values(var.route_tables)))
         route_table_tag = var.route_table_tag
         assume_role_arn = var.assume_role_arn
-        create_missing  = var.create_missing
+        create_missing  = local.create_missing
         service_ports   = var.service_ports
         backends        = var.required_backends
         operators       = length(var.operator_cidrs) > 0

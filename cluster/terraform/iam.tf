@@ -4,7 +4,7 @@ data "aws_partition" "here" {}
 
 locals {
   # ReplaceRoute, and CreateRoute where vipd.toml asks for it.
-  change = var.create_missing ? ["ec2:ReplaceRoute", "ec2:CreateRoute"] : ["ec2:ReplaceRoute"]
+  change = local.create_missing ? ["ec2:ReplaceRoute", "ec2:CreateRoute"] : ["ec2:ReplaceRoute"]
   # The endpoint is ec2.REGION.amazonaws.com. Provider 5 lacks the attribute region, and 6 deprecates id and name.
   region = split(".", data.aws_region.here.endpoint)[1]
   where  = "${local.region}:${data.aws_caller_identity.here.account_id}"

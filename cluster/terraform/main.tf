@@ -101,8 +101,8 @@ resource "aws_instance" "member" {
   }
   metadata_options {
     http_tokens = "required"
-    # 2: a container is one hop away.
-    http_put_response_hop_limit = 2
+    # A container with a network of its own is a second hop, so it cannot get the role's credentials.
+    http_put_response_hop_limit = 1
   }
   # It holds the member's key.
   root_block_device {
@@ -110,11 +110,19 @@ resource "aws_instance" "member" {
   }
   tags        = merge(var.tags, { Name = "vipd-${var.cluster}-${each.key}" })
   volume_tags = var.tags
-  # The host needs its public address when it boots, and EC2 associates none with a pending instance.
-  depends_on = [aws_eip.member]
+  depends_on = [
+    # The host needs its public address when it boots, and EC2 associates none with a pending instance.
+    aws_eip.member,
+    # The hosts have to be gone before Terraform deletes the routes, or vipd would create them again.
+    aws_route.vip,
+  ]
   lifecycle {
-    # Most of these would stop or replace all instances in one apply. Replace them by hand, one after the other.
-    ignore_changes       = [ami, instance_type, key_name, user_data, root_block_device, volume_tags, launch_template]
+    ignore_changes = [
+      # Most of these would stop or replace all instances in one apply. Replace them by hand, one after the other.
+      ami, instance_type, key_name, user_data, root_block_device, volume_tags, launch_template,
+      # A lower limit would take the credentials from a running container.
+      metadata_options[0].http_put_response_hop_limit,
+    ]
     replace_triggered_by = [aws_network_interface.member[each.key].id]
     precondition {
       condition     = !contains(keys(local.booted), each.key) || (var.ca_pem != null && each.value.secret_arn != null)

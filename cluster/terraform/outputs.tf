@@ -43,7 +43,7 @@ output "vipd_toml" {
     error_message = "Each member needs ${local.elastic_ip_total} secondary addresses, and an interface of ${var.instance_type} takes ${local.secondary_ip_limit}. Choose a larger instance_type, or fewer Elastic IPs."
   }
   precondition {
-    condition     = !local.elastic_ips_only || !(local.has_tables || var.create_missing || var.assume_role_arn != null)
+    condition     = !local.elastic_ips_only || !(local.has_tables || var.create_missing == true || var.assume_role_arn != null)
     error_message = "A group with vips = [] has no routes. Remove route_tables, route_table_ids, route_table_tag, create_missing and assume_role_arn, or set vips."
   }
   precondition {

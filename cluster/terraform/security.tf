@@ -1,10 +1,12 @@
 resource "aws_security_group" "vipd" {
   name_prefix = "vipd-${var.cluster}-"
-  description = "HAProxy and vipd of ${var.cluster}"
+  description = "HAProxy and vipd of ${var.cluster} ${local.new_cluster_mark}"
   vpc_id      = var.vpc_id
   tags        = var.tags
   lifecycle {
     create_before_destroy = true
+    # The description records whether the cluster is new (create_missing.tf).
+    ignore_changes = [description]
   }
 }
 

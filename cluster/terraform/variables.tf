@@ -251,7 +251,7 @@ variable "instance_type" {
 }
 
 variable "root_device_name" {
-  description = "The image's root device, such as /dev/xvda. With it, the hosts of Auto Scaling get an encrypted root volume, which holds the member's key. Other hosts always get one."
+  description = "With auto_scaling: the image's root device, such as /dev/xvda, which the module encrypts. Default: the module reads it from the image. Set it if EC2 no longer lists ami_id."
   type        = string
   default     = null
 }
@@ -280,9 +280,9 @@ variable "tags" {
 }
 
 variable "create_missing" {
-  description = "true where aws.create_missing is set in vipd.toml: allows ec2:CreateRoute."
+  description = "As aws.create_missing: vipd creates a deleted route again, and the role allows ec2:CreateRoute. Default: true, but false with route_table_tag or assume_role_arn, and for a cluster that the module of 0.9 or older has created. With a vipd_toml of your own, set the key there too."
   type        = bool
-  default     = false
+  default     = null
 }
 
 variable "ca_pem" {

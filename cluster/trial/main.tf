@@ -204,7 +204,6 @@ module "vipd" {
   cluster                       = var.id
   vpc_id                        = aws_internet_gateway.trial.vpc_id
   ami_id                        = data.aws_ami.debian.id
-  root_device_name              = data.aws_ami.debian.root_device_name
   instance_type                 = var.instance_type
   key_name                      = aws_key_pair.trial.key_name
   setup_script                  = format(local.setup, "http://10.0.9.10:8000/vipd.deb", file("host.sh"))

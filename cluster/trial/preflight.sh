@@ -163,7 +163,7 @@ check_launch() {
     fi
     if answer="$(aws ec2 run-instances --dry-run --image-id "$image" --instance-type "$instance_type" --associate-public-ip-address \
         --block-device-mappings "DeviceName=$device,Ebs={Encrypted=true}" \
-        --metadata-options HttpEndpoint=enabled,HttpTokens=required,HttpPutResponseHopLimit=2 \
+        --metadata-options HttpEndpoint=enabled,HttpTokens=required,HttpPutResponseHopLimit=1 \
         --tag-specifications "ResourceType=instance,Tags=[$tag,{Key=Name,Value=vipd-$id-client}]" "ResourceType=volume,Tags=[$tag]" \
         2>&1)"; then return 0; fi
     case "$answer" in

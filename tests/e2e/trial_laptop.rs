@@ -232,7 +232,7 @@ fn the_dry_run_asks_for_the_real_launch() {
         "--image-id ami-0a ",
         "--associate-public-ip-address",
         "DeviceName=/dev/xvda,Ebs={Encrypted=true}",
-        "HttpTokens=required,HttpPutResponseHopLimit=2",
+        "HttpTokens=required,HttpPutResponseHopLimit=1",
         "ResourceType=instance,Tags=[{Key=vipd-trial,Value=trial-",
         "ResourceType=volume,Tags=[{Key=vipd-trial,Value=trial-",
     ] {

@@ -28,13 +28,11 @@ fn terraform_leaves_the_routes_to_vipd() {
     let eni = block("resource \"aws_network_interface\" \"member\" {");
     assert!(eni.contains("source_dest_check = local.elastic_ips_only"), "{eni}");
     let instance = block("resource \"aws_instance\" \"member\" {");
-    assert!(instance.contains("http_put_response_hop_limit = 2"), "{instance}");
+    assert!(instance.contains("http_put_response_hop_limit = 1"), "{instance}");
     // A change of one of these would stop or replace all hosts in one apply.
-    let ignored = instance.split_once("ignore_changes").unwrap().1.split(['[', ']']).nth(1).unwrap();
-    assert_eq!(
-        ignored,
-        "ami, instance_type, key_name, user_data, root_block_device, volume_tags, launch_template"
-    );
+    let ignored = instance.split_once("ignore_changes").unwrap().1;
+    let names = "ami, instance_type, key_name, user_data, root_block_device, volume_tags, launch_template,";
+    assert!(ignored.contains(names), "{ignored}");
     let security = read("cluster/terraform/security.tf");
     let service = security.split_once("\"service\" {").unwrap().1.split_once("\n}\n").unwrap().0;
     assert!(service.contains("cidr_ipv4") && !service.contains("referenced_security_group_id"), "{service}");

@@ -5,11 +5,14 @@ usage: check.py made OUTPUTS   checks the resources, and moves a route and the E
        check.py warned CHECK MODULE... <JSON   checks that the check of that name warns in exactly these modules
        check.py refused <JSON  compares the errors of a plan with REFUSALS
        check.py untracked OUTPUTS   checks the open rules, and then puts an interface with a public address into their group
+       check.py upgraded <JSON   checks the plan that updates the previous release's module
+       check.py destroyed <LOG   checks that no route was deleted while a host of its cluster could create it again
        check.py kept STATE N   checks that each serving member has N secondary addresses, among them those of the earlier STATE
 """
 
 import base64
 import json
+import re
 import shlex
 import sys
 import tomllib
@@ -89,14 +92,23 @@ def icmp_rules(group: dict[str, Any]) -> set[tuple[str, int, int, str]]:
     }
 
 
-def replaced_hosts_config(cluster: str, group: dict[str, Any]) -> dict[str, Any]:
-    """The vipd.toml with which Auto Scaling starts a host, on the member's own interface."""
+def launch_template(cluster: str) -> dict[str, Any]:
     (found,) = auto_scaling.describe_auto_scaling_groups(AutoScalingGroupNames=[f"vipd-{cluster}-replaced"])["AutoScalingGroups"]
     versions = ec2.describe_launch_template_versions(LaunchTemplateId=found["LaunchTemplate"]["LaunchTemplateId"])
-    template = versions["LaunchTemplateVersions"][0]["LaunchTemplateData"]
-    assert template["NetworkInterfaces"][0]["NetworkInterfaceId"] == group["network_interfaces"]["replaced"], template
-    words = shlex.split(base64.b64decode(template["UserData"]).decode(), comments=True)
+    template: dict[str, Any] = versions["LaunchTemplateVersions"][0]["LaunchTemplateData"]
+    return template
+
+
+def config_in(user_data: str) -> dict[str, Any]:
+    words = shlex.split(base64.b64decode(user_data).decode(), comments=True)
     return tomllib.loads(words[words.index(">/etc/vipd/vipd.toml") - 1])
+
+
+def replaced_hosts_config(cluster: str, group: dict[str, Any]) -> dict[str, Any]:
+    """The vipd.toml with which Auto Scaling starts a host, on the member's own interface."""
+    template = launch_template(cluster)
+    assert template["NetworkInterfaces"][0]["NetworkInterfaceId"] == group["network_interfaces"]["replaced"], template
+    return config_in(template["UserData"])
 
 
 def made(file: str) -> None:
@@ -106,6 +118,11 @@ def made(file: str) -> None:
     check_elastic_ips_only(outputs["groups"]["public"])
     for group in outputs["groups"].values():
         assert icmp_rules(group) == {("icmp", 3, 4, "0.0.0.0/0"), ("icmpv6", 2, 0, "::/0")}, icmp_rules(group)
+    # Only the zonal cluster sets root_device_name.
+    for cluster, device in {"edge": "/dev/sda1", "zonal": "/dev/xvda", "public": "/dev/sda1"}.items():
+        template = launch_template(cluster)
+        assert [(one["DeviceName"], one["Ebs"]["Encrypted"]) for one in template["BlockDeviceMappings"]] == [(device, True)], template
+        assert template["MetadataOptions"]["HttpPutResponseHopLimit"] == 1, template
 
 
 def check_single_owner(edge: dict[str, Any]) -> None:
@@ -117,10 +134,12 @@ def check_single_owner(edge: dict[str, Any]) -> None:
     assert client_rules(edge) == {("10.0.0.0/16", 80), ("10.0.0.0/16", 443), ("10.0.9.0/24", 7401)}, client_rules(edge)
     statements = policy(edge, "bare")
     assert set(statements) == {"Look", "Swap"} and statements["Look"] == look("NetworkInterfaces", "RouteTables"), statements
+    assert config["aws"]["create_missing"] and statements["Swap"][0] == {"ec2:ReplaceRoute", "ec2:CreateRoute"}, (config, statements)
 
     instances = {tags(one).get("Name"): one for some in ec2.describe_instances()["Reservations"] for one in some["Instances"]}
     booted, bare = instances["vipd-edge-booted"], instances["vipd-edge-bare"]
     assert [one["NetworkInterfaceId"] for one in booted["NetworkInterfaces"]] == [edge["network_interfaces"]["booted"]], booted
+    assert [one["MetadataOptions"]["HttpPutResponseHopLimit"] for one in (booted, bare)] == [1, 1], (booted, bare)
     data = ec2.describe_instance_attribute(InstanceId=booted["InstanceId"], Attribute="userData")
     script = base64.b64decode(data["UserData"]["Value"]).decode()
     assert 'member = "booted"' in script and "systemctl enable --now vipd" in script and "group=''" in script, script
@@ -150,6 +169,7 @@ def check_zonal(group: dict[str, Any], tables: list[str]) -> None:
     statements = policy(group, "booted")
     assert set(statements) == {"Look", "Swap", "MoveElasticIps"}, statements
     assert statements["Look"] == look("NetworkInterfaces", "RouteTables", "Subnets", "Addresses"), statements
+    assert not config["aws"]["create_missing"] and statements["Swap"][0] == {"ec2:ReplaceRoute"}, (config, statements)
     assert client_rules(group) == {("10.0.0.0/16", 80), ("10.0.0.0/16", 443), ("0.0.0.0/0", 443)}, client_rules(group)
     assert not any(interface(id)["SourceDestCheck"] for id in group["network_interfaces"].values())
 
@@ -247,4 +267,26 @@ def plan() -> None:
     assert not unexpected, "\n".join(unexpected)
 
 
-{"made": made, "plan": plan, "warned": warned, "refused": refused, "untracked": untracked, "kept": kept}[sys.argv[1]](*sys.argv[2:])
+def upgraded() -> None:
+    """Only future hosts change: the running ones, the roles and vipd.toml stay as they are."""
+    changes = {one["address"].removeprefix("module.vipd."): one["change"] for one in json.load(sys.stdin)["resource_changes"]}
+    for address, change in changes.items():
+        may_change = address.split(".")[0] in NOT_STORED or address.startswith("aws_launch_template.member")
+        assert change["actions"] == ["no-op"] or (may_change and change["actions"] == ["update"]), (address, change)
+    template = changes['aws_launch_template.member["replaced"]']["after"]
+    assert not config_in(template["user_data"])["aws"]["create_missing"], template
+    assert template["block_device_mappings"][0]["ebs"][0]["encrypted"] == "true", template
+    assert template["metadata_options"][0]["http_put_response_hop_limit"] == 1, template
+    assert not changes['aws_autoscaling_group.member["replaced"]']["after"]["instance_refresh"]
+
+
+def destroyed() -> None:
+    log = sys.stdin.read()
+    for module in ("vipd", "zonal"):
+        hosts = list(re.finditer(rf"module\.{module}\.aws_(instance|autoscaling_group)\.member.*: Destruction complete", log))
+        routes = list(re.finditer(rf"module\.{module}\.aws_route\.vip.*: Destroying", log))
+        assert len(hosts) == 3 and hosts[-1].start() < routes[0].start(), (hosts, routes)
+
+
+COMMANDS = (made, plan, warned, refused, untracked, kept, upgraded, destroyed)
+{command.__name__: command for command in COMMANDS}[sys.argv[1]](*sys.argv[2:])

@@ -62,17 +62,16 @@ locals {
 
 # A group with one VIP and one owner.
 module "vipd" {
-  source           = "../../cluster/terraform"
-  vpc_id           = aws_vpc.all.id
-  client_cidrs     = [var.client_cidr]
-  untracked        = var.untracked
-  operator_cidrs   = ["10.0.9.0/24"]
-  ami_id           = "ami-03cf127a"
-  root_device_name = "/dev/sda1"
-  ca_pem           = "the CA"
-  setup_script     = "echo 'set up'"
-  route_tables     = { clients = aws_route_table.clients.id }
-  tags             = { team = "edge" }
+  source         = "../../cluster/terraform"
+  vpc_id         = aws_vpc.all.id
+  client_cidrs   = [var.client_cidr]
+  untracked      = var.untracked
+  operator_cidrs = ["10.0.9.0/24"]
+  ami_id         = "ami-03cf127a"
+  ca_pem         = "the CA"
+  setup_script   = "echo 'set up'"
+  route_tables   = { clients = aws_route_table.clients.id }
+  tags           = { team = "edge" }
   members = {
     for index, kind in slice(local.kinds, 0, var.members) : kind.name => {
       subnet_id    = aws_subnet.member[index].id

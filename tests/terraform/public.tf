@@ -30,7 +30,8 @@ module "zonal" {
   cluster                   = "zonal"
   vpc_id                    = aws_internet_gateway.all.vpc_id
   ami_id                    = "ami-03cf127a"
-  root_device_name          = "/dev/sda1"
+  root_device_name          = "/dev/xvda"
+  create_missing            = false
   ca_pem                    = "the CA"
   user_data                 = ""
   vips                      = ["192.168.77.20/32"]
@@ -70,7 +71,6 @@ module "public" {
   cluster          = "public"
   vpc_id           = aws_internet_gateway.all.vpc_id
   ami_id           = "ami-03cf127a"
-  root_device_name = "/dev/sda1"
   ca_pem           = "the CA"
   user_data        = ""
   vips             = []

@@ -58,6 +58,9 @@ ACCEPTED: dict[str, dict[str, Any]] = {
     "windows": {name: "\ufeff" + text.replace("\n", "\r\n") for name, text in WINDOWS.items()},
     "own_user_data": {"user_data": "\ufeff#!/bin/sh\r\ntrue\r\n"},
     "modules_file": {"route_table_tag": {"key": "team's name", "value": ODD}, "assume_role_arn": f"arn:aws:iam::123456789012:role/{ODD}"},
+    "tagged": {"route_table_tag": {"key": "vipd", "value": "edge"}},
+    "tagged_and_asked": {"route_table_tag": {"key": "vipd", "value": "edge"}, "create_missing": True},
+    "other_account": {"assume_role_arn": "arn:aws:iam::210987654321:role/routes"},
     "longest_name": {"cluster": "0" + "-" * 62},
     # vipd never sees these names.
     "labels_beside_own_file": {"cluster": "Edge_1", "names": ["a", "B", "c"], "vipd_toml": ""},
@@ -167,6 +170,10 @@ class BootScript(unittest.TestCase):
         aws = tomllib.loads(text)["aws"]
         self.assertEqual(aws["route_table_tag"], f"team's name={ODD}")
         self.assertEqual(aws["assume_role_arn"], ACCEPTED["modules_file"]["assume_role_arn"])
+
+    def test_vipd_creates_by_default_only_routes_that_destroy_removes(self) -> None:
+        for case, expected in {"manual": True, "tagged": False, "other_account": False, "tagged_and_asked": True}.items():
+            self.assertEqual(tomllib.loads(outputs(case)["vipd_toml"]["a"])["aws"]["create_missing"], expected, case)
 
     def boot_stock_image(self, host: Host, aws: str) -> None:
         self.boot(host, "manual")

@@ -38,6 +38,7 @@ module "case" {
   additional_security_group_ids = try(each.value.additional_security_group_ids, [])
   route_table_tag               = try(each.value.route_table_tag, null)
   assume_role_arn               = try(each.value.assume_role_arn, null)
+  create_missing                = try(each.value.create_missing, null)
   vipd_toml                     = try(each.value.vipd_toml, null)
   ca_pem                        = sensitive(try(each.value.ca_pem, "the CA"))
   crl_pem                       = try(each.value.crl_pem, null)

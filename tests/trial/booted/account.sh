@@ -26,7 +26,7 @@ shared_configuration() {
         members = {for n, name in [\"az-a\", \"az-b\", \"az-c\"]: name => {private_ip = \"10.0.\${n + 1}.10\", witness = false}},
         routing = \"single\", table_zones = \"\", route_tables = [\"rtb-0a\", \"rtb-0b\", \"rtb-0c\"], route_table_tag = null,
         backends = [\"trial\", \"idle\"],
-        assume_role_arn = null, create_missing = false, service_ports = [80, 81], operators = true, monitoring = false, crl = false" |
+        assume_role_arn = null, create_missing = true, service_ports = [80, 81], operators = true, monitoring = false, crl = false" |
         sed -e '/^\[aws\]/a endpoint_url = "http://10.0.0.2:443"' \
             -e 's/^\[health\]/[raft]\nheartbeat_ms = 100\nelection_ms = [400, 800]\n\n&\ntimeout_ms = 600/'
 }

@@ -1,8 +1,7 @@
-//! A member crashes repeatedly (FAULTS 7). `tests/pack` checks that systemd eventually stops restarting it.
+//! A member crashes repeatedly (FAULTS 7). `tests/pack` checks that systemd keeps restarting it.
 
 use crate::lab::{BOUND, Lab, until};
 
-/// The unit's `StartLimitBurst=`. systemd does not start vipd more often than this.
 const STARTS: usize = 10;
 
 #[test]

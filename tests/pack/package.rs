@@ -343,22 +343,43 @@ fn fault_06_systemd_restarts_a_stalled_member() {
 }
 
 #[test]
-#[ignore = "release: it waits for systemd's start limit"]
-fn fault_07_systemd_gives_up_on_a_crash_loop() {
+#[ignore = "release: it boots one more host"]
+fn fault_07_systemd_never_gives_up_on_a_crash_loop() {
     let booted = configured("");
     drop_in(&booted, "RestartSec=100ms");
     booted.ok(&["systemctl", "start", UNIT]);
-    let allowed: u32 = booted.show(UNIT, "StartLimitBurst").parse().unwrap();
-    let mut kills = 0;
-    until("systemd gives up", Duration::from_secs(60), || {
-        if booted.show(UNIT, "ActiveState") == "active" {
-            booted.run(&["systemctl", "kill", "--signal", "KILL", UNIT]);
-            kills += 1;
-        }
-        holds(booted.show(UNIT, "ActiveState") == "failed", || format!("{kills} kills"))
-    });
-    assert!(booted.journal().contains("Start request repeated too quickly"), "{}", booted.journal());
-    assert!(kills >= allowed, "{kills} of {allowed} starts");
-    booted.ok(&["systemctl", "reset-failed", UNIT]);
-    booted.ok(&["systemctl", "start", UNIT]);
+    for crashes in 1..=15 {
+        booted.ok(&["systemctl", "kill", "--signal", "KILL", UNIT]);
+        booted.wait_for_property(UNIT, "NRestarts", &crashes.to_string(), BOUND);
+        booted.wait_for_property(UNIT, "ActiveState", "active", BOUND);
+    }
+    until("it owns", BOUND, || status(&booted).and_then(|s| holds(s["owner"] == "az-a", || s.to_string())));
+}
+
+/// `vipd --check` accepts these files, because only a start shows that they do not fit the host.
+#[test]
+#[ignore = "release: it boots one more host"]
+fn a_setup_that_does_not_fit_the_host_does_not_loop() {
+    let booted = configured("");
+    let good = booted.ok(&["cat", "/etc/vipd/vipd.toml"]);
+    let fails_with = |words: &str| {
+        booted.run(&["systemctl", "reset-failed", UNIT]);
+        booted.run(&["systemctl", "start", UNIT]);
+        // vipd lets systemd retry during the first three minutes after the machine's boot.
+        booted.wait_for_property(UNIT, "ActiveState", "failed", Duration::from_secs(180) + BOUND);
+        until(words, BOUND, || holds(booted.journal().contains(words), || booted.journal()));
+    };
+    for (right, wrong, words) in [
+        ("[vip]\n", "[vip]\ninterface = \"typo0\"\n", "typo0"),
+        ("[admin]\n", "[admin]\ngroup = \"typo\"\n", "this host has no group typo"),
+        ("/run/vipd/admin", "/usr/vipd/admin", "the directory must exist and be writable"),
+        ("/var/lib/vipd/data", "/usr/vipd/data", "the data directory /usr/vipd/data cannot be written"),
+    ] {
+        assert!(good.contains(right), "{right}: {good}");
+        booted.put("/etc/vipd/vipd.toml", good.replace(right, wrong).as_bytes());
+        fails_with(words);
+    }
+    booted.put("/etc/vipd/vipd.toml", good.as_bytes());
+    drop_in(&booted, "SupplementaryGroups=typo");
+    fails_with("216/GROUP");
 }

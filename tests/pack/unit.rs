@@ -45,12 +45,10 @@ fn the_unit_grants_only_net_admin() {
     assert_eq!((value("LimitCORE"), value("LimitMEMLOCK")), ("0".into(), "infinity".into()));
 }
 
-/// A crash loop must reach the start limit within the limit's interval. Otherwise it would go on for ever.
 #[test]
-fn fault_07_the_start_limit_can_be_reached() {
-    let seconds_of_a_loop = number("StartLimitBurst") * (number("RestartSec") + number("WatchdogSec"));
-    assert!(seconds_of_a_loop < number("StartLimitIntervalSec"), "{seconds_of_a_loop}");
-    assert_eq!(value("RestartPreventExitStatus"), "2");
+fn fault_07_only_a_wrong_setup_ends_the_restarts() {
+    assert_eq!((value("Restart"), number("StartLimitIntervalSec")), ("always".into(), 0));
+    assert_eq!(value("RestartPreventExitStatus"), "2 214 216");
 }
 
 /// The unit announces a shutdown with SIGPWR, but only to a process that catches that signal.

@@ -270,7 +270,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
               summary: 'vipd on az-a does not answer'
-              description: 'One member fewer. After a crash loop systemd has given up: systemctl status vipd, then systemctl reset-failed vipd.'
+              description: 'One member fewer. On that host, systemctl status vipd shows whether vipd is stopped, keeps crashing or has a wrong configuration.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping'
   - name: 'a member lags'
     interval: 10s

@@ -129,7 +129,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "vipd on {{ $labels.instance }} does not answer"
-          description: "One member fewer. After a crash loop systemd has given up: systemctl status vipd, then systemctl reset-failed vipd."
+          description: "One member fewer. On that host, systemctl status vipd shows whether vipd is stopped, keeps crashing or has a wrong configuration."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping"
       - alert: VipdMemberWithoutLeader
         expr: vipd_has_leader == 0

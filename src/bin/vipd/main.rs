@@ -18,8 +18,11 @@ use std::process::{Command, ExitCode};
 use clap::{CommandFactory as _, Parser};
 
 use vipd_config::Config;
+use vipd_net::NetError;
+use vipd_node::rpc::listen::ListenError;
 use vipd_node::systemd::dump_no_core;
 use vipd_raft::store::StoreError;
+use vipd_transport::conn::socket::SocketError;
 use vipd_transport::tls::Transport;
 
 use phases::{StartOver, run};
@@ -135,11 +138,32 @@ fn exit_code(ended: anyhow::Result<()>) -> ExitCode {
         Err(error) if error.is::<StartOver>() => start_again(),
         Err(error) => {
             tracing::error!("{error:#}");
-            let wrong_data = error
-                .downcast_ref::<StoreError>()
-                .is_some_and(|e| matches!(e, StoreError::Held { .. } | StoreError::Stranger { .. }));
-            let wrong_use = wrong_data || error.is::<InsideTheVpc>();
-            ExitCode::from(if wrong_use { USAGE } else { 1 })
+            ExitCode::from(if is_wrong_configuration(&error) { USAGE } else { FAILURE })
+        }
+    }
+}
+
+/// Returns true if only an operator can fix `error`, by changing the configuration or the host. systemd restarts vipd
+/// without end after any other error.
+fn is_wrong_configuration(error: &anyhow::Error) -> bool {
+    if error.is::<InsideTheVpc>()
+        || matches!(error.downcast_ref(), Some(StoreError::Held { .. } | StoreError::Stranger { .. }))
+    {
+        return true;
+    }
+    does_not_fit_the_host(error) && !wait::is_host_booting()
+}
+
+/// Returns true if the configuration names a directory, an interface, a socket, a group or a port that vipd cannot use.
+fn does_not_fit_the_host(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(ListenError::Tcp(error)) => !error.may_pass(),
+        Some(ListenError::Unix(_)) => true,
+        Some(ListenError::Reflection(_)) => false,
+        None => {
+            error.is::<SocketError>()
+                || matches!(error.downcast_ref(), Some(StoreError::Unwritable { .. }))
+                || matches!(error.downcast_ref(), Some(NetError::NoInterface(_)))
         }
     }
 }

@@ -1,8 +1,7 @@
 //! Waits for resources that may be briefly unavailable at startup: files on a new host, free disk space, and IMDS
 //! during boot.
 //!
-//! vipd waits instead of exiting, because systemd gives up after a few failed starts. The member would then stay down
-//! even after the resource became available.
+//! vipd waits instead of exiting, so that it logs the cause once, and starts as soon as the resource is there.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -13,6 +12,7 @@ use tokio::task::JoinHandle;
 use vipd_config::{ConfigError, Mistake, Reason};
 use vipd_node::systemd::{Pulse, Systemd};
 use vipd_raft::store::{Store, StoreError};
+use vipd_runtime::clock;
 use vipd_transport::tls::LoadError;
 use vipd_vpc::ec2::ConnectError;
 use vipd_vpc::imds::ImdsError;
@@ -23,6 +23,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long vipd waits for a missing file. cloud-init or a secrets agent may write it some seconds after the package
 /// has started vipd. The wait must stay below systemd's startup timeout of 90 s.
 const FILE_WAIT: Duration = Duration::from_secs(60);
+
+/// How long after the machine's boot an interface, a mount or a directory service's Unix group may still appear.
+const BOOT_PERIOD: Duration = Duration::from_secs(180);
 
 /// An error type that can indicate a missing file, which may not have been written yet.
 pub trait MissingFile: std::fmt::Display {
@@ -58,6 +61,11 @@ fn is_under_systemd() -> bool {
 /// the exit code: systemd restarts vipd after a general failure, but not after a configuration error.
 pub fn may_succeed_later(error: &impl MissingFile) -> bool {
     is_under_systemd() && error.is_missing_file()
+}
+
+/// Returns true if systemd has started vipd so early that the host may not be complete yet.
+pub fn is_host_booting() -> bool {
+    is_under_systemd() && Duration::from_nanos(clock::now().as_nanos()) < BOOT_PERIOD
 }
 
 /// Calls `load`, and retries while its files are missing. If vipd was not started by a service manager, returns the

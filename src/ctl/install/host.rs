@@ -144,7 +144,6 @@ pub(super) fn activate(verb: &str) -> Result<(), Error> {
         ("systemctl", &[verb, "vipd"]),
         ("systemctl", &["enable", "vipd"]),
     ];
-    forget_failures();
     steps.iter().try_for_each(|(program, arguments)| run(program, arguments).map(drop)).map_err(|why| {
         Error::new(
             Kind::Failed,
@@ -157,14 +156,8 @@ pub(super) fn activate(verb: &str) -> Result<(), Error> {
 /// Returns vipd to its earlier state, running or stopped, after a failed installation. Errors are ignored, because the
 /// installation's error is the one to report.
 pub(super) fn restore(was_running: bool) {
-    forget_failures();
-    let _ = run("systemctl", &[if was_running { "start" } else { "stop" }, "vipd"]);
-}
-
-/// Resets the unit's failed state, because systemd refuses to start a unit after a crash loop. Errors are ignored: they
-/// only mean that systemd has not loaded the unit yet.
-fn forget_failures() {
     let _ = run("systemctl", &["reset-failed", "vipd"]);
+    let _ = run("systemctl", &[if was_running { "start" } else { "stop" }, "vipd"]);
 }
 
 /// Runs `program`, and returns its standard output or an error message.

@@ -12,8 +12,7 @@ use vipd_net::survey::{self, Listener};
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long vipd waits at startup for an address, or for an outgoing connection to release a port. The timeout is longer than TIME_WAIT
-/// (60 s), and shorter than systemd's start timeout (90 s). The wait also spaces out repeated failed starts, so they do
-/// not hit the unit's start rate limit.
+/// (60 s), and shorter than systemd's start timeout (90 s).
 const START_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// The error returned if vipd cannot listen on `address`. `key` is the configuration key that sets the address.
@@ -38,7 +37,7 @@ enum Cause {
 
 impl BindError {
     /// Returns true if a later attempt may succeed with the same configuration.
-    pub(super) fn may_pass(&self) -> bool {
+    pub fn may_pass(&self) -> bool {
         match &self.cause {
             Cause::Listener | Cause::SourcePort | Cause::NoAddress => true,
             Cause::Other(error) => error.kind() == ErrorKind::AddrInUse,

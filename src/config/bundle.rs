@@ -25,7 +25,7 @@ pub const ADMIN_PORT: u16 = 7401;
 const METRICS_PORT: u16 = 9407;
 
 /// The words with which [`HEADER`] begins in every release.
-pub(crate) const SIGNATURE: &str = "# Written by vipctl install.";
+pub const SIGNATURE: &str = "# Written by vipctl install.";
 
 /// The comment at the top of every `vipd.toml` that is generated from a bundle.
 pub const HEADER: &str = "\

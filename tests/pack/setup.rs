@@ -146,6 +146,8 @@ fn unfit_hosts_and_bundles_change_nothing(operator: &Operator<'_>, host: &Booted
     operator.assert_refused(host, &format!("{INSTALL} /dev/zero"), "larger than");
     host.ok(&["chmod", "g-w", "/run/haproxy/admin.sock"]);
     operator.assert_refused(host, &install, "closed to the group haproxy");
+    // A reload would keep the mode of the existing socket.
+    operator.assert_refused(host, &install, "stats socket /run/haproxy/vipd.sock group haproxy mode 660");
     host.ok(&["chmod", "g+w", "/run/haproxy/admin.sock"]);
     let failing = "/etc/systemd/system/vipd.service.d/failing.conf";
     host.put(failing, b"[Service]\nExecStartPre=/bin/false\n");
@@ -235,6 +237,33 @@ fn install_overwrites_nothing_unasked() {
         let (code, said) = install(before);
         assert!(code == Some(4) && said.contains(words), "{said}");
     }
+}
+
+#[test]
+#[ignore = "release: it boots a host for a variant of `install`"]
+fn a_takeover_drops_no_setting() {
+    let host = with_package(Booted::up());
+    let script = "ip link add eth0 type veth peer name other; ip address add 10.0.3.10/24 dev eth0
+        ip link set eth0 up; ip link set other up; ip route add default via 10.0.3.1; groupadd --force haproxy
+        cd /root; hosts='10.0.1.10 10.0.2.10 --witness 10.0.3.10 --offline --vip 192.168.77.10 --route-table rtb-0a'
+        vipctl init $hosts --dir old; vipctl install old/host-3.bundle
+        rm /etc/vipd/vipd.toml.*; sed -i '/^#/d; /^create_missing/d; /^.metrics/,+1d' /etc/vipd/vipd.toml
+        printf '[policy]\\nmin_hold_s = 7\\n' >>/etc/vipd/vipd.toml
+        mkdir edge; cp old/ca.* edge; vipctl init $hosts; vipctl install --replace edge/host-3.bundle";
+    host.ok(&["sh", "-ec", script]);
+    let install = |before: &str| {
+        let script = format!(
+            "cd /root; {before}; vipctl init --offline; vipctl install --replace-all edge/host-3.bundle"
+        );
+        let output = host.run(&["sh", "-ec", &script]);
+        assert!(host.ok(&["cat", "/etc/vipd/vipd.toml"]).contains("min_hold_s = 7"), "{before}");
+        (output.status.code(), text(&output.stderr))
+    };
+    for before in [":", "sed -i 's/\"rtb-0a\"/&, \"rtb-0b\"/' edge/group.toml"] {
+        let (code, said) = install(before);
+        assert!(code == Some(4) && said.contains("would undo: policy.min_hold_s: set to 7\n"), "{said}");
+    }
+    assert_eq!(install("printf '[policy]\\nmin_hold_s = 7\\n' >>edge/group.toml"), (Some(0), String::new()));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Runs the pre-installation checks on this host, and starts vipd.
 
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -109,10 +110,28 @@ pub(super) async fn haproxy_socket(named: Option<&str>) -> Result<String, Error>
         problems.join("; ")
     };
     // Suggest a directory that exists. Debian has `/run/haproxy`, but RHEL has only `/var/lib/haproxy`.
-    let dir = if std::path::Path::new("/run/haproxy").is_dir() { "/run/haproxy" } else { "/var/lib/haproxy" };
-    let line = format!("stats socket {dir}/admin.sock group haproxy mode 660 level user");
-    let next = format!("start HAProxy with this line in its section global: {line}");
+    let dir = if Path::new("/run/haproxy").is_dir() { "/run/haproxy" } else { "/var/lib/haproxy" };
+    let path = unused_socket(Path::new(dir));
+    let path = path.display();
+    let naming =
+        if named.is_some() { format!(", and install with --haproxy-socket {path}") } else { String::new() };
+    let next = format!(
+        "add this line to the section global of haproxy.cfg, reload or start HAProxy{naming}: stats socket {path} group \
+         haproxy mode 660 level user"
+    );
     Err(Error::new(Kind::Refused, format!("vipd needs a runtime socket of HAProxy: {why}"), next))
+}
+
+/// Returns a path in `dir` for a new socket. An existing socket will not do, because it keeps its mode and its group
+/// through a reload of HAProxy.
+fn unused_socket(dir: &Path) -> PathBuf {
+    let mut path = dir.join("admin.sock");
+    let mut name = "vipd".to_owned();
+    while path.symlink_metadata().is_ok() {
+        path = dir.join(format!("{name}.sock"));
+        name += ".new";
+    }
+    path
 }
 
 async fn try_socket(path: &str) -> Result<(), String> {
@@ -169,4 +188,18 @@ fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
         return Err(failed(&String::from_utf8_lossy(&output.stderr)));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_socket_does_not_exist_yet() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["admin.sock", "vipd.sock", "vipd.new.sock"] {
+            assert_eq!(unused_socket(dir.path()), dir.path().join(name));
+            std::fs::write(dir.path().join(name), "").unwrap();
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use vipd_config::bundle::Bundle;
+use vipd_config::bundle::{Bundle, SIGNATURE};
 use vipd_config::{Config, Document, InForce, KeyChange};
 
 use super::{SOCKET_KEY, changes};
@@ -23,6 +23,8 @@ pub(super) struct Installed {
     original: Option<Document>,
     /// Whether `vipd.toml` is byte-for-byte identical to the copy at `RECORD`.
     is_untouched: bool,
+    /// Whether `vipctl install` has never written the file, as in a cluster that `vipctl init` takes over.
+    is_foreign: bool,
 }
 
 impl Installed {
@@ -49,6 +51,7 @@ impl Installed {
             config,
             document: Document::parse(&bytes, CONFIGURATION).map_err(|error| error.to_string()),
             original: record.as_ref().and_then(|record| Document::parse(record, RECORD).ok()),
+            is_foreign: record.is_none() && !bytes.starts_with(SIGNATURE.as_bytes()),
             is_untouched: record == Some(bytes),
         };
         if installed.original.is_none() {
@@ -82,7 +85,14 @@ impl Installed {
     /// edit.
     pub(super) fn edits_lost(&self, wanted: &Document, may_discard: bool) -> Result<Vec<KeyChange>, Error> {
         let original = self.original.clone().unwrap_or_default();
-        let lost = self.document.as_ref().map(|document| original.edits_lost(document, wanted));
+        let mut lost = self.document.as_ref().map(|document| original.edits_lost(document, wanted));
+        // Nobody has deleted the keys that a foreign file lacks. Counting them would force `--discard-edits` on the
+        // operator, and that would drop the real settings too.
+        if let Ok(lost) = &mut lost
+            && self.is_foreign
+        {
+            lost.retain(|edit| edit.new.is_some());
+        }
         let (cause, next) = match lost {
             Ok(lost) if lost.is_empty() || may_discard => return Ok(lost),
             Err(_) if may_discard => return Ok(Vec::new()),

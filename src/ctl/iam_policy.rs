@@ -160,6 +160,15 @@ pub(crate) struct Grant {
 type Condition = BTreeMap<String, BTreeMap<String, String>>;
 
 impl Grant {
+    /// Returns the action, the resource and any condition as JSON, separated by spaces.
+    pub(crate) fn line(&self) -> String {
+        let Self { action, resource, condition } = self;
+        if condition.is_empty() {
+            return format!("{action} {resource}");
+        }
+        format!("{action} {resource} {}", serde_json::json!(condition))
+    }
+
     /// Strips the region, account and interface id from the resource's ARN. Only a running member knows these values,
     /// so they must be ignored when comparing its live policy with a policy derived from a file.
     fn anywhere(self) -> Self {

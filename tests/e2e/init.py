@@ -1,6 +1,6 @@
 """Three hosts in moto, and what the script of vipctl init has made of them.
 
-usage: init.py ENDPOINT make|show|targets|allocate|close|expose|prepare
+usage: init.py ENDPOINT make|show|targets|allocate|close|expose|prepare|share
 
 make: az-a has a role and a security group of its own. The two others share a group and have no role.
 """
@@ -117,5 +117,21 @@ def prepare() -> None:
     ec2.create_route(RouteTableId=used, DestinationCidrBlock="192.168.77.10/32", NetworkInterfaceId=eni)
 
 
-verbs = {"make": make, "show": show, "targets": targets, "allocate": allocate, "close": close, "expose": expose, "prepare": prepare}
+def launch_beside(address: str) -> str:
+    """Launches an instance that is no member, with the security groups and the role of the host at this address."""
+    own = [{"Name": "private-ip-address", "Values": [address]}]
+    eni = ec2.describe_network_interfaces(Filters=own)["NetworkInterfaces"][0]
+    host = ec2.describe_instances(InstanceIds=[eni["Attachment"]["InstanceId"]])["Reservations"][0]["Instances"][0]
+    groups = [group["GroupId"] for group in eni["Groups"]]
+    profile = {"Name": host["IamInstanceProfile"]["Arn"].split("/")[-1]}
+    place = {"SubnetId": eni["SubnetId"], "SecurityGroupIds": groups, "IamInstanceProfile": profile}
+    return ec2.run_instances(ImageId=host["ImageId"], MinCount=1, MaxCount=1, **place)["Instances"][0]["InstanceId"]
+
+
+def share() -> str:
+    """Gives az-a a neighbour."""
+    return launch_beside("10.0.1.10")
+
+
+verbs = {verb.__name__: verb for verb in (make, show, targets, allocate, close, expose, prepare, share)}
 print(json.dumps(verbs[verb]()))

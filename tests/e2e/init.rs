@@ -177,3 +177,34 @@ fn the_script_assigns_only_missing_addresses() {
     let again = moto.script("init.py", &["show"]);
     assert_eq!((&again["secondary"], &again["rules"]), (&seen["secondary"], &seen["rules"]));
 }
+
+#[test]
+#[ignore = "release: it starts the AWS CLI dozens of times"]
+fn a_neighbour_gains_nothing() {
+    let lab = Lab::up_with("initshare", &["--no-vipd"]);
+    let moto = Moto::start(&lab);
+    moto.script("init.py", &["make"]);
+    let ids = moto.script("init.py", &["allocate"]);
+    let neighbour = moto.script("init.py", &["share"]);
+    let before = moto.script("init.py", &["show"]);
+    let options = ["--elastic-ip", ids[0].as_str().unwrap(), "--port", "443", "--clients", "0.0.0.0/0"];
+    run_as_operator(&lab, &[&INIT[..], &HOSTS, &options].concat());
+    let refusal = || run_as_operator(&lab, &["sh", "-c", "! sh edge/aws.sh 2>&1"]);
+    let said = refusal();
+    assert_eq!(said.matches(neighbour.as_str().unwrap()).count(), 2, "by the group and by the role: {said}");
+    assert_eq!(moto.script("init.py", &["show"]), before);
+
+    let advice = said.split_once("again:\n").unwrap().1.split_once("Or accept").unwrap().0;
+    run_as_operator(&lab, &["sh", "-ec", advice]);
+    run_as_operator(&lab, &["sh", "edge/aws.sh"]);
+    let seen = moto.script("init.py", &["show"]);
+    assert_eq!((&seen["rules"]["x"], &seen["policies"]["proxy"]), (&json!([]), &json!({})), "{seen}");
+    assert_eq!(seen["policies"].to_string().matches("network-interface/eni-").count(), 3, "{seen}");
+
+    // A later neighbour stops only a run that would add something.
+    moto.script("init.py", &["share"]);
+    assert!(run_as_operator(&lab, &["sh", "edge/aws.sh"]).contains("additions: 0"));
+    run_as_operator(&lab, &[&INIT[..], &["--elastic-ip", ids[1].as_str().unwrap()]].concat());
+    let said = refusal();
+    assert!(said.contains("The policy for") && !said.contains("The rules for"), "{said}");
+}

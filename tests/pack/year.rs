@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
+use vipd_transport::tls::{describe, revoked};
 
 use crate::booted::Booted;
 use crate::setup::{Operator, with_package};
@@ -78,6 +79,12 @@ fn tables_and_checks_need_no_restart(vpc: &Vpc, operator: &Operator<'_>, hosts: 
     let routes = vpc.json(&["routes"]);
     let routed = routes.as_array().unwrap().iter().filter(|route| route["target"].is_string());
     assert_eq!(routed.count(), 2, "{routes}");
+    operator.ok("aws ec2 delete-route --route-table-id rtb-0b --destination-cidr-block 192.168.77.10/32");
+    until("vipd creates the deleted route again", BOUND * 3, || {
+        let routes = vpc.json(&["routes"]);
+        let routed = routes.as_array().unwrap().iter().filter(|route| route["target"].is_string());
+        holds(routed.count() == 2, || routes.to_string())
+    });
     assert_eq!(pids(), before);
 }
 
@@ -159,16 +166,27 @@ fn an_operator_is_revoked(operator: &Operator<'_>) {
 }
 
 fn a_member_is_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
-    let certificate = || hosts[2].ok(&["cat", "/etc/vipd/member.pem"]);
-    let revoked = certificate();
+    let revoked = certificate(&hosts[2]);
     operator.ok("vipctl certs revoke member az-c --dir edge");
     let said = run_init_and_steps(operator, "");
     let first = said.lines().find(|line| line.contains("ed vipd as "));
     assert!(first.is_some_and(|line| line.starts_with("reloaded vipd as az-c")), "{said}");
-    assert_ne!(certificate(), revoked);
+    assert_ne!(certificate(&hosts[2]), revoked);
     let list = operator.ok("cat edge/crl.pem");
     assert!(hosts.iter().all(|host| host.ok(&["cat", "/etc/vipd/crl.pem"]) == list));
     wait_until_steady(&hosts[0], &ZONES[..3]);
+}
+
+fn certificate(host: &Booted) -> String {
+    host.ok(&["cat", "/etc/vipd/member.pem"])
+}
+
+fn assert_revoked(hosts: &[Booted], certificate: &str) {
+    let serial = &describe(certificate.as_bytes()).unwrap()[0].serial_bytes;
+    for host in hosts {
+        let list = revoked(host.ok(&["cat", "/etc/vipd/crl.pem"]).as_bytes()).unwrap();
+        assert!(list.iter().any(|one| one.serial == *serial));
+    }
 }
 
 fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Booted>) {
@@ -177,7 +195,13 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
         documented_command("docs/MEMBERS.md", "vipctl init 10").trim_start_matches("vipctl init"),
     );
     wait_until_steady(&hosts[0], &ZONES);
-    edit_and_apply(operator, "1h; 1!H; $!d; x; s/\\[\\[members\\]\\]\\nname = \"az-c\"\\n[^\\n]*\\n//");
+    let removed = certificate(&hosts[2]);
+    let delete = "1h; 1!H; $!d; x; s/\\[\\[members\\]\\]\\nname = \"az-c\"\\n[^\\n]*\\n//";
+    operator.ok(&format!("sed -i '{delete}' edge/group.toml; vipctl init"));
+    let too_early = "ssh 10.0.1.10 sudo vipctl install --replace-all - < edge/az-a.bundle";
+    operator.assert_refused(&hosts[0], too_early, "az-c at 10.0.3.10:7400 is still a member");
+    run_init_and_steps(operator, "");
+    assert_revoked(&hosts[..2], &removed);
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
     assert_eq!(hosts[2].show("vipd", "ActiveState"), "inactive");
 
@@ -188,6 +212,7 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
         holds(said == "owns the VIP", || said)
     });
     // az-d dies. Its successor is a new host at az-c's former address.
+    let lost = certificate(&hosts[3]);
     hosts.truncate(2);
     vpc.ok(&["ns", "az-c", "--", "ip", "address", "flush", "dev", "lo", "scope", "global"]);
     hosts.push(boot(vpc, "az-c"));
@@ -198,15 +223,17 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     operator.assert_refused(&hosts[0], install, "could cost the cluster its majority");
     run_init_and_steps(operator, "az-d=10.0.3.10");
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
+    assert_revoked(&hosts[..2], &lost);
 
     // That host dies too, and its successor has the same address.
+    let lost = certificate(&hosts[2]);
     hosts.truncate(2);
     hosts.push(boot(vpc, "az-c"));
     operator.set_ssh_hosts(hosts);
     operator.ok(&documented_command("docs/MEMBERS.md", "sh edge/aws.sh"));
-    operator
-        .ok(&documented_command("docs/MEMBERS.md", "ssh 10.0.3.10 sudo vipctl install")
-            .replace("az-c", "az-d"));
+    operator.ok(&documented_command("docs/MEMBERS.md", "vipctl certs revoke").replace("az-c", "az-d"));
+    run_init_and_steps(operator, "");
+    assert_revoked(hosts, &lost);
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
     wait_for_response(vpc, "internet", PUBLIC);
 }

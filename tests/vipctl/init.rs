@@ -11,8 +11,10 @@ use vipd_config::bundle::Bundle;
 use super::*;
 
 mod changes;
+mod departures;
 mod directory;
 mod filter;
+mod sharing;
 mod undo;
 mod untracked;
 
@@ -202,6 +204,21 @@ async fn a_manual_cluster_only_gets_new_certificates() {
     let (_, page) = machine.init(&[&HOSTS, &["--dir", "pki"], &OFFLINE[1..]]).await;
     assert_eq!(page["next"][0], "ssh 10.0.1.10 sudo vipctl install --replace - < pki/az-a.bundle");
     assert_eq!(page["group"]["cluster"], "old");
+    assert!(!machine.read("pki/group.toml").contains("create_missing"), "its role lacks that permission");
+}
+
+#[tokio::test]
+async fn only_a_new_cluster_gets_create_missing() {
+    let machine = Machine::with_group().await;
+    assert!(machine.configuration("az-a").aws.create_missing && machine.script().contains("ec2:CreateRoute"));
+    machine.edit_and_init("create_missing = true\n", "").await;
+    for forget in [":", "rm -r edge/state edge/setup.json"] {
+        machine.shell(forget);
+        assert_eq!(machine.init(&[&["--offline"]]).await.0, 0);
+        assert!(
+            !machine.configuration("az-a").aws.create_missing && !machine.script().contains("CreateRoute")
+        );
+    }
 }
 
 /// Returns the warnings, except the one that the owner is unknown. Every VPC without a route to the VIP causes that

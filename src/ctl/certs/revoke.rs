@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use clap::Args;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use serde::Serialize;
-use vipd_transport::tls::{Described, Revoked, describe, revoked};
+use vipd_model::Name;
+use vipd_transport::tls::{Described, Revoked, describe, describe_lists, revoked};
 
 use super::files::{CRL, ISSUED, days_left, failed, moment};
 use super::issue::Ca;
@@ -18,11 +19,11 @@ use crate::{new_file, render};
 
 const ROLES: [&str; 3] = ["member", "operator", "viewer"];
 
-/// Revoke certificates: writes crl.pem, for tls.crl of every member
+/// Revoke certificates: writes crl.pem, for the members' tls.crl
 ///
 /// Name a holder to revoke all of that holder's certificates in the CA's directory. Earlier revocations stay in the
-/// list. Once a member has the list, it rejects revoked certificates, and within 66 minutes it closes open connections
-/// that use them. A holder who still needs access needs a new certificate.
+/// list. A member that loads the list rejects the revoked certificates, closes their open connections at once, and
+/// passes the list on to the other members. A holder who still needs access needs a new certificate.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -59,12 +60,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         }
         files => files.iter().map(|file| of_file(&ca, file)).collect::<Result<_, _>>()?,
     };
-    let is_listed = |all: &[Revoked], leaf: &Described| all.iter().any(|one| one.serial == leaf.serial_bytes);
-    for leaf in &leaves {
-        if !is_listed(&all, leaf) {
-            all.push(Revoked { serial: leaf.serial_bytes.clone(), at: vipd_runtime::clock::wall() });
-        }
-    }
+    add(&mut all, &leaves);
     let is_overlooked = |one: &&Described| {
         !is_listed(&all, one) && days_left(one.until) >= 0 && leaves.iter().any(|leaf| leaf.uris == one.uris)
     };
@@ -85,6 +81,31 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         summary(&list, &arguments.dir)
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Revokes every certificate of the member `name` in `dir`, and returns how many there are.
+pub(crate) fn member(ca: &Ca, dir: &Path, name: &Name) -> Result<usize, Error> {
+    let mut leaves = issued_by(ca, dir);
+    leaves.retain(|leaf| holder(leaf) == Some(format!("member {name}")));
+    let path = dir.join(CRL);
+    let mut all = already(&path)?;
+    if leaves.iter().any(|leaf| !is_listed(&all, leaf)) {
+        add(&mut all, &leaves);
+        write_list(ca, &path, all)?;
+    }
+    Ok(leaves.len())
+}
+
+fn is_listed(all: &[Revoked], leaf: &Described) -> bool {
+    all.iter().any(|one| one.serial == leaf.serial_bytes)
+}
+
+fn add(all: &mut Vec<Revoked>, leaves: &[Described]) {
+    for leaf in leaves {
+        if !is_listed(all, leaf) {
+            all.push(Revoked { serial: leaf.serial_bytes.clone(), at: vipd_runtime::clock::wall() });
+        }
+    }
 }
 
 fn summary(list: &List, dir: &Path) -> String {
@@ -181,11 +202,14 @@ fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
 /// Signs a new revocation list and writes it to `path`, replacing the old list. The list expires with the CA.
 pub(crate) fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
     let now = vipd_runtime::clock::wall();
+    // CRL numbers must increase (RFC 5280, section 5.2.3), and members take only a list with a higher one. The time
+    // orders even the lists of two copies of the directory. The old number counts too, because this clock may be behind.
+    let old = describe_lists(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
+    let number = old.iter().filter_map(|list| list.number?.checked_add(1)).fold(now.0, u64::max);
     let list = CertificateRevocationListParams {
         this_update: moment(now),
         next_update: moment(ca.until),
-        // Use the current time, because CRL numbers must increase monotonically (RFC 5280, section 5.2.3).
-        crl_number: SerialNumber::from(now.0),
+        crl_number: SerialNumber::from(number),
         issuing_distribution_point: None,
         revoked_certs: all.into_iter().map(entry).collect(),
         key_identifier_method: KeyIdMethod::Sha256,

@@ -1,8 +1,4 @@
-export AWS_PAGER='' AWS_DEFAULT_OUTPUT=text
-
-fail() { echo "error: $*" >&2; exit 1; }
-
-added=$(dirname "$0")/aws.added kept='' mode=$*
+added=$(dirname "$0")/aws.added kept='' account='' mode=$*
 case $mode in
 -h | --help) exec sed -En '2,/^set /s/^# ?//p' "$0" ;;
 '' | --yes | --dry-run) ;;
@@ -14,6 +10,7 @@ esac
 
 # In another account or region, everything would seem to be gone already.
 check_account() {
+    [ -z "$account" ] || return 0
     listed=$(sed -n 's/^account //p' "$added" | sort -u)
     [ -n "$listed" ] || fail "$added names no account, so nothing was removed: add the line \"account ID\", with the hosts' account"
     region=$(sed -n 's/^region //p' "$added" | head -n 1)
@@ -60,9 +57,21 @@ undo() {
     esac
 }
 
-# The newest comes first, because it may depend on older ones.
-things=$(sed -n '1!G;h;$p' "$added" | while read -r thing; do
-    case $thing in '' | account* | region* | host* | untracked*) continue ;; esac
+# vipd creates the routes in the tables with the tag, so aws.added does not list those.
+created='' vpc=$(sed -n 's/^vpc //p' "$added" | head -n 1)
+if [ -n "$creating_tag" ] && [ -n "$vpc" ] && [ "$mode" != --except-stdin ]; then
+    check_account
+    created=$(tagged_routes "$vpc" $vips)
+fi
+
+# The policies go first and the routes last, or a vipd that still runs would create the routes again. Otherwise the
+# newest comes first, because it may depend on older ones.
+things=$({
+    sed -n '/^policy /p' "$added"
+    sed -e '/^policy /d' -e '/^route /d' "$added" | sed -n '1!G;h;$p'
+    { sed -n '/^route /p' "$added" && echo "$created"; } | sort -u
+} | while read -r thing; do
+    case $thing in '' | account* | region* | vpc* | host* | untracked*) continue ;; esac
     printf '%s\n' "$kept" | grep -qxF "$thing" || echo "$thing"
 done)
 if [ -z "$things" ]; then echo "removals: 0"; exit; fi

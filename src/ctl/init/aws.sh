@@ -1,20 +1,16 @@
-export AWS_PAGER='' AWS_DEFAULT_OUTPUT=text
-
-fail() { echo "error: $*" >&2; exit 1; }
-
 case $* in
 -h | --help) exec sed -En '2,/^set /s/^# ?//p' "$0" ;;
 --prune) prunes=yes ;;
-'') prunes='' policy=${policy_until_pruned:-$policy} ;;
+'') prunes='' policy=${policy_until_pruned:-$policy} grants=${grants_until_pruned:-$grants} ;;
 *) fail "the only option is --prune" ;;
 esac
 dir=$(dirname "$0") needed='' changes=0
-touch "$dir/aws.added" || fail "nothing was changed, because aws-undo.sh could not undo it"
+trust='{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":{"Service":"ec2.amazonaws.com"},"Action":"sts:AssumeRole"}]}'
 
 # aws-undo.sh must look in the same account and region, or it would take everything for gone already.
 account=$(aws sts get-caller-identity --query Account)
 region=${AWS_REGION:-${AWS_DEFAULT_REGION:-$(aws configure get region || true)}}
-listed=$(sed -n 's/^account //p' "$dir/aws.added" | sort -u)
+listed=$([ ! -f "$dir/aws.added" ] || sed -n 's/^account //p' "$dir/aws.added" | sort -u)
 [ "${listed:-$account}" = "$account" ] ||
     fail "these credentials are for the account $account, but $dir/aws.added is for $listed: use that account's"
 
@@ -49,27 +45,42 @@ add() {
     fi
 }
 
-# interface ADDRESS: prints the interface, its first security group, its instance and its source/dest check; or None.
+# interface ADDRESS: prints the interface, its security group, its instance and its source/dest check; or None.
+# The group is the one with the cluster's name, or else the first.
 interface() {
     aws ec2 describe-network-interfaces --filters "Name=vpc-id,Values=$vpc" "Name=private-ip-address,Values=$1" \
-        --query 'NetworkInterfaces[0].[NetworkInterfaceId,Groups[0].GroupId,Attachment.InstanceId,SourceDestCheck]'
+        --query "NetworkInterfaces[0].[NetworkInterfaceId,(Groups[?GroupName=='$name'].GroupId | [0]) || Groups[0].GroupId,Attachment.InstanceId,SourceDestCheck]"
 }
 
-# allow PROTOCOL PORT SOURCE [CODE]: in the security group $group. For ICMP, PORT is the type.
+# rules: prints what each security group needs, as PROTOCOL FROM TO SOURCE [untracked]. ICMP has its type and code there.
+rules() {
+    for source in $groups $outside; do echo "tcp $peer_port $peer_port $source"; done
+    for source in $groups; do echo "udp $peer_port $peer_port $source"; done
+    for port in $ports; do
+        for source in $clients $groups; do echo "tcp $port $port $source"; done
+        for source in $untracked; do echo "tcp $port $port $source untracked"; done
+    done
+    for source in $operators; do echo "tcp $admin_port $admin_port $source"; done
+    # ICMP "too big" may come from any router. Without it, large responses hang on a path with a smaller MTU.
+    echo "icmp 3 4 0.0.0.0/0"
+    echo "icmpv6 2 0 ::/0"
+}
+
+# allow PROTOCOL FROM TO SOURCE [untracked]: in the security group $group. It marks a rule of untracked that is its own.
 allow() {
-    case $3 in
-    *:*) source="Ipv6Ranges=[{CidrIpv6=$3}]" ;;
-    */*) source="IpRanges=[{CidrIp=$3}]" ;;
-    *) source="UserIdGroupPairs=[{GroupId=$3}]" ;;
+    case $4 in
+    *:*) source="Ipv6Ranges=[{CidrIpv6=$4}]" ;;
+    */*) source="IpRanges=[{CidrIp=$4}]" ;;
+    *) source="UserIdGroupPairs=[{GroupId=$4}]" ;;
     esac
-    rule="IpProtocol=$1,FromPort=$2,ToPort=${4:-$2},$source"
+    rule="IpProtocol=$1,FromPort=$2,ToPort=$3,$source"
     add "rule $group $rule" ec2 authorize-security-group-ingress --group-id "$group" --ip-permissions "$rule"
+    if [ -n "${5:-}" ] && grep -qxF "rule $group $rule" "$dir/aws.added"; then record "untracked rule $group $rule"; fi
 }
 
 # give_role INSTANCE: for an instance that has none.
 give_role() {
-    add "role $name" iam create-role --role-name "$name" --assume-role-policy-document \
-        '{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":{"Service":"ec2.amazonaws.com"},"Action":"sts:AssumeRole"}]}'
+    add "role $name" iam create-role --role-name "$name" --assume-role-policy-document "$trust"
     add "profile $name" iam create-instance-profile --instance-profile-name "$name"
     [ "$(role_of "$name")" != None ] ||
         add "role-in-profile $name" iam add-role-to-instance-profile --instance-profile-name "$name" --role-name "$name"
@@ -88,13 +99,6 @@ role_of() { aws iam get-instance-profile --instance-profile-name "$1" --query 'I
 
 count() { echo $#; }
 
-# is_among WORD WORDS...
-is_among() {
-    word=$1
-    shift
-    case " $* " in *" $word "*) ;; *) return 1 ;; esac
-}
-
 # give_addresses INTERFACE: one secondary address for each Elastic IP.
 give_addresses() {
     present=$(aws ec2 describe-network-interfaces --network-interface-ids "$1" \
@@ -104,12 +108,6 @@ give_addresses() {
         --secondary-private-ip-address-count "$missing" --query 'AssignedPrivateIpAddresses[].PrivateIpAddress')
     for address in $assigned; do is_among "$address" None $present || added "address $1 $address"; done
     for address in $present $assigned; do need "address $1 $address"; done
-}
-
-# allow_untracked PORT NETWORK: like allow, and marks the rule if it is this script's own.
-allow_untracked() {
-    allow tcp "$1" "$2"
-    if grep -qxF "rule $group $rule" "$dir/aws.added"; then record "untracked rule $group $rule"; fi
 }
 
 # refuse_public GROUP NETWORK: fails if a rule for NETWORK, which is everywhere, would open an interface to the internet.
@@ -131,52 +129,27 @@ elif [ -z "$vpc" ]; then
 fi
 # So does this if an allocation does not exist.
 [ -z "$elastic_ips" ] || aws ec2 describe-addresses --allocation-ids $elastic_ips >/dev/null
-# An interface may have got a public address since vipctl init has checked.
-for network in $untracked; do
-    for host in $hosts $witnesses; do
-        found=$(interface "$host")
-        set -- $found
-        [ "$1" = None ] || refuse_public "$2" "$network"
-    done
-done
-# IAM is global, and another VPC may have a group of the same name.
-name=$(printf %.42s "$name")-$vpc
-groups='' outside='' first='' roles='' gone=''
+# IAM is global, and another VPC may have a cluster of the same name.
+name=$name-$vpc
 
+# Read what the hosts have. $members gets their interfaces and instances, and $targets the interfaces for the policy.
+servers='' first='' members='' targets=$named_interfaces group_of_interface='' role_of_instance='' outside='' gone=''
 for host in $hosts; do
     found=$(interface "$host")
     if [ "$found" = None ]; then
         # The instance of a member may be terminated while the others need a change.
-        grep -qxF "host $host" "$dir/aws.added" || fail "$vpc has no network interface with the address $host"
+        grep -qsxF "host $host" "$dir/aws.added" || fail "$vpc has no network interface with the address $host"
         gone="$gone $host"
         continue
     fi
-    record "account $account"
-    record "host $host"
-    [ -z "$region" ] || record "region $region"
     set -- $found
-    groups="$groups $2" first=${first:-$1}
-    if [ -n "$vips" ]; then
-        need "no-source-dest-check $1"
-        [ "${4:-}" = False ] ||
-            add "no-source-dest-check $1" ec2 modify-network-interface-attribute --network-interface-id "$1" --no-source-dest-check
-    fi
-    [ -z "$elastic_ips" ] || give_addresses "$1"
     profile=$(aws ec2 describe-instances --instance-ids "$3" --query 'Reservations[0].Instances[0].IamInstanceProfile.Arn')
-    if [ "$profile" = None ]; then give_role "$3"; profile=$name; fi
-    if [ "${profile##*/}" = "$name" ]; then
-        for kind in role profile role-in-profile "profile-of-instance $3"; do need "$kind $name"; done
-    fi
-    # Every instance with this role gets the permission.
-    role=$(role_of "${profile##*/}")
-    is_among "$role" $roles && continue
-    roles="$roles $role"
-    need "policy $role $name"
-    policies=$(aws iam list-role-policies --role-name "$role" --query PolicyNames)
-    aws iam put-role-policy --role-name "$role" --policy-name "$name" --policy-document "$policy"
-    if is_among "$name" $policies; then echo "wrote policy $role $name again"; else added "policy $role $name"; fi
+    if [ "$profile" = None ]; then role=$name; else role=$(role_of "${profile##*/}"); fi
+    servers="$servers $host,$1,$3,${4:-},${profile##*/}"
+    members="$members $1 $3" targets="$targets $1" first=${first:-$1}
+    group_of_interface="$group_of_interface $1=$2" role_of_instance="$role_of_instance $3=$role"
 done
-[ -n "$first" ] || fail "$vpc has no network interface with any of the addresses $hosts"
+[ -n "$servers" ] || fail "$vpc has no network interface with any of the addresses $hosts"
 
 for host in $witnesses; do
     found=$(interface "$host")
@@ -185,20 +158,65 @@ for host in $witnesses; do
         outside="$outside $host/32"
     else
         set -- $found
-        groups="$groups $2"
+        members="$members $1 $3" group_of_interface="$group_of_interface $1=$2"
     fi
 done
 
-groups=$(printf '%s\n' $groups | sort -u)
+# A host that is about to leave counts as a member until --prune has run.
+[ -f "$dir/state/unpruned.json" ] || former_hosts='' former_witnesses=''
+for host in $former_hosts $former_witnesses; do
+    found=$(interface "$host")
+    [ "$found" != None ] || continue
+    set -- $found
+    members="$members $1 $3"
+    if [ -z "$prunes" ] && is_among "$host" $former_hosts; then targets="$targets $1"; fi
+done
+
+groups=$(for pair in $group_of_interface; do echo "${pair#*=}"; done | sort -u)
+roles=$(for pair in $role_of_instance; do echo "${pair#*=}"; done | sort -u)
+targets=$(printf '%s\n' $targets | sort -u)
+each_target=$(printf '"\\1%s", ' $targets)
+policy=$(printf '%s\n' "$policy" | sed "s|\"\([^\"]*:network-interface/\)MEMBER\"|${each_target%, }|")
+
+# An interface may have got a public address since vipctl init has checked.
+for network in $untracked; do for group in $groups; do refuse_public "$group" "$network"; done; done
+[ -n "$accept_sharing" ] || refuse_sharing
+
+# The changes begin here.
+touch "$dir/aws.added" || fail "nothing was changed, because aws-undo.sh could not undo it"
+record "account $account"
+[ -z "$region" ] || record "region $region"
+[ -z "$creating_tag" ] || record "vpc $vpc"
+
+for server in $servers; do
+    IFS=, read -r host eni instance is_checked profile <<END
+$server
+END
+    record "host $host"
+    if [ -n "$vips" ]; then
+        need "no-source-dest-check $eni"
+        [ "$is_checked" = False ] ||
+            add "no-source-dest-check $eni" ec2 modify-network-interface-attribute --network-interface-id "$eni" --no-source-dest-check
+    fi
+    [ -z "$elastic_ips" ] || give_addresses "$eni"
+    if [ "$profile" = None ]; then give_role "$instance"; profile=$name; fi
+    if [ "$profile" = "$name" ]; then
+        for kind in role profile role-in-profile "profile-of-instance $instance"; do need "$kind $name"; done
+    fi
+done
+
+for role in $roles; do
+    need "policy $role $name"
+    policies=$(aws iam list-role-policies --role-name "$role" --query PolicyNames)
+    aws iam put-role-policy --role-name "$role" --policy-name "$name" --policy-document "$policy"
+    if is_among "$name" $policies; then echo "wrote policy $role $name again"; else added "policy $role $name"; fi
+done
+
 for group in $groups; do
-    for source in $groups $outside; do allow tcp "$peer_port" "$source"; done
-    for source in $groups; do allow udp "$peer_port" "$source"; done
-    for port in $ports; do for source in $clients $groups; do allow tcp "$port" "$source"; done; done
-    for port in $ports; do for source in $untracked; do allow_untracked "$port" "$source"; done; done
-    for source in $operators; do allow tcp "$admin_port" "$source"; done
-    # ICMP "too big" may come from any router. Without it, large responses hang on a path with a smaller MTU.
-    allow icmp 3 0.0.0.0/0 4
-    allow icmpv6 2 ::/0 0
+    for line in $(rules | tr ' ' ,); do
+        # shellcheck disable=SC2046
+        allow $(echo "$line" | tr , ' ')
+    done
 done
 
 # A former rule of untracked does not wait for --prune. The clients do not need it, and the next steps may bring an Elastic IP.
@@ -227,6 +245,11 @@ done
 if [ -n "$prunes" ] && [ -n "$gone" ]; then
     echo "warning: nothing is removed while a host is missing, because its successor may need it" >&2
     prunes=''
+fi
+
+if [ -n "$prunes" ] && [ -n "$creating_tag" ]; then
+    created=$(tagged_routes "$vpc" $former_vips)
+    echo "$created" | while read -r route; do [ -z "$route" ] || record "$route"; done
 fi
 
 # Any table may have the tag, so a route stays as long as its VIP does.

@@ -23,7 +23,8 @@ const HEADER: &str = "\
 #
 # It takes the keys of vipd.toml, such as health.http: /usr/share/doc/vipd/docs/CONFIGURATION.md
 # A key for one host goes into its [[members]] entry: only.aws.eni = \"eni-0a\"
-# [setup] is for aws.sh: ports, clients, untracked, operators, vpc, region, profile. ports also sets health.service_ports.
+# [setup] is for aws.sh: ports, clients, untracked, accept_sharing, operators, vpc, region, profile.
+# ports also sets health.service_ports.
 ";
 
 pub(super) struct Description {
@@ -133,6 +134,9 @@ pub(super) fn document(setup: &Setup) -> Document {
     if setup.untracked {
         document.set("setup.untracked", true);
     }
+    if setup.accept_sharing {
+        document.set("setup.accept_sharing", true);
+    }
     document.set_list("setup.operators", &setup.operators);
     for (key, value) in
         [("setup.vpc", &setup.vpc), ("setup.region", &setup.region), ("setup.profile", &setup.profile)]
@@ -182,6 +186,7 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
     setup.ports = ports.into_iter().map(NonZeroU16::get).collect();
     setup.clients = rest.take("setup.clients", r#"["10.0.0.0/16"]"#)?;
     setup.untracked = rest.take("setup.untracked", "true")?;
+    setup.accept_sharing = rest.take("setup.accept_sharing", "true")?;
     setup.operators = rest.take("setup.operators", r#"["10.0.9.0/24"]"#)?;
     setup.group.has_admin_port = !setup.operators.is_empty();
     setup.group.service_ports.clone_from(&setup.ports);
@@ -193,7 +198,7 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
         let key = unknown.map_or_else(|| "setup".to_owned(), |key| format!("setup.{key}"));
         let next = unknown.and_then(|key| misplaced(key)).map_or_else(
             || {
-                "the keys of [setup] are ports, clients, untracked, operators, vpc, region and profile"
+                "the keys of [setup] are ports, clients, untracked, accept_sharing, operators, vpc, region and profile"
                     .to_owned()
             },
             |place| format!("move that line up: {place}"),

@@ -68,7 +68,7 @@ pub(super) struct Interface {
     pub network_interface_id: String,
     /// The primary address. An interface in an IPv6-only subnet has none.
     pub private_ip_address: Option<Ipv4Addr>,
-    /// The security groups. `aws.sh` adds its rules to the first one.
+    /// The security groups. For a host, the one to which `aws.sh` adds its rules is sorted first.
     #[serde(default)]
     pub groups: Vec<GroupReference>,
     pub subnet_id: Option<String>,

@@ -2,7 +2,7 @@
 //!
 //! | file | made |
 //! |---|---|
-//! | `ca.pem`, `ca.key`, `crl.pem` | once; `vipctl certs` uses them too |
+//! | `ca.pem`, `ca.key`, `crl.pem` | once; `vipctl certs` uses them too. The list grows when a host leaves |
 //! | `group.toml` | once. The operator edits it, and options add to it |
 //! | `.gitignore` | once. Each run adds the lines that it lacks |
 //! | `aws.sh`, `aws-undo.sh`, `NAME.bundle`, `revisions`, `setup.json`, `state/` | by each run |
@@ -17,6 +17,7 @@ use vipd_config::bundle::Bundle;
 use vipd_model::{Name, WallMs};
 use vipd_transport::tls::{Identity, Role, describe, revoked};
 
+use super::departures::Lists;
 use super::history::{History, SETUP};
 use super::setup::Setup;
 use super::{DEFAULT_CLUSTER, description, revisions, script};
@@ -49,27 +50,33 @@ pub(super) fn has_ca(dir: &Path) -> bool {
     dir.join(CA_CERT).exists()
 }
 
+/// Returns the CA in `dir`. Creates the CA and its revocation list if they are missing.
+pub(super) fn ca(dir: &Path, cluster: &Name) -> Result<Ca, Error> {
+    // The keys are ignored before they exist, so that no interrupted run can leave one exposed.
+    ignore_secrets(dir)?;
+    if !has_ca(dir) {
+        init::create(dir, cluster, init::CA_DAYS)?;
+    }
+    let ca = Ca::read(dir)?;
+    if !dir.join(CRL).exists() {
+        revoke::write_list(&ca, &dir.join(CRL), Vec::new())?;
+    }
+    Ok(ca)
+}
+
 /// Writes the group's files, except for the run history, which `History::write` saves. `description` is the text of
 /// `group.toml`.
 pub(super) fn write(
     dir: &Path,
+    ca: &Ca,
+    lists: &Lists,
     setup: &Setup,
     description: &str,
     history: &History,
     owner: Option<&Name>,
 ) -> Result<(), Error> {
     let group = &setup.group;
-    // The keys are ignored before they exist, so that no interrupted run can leave one exposed.
-    ignore_secrets(dir)?;
-    if !has_ca(dir) {
-        init::create(dir, &group.cluster, init::CA_DAYS)?;
-    }
-    let ca = Ca::read(dir)?;
-    if !dir.join(CRL).exists() {
-        revoke::write_list(&ca, &dir.join(CRL), Vec::new())?;
-    }
-    let text_of =
-        |file| issue::read(&dir.join(file)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let trusted = String::from_utf8_lossy(&issue::read(&dir.join(CA_CERT))?).into_owned();
     let put = |file: &str, text: &str, mode| replace(&dir.join(file), text.as_bytes(), mode, None);
     let issue = |role: Role, name: &Name| -> Result<Pair, Error> {
         let identity = Identity { cluster: group.cluster.clone(), role, name: name.clone() };
@@ -94,8 +101,8 @@ pub(super) fn write(
             group,
             earlier,
             revisions,
-            ca: text_of(CA_CERT)?,
-            crl: text_of(CRL)?,
+            ca: trusted.clone(),
+            crl: lists.of(&host.name).to_owned(),
             cert,
             key,
         };
@@ -112,7 +119,7 @@ pub(super) fn write(
         put(OPERATOR_KEY, &pair.key, 0o600)?;
         put(OPERATOR_CERT, &pair.cert, 0o644)?;
     }
-    put("aws-undo.sh", &script::undo(setup), 0o755)?;
+    put("aws-undo.sh", &script::undo(setup, &earlier)?, 0o755)?;
     put("aws.sh", &script::prepare(setup, &earlier, owner)?, 0o755)
 }
 

@@ -41,12 +41,31 @@ pub(super) struct Run {
     /// The operator's steps for rolling out this configuration. Some may be unfinished.
     #[serde(default)]
     steps: Vec<Step>,
+    /// The members that stay and may still be using a revoked certificate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub urgent: Vec<Name>,
+    /// The members whose hosts were lost after this run, even if their successors have the same addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<Name>,
 }
 
 impl Run {
     pub(super) fn new(dir: &Path, setup: Setup) -> Self {
         let crl = crc32fast::hash(&std::fs::read(dir.join(CRL)).unwrap_or_default());
-        Self { setup, crl, revocations: super::files::revocations(dir), steps: Vec::new() }
+        Self {
+            setup,
+            crl,
+            revocations: super::files::revocations(dir),
+            steps: Vec::new(),
+            urgent: Vec::new(),
+            lost: Vec::new(),
+        }
+    }
+
+    /// Returns true if `host` is one of this run's hosts, and not a newcomer or a successor.
+    pub(super) fn has(&self, host: &Host) -> bool {
+        let known = self.setup.group.host(&host.name);
+        known.is_some_and(|known| known.address == host.address) && !self.lost.contains(&host.name)
     }
 
     pub(super) fn repeats(&self, earlier: &Self) -> bool {
@@ -101,6 +120,16 @@ impl History {
         }
     }
 
+    /// Notes the members that the operator has deleted from `group.toml` and named again, as after the loss of a
+    /// majority. `listed` is the group in that file.
+    pub(super) fn note_lost(&mut self, listed: &Group, now: &Group) {
+        let named_again = now.hosts.iter().filter(|host| listed.host(&host.name).is_none());
+        let names: Vec<Name> = named_again.map(|host| host.name.clone()).collect();
+        for run in self.last.iter_mut().chain(&mut self.done) {
+            add(&mut run.lost, &names);
+        }
+    }
+
     /// Returns the earlier configurations that may still be installed on a host.
     pub(super) fn earlier(&self) -> Vec<&Setup> {
         self.last.iter().chain(&self.done).map(|run| &run.setup).chain(&self.unpruned).collect()
@@ -144,6 +173,8 @@ fn from_bundles(dir: &Path, setup: &Setup) -> Run {
             setup: Setup { group, ..setup.clone() },
             crl: crc32fast::hash(crl.as_bytes()),
             steps: Vec::new(),
+            urgent: Vec::new(),
+            lost: Vec::new(),
         },
         None => Run::new(dir, setup.clone()),
     }

@@ -6,6 +6,7 @@
 //!                earlier runs --history--> steps
 //! ```
 
+mod departures;
 mod description;
 mod discovery;
 mod elastic;
@@ -34,6 +35,7 @@ use vipd_config::KeyChange;
 use vipd_config::bundle::Host;
 use vipd_model::{AllocationId, Name, RouteTableId, Routing, Vip};
 
+use self::departures::Lists;
 use self::description::Description;
 use self::discovery::Vpc;
 use self::filter::Filter;
@@ -92,6 +94,10 @@ pub(crate) struct Arguments {
     /// clients. Refused while an interface in those groups has or would get a public address
     #[arg(long)]
     untracked: bool,
+    /// Let aws.sh change a security group or a role that other instances have too. Those instances then get the same
+    /// open ports and the same permissions as the members
+    #[arg(long)]
+    accept_sharing: bool,
     /// A network from which operators run vipctl, for example for a drill. Also issues an operator's certificate
     #[arg(long, value_name = "CIDR")]
     operators: Vec<Cidr>,
@@ -147,6 +153,9 @@ struct Page<'a> {
     haproxy_filter: Option<String>,
     /// The configuration keys that have changed since the last run.
     changes: Vec<KeyChange>,
+    /// The members whose former hosts' certificates this run has revoked.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    revoked: Vec<Name>,
     warnings: Vec<String>,
     /// Steps from earlier runs that must be complete before `next`. The operator may already have done them.
     if_unfinished: Vec<String>,
@@ -166,6 +175,9 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     let Described { completed: Completed { setup, vpc, mut warnings }, text, listed } =
         describe(dir, &history, arguments)?;
     history.adopt_if_it_grows(dir, listed.as_ref(), &setup);
+    if let Some(listed) = &listed {
+        history.note_lost(&listed.group, &setup.group);
+    }
     let (last, done) = (history.last.as_ref(), history.done.as_ref());
     if let Some(done) = done {
         steps::check(&done.setup.group, &setup.group)?;
@@ -178,18 +190,28 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     warnings.extend(filter.warnings);
     warnings.extend(script::warnings(&setup));
 
-    files::write(dir, &setup, &text, &history, owner.as_ref())?;
-    let run = Run::new(dir, setup);
-    let planner = Planner {
-        history: &history,
-        owner: owner.as_ref(),
-        gone: &gone,
-        listed: listed.as_ref().map(|listed| &listed.group),
-    };
+    let ca = files::ca(dir, &setup.group.cluster)?;
+    let departures = last.map(|last| departures::revoke(dir, &ca, last, &setup.group)).transpose()?;
+    let (revoked, unknown): (Vec<_>, Vec<_>) =
+        departures.into_iter().flatten().partition(|departure| departure.certificates > 0);
+    warnings.extend(unknown.iter().map(|departure| departure.warning(dir_word)));
+
+    let mut run = Run::new(dir, setup);
+    run.urgent = done.map(|done| steps::urgent(done, &run)).unwrap_or_default();
+    warnings.extend(run.urgent.iter().map(|name| {
+        format!(
+            "{name}'s earlier certificates are revoked. Unless it has a new one already, do not skip its step: the others \
+             refuse {name} as soon as one of them has its bundle"
+        )
+    }));
+    let planner = Planner { history: &history, owner: owner.as_ref(), gone: &gone };
     let (next, next_if_done) = (planner.between(done, &run), planner.between(last, &run));
+    let unfinished = history.reminders(&next);
     if let Some(done) = done {
-        warnings.extend(planner.warnings(&done.setup.group, &run.setup.group, &next, dir_word));
+        warnings.extend(planner.warnings(&done.setup.group, &run.setup.group, &next));
     }
+    let lists = Lists::read(dir, &ca, &run.setup.group, &next, &unfinished)?;
+    files::write(dir, &ca, &lists, &run.setup, &text, &history, owner.as_ref())?;
     history.write(dir, &run, &next)?;
 
     let commands = |steps: &[Step]| steps.iter().map(|step| step.command(dir_word)).collect();
@@ -201,8 +223,9 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         security_groups: review.as_ref(),
         haproxy_filter: (!filter.lines.is_empty()).then(|| filter.lines.join("\n")),
         changes: last.map(changes).unwrap_or_default(),
+        revoked: revoked.into_iter().map(|departure| departure.host.name).collect(),
         warnings,
-        if_unfinished: commands(&history.reminders(&next)),
+        if_unfinished: commands(&unfinished),
         next: commands(&next),
         next_if_done: (next_if_done != next).then(|| commands(&next_if_done)),
         is_renewal: last.zip(done).is_some_and(|(last, done)| run.repeats(last) && run.repeats(done)),
@@ -236,7 +259,10 @@ fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Desc
     let read = file.as_ref().map(|file| file.setup(&known)).transpose()?;
     let edited = newest(dir, known, read.clone(), history.setup_json.clone())?;
     let listed = file.is_some().then(|| edited.clone());
-    let completed = edited.complete(last, arguments, file.as_ref())?;
+    let mut completed = edited.complete(last, arguments, file.as_ref())?;
+    if last.is_none() && !history.is_adopted {
+        completed.setup.add_defaults_of_new_cluster();
+    }
     let text = match file.zip(read) {
         Some((file, read)) => file.updated(&read, &completed.setup),
         None => description::text(&completed.setup),
@@ -335,7 +361,7 @@ fn needs_review(setup: &Setup, last: Option<&Setup>, arguments: &Arguments) -> b
 }
 
 fn summary(page: &Page<'_>) -> String {
-    let Page { dir, setup, security_groups, haproxy_filter, changes, warnings, .. } = page;
+    let Page { dir, setup, security_groups, haproxy_filter, changes, revoked, warnings, .. } = page;
     let group = &setup.group;
     let facts = [
         ("group", group.cluster.to_string()),
@@ -365,6 +391,10 @@ fn summary(page: &Page<'_>) -> String {
     lines.extend(
         changes.iter().map(|change| format!("{:14}{}", "changed", render::clean(&change.to_string()))),
     );
+    for name in revoked {
+        lines
+            .push(format!("{:14}the earlier certificates of {name}; the steps put that in force", "revoked"));
+    }
     lines.push(format!(
         "\n{dir}/group.toml describes the cluster. Keep {dir} safe and off the members: it has the CA's key."
     ));

@@ -22,6 +22,7 @@ pub(super) struct SecurityGroup {
 #[serde(rename_all = "PascalCase")]
 pub(super) struct GroupReference {
     pub group_id: String,
+    pub group_name: Option<String>,
 }
 
 /// A security group rule. Prefix lists are not resolved.

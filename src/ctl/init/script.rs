@@ -1,4 +1,4 @@
-//! Generates `aws.sh` and `aws-undo.sh`. Each consists of the group's variables, followed by a fixed script from this
+//! Generates `aws.sh` and `aws-undo.sh`. Each consists of the group's variables, followed by fixed scripts from this
 //! source directory.
 
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use vipd_config::Config;
-use vipd_config::bundle::{ADMIN_PORT, Host};
+use vipd_config::bundle::{ADMIN_PORT, Group, Host};
 use vipd_config::iam::{Policies, Whereabouts};
 use vipd_model::{Name, Vip};
 
@@ -15,10 +15,18 @@ use super::setup::{Setup, add};
 use super::{shell_word, words};
 use crate::error::Error;
 use crate::iam_policy::{self, Grant};
-use crate::render;
 
 /// IAM's limit on the total size of a role's inline policies, in characters. White space does not count.
 const INLINE_POLICY_MAX: usize = 10_240;
+
+/// The longest prefix that leaves room for a VPC's id in the 64 characters of a role's name.
+const NAME_MAX: usize = 42;
+
+/// Returns the name of what belongs to the group in AWS. `aws.sh` appends the VPC's id, because IAM is global, and another
+/// VPC may have a group of the same name.
+pub(super) fn name(group: &Group) -> String {
+    format!("vipd-{}", group.cluster).chars().take(NAME_MAX).collect()
+}
 
 /// Returns the text of `aws.sh`. The script's IAM policy also covers the `earlier` configurations, until the script is
 /// run with `--prune`. New routes initially point to `owner`.
@@ -35,16 +43,24 @@ pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -
         .iter()
         .filter_map(|(table, home)| Some(format!("{table}={}", group.host(&home.member)?.address)));
     let config = configuration(setup)?;
-    let policy = |config: &Config| {
-        render::json(&policies(setup, config).instance).map(|text| text.trim_end().to_owned())
-    };
-    let (exact, wider) = (policy(&config)?, policy(&widened(&config, earlier))?);
+    let exact = Permissions::of(setup, &config)?;
+    let mut wider = Permissions::of(setup, &widened(&config, earlier))?;
+    if wider.policy == exact.policy {
+        wider = Permissions::default();
+    }
+    let named_interfaces = group.hosts.iter().filter_map(|host| group.check(&host.name).ok()?.aws.eni);
     let variables = [
-        ("name", format!("vipd-{}", group.cluster)),
+        ("name", name(group)),
         ("vpc", setup.vpc.clone().unwrap_or_default()),
         ("hosts", addresses(false)),
         ("witnesses", addresses(true)),
+        ("former_hosts", words(&former_hosts(group, earlier, false))),
+        ("former_witnesses", words(&former_hosts(group, earlier, true))),
+        ("named_interfaces", words(&named_interfaces.collect::<Vec<_>>())),
+        ("accept_sharing", if setup.accept_sharing { "yes" } else { "" }.to_owned()),
         ("vips", words(&group.vips)),
+        ("former_vips", words(&former_vips(group, earlier))),
+        ("creating_tag", creating_tag(&config)),
         ("tables", words(&group.route_tables)),
         ("has_tag", if config.aws.route_table_tag.is_some() { "yes" } else { "" }.to_owned()),
         ("homes", words(&homes.collect::<Vec<_>>())),
@@ -55,30 +71,81 @@ pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -
         ("operators", words(&setup.operators)),
         ("peer_port", group.peer_port().to_string()),
         ("admin_port", admin_port(&config).to_string()),
-        ("policy_until_pruned", if wider == exact { String::new() } else { wider }),
-        ("policy", exact),
+        ("grants_until_pruned", wider.grants),
+        ("policy_until_pruned", wider.policy),
+        ("policy", exact.policy),
+        ("grants", exact.grants),
     ];
-    let variables = variables.map(|(name, value)| format!("{name}={}\n", shell_word(&value))).concat();
     let purpose = "# Usage: sh aws.sh [--prune]\n\
                    # Prepares AWS for a vipd cluster, and lists in aws.added what it has added. You can run it again.\n\
                    # It deletes only former rules of untracked. With --prune it removes all that it has added and the cluster no longer needs.";
-    Ok(format!("{}{variables}\n{}", head(setup, purpose), include_str!("aws.sh")))
+    let parts = [include_str!("aws-common.sh"), include_str!("aws-sharing.sh"), include_str!("aws.sh")];
+    Ok(format!("{}\n{}", head(setup, purpose, &variables), parts.join("\n")))
 }
 
 /// Returns the text of `aws-undo.sh`.
-pub(super) fn undo(setup: &Setup) -> String {
+pub(super) fn undo(setup: &Setup, earlier: &[&Setup]) -> Result<String, Error> {
+    let variables = [
+        ("vips", words(&[setup.group.vips.clone(), former_vips(&setup.group, earlier)].concat())),
+        ("creating_tag", creating_tag(&configuration(setup)?)),
+    ];
     let purpose = "# Usage: sh aws-undo.sh [--yes | --dry-run]\n\
                    # Removes from AWS what aws.sh has added, as aws.added lists it. Stop vipd on all hosts first.\n\
                    # It prints the list and asks. With --yes it does not ask, and with --dry-run it only prints the list.";
-    head(setup, purpose) + include_str!("aws-undo.sh")
+    let parts = [include_str!("aws-common.sh"), include_str!("aws-undo.sh")];
+    Ok(format!("{}\n{}", head(setup, purpose, &variables), parts.join("\n")))
 }
 
-fn head(setup: &Setup, purpose: &str) -> String {
+fn head(setup: &Setup, purpose: &str, variables: &[(&str, String)]) -> String {
     let region = setup.region.as_deref().map(shell_word);
     let region = region.map(|region| format!("export AWS_REGION={region} AWS_DEFAULT_REGION={region}\n"));
     let profile =
         setup.profile.as_deref().map(|profile| format!("export AWS_PROFILE={}\n", shell_word(profile)));
-    format!("#!/bin/sh\n{purpose}\nset -euf\n\n{}{}", region.unwrap_or_default(), profile.unwrap_or_default())
+    let variables = variables.iter().map(|(name, value)| format!("{name}={}\n", shell_word(value)));
+    let lines: Vec<String> = region.into_iter().chain(profile).chain(variables).collect();
+    format!("#!/bin/sh\n{purpose}\nset -euf\n\n{}", lines.concat())
+}
+
+/// Returns the addresses of the hosts, or of the witnesses, that only the `earlier` configurations have.
+fn former_hosts(group: &Group, earlier: &[&Setup], are_witnesses: bool) -> Vec<Ipv4Addr> {
+    let mut addresses = BTreeSet::new();
+    for old in earlier.iter().flat_map(|setup| &setup.group.hosts) {
+        if old.is_witness == are_witnesses && !group.hosts.iter().any(|host| host.address == old.address) {
+            addresses.insert(old.address);
+        }
+    }
+    Vec::from_iter(addresses)
+}
+
+fn former_vips(group: &Group, earlier: &[&Setup]) -> Vec<Vip> {
+    let all: BTreeSet<Vip> = earlier.iter().flat_map(|setup| &setup.group.vips).copied().collect();
+    all.into_iter().filter(|vip| !group.vips.contains(vip)).collect()
+}
+
+/// Returns the tag of the tables in which vipd creates the routes by itself, as `KEY=VALUE`. Empty if there are none.
+fn creating_tag(config: &Config) -> String {
+    match &config.aws.route_table_tag {
+        Some((key, value)) if config.aws.create_missing => format!("{key}={value}"),
+        _ => String::new(),
+    }
+}
+
+/// What the members' role needs. `MEMBER` stands for each member's interface. `aws.sh` looks those up whenever it runs,
+/// so that the policy follows a replaced host.
+#[derive(Default)]
+struct Permissions {
+    policy: String,
+    /// The same permissions, one in each line, which a shell can compare.
+    grants: String,
+}
+
+impl Permissions {
+    fn of(setup: &Setup, config: &Config) -> Result<Self, Error> {
+        let mut texts = iam_policy::texts(&Policies { routes: None, ..policies(setup, config) })?;
+        texts.instance = texts.instance.replace("network-interface/*", "network-interface/MEMBER");
+        let lines: Vec<String> = iam_policy::grants(&texts).iter().map(Grant::line).collect();
+        Ok(Self { policy: texts.instance, grants: lines.join("\n") })
+    }
 }
 
 /// Returns the configuration of the first member that is not a witness. Any such member will do, because they all need

@@ -16,7 +16,7 @@ use super::description::Description;
 use super::discovery::{self, Cli, Sought, Vpc};
 use super::fault::Fault;
 use super::zonal::{self, Home};
-use super::{Arguments, elastic};
+use super::{Arguments, elastic, script};
 use crate::error::{Error, Kind};
 
 /// The candidates for the default VIP, one from each private address range. The range that is least common in VPCs
@@ -43,6 +43,9 @@ pub(super) struct Setup {
     /// Whether the operator has chosen to end the connection tracking, by opening `ports` to every address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub untracked: bool,
+    /// Whether `aws.sh` may change a security group or a role that other instances have too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_sharing: bool,
     pub operators: Vec<Cidr>,
     /// The home zone and member of each route table, for zonal routing. A table has an entry only if all its subnets
     /// are in one zone and that zone has a member.
@@ -136,6 +139,15 @@ impl Setup {
         Ok(Completed { setup: self, vpc, warnings })
     }
 
+    /// Adds the settings that only a new cluster gets. They are not vipd's defaults, because they need a permission that
+    /// the role of an existing cluster may lack.
+    pub(super) fn add_defaults_of_new_cluster(&mut self) {
+        const KEY: &str = "aws.create_missing";
+        if self.has_overlay() && self.group.settings.get(KEY).is_none() {
+            self.group.settings.set(KEY, true);
+        }
+    }
+
     /// Returns `0.0.0.0/0` if the cluster has an IPv4 VIP, and `::/0` if it has an IPv6 VIP.
     pub(super) fn everywhere(&self) -> BTreeSet<IpNet> {
         let all = [IpNet::from(Ipv4Net::default()), IpNet::from(Ipv6Net::default())];
@@ -170,7 +182,13 @@ impl Setup {
                 last.is_some_and(|last| last.group.hosts.iter().any(|host| host.address == address));
             Sought { address, is_witness, may_be_gone: is_member }
         };
-        discovery::find(&all.map(sought).collect::<Vec<_>>(), self.vpc.as_deref(), &self.cli())
+        let mut vpc =
+            discovery::find(&all.map(sought).collect::<Vec<_>>(), self.vpc.as_deref(), &self.cli())?;
+        let own = format!("{}-{}", script::name(&self.group), vpc.id);
+        for interface in &mut vpc.interfaces {
+            interface.groups.sort_by_key(|group| group.group_name.as_ref() != Some(&own));
+        }
+        Ok(vpc)
     }
 
     /// Returns the member that most of the group's routes point to. If no route points to a member, the Elastic IPs are
@@ -210,6 +228,7 @@ impl Setup {
             ports: vec![],
             clients: vec![],
             untracked: false,
+            accept_sharing: false,
             operators: vec![],
             homes: BTreeMap::new(),
         }
@@ -223,6 +242,7 @@ impl Setup {
         self.require_backends(&arguments.required_backends);
         add(&mut self.clients, &arguments.clients);
         self.untracked |= arguments.untracked;
+        self.accept_sharing |= arguments.accept_sharing;
         add(&mut self.operators, &arguments.operators);
         self.group.has_admin_port = !self.operators.is_empty();
         self.group.service_ports.clone_from(&self.ports);

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 use vipd_config::bundle::Host;
+use vipd_model::Name;
 
 /// One step of a rollout. A `via` field holds the address of the member on which `vipctl` is run.
 ///
@@ -47,6 +48,12 @@ pub(super) enum Replace {
 impl Step {
     pub(super) fn runs_script(&self) -> bool {
         matches!(self, Self::Prepare | Self::Prune)
+    }
+
+    /// Returns the member that joins the cluster in this step.
+    pub(super) fn joiner(&self) -> Option<Name> {
+        let Self::Join { new, .. } = self else { return None };
+        Some(new.name.clone())
     }
 
     /// Returns true if this step from an earlier run is still required, or false if the steps in `next` supersede it.

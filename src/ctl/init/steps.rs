@@ -1,7 +1,8 @@
 //! Plans the steps that migrate AWS and the hosts from one configuration to the next.
 //!
 //! New AWS resources are added first, and old ones are removed only when no host needs them. Members join before others
-//! leave. The hosts are installed one after the other: a revoked member first, and the owner last.
+//! leave, and leave before the other hosts get the list that revokes them. The hosts are installed one after the other:
+//! a revoked member first, and the owner last.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -22,8 +23,6 @@ pub(super) struct Planner<'a> {
     pub owner: Option<&'a Name>,
     /// The members whose instance no longer exists.
     pub gone: &'a [Name],
-    /// The group in `group.toml`, before the arguments were added.
-    pub listed: Option<&'a Group>,
 }
 
 impl Planner<'_> {
@@ -33,14 +32,15 @@ impl Planner<'_> {
         let group = &now.setup.group;
         let Some(before) = before else { return self.first_steps(group) };
         let (old, staying) = (&before.setup.group, self.staying(before, now));
-        let prepares = !script::covers(&before.setup, &now.setup);
+        // A host that joins is a new instance, even at an address that `aws.sh` has prepared before.
+        let grows = group.hosts.iter().any(|host| !before.has(host));
+        let prepares = grows || !script::covers(&before.setup, &now.setup);
         let mut steps = Vec::from_iter(prepares.then_some(Step::Prepare));
-        steps.extend(self.members(old, group, staying.first()));
+        steps.extend(members(before, group, staying.first()));
 
         let is_renewal = steps.is_empty() && script::covers(&now.setup, &before.setup) && old == group;
         let differs = |host: &Host| old.document(&host.name, None) != group.document(&host.name, None);
         // After a recovery the survivor's file lacks the members that join again, although `old` has them.
-        let grows = group.hosts.iter().any(|host| self.joins(host, old));
         let are_all_outdated = is_renewal || grows || before.crl != now.crl;
         let outdated = staying.iter().filter(|host| are_all_outdated || differs(host));
         steps.extend(outdated.map(|host| Step::Install(host.clone(), Replace::All)));
@@ -72,52 +72,17 @@ impl Planner<'_> {
     /// reject it.
     fn staying(&self, before: &Run, now: &Run) -> Vec<Host> {
         let mut hosts = now.setup.group.hosts.clone();
-        hosts.retain(|host| !self.joins(host, &before.setup.group) && !self.gone.contains(&host.name));
+        hosts.retain(|host| before.has(host) && !self.gone.contains(&host.name));
         hosts.sort_by_key(|host| {
             let revoked = now.revocations.get(&host.name);
-            let is_urgent = before.crl != now.crl && revoked != before.revocations.get(&host.name);
-            (Some(&host.name) == self.owner && !is_urgent, Reverse(revoked))
+            let is_urgent = now.urgent.contains(&host.name);
+            (Some(&host.name) == self.owner && !is_urgent, !is_urgent, Reverse(revoked))
         });
         hosts
     }
 
-    /// Returns true if `host` has to join the group `old`. That includes a member that the operator has deleted from
-    /// `group.toml` and named again, as after the loss of a majority.
-    fn joins(&self, host: &Host, old: &Group) -> bool {
-        !stays(host, old) || self.listed.is_some_and(|listed| listed.host(&host.name).is_none())
-    }
-
-    /// Returns the steps that add, replace and remove members. The requests are sent to `asked`, a member of both `old` and
-    /// `new`.
-    fn members(&self, old: &Group, new: &Group, asked: Option<&Host>) -> Vec<Step> {
-        let (Some(before), Some(after)) = (asked.or(old.hosts.first()), asked.or(new.hosts.first())) else {
-            return Vec::new();
-        };
-        let joining: Vec<&Host> = new.hosts.iter().filter(|host| self.joins(host, old)).collect();
-        let leaving: Vec<&Host> = old.hosts.iter().filter(|host| new.host(&host.name).is_none()).collect();
-        let join = |host: &Host, old: Option<&Host>| Step::Join {
-            via: before.address,
-            new: host.clone(),
-            port: new.peer_port(),
-            old: old.cloned(),
-        };
-        let drain =
-            |host: &Host| (!host.is_witness).then(|| Step::Drain { via: after.address, old: host.clone() });
-        if let ([joins], [leaves]) = (&joining[..], &leaving[..])
-            && old.host(&joins.name).is_none()
-        {
-            return drain(leaves).into_iter().chain([join(joins, Some(leaves))]).collect();
-        }
-        let mut steps: Vec<Step> = joining.iter().map(|host| join(host, old.host(&host.name))).collect();
-        for host in leaving {
-            steps.extend(drain(host));
-            steps.push(Step::Remove { via: after.address, old: host.clone() });
-        }
-        steps
-    }
-
-    /// Returns warnings for the operator about the `steps` from `old` to `new`. `dir` is quoted for a shell.
-    pub(super) fn warnings(&self, old: &Group, new: &Group, steps: &[Step], dir: &str) -> Vec<String> {
+    /// Returns warnings for the operator about the `steps` from `old` to `new`.
+    pub(super) fn warnings(&self, old: &Group, new: &Group, steps: &[Step]) -> Vec<String> {
         let mut warnings = Vec::new();
         let keys = Vec::from_iter(restart_keys(old, new)).join(", ");
         if !keys.is_empty() && !old.elastic_ips.is_empty() {
@@ -141,12 +106,55 @@ impl Planner<'_> {
                     "if {name} still runs at {address}, drain it and stop its vipd before these steps"
                 ));
             }
-            warnings.push(format!(
-            "the key on {address} stays valid until you revoke it: vipctl certs revoke member {name} --dir {dir}, and vipctl init"
-        ));
         }
         warnings
     }
+}
+
+/// Returns the steps that add, replace and remove members. The requests are sent to `asked`, a member of both `earlier`
+/// and `new`.
+fn members(earlier: &Run, new: &Group, asked: Option<&Host>) -> Vec<Step> {
+    let old = &earlier.setup.group;
+    let (Some(before), Some(after)) = (asked.or(old.hosts.first()), asked.or(new.hosts.first())) else {
+        return Vec::new();
+    };
+    let joining: Vec<&Host> = new.hosts.iter().filter(|host| !earlier.has(host)).collect();
+    let leaving: Vec<&Host> = old.hosts.iter().filter(|host| new.host(&host.name).is_none()).collect();
+    let join = |host: &Host, old: Option<&Host>| Step::Join {
+        via: before.address,
+        new: host.clone(),
+        port: new.peer_port(),
+        old: old.cloned(),
+    };
+    let drain =
+        |host: &Host| (!host.is_witness).then(|| Step::Drain { via: after.address, old: host.clone() });
+    if let ([joins], [leaves]) = (&joining[..], &leaving[..])
+        && old.host(&joins.name).is_none()
+    {
+        return drain(leaves).into_iter().chain([join(joins, Some(leaves))]).collect();
+    }
+    let mut steps: Vec<Step> = joining.iter().map(|host| join(host, old.host(&host.name))).collect();
+    for host in leaving {
+        steps.extend(drain(host));
+        steps.push(Step::Remove { via: after.address, old: host.clone() });
+    }
+    steps
+}
+
+/// Returns true if `member` may still be using a certificate that `now` revokes.
+fn is_newly_revoked(member: &Name, before: &Run, now: &Run) -> bool {
+    let revoked = now.revocations.get(member);
+    if now.repeats(before) {
+        // The steps of the last run may still be due.
+        return before.urgent.contains(member);
+    }
+    before.crl != now.crl && revoked != before.revocations.get(member)
+}
+
+/// Returns the members that stay, and need their new bundles before any other host gets one.
+pub(super) fn urgent(before: &Run, now: &Run) -> Vec<Name> {
+    let staying = now.setup.group.hosts.iter().filter(|host| before.has(host));
+    staying.map(|host| host.name.clone()).filter(|name| is_newly_revoked(name, before, now)).collect()
 }
 
 /// Returns true if `host` is a member of `old`, with the same name and address.

@@ -6,6 +6,7 @@
 mod changes;
 mod host;
 mod installed;
+mod leaving;
 mod revision;
 mod running;
 
@@ -118,6 +119,15 @@ pub(crate) async fn run(arguments: &Arguments, output: Output) -> Result<ExitCod
     {
         let is_forced = arguments.roll_back || installed.is_none();
         plan.files.extend(revision::follow(&bundle, is_forced));
+    }
+    if let Some(config) = installed.as_ref().and_then(|installed| installed.config.as_ref()) {
+        let leavers = leaving::find(&bundle, config);
+        match &running {
+            // The steps begin with a dry run, long before the members change.
+            _ if arguments.dry_run => {}
+            Some(running) => leaving::refuse_lockout(&leavers, running).await?,
+            None => page.warnings.extend(leaving::keep_list(&leavers, config, &mut plan.files)),
+        }
     }
     page.warnings.extend(host::undeclared_backends(&bundle, &plan.config.health).await);
     let verb = if was_running && !plan.needs_restart { "reload" } else { "restart" };
@@ -369,11 +379,16 @@ fn tls_files(
 /// Returns true if the installed revocation list has an entry that is missing from the bundled list. An old bundle must
 /// not undo that revocation.
 fn revokes_more(installed: &Path, bundled: &str) -> bool {
+    has_other_serial(&std::fs::read(installed).unwrap_or_default(), bundled.as_bytes())
+}
+
+/// Returns true if the revocation list `one` has an entry that `other` lacks.
+fn has_other_serial(one: &[u8], other: &[u8]) -> bool {
     let serials = |pem: &[u8]| -> Vec<String> {
         describe_lists(pem).unwrap_or_default().into_iter().flat_map(|list| list.serials).collect()
     };
-    let bundled = serials(bundled.as_bytes());
-    serials(&std::fs::read(installed).unwrap_or_default()).iter().any(|serial| !bundled.contains(serial))
+    let other = serials(other);
+    serials(one).iter().any(|serial| !other.contains(serial))
 }
 
 fn summary(page: &Page) -> String {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use vipd_api::proto::Status;
 use vipd_config::Config;
+use vipd_model::Name;
 
 use crate::client::Client;
 use crate::error::{Error, Kind};
@@ -33,6 +34,21 @@ impl Running {
     /// Returns true if an earlier reload found configuration changes that require a restart.
     pub(super) fn awaits_restart(&self) -> bool {
         self.status.members.iter().any(|m| m.name == self.status.seen_by && !m.restart_for.is_empty())
+    }
+
+    /// Returns true if the cluster still has this member. A removal gets a moment to reach this host.
+    pub(super) async fn keeps_member(&self, name: &Name, peer: &str) -> bool {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let mut status = self.status.clone();
+        while status.members.iter().any(|m| m.name == name.as_str() && m.peer == peer) {
+            if Instant::now() >= deadline {
+                return true;
+            }
+            sleep(POLL_INTERVAL).await;
+            let session = self.client.connect_to_first(self.client.deadline()).await;
+            status = session.ok().and_then(|session| session.local).unwrap_or(status);
+        }
+        false
     }
 
     /// Waits until all members vote, so that this member can restart safely. Fails if that takes longer than `limit`.

@@ -65,6 +65,8 @@ pub struct DescribedList {
     pub issuer: String,
     /// The serial numbers of the revoked certificates.
     pub serials: Vec<String>,
+    /// The CRL number, if the list has one that fits.
+    pub number: Option<u64>,
     pub from: WallMs,
     /// When the list is due to be replaced, according to its optional `nextUpdate` field.
     pub until: Option<WallMs>,
@@ -78,6 +80,7 @@ pub fn describe_lists(pem: &[u8]) -> Result<Vec<DescribedList>, ShowError> {
         Ok(DescribedList {
             issuer: list.issuer().to_string(),
             serials: list.iter_revoked_certificates().map(|one| one.raw_serial_as_string()).collect(),
+            number: list.crl_number().and_then(|number| number.try_into().ok()),
             from: wall(list.last_update().timestamp()),
             until: next_list(der),
         })

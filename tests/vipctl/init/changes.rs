@@ -56,14 +56,16 @@ impl Machine {
 
 const AWS: &str = r#"#!/bin/sh
 echo "$*" >>calls
+[ ! -e answers ] || . ./answers
 case "$*" in
+*Name=group-id* | *Name=tag:*) ;;
 *get-caller-identity*) echo "${ACCOUNT:-111}" ;;
 *Routes*) echo "10.0.0.0/16 None $ROUTED" ;;
 *list-role-policies*) echo "$POLICY" ;;
 *"Values=$GONE "*) echo None ;;
 *"${FAILS:-nothing}"*) echo denied >&2; exit 1 ;;
 *describe-route-tables* | *'[].VpcId'*) echo vpc-1 ;;
-*describe-network-interfaces*) echo "eni-${5##*.0.} sg-1 i-1 True" ;;
+*describe-network-interfaces*) echo "eni-${5##*=10.0.} sg-1 i-1 True" ;;
 *) echo stand-in ;;
 esac
 "#;
@@ -191,7 +193,7 @@ async fn members_are_replaced_added_and_removed() {
     let replace =
         ["aws.sh", "1.11 install --replace-all az-a && 2.10 member replace az-a --peer 10.0.1.11:7400"];
     assert_eq!(short_steps(&page["next"]), [&replace[..], &INSTALLS[1..], &["aws.sh --prune"]].concat());
-    assert!(page["warnings"].to_string().contains("vipctl certs revoke member az-a"), "{page}");
+    assert_eq!(page["revoked"], json!(["az-a"]));
     assert!(!page["warnings"].to_string().contains("restarts"), "{page}");
 
     let steps = short_steps(&machine.edit_and_init(AZ_C, AZ_D).await["next"]);

@@ -68,6 +68,16 @@ async fn the_survivor_learns_of_returning_members() {
 }
 
 #[tokio::test]
+async fn new_hosts_at_the_old_addresses_are_prepared() {
+    let machine = Machine::with_group().await;
+    machine.shell("sed -i '/^\\[\\[members/{N;/az-[ab]/{N;d}}' edge/group.toml");
+    let (_, page) = machine.init_without_steps(&[&["az-a=10.0.1.10", "az-b=10.0.2.10", "--offline"]]).await;
+    assert_eq!(short_steps(&page["next"])[0], "aws.sh", "{page}");
+    assert_eq!(page["revoked"], json!(["az-a", "az-b"]));
+    assert_eq!(machine.plan("", "").await["next"], page["next"], "a second run forgets nothing");
+}
+
+#[tokio::test]
 async fn removing_a_member_cancels_its_addition() {
     let machine = Machine::with_group().await;
     let init = format!("{} init --offline az-d=10.0.4.10", env!("CARGO_BIN_EXE_vipctl"));

@@ -71,3 +71,28 @@ async fn a_missing_host_stops_setup_or_pruning() {
     assert!(said.contains("nothing is removed") && said.contains("AWS is prepared"), "{said}");
     assert!(!said.contains("removed the exemption"), "{said}");
 }
+
+#[tokio::test]
+async fn undo_takes_the_permission_away_before_the_routes() {
+    let machine = Machine::with_group().await;
+    machine.shell("sh edge/aws.sh");
+    let (_, said) = machine.undo("", "--yes");
+    let removed: Vec<&str> = said.lines().filter(|line| line.starts_with("removed")).collect();
+    assert!(removed[0].contains("policy") && removed.last().unwrap().contains("route"), "{said}");
+}
+
+#[tokio::test]
+async fn routes_that_vipd_has_created_are_removed() {
+    let machine = Machine::new();
+    machine.init(&[&super::changes::NAMED, &OFFLINE, &["--vip=192.168.77.11"]]).await;
+    machine.edit_and_init("route_tables = [\"rtb-0a\"]", "route_table_tag = 'vipd=edge'").await;
+    machine.shell("sh edge/aws.sh");
+    let tagged = "case $* in *'Values=vpc-1 Name=tag:vipd,Values=edge'*) echo rtb-0t; exit ;; esac";
+    std::fs::write(machine.0.path().join("answers"), tagged).unwrap();
+
+    machine.plan(", \"192.168.77.11/32\"", "").await;
+    let said = machine.shell("sh edge/aws.sh --prune");
+    assert!(said.contains("removed route rtb-0t 192.168.77.11/32") && !said.contains("77.10"), "{said}");
+    let (_, said) = machine.undo("", "--yes");
+    assert!(said.contains("removed route rtb-0t 192.168.77.10/32"), "{said}");
+}

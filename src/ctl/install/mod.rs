@@ -355,9 +355,9 @@ fn tls_files(
             ));
         }
         Some(path) => changes.push(Change::public(path, &bundle.crl)),
-        None => {
-            warnings.push(format!("{CONFIGURATION} has no tls.crl, so no certificate can be revoked here"))
-        }
+        None => warnings.push(format!(
+            "{CONFIGURATION} has no tls.crl, so this member learns of a revocation only from a member that has one"
+        )),
     }
     let stage = changes::Stage::new(&changes)?;
     let Files { ca, cert, key, crl } = files;

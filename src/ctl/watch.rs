@@ -304,6 +304,8 @@ mod tests {
             certificate_expires: None,
             certificate_days: None,
             certificate_from: None,
+            trusted_cas: String::new(),
+            revocation_lists: Vec::new(),
             round_trip_ms: u32::try_from(tick).ok().map(f64::from),
             failback: Some(false),
             min_hold_s: Some(10),

@@ -157,13 +157,13 @@ fn is_wrong_configuration(error: &anyhow::Error) -> bool {
 /// Returns true if the configuration names a directory, an interface, a socket, a group or a port that vipd cannot use.
 fn does_not_fit_the_host(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
-        Some(ListenError::Tcp(error)) => !error.may_pass(),
+        Some(ListenError::Tcp(error)) => error.needs_operator(),
         Some(ListenError::Unix(_)) => true,
         Some(ListenError::Reflection(_)) => false,
         None => {
             error.is::<SocketError>()
                 || matches!(error.downcast_ref(), Some(StoreError::Unwritable { .. }))
-                || matches!(error.downcast_ref(), Some(NetError::NoInterface(_)))
+                || matches!(error.downcast_ref(), Some(NetError::NoInterface(_) | NetError::NotPermitted))
         }
     }
 }

@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// has started vipd. The wait must stay below systemd's startup timeout of 90 s.
 const FILE_WAIT: Duration = Duration::from_secs(60);
 
-/// How long after the machine's boot an interface, a mount or a directory service's Unix group may still appear.
+/// How long after the machine's boot an interface, a mount or the Unix group in `admin.group` may still appear.
 const BOOT_PERIOD: Duration = Duration::from_secs(180);
 
 /// An error type that can indicate a missing file, which may not have been written yet.

@@ -44,6 +44,11 @@ impl BindError {
         }
     }
 
+    /// Returns true if only an operator can make the port usable.
+    pub fn needs_operator(&self) -> bool {
+        self.awaited().is_none()
+    }
+
     /// Returns what may come without an operator's help, if anything.
     fn awaited(&self) -> Option<&'static str> {
         match self.cause {

@@ -203,7 +203,8 @@ fn a_neighbour_gains_nothing() {
 
     // A later neighbour stops only a run that would add something.
     moto.script("init.py", &["share"]);
-    assert!(run_as_operator(&lab, &["sh", "edge/aws.sh"]).contains("additions: 0"));
+    let said = run_as_operator(&lab, &["sh", "-c", "sh edge/aws.sh 2>&1"]);
+    assert!(said.contains("additions: 0") && said.contains("also applies to i-"), "{said}");
     run_as_operator(&lab, &[&INIT[..], &["--elastic-ip", ids[1].as_str().unwrap()]].concat());
     let said = refusal();
     assert!(said.contains("The policy for") && !said.contains("The rules for"), "{said}");

@@ -76,6 +76,13 @@ new_grants() {
 
 listing() { echo "$1" | paste -s -d , - | sed 's/,/, /g'; }
 
+# warn_if_added KIND NAME OTHERS: an earlier run may have added to something that is shared by now.
+warn_if_added() {
+    grep -qs "^$1 $2 " "$dir/aws.added" || return 0
+    echo "warning: what this script has added to $2 also applies to $(listing "$3"). To end that, give the members" \
+        "their own security group or role with the name $name, and run this script with --prune" >&2
+}
+
 # check_groups: adds to $findings and $shared_groups. A group gains by a new rule of its own, and by one that admits it.
 check_groups() {
     additions=''
@@ -87,7 +94,7 @@ check_groups() {
             new=$(new_rules "$one") || exit
             [ -z "$new" ] || echo "$one" $new
         done)
-        is_among "$group" $additions || continue
+        is_among "$group" $additions || { warn_if_added rule "$group" "$others"; continue; }
         shared_groups="$shared_groups $group"
         findings="$findings
   The rules for the security group $group would also apply to $(listing "$others")."
@@ -100,7 +107,7 @@ check_roles() {
         others=$(others_with "$role")
         [ -n "$others" ] || continue
         new=$(new_grants "$role")
-        [ -n "$new" ] || continue
+        [ -n "$new" ] || { warn_if_added policy "$role" "$others"; continue; }
         shared_roles="$shared_roles $role"
         findings="$findings
   The policy for the role $role would also apply to $(listing "$others")."

@@ -55,6 +55,10 @@ pub struct Bundle {
     /// The TLS files, in PEM.
     pub ca: String,
     pub crl: String,
+    /// The list with which a new host starts, if it joins while members may still use certificates that `crl` revokes. This
+    /// list revokes no member, and is older than any other, so it does not spread.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joining_crl: Option<String>,
     pub cert: String,
     pub key: String,
 }

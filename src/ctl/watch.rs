@@ -306,6 +306,7 @@ mod tests {
             certificate_from: None,
             trusted_cas: String::new(),
             revocation_lists: Vec::new(),
+            certificate_serial: String::new(),
             round_trip_ms: u32::try_from(tick).ok().map(f64::from),
             failback: Some(false),
             min_hold_s: Some(10),

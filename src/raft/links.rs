@@ -249,7 +249,7 @@ struct Slot {
 }
 
 /// The start and the end of the validity of two members' certificates. They change when a certificate is replaced.
-pub(super) type Certificates = [(Option<String>, Option<String>); 2];
+pub(super) type Certificates = [(String, Option<String>); 2];
 
 impl Links {
     pub(super) fn new(dial: Arc<dyn Dial>, greeting: proto::HelloRequest, renewal: Renewal) -> Self {

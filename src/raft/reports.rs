@@ -49,7 +49,8 @@ fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
         || (&old.backends, &old.declared, &old.blockers) != (&new.backends, &new.declared, &new.blockers)
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
-        || old.revocation_lists != new.revocation_lists
+        || (&old.revocation_lists, &old.certificate_serial)
+            != (&new.revocation_lists, &new.certificate_serial)
 }
 
 fn missed(report: &proto::Member) -> impl Iterator<Item = &String> {
@@ -282,8 +283,9 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
     id
 }
 
-fn certificate(report: &proto::Member) -> (Option<String>, Option<String>) {
-    (report.certificate_from.clone(), report.certificate_expires.clone())
+/// Identifies a member's certificate. A member of 0.9 reports no serial number.
+fn certificate(report: &proto::Member) -> (String, Option<String>) {
+    (report.certificate_serial.clone(), report.certificate_from.clone())
 }
 
 #[cfg(test)]

@@ -177,16 +177,40 @@ fn a_member_is_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
     wait_until_steady(&hosts[0], &ZONES[..3]);
 }
 
+/// Each step waits until its member is in service, so a member that is locked out fails the steps.
+fn all_members_are_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
+    let old: Vec<String> = hosts[..3].iter().map(certificate).collect();
+    let term = || {
+        serde_json::from_str::<Value>(&hosts[0].ok(&["vipctl", "status", "-o", "json"])).unwrap()["term"]
+            .clone()
+    };
+    let before = term();
+    for member in &ZONES[..3] {
+        operator.ok(&format!("vipctl certs revoke member {member} --dir edge"));
+    }
+    let said = run_init_and_steps(operator, "");
+    assert_eq!(said.matches("are not in force yet").count(), 2, "{said}");
+    for host in &hosts[..3] {
+        until("the list has spread", BOUND, || {
+            let list = host.ok(&["cat", "/var/lib/vipd/data/revocation-lists.pem"]);
+            holds(old.iter().all(|certificate| revokes(&list, certificate)), || list)
+        });
+    }
+    wait_until_steady(&hosts[0], &ZONES[..3]);
+    assert_eq!(term(), before);
+}
+
+fn revokes(list: &str, certificate: &str) -> bool {
+    let serial = &describe(certificate.as_bytes()).unwrap()[0].serial_bytes;
+    revoked(list.as_bytes()).unwrap().iter().any(|one| one.serial == *serial)
+}
+
 fn certificate(host: &Booted) -> String {
     host.ok(&["cat", "/etc/vipd/member.pem"])
 }
 
 fn assert_revoked(hosts: &[Booted], certificate: &str) {
-    let serial = &describe(certificate.as_bytes()).unwrap()[0].serial_bytes;
-    for host in hosts {
-        let list = revoked(host.ok(&["cat", "/etc/vipd/crl.pem"]).as_bytes()).unwrap();
-        assert!(list.iter().any(|one| one.serial == *serial));
-    }
+    assert!(hosts.iter().all(|host| revokes(&host.ok(&["cat", "/etc/vipd/crl.pem"]), certificate)));
 }
 
 fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Booted>) {
@@ -198,8 +222,9 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     let removed = certificate(&hosts[2]);
     let delete = "1h; 1!H; $!d; x; s/\\[\\[members\\]\\]\\nname = \"az-c\"\\n[^\\n]*\\n//";
     operator.ok(&format!("sed -i '{delete}' edge/group.toml; vipctl init"));
-    let too_early = "ssh 10.0.1.10 sudo vipctl install --replace-all - < edge/az-a.bundle";
-    operator.assert_refused(&hosts[0], too_early, "az-c at 10.0.3.10:7400 is still a member");
+    let too_early = operator.ok("ssh 10.0.1.10 sudo vipctl install --replace - < edge/az-a.bundle");
+    assert!(too_early.contains("they would lock out az-c"), "{too_early}");
+    wait_until_steady(&hosts[0], &ZONES);
     run_init_and_steps(operator, "");
     assert_revoked(&hosts[..2], &removed);
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
@@ -304,6 +329,7 @@ fn maintenance_tasks_fail_no_request() {
             with_public_load(&vpc, || {
                 an_operator_is_revoked(&operator);
                 a_member_is_revoked(&operator, &hosts[..3]);
+                all_members_are_revoked(&operator, &hosts[..3]);
             });
             none_failed("revocation");
             members_come_and_go(&vpc, &operator, &mut hosts);

@@ -9,6 +9,7 @@ use clap::Args;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use serde::Serialize;
 use vipd_model::Name;
+use vipd_runtime::clock::wall;
 use vipd_transport::tls::{Described, Revoked, describe, describe_lists, revoked};
 
 use super::files::{CRL, ISSUED, days_left, failed, moment};
@@ -103,7 +104,7 @@ fn is_listed(all: &[Revoked], leaf: &Described) -> bool {
 fn add(all: &mut Vec<Revoked>, leaves: &[Described]) {
     for leaf in leaves {
         if !is_listed(all, leaf) {
-            all.push(Revoked { serial: leaf.serial_bytes.clone(), at: vipd_runtime::clock::wall() });
+            all.push(Revoked { serial: leaf.serial_bytes.clone(), at: wall() });
         }
     }
 }
@@ -118,7 +119,7 @@ fn summary(list: &List, dir: &Path) -> String {
     lines.push(if dir.join("setup.json").exists() {
         format!("next: vipctl init --dir {}, and the steps that it prints", dir.display())
     } else {
-        "next: copy the list to tls.crl of every member".to_owned()
+        "next: copy the list to tls.crl of a running member".to_owned()
     });
     lines.iter().map(|line| render::clean(line) + "\n").collect()
 }
@@ -200,20 +201,38 @@ fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
 }
 
 /// Signs a new revocation list and writes it to `path`, replacing the old list. The list expires with the CA.
-pub(crate) fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
-    let now = vipd_runtime::clock::wall();
+fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
     // CRL numbers must increase (RFC 5280, section 5.2.3), and members take only a list with a higher one. The time
     // orders even the lists of two copies of the directory. The old number counts too, because this clock may be behind.
     let old = describe_lists(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
-    let number = old.iter().filter_map(|list| list.number?.checked_add(1)).fold(now.0, u64::max);
+    let number = old.iter().filter_map(|list| list.number?.checked_add(1)).fold(wall().0, u64::max);
+    new_file::replace(path, sign(ca, number, all)?.as_bytes(), 0o644, None)
+}
+
+/// Signs a list without entries. Its number is low, so that it replaces no list with entries on a member.
+pub(crate) fn empty_list(ca: &Ca) -> Result<String, Error> {
+    sign(ca, 1, Vec::new())
+}
+
+/// Returns the list in `dir` without the members' certificates, or `None` if it has none of those. The result has the
+/// lowest number, so that every other list replaces it.
+pub(crate) fn list_without_members(ca: &Ca, dir: &Path) -> Result<Option<String>, Error> {
+    let mut members = issued_by(ca, dir);
+    members.retain(|leaf| holder(leaf).is_some_and(|holder| holder.starts_with("member ")));
+    let (of_members, others): (Vec<_>, Vec<_>) = already(&dir.join(CRL))?
+        .into_iter()
+        .partition(|one| members.iter().any(|leaf| leaf.serial_bytes == one.serial));
+    if of_members.is_empty() { Ok(None) } else { sign(ca, 0, others).map(Some) }
+}
+
+fn sign(ca: &Ca, number: u64, all: Vec<Revoked>) -> Result<String, Error> {
     let list = CertificateRevocationListParams {
-        this_update: moment(now),
+        this_update: moment(wall()),
         next_update: moment(ca.until),
         crl_number: SerialNumber::from(number),
         issuing_distribution_point: None,
         revoked_certs: all.into_iter().map(entry).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    let list = list.signed_by(&ca.issuer).and_then(|list| list.pem()).map_err(|e| failed(&e))?;
-    new_file::replace(path, list.as_bytes(), 0o644, None)
+    list.signed_by(&ca.issuer).and_then(|list| list.pem()).map_err(|e| failed(&e))
 }

@@ -17,7 +17,6 @@ use vipd_config::bundle::Bundle;
 use vipd_model::{Name, WallMs};
 use vipd_transport::tls::{Identity, Role, describe, revoked};
 
-use super::departures::Lists;
 use super::history::{History, SETUP};
 use super::setup::Setup;
 use super::{DEFAULT_CLUSTER, description, revisions, script};
@@ -59,7 +58,7 @@ pub(super) fn ca(dir: &Path, cluster: &Name) -> Result<Ca, Error> {
     }
     let ca = Ca::read(dir)?;
     if !dir.join(CRL).exists() {
-        revoke::write_list(&ca, &dir.join(CRL), Vec::new())?;
+        replace(&dir.join(CRL), revoke::empty_list(&ca)?.as_bytes(), 0o644, None)?;
     }
     Ok(ca)
 }
@@ -69,14 +68,16 @@ pub(super) fn ca(dir: &Path, cluster: &Name) -> Result<Ca, Error> {
 pub(super) fn write(
     dir: &Path,
     ca: &Ca,
-    lists: &Lists,
+    joining: &[Name],
     setup: &Setup,
     description: &str,
     history: &History,
     owner: Option<&Name>,
 ) -> Result<(), Error> {
     let group = &setup.group;
-    let trusted = String::from_utf8_lossy(&issue::read(&dir.join(CA_CERT))?).into_owned();
+    let text_of =
+        |file| issue::read(&dir.join(file)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let joining_crl = revoke::list_without_members(ca, dir)?;
     let put = |file: &str, text: &str, mode| replace(&dir.join(file), text.as_bytes(), mode, None);
     let issue = |role: Role, name: &Name| -> Result<Pair, Error> {
         let identity = Identity { cluster: group.cluster.clone(), role, name: name.clone() };
@@ -101,8 +102,9 @@ pub(super) fn write(
             group,
             earlier,
             revisions,
-            ca: trusted.clone(),
-            crl: lists.of(&host.name).to_owned(),
+            ca: text_of(CA_CERT)?,
+            crl: text_of(CRL)?,
+            joining_crl: joining_crl.clone().filter(|_| joining.contains(&host.name)),
             cert,
             key,
         };

@@ -41,9 +41,6 @@ pub(super) struct Run {
     /// The operator's steps for rolling out this configuration. Some may be unfinished.
     #[serde(default)]
     steps: Vec<Step>,
-    /// The members that stay and may still be using a revoked certificate.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub urgent: Vec<Name>,
     /// The members whose hosts were lost after this run, even if their successors have the same addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     lost: Vec<Name>,
@@ -52,14 +49,7 @@ pub(super) struct Run {
 impl Run {
     pub(super) fn new(dir: &Path, setup: Setup) -> Self {
         let crl = crc32fast::hash(&std::fs::read(dir.join(CRL)).unwrap_or_default());
-        Self {
-            setup,
-            crl,
-            revocations: super::files::revocations(dir),
-            steps: Vec::new(),
-            urgent: Vec::new(),
-            lost: Vec::new(),
-        }
+        Self { setup, crl, revocations: super::files::revocations(dir), steps: Vec::new(), lost: Vec::new() }
     }
 
     /// Returns true if `host` is one of this run's hosts, and not a newcomer or a successor.
@@ -173,7 +163,6 @@ fn from_bundles(dir: &Path, setup: &Setup) -> Run {
             setup: Setup { group, ..setup.clone() },
             crl: crc32fast::hash(crl.as_bytes()),
             steps: Vec::new(),
-            urgent: Vec::new(),
             lost: Vec::new(),
         },
         None => Run::new(dir, setup.clone()),

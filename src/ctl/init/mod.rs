@@ -35,7 +35,6 @@ use vipd_config::KeyChange;
 use vipd_config::bundle::Host;
 use vipd_model::{AllocationId, Name, RouteTableId, Routing, Vip};
 
-use self::departures::Lists;
 use self::description::Description;
 use self::discovery::Vpc;
 use self::filter::Filter;
@@ -196,22 +195,15 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         departures.into_iter().flatten().partition(|departure| departure.certificates > 0);
     warnings.extend(unknown.iter().map(|departure| departure.warning(dir_word)));
 
-    let mut run = Run::new(dir, setup);
-    run.urgent = done.map(|done| steps::urgent(done, &run)).unwrap_or_default();
-    warnings.extend(run.urgent.iter().map(|name| {
-        format!(
-            "{name}'s earlier certificates are revoked. Unless it has a new one already, do not skip its step: the others \
-             refuse {name} as soon as one of them has its bundle"
-        )
-    }));
+    let run = Run::new(dir, setup);
     let planner = Planner { history: &history, owner: owner.as_ref(), gone: &gone };
     let (next, next_if_done) = (planner.between(done, &run), planner.between(last, &run));
     let unfinished = history.reminders(&next);
     if let Some(done) = done {
         warnings.extend(planner.warnings(&done.setup.group, &run.setup.group, &next));
     }
-    let lists = Lists::read(dir, &ca, &run.setup.group, &next, &unfinished)?;
-    files::write(dir, &ca, &lists, &run.setup, &text, &history, owner.as_ref())?;
+    let joining = departures::joining(&next, &unfinished);
+    files::write(dir, &ca, &joining, &run.setup, &text, &history, owner.as_ref())?;
     history.write(dir, &run, &next)?;
 
     let commands = |steps: &[Step]| steps.iter().map(|step| step.command(dir_word)).collect();

@@ -68,15 +68,14 @@ impl Planner<'_> {
     }
 
     /// Returns the hosts that are members in both `before` and `now`, in installation order. A member with a revoked
-    /// certificate comes first. It needs its new certificate before its peers get the revocation list, or they would
-    /// reject it.
+    /// certificate comes first, because the revocation list has to wait for its new certificate.
     fn staying(&self, before: &Run, now: &Run) -> Vec<Host> {
         let mut hosts = now.setup.group.hosts.clone();
         hosts.retain(|host| before.has(host) && !self.gone.contains(&host.name));
         hosts.sort_by_key(|host| {
             let revoked = now.revocations.get(&host.name);
-            let is_urgent = now.urgent.contains(&host.name);
-            (Some(&host.name) == self.owner && !is_urgent, !is_urgent, Reverse(revoked))
+            let is_urgent = before.crl != now.crl && revoked != before.revocations.get(&host.name);
+            (Some(&host.name) == self.owner && !is_urgent, Reverse(revoked))
         });
         hosts
     }
@@ -139,22 +138,6 @@ fn members(earlier: &Run, new: &Group, asked: Option<&Host>) -> Vec<Step> {
         steps.push(Step::Remove { via: after.address, old: host.clone() });
     }
     steps
-}
-
-/// Returns true if `member` may still be using a certificate that `now` revokes.
-fn is_newly_revoked(member: &Name, before: &Run, now: &Run) -> bool {
-    let revoked = now.revocations.get(member);
-    if now.repeats(before) {
-        // The steps of the last run may still be due.
-        return before.urgent.contains(member);
-    }
-    before.crl != now.crl && revoked != before.revocations.get(member)
-}
-
-/// Returns the members that stay, and need their new bundles before any other host gets one.
-pub(super) fn urgent(before: &Run, now: &Run) -> Vec<Name> {
-    let staying = now.setup.group.hosts.iter().filter(|host| before.has(host));
-    staying.map(|host| host.name.clone()).filter(|name| is_newly_revoked(name, before, now)).collect()
 }
 
 /// Returns true if `host` is a member of `old`, with the same name and address.

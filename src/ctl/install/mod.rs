@@ -6,8 +6,8 @@
 mod changes;
 mod host;
 mod installed;
-mod leaving;
 mod revision;
+mod revocations;
 mod running;
 
 use std::io::Read as _;
@@ -20,10 +20,11 @@ use serde::Serialize;
 use vipd_config::bundle::{self, Bundle};
 use vipd_config::{Config, Document, KeyChange};
 use vipd_net::survey::Network;
-use vipd_transport::tls::{Credentials, Files, describe_lists};
+use vipd_transport::tls::{Credentials, Files};
 
 use self::changes::Change;
 use self::installed::{CONFIGURATION, Installed, RECORD};
+use self::revocations::HeldList;
 use self::running::Running;
 use crate::error::{Error, Kind};
 use crate::{Output, duration, render};
@@ -120,24 +121,22 @@ pub(crate) async fn run(arguments: &Arguments, output: Output) -> Result<ExitCod
         let is_forced = arguments.roll_back || installed.is_none();
         plan.files.extend(revision::follow(&bundle, is_forced));
     }
-    if let Some(config) = installed.as_ref().and_then(|installed| installed.config.as_ref()) {
-        let leavers = leaving::find(&bundle, config);
-        match &running {
-            // The steps begin with a dry run, long before the members change.
-            _ if arguments.dry_run => {}
-            Some(running) => leaving::refuse_lockout(&leavers, running).await?,
-            None => page.warnings.extend(leaving::keep_list(&leavers, config, &mut plan.files)),
-        }
-    }
     page.warnings.extend(host::undeclared_backends(&bundle, &plan.config.health).await);
     let verb = if was_running && !plan.needs_restart { "reload" } else { "restart" };
     page.action = if was_running { verb } else { "start" };
     page.written = plan.files.iter().map(|change| change.path.clone()).collect();
     if !arguments.dry_run {
+        let held = HeldList::take(&bundle, &plan.config, running.as_ref(), &mut plan.files);
         if let (Some(running), Some(limit), "restart") = (&running, arguments.wait, verb) {
             running.wait_for_all_votes(limit).await?;
         }
         changes::apply(&plan.files, || host::activate(verb)).inspect_err(|_| host::restore(was_running))?;
+        if let Some(held) = held
+            && let Some(warning) = held.release(&plan.config).await?
+        {
+            page.written.retain(|path| Some(path) != plan.config.tls.crl.as_ref());
+            page.warnings.push(warning);
+        }
     }
     // Print text now, but JSON only after the wait. JSON output must be a single value, and that value is an error if
     // the wait fails.
@@ -347,15 +346,15 @@ fn tls_files(
         changes.push(Change::public(&files.ca, &bundle.ca));
     }
     let has_same_ca = keeps_ca || Change::public(&files.ca, &bundle.ca).is_done();
-    match &files.crl {
-        Some(path) if has_same_ca && revokes_more(path, &bundle.crl) => {
-            warnings.push(format!(
-                "{} was kept, because it revokes a certificate that the bundle's list does not",
-                path.display()
-            ));
-        }
-        Some(path) => changes.push(Change::public(path, &bundle.crl)),
-        None => warnings.push(format!(
+    let stricter = if has_same_ca { revocations::stricter_file(config, &bundle.crl) } else { None };
+    match (&files.crl, stricter) {
+        (Some(path), Some(stricter)) if path.exists() => warnings.push(format!(
+            "{} was kept, because {} revokes a certificate that the bundle's list does not",
+            path.display(),
+            if stricter == *path { "it" } else { "the cluster's list" }
+        )),
+        (Some(path), _) => changes.push(Change::public(path, &bundle.crl)),
+        (None, _) => warnings.push(format!(
             "{CONFIGURATION} has no tls.crl, so this member learns of a revocation only from a member that has one"
         )),
     }
@@ -374,21 +373,6 @@ fn tls_files(
         ))
     })?;
     Ok(changes)
-}
-
-/// Returns true if the installed revocation list has an entry that is missing from the bundled list. An old bundle must
-/// not undo that revocation.
-fn revokes_more(installed: &Path, bundled: &str) -> bool {
-    has_other_serial(&std::fs::read(installed).unwrap_or_default(), bundled.as_bytes())
-}
-
-/// Returns true if the revocation list `one` has an entry that `other` lacks.
-fn has_other_serial(one: &[u8], other: &[u8]) -> bool {
-    let serials = |pem: &[u8]| -> Vec<String> {
-        describe_lists(pem).unwrap_or_default().into_iter().flat_map(|list| list.serials).collect()
-    };
-    let other = serials(other);
-    serials(one).iter().any(|serial| !other.contains(serial))
 }
 
 fn summary(page: &Page) -> String {

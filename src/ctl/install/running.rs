@@ -5,14 +5,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use vipd_api::proto::Status;
 use vipd_config::Config;
-use vipd_model::Name;
 
 use crate::client::Client;
 use crate::error::{Error, Kind};
 use crate::{Global, Output, in_service};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a member must stay in service before the installation counts as successful. The delay is needed because
 /// `systemctl reload` returns before new health checks have a result.
@@ -36,19 +35,8 @@ impl Running {
         self.status.members.iter().any(|m| m.name == self.status.seen_by && !m.restart_for.is_empty())
     }
 
-    /// Returns true if the cluster still has this member. A removal gets a moment to reach this host.
-    pub(super) async fn keeps_member(&self, name: &Name, peer: &str) -> bool {
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let mut status = self.status.clone();
-        while status.members.iter().any(|m| m.name == name.as_str() && m.peer == peer) {
-            if Instant::now() >= deadline {
-                return true;
-            }
-            sleep(POLL_INTERVAL).await;
-            let session = self.client.connect_to_first(self.client.deadline()).await;
-            status = session.ok().and_then(|session| session.local).unwrap_or(status);
-        }
-        false
+    pub(super) fn status(&self) -> &Status {
+        &self.status
     }
 
     /// Waits until all members vote, so that this member can restart safely. Fails if that takes longer than `limit`.

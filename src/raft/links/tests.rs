@@ -144,7 +144,7 @@ async fn a_new_certificate_renews_the_connection_once() {
     for (issued, connections) in [("Monday", 1), ("Tuesday", 2)] {
         let until = clock::now() + CONNECT_DELAY * 5 / 2;
         while clock::now() < until {
-            links.note_certificates(&address, [(None, None), (Some(issued.to_owned()), None)]);
+            links.note_certificates(&address, [(String::new(), None), (issued.to_owned(), None)]);
             call(CALL_TIMEOUT).await.expect("no call waits for the handshake");
         }
         assert_eq!(connected.load(Ordering::SeqCst), connections);

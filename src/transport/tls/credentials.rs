@@ -138,6 +138,11 @@ impl Credentials {
         self.ready().material.identity.clone()
     }
 
+    /// The serial number of the certificate.
+    pub fn serial(&self) -> String {
+        self.ready().material.serial.clone()
+    }
+
     /// Returns the start and end of the period in which every certificate in the chain is valid.
     pub fn validity(&self) -> (WallMs, WallMs) {
         let ready = self.ready();

@@ -65,6 +65,7 @@ impl Files {
 #[derive(Clone, Debug)]
 pub struct Material {
     pub identity: Identity,
+    pub(super) serial: String,
     /// All certificates of the chain are valid from this time until `until`.
     pub from: WallMs,
     pub until: WallMs,
@@ -96,6 +97,8 @@ impl Material {
             return Err(LoadError::Ca { path: files.cert.clone() });
         }
         let identity = Identity::of_certificate(leaf).map_err(nobody)?;
+        let (_, parsed) = X509Certificate::from_der(leaf).map_err(|_| nobody(IdentityError::Garbled))?;
+        let serial = parsed.raw_serial_as_string();
         let (from, until) = validity(&chain).map_err(nobody)?;
         if now >= until {
             return Err(expired(&files.cert, &chain, until, now));
@@ -120,6 +123,7 @@ impl Material {
             list_signers: cas.iter().chain(key.cert.iter().filter(|der| is_ca(der))).cloned().collect(),
             key: Arc::new(key),
             identity,
+            serial,
             from,
             until,
             lists,

@@ -5,15 +5,19 @@ use vipd_transport::tls::{describe, describe_lists, revoked};
 use super::changes::{AZ_C, AZ_D, INSTALLS, short_steps};
 use super::*;
 
+fn revokes(list: &str, bundle: &Bundle) -> bool {
+    let serial = &describe(bundle.cert.as_bytes()).unwrap()[0].serial_bytes;
+    revoked(list.as_bytes()).unwrap().iter().any(|one| one.serial == *serial)
+}
+
+fn number(list: &str) -> u64 {
+    describe_lists(list.as_bytes()).unwrap()[0].number.unwrap()
+}
+
 impl Machine {
     /// Returns true if the list in the bundle of `carrier` revokes the certificate in `bundle`.
     fn revokes(&self, carrier: &str, bundle: &Bundle) -> bool {
-        let serial = &describe(bundle.cert.as_bytes()).unwrap()[0].serial_bytes;
-        revoked(self.bundle(carrier).crl.as_bytes()).unwrap().iter().any(|one| one.serial == *serial)
-    }
-
-    fn list_number(&self, carrier: &str) -> u64 {
-        describe_lists(self.bundle(carrier).crl.as_bytes()).unwrap()[0].number.unwrap()
+        revokes(&self.bundle(carrier).crl, bundle)
     }
 }
 
@@ -41,31 +45,43 @@ async fn a_successor_does_not_bring_the_list_in() {
         let installed = machine.bundle(successor);
         // `init` may run again after any of the steps.
         for step in [":", "sh edge/aws.sh", ":"] {
-            assert!(machine.revokes("az-a", &old) && !machine.revokes(successor, &old), "{successor}");
-            assert!(machine.list_number(successor) < machine.list_number("az-a"));
+            let joining = machine.bundle(successor).joining_crl.expect(successor);
+            assert!(machine.revokes("az-a", &old) && !revokes(&joining, &old), "{successor}");
+            assert!(number(&joining) < number(&old.crl));
+            assert_eq!(machine.bundle("az-a").joining_crl, None, "0.9 could not read that bundle");
             machine.shell(step);
             machine.plan("", "").await;
             assert!(!machine.revokes("az-a", &installed), "{successor} may be using that certificate");
         }
-        machine.shell("sh edge/aws.sh --prune");
-        machine.plan("", "").await;
-        assert!(machine.revokes(successor, &old));
+    }
+}
+
+/// The members were revoked by an earlier run, or by the operator.
+#[tokio::test]
+async fn a_joining_host_starts_without_revoked_members() {
+    for is_removed in [true, false] {
+        let machine = Machine::with_group().await;
+        machine.init(&[&["az-d=10.0.4.10", "--offline"]]).await;
+        let old = machine.bundle("az-c");
+        if is_removed {
+            machine.plan(&format!("[[members]]\n{AZ_C}:7400\""), "").await;
+        } else {
+            machine.shell(&format!("{} certs revoke member az-c --dir edge", env!("CARGO_BIN_EXE_vipctl")));
+        }
+        machine.init_without_steps(&[&["az-e=10.0.5.10", "--offline"]]).await;
+        assert!(machine.revokes("az-e", &old));
+        assert!(!revokes(&machine.bundle("az-e").joining_crl.unwrap(), &old));
     }
 }
 
 #[tokio::test]
-async fn a_member_that_stays_after_all_is_installed_first() {
-    let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "192.168.77.10/32");
-    machine.init(&[&HOSTS, &["--vip=192.168.77.10"]]).await;
-    let (owner, other) = ("name = \"az-a\"\npeer = \"10.0.1.10", AZ_D);
-    machine.plan(owner, other).await;
-    machine.edit("edge/group.toml", other, owner);
-    for _ in 0..3 {
-        let (_, page) = machine.init_without_steps(&[]).await;
-        assert_eq!(short_steps(&page["next"]), INSTALLS, "{page}");
-        assert!(page["warnings"].to_string().contains("do not skip its step"), "{page}");
-        assert!(!machine.revokes("az-b", &machine.bundle("az-a")));
-    }
+async fn a_lost_list_is_not_replaced_by_a_newer_empty_one() {
+    let machine = Machine::with_group().await;
+    machine.edit_and_init(AZ_C, AZ_D).await;
+    let before = number(&machine.bundle("az-a").crl);
+    machine.shell("rm edge/crl.pem");
+    machine.plan("", "").await;
+    assert!(number(&machine.bundle("az-a").crl) < before);
 }
 
 #[tokio::test]

@@ -93,6 +93,7 @@ impl View<'_> {
             certificate_expires: certificate.map(|of| of.until.rfc3339()),
             certificate_days: certificate.map(|of| of.seconds_left(clock::wall()).div_euclid(86_400)),
             certificate_from: certificate.map(|of| of.from.rfc3339()),
+            certificate_serial: self.credentials.map(Credentials::serial).unwrap_or_default(),
             trusted_cas: self.credentials.map(Credentials::trusted_cas).unwrap_or_default(),
             revocation_lists: self.credentials.map(Credentials::list_versions).unwrap_or_default(),
             round_trip_ms: None,

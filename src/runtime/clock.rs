@@ -142,7 +142,7 @@ mod tests {
         }
 
         fn true_time(&self) -> u64 {
-            u64::try_from(self.raw.get() + self.suspended.get()).unwrap()
+            (self.raw.get() + self.suspended.get()).unsigned_abs()
         }
     }
 

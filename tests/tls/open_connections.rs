@@ -1,5 +1,7 @@
 //! What a new revocation list, a new set of CAs and an expiry do to connections that are open already.
 
+#![allow(clippy::unwrap_used, reason = "tests")]
+
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! Revocation lists that come from another member, or from the data directory.
 
+#![allow(clippy::unwrap_used, reason = "tests")]
+
 use std::fs;
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
 //! The credentials with which calls are signed. The instance metadata, STS and EC2 are fakes, which verify each signature.
 
+#![allow(clippy::unwrap_used, reason = "tests")]
+
 use std::time::{Duration, Instant};
 
 use aws_config::imds::credentials::ImdsCredentialsProvider;

@@ -1,5 +1,5 @@
-//! Warns an operator whose command takes clients from a backend's active servers to its backups. The choice ignores that
-//! difference, because a backup can be a real server.
+//! Warns an operator who forces clients from a backend's active servers to its backups. Without force, that drawback refuses
+//! the command.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,9 +3,42 @@
 //! The primary address is never chosen. Associating an Elastic IP with it would release the host's own public address,
 //! and each move would break the host's connections to EC2.
 
+use std::fmt;
 use std::net::Ipv4Addr;
 
-use vipd_model::EniId;
+use vipd_model::{AllocationId, EniId};
+
+/// The file in the data directory that lists the [`Pair`]s, one in each line.
+pub const PAIRS_FILE: &str = "elastic-ips";
+
+/// An Elastic IP, and the secondary address that vipd has added to an interface of this host for it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Pair {
+    pub allocation: AllocationId,
+    pub address: Ipv4Addr,
+    pub interface: String,
+}
+
+impl Pair {
+    pub fn parse_all(text: &str) -> Vec<Self> {
+        text.lines().filter_map(Self::parse).collect()
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split(' ');
+        Some(Self {
+            allocation: words.next()?.parse().ok()?,
+            address: words.next()?.parse().ok()?,
+            interface: words.next()?.to_owned(),
+        })
+    }
+}
+
+impl fmt::Display for Pair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.allocation, self.address, self.interface)
+    }
+}
 
 /// The private IPv4 addresses of an interface.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,15 +56,14 @@ pub struct Unfit {
 }
 
 impl Assigned {
-    /// Chooses `count` secondary addresses, one per Elastic IP. Prefers `configured`, then `in_use`, and then the
-    /// numerically lowest addresses. Keeping `in_use` matters because a change of address would move the Elastic IPs
-    /// and reset their connections.
+    /// Returns a secondary address for each of `allocations`: the `configured` one, or else that of its first entry in
+    /// `earlier`, or else the lowest free one. A change of address would move the Elastic IP and reset its connections.
     pub fn choose(
         &self,
         eni: &EniId,
-        count: usize,
+        allocations: &[AllocationId],
         configured: &[Ipv4Addr],
-        in_use: &[Ipv4Addr],
+        earlier: &[Pair],
     ) -> Result<Vec<Ipv4Addr>, Unfit> {
         let assign = format!("aws ec2 assign-private-ip-addresses --network-interface-id {eni}");
         if configured.contains(&self.primary) {
@@ -50,19 +82,33 @@ impl Assigned {
             let problem = format!("aws.private_ips has {ip}, which is not an address of {eni}");
             return Err(Unfit { problem, remedy: format!("{assign} --private-ip-addresses {ip}") });
         }
-        let mut lowest = self.secondary.clone();
-        lowest.sort_unstable();
-        lowest.truncate(count);
-        let is_complete = |choice: &&[Ipv4Addr]| {
-            choice.len() == count && choice.iter().all(|ip| self.secondary.contains(ip))
-        };
-        [configured, in_use, &lowest].into_iter().find(is_complete).map(<[_]>::to_vec).ok_or_else(|| Unfit {
-            problem: format!(
-                "each Elastic IP needs a secondary address, and {eni} has {} of {count}",
-                lowest.len()
-            ),
-            remedy: format!("{assign} --secondary-private-ip-address-count {}", count - lowest.len()),
-        })
+        let (present, needed) = (self.secondary.len(), allocations.len());
+        if present < needed {
+            return Err(Unfit {
+                problem: format!(
+                    "each Elastic IP needs a secondary address, and {eni} has {present} of {needed}"
+                ),
+                remedy: format!("{assign} --secondary-private-ip-address-count {}", needed - present),
+            });
+        }
+        if configured.len() == needed {
+            return Ok(configured.to_vec());
+        }
+        Ok(self.keep_pairs(allocations, earlier))
+    }
+
+    fn keep_pairs(&self, allocations: &[AllocationId], earlier: &[Pair]) -> Vec<Ipv4Addr> {
+        let mut free = self.secondary.clone();
+        // An Elastic IP that has left the list may still be associated with its address, so that one comes last.
+        free.sort_by_key(|address| (earlier.iter().any(|pair| pair.address == *address), *address));
+        let mut kept = Vec::new();
+        for allocation in allocations {
+            let pair = earlier.iter().find(|pair| pair.allocation == *allocation);
+            let place = pair.and_then(|pair| free.iter().position(|address| *address == pair.address));
+            kept.push(place.map(|place| free.remove(place)));
+        }
+        let mut free = free.into_iter();
+        kept.into_iter().filter_map(|address| address.or_else(|| free.next())).collect()
     }
 }
 
@@ -70,19 +116,30 @@ impl Assigned {
 mod tests {
     use super::*;
 
-    fn choose(secondary: &[u8], configured: &[u8], in_use: &[u8]) -> Result<Vec<u8>, Unfit> {
+    /// Chooses the addresses for `eipalloc-2` and `eipalloc-3`. Each number is the last byte of an address, or the end of an id.
+    fn choose(secondary: &[u8], configured: &[u8], earlier: &[(u8, u8)]) -> Result<Vec<u8>, Unfit> {
         let ips = |hosts: &[u8]| hosts.iter().map(|host| Ipv4Addr::new(10, 0, 1, *host)).collect::<Vec<_>>();
         let assigned = Assigned { primary: Ipv4Addr::new(10, 0, 1, 10), secondary: ips(secondary) };
-        let chosen = assigned.choose(&"eni-0a".parse().expect("an id"), 2, &ips(configured), &ips(in_use))?;
+        let lines = earlier.iter().map(|(id, host)| format!("eipalloc-{id} 10.0.1.{host} lo\n"));
+        let earlier = Pair::parse_all(&Vec::from_iter(lines).concat());
+        let allocations = ["eipalloc-2", "eipalloc-3"].map(|id| id.parse().expect("an id"));
+        let chosen =
+            assigned.choose(&"eni-0a".parse().expect("an id"), &allocations, &ips(configured), &earlier)?;
         Ok(chosen.iter().map(|ip| ip.octets()[3]).collect())
     }
 
     #[test]
     fn configured_then_used_addresses_are_preferred() {
         assert_eq!(choose(&[30, 9, 20], &[], &[]), Ok(vec![9, 20]));
-        assert_eq!(choose(&[30, 9, 20], &[], &[20, 30]), Ok(vec![20, 30]));
-        assert_eq!(choose(&[30, 9], &[], &[20, 30]), Ok(vec![9, 30]));
-        assert_eq!(choose(&[30, 9, 20], &[30, 9], &[9, 20]), Ok(vec![30, 9]));
+        assert_eq!(choose(&[30, 9, 20], &[30, 9], &[(2, 9), (3, 20)]), Ok(vec![30, 9]));
+        assert_eq!(choose(&[30, 9], &[], &[(2, 20), (3, 9)]), Ok(vec![30, 9]), "AWS has taken 20 away");
+    }
+
+    #[test]
+    fn a_change_of_the_list_leaves_the_other_pairs_alone() {
+        assert_eq!(choose(&[30, 9, 20], &[], &[(1, 9), (2, 20), (3, 30)]), Ok(vec![20, 30]));
+        assert_eq!(choose(&[20, 9], &[], &[(3, 9)]), Ok(vec![20, 9]));
+        assert_eq!(choose(&[30, 9, 20], &[], &[(1, 9), (3, 20)]), Ok(vec![30, 20]));
     }
 
     #[test]

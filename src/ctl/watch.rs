@@ -307,6 +307,7 @@ mod tests {
             trusted_cas: String::new(),
             revocation_lists: Vec::new(),
             certificate_serial: String::new(),
+            haproxy_exited: false,
             round_trip_ms: u32::try_from(tick).ok().map(f64::from),
             failback: Some(false),
             min_hold_s: Some(10),

@@ -21,7 +21,7 @@ use vipd_engine::decide::timing::{
 use vipd_engine::decide::{OwnSockets, Ports, ProbePlan, ProbeView, Stalls};
 use vipd_model::{Name, PortSet, Time};
 use vipd_net::ports::{Clients, Prober};
-use vipd_net::service::{OwnPorts, Wanted};
+use vipd_net::service::{File, OwnPorts, Wanted};
 use vipd_runtime::clock;
 use vipd_runtime::{self as runtime, until};
 
@@ -116,7 +116,9 @@ impl<P: Prober> Task<P> {
             if plan.lists_ports {
                 let wanted =
                     Wanted { named: plan.named_ports.clone(), private_ips: plan.private_ips.clone() };
-                let OwnPorts { mut addresses, mut parts, frontends } = self.prober.own_ports(wanted).await;
+                let File { binds, check_intervals } = self.prober.file().await;
+                let OwnPorts { mut addresses, mut parts, frontends } =
+                    self.prober.own_ports(wanted, &binds).await;
                 sockets.correct(began, &plan, &mut addresses, &mut parts);
                 if !addresses.is_empty() {
                     pause = LIST_INTERVAL;
@@ -127,6 +129,7 @@ impl<P: Prober> Task<P> {
                 parts.retain(|_, state| plan.is_healthy || state.works());
                 self.change_view(|view| {
                     (view.own_ports, view.parts, view.service_frontends) = (addresses, parts, frontends);
+                    view.check_intervals = check_intervals;
                 });
             }
             let wait = until_settled.map_or(pause, |left| left.min(pause));

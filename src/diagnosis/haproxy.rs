@@ -7,6 +7,7 @@
 //! A standby does not have the VIP. The kernel refuses to bind a non-local address, unless `ip_nonlocal_bind` is set or
 //! the `bind` line has the `transparent` option (bind(2), ip(7)). Neither is needed to bind a wildcard address.
 
+mod check_intervals;
 mod config;
 mod foreign_ports;
 mod launch;
@@ -73,8 +74,8 @@ pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
     ports.collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
 }
 
-/// Returns the `bind` lines that may be meant for clients, without those whose ports are unknown.
-pub fn client_binds(root: &Root) -> Vec<service::Bind> {
+/// Reads what HAProxy's configuration says about the service. Leaves out the `bind` lines whose ports are unknown.
+pub fn service_file(root: &Root) -> service::File {
     let known = |bind: Bind| {
         Some(service::Bind {
             ip: bind.ip.filter(|ip| !ip.is_unspecified()),
@@ -82,7 +83,8 @@ pub fn client_binds(root: &Root) -> Vec<service::Bind> {
             frontend: bind.frontend,
         })
     };
-    config::service_binds(root).into_iter().filter(is_public).filter_map(known).collect()
+    let (binds, check_intervals) = config::service(root);
+    service::File { binds: binds.into_iter().filter(is_public).filter_map(known).collect(), check_intervals }
 }
 
 /// Returns true if `bind` has a declared port, or if no port is declared.

@@ -41,7 +41,7 @@ pub fn describe(root: &Root, network: &Network, config: &Config) -> proto::Servi
     let (vips, named) = (&config.vip.addresses, &config.health.service_ports);
     let ports = if named.is_empty() {
         let has_elastic_ips = !config.vip.elastic_ips.is_empty();
-        Service { vips, has_elastic_ips, binds: &haproxy::client_binds(root) }.derived_ports()
+        Service { vips, has_elastic_ips, binds: &haproxy::service_file(root).binds }.derived_ports()
     } else {
         named.clone()
     };

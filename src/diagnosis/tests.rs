@@ -1,6 +1,7 @@
 //! Tests the doctor's checks of a host's files and of a group's status.
 
 mod bind_lines;
+mod check_intervals;
 mod group;
 mod health;
 mod host;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use vipd_cloud::inspect::{Inspect, InterfaceAddresses};
-use vipd_cloud::private_ips::Assigned;
+use vipd_cloud::private_ips::{Assigned, PAIRS_FILE, Pair};
 use vipd_config::Config;
 use vipd_diagnosis::finding::{Blocked, Finding, Level};
 use vipd_model::route::{CloudError, Stamp};
@@ -28,9 +28,10 @@ pub struct Seen {
     pub default_route: Result<Option<String>, CloudError>,
     /// The source address that the host uses for connections to the internet.
     pub source: Option<IpAddr>,
+    pub pairs: Vec<Pair>,
 }
 
-pub async fn read(cloud: &dyn Inspect, eni: &EniId, stamp: Stamp) -> Seen {
+pub async fn read(config: &Config, cloud: &dyn Inspect, eni: &EniId, stamp: Stamp) -> Seen {
     let (elastic_ips, interface) = tokio::join!(
         cloud.read_elastic_ips(std::slice::from_ref(eni), stamp),
         cloud.interface_addresses(eni, stamp)
@@ -41,7 +42,8 @@ pub async fn read(cloud: &dyn Inspect, eni: &EniId, stamp: Stamp) -> Seen {
     };
     let public = elastic_ips.iter().flat_map(BTreeMap::values).next();
     let source = public.and_then(|public| source_towards(public.public_ip));
-    Seen { eni: eni.clone(), elastic_ips, interface, default_route, source }
+    let pairs = tokio::fs::read_to_string(config.data_dir.join(PAIRS_FILE)).await.unwrap_or_default();
+    Seen { eni: eni.clone(), elastic_ips, interface, default_route, source, pairs: Pair::parse_all(&pairs) }
 }
 
 /// Returns the source address that the kernel chooses for `destination`. Finds it by connecting a UDP socket, which
@@ -67,7 +69,7 @@ pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
     findings.extend(match &seen.interface {
         Ok(interface) => vec![
             gateway(interface, &seen.default_route).blocking(Blocked::ElasticIps),
-            secondary_addresses(config, &seen.eni, interface, all),
+            secondary_addresses(config, seen, interface, all),
             secondary_source(interface, seen.source)
                 .unwrap_or_else(|| ec2_path(config, &seen.eni, interface, all)),
         ],
@@ -134,7 +136,7 @@ fn gateway(interface: &InterfaceAddresses, default_route: &Result<Option<String>
 
 fn secondary_addresses(
     config: &Config,
-    eni: &EniId,
+    Seen { eni, pairs, .. }: &Seen,
     interface: &InterfaceAddresses,
     all: &BTreeMap<AllocationId, ElasticIp>,
 ) -> Finding {
@@ -142,7 +144,7 @@ fn secondary_addresses(
         Finding::new(Level::Fail, SECONDARY, finding, "this member cannot receive the Elastic IPs", mend)
     };
     let assigned = Assigned { primary: interface.primary, secondary: interface.secondary.clone() };
-    let chosen = match assigned.choose(eni, config.vip.elastic_ips.len(), &config.aws.private_ips, &[]) {
+    let chosen = match assigned.choose(eni, &config.vip.elastic_ips, &config.aws.private_ips, pairs) {
         Ok(chosen) => chosen,
         Err(unfit) => return fail(&unfit.problem, &unfit.remedy),
     };

@@ -181,7 +181,7 @@ impl Doctor {
         let config = self.config();
         let read_elastic_ips = async {
             let eni = place.eni.as_ref().filter(|_| !config.vip.elastic_ips.is_empty())?;
-            Some(elastic::read(&*place.cloud, eni, self.stamp()).await)
+            Some(elastic::read(&config, &*place.cloud, eni, self.stamp()).await)
         };
         let (seen, of_elastic_ips) = tokio::join!(look, read_elastic_ips);
         let mut findings = ec2::judge(&config, &seen);

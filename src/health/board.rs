@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::judge::{Verdict, combine, combine_spreads};
-use super::liveness::Liveness;
+use super::liveness::{Exit, Liveness};
 use super::load::Load;
 use super::proxies::{FIRST_CHECKS, Reading};
 use vipd_model::{Checkup, Health, NoSlot, ProxiesDown};
@@ -35,6 +35,9 @@ const ROWS_UNREAD: &str = "HAProxy answers no new connection to its runtime sock
                            unknown; it may have run out of file descriptors, or others may hold all connections \
                            (`stats maxconn`)";
 
+const KEEPS_STALLING: &str =
+    "HAProxy keeps stalling: its health checks have timed out again and again within ten seconds";
+
 /// Two HAProxy processes are reported only after they have run side by side for this long. A brief overlap is normal
 /// during a reload.
 const OVERLAP_MAX: Duration = Duration::from_secs(3);
@@ -50,6 +53,8 @@ pub(super) struct Entry {
     pub liveness: Liveness,
     /// Nothing listens on the runtime socket any more.
     pub has_lost_socket: bool,
+    /// Whether this check's timeouts add up. `None` if they do not count, or if the check does not reach HAProxy's process.
+    pub keeps_stalling: Option<bool>,
 }
 
 #[derive(Clone)]
@@ -61,6 +66,7 @@ pub(super) struct Board {
 #[derive(Default)]
 struct State {
     entries: Vec<Entry>,
+    exit: Exit,
     /// When the latest reading arrived. `None` unless that reading showed HAProxy to be idle.
     idle_at: Option<Instant>,
     /// The newest load, and when it was read.
@@ -117,6 +123,7 @@ impl Board {
             busy: None,
             liveness: Liveness::Unknown,
             has_lost_socket: false,
+            keeps_stalling: None,
         });
         let state = State { entries: entries.collect(), counts_proxies, ..State::default() };
         tx.send_replace(state.checkup());
@@ -125,9 +132,11 @@ impl Board {
 
     pub(super) fn show(&self, place: usize, entry: Entry) {
         let mut state = self.lock();
+        let liveness = entry.liveness;
         if let Some(own) = state.entries.get_mut(place) {
             *own = entry;
         }
+        state.exit = if state.health() == Health::Healthy { Exit::No } else { state.exit.after(liveness) };
         self.publish(&mut state);
     }
 
@@ -221,9 +230,21 @@ impl State {
         self.load.as_ref().filter(|(at, _)| at.elapsed() < LOAD_MEMORY).map(|(_, load)| load)
     }
 
-    fn checkup(&self) -> Checkup {
+    /// Timeouts that add up fail the member only if every check has them. One slow health page, or a busy runtime socket, is
+    /// no stall of HAProxy.
+    fn health(&self) -> Health {
         let verdicts: Vec<Verdict> = self.entries.iter().map(|entry| entry.verdict.clone()).collect();
         let health = combine(&verdicts);
+        let keeps_stalling = self.entries.iter().filter_map(|entry| entry.keeps_stalling).min() == Some(true);
+        if keeps_stalling && !health.is_unhealthy() {
+            Health::Unhealthy(KEEPS_STALLING.to_owned())
+        } else {
+            health
+        }
+    }
+
+    fn checkup(&self) -> Checkup {
+        let health = self.health();
         let count =
             self.proxies_down.as_ref().filter(|(at, _)| self.counts_proxies && at.elapsed() < COUNT_MEMORY);
         let mut proxies_down = count.map(|(_, down)| down.clone());
@@ -260,7 +281,9 @@ impl State {
             are_rows_unread,
             // An unknown health has that reason already.
             blind_check: blind.filter(|_| !health.is_unknown()).map(str::to_owned),
-            has_only_lost_socket: health.is_unhealthy() && failing().all(|entry| entry.has_lost_socket),
+            has_only_lost_socket: health.is_unhealthy()
+                && failing().map(|entry| entry.has_lost_socket).min() == Some(true),
+            has_exited: health.is_unhealthy() && self.exit.is_likely(),
             is_frozen: health.is_unhealthy() && liveness.is_some_and(Liveness::is_frozen),
             spread,
             busy,

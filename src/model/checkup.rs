@@ -1,6 +1,7 @@
 //! The combined results of the health checks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Health, Lack, Part, PartState};
@@ -8,6 +9,10 @@ use super::{Health, Lack, Part, PartState};
 /// The longest time by which one member may lag behind another in noticing that a backend server is down or has
 /// recovered. HAProxy checks a server every two seconds by default, and vipd reads the result once a second.
 pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
+
+/// For each backend, the longest time by which one HAProxy may notice a change of a server later than another. A backend is
+/// missing if HAProxy's configuration does not tell.
+pub type CheckIntervals = Arc<BTreeMap<String, Duration>>;
 
 /// The verdict of the health checks, and what else is known about HAProxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -18,6 +23,8 @@ pub struct Checkup {
     /// True if HAProxy itself has stopped responding, so that its open connections hang. No other failure justifies
     /// closing them: a running HAProxy still serves them, and the kernel closes those of a dead one.
     pub is_frozen: bool,
+    /// True if the member is unhealthy because HAProxy's process has exited. It stays true until the checks pass again.
+    pub has_exited: bool,
     /// The extra time that other members may need to detect the same failure, if it affects them too. Zero for a dead
     /// or frozen HAProxy, because that failure is local to one host.
     pub spread: Duration,

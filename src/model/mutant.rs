@@ -160,6 +160,16 @@ mutants! {
     SlewedClock,
     /// A sleep ends early on a clock that is slewed forwards, so elections stay off after a quarantine.
     EarlyTimer,
+    /// Clients leave for a required backend after three seconds, however rarely the other members check it.
+    CheckInterval,
+    /// An Elastic IP leaves an HAProxy that has exited, before systemd can restart it.
+    ExitGrace,
+    /// A required backend that runs on backup servers alone is no drawback.
+    OnBackups,
+    /// Stalls of HAProxy do not add up, so one that responds now and then keeps its clients.
+    StallsAddUp,
+    /// An Elastic IP leaves the member that the previous owner's move has just reached, if that member's vipd is away.
+    KeepInherited,
 }
 
 /// Whether this guard is removed.

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
-use super::service::{Bind, OwnPorts, Service, Wanted};
+use super::service::{Bind, File, OwnPorts, Service, Wanted};
 use super::{sock_diag, survey};
 use vipd_model::{PORTS_MAX, Vip};
 
@@ -23,8 +23,11 @@ const EC2_SERVICES: [u16; 2] = [0xfd00, 0xec2];
 
 /// The interface to the kernel. [`KernelProber`] implements it.
 pub trait Prober: Send + Sync + 'static {
+    /// Reads HAProxy's configuration.
+    fn file(&self) -> impl Future<Output = File> + Send;
+
     /// Returns the socket addresses at which other members can probe this member. A VIP does not count.
-    fn own_ports(&self, wanted: Wanted) -> impl Future<Output = OwnPorts> + Send;
+    fn own_ports(&self, wanted: Wanted, binds: &[Bind]) -> impl Future<Output = OwnPorts> + Send;
 
     /// Returns true if the port accepts a SYN. The caller must apply a timeout.
     fn is_open(&self, address: SocketAddr) -> impl Future<Output = bool> + Send;
@@ -51,15 +54,17 @@ pub struct KernelProber {
     pub has_elastic_ips: bool,
     /// The address of this member's peer port.
     pub peer: SocketAddr,
-    /// Reads HAProxy's `bind` lines for clients.
-    pub binds: fn() -> Vec<Bind>,
+    pub read_file: fn() -> File,
 }
 
 impl Prober for KernelProber {
-    async fn own_ports(&self, wanted: Wanted) -> OwnPorts {
-        let binds = tokio::task::spawn_blocking(self.binds).await.unwrap_or_default();
+    async fn file(&self) -> File {
+        tokio::task::spawn_blocking(self.read_file).await.unwrap_or_default()
+    }
+
+    async fn own_ports(&self, wanted: Wanted, binds: &[Bind]) -> OwnPorts {
         let Ok(network) = survey::network().await else { return OwnPorts::default() };
-        let service = Service { vips: &self.vips, has_elastic_ips: self.has_elastic_ips, binds: &binds };
+        let service = Service { vips: &self.vips, has_elastic_ips: self.has_elastic_ips, binds };
         service.own_ports(&wanted, self.peer.ip(), &network)
     }
 

@@ -6,7 +6,15 @@ use std::ops::RangeInclusive;
 
 use super::ports::is_of_a_host;
 use super::survey::Network;
-use vipd_model::{Lack, PORTS_MAX, Part, PartState, Vip};
+use vipd_model::{CheckIntervals, Lack, PORTS_MAX, Part, PartState, Vip};
+
+/// What HAProxy's configuration says about the service.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct File {
+    /// The `bind` lines that may be meant for clients.
+    pub binds: Vec<Bind>,
+    pub check_intervals: CheckIntervals,
+}
 
 /// An address in one of HAProxy's `bind` lines.
 #[derive(Clone, PartialEq, Eq, Debug)]

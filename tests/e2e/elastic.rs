@@ -320,6 +320,30 @@ fn zonal_routing_spreads_the_elastic_ips() {
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
+fn removing_an_elastic_ip_leaves_the_other_alone() {
+    let lab = Lab::up_with("eipremoved", &[&["--elastic-ips", "2"], &LONG_CHECK_TIMEOUT[..]].concat());
+    let owner = lab.steady();
+    lab.reaches("internet", ELASTIC_IPS[1], &owner);
+    let clients = lab.clients_from("internet", &format!("{}:8080", ELASTIC_IPS[1]), 10);
+    let since = lab.now_ns();
+    for member in crate::rolling::owner_last(&owner) {
+        let has_first = || lab.exec_in(member, &["ip", "address", "show", "lo"]).contains(&secondary(member));
+        assert!(has_first());
+        let path = lab.dir.join(member).join("vipd.toml");
+        let before = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(&path, before.replace(&format!("\"{FIRST_ALLOCATION}\","), "")).unwrap();
+        lab.ok(&["stop", member, "--only", "vipd"]);
+        lab.ok(&["start", member, "--only", "vipd"]);
+        lab.wait_until_in_service(member);
+        assert!(!has_first(), "{before}");
+    }
+    lab.steady();
+    assert!(lab.swaps_since(since).iter().all(|call| call.action != "AssociateAddress"));
+    clients.end().unwrap().assert_none_broke("another Elastic IP has left the list");
+}
+
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn doctor_reports_a_secondary_source_address() {
     let (lab, _) = Lab::with_elastic_ip("eipsource", &[]);
     let (route, source) = (lab.exec_in("az-a", &["ip", "-4", "route", "show", "default"]), secondary("az-a"));

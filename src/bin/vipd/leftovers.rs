@@ -5,7 +5,7 @@
 //! one `VIP INTERFACE` line each. The package's `prerm` script reads that file too.
 
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use vipd_config::Config;
 use vipd_datapath::Addresses;
@@ -36,8 +36,7 @@ pub async fn remove(config: &Config) {
     if text == before {
         return;
     }
-    let directory = config.data_dir.clone();
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&directory, &text)).await {
+    if let Err(error) = write(path.clone(), text).await {
         let path = path.display();
         tracing::warn!(%error, "{path} cannot be written, so a VIP that leaves the configuration will stay on this host");
     }
@@ -48,10 +47,13 @@ fn entry(line: &str) -> Option<(Vip, &str)> {
     Some((vip.parse().ok()?, interface))
 }
 
-/// Replaces the file atomically. No fsync is needed, because a crash of the host removes the addresses too.
-fn write(directory: &Path, text: &str) -> io::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(text.as_bytes())?;
-    file.persist(directory.join(FILE))?;
-    Ok(())
+/// Replaces a file atomically. No fsync is needed, because a crash of the host removes the addresses too.
+pub async fn write(path: PathBuf, text: String) -> io::Result<()> {
+    let replace = move || {
+        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
+        file.write_all(text.as_bytes())?;
+        file.persist(path)?;
+        Ok(())
+    };
+    tokio::task::spawn_blocking(replace).await?
 }

@@ -358,6 +358,8 @@ impl Daemon {
                 private_ips::Keeper { config: config(), cloud: cloud(), eni, stamp: stamp(), events }
                     .start()
                     .await;
+            } else {
+                private_ips::remove_all(&self.config).await;
             }
         }
         let (unmanaged_tx, unmanaged_rx) = watch::channel(Vec::new());
@@ -485,7 +487,7 @@ fn start_probes(config: &Config) -> anyhow::Result<(watch::Sender<ProbePlan>, wa
         vips: config.vip.addresses.clone(),
         peer: config.peer_listen,
         has_elastic_ips: !config.vip.elastic_ips.is_empty(),
-        binds: || haproxy::client_binds(&Root::new("/")),
+        read_file: || haproxy::service_file(&Root::new("/")),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the probes")?;

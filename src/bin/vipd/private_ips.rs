@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
-use vipd_cloud::private_ips::Assigned;
+use vipd_cloud::private_ips::{Assigned, PAIRS_FILE, Pair};
 use vipd_config::{Config, InForce};
 use vipd_datapath::{Addresses, Interface as _};
 use vipd_engine::decide::Event;
@@ -16,6 +16,8 @@ use vipd_net::NetError;
 use vipd_vpc::Stamp;
 use vipd_vpc::ec2::Ec2;
 use vipd_vpc::private_ips;
+
+use super::leftovers;
 
 /// The interval between reads of the interface's addresses. While there is a problem, `RETRY_PAUSE` applies instead. A
 /// reload triggers an immediate read.
@@ -51,6 +53,8 @@ impl Keeper {
 
     async fn run(mut self, reported: watch::Sender<()>) {
         let (mut assigned, mut carried, mut problem) = (Err(String::new()), None, None);
+        let config = Arc::clone(&self.config.borrow().config);
+        let mut pairs = read_pairs(&config).await;
         loop {
             let config = Arc::clone(&self.config.borrow_and_update().config);
             let stamp = *self.stamp.borrow();
@@ -60,7 +64,7 @@ impl Keeper {
                 assigned = read;
             }
             let found = match &assigned {
-                Ok(assigned) => self.carry(&config, assigned, &mut carried).await,
+                Ok(assigned) => self.carry(&config, assigned, &mut pairs, &mut carried).await,
                 Err(why) => Err(why.clone()),
             };
             if let Some(why) = found.as_ref().err().filter(|why| problem.as_ref() != Some(*why)) {
@@ -85,12 +89,13 @@ impl Keeper {
         &self,
         config: &Config,
         assigned: &Assigned,
+        pairs: &mut Vec<Pair>,
         carried: &mut Option<Carried>,
     ) -> Result<Vec<Ipv4Addr>, String> {
-        let in_use = carried.as_ref().map_or(&[][..], |carried| &carried.ips);
-        let ips = assigned.choose(&self.eni, config.vip.elastic_ips.len(), &config.aws.private_ips, in_use);
+        let ips = assigned.choose(&self.eni, &config.vip.elastic_ips, &config.aws.private_ips, pairs);
         let ips = ips.map_err(|unfit| unfit.to_string())?;
-        let wanted: Vec<Vip> = ips.iter().filter_map(|ip| format!("{ip}/32").parse().ok()).collect();
+        record(config, &ips, pairs).await;
+        let wanted: Vec<Vip> = ips.iter().filter_map(host_address).collect();
         let refused = |error: NetError| format!("it cannot set its secondary addresses: {error}");
         let carried = match carried.take().filter(|carried| carried.ips == ips) {
             Some(same) => carried.insert(same),
@@ -107,6 +112,65 @@ impl Keeper {
         }
         Ok(ips)
     }
+}
+
+fn host_address(ip: &Ipv4Addr) -> Option<Vip> {
+    format!("{ip}/32").parse().ok()
+}
+
+async fn read_pairs(config: &Config) -> Vec<Pair> {
+    Pair::parse_all(&tokio::fs::read_to_string(config.data_dir.join(PAIRS_FILE)).await.unwrap_or_default())
+}
+
+/// Removes the secondary addresses from a host whose cluster has no Elastic IP any more.
+pub async fn remove_all(config: &Config) {
+    record(config, &[], &mut read_pairs(config).await).await;
+}
+
+/// Saves that the Elastic IPs use `ips`, and removes the addresses of those that have left the list. An Elastic IP that has
+/// only changed its address keeps the old one on the host, because its packets arrive there until EC2 has moved it.
+async fn record(config: &Config, ips: &[Ipv4Addr], pairs: &mut Vec<Pair>) {
+    let mut newer = Vec::new();
+    for (allocation, address) in config.vip.elastic_ips.iter().zip(ips) {
+        newer.push(Pair {
+            allocation: allocation.clone(),
+            address: *address,
+            interface: config.vip.interface.clone(),
+        });
+    }
+    for pair in pairs.iter() {
+        let is_in_use = ips.contains(&pair.address) && pair.interface == config.vip.interface;
+        if !is_in_use && (config.vip.elastic_ips.contains(&pair.allocation) || !remove(pair).await) {
+            newer.push(pair.clone());
+        }
+    }
+    if newer == *pairs {
+        return;
+    }
+    *pairs = newer;
+    let text = Vec::from_iter(pairs.iter().map(|pair| format!("{pair}\n"))).concat();
+    let path = config.data_dir.join(PAIRS_FILE);
+    if let Err(error) = leftovers::write(path.clone(), text).await {
+        let path = path.display();
+        tracing::warn!(%error, "{path} cannot be written, so a change of vip.elastic_ips may move the other Elastic IPs");
+    }
+}
+
+/// Returns false if the address stays on the host.
+async fn remove(pair: &Pair) -> bool {
+    let Pair { allocation, address, interface } = pair;
+    let Some(address) = host_address(address) else { return true };
+    match Addresses::remove_from(interface, address, false).await {
+        Ok(true) => {
+            tracing::info!(%address, %allocation, "address removed: its Elastic IP has left the configuration")
+        }
+        Ok(false) => {}
+        Err(error) => {
+            tracing::warn!(%error, "a former secondary address stays on this host: ip address del {address} dev {interface}");
+            return false;
+        }
+    }
+    true
 }
 
 async fn until_changed(carried: &mut Option<Carried>) {

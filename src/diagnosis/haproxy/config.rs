@@ -1,4 +1,4 @@
-//! Extracts the client-facing `bind` lines and the runtime sockets from HAProxy's configuration.
+//! Extracts the client-facing `bind` lines, the runtime sockets and the check intervals from HAProxy's configuration.
 //!
 //! This is not a full parser. It does not resolve host names or evaluate conditions, because the kernel's socket list
 //! already shows what HAProxy ended up binding.
@@ -8,9 +8,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use super::check_intervals::Checks;
 use super::launch::{self, Launch, Variables};
 use super::purpose::Purposes;
 use crate::host::Root;
+use vipd_model::CheckIntervals;
 
 /// The prefixes that may precede the `@` in a TCP address (HAProxy's manual, "Address formats").
 const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mptcp", "mptcp4", "mptcp6"];
@@ -61,11 +63,11 @@ pub(super) fn binds_and_unread_files(root: &Root) -> (Vec<Bind>, Vec<String>) {
     (finished, unread)
 }
 
-/// Like [`binds`], without the frontends that only show statistics or health.
-pub(super) fn service_binds(root: &Root) -> Vec<Bind> {
-    let Parser { mut finished, purposes, .. } = parse(root);
+/// Like [`binds`], without the frontends that only show statistics or health. Also returns the backends' check intervals.
+pub(super) fn service(root: &Root) -> (Vec<Bind>, CheckIntervals) {
+    let Parser { mut finished, purposes, checks, .. } = parse(root);
     finished.retain(|bind| !purposes.only_shows_status(bind.section));
-    finished
+    (finished, checks.intervals())
 }
 
 /// The paths of the runtime sockets.
@@ -125,6 +127,7 @@ struct Parser {
     sockets: Vec<String>,
     unread: Vec<String>,
     purposes: Purposes,
+    checks: Checks,
 }
 
 #[derive(Default)]
@@ -147,6 +150,7 @@ enum State {
 impl Parser {
     fn line(&mut self, words: &[&str], place: impl Fn() -> String) {
         self.purposes.line(words);
+        self.checks.line(words, |word| expand(word, &self.variables));
         match words {
             [".if", ..] => self.depth += 1,
             [".endif", ..] => self.depth = self.depth.saturating_sub(1),

@@ -15,7 +15,9 @@ use super::choice::evidence::reachability::PortVerdict;
 use super::choice::evidence::service::Service;
 use super::timing::{STALL_MEMORY, UNATTENDED_LIMIT};
 use super::{Effect, Engine, Peer};
-use vipd_model::{Health, Member, Name, OnUnreachable, PORTS_MAX, Part, PartState, PortSet, Time};
+use vipd_model::{
+    CheckIntervals, Health, Member, Name, OnUnreachable, PORTS_MAX, Part, PartState, PortSet, Time,
+};
 
 /// What one member, the *observer*, knows about its connectivity to another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -96,6 +98,7 @@ pub struct ProbeView {
     pub parts: BTreeMap<Part, PartState>,
     /// The frontends that bind a service port. `None` if haproxy.cfg does not tell.
     pub service_frontends: Option<BTreeSet<String>>,
+    pub check_intervals: CheckIntervals,
     pub ports: BTreeMap<Name, Ports>,
     /// The members that refuse connections to all ports that used to be open, as opposed to not responding.
     pub refusing: BTreeSet<Name>,

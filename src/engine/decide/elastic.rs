@@ -10,6 +10,7 @@ use super::owning::Owning;
 use super::swaps::plan::is_free;
 use super::timing::READ_LAG;
 use super::{Engine, Stage};
+use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::Destination;
 use vipd_model::{AllocationId, Name, Observed, Resource, RouteKey};
 
@@ -96,7 +97,8 @@ impl Engine {
                     .get(found)
                     .is_some_and(|record| self.facts().keeps_elastic_ips(found, record))
         };
-        let may_keep = || self.may_keep_elastic_ip(found) || keeps_inherited();
+        let may_keep =
+            || self.may_keep_elastic_ip(found) || (keeps_inherited() && !mutant::on(Mutant::KeepInherited));
         (found != assignment.servers.get(&resource)? && may_keep()).then_some(found)
     }
 

@@ -113,6 +113,8 @@ pub struct Peer {
     /// When the report arrived.
     pub heard: Time,
     pub health: Health,
+    /// See [`Checkup::has_exited`].
+    pub has_haproxy_exited: bool,
     pub applied: u64,
     /// True if the peer has just started and cannot become the leader yet.
     pub quarantined: bool,
@@ -128,6 +130,8 @@ pub struct Peer {
     pub proxies_down: Option<u32>,
     /// True if `proxies_down` may be too low, because HAProxy has not checked all its servers yet.
     pub has_unknown_backends: bool,
+    /// The required backends that run on backup servers alone.
+    pub on_backups: BTreeSet<String>,
     /// True if the peer's HAProxy has no open frontend or no backend server.
     pub are_all_proxies_down: bool,
     /// Whether any of the peer's backends has a working server. See [`vipd_model::Backends::has_server`].

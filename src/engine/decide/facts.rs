@@ -88,6 +88,7 @@ impl Engine {
         Peer {
             reachable: true,
             health: self.fitness(),
+            has_haproxy_exited: self.checkup.has_exited,
             applied: self.applied,
             ineligible: self.ineligible_apart_from_drain().map(|why| why.to_string()),
             has_addresses: self.has_other_vips(),
@@ -107,6 +108,12 @@ impl Engine {
             failure_spread: self.checkup.spread,
             proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
             has_unknown_backends: self.checkup.proxies_down.iter().any(|down| down.backends.are_some_unknown),
+            on_backups: self
+                .checkup
+                .proxies_down
+                .iter()
+                .flat_map(|down| down.backends.on_backups.clone())
+                .collect(),
             are_all_proxies_down: self.checkup.proxies_down.as_ref().is_some_and(|down| down.is_total),
             has_server: self.checkup.proxies_down.as_ref().and_then(|down| down.backends.has_server),
             declared: self.declared.clone(),

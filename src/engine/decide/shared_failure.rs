@@ -8,17 +8,30 @@
 //! The members' backends differ during every rollout, so only two differences count as a failure: a backend in
 //! `health.required_backends` is down, or HAProxy serves nothing at all. In both cases it must work on another member.
 
-use super::timing::{REPORT_TIMEOUT, TEMPLATE_SPREAD};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::timing::{LONGEST_SPREAD, READING_DELAY, REPORT_TIMEOUT, TEMPLATE_SPREAD, UNKNOWN_SPREAD};
 use super::{Engine, Peer};
-use vipd_model::{Declared, DeclaredPart, Lack, PartState, SERVER_SPREAD, Time};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Declared, DeclaredPart, Lack, Part, PartState, SERVER_SPREAD, Time};
 
 /// Tracks how long this member's HAProxy has served less than that of a healthy member.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Outdone {
     /// When the difference began, whatever its cause.
     since: Option<Time>,
-    /// When a difference began that an empty backend does not explain.
-    by_failure_since: Option<Time>,
+    /// For each spread, when a difference with that spread began. An empty backend is not among them.
+    failures: BTreeMap<Duration, Time>,
+}
+
+impl Outdone {
+    /// Returns true if the difference has lasted too long to be a failure that the other members have yet to notice.
+    fn is_proven(&self, now: Time, spread_of_empty: Duration) -> bool {
+        let longest = self.failures.keys().copied().fold(spread_of_empty, Duration::max);
+        self.failures.iter().any(|(spread, since)| now.since(*since) >= *spread)
+            || self.since.is_some_and(|since| now.since(since) >= longest)
+    }
 }
 
 /// What one member's HAProxy serves.
@@ -48,10 +61,13 @@ impl<'a> Proxies<'a> {
     /// Returns true if an empty required backend may be all that `other` has over this member. Without that backend's servers,
     /// a single idle backend that is down looks like a total failure.
     fn are_only_emptier_than(self, other: Self) -> bool {
-        let are_frontends_down = self.are_all_down && self.has_server != Some(false);
         self.declared.iter().any(DeclaredPart::is_emptied)
             && self.backends_lost_to(other).all(DeclaredPart::is_emptied)
-            && !are_frontends_down
+            && !self.are_frontends_down()
+    }
+
+    fn are_frontends_down(self) -> bool {
+        self.are_all_down && self.has_server != Some(false)
     }
 
     /// Returns true if `other` serves something that must work and has failed here, and lacks nothing in return. A
@@ -67,20 +83,56 @@ impl<'a> Proxies<'a> {
     }
 }
 
+fn spread_of(check_interval: Option<&Duration>) -> Duration {
+    match check_interval {
+        Some(interval) => interval.saturating_add(READING_DELAY).clamp(SERVER_SPREAD, LONGEST_SPREAD),
+        None => UNKNOWN_SPREAD,
+    }
+}
+
 impl Engine {
     pub(super) fn next_outdone(&self, now: Time) -> Outdone {
         let Some(ours) = self.own_proxies() else { return Outdone::default() };
-        let (mut is_outdone, mut has_failure) = (false, false);
         let is_total_failure = ours.are_all_down && self.rejections.has_busy_backend_down(now);
+        let mut is_outdone = false;
+        let mut spreads = BTreeSet::new();
         let rivals = self.rivals(|peer| self.keeps_wait_running(peer, now));
         for other in rivals.filter(|other| ours.fall_short_of(*other)) {
             is_outdone = true;
-            has_failure |= is_total_failure || !ours.are_only_emptier_than(other);
+            if is_total_failure || !ours.are_only_emptier_than(other) {
+                spreads.extend(self.spreads(ours, other));
+            }
         }
+        let since = |spread| (spread, self.outdone.failures.get(&spread).copied().unwrap_or(now));
         Outdone {
             since: is_outdone.then(|| self.outdone.since.unwrap_or(now)),
-            by_failure_since: has_failure.then(|| self.outdone.by_failure_since.unwrap_or(now)),
+            failures: spreads.into_iter().map(since).collect(),
         }
+    }
+
+    /// Returns the spread of each failure by which `ours` fall short of `other`.
+    ///
+    /// The other HAProxy's "up" is proof only once it has checked the servers again. Only a cluster with Elastic IPs waits
+    /// for that, because a needless move costs other clusters no connection.
+    fn spreads(&self, ours: Proxies<'_>, other: Proxies<'_>) -> Vec<Duration> {
+        if self.settings.elastic_ips.is_empty()
+            || ours.are_frontends_down()
+            || mutant::on(Mutant::CheckInterval)
+        {
+            return vec![SERVER_SPREAD];
+        }
+        let intervals = &self.contacts.view().check_intervals;
+        let mut spreads = Vec::new();
+        for lost in ours.backends_lost_to(other).filter(|lost| !lost.is_emptied()) {
+            if let Part::Backend(name) = &lost.part {
+                spreads.push(spread_of(intervals.get(name)));
+            }
+        }
+        if spreads.is_empty() {
+            // No backend works here, and the other member's report does not say which of its own does.
+            spreads.push(spread_of(intervals.values().max()));
+        }
+        spreads
     }
 
     /// Returns true if the wait of [`Outdone`] goes on against `peer`.
@@ -102,12 +154,9 @@ impl Engine {
     /// Describes the frontends and backends that are down on this member, if it has fallen short of another one for longer
     /// than the spread.
     pub(super) fn proxy_problem(&self) -> Option<String> {
-        let has_lasted =
-            |since: Option<Time>, spread| since.is_some_and(|since| self.now.since(since) >= spread);
-        let longest_spread =
+        let spread_of_empty =
             if self.settings.elastic_ips.is_empty() { SERVER_SPREAD } else { TEMPLATE_SPREAD };
-        let is_due = has_lasted(self.outdone.by_failure_since, SERVER_SPREAD)
-            || has_lasted(self.outdone.since, longest_spread);
+        let is_due = self.outdone.is_proven(self.now, spread_of_empty);
         // The wait may outlast a gap in the reports, but only a reachable member makes this one unhealthy.
         (is_due && self.own_proxies().is_some_and(|ours| self.has_better_rival(ours)))
             .then(|| self.why_proxies_fail())

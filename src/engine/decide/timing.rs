@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::backoff::Backoff;
-pub(super) use vipd_model::CANDIDATE_STAGGER;
 use vipd_model::route::{ASSOCIATION_TIMEOUT, READ_DEADLINE};
+pub(super) use vipd_model::{CANDIDATE_STAGGER, STALL_MEMORY};
 
 /// The intervals at which the engine steps when no event arrives. `BUSY_TICK` applies while the engine is waiting for
 /// something, `REST_TICK` while nothing is wrong or under way, and `IDLE_TICK` otherwise.
@@ -221,6 +221,16 @@ pub(super) const ELASTIC_IP_PATIENCE: Duration = Duration::from_secs(3);
 /// one, and a move would reset the connections of all other backends.
 pub const TEMPLATE_SPREAD: Duration = Duration::from_secs(30);
 
+/// In a cluster with Elastic IPs, the spread of a backend is its check interval plus this time, in which vipd reads the result.
+pub(super) const READING_DELAY: Duration = Duration::from_secs(1);
+
+/// The longest spread of a backend, and its spread if HAProxy's configuration does not tell the interval.
+pub(super) const LONGEST_SPREAD: Duration = Duration::from_secs(60);
+pub(super) const UNKNOWN_SPREAD: Duration = Duration::from_secs(5);
+
+/// How long an Elastic IP waits for an HAProxy that has exited. systemd restarts it after 100 ms.
+pub const EXIT_GRACE: Duration = Duration::from_secs(1);
+
 /// How long a host delays its shutdown after EC2 shows that its last route has moved away. The host waits even if no
 /// packets arrive.
 pub(super) const LAST_ROUTE_WAIT: Duration = Duration::from_secs(5);
@@ -254,9 +264,6 @@ pub(super) const UNREACHABLE_LIMIT: Duration = Duration::from_millis(2_500);
 /// How long an HAProxy that is asked may take to answer. The default health check allows the same time in a cluster without
 /// Elastic IPs. Their longer wait comes from [`SILENCE_GRACE`].
 pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(350);
-
-/// An HAProxy counts as silent if it has failed to answer twice within this time, so stalls that repeat add up.
-pub(super) const STALL_MEMORY: Duration = Duration::from_secs(10);
 
 const _: () = {
     assert!(

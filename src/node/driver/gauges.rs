@@ -218,8 +218,12 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_relay_remaining_seconds",
-        help: "How long until those that are still open are reset",
-        read: ByLabels(&["member"], |s| s.relays(|_, relay| Some(relay.ends_in_s.unwrap_or(0) as f64))),
+        help: "How long until those that are still open are reset; absent while they have no limit",
+        read: ByLabels(&["member"], |s| {
+            s.relays(
+                |_, relay| if relay.connections == 0 { Some(0.0) } else { Some(relay.ends_in_s? as f64) },
+            )
+        }),
     },
     Row {
         name: "vipd_traffic_enters",

@@ -16,10 +16,17 @@ enum Drawback {
     UnboundPort,
     BackendDown,
     Full,
+    OnBackups,
 }
 
-const DRAWBACKS: [Drawback; 5] =
-    [Drawback::NoHaproxy, Drawback::ClosedPort, Drawback::UnboundPort, Drawback::BackendDown, Drawback::Full];
+const DRAWBACKS: [Drawback; 6] = [
+    Drawback::NoHaproxy,
+    Drawback::ClosedPort,
+    Drawback::UnboundPort,
+    Drawback::BackendDown,
+    Drawback::Full,
+    Drawback::OnBackups,
+];
 
 fn ports(open: &[u16], closed: &[u16]) -> Contact {
     let [open, closed] = [open, closed].map(|ports| ports.iter().copied().collect());
@@ -32,7 +39,7 @@ impl Drawback {
             Self::NoHaproxy => ports(&[], &[]),
             Self::ClosedPort => ports(&[], &[80, 443]),
             Self::UnboundPort => ports(&[80], &[]),
-            Self::BackendDown | Self::Full => ports(&[80, 443], &[]),
+            Self::BackendDown | Self::Full | Self::OnBackups => ports(&[80, 443], &[]),
         }
     }
 
@@ -43,6 +50,7 @@ impl Drawback {
             Self::UnboundPort => peer.declared = list([(Part::Port(443), UNBOUND)]),
             Self::BackendDown => peer.proxies_down = Some(1),
             Self::Full => peer.is_full = true,
+            Self::OnBackups => peer.on_backups = ["db".to_owned()].into(),
         }
     }
 }
@@ -72,9 +80,10 @@ impl World {
         let mut own = healthy();
         drawback.report(&mut own);
         let count = own.proxies_down.unwrap_or_default();
+        let backends = Backends { on_backups: own.on_backups, ..Backends::default() };
         w.event(Event::Health(Checkup {
             busy: own.is_full.then(|| "maxconn".into()),
-            proxies_down: Some(ProxiesDown { count, ..ProxiesDown::default() }),
+            proxies_down: Some(ProxiesDown { count, backends, ..ProxiesDown::default() }),
             ..own.health.into()
         }));
         let service_ports = own.declared.unbound_ports().collect();
@@ -163,6 +172,19 @@ fn a_shared_drawback_does_not_count() {
     let mut w = World::steady().with_drawback(Drawback::Full, dead);
     w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
     w.ask(1, None, TransferMode::Do);
+    w.run(ms(50));
+    assert_eq!(w.transfers(), [B]);
+}
+
+#[test]
+fn backups_count_only_against_real_servers() {
+    let mut w = World::steady().with_drawback(Drawback::OnBackups, |_| {});
+    let backends = Backends { on_backups: ["db".to_owned()].into(), ..Backends::default() };
+    let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
+    w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+    w.run(secs(20));
+    assert_eq!(w.transfers(), [], "no client leaves for a drawback");
+    w.ask(1, Some("b"), TransferMode::Do);
     w.run(ms(50));
     assert_eq!(w.transfers(), [B]);
 }

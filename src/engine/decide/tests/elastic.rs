@@ -42,6 +42,10 @@ impl World {
     }
 }
 
+fn is_association(effect: &Effect) -> bool {
+    matches!(effect, Effect::Swap(swap, _) if swap.route.is_elastic())
+}
+
 #[test]
 fn a_correct_association_is_not_rewritten() {
     let mut w = World::elastic();
@@ -142,11 +146,10 @@ fn elastic_ips_wait_for_an_upgrade() {
     w.peer("c", |peer| peer.too_old = Release::too_old("0.2.0"));
     w.lead(1);
     w.run(secs(5));
-    let is_elastic = |effect: &Effect| matches!(effect, Effect::Swap(swap, _) if swap.route.is_elastic());
-    assert_eq!((w.engine.upgrade_waits_for(), w.told(is_elastic).len()), (vec![&name("c")], 0));
+    assert_eq!((w.engine.upgrade_waits_for(), w.told(is_association).len()), (vec![&name("c")], 0));
     w.peer("c", |_| {});
     w.run(ms(100));
-    assert_eq!(w.told(is_elastic).len(), 1);
+    assert_eq!(w.told(is_association).len(), 1);
 }
 
 /// Returns this member as the new owner after b. b still serves the Elastic IP, and its port answers the probes.
@@ -246,6 +249,39 @@ fn only_silence_waits_for_the_grace() {
         assert_eq!(w.associations(), usize::from(!waits), "case {case}");
         w.run(ms(400));
         assert_eq!(w.associations(), 1, "case {case}");
+    }
+}
+
+fn haproxy_of_b_fails(w: &mut World, has_exited: bool) {
+    b_reports(w, |peer| {
+        (peer.quarantined, peer.has_haproxy_exited) = (true, has_exited);
+        peer.health = Health::Unhealthy("down".into());
+    });
+}
+
+#[test]
+fn only_an_exit_of_haproxy_waits_a_second() {
+    for has_exited in [true, false] {
+        let mut w = served_by_b(|peer| peer.quarantined = true);
+        haproxy_of_b_fails(&mut w, has_exited);
+        w.run(ms(if has_exited { 950 } else { 50 }));
+        assert_eq!(w.associations(), usize::from(!has_exited));
+        w.run(ms(200));
+        assert_eq!(w.associations(), 1);
+    }
+}
+
+#[test]
+fn a_crash_loop_loses_its_elastic_ip() {
+    for (pause, associations) in [(secs(15), 0), (secs(5), 1)] {
+        let mut w = served_by_b(|peer| peer.quarantined = true);
+        for _ in 0..3 {
+            haproxy_of_b_fails(&mut w, true);
+            w.run(ms(500));
+            b_reports(&mut w, |peer| peer.quarantined = true);
+            w.run(pause);
+        }
+        assert_eq!(w.associations(), associations, "{pause:?}");
     }
 }
 
@@ -815,6 +851,33 @@ fn an_inherited_move_stays_on_a_host_that_has_paused() {
         w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.run(secs(20));
         assert_eq!(server_and_target(&w), (server, at(&format!("eni-{server}"))));
+    }
+}
+
+/// When the reads catch up, b's vipd is away and its HAProxy serves.
+#[test]
+fn an_inherited_move_stays_on_a_member_whose_vipd_restarts() {
+    for (is_inherited, target) in [(true, "eni-b"), (false, "eni-a")] {
+        let mut w = zonal_after_b(false);
+        w.settle();
+        w.follow(2, Some(B));
+        w.claimed_long_ago_by("b", 2);
+        if is_inherited {
+            assign_to(&mut w, "b");
+        }
+        w.reports("c", |_| {});
+        zonal_b_reports(&mut w, |peer| (peer.reachable, peer.has_exited) = (false, true));
+        b_answers(&mut w, true);
+        w.lead(3);
+        w.acknowledge();
+        w.apply_next();
+        assign_to(&mut w, "a");
+        w.run(secs(2));
+        w.forget();
+        w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
+        w.run(secs(20));
+        assert_eq!(server_and_target(&w).1, at(target));
+        assert_eq!(w.told(is_association).len(), usize::from(!is_inherited));
     }
 }
 

@@ -136,6 +136,7 @@ fn an_old_rejection_moves_nobody() {
 fn emptied_beside_an_elastic_ip(change: impl Fn(&mut ProxiesDown)) -> World {
     let mut w = World::with(|setup| setup.elastic_ips = vec![table("eipalloc-1")]);
     w.event(Event::PrivateIps(Ok(vec![[10, 0, 1, 11].into()])));
+    w.checks_every(&[("db", 2)]);
     w.follow(1, Some(B));
     w.shows_app(false, 7);
     w.shows_app(false, 8);

@@ -2,7 +2,7 @@
 
 use super::world::*;
 use crate::decide::*;
-use vipd_model::{Backends, Checkup, Health, ProxiesDown};
+use vipd_model::{Backends, CheckIntervals, Checkup, Health, ProxiesDown};
 
 /// Returns the state of an HAProxy on which the backends in `down` have no server. The backends app and db are
 /// required. `"all"` means that no backend works.
@@ -157,4 +157,65 @@ fn a_lone_check_failure_moves_after_its_spread() {
     assert!(stays(&w));
     w.run(ms(300));
     assert_eq!(w.transfers().len(), 1);
+}
+
+impl World {
+    /// Gives each of these backends its check interval in seconds.
+    pub(super) fn checks_every(&mut self, intervals: &[(&str, u64)]) {
+        let intervals = intervals.iter().map(|(name, seconds)| ((*name).to_owned(), secs(*seconds)));
+        let check_intervals = CheckIntervals::new(intervals.collect());
+        self.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
+    }
+
+    /// Returns a standby whose backends work on b.
+    fn checking(elastic_ips: usize, intervals: &[(&str, u64)]) -> Self {
+        let mut w = Self::with(|setup| setup.elastic_ips = vec![table("eipalloc-1"); elastic_ips]);
+        w.event(Event::PrivateIps(Ok(vec![[10, 0, 1, 11].into()])));
+        w.checks_every(intervals);
+        w.follow(1, Some(B));
+        w.peer("b", |peer| has_down(peer, ""));
+        w
+    }
+
+    fn assert_unhealthy_after(&mut self, seconds: u64) {
+        self.run_by(secs(seconds) - ms(100), ms(100));
+        assert_eq!(self.engine.fitness(), Health::Healthy, "before {seconds} s");
+        self.run(ms(200));
+        assert!(self.engine.fitness().is_unhealthy(), "after {seconds} s");
+    }
+}
+
+#[test]
+fn an_elastic_ip_waits_for_the_standbys_next_check() {
+    for (elastic_ips, intervals, down, seconds) in [
+        (1, &[("app", 2), ("db", 20)][..], "app", 3),
+        (1, &[("app", 0)], "app", 3),
+        (1, &[("app", 6)], "app", 7),
+        (1, &[("app", 180)], "app", 60),
+        (1, &[("db", 2)], "app", 5),
+        (1, &[("app", 20), ("db", 6)], "all", 7),
+        (0, &[("app", 20)], "app", 3),
+    ] {
+        let mut w = World::checking(elastic_ips, intervals);
+        w.event(checkup(down));
+        w.assert_unhealthy_after(seconds);
+    }
+}
+
+#[test]
+fn each_backend_has_its_own_wait() {
+    let mut w = World::checking(1, &[("app", 50), ("db", 6)]);
+    w.event(checkup("app"));
+    w.run_by(secs(35), ms(100));
+    w.event(checkup("app db"));
+    w.assert_unhealthy_after(7);
+}
+
+#[test]
+fn a_sole_backend_waits_without_being_required() {
+    let mut w = World::checking(1, &[("shop", 9)]);
+    let backends = Backends { has_server: Some(false), ..Backends::default() };
+    let proxies_down = Some(ProxiesDown { backends, ..reading("all") });
+    w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+    w.assert_unhealthy_after(10);
 }

@@ -106,5 +106,7 @@ fn backups_only(m: &proto::Member, who: &Names) -> Option<Problem> {
     let subject = names.pick("backend", "backends");
     let summary = format!("{subject} {names} on {who} {} on backup servers alone", names.pick("runs", "run"));
     let problem = Problem::new(Kind::BackupsOnly, summary).with_remedy("bring the active servers up again");
-    Some(problem.with_remark("this moves no client, because a backup can be a real server"))
+    Some(problem.with_remark(
+        "other members' clients avoid this member, but its own stay, because a backup can be a real server",
+    ))
 }

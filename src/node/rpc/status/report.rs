@@ -107,6 +107,7 @@ impl View<'_> {
             relay: self.relay(),
             resets_connections: None,
             unfit: None,
+            haproxy_exited: d.checkup().has_exited,
             haproxy_absent: matches!(fitness, Health::Absent(_)),
             blind_check: d.checkup().blind_check.clone().unwrap_or_default(),
             socket_moved: d.has_socket_moved(),
@@ -273,6 +274,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         has_exited: member.peer_port_refuses,
         heard: at,
         health: read_health(member),
+        has_haproxy_exited: member.haproxy_exited,
         applied: member.applied,
         quarantined: member.quarantined,
         ineligible: Some(member.not_eligible.clone()).filter(|why| !why.is_empty()),
@@ -281,6 +283,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         serves_some: member.serves_some_vips,
         proxies_down: read_proxies_down(member),
         has_unknown_backends: member.backends.iter().any(|backends| backends.some_unknown),
+        on_backups: member.backends.iter().flat_map(|backends| backends.on_backups.clone()).collect(),
         has_server: member.backends.as_ref().and_then(|backends| backends.has_server),
         declared: read_declared(member),
         fails_clients: read_rejections(member).failing_backends > 0

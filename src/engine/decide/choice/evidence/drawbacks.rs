@@ -3,11 +3,12 @@
 //! A drawback never makes clients leave a member, because members differ during every rollout. It only counts against a
 //! member as the target of a move, and only if the member that has the clients does not share it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::{MemberState, Members};
 use super::reachability::PortVerdict;
 use super::service::Service;
+use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Declared, Health, PORTS_MAX, Part, PortSet};
 
 /// What is known about a member's service, beyond its health checks.
@@ -28,6 +29,8 @@ pub struct Drawbacks {
     /// How many frontends and backends are down, if that is known.
     proxies_down: Option<u32>,
     are_all_proxies_down: bool,
+    /// The required backends that run on backup servers alone.
+    on_backups: BTreeSet<Part>,
     /// Whether the member serves in full. If not, its clients are better off without its drawbacks.
     serves: bool,
 }
@@ -39,6 +42,8 @@ pub enum Drawback {
     /// That is no loss, but no proof of a gain either: the target may have forgotten that a server is in maintenance.
     FewerProxiesDown,
     MoreProxiesDown(u32),
+    /// This many required backends would serve the clients from backup servers, such as a read-only replica.
+    OnBackups(usize),
     AtMaxconn,
     /// The target lacks a declared part that is still being added.
     LacksNewPart,
@@ -83,6 +88,7 @@ impl Drawbacks {
         is_full: false,
         proxies_down: None,
         are_all_proxies_down: false,
+        on_backups: BTreeSet::new(),
         serves: false,
     };
 
@@ -120,6 +126,10 @@ impl Drawbacks {
         if self.is_full && !(source.is_full && source.serves) {
             return Drawback::AtMaxconn;
         }
+        let on_backups = self.on_backups.iter().filter(|backend| !source.serves_without(backend)).count();
+        if on_backups > 0 && !mutant::on(Mutant::OnBackups) {
+            return Drawback::OnBackups(on_backups);
+        }
         // Clients that have to escape are best off where the fewest proxies are down.
         let usual = if source.serves { source.proxies_down } else { Some(0) };
         match self.proxies_down.zip(usual) {
@@ -127,6 +137,11 @@ impl Drawbacks {
             Some((here, usual)) if here < usual => Drawback::FewerProxiesDown,
             Some(_) | None => Drawback::None,
         }
+    }
+
+    /// Returns true if this member keeps its clients although it lacks the real servers of `backend`.
+    fn serves_without(&self, backend: &Part) -> bool {
+        self.serves && (self.on_backups.contains(backend) || self.lacking.contains_key(backend))
     }
 }
 
@@ -150,6 +165,12 @@ impl Members<'_> {
             lacking,
             missing_ports,
             are_all_proxies_down: report.is_some_and(|report| report.are_all_proxies_down),
+            on_backups: report
+                .iter()
+                .flat_map(|report| &report.on_backups)
+                .cloned()
+                .map(Part::Backend)
+                .collect(),
             is_reached,
             is_full: report.is_some_and(|report| report.is_full),
             proxies_down: report
@@ -182,7 +203,7 @@ impl Members<'_> {
 
     /// Puts a drawback of `target` into words.
     pub fn describe(&self, drawback: Drawback, target: &MemberState<'_>) -> String {
-        let Drawbacks { lacking, missing_ports, .. } = self.drawbacks(target);
+        let Drawbacks { lacking, missing_ports, on_backups, .. } = self.drawbacks(target);
         let listed = |part: &Part| target.declared()?.get(part).filter(|entry| entry.state.is_lacking());
         let lacks = |entry| format!("it lacks {entry}");
         let closed = |port| format!("no other member can connect to its port {port}");
@@ -190,6 +211,10 @@ impl Members<'_> {
             Drawback::None => "nothing differs".to_owned(),
             Drawback::FewerProxiesDown => "fewer of its frontends and backends are down".to_owned(),
             Drawback::MoreProxiesDown(_) => "more of its frontends or backends are down".to_owned(),
+            Drawback::OnBackups(_) => {
+                let backends: Vec<String> = on_backups.iter().map(ToString::to_string).collect();
+                format!("it has only backup servers for {}", backends.join(" and "))
+            }
             Drawback::AtMaxconn => "its HAProxy is at maxconn".to_owned(),
             Drawback::MissingPort(port) => listed(&Part::Port(port)).map_or_else(|| closed(port), lacks),
             Drawback::LacksNewPart

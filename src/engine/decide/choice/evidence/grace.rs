@@ -48,7 +48,7 @@ impl Grace {
             }
             Signs::HostMayRun => {}
             Signs::VipdIsHeard => {
-                if let Some(ended) = self.present.take() {
+                if let Some(ended) = self.present.take().filter(|ended| ended.from < ended.until) {
                     self.past = [self.past[1], Some(ended)];
                 }
             }
@@ -92,6 +92,12 @@ mod tests {
     #[test]
     fn without_probes_two_short_pauses_leave_room_for_a_third() {
         assert!(left_at(20_000, Signs::Unprobed, &[(0, 850), (10_000, 850)]) > 850);
+    }
+
+    #[test]
+    fn a_silence_that_uses_nothing_displaces_no_other() {
+        let silences = [(0, 1_350), (10_000, 300), (20_000, 300)];
+        assert_eq!(left_at(30_000, Signs::Unprobed, &silences), 1000);
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //! | What does `status` say about its clients? | [`verdict`] |
 
 pub(crate) mod drawbacks;
+mod exits;
 mod grace;
 pub(crate) mod losses;
 pub(crate) mod members;

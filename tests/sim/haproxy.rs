@@ -8,6 +8,8 @@ use vipd_model::{Counters, ProxiesDown};
 pub enum Backend {
     Up,
     Down,
+    /// Only its backup server is up.
+    OnBackups,
     /// It has no `server` line, so HAProxy calls it up, and turns every request away.
     Empty,
     /// It has no `server` line, and answers every request itself.
@@ -16,7 +18,7 @@ pub enum Backend {
 
 impl Backend {
     fn has_servers(self) -> bool {
-        matches!(self, Self::Up | Self::Down)
+        matches!(self, Self::Up | Self::Down | Self::OnBackups)
     }
 }
 
@@ -46,7 +48,7 @@ impl Backends {
 
     /// Returns true if the backend answers its requests.
     pub fn is_up(&self, name: &str) -> bool {
-        matches!(self.get(name), Some(Backend::Up | Backend::Redirects))
+        matches!(self.get(name), Some(Backend::Up | Backend::OnBackups | Backend::Redirects))
     }
 
     /// Returns false for a backend that HAProxy does not have.
@@ -71,7 +73,7 @@ impl Backends {
         let names = || self.states.keys().copied();
         let down: Vec<&str> = names().filter(|name| self.get(name) == Some(Backend::Down)).collect();
         let with_servers = self.states.values().filter(|backend| backend.has_servers());
-        let has_server = with_servers.map(|backend| *backend == Backend::Up).max();
+        let has_server = with_servers.map(|backend| *backend != Backend::Down).max();
         let required_if = |is_wanted: fn(Option<Backend>) -> bool| -> BTreeSet<String> {
             required.iter().filter(|name| is_wanted(self.get(name))).cloned().collect()
         };
@@ -93,6 +95,7 @@ impl Backends {
                 up: required_if(|backend| backend.is_some_and(|backend| backend != Backend::Down)),
                 down: required_if(|backend| backend == Some(Backend::Down)),
                 missing: required_if(|backend| backend.is_none()),
+                on_backups: required_if(|backend| backend == Some(Backend::OnBackups)),
                 has_servers: required.iter().filter_map(has_servers).collect(),
                 ..vipd_model::Backends::default()
             },

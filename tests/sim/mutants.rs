@@ -20,6 +20,7 @@ use crate::judge::SERVED;
 use crate::kernels::LEASED_DIRECTIONS;
 use crate::moves;
 use crate::needless_moves;
+use crate::routine;
 use crate::runner::{OnViolation, run_seeds};
 use crate::seat::Profile;
 use crate::stale_reads;
@@ -152,9 +153,13 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::AssociateAgain
         | Mutant::DisplaceForeignIp
         | Mutant::SharedGrace
+        | Mutant::KeepInherited
         | Mutant::CancelOnTrustedRead => unreachable!("{mutant:?} has a plan in `routing_case`"),
         Mutant::KeepElasticIp | Mutant::MissedMove | Mutant::NextTarget | Mutant::LateAssociation => {
             unreachable!("{mutant:?} has a plan in `harm_case`")
+        }
+        Mutant::CheckInterval | Mutant::ExitGrace | Mutant::OnBackups | Mutant::StallsAddUp => {
+            unreachable!("{mutant:?} has a cell in `routine_case`")
         }
         Mutant::OwnerKeepsLimit => {
             (stories::none, &["an owner's address has no limit", "a working owner keeps its address"])
@@ -197,6 +202,7 @@ fn routing_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::AssociateAgain => (elastic::plan(Storyline::AssociationsLag), &[ASSOCIATED_ONCE]),
         Mutant::DisplaceForeignIp => (elastic::plan(Storyline::ForeignIp), &[FREE_ADDRESS]),
         Mutant::SharedGrace => (grace::plan(Storyline::LinkFlaps, Routing::Zonal), &[SERVED]),
+        Mutant::KeepInherited => (stale_reads::inherited_move(), &[NO_HARM]),
         Mutant::CancelOnTrustedRead => (stale_reads::slow_disks(), &[NO_STORM]),
         _ => return None,
     })
@@ -215,10 +221,26 @@ fn harm_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     Some((needless_moves::plan(story, Routing::Zonal), caught_by))
 }
 
+/// The guards for routine work and ordinary faults are caught by a cell of the table.
+fn routine_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
+    let cell = routine::cell(match mutant {
+        Mutant::CheckInterval => {
+            "slow checks: an Elastic IP / a required backend stops for all / the servers are checked every six seconds"
+        }
+        Mutant::ExitGrace => "hiccups: an Elastic IP / HAProxy restarts on az-a / all is well",
+        Mutant::StallsAddUp => "hiccups: an Elastic IP / HAProxy keeps stalling on az-a / all is well",
+        Mutant::OnBackups => "backups: single routing / drain and undrain az-a / az-b runs on backup servers",
+        _ => return None,
+    });
+    Some((Plan { story: Storyline::HarmlessRoutine(cell), ..cell.plan() }, &[NO_HARM]))
+}
+
 /// The plan and the properties that catch `mutant` on its own, or `None` if it is caught only as the second of a
 /// [`Pair`].
 fn trial(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
-    if let Some(directed) = gray_case(mutant).or_else(|| routing_case(mutant)).or_else(|| harm_case(mutant)) {
+    if let Some(directed) =
+        [gray_case, routing_case, harm_case, routine_case].iter().find_map(|case| case(mutant))
+    {
         return Some(directed);
     }
     let Case { faults, story, profile, caught_by } = case(mutant)?;

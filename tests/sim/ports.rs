@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use vipd_model::Vip;
 use vipd_net::ports::{Clients, Prober};
-use vipd_net::service::{Bind, OwnPorts, Service, Wanted};
+use vipd_net::service::{Bind, File, OwnPorts, Service, Wanted};
 use vipd_net::survey::{Listener, Network};
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::true_now;
 
 use crate::interface::SimInterface;
 use crate::referee::Referee;
+use crate::routine::APP;
 use crate::seat::VIPS;
 use crate::wires::Wires;
 
@@ -66,6 +67,7 @@ struct Rules {
     closed: BTreeSet<(usize, u16, Source)>,
     /// The seats whose HAProxy binds [`SECOND_PORT`] too.
     with_second_port: BTreeSet<usize>,
+    check_interval: Option<Duration>,
     bindings: BTreeMap<usize, Binding>,
 }
 
@@ -87,6 +89,15 @@ impl Firewalls {
 
     pub fn set_binding(&self, seat: usize, binding: Binding) {
         self.rules().bindings.insert(seat, binding);
+    }
+
+    /// How often every HAProxy checks its servers.
+    pub fn check_interval(&self) -> Duration {
+        self.rules().check_interval.unwrap_or(Duration::from_secs(2))
+    }
+
+    pub fn set_check_interval(&self, interval: Duration) {
+        self.rules().check_interval = Some(interval);
     }
 
     pub fn binding(&self, seat: usize) -> Binding {
@@ -138,18 +149,26 @@ fn seat_at(address: SocketAddr) -> Option<usize> {
 }
 
 impl Prober for SimProber {
-    async fn own_ports(&self, wanted: Wanted) -> OwnPorts {
+    async fn file(&self) -> File {
+        let backends = [(APP.to_owned(), self.firewalls.check_interval())];
+        let ip = self.firewalls.binding(self.seat).ip(self.seat);
+        let ports = self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
+        File {
+            binds: ports.map(|port| Bind { ip, ports: port..=port, frontend: "web".to_owned() }).collect(),
+            check_intervals: Arc::new(backends.into()),
+        }
+    }
+
+    async fn own_ports(&self, wanted: Wanted, binds: &[Bind]) -> OwnPorts {
         let ports =
             || self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
-        let binds: Vec<Bind> =
-            ports().map(|port| Bind { ip, ports: port..=port, frontend: "web".to_owned() }).collect();
         let bound = ip.unwrap_or(IpAddr::from([0_u8; 4]));
         let listener =
             |port| Listener { address: SocketAddr::new(bound, port), v6only: false, interface: None };
         let network = Network { listeners: ports().map(listener).collect(), ..Network::default() };
         let vips = [VIPS[0].parse().expect("a VIP")];
-        let service = Service { vips: &vips, has_elastic_ips: false, binds: &binds };
+        let service = Service { vips: &vips, has_elastic_ips: false, binds };
         service.own_ports(&wanted, host_ip(self.seat), &network)
     }
 

@@ -29,6 +29,7 @@ pub fn adapt_response(response: &mut Response) {
 
 fn adapt_report(report: &mut proto::Member) {
     VERSION.clone_into(&mut report.version);
+    report.haproxy_exited = false;
 }
 
 #[test]

@@ -55,6 +55,9 @@ pub const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];
 /// listeners.
 pub const KILLED: &str = "killed";
 
+/// The reason of an HAProxy that responds now and then.
+pub const STALLS: &str = "keeps stalling";
+
 /// The health reason of an HAProxy that fails its health check. Members notice such a failure up to [`SPREAD`] apart.
 pub const REJECTS: &str = "its database is down";
 const SPREAD: Duration = Duration::from_secs(2);
@@ -428,7 +431,8 @@ impl Seat {
                 .reading(&self.keys.required_backends)
                 .filter(|_| self.interface.has_listener()),
             process: Some(self.haproxy_process),
-            is_frozen: matches!(&self.health, Health::Unhealthy(why) if why != KILLED && why != REJECTS),
+            is_frozen: matches!(&self.health, Health::Unhealthy(why) if ![KILLED, REJECTS, STALLS].contains(&why.as_str())),
+            has_exited: self.health == Health::Unhealthy(KILLED.to_owned()),
             ..self.health.clone().into()
         }
     }

@@ -162,6 +162,10 @@ pub fn slow_disks() -> Plan {
     plan(Storyline::HaproxyRestartsBesideSlowDisks, 0, ELASTIC_IPS.len())
 }
 
+pub fn inherited_move() -> Plan {
+    plan(Storyline::SuccessorMissesAMove(TermEnd::VipdRestarts, OLD_CLAIM), 0, ELASTIC_IPS.len())
+}
+
 fn assert_story_holds(end: TermEnd, vips: usize, elastic_ips: usize) {
     for tenure in [OLD_CLAIM, RECENT_CLAIM] {
         let plan = plan(Storyline::SuccessorMissesAMove(end, tenure), vips, elastic_ips);

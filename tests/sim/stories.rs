@@ -59,6 +59,8 @@ pub enum Storyline {
     Needless(crate::needless_moves::Story),
     /// One combination of a cluster's set-up, a member's state and an operator's action (`routine/`).
     Routine(crate::routine::Cell),
+    /// Like `Routine`, but any harm breaks a property, so that a cell can catch a mutant.
+    HarmlessRoutine(crate::routine::Cell),
     /// These two are in `stale_reads.rs`.
     SuccessorMissesAMove(crate::stale_reads::TermEnd, Duration),
     HaproxyRestartsBesideSlowDisks,
@@ -224,6 +226,11 @@ impl World {
             Storyline::Zonal(story) => self.zonal(story).await,
             Storyline::Needless(story) => self.needless(story).await.map(|()| None),
             Storyline::Routine(cell) => self.routine(cell).await.map(|()| None),
+            Storyline::HarmlessRoutine(cell) => {
+                self.routine(cell).await?;
+                let harm = self.routine.iter().flat_map(|outcome| outcome.harms.values()).next();
+                harm.map_or(Ok(None), |words| Err((NO_HARM, words.clone())))
+            }
             Storyline::SuccessorMissesAMove(end, tenure) => {
                 self.successor_misses_a_move(end, tenure).await.map(|()| None)
             }

@@ -52,6 +52,9 @@ pub enum Topic {
     Backends,
     Emptied,
     Firewall,
+    Checks,
+    Hiccups,
+    Backups,
 }
 
 impl Topic {
@@ -67,6 +70,9 @@ impl Topic {
             Self::Backends => "empty backends",
             Self::Emptied => "lost servers",
             Self::Firewall => "firewall",
+            Self::Checks => "slow checks",
+            Self::Hiccups => "hiccups",
+            Self::Backups => "backups",
         };
         format!("{topic}: {}", cluster.name)
     }
@@ -93,6 +99,9 @@ impl Block {
             bystanders(),
             backends(),
             firewall(),
+            slow_checks(),
+            hiccups(),
+            backups(),
         ];
         topics.into_iter().flatten().collect()
     }
@@ -228,4 +237,28 @@ fn firewall() -> Vec<Block> {
     [SINGLE, ELASTIC_IP]
         .map(|cluster| Block::new(Topic::Firewall, cluster, &actions, &[State::ProbesShutOut]))
         .into()
+}
+
+/// An Elastic IP waits until the other members have checked the servers again.
+fn slow_checks() -> Vec<Block> {
+    let actions = [Fault::SharedDeploy, Fault::RequiredBackend].map(Action::Fault);
+    [ELASTIC_IP, ZONAL_ELASTIC_IPS]
+        .map(|cluster| Block::new(Topic::Checks, cluster, &actions, &[State::Well, State::SlowChecks]))
+        .into()
+}
+
+/// An Elastic IP outlasts a quick restart of HAProxy, but leaves one that keeps stalling.
+fn hiccups() -> Vec<Block> {
+    let actions = [Fault::ShortExit, Fault::HaproxyStalls].map(Action::Fault);
+    [ELASTIC_IP, ZONAL_ELASTIC_IPS, ZONAL_MIXED]
+        .map(|cluster| Block::new(Topic::Hiccups, cluster, &actions, &[State::Well]))
+        .into()
+}
+
+/// Backup servers keep clients from coming, and never make them leave.
+fn backups() -> Vec<Block> {
+    let mut actions = vec![Action::None, Action::Drain(OWNER), Action::Kill(OWNER), Action::Reboot(OWNER)];
+    actions.extend([Fault::HaproxyCrash, Fault::PowerLoss, Fault::RequiredBackend].map(Action::Fault));
+    let states = [State::OnBackups(STANDBY), State::OnBackups(OWNER), State::StandbysOnBackups];
+    [SINGLE, ZONAL_ELASTIC_IPS].map(|cluster| Block::new(Topic::Backups, cluster, &actions, &states)).into()
 }

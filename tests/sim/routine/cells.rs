@@ -18,6 +18,9 @@ pub const OWNER: usize = 0;
 pub const STANDBY: usize = 1;
 pub const THIRD: usize = 2;
 
+/// The check interval in [`State::SlowChecks`].
+pub const SLOW_CHECK: Duration = Duration::from_secs(6);
+
 fn name(seat: usize) -> &'static str {
     ["az-a", "az-b", "az-c"][seat]
 }
@@ -116,6 +119,11 @@ pub enum State {
     Redirects,
     /// A firewall rule has reached one host after the other, az-a last. It admits only clients to the second port.
     ProbesShutOut,
+    /// Every HAProxy checks the servers of the required backend only every six seconds.
+    SlowChecks,
+    /// The member has lost the real servers of the required backend, and has a backup.
+    OnBackups(usize),
+    StandbysOnBackups,
 }
 
 impl State {
@@ -180,6 +188,9 @@ impl fmt::Display for State {
             Self::EmptyEverywhere => return f.write_str("all have a required backend empty"),
             Self::Redirects => return f.write_str("a required backend only redirects"),
             Self::ProbesShutOut => return f.write_str("a firewall has shut out the probes host by host"),
+            Self::SlowChecks => return f.write_str("the servers are checked every six seconds"),
+            Self::OnBackups(seat) => (seat, "runs on backup servers"),
+            Self::StandbysOnBackups => return f.write_str("each standby runs on backup servers"),
             Self::Separated => (STANDBY, "has the VIP, and az-a the Elastic IP"),
         };
         write!(f, "{} {words}", name(seat))
@@ -238,12 +249,18 @@ pub enum Fault {
     PortLoss,
     /// HAProxy is reloaded without the servers of its required backend.
     EmptyBackend,
+    /// HAProxy exits, and systemd restarts it within a second.
+    ShortExit,
+    /// HAProxy stands still for 1.3 s again and again.
+    HaproxyStalls,
+    /// The servers of the required backend stop for all members. az-a notices that first, and their return last.
+    SharedDeploy,
 }
 
 impl Fault {
     /// Returns true if the clients get no service until vipd has moved them.
     pub fn needs_failover(self) -> bool {
-        matches!(self, Self::HaproxyCrash | Self::PowerLoss | Self::RequiredBackend | Self::EmptyBackend)
+        !matches!(self, Self::Stall | Self::UndeclaredBackend | Self::PortLoss | Self::SharedDeploy)
     }
 }
 
@@ -294,6 +311,9 @@ impl fmt::Display for Action {
             Self::Fault(Fault::UndeclaredBackend) => return f.write_str("az-a loses an undeclared backend"),
             Self::Fault(Fault::PortLoss) => return f.write_str("az-a loses one of two ports"),
             Self::Fault(Fault::EmptyBackend) => return f.write_str("az-a gets a required backend empty"),
+            Self::Fault(Fault::ShortExit) => return f.write_str("HAProxy restarts on az-a"),
+            Self::Fault(Fault::HaproxyStalls) => return f.write_str("HAProxy keeps stalling on az-a"),
+            Self::Fault(Fault::SharedDeploy) => return f.write_str("a required backend stops for all"),
             Self::Notice(Notice::Spot) => return f.write_str("Spot interruption of az-a"),
             Self::Notice(Notice::Termination) => return f.write_str("Auto Scaling terminates az-a"),
             Self::Notice(Notice::NearEvent) => return f.write_str("event on az-a in two minutes"),
@@ -341,7 +361,7 @@ impl Cell {
             Action::Reboot(host) => seat == host,
             Action::NewImage(None, _) => true,
             Action::NewImage(Some(_), order) => self.servers(order).next() == Some(seat),
-            Action::Fault(Fault::HaproxyCrash | Fault::PowerLoss) => seat == OWNER,
+            Action::Fault(Fault::HaproxyCrash | Fault::PowerLoss | Fault::ShortExit) => seat == OWNER,
             Action::Notice(notice) => seat == OWNER && notice != Notice::DistantEvent,
             _ => false,
         }
@@ -363,7 +383,16 @@ impl Cell {
         if self.cluster.elastic_ips > 0 { TEMPLATE_SPREAD - SERVER_SPREAD } else { Duration::ZERO }
     }
 
-    pub(super) fn plan(self) -> Plan {
+    /// CHOICE.md: with Elastic IPs, clients leave a required backend after its check interval and a second.
+    pub(super) fn check_wait(self) -> Duration {
+        if self.state == State::SlowChecks {
+            SLOW_CHECK + Duration::from_secs(1) - SERVER_SPREAD
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    pub fn plan(self) -> Plan {
         let Cluster { routing, elastic_ips, witnesses, .. } = self.cluster;
         let on_unreachable =
             if self.state == State::PortReported { OnUnreachable::Report } else { OnUnreachable::Move };

@@ -14,7 +14,7 @@ use std::sync::Mutex;
 
 pub use cells::Cell;
 use observer::Harm;
-pub use observer::Outcome;
+pub use observer::{APP, Outcome};
 use outcomes::Outcomes;
 
 use crate::referee::Transcript;
@@ -25,6 +25,11 @@ const SEED: u64 = 1;
 
 /// The large sample has one cell in this many. The number is a prime, so the sample covers every column of the large blocks.
 const SAMPLE_STEP: usize = 23;
+
+/// Returns the cell with this name.
+pub fn cell(name: &str) -> Cell {
+    Cell::all().find(|cell| cell.to_string() == name).expect(name)
+}
 
 fn play(cell: Cell, transcript: Transcript) -> Outcome {
     let report = run(SEED, &cell.plan(), transcript);

@@ -15,6 +15,7 @@ use vipd_model::{RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
 use super::cells::{Action, Cell, Change, Fault, OWNER, STANDBY, State};
+use crate::haproxy::Backend;
 use crate::kernels::Packet;
 use crate::ports::{SECOND_PORT, SERVICE_PORT, Source};
 use crate::seat::seat_behind;
@@ -26,6 +27,9 @@ const FAILOVER_TIME: Duration = Duration::from_secs(7);
 
 /// How long an empty backend may take to turn its first client away.
 const FIRST_REJECTION: Duration = Duration::from_secs(1);
+
+/// The third stall of HAProxy is noticed after 3.6 s, and a backend is compared for 3 s.
+const LATER_THAN_A_BACKEND: Duration = Duration::from_millis(600);
 
 /// Some requests need the backend `APP`, and others `API`, which is never declared. The server of `CANARY` passes its health
 /// check, but fails its requests.
@@ -39,6 +43,8 @@ pub enum Benefit {
     Connection,
     SecondPort,
     App,
+    /// `APP` does not run on backups.
+    RealServers,
     Api,
     NoCanary,
     FreeSlot,
@@ -150,7 +156,10 @@ impl Observer {
 
     pub fn on_action(&mut self, world: &World) {
         if matches!(self.cell.action, Action::Fault(fault) if fault.needs_failover()) {
-            self.failover_ends = true_now() + FAILOVER_TIME;
+            self.failover_ends = true_now() + FAILOVER_TIME + self.cell.check_wait();
+        }
+        if self.cell.action == Action::Fault(Fault::HaproxyStalls) {
+            self.failover_ends += LATER_THAN_A_BACKEND;
         }
         if self.cell.action == Action::Fault(Fault::EmptyBackend) {
             self.failover_ends += FIRST_REJECTION + self.cell.template_wait();
@@ -244,7 +253,9 @@ fn eligible_seats(world: &World, cell: Cell) -> impl Iterator<Item = usize> {
 /// Returns true if the action forces the route off `server`, even if all other members are worse.
 fn is_forced_off(cell: Cell, key: &RouteKey, server: usize) -> bool {
     match cell.action {
-        Action::Fault(Fault::RequiredBackend | Fault::EmptyBackend) => server == OWNER,
+        Action::Fault(Fault::RequiredBackend | Fault::EmptyBackend | Fault::HaproxyStalls) => server == OWNER,
+        // An Elastic IP waits for the restart.
+        Action::Fault(Fault::ShortExit) => server == OWNER && !key.is_elastic(),
         // A silent owner looks like a lost host, and only an Elastic IP waits for the probes.
         Action::Fault(Fault::Stall) => server == OWNER && !key.is_elastic(),
         _ => cell.terminates_haproxy(server),
@@ -296,7 +307,7 @@ fn needed_moves(cell: Cell, key: &RouteKey, route: &Route, is_refused: bool) -> 
                 | Action::Kill(_)
                 | Action::RestartAll(_)
                 | Action::Rollout(..)
-                | Action::Fault(Fault::Stall)
+                | Action::Fault(Fault::Stall | Fault::ShortExit)
         );
     let is_away = away > 0 || (is_zonal && cell.state == State::Restarted);
     let has_home = !key.is_elastic() && (is_zonal || has_left_elastic_ip);
@@ -318,7 +329,7 @@ impl World {
             Benefit::Connection => true,
             Benefit::SecondPort => seat.keys.service_ports.contains(&SECOND_PORT),
             Benefit::App => seat.keys.required_backends.contains(APP),
-            Benefit::Api | Benefit::NoCanary | Benefit::FreeSlot => false,
+            Benefit::RealServers | Benefit::Api | Benefit::NoCanary | Benefit::FreeSlot => false,
         })
     }
 
@@ -331,6 +342,7 @@ impl World {
             (Benefit::Connection, true),
             (Benefit::SecondPort, firewalls.ports_of(seat).any(|port| port == SECOND_PORT)),
             (Benefit::App, host.backends.is_up(APP)),
+            (Benefit::RealServers, host.backends.get(APP) != Some(Backend::OnBackups)),
             (Benefit::Api, host.backends.is_up(API)),
             (Benefit::NoCanary, !host.backends.is_up(CANARY)),
             (Benefit::FreeSlot, !host.interface.is_full()),

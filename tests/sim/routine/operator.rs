@@ -17,7 +17,7 @@ use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::simulated::true_now;
 
 use super::blocks::Topic;
-use super::cells::{Action, Cell, Change, Flaw, OWNER, Order, STANDBY, State, THIRD};
+use super::cells::{Action, Cell, Change, Flaw, OWNER, Order, SLOW_CHECK, STANDBY, State, THIRD};
 use super::observer::{API, APP, CANARY, Harm, Observer};
 use crate::chaos::Act;
 use crate::disk::{DiskTrouble, Unsaved};
@@ -192,6 +192,12 @@ impl Operator<'_> {
                     self.wait(STEP).await;
                 }
             }
+            State::SlowChecks => {
+                world.env.firewalls.set_check_interval(SLOW_CHECK);
+                world.seats.iter_mut().for_each(Seat::reload_haproxy);
+            }
+            State::OnBackups(seat) => self.lose_real_servers(seat),
+            State::StandbysOnBackups => self.standbys().for_each(|seat| self.lose_real_servers(seat)),
             State::Separated => {
                 self.fail_api(OWNER)?;
                 self.wait(STEP).await;
@@ -210,6 +216,10 @@ impl Operator<'_> {
             self.wait(CHECK_INTERVAL).await;
         }
         self.check_state()
+    }
+
+    fn lose_real_servers(&mut self, seat: usize) {
+        self.world.seats[seat].change_backends(|backends| backends.replace(APP, Backend::OnBackups));
     }
 
     /// How much longer clients stay on a standby, if its required backend is empty.

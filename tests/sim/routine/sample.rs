@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::cells::{Action, Cell, Flaw, State};
 
-const NAMES: [&str; 33] = [
+const NAMES: [&str; 37] = [
     "single routing / no action / az-a has one more backend down",
     "a witness / pause and resume / az-a is at maxconn",
     "single routing / transfer to az-b / az-b has a closed port",
@@ -39,6 +39,10 @@ const NAMES: [&str; 33] = [
     "lost servers: zones, and az-c runs 0.9 / az-a gets a required backend empty / all is well",
     "empty backends: single routing / no action / all have a required backend empty",
     "firewall: single routing / az-a loses a required backend / a firewall has shut out the probes host by host",
+    "slow checks: an Elastic IP / a required backend stops for all / the servers are checked every six seconds",
+    "hiccups: an Elastic IP / HAProxy restarts on az-a / all is well",
+    "hiccups: an Elastic IP / HAProxy keeps stalling on az-a / all is well",
+    "backups: single routing / drain and undrain az-a / az-b runs on backup servers",
 ];
 
 pub fn cells() -> impl Iterator<Item = Cell> + Send {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use vipd_model::{Health, NoticeKind};
+use vipd_model::{Health, NoticeKind, Timeouts};
 use vipd_node::rpc::admin_handler::AdminHandler;
+use vipd_runtime::clock;
 
 use super::{Operator, REBOOT, ensure, secs};
 use crate::chaos::Act;
@@ -11,7 +12,7 @@ use crate::haproxy::Backend;
 use crate::ports::Binding;
 use crate::routine::cells::{Fault, Flaw, Notice, OWNER};
 use crate::routine::observer::{API, APP, Benefit};
-use crate::seat::KILLED;
+use crate::seat::{KILLED, STALLS};
 use crate::stories::BrokenProperty;
 
 const STALL: Duration = secs(2);
@@ -49,8 +50,45 @@ impl Operator<'_> {
             }
             Fault::UndeclaredBackend => self.fail_api(OWNER)?,
             Fault::PortLoss => self.reload_with(Flaw::PortMissing, OWNER)?,
+            Fault::ShortExit => {
+                self.world.seats[OWNER].set_health(Health::Unhealthy(KILLED.to_owned()));
+                self.world.env.clients.close_sockets_on(OWNER);
+                self.wait(Duration::from_millis(700)).await;
+                self.world.act(Act::Well { seat: OWNER });
+            }
+            Fault::HaproxyStalls => self.keep_stalling().await,
+            Fault::SharedDeploy => self.deploy().await,
         }
         Ok(())
+    }
+
+    /// Each stall costs the health check one timeout of 750 ms. The clients never get through in the short runs between.
+    async fn keep_stalling(&mut self) {
+        let mut timeouts = Timeouts::new(2);
+        self.world.seats[OWNER].interface.set_stalled(true);
+        for _ in 0..10 {
+            self.wait(Duration::from_millis(750)).await;
+            timeouts.note(clock::now());
+            if timeouts.add_up(clock::now()) {
+                self.world.seats[OWNER].set_health(Health::Unhealthy(STALLS.to_owned()));
+            }
+            self.wait(Duration::from_millis(650)).await;
+        }
+        self.world.seats[OWNER].interface.set_stalled(false);
+        self.world.act(Act::Well { seat: OWNER });
+    }
+
+    /// The members' checks are almost one interval apart.
+    async fn deploy(&mut self) {
+        let lag = self.world.env.firewalls.check_interval() - Duration::from_millis(100);
+        let standbys: Vec<usize> = self.standbys().collect();
+        for (seats, is_up) in [(&[OWNER][..], false), (&standbys, false), (&standbys, true), (&[OWNER], true)]
+        {
+            for seat in seats {
+                self.world.seats[*seat].change_backends(|backends| backends.set(APP, is_up));
+            }
+            self.wait(lag).await;
+        }
     }
 
     pub(super) async fn give_notice(&mut self, notice: Notice) -> Result<(), BrokenProperty> {

@@ -111,6 +111,8 @@ impl Operator<'_> {
         match benefit {
             // The server passes its checks, and fails only the requests.
             Benefit::NoCanary => true,
+            // A backup can be a real server.
+            Benefit::RealServers => true,
             // The port is not declared, or has never worked on every member.
             Benefit::SecondPort => {
                 matches!(self.cell.state, State::UndeclaredPort | State::NewPort | State::PortMissing)

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vipd_model::{Counters, ProxiesDown};
+use vipd_model::{Counters, ProxiesDown, Traffic};
+
+/// The only frontend.
+pub const FRONTEND: &str = "web";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Backend {
@@ -27,6 +30,9 @@ impl Backend {
 pub struct Backends {
     states: BTreeMap<&'static str, Backend>,
     counters: BTreeMap<&'static str, Counters>,
+    traffic: Traffic,
+    /// The frontend chooses no backend, so every request gets a 503.
+    pub has_lost_rules: bool,
 }
 
 impl Backends {
@@ -62,6 +68,14 @@ impl Backends {
         let counters = self.counters.entry(name).or_default();
         counters.requests += 1;
         counters.turned_away += u64::from(is_turned_away);
+        counters.failed += u64::from(is_turned_away);
+        counters.answered += u64::from(!is_turned_away);
+    }
+
+    /// Counts requests for the backend `name` at the frontend.
+    pub fn count_at_frontend(&mut self, name: &str, requests: u64) {
+        let answered = if self.is_down(name) || self.has_lost_rules { 0 } else { requests };
+        self.traffic = Traffic { is_http: true, requests, answered, denied: 0 }.plus(self.traffic);
     }
 
     pub fn has_turned_clients_away(&self) -> bool {
@@ -86,7 +100,7 @@ impl Backends {
             has_disabled_frontend: false,
             why: Vec::from_iter(down.iter().map(|name| format!("backend {name} has no server that is up")))
                 .join(", "),
-            traffic: BTreeMap::new(),
+            traffic: [(FRONTEND.to_owned(), self.traffic)].into(),
             counters: counted
                 .map(|name| (name.to_owned(), self.counters.get(name).copied().unwrap_or_default()))
                 .collect(),

@@ -13,6 +13,7 @@ use vipd_net::survey::{Listener, Network};
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::true_now;
 
+use crate::haproxy::FRONTEND;
 use crate::interface::SimInterface;
 use crate::referee::Referee;
 use crate::routine::APP;
@@ -154,9 +155,17 @@ impl Prober for SimProber {
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
         let ports = self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         File {
-            binds: ports.map(|port| Bind { ip, ports: port..=port, frontend: "web".to_owned() }).collect(),
+            binds: ports.map(|port| Bind { ip, ports: port..=port, frontend: FRONTEND.to_owned() }).collect(),
             check_intervals: Arc::new(backends.into()),
         }
+    }
+
+    async fn redirected(&self, _: BTreeSet<u16>) -> BTreeSet<u16> {
+        BTreeSet::new()
+    }
+
+    async fn may_have_queue(&self) -> bool {
+        self.interfaces[self.seat].is_full()
     }
 
     async fn own_ports(&self, wanted: Wanted, binds: &[Bind]) -> OwnPorts {

@@ -30,6 +30,11 @@ pub fn adapt_response(response: &mut Response) {
 fn adapt_report(report: &mut proto::Member) {
     VERSION.clone_into(&mut report.version);
     report.haproxy_exited = false;
+    report.gets_elastic_ip_clients = false;
+    if let Some(rejections) = &mut report.rejections {
+        rejections.failing_in_a_row.clear();
+        rejections.fails_kept_connections = false;
+    }
 }
 
 #[test]

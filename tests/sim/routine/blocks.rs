@@ -55,6 +55,7 @@ pub enum Topic {
     Checks,
     Hiccups,
     Backups,
+    Rules,
 }
 
 impl Topic {
@@ -73,6 +74,7 @@ impl Topic {
             Self::Checks => "slow checks",
             Self::Hiccups => "hiccups",
             Self::Backups => "backups",
+            Self::Rules => "rules",
         };
         format!("{topic}: {}", cluster.name)
     }
@@ -102,6 +104,7 @@ impl Block {
             slow_checks(),
             hiccups(),
             backups(),
+            rules(),
         ];
         topics.into_iter().flatten().collect()
     }
@@ -261,4 +264,12 @@ fn backups() -> Vec<Block> {
     actions.extend([Fault::HaproxyCrash, Fault::PowerLoss, Fault::RequiredBackend].map(Action::Fault));
     let states = [State::OnBackups(STANDBY), State::OnBackups(OWNER), State::StandbysOnBackups];
     [SINGLE, ZONAL_ELASTIC_IPS].map(|cluster| Block::new(Topic::Backups, cluster, &actions, &states)).into()
+}
+
+/// Only the frontend's counters show this outage. It moves nobody, but stops the rollout and makes the verdict `unknown`.
+fn rules() -> Vec<Block> {
+    let actions = [Action::Fault(Fault::LostRule)];
+    [SINGLE, ZONAL_ELASTIC_IPS]
+        .map(|cluster| Block::new(Topic::Rules, cluster, &actions, &[State::Well]))
+        .into()
 }

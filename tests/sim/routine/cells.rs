@@ -255,12 +255,17 @@ pub enum Fault {
     HaproxyStalls,
     /// The servers of the required backend stop for all members. az-a notices that first, and their return last.
     SharedDeploy,
+    /// HAProxy is reloaded without the rule that chooses the backend.
+    LostRule,
 }
 
 impl Fault {
     /// Returns true if the clients get no service until vipd has moved them.
     pub fn needs_failover(self) -> bool {
-        !matches!(self, Self::Stall | Self::UndeclaredBackend | Self::PortLoss | Self::SharedDeploy)
+        !matches!(
+            self,
+            Self::Stall | Self::UndeclaredBackend | Self::PortLoss | Self::SharedDeploy | Self::LostRule
+        )
     }
 }
 
@@ -314,6 +319,7 @@ impl fmt::Display for Action {
             Self::Fault(Fault::ShortExit) => return f.write_str("HAProxy restarts on az-a"),
             Self::Fault(Fault::HaproxyStalls) => return f.write_str("HAProxy keeps stalling on az-a"),
             Self::Fault(Fault::SharedDeploy) => return f.write_str("a required backend stops for all"),
+            Self::Fault(Fault::LostRule) => return f.write_str("a reload loses the rules of az-a"),
             Self::Notice(Notice::Spot) => return f.write_str("Spot interruption of az-a"),
             Self::Notice(Notice::Termination) => return f.write_str("Auto Scaling terminates az-a"),
             Self::Notice(Notice::NearEvent) => return f.write_str("event on az-a in two minutes"),
@@ -362,6 +368,8 @@ impl Cell {
             Action::NewImage(None, _) => true,
             Action::NewImage(Some(_), order) => self.servers(order).next() == Some(seat),
             Action::Fault(Fault::HaproxyCrash | Fault::PowerLoss | Fault::ShortExit) => seat == OWNER,
+            // The clients give up their connections to an HAProxy that keeps stalling.
+            Action::Fault(Fault::HaproxyStalls) => seat == OWNER,
             Action::Notice(notice) => seat == OWNER && notice != Notice::DistantEvent,
             _ => false,
         }

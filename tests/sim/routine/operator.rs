@@ -338,20 +338,28 @@ impl Operator<'_> {
         while true_now() < end {
             self.world.run_until(end.min(true_now() + CHECK_INTERVAL)).await;
             self.observer.iter_mut().for_each(|observer| observer.check(self.world));
-            self.request_serverless_backends();
+            self.send_requests();
         }
     }
 
-    /// Only requests tell an empty backend from one that redirects, so its clients send one every second.
-    fn request_serverless_backends(&mut self) {
-        let is_serverless =
-            |seat: &Seat| matches!(seat.backends.get(APP), Some(Backend::Empty | Backend::Redirects));
-        if true_now() < self.next_request || !self.world.seats.iter().any(is_serverless) {
+    /// The clients send requests every second, most of them for `APP`. Only requests tell an empty backend from one that
+    /// redirects, so such a backend counts them too.
+    fn send_requests(&mut self) {
+        if true_now() < self.next_request {
             return;
         }
         self.next_request = true_now() + secs(1);
+        let is_serverless =
+            |seat: &Seat| matches!(seat.backends.get(APP), Some(Backend::Empty | Backend::Redirects));
+        let has_serverless = self.world.seats.iter().any(is_serverless);
         for seat in BTreeSet::from_iter(self.servers_of_clients().into_values().flatten()) {
-            self.world.seats[seat].change_backends(|backends| backends.request(APP));
+            self.world.seats[seat].change_backends(|backends| {
+                backends.count_at_frontend(APP, 4);
+                backends.count_at_frontend(API, 1);
+                if has_serverless {
+                    backends.request(APP);
+                }
+            });
         }
     }
 

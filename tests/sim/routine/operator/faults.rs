@@ -58,6 +58,12 @@ impl Operator<'_> {
             }
             Fault::HaproxyStalls => self.keep_stalling().await,
             Fault::SharedDeploy => self.deploy().await,
+            Fault::LostRule => {
+                self.world.seats[OWNER].backends.has_lost_rules = true;
+                self.world.seats[OWNER].reload_haproxy();
+                self.wait(secs(10)).await;
+                self.expect_closed_gate("az-a fails every request").await;
+            }
         }
         Ok(())
     }

@@ -91,6 +91,12 @@ impl Operator<'_> {
         }
     }
 
+    pub(super) async fn expect_closed_gate(&mut self, why: &str) {
+        if self.await_gate(GATE_TIMEOUT).await.is_ok() {
+            self.note_wrong_gate(&format!("passes, although {why}"));
+        }
+    }
+
     fn note_wrong_gate(&mut self, predicate: &str) {
         if let Some(observer) = &mut self.observer {
             observer.outcome.note(Harm::WrongGate, format!("at {:.2?} in-service {predicate}", true_now()));

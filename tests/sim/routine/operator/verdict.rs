@@ -80,8 +80,10 @@ impl Operator<'_> {
         );
         let suspected = strangers + unserved.iter().flatten().filter(|seat| is_unbound(**seat)).count();
         let is_owner_blind = world.permit_holder().is_some_and(|owner| !world.env.ec2.is_reached_by(owner));
+        let mut servers = self.servers_of_clients().into_values().flatten();
+        let has_lost_rules = servers.any(|seat| world.seats[seat].backends.has_lost_rules);
         if lacking.values().all(BTreeSet::is_empty) {
-            Verdict::Sure(Clients::Served)
+            Verdict::Sure(if has_lost_rules { Clients::Unknown } else { Clients::Served })
         } else if unserved.len() == 1 && strangers == 1 && is_owner_blind {
             Verdict::Sure(Clients::Unknown)
         } else if suspected > 0 && suspected == unserved.len() {

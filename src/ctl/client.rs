@@ -17,8 +17,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response};
 use vipd_api::proto::admin_client::AdminClient;
 use vipd_api::proto::{
-    DiagnoseRequest, Diagnosis, History, HistoryRequest, IamPolicies, IamPoliciesRequest, Members,
-    MembersRequest, OrderRequest, StandingOrders, Status, StatusRequest, TransferLeaderRequest,
+    Connection, DiagnoseRequest, Diagnosis, History, HistoryRequest, IamPolicies, IamPoliciesRequest,
+    Members, MembersRequest, OrderRequest, StandingOrders, Status, StatusRequest, TransferLeaderRequest,
     TransferLeaderResponse,
 };
 use vipd_runtime::dns::{self, Unresolved};
@@ -196,6 +196,15 @@ impl Session {
     pub(crate) async fn iam_policies(&mut self, deadline: Instant) -> Result<IamPolicies, Error> {
         let call = self.admin.get_iam_policies(IamPoliciesRequest {});
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
+    }
+
+    /// The member that has this connection, if the cluster can tell.
+    pub(crate) async fn find_connection(
+        &mut self,
+        connection: Connection,
+        deadline: Instant,
+    ) -> Option<String> {
+        answer(deadline, self.admin.find_connection(connection)).await.ok()?.member
     }
 
     /// Requests a switchover. The request is never retried, on this member or any other.

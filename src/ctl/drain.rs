@@ -37,7 +37,7 @@ pub(crate) struct Arguments {
     ///
     /// A drained member keeps serving its connections for up to relay.limit_s, and then resets any
     /// that remain. With zonal routing there is no time limit. The command also waits until client packets stop
-    /// following the old routes to the member.
+    /// following the old routes to the member, which takes at least ten seconds for an Elastic IP.
     #[arg(long)]
     until_idle: bool,
     /// Succeed without a change if the cluster has no such member

@@ -77,6 +77,9 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
                     let line =
                         format!("clients' packets still enter at {member}{}", onward.unwrap_or_default());
                     progress.tell(Obstacle::Packets, &line);
+                } else if found.reachable && found.gets_elastic_ip_clients {
+                    let line = format!("the clients of an Elastic IP may still arrive at {member}");
+                    progress.tell(Obstacle::Packets, &line);
                 } else if known == answered || known.elapsed() > SILENCE_LIMIT {
                     return Ok(lost(&last, found));
                 }

@@ -6,10 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
+use vipd_api::problem::Names;
 use vipd_api::proto::{Member, Status};
-use vipd_api::report::read_declared;
 use vipd_api::words::HealthState;
-use vipd_model::Part;
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
@@ -28,7 +27,7 @@ Examples:
   vipctl in-service --wait 5m && aws autoscaling complete-lifecycle-action ...
   vipctl in-service --all --wait 5m")]
 pub(crate) struct Arguments {
-    /// Every member of the cluster
+    /// Every member of the cluster. This also fails if drains leave only one member that may own the VIP
     #[arg(long)]
     pub all: bool,
     /// Ask only whether the member votes, even if it cannot serve
@@ -56,7 +55,7 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) 
     let members = loop {
         let is_informed = arguments.votes || Instant::now() >= informed_at;
         match ask(client, arguments).await {
-            Ok(members) if is_informed || !members.iter().any(requires_backend) => break members,
+            Ok(members) if is_informed || members.iter().all(|member| member.witness) => break members,
             // The answer may describe the HAProxy process from before a reload.
             Ok(_) => sleep_until(informed_at).await,
             Err(error) if Instant::now() + POLL_INTERVAL > until => return Err(error),
@@ -69,10 +68,6 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) 
         Output::Json => render::print(&render::json(&Page { in_service })?)?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn requires_backend(member: &Member) -> bool {
-    read_declared(member).iter().any(|entry| matches!(entry.part, Part::Backend(_)))
 }
 
 /// Checks that the members selected by `arguments` are in service, and returns them. Fails if any of them is not.
@@ -91,7 +86,24 @@ pub(crate) async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<Me
         let next = "repair it, or wait for it with --wait 5m, before you replace or upgrade another host; vipctl status shows more";
         return Err(Error::new(Kind::Refused, cause, next));
     }
+    if all && !arguments.votes {
+        check_drains(&members)?;
+    }
     Ok(members.into_iter().cloned().collect())
+}
+
+/// A drained member is in service, but takes no clients when the next host goes down.
+fn check_drains(members: &[&Member]) -> Result<(), Error> {
+    let serving = members.iter().filter(|member| !member.witness);
+    let (drained, left): (Vec<&&Member>, Vec<&&Member>) = serving.partition(|member| member.drained);
+    let Some(first) = drained.first() else { return Ok(()) };
+    if left.len() > 1 {
+        return Ok(());
+    }
+    let names = Names::of(drained.iter().map(|member| &member.name));
+    let cause =
+        format!("not in service: {names} {} drained, so no member could take over", names.pick("is", "are"));
+    Err(Error::new(Kind::Refused, cause, format!("vipctl undrain {}", first.name)))
 }
 
 /// Returns the member's local status. If the member has no status yet, the error explains why.

@@ -48,6 +48,12 @@ const SAMPLE_PAUSE_FACTOR: u32 = 4;
 /// How long a client's completed handshake counts as proof that a port works, even though the probes of that port fail.
 const HANDSHAKE_MEMORY: Duration = Duration::from_secs(30);
 
+/// How long clients count as waiting after a listing has found one. A full HAProxy empties its queue now and then.
+const QUEUE_MEMORY: Duration = Duration::from_secs(15);
+
+/// Clients have stopped arriving once no new one has connected for this long.
+const ARRIVAL_MEMORY: Duration = Duration::from_secs(3);
+
 pub struct Task<P> {
     pub prober: P,
     pub plan: watch::Receiver<ProbePlan>,
@@ -91,7 +97,13 @@ impl<P: Prober> Task<P> {
             self.list_own_ports(),
             self.probe_others(),
             self.ask_haproxys(),
-            self.sample_while_suspected()
+            self.sample_while_suspected(),
+            self.run_while(|plan| plan.is_full, Self::watch_queues, |view| view.is_nobody_waiting = false),
+            self.run_while(
+                |plan| plan.watches_arrivals,
+                Self::watch_arrivals,
+                |view| view.has_arrivals = false
+            ),
         );
     }
 
@@ -119,7 +131,11 @@ impl<P: Prober> Task<P> {
                 let File { binds, check_intervals } = self.prober.file().await;
                 let OwnPorts { mut addresses, mut parts, frontends } =
                     self.prober.own_ports(wanted, &binds).await;
-                sockets.correct(began, &plan, &mut addresses, &mut parts);
+                let mut redirected = BTreeSet::new();
+                if sockets.has_lost_socket(&parts) {
+                    redirected = self.prober.redirected(plan.named_ports.clone()).await;
+                }
+                sockets.correct(began, &plan, &redirected, &mut addresses, &mut parts);
                 if !addresses.is_empty() {
                     pause = LIST_INTERVAL;
                 } else if !self.view.borrow().own_ports.is_empty() {
@@ -270,6 +286,60 @@ impl<P: Prober> Task<P> {
             }
             runtime::sleep(pause.max(clock::now().since(began) * SAMPLE_PAUSE_FACTOR)).await;
             pause = (pause + SAMPLE_INTERVAL_STEP).min(LONGEST_SAMPLE_INTERVAL);
+        }
+    }
+
+    /// Runs `task` whenever the plan wants it, and calls `reset` after each run.
+    async fn run_while<'a, F: Future<Output = ()>>(
+        &'a self,
+        is_wanted: fn(&ProbePlan) -> bool,
+        task: fn(&'a Self) -> F,
+        reset: fn(&mut ProbeView),
+    ) {
+        let mut plans = self.plan.clone();
+        loop {
+            until(&mut plans, None, is_wanted).await;
+            tokio::select! {
+                biased;
+                () = until(&mut plans, None, |plan| !is_wanted(plan)) => {}
+                () = task(self) => {}
+            }
+            self.change_view(reset);
+        }
+    }
+
+    /// Looks whether clients wait for a full HAProxy. Its queues are not visible if it runs behind NAT, as in a container.
+    async fn watch_queues(&self) {
+        let mut ports = self.plan.borrow().named_ports.clone();
+        ports.extend(self.view.borrow().own_ports.iter().map(SocketAddr::port));
+        if ports.is_empty() || !self.prober.redirected(ports).await.is_empty() {
+            return std::future::pending().await;
+        }
+        let mut queued_at = None;
+        loop {
+            if self.prober.may_have_queue().await {
+                queued_at = Some(clock::now());
+            }
+            let has_waited = queued_at.is_some_and(|at| clock::now().since(at) < QUEUE_MEMORY);
+            self.change_view(|view| view.is_nobody_waiting = !has_waited);
+            runtime::sleep(FIRST_SAMPLE_INTERVAL).await;
+        }
+    }
+
+    /// Looks whether new clients still connect.
+    async fn watch_arrivals(&self) {
+        let (mut known, mut arrived_at) = (Clients::new(), None);
+        loop {
+            let (began, private_ips) = (clock::now(), self.plan.borrow().private_ips.clone());
+            if let Some(found) = self.prober.clients(private_ips).await {
+                if found.iter().any(|(port, all)| known.get(port).is_none_or(|old| !all.is_subset(old))) {
+                    arrived_at = Some(began);
+                }
+                known = found;
+            }
+            let has_arrivals = arrived_at.is_some_and(|at| began.since(at) < ARRIVAL_MEMORY);
+            self.change_view(|view| view.has_arrivals = has_arrivals);
+            runtime::sleep(FIRST_SAMPLE_INTERVAL.max(clock::now().since(began) * SAMPLE_PAUSE_FACTOR)).await;
         }
     }
 

@@ -401,6 +401,16 @@ fn agree(status: &proto::Status) -> Vec<Finding> {
             "upgrade the rest, one member after the other, the owner last",
         ));
     }
+    let cut = Names::of(status.members.iter().filter(|m| m.settings_cut).map(|m| &m.name));
+    if status.members.iter().any(|m| m.settings_cut) {
+        all.push(Finding::new(
+            Level::Warn,
+            "configuration",
+            format!("the VIPs, route tables and [health] of {cut} were not compared, because they do not fit into a report"),
+            "a difference in them would go unnoticed",
+            "compare the members' vipd.toml by hand, or select the route tables with aws.route_table_tag",
+        ));
+    }
     if all.is_empty() {
         all.push(Finding::ok(
             "configuration",

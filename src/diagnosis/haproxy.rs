@@ -12,6 +12,7 @@ mod config;
 mod foreign_ports;
 mod launch;
 mod purpose;
+mod settings;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,6 +26,7 @@ use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
 use vipd_api::problem::Names;
 use vipd_api::proto;
+use vipd_config::HealthConfig;
 use vipd_model::Vip;
 use vipd_net::service;
 use vipd_net::survey::{Listener, Network};
@@ -85,6 +87,13 @@ pub fn service_file(root: &Root) -> service::File {
     };
     let (binds, check_intervals) = config::service(root);
     service::File { binds: binds.into_iter().filter(is_public).filter_map(known).collect(), check_intervals }
+}
+
+/// Names the settings of docs/HAPROXY.md that HAProxy's configuration lacks.
+pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
+    let (mut binds, settings) = config::settings(root)?;
+    binds.retain(|bind| is_public(bind) && is_wanted(bind, &health.service_ports));
+    settings.judge(&binds.into_iter().map(|bind| bind.frontend).collect(), &health.required_backends)
 }
 
 /// Returns true if `bind` has a declared port, or if no port is declared.

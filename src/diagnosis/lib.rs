@@ -14,6 +14,7 @@ pub mod haproxy;
 pub mod health;
 pub mod host;
 pub mod own_ports;
+pub mod repeated;
 pub mod service_ports;
 pub mod stopped;
 #[cfg(test)]
@@ -80,6 +81,7 @@ fn host_prerequisites(
         }
         Err(error) => all.push(haproxy::unlisted(error)),
     }
+    all.extend(haproxy::lacking_settings(root, &config.health));
     all.extend(health::missing_socket(root, &config.health));
     all.extend(host::rp_filter(root, &config.vip.addresses));
     all.extend(agents::agents(root, &config.vip.interface));

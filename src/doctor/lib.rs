@@ -40,7 +40,7 @@ use vipd_config::iam::{Policies, Whereabouts};
 use vipd_config::{Config, InForce, SourceDestCheck};
 use vipd_diagnosis::finding::{Finding, Level};
 use vipd_diagnosis::host::Root;
-use vipd_diagnosis::{address, disk, group, health, host, of_the_host, own_ports, service_ports};
+use vipd_diagnosis::{address, disk, group, health, host, of_the_host, own_ports, repeated, service_ports};
 use vipd_engine::decide::Event;
 use vipd_model::route::{CloudError, Stamp, Swap, Verb};
 use vipd_model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Time, Vip};
@@ -510,6 +510,7 @@ impl Examiner for Doctor {
             findings.extend(of_ports.into_iter().map(|finding| finding.of(name)));
         }
         health::ask_for_backends_once(&mut findings, status.owner.as_deref());
+        findings.extend(repeated::of_status(status, &findings));
         proto::Diagnosis { cluster: status.cluster.clone(), findings, set_up_by_init: status.set_up_by_init }
     }
 

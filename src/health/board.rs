@@ -230,8 +230,8 @@ impl State {
         self.load.as_ref().filter(|(at, _)| at.elapsed() < LOAD_MEMORY).map(|(_, load)| load)
     }
 
-    /// Timeouts that add up fail the member only if every check has them. One slow health page, or a busy runtime socket, is
-    /// no stall of HAProxy.
+    /// Timeouts that add up fail the member only if every check has them. If one check passes all the time, HAProxy does not
+    /// stall.
     fn health(&self) -> Health {
         let verdicts: Vec<Verdict> = self.entries.iter().map(|entry| entry.verdict.clone()).collect();
         let health = combine(&verdicts);
@@ -247,11 +247,7 @@ impl State {
         let health = self.health();
         let count =
             self.proxies_down.as_ref().filter(|(at, _)| self.counts_proxies && at.elapsed() < COUNT_MEMORY);
-        let mut proxies_down = count.map(|(_, down)| down.clone());
-        if let Some(down) = proxies_down.as_mut().filter(|_| self.processes.is_reading_outdated) {
-            let required = &mut down.backends;
-            required.unchecked.extend(required.up.iter().cloned());
-        }
+        let proxies_down = count.map(|(_, down)| down.clone());
         let failing = || self.entries.iter().filter(|entry| entry.verdict.health.is_unhealthy());
         let spread = combine_spreads(failing().map(|entry| entry.spread), proxies_down.as_ref());
         let is_throttled = matches!(self.load(), Some(Load::Throttled(_)));
@@ -288,6 +284,7 @@ impl State {
             spread,
             busy,
             is_throttled,
+            is_reading_outdated: proxies_down.is_some() && self.processes.is_reading_outdated,
             proxies_down,
             process: self.processes.newest,
             two_processes: self.processes.both,
@@ -301,32 +298,41 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_reading_of_the_previous_process_checks_no_backend() {
+    async fn a_reading_of_the_previous_process_is_outdated() {
         let (tx, checkups) = watch::channel(Checkup::default());
         let board = Board::new(Arc::new(tx), Vec::new(), true);
         let read = |process| {
-            let mut down = ProxiesDown::default();
-            down.backends.up.insert("shop".to_owned());
             board.show_reading(Some(Reading {
                 load: None,
                 delay: None,
                 no_slot: [].into(),
                 is_idle: true,
-                down,
+                down: ProxiesDown::default(),
                 process,
             }));
         };
-        let unchecked = || checkups.borrow().proxies_down.as_ref().map(|down| down.backends.unchecked.len());
+        let is_outdated = || checkups.borrow().is_reading_outdated;
         read(Some(1));
         board.show_checked_process(Some(1));
-        assert_eq!(unchecked(), Some(0));
+        assert!(!is_outdated());
         board.show_checked_process(Some(2));
-        assert_eq!(unchecked(), Some(1));
+        assert!(is_outdated());
         read(Some(2));
-        assert_eq!(unchecked(), Some(0));
+        assert!(!is_outdated());
         read(Some(3));
         board.show_checked_process(Some(2));
-        assert_eq!(unchecked(), Some(0), "the check is on the older of two processes");
+        assert!(!is_outdated(), "the check is on the older of two processes");
+    }
+
+    #[test]
+    fn stalls_add_up_only_in_all_checks() {
+        for (stalls, is_unhealthy) in [([Some(true), Some(false)], false), ([Some(true), None], true)] {
+            let verdicts = vec![Verdict { health: Health::Healthy, is_weak: false }; 2];
+            let board = Board::new(Arc::default(), verdicts, true);
+            let mut state = board.lock();
+            state.entries.iter_mut().zip(stalls).for_each(|(entry, stalls)| entry.keeps_stalling = stalls);
+            assert_eq!(state.health().is_unhealthy(), is_unhealthy, "{stalls:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -23,6 +23,7 @@
 
 mod board;
 pub mod external;
+mod first_checks;
 mod http;
 mod judge;
 mod liveness;

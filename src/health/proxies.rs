@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::Instant;
 
+use super::first_checks::{self, Evidence};
 use super::load::{self, Load};
 use super::stat::{self, Info, Proxy, Server};
 use super::traffic::{self, Meter};
@@ -80,6 +81,7 @@ struct Pending<'a> {
     unchecked: BTreeSet<&'a str>,
     /// Every server is waiting for its address from DNS.
     unresolved: BTreeSet<&'a str>,
+    evidence: BTreeMap<&'a str, Evidence>,
 }
 
 impl Reader {
@@ -109,11 +111,12 @@ impl Reader {
     }
 
     fn needs_servers(&self, now: Instant, info: &Info<'_>, proxies: &[Proxy<'_>]) -> bool {
-        let is_on_backups = |proxy: &Proxy<'_>| proxy.is_on_backups && self.required.contains(proxy.name);
+        let lacks_active_servers =
+            |proxy: &Proxy<'_>| (proxy.is_on_backups || proxy.is_down) && self.required.contains(proxy.name);
         let may_have_queue = |proxy: &Proxy<'_>| proxy.has_queued_lately && proxy.sessions.used > 0;
         is_new(info)
             || has_server(proxies) == Some(false)
-            || proxies.iter().any(|proxy| is_on_backups(proxy) || may_have_queue(proxy))
+            || proxies.iter().any(|proxy| lacks_active_servers(proxy) || may_have_queue(proxy))
             || self.meter.wants_servers(now)
     }
 
@@ -133,8 +136,9 @@ impl Reader {
         let traffic = self.meter.add(now, info.number("Pid"), &proxies, servers.unwrap_or_default());
         let pending = if is_new(info) {
             Pending {
-                unchecked: unchecked(&proxies, servers),
-                unresolved: unresolved(servers.unwrap_or_default()),
+                unchecked: first_checks::unchecked(&proxies, servers),
+                unresolved: first_checks::unresolved(servers.unwrap_or_default()),
+                evidence: first_checks::evidence(&proxies, servers, info.number("Uptime_sec")),
             }
         } else {
             Pending::default()
@@ -145,6 +149,7 @@ impl Reader {
             servers,
             required: &self.required,
             unchecked: pending.unchecked,
+            evidence: pending.evidence,
             unknown,
         };
         Some(Reading {
@@ -194,37 +199,6 @@ fn is_new(info: &Info<'_>) -> bool {
     info.number("Uptime_sec") < FIRST_CHECKS.as_secs()
 }
 
-/// The backends of a new process that may still be waiting for the first check of a server.
-fn unchecked<'a>(proxies: &[Proxy<'a>], servers: Option<&[Server<'a>]>) -> BTreeSet<&'a str> {
-    let Some(servers) = servers else {
-        return proxies.iter().filter(|proxy| proxy.has_servers).map(|proxy| proxy.name).collect();
-    };
-    let mut waiting = BTreeSet::new();
-    // A server that tracks another one waits for that one's check, which may again be another server's.
-    loop {
-        let before = waiting.len();
-        for server in servers {
-            if server.is_unchecked || server.tracked.is_some_and(|other| waiting.contains(&other)) {
-                waiting.insert((server.backend, server.name));
-            }
-        }
-        if waiting.len() == before {
-            return waiting.into_iter().map(|(backend, _)| backend).collect();
-        }
-    }
-}
-
-fn unresolved<'a>(servers: &[Server<'a>]) -> BTreeSet<&'a str> {
-    let backends = |is_unresolved: bool| -> BTreeSet<&str> {
-        servers
-            .iter()
-            .filter(|server| server.is_unresolved == is_unresolved)
-            .map(|server| server.backend)
-            .collect()
-    };
-    &backends(true) - &backends(false)
-}
-
 /// See [`Backends::has_server`].
 fn has_server(proxies: &[Proxy<'_>]) -> Option<bool> {
     proxies.iter().filter(|proxy| proxy.has_servers).map(Proxy::works).max()
@@ -236,6 +210,8 @@ struct Table<'a> {
     servers: Option<&'a [Server<'a>]>,
     required: &'a BTreeSet<String>,
     unchecked: BTreeSet<&'a str>,
+    /// Empty unless the process is new.
+    evidence: BTreeMap<&'a str, Evidence>,
     /// The backends whose state is not known yet. They are not among `proxies`.
     unknown: BTreeSet<&'a str>,
 }
@@ -274,12 +250,14 @@ impl Table<'_> {
 
     fn backends(&self) -> Backends {
         let has_server = has_server(self.proxies).filter(|works| *works || self.unknown.is_empty());
-        let mut backends =
-            Backends { has_server, are_some_unknown: !self.unknown.is_empty(), ..Backends::default() };
+        let mut backends = Backends {
+            has_server,
+            are_some_unknown: !self.unknown.is_empty(),
+            unchecked: self.watched_with(Evidence::None),
+            restored: self.watched_with(Evidence::Restored),
+            ..Backends::default()
+        };
         for name in self.required {
-            if self.unchecked.contains(name.as_str()) {
-                backends.unchecked.insert(name.clone());
-            }
             // A `listen` section has two rows, and is down if either is.
             let rows = || self.proxies.iter().filter(|proxy| proxy.name == name);
             let set = if rows().any(|row| row.is_unpublished) {
@@ -301,8 +279,32 @@ impl Table<'_> {
             if backend.works() && backend.is_on_backups && self.has_active_server(name) {
                 backends.on_backups.insert(name.clone());
             }
+            if backend.is_down && self.is_weightless(name) {
+                backends.weightless.insert(name.clone());
+            }
         }
         backends
+    }
+
+    /// Returns the required backends that have this evidence. If none is required, any one backend keeps the clients on this
+    /// member, so only the one with the best evidence matters.
+    fn watched_with(&self, wanted: Evidence) -> BTreeSet<String> {
+        let all = self.evidence.iter();
+        let watched: Vec<_> = if self.required.is_empty() {
+            all.max_by_key(|(_, evidence)| **evidence).into_iter().collect()
+        } else {
+            all.filter(|(name, _)| self.required.contains(**name)).collect()
+        };
+        watched
+            .into_iter()
+            .filter(|(_, evidence)| **evidence == wanted)
+            .map(|(name, _)| (*name).to_owned())
+            .collect()
+    }
+
+    /// Returns true if `backend`, which HAProxy calls down, has a server that is up.
+    fn is_weightless(&self, backend: &str) -> bool {
+        !self.unchecked.contains(backend) && self.servers_of(backend).any(|server| server.is_up)
     }
 
     /// Returns true if `backend` has a server that is no backup, in whatever state.
@@ -327,9 +329,12 @@ impl Table<'_> {
 
     fn counters_of(&self, backend: &Proxy<'_>) -> Counters {
         let frontend = self.proxies.iter().find(|row| row.is_frontend && row.name == backend.name);
+        let (answered, failed) = traffic::outcomes(backend);
         Counters {
             requests: backend.counts.sessions,
             turned_away: backend.counts.turned_away,
+            failed,
+            answered,
             has_queue: backend.queued > 0 || self.servers_of(backend.name).any(|server| server.has_queue),
             handed_over: frontend.map_or(0, |frontend| traffic::handed_over(frontend, backend, self.proxies)),
         }
@@ -341,9 +346,7 @@ impl Table<'_> {
             format!("frontend {name} is disabled")
         } else if proxy.is_unpublished {
             format!("backend {name} is unpublished")
-        } else if !self.unchecked.contains(proxy.name)
-            && self.servers_of(proxy.name).any(|server| server.is_up)
-        {
+        } else if self.is_weightless(proxy.name) {
             format!("backend {name} has only servers of weight 0")
         } else {
             format!("backend {name} has no server that is up")

@@ -146,10 +146,12 @@ pub(super) struct Counts {
     /// The responses with a status below 400.
     pub successes: u64,
     pub client_errors: u64,
-    /// The responses with a status of 500 or more, and the requests that have ended without any.
-    pub failures: u64,
+    pub server_errors: u64,
+    /// The requests that have ended without a response.
+    pub unanswered: u64,
     /// What was no valid request, such as an empty connection. HAProxy counts it as a request, and as a client error too.
     pub invalid: u64,
+    /// This includes what `tcp-request content` has rejected, which is not among `http_requests`.
     pub denied_requests: u64,
     pub denied_connections: u64,
     /// The requests that a frontend has answered itself.
@@ -169,7 +171,8 @@ impl Counts {
             http_requests,
             successes: sum([of_100, of_200, of_300]),
             client_errors,
-            failures: sum([of_500, other]),
+            server_errors: of_500,
+            unanswered: other,
             invalid,
             denied_requests,
             denied_connections: sum([dcon, dses]),
@@ -188,7 +191,8 @@ impl Counts {
             http_requests: growth(|of| of.http_requests),
             successes: growth(|of| of.successes),
             client_errors: growth(|of| of.client_errors),
-            failures: growth(|of| of.failures),
+            server_errors: growth(|of| of.server_errors),
+            unanswered: growth(|of| of.unanswered),
             invalid: growth(|of| of.invalid),
             denied_requests: growth(|of| of.denied_requests),
             denied_connections: growth(|of| of.denied_connections),
@@ -200,7 +204,12 @@ impl Counts {
 
     /// The HTTP requests that have no complete response yet.
     pub(super) fn unfinished(self) -> u64 {
-        self.http_requests.saturating_sub(sum([self.successes, self.client_errors, self.failures]))
+        self.http_requests.saturating_sub(sum([
+            self.successes,
+            self.client_errors,
+            self.server_errors,
+            self.unanswered,
+        ]))
     }
 }
 
@@ -214,6 +223,10 @@ pub(super) struct Server<'a> {
     pub is_backup: bool,
     /// The server is waiting for the result of its first check. HAProxy shows it as up meanwhile.
     pub is_unchecked: bool,
+    /// The server has failed its latest check, but not yet enough checks to be down.
+    pub is_falling: bool,
+    /// The seconds since the server's state has last changed.
+    pub unchanged_for: u64,
     /// The server has no address from DNS.
     pub is_unresolved: bool,
     /// Requests that stick to this server wait for it. The backend's row does not show them.
@@ -223,7 +236,7 @@ pub(super) struct Server<'a> {
 }
 
 impl<'a> Server<'a> {
-    pub(super) const COLUMNS: [&'static str; 10] = [
+    pub(super) const COLUMNS: [&'static str; 11] = [
         "pxname",
         "status",
         "bck",
@@ -231,13 +244,14 @@ impl<'a> Server<'a> {
         "svname",
         "tracked",
         "qcur",
+        "lastchg",
         "hrsp_1xx",
         "hrsp_2xx",
         "hrsp_3xx",
     ];
 
     fn of_row(
-        [backend, status, backup, check, name, tracked, queued, successes @ ..]: [&'a str; 10],
+        [backend, status, backup, check, name, tracked, queued, last_change, successes @ ..]: [&'a str; 11],
     ) -> Self {
         Self {
             backend,
@@ -247,6 +261,8 @@ impl<'a> Server<'a> {
             is_backup: backup == "1",
             // The asterisk marks a check that is running.
             is_unchecked: matches!(check, "INI" | "* INI"),
+            is_falling: status.starts_with("UP") && status.contains('/'),
+            unchanged_for: number(last_change),
             is_unresolved: status == "MAINT (resolution)",
             has_queue: number(queued) > 0,
             successes: sum(successes.map(number)),

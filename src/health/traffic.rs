@@ -170,23 +170,36 @@ impl Sample {
     }
 }
 
+/// A denial with a 4xx, or without a response, is left out, because it is meant for robots. One with a 5xx is a failure.
 fn http_traffic(growth: Counts, corrections: Corrections) -> Traffic {
-    // A denial can have any status, and the usual one is 403. A rejection has none, and counts as a failure.
     let own_checks = corrections.own_checks.min(growth.intercepted).min(growth.successes);
     let no_answers = sum([growth.invalid, growth.denied_requests, corrections.aborts]);
+    let answered = sum([
+        growth.successes - own_checks,
+        growth.client_errors.saturating_sub(no_answers),
+        corrections.open_streams.min(growth.unfinished()),
+    ]);
+    let valid = growth.http_requests.saturating_sub(sum([growth.invalid, own_checks]));
+    let not_denied = valid.saturating_sub(growth.denied_requests);
+    // No counter says which status the denials had, or whether they were counted as requests. But each of these responses
+    // belongs to a request.
+    let requests = not_denied.max(sum([answered, growth.server_errors]).min(valid));
     Traffic {
         is_http: true,
-        requests: growth.http_requests.saturating_sub(sum([
-            growth.invalid,
-            growth.denied_requests,
-            own_checks,
-        ])),
-        answered: sum([
-            growth.successes - own_checks,
-            growth.client_errors.saturating_sub(no_answers),
-            corrections.open_streams.min(growth.unfinished()),
-        ]),
-        denied: sum([growth.denied_requests, growth.denied_connections]),
+        requests,
+        answered,
+        denied: sum([growth.denied_requests - (requests - not_denied), growth.denied_connections]),
+    }
+}
+
+/// Returns how many of a backend's requests have been answered, and how many have failed. The others have not ended, or their
+/// clients have given up.
+pub(super) fn outcomes(backend: &Proxy<'_>) -> (u64, u64) {
+    let counts = backend.counts;
+    if backend.is_http {
+        (sum([counts.successes, counts.client_errors.saturating_sub(counts.aborts)]), counts.server_errors)
+    } else {
+        (counts.sessions.saturating_sub(sum([backend.sessions.used, counts.turned_away])), counts.turned_away)
     }
 }
 

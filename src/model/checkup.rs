@@ -45,6 +45,8 @@ pub struct Checkup {
     /// HAProxy has not shown its frontends and backends for some seconds, so `proxies_down` may be out of date.
     /// `blind_check` says so too.
     pub are_rows_unread: bool,
+    /// A new process has answered the health check, and `proxies_down` still describes its predecessor.
+    pub is_reading_outdated: bool,
     /// `None` if HAProxy's frontends and backends were not read.
     pub proxies_down: Option<ProxiesDown>,
     /// The id of HAProxy's newest process, if its runtime socket is checked. A reload changes it.
@@ -96,7 +98,7 @@ pub struct ProxiesDown {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Traffic {
     pub is_http: bool,
-    /// The valid HTTP requests, or the TCP connections, that no rule has denied.
+    /// The valid HTTP requests, or the TCP connections, that no rule has denied. A denial with a 5xx counts as a request.
     pub requests: u64,
     /// The HTTP responses with a status below 500, or the TCP connections that may have got data.
     pub answered: u64,
@@ -135,6 +137,10 @@ pub struct Counters {
     pub requests: u64,
     /// HAProxy's `econ`: the requests that have reached no server.
     pub turned_away: u64,
+    /// The requests that have got a 5xx, or the TCP connections that have reached no server.
+    pub failed: u64,
+    /// The requests that have ended with a server's response below 500, or the TCP connections that have ended otherwise.
+    pub answered: u64,
     /// Requests wait in the queue of the backend, or of one of its servers.
     pub has_queue: bool,
     /// The clients that a `listen` section has passed to other backends. They are not among `requests`.
@@ -157,9 +163,14 @@ pub struct Backends {
     pub up: BTreeSet<String>,
     pub down: BTreeSet<String>,
     pub missing: BTreeSet<String>,
-    /// The required backends whose servers HAProxy's newest process has not checked yet. The state of such a backend, if it has
-    /// one, is that of an earlier process.
+    /// The required backends of a new process in which no server has passed a check yet. If none is required, this has one
+    /// such backend for as long as no other has a server that has passed.
     pub unchecked: BTreeSet<String>,
+    /// Like `unchecked`, for backends whose results come from a `server-state-file`. Nothing shows when the new process has
+    /// replaced them with its own.
+    pub restored: BTreeSet<String>,
+    /// The backends in `down` that have a server of weight 0 up, which `use-server` can reach.
+    pub weightless: BTreeSet<String>,
     /// These get no traffic (HAProxy 3.4).
     pub unpublished: BTreeSet<String>,
     /// Whether each required backend has servers, in whatever state. It is false only for one that is `up`.

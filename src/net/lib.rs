@@ -9,6 +9,7 @@ pub mod error;
 pub mod ethtool;
 pub mod loops;
 pub mod monitor;
+mod nat;
 pub mod ports;
 pub mod request;
 pub mod service;

@@ -12,7 +12,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
 use super::service::{Bind, File, OwnPorts, Service, Wanted};
-use super::{sock_diag, survey};
+use super::{nat, sock_diag, survey};
 use vipd_model::{PORTS_MAX, Vip};
 
 /// Each port is probed on at most two addresses: one IPv4 and one IPv6.
@@ -28,6 +28,12 @@ pub trait Prober: Send + Sync + 'static {
 
     /// Returns the socket addresses at which other members can probe this member. A VIP does not count.
     fn own_ports(&self, wanted: Wanted, binds: &[Bind]) -> impl Future<Output = OwnPorts> + Send;
+
+    /// Returns those of `ports` that this host's NAT may lead elsewhere.
+    fn redirected(&self, ports: BTreeSet<u16>) -> impl Future<Output = BTreeSet<u16>> + Send;
+
+    /// Returns true if a connection from another host may be waiting to be accepted.
+    fn may_have_queue(&self) -> impl Future<Output = bool> + Send;
 
     /// Returns true if the port accepts a SYN. The caller must apply a timeout.
     fn is_open(&self, address: SocketAddr) -> impl Future<Output = bool> + Send;
@@ -68,6 +74,14 @@ impl Prober for KernelProber {
         service.own_ports(&wanted, self.peer.ip(), &network)
     }
 
+    async fn redirected(&self, ports: BTreeSet<u16>) -> BTreeSet<u16> {
+        nat::redirected(ports).await
+    }
+
+    async fn may_have_queue(&self) -> bool {
+        !matches!(tokio::task::spawn_blocking(has_queue).await, Ok(Ok(false)))
+    }
+
     async fn is_open(&self, address: SocketAddr) -> bool {
         is_of_a_host(&address.ip()) && half_handshake(address).await.is_ok()
     }
@@ -97,6 +111,23 @@ async fn ask(address: SocketAddr, patience: Duration) -> Option<bool> {
     stream.shutdown().await.ok()?;
     // A reset is an answer too. If HAProxy has died, the other probes find its port closed.
     Some(timeout_at(deadline, stream.read(&mut [0])).await.is_ok())
+}
+
+/// The receive queue of a listening socket holds the connections that wait to be accepted.
+fn has_queue() -> io::Result<bool> {
+    let mut found = false;
+    for family in [SocketId::new_v4(), SocketId::new_v6()] {
+        sock_diag::list(family, StateFlags::LISTEN, |socket| {
+            found |= socket.header.recv_queue > 0 && !socket.header.socket_id.source_address.is_loopback();
+        })?;
+    }
+    Ok(found)
+}
+
+/// Returns true if `client` has a connection to `service` on this host.
+pub async fn is_connected(client: SocketAddr, service: SocketAddr) -> io::Result<bool> {
+    let all = tokio::task::spawn_blocking(move || clients(&[service.ip()])).await??;
+    Ok(all.get(&service.port()).is_some_and(|clients| clients.contains(&client)))
 }
 
 fn clients(served: &[IpAddr]) -> io::Result<Clients> {

@@ -87,6 +87,9 @@ fn dump(bytes: Vec<u8>, mut each: impl FnMut(&InetResponse)) -> io::Result<()> {
                     let errno = refusal.raw_code().saturating_neg();
                     return if errno == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) };
                 }
+                NetlinkPayload::Done(end) if end.code < 0 => {
+                    return Err(io::Error::from_raw_os_error(end.code.saturating_neg()));
+                }
                 NetlinkPayload::Done(_) => return Ok(()),
                 _ => {}
             }

@@ -33,13 +33,23 @@ pub struct Change<T> {
 impl<T: Clone + PartialEq + Default> ChangeLog<T> {
     /// Records the present value. Returns the change that the caller should log now, if any.
     pub fn observe(&mut self, now: Time, value: &T) -> Option<Change<T>> {
+        self.observe_within(LINES_MAX, now, value)
+    }
+
+    /// Like [`Self::observe`], for a value that says that all is well. It never takes the window's last line, so that the log
+    /// does not end with good news while the value is flapping.
+    pub fn observe_good(&mut self, now: Time, value: &T) -> Option<Change<T>> {
+        self.observe_within(LINES_MAX - 1, now, value)
+    }
+
+    fn observe_within(&mut self, lines_max: u32, now: Time, value: &T) -> Option<Change<T>> {
         if *value != self.seen {
             (self.seen, self.changes) = (value.clone(), self.changes.saturating_add(1));
         }
         if now.since(self.window_start) >= WINDOW {
             (self.window_start, self.lines) = (now, 0);
         }
-        if self.changes == 0 || self.lines >= LINES_MAX {
+        if self.changes == 0 || self.lines >= lines_max {
             return None;
         }
         self.lines += 1;
@@ -71,6 +81,22 @@ mod tests {
     fn each_change_is_logged_once() {
         assert_eq!(lines(|_| false), []);
         assert_eq!(lines(|second| (5..70).contains(&second)), [(5, 0), (70, 0)]);
+    }
+
+    #[test]
+    fn bad_news_always_finds_room() {
+        for first_is_good in [false, true] {
+            let mut log = ChangeLog::default();
+            for second in 0..180 {
+                let (now, is_good) = (Time::from_millis(second * 1000), (second % 2 == 0) == first_is_good);
+                if is_good {
+                    log.observe_good(now, &"good");
+                } else {
+                    log.observe(now, &"bad");
+                    assert_eq!(log.logged, "bad", "second {second}");
+                }
+            }
+        }
     }
 
     #[test]

@@ -221,14 +221,14 @@ fn a_zonal_drill_drains_and_undrains() {
         let (code, page) = drill(&lab, "client", &["--port", "8080", option]);
         assert!(code == Some(2) && page["error"]["next"].to_string().contains(words), "{page}");
     }
+    let (code, page) = drill(&lab, "client-a", &["--port", "8080", "--from=az-b"]);
+    assert!(code == Some(2) && page.to_string().contains("az-a serves this host"), "{page}");
     lab.ok(&["ec2", "delay", "200"]);
     lab.ok(&["ec2", "lag", "1000"]);
     let follower = others(&owner)[0];
+    let _other_zone = lab.clients_from(&others(&owner)[1].replace("az", "client"), "192.168.77.10:8080", 1);
     for (member, more) in [(owner.as_str(), &["--from", &owner][..]), (follower, &[])] {
-        lab.wait_for_status("az-a", "no client is left", |status| {
-            let is_quiet = status.members.iter().all(|member| !member.relay.as_ref().unwrap().has_traffic);
-            status.state == "steady" && (is_quiet || !more.is_empty())
-        });
+        lab.wait_for_status("az-a", "steady", |status| status.state == "steady");
         let (code, page) =
             drill(&lab, &member.replace("az", "client"), &[&["--port", "8080"], more].concat());
         assert_eq!(code, Some(0), "{page}");
@@ -249,8 +249,9 @@ fn an_interrupted_zonal_drill_undrains_the_member() {
     let member = others(&owner)[0];
     // EC2 denies the swap, so the drain is still waiting when the signal arrives.
     lab.ok(&["ec2", "deny", "ReplaceRoute"]);
-    let mut command = command(&lab, "client", &["--port", "8080", "--from", member]);
-    let child = lab.in_namespace("client", || command.stdout(Stdio::piped()).spawn().unwrap());
+    let client = member.replace("az", "client");
+    let mut command = command(&lab, &client, &["--port", "8080", "--from", member]);
+    let child = lab.in_namespace(&client, || command.stdout(Stdio::piped()).spawn().unwrap());
     lab.wait_for_status(&owner, "the member is drained", |status| status.member(member).drained);
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     let output = child.wait_with_output().unwrap();

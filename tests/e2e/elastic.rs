@@ -343,6 +343,22 @@ fn removing_an_elastic_ip_leaves_the_other_alone() {
 }
 
 #[test]
+#[ignore = "release: it waits for a slow association"]
+fn a_drain_waits_until_the_elastic_ips_clients_have_left() {
+    let (lab, owner) = Lab::with_elastic_ip("eipidle", &LONG_CHECK_TIMEOUT);
+    lab.steady();
+    lab.ok(&["ec2", "lag", "14000", "--table", FIRST_ALLOCATION]);
+    let ask = || lab.get("internet", &format!("{}:8080", ELASTIC_IPS[0]), "/").map(|(_, body)| body);
+    let mut drain = lab.command(&["vipctl", &owner, "--", "drain", &owner, "--until-idle"]).spawn().unwrap();
+    let code = until("the drain returns", BOUND * 3, || {
+        let _ = ask();
+        drain.try_wait().unwrap().ok_or_else(|| "it waits".to_owned())
+    });
+    assert!(code.success());
+    assert_ne!(ask().unwrap().trim(), owner);
+}
+
+#[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn doctor_reports_a_secondary_source_address() {
     let (lab, _) = Lab::with_elastic_ip("eipsource", &[]);

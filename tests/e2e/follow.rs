@@ -26,7 +26,7 @@ impl Follower {
     /// busy machine.
     fn wait_for_states(&self, states: &[&str]) {
         let expected: Vec<_> = states.iter().map(|s| format!("INSTANCE \"edge\" {s} 100")).collect();
-        until("every change is printed", BOUND, || {
+        until("every change is printed", BOUND * 2, || {
             let told = std::fs::read_to_string(&self.log).unwrap();
             let owning: Vec<_> = told.lines().filter(|line| !line.contains(" FAULT ")).collect();
             holds(owning == expected, || told.clone())
@@ -59,4 +59,20 @@ fn follow_prints_each_state_change() {
     two.wait_for_states(&["BACKUP", "MASTER"]);
     // The first member lost the VIP while its vipd was down.
     one.wait_for_states(&["MASTER", "BACKUP"]);
+}
+
+#[test]
+#[ignore = "release: it waits for a cut-off member's next read of the routes"]
+fn only_a_replaced_owner_leaves_master() {
+    let lab = Lab::up("followcut");
+    let first = lab.steady();
+    let follower = Follower::start(&lab, &first);
+    follower.wait_for_states(&["MASTER"]);
+    others(&first).iter().for_each(|other| drop(lab.ok(&["kill", other, "--only", "vipd"])));
+    lab.wait_for_log(&first, "this member has no contact with a majority");
+    follower.wait_for_states(&["MASTER"]);
+    lab.ok(&["cut", &first, "--from", "members"]);
+    others(&first).iter().for_each(|other| drop(lab.ok(&["start", other, "--only", "vipd"])));
+    lab.wait_for_takeover_from(&first);
+    follower.wait_for_states(&["MASTER", "BACKUP"]);
 }

@@ -337,6 +337,12 @@ fn open_connections_stay_without_the_settings() {
     let (mut idle, mut waiting) = hang_and_move(&site);
     assert!(!waiting.is_closed_within(Duration::from_secs(1)));
     assert_eq!([idle.get().0, idle.get().0], [503, 503]);
+    until("status admits that", BOUND * 2, || {
+        idle.get();
+        let (_, status) = lab.vipctl_json(&site.first_owner, &["status"]);
+        let is_said = status["clients"] == "unknown" && status.to_string().contains("kept after a move");
+        holds(is_said, || status.to_string())
+    });
 }
 
 #[test]

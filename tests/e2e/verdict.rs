@@ -36,6 +36,14 @@ fn await_status(lab: &Lab, member: &str, clients: &str, words: &str) -> Value {
     })
 }
 
+/// Like [`await_status`], but sends no request.
+fn await_idle_status(lab: &Lab, member: &str, clients: &str, words: &str) {
+    until(&format!("status says {clients}, and {words}"), BOUND * 3, || {
+        let (_, status) = lab.vipctl_json(member, &["status"]);
+        holds(status["clients"] == clients && status.to_string().contains(words), || status.to_string())
+    });
+}
+
 #[test]
 fn clients_leave_an_empty_backend_once() {
     let (lab, first) = start("emptied", &DECLARED, SHOP);
@@ -97,6 +105,9 @@ fn only_a_full_frontend_of_the_service_is_a_harm() {
     lab.ok(&["load", "--seconds", "6"]);
     await_status(&lab, &owner, "served", "frontend side has reached its maxconn");
     let _client = fill(8443);
+    lab.ok(&["load", "--seconds", "6"]);
+    await_idle_status(&lab, &owner, "served", "maxconn");
+    let _waiting = lab.in_namespace("client", || TcpStream::connect((VIP, 8443)).unwrap());
     until("the full service is a harm", BOUND * 2, || {
         let (_, status) = lab.vipctl_json(&owner, &["status"]);
         holds(status["clients"] == "partly-served", || status.to_string())
@@ -145,6 +156,42 @@ fn a_frontend_that_fails_its_clients_is_suspected() {
     assert!(status["state"] == "steady" && status["outage_suspected"] == false, "{status}");
     lab.gauge_is(&owner, "vipd_haproxy_frontends_failing", Some("1"));
     journals_say(&lab, &[&owner], &["the verdict about the clients", "unknown", "to frontend second"]);
+    let page = lab.vipctl_json(&owner, &["doctor"]).1.to_string();
+    assert!(
+        page.contains("to frontend second") && page.contains("keepalives (option clitcpka) in second"),
+        "{page}"
+    );
+}
+
+#[test]
+#[ignore = "release: a unit test proves the same decision, and this one HAProxy's counters"]
+fn a_denial_with_a_5xx_is_a_failure() {
+    let rule = " http-request deny deny_status 500\n default_backend";
+    let (lab, owner) = start("deny5xx", &DECLARED, &SHOP.replace(" default_backend", rule));
+    assert!(shop_answers(&lab).is_err());
+    assert_eq!(await_status(&lab, &owner, "unknown", "to frontend second")["outage_suspected"], false);
+}
+
+#[test]
+#[ignore = "release: a unit test proves the same decision, and this one HAProxy's counters"]
+fn three_failures_at_a_quiet_backend_are_suspected() {
+    let (lab, owner) = start("quiet", &DECLARED, SHOP);
+    until("the shop answers", BOUND, || shop_answers(&lab));
+    lab.ok(&["load", "--seconds", "2"]);
+    lab.haproxy_command(&owner, "set server shop/one addr 127.0.0.1 port 9");
+    (0..3).for_each(|_| assert!(shop_answers(&lab).is_err()));
+    await_idle_status(&lab, &owner, "unknown", "the last requests to backend shop");
+    lab.haproxy_command(&owner, "set server shop/one addr 127.0.0.1 port 8404");
+    await_status(&lab, &owner, "served", "steady");
+}
+
+#[test]
+#[ignore = "release: a unit test proves the same decision, and this one HAProxy's counters"]
+fn a_required_backend_with_weight_0_may_serve() {
+    let (lab, owner) = start("weight0", &DECLARED, &format!("{SHOP} use-server one if TRUE\n"));
+    MEMBERS.iter().for_each(|member| lab.haproxy_command(member, "set weight shop/one 0"));
+    await_status(&lab, &owner, "served", "only servers of weight 0");
+    assert_eq!(shop_answers(&lab), Ok(()));
 }
 
 #[test]

@@ -175,6 +175,13 @@ impl Admin for Fake {
         Ok(Response::new(self.script(|s| s.diagnosis.clone())))
     }
 
+    async fn find_connection(
+        &self,
+        _: Request<vipd_api::proto::Connection>,
+    ) -> Result<Response<vipd_api::proto::ConnectionHolder>, tonic::Status> {
+        Ok(Response::new(vipd_api::proto::ConnectionHolder { member: None }))
+    }
+
     async fn get_iam_policies(
         &self,
         _: Request<IamPoliciesRequest>,

@@ -38,6 +38,25 @@ async fn in_service_checks_one_member_or_all() {
 }
 
 #[tokio::test]
+async fn a_drain_must_leave_a_member_to_take_over() {
+    let fake = Fake::new();
+    let endpoint = fake.on_tcp().await;
+    for (has_witness, question, expected) in [(false, "--all", 0), (true, "--all", 4), (true, "--votes", 0)] {
+        fake.script(|s| {
+            let mut status = steady();
+            status.members.iter_mut().for_each(|member| member.not_in_service = Some(String::new()));
+            status.members[1].drained = true;
+            status.members[2].witness = has_witness;
+            s.local = status.clone();
+            s.group = Answer::Is(status);
+        });
+        let output = vipctl(&[&endpoint], &["in-service", question]).await;
+        assert_eq!(code(output.status), expected, "{output:?}");
+        assert_eq!(text(&output.stderr).contains("next: vipctl undrain az-b"), expected == 4);
+    }
+}
+
+#[tokio::test]
 async fn in_service_waits_for_vipd_and_readiness() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("admin.sock");

@@ -371,6 +371,7 @@ tests:
     input_series:
       - {series: 'vipd_moves_total{job="vipd-edge",instance="az-b",kind="failover",reason="leader-lost"}', values: '0x6 1x200'}
       - {series: 'vipd_moves_total{job="vipd-edge",instance="az-a",kind="switchover",reason="operator"}', values: '0x6 1x200'}
+      - {series: 'vipd_moves_total{job="vipd-edge",instance="az-c",kind="switchover",reason="return"}', values: '0x6 1x200'}
     alert_rule_test:
       - {eval_time: 1m, alertname: VipdFailedOver}
       - eval_time: 3m

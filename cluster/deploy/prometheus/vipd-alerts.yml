@@ -367,7 +367,7 @@ groups:
       # For the record.
       - alert: VipdFailedOver
         # An owner whose HAProxy has died hands over by itself, which counts as a switchover.
-        expr: sum by (job, instance, reason) (increase(vipd_moves_total{kind!="first", reason!~"operator|drain|stop|membership|failback"}[15m])) > 0
+        expr: sum by (job, instance, reason) (increase(vipd_moves_total{kind!="first", reason!~"operator|drain|stop|membership|failback|return"}[15m])) > 0
         labels: {severity: info}
         annotations:
           summary: "The VIP of {{ $labels.job }} failed over to {{ $labels.instance }}: {{ $labels.reason }}"

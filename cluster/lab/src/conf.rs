@@ -27,6 +27,7 @@ defaults
 
 frontend vip
     bind *:{VIP_PORT}{v6}
+    option clitcpka
     http-request return status 200 content-type text/plain string "{member}\n"
 
 frontend health

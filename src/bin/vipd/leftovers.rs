@@ -47,11 +47,12 @@ fn entry(line: &str) -> Option<(Vip, &str)> {
     Some((vip.parse().ok()?, interface))
 }
 
-/// Replaces a file atomically. No fsync is needed, because a crash of the host removes the addresses too.
+/// Replaces a file atomically.
 pub async fn write(path: PathBuf, text: String) -> io::Result<()> {
     let replace = move || {
         let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
         file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
         file.persist(path)?;
         Ok(())
     };

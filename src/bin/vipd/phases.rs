@@ -246,8 +246,9 @@ impl Daemon {
 
     /// Starts all listeners. Fails if a port is already in use, except for the metrics port.
     async fn listen(&self, starting: &Starting<Store>) -> anyhow::Result<MetricsProblem> {
-        listen::peers(&self.config, &self.transport, starting.service(), starting.lifelines()).await?;
         listen::operators(&self.config, &self.transport, self.handler.clone()).await?;
+        listen::peers(&self.config, &self.transport, starting.service(), starting.lifelines(), &self.handler)
+            .await?;
         Ok(listen::monitors(
             &self.config,
             self.metrics.clone(),

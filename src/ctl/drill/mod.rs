@@ -77,7 +77,7 @@ pub(crate) struct Arguments {
     /// The member to move to [default: the best one]
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
-    /// With zonal routing: the member that serves this host [default: the only one that has clients]
+    /// With zonal routing: the member that serves this host, if NAT hides this host from the members
     #[arg(long, value_name = "NAME")]
     from: Option<String>,
     /// How long to wait for EC2, and then for packets to follow the routes

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
-use vipd_api::proto::{Member, Move, OrderRequest, Route, Status};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use vipd_api::proto::{Connection, Member, Move, OrderRequest, Route, Status};
 use vipd_api::relay::targets;
 use vipd_api::routes::elastic_ips_move;
 
@@ -55,16 +56,38 @@ pub(super) async fn run(
     })
 }
 
-/// Returns the member to drain: the one that serves this host. The group cannot identify that member, because it does
-/// not know this host's route table. If there are several candidates and `from` is not given, the drill sends traffic
-/// to see which member receives it.
+/// Returns the member that has a new connection from this host. Returns `None` if no member finds it, as behind NAT.
+async fn holder_of_own_connection(drill: &Drill<'_>) -> Option<String> {
+    let (service, deadline) = (drill.frontend.address, drill.client.deadline());
+    let stream = timeout_at(deadline, TcpStream::connect(service)).await.ok()?.ok()?;
+    let connection =
+        Connection { client: stream.local_addr().ok()?.to_string(), service: service.to_string() };
+    drill.client.connect(deadline).await.ok()?.find_connection(connection, deadline).await
+}
+
+/// Returns the member to drain: the one that serves this host. If no member finds this host's connection, and `from` is not
+/// given, the drill sends traffic to see which member receives it.
 async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>) -> Result<String, Error> {
     let routes = routes(drill, status);
     // Do not use a member that an operator has drained, because the drill's undrain would cancel that drain.
     let is_drained = |name: &&str| member_of(status, name).is_some_and(|member| member.drained);
     let mut servers = members(routes.iter());
     servers.retain(|name| !is_drained(name));
-    let cause = match from {
+    let holder = holder_of_own_connection(drill).await;
+    if let Some((from, holder)) = from.as_ref().zip(holder.as_ref())
+        && from != holder
+        && servers.contains(from.as_str())
+    {
+        let cause =
+            format!("{holder} serves this host, so a drain of {from} would not move the drill's connections");
+        return Err(Error::new(Kind::Usage, cause, "leave --from out"));
+    }
+    if holder.is_none() && servers.len() > 1 {
+        drill.tell(
+            "no member finds this host's connection, so the drill cannot verify that its connections move",
+        );
+    }
+    let cause = match from.or(holder) {
         Some(name) if servers.contains(name.as_str()) => return Ok(name),
         Some(name) => format!("{name} serves no client of {}", drill.frontend.address.ip()),
         None => {

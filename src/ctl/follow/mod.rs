@@ -13,7 +13,7 @@ use serde::Serialize;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::Instant;
 use vipd_api::proto::{HistoryRequest, Member, Status};
-use vipd_api::words::HealthState;
+use vipd_api::words::{HealthState, RouteState};
 
 use self::scripts::{Call, Scripts};
 use self::states::{Observation, Passed, State, States};
@@ -254,10 +254,20 @@ fn is_current(status: &Status, own: &Member) -> bool {
     own.voter && !own.quarantined && status.has_quorum() && has_all
 }
 
+/// Returns true if the owner is cut off, and has read that no route points to it. The lack of a majority is not enough, because
+/// a script might then stop the only HAProxy that serves.
+fn is_replaced(status: &Status, own: &Member) -> bool {
+    let mut routes = status.vips.iter().flat_map(|vip| &vip.routes).filter(|route| !route.is_absent);
+    let leads_elsewhere = routes.clone().any(|route| route.target.is_some());
+    !status.has_quorum()
+        && leads_elsewhere
+        && routes.all(|route| route.state() != RouteState::Unknown && route.target.as_ref() != Some(&own.eni))
+}
+
 fn state(status: &Status, own: Option<&Member>) -> State {
     let is_unfit =
         |m: &Member| m.health() == HealthState::Unhealthy || (!m.not_eligible.is_empty() && !m.witness);
-    if status.owner.as_deref() == Some(&*status.seen_by) {
+    if status.owner.as_deref() == Some(&*status.seen_by) && !own.is_some_and(|own| is_replaced(status, own)) {
         State::Master
     } else if own.is_some_and(is_unfit) {
         State::Fault

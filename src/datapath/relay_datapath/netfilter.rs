@@ -223,9 +223,8 @@ impl Netlink {
             };
             let mut rest = bytes.as_slice();
             while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
-                // The end of the dump, or an error such as "no such set".
                 if u16::from_ne_bytes([e, f]) < NLMSG_MIN_TYPE {
-                    return Ok(());
+                    return end_of_dump(rest.get(HEADER..).unwrap_or_default());
                 }
                 let length = u32::from_ne_bytes([a, b, c, d]) as usize;
                 each(rest.get(HEADER + FAMILY..length).unwrap_or_default());
@@ -233,6 +232,13 @@ impl Netlink {
             }
         }
     }
+}
+
+/// Both NLMSG_DONE and NLMSG_ERROR begin with a negative error number. A table or a set that does not exist is empty.
+fn end_of_dump(payload: &[u8]) -> io::Result<()> {
+    let code = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
+    let error = io::Error::from_raw_os_error(code.saturating_neg());
+    if code >= 0 || error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
 
 /// Follows `path` through nested netlink attributes, and returns the innermost value.
@@ -292,5 +298,18 @@ impl Changes {
                 break;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refused_dump_is_an_error() {
+        let unknown_request = 10 << 8 | 0xff;
+        assert!(
+            ask(move |netlink| netlink.dump(unknown_request, NFPROTO_UNSPEC, &[], |_| {})).await.is_err()
+        );
     }
 }

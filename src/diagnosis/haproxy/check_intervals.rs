@@ -57,6 +57,7 @@ impl Options {
     fn interval(&self) -> Duration {
         let mut longest = Duration::ZERO;
         if self.is_checked {
+            // `downinter` counts, because a member may be the last to notice that a server has recovered.
             let others = [self.fastinter, self.downinter].into_iter().flatten();
             longest = others.fold(self.inter.unwrap_or(DEFAULT_INTERVAL), Duration::max);
         }

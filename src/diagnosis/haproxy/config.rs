@@ -11,6 +11,7 @@ use std::path::Path;
 use super::check_intervals::Checks;
 use super::launch::{self, Launch, Variables};
 use super::purpose::Purposes;
+use super::settings::Settings;
 use crate::host::Root;
 use vipd_model::CheckIntervals;
 
@@ -68,6 +69,13 @@ pub(super) fn service(root: &Root) -> (Vec<Bind>, CheckIntervals) {
     let Parser { mut finished, purposes, checks, .. } = parse(root);
     finished.retain(|bind| !purposes.only_shows_status(bind.section));
     (finished, checks.intervals())
+}
+
+/// Returns the binds of [`service`], and the settings of all sections. Returns `None` unless all files were read.
+pub(super) fn settings(root: &Root) -> Option<(Vec<Bind>, Settings)> {
+    let Parser { mut finished, purposes, settings, unread, .. } = parse(root);
+    finished.retain(|bind| !purposes.only_shows_status(bind.section));
+    unread.is_empty().then_some((finished, settings))
 }
 
 /// The paths of the runtime sockets.
@@ -128,6 +136,7 @@ struct Parser {
     unread: Vec<String>,
     purposes: Purposes,
     checks: Checks,
+    settings: Settings,
 }
 
 #[derive(Default)]
@@ -150,6 +159,7 @@ enum State {
 impl Parser {
     fn line(&mut self, words: &[&str], place: impl Fn() -> String) {
         self.purposes.line(words);
+        self.settings.line(words);
         self.checks.line(words, |word| expand(word, &self.variables));
         match words {
             [".if", ..] => self.depth += 1,

@@ -1,4 +1,4 @@
-//! Finds the declared ports that another process than the checked HAProxy serves. vipd does not notice that such a process dies.
+//! Finds the declared ports that another process than the checked HAProxy serves. Its death moves no client.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ pub fn foreign_ports(root: &Root, network: &Network, health: &HealthConfig) -> O
             "another process listens on the declared {} {ports}: HAProxy's configuration has no such bind line",
             ports.pick("port", "ports")
         ),
-        "if that process dies, its clients stay on this member, and vipctl status still calls them served",
+        "if that process dies, vipctl status reports the lacking port, but its clients stay on this member",
         format!(
             "check each such port in [health], for example with tcp = [\"127.0.0.1:{first}\"] (health.tcp)"
         ),

@@ -26,6 +26,8 @@ pub(super) const READINGS_MIN: u32 = 3;
 pub(super) struct Answers {
     /// `None` while HAProxy's rows are unknown.
     frontends: Option<BTreeMap<String, Frontend>>,
+    /// HAProxy's process at the last reading.
+    process: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -35,6 +37,57 @@ struct Frontend {
     requests: Series,
     /// All clients since HAProxy has lost its last server. A rule that denies by `nbsrv` turns them away too.
     without_servers: Series,
+    /// The requests since this member has lost its routes, and kept its connections.
+    kept: Series,
+    /// Set from a reload until the frontend has worked in the new process.
+    reload: Option<Reload>,
+}
+
+/// A reload of HAProxy, before which a frontend has worked.
+#[derive(Clone, Copy, Debug)]
+struct Reload {
+    at: Time,
+    /// The frontend's answers in the last [`REJECTION_MEMORY`] before that.
+    answered: u64,
+}
+
+impl Frontend {
+    fn new(latest: Traffic) -> Self {
+        Self {
+            latest,
+            requests: Series::default(),
+            without_servers: Series::default(),
+            kept: Series::default(),
+            reload: None,
+        }
+    }
+
+    fn on_reload(&mut self, now: Time) {
+        let before = self.requests.within(REJECTION_MEMORY, now);
+        if self.reload.is_none() && before.answered > before.failed() {
+            self.reload = Some(Reload { at: now, answered: before.answered });
+        }
+    }
+
+    /// Forgets the reload once the frontend works again, or its clients have left.
+    fn follow_reload(&mut self, now: Time) {
+        let Some(reload) = self.reload else { return };
+        let is_tested = now.since(reload.at) >= RECOVERY_WINDOW;
+        let has_worked = is_tested && self.requests.within(RECOVERY_WINDOW, now).answered > 0;
+        let is_over = has_worked || now.since(reload.at) >= REJECTION_MEMORY;
+        if is_over && self.requests.failures(now).is_none() {
+            self.reload = None;
+        }
+    }
+
+    /// Returns true if failures have replaced most answers since the reload. A scanner only adds failures.
+    fn is_broken_by_reload(&self, now: Time) -> bool {
+        let Some(reload) = self.reload else { return false };
+        let Some(tally) = self.requests.has_failed_for(REJECTION_SPAN, now) else { return false };
+        let failing_for = self.requests.failures.map_or(Duration::ZERO, |failures| now.since(failures.first));
+        let usual = reload.answered.saturating_mul(failing_for.as_secs()) / REJECTION_MEMORY.as_secs();
+        self.latest.is_http && tally.answered <= usual / 2
+    }
 }
 
 /// A number of clients, and how many of them were answered.
@@ -111,20 +164,27 @@ impl Series {
 }
 
 impl Answers {
-    pub(super) fn on_checkup(&mut self, now: Time, checkup: &Checkup) {
+    fn on_checkup(&mut self, now: Time, checkup: &Checkup, has_kept_connections: bool) {
+        let is_reloaded = std::mem::replace(&mut self.process, checkup.process) != checkup.process;
         let (is_first, mut before) = (self.frontends.is_none(), self.frontends.take().unwrap_or_default());
         let Some(down) = &checkup.proxies_down else { return };
         let frontends = self.frontends.insert(BTreeMap::new());
         for (name, &latest) in &down.traffic {
-            let mut frontend = before.remove(name).unwrap_or_else(|| Frontend {
-                // The totals outlast a restart of HAProxy.
-                latest: if is_first { latest } else { Traffic::default() },
-                requests: Series::default(),
-                without_servers: Series::default(),
-            });
+            // The totals outlast a restart of HAProxy.
+            let start = if is_first { latest } else { Traffic::default() };
+            let mut frontend = before.remove(name).unwrap_or_else(|| Frontend::new(start));
+            if is_reloaded {
+                frontend.on_reload(now);
+            }
             let Traffic { requests, answered, denied, .. } = latest.since(frontend.latest);
             frontend.latest = latest;
             frontend.requests.add(now, Tally { asked: requests, answered });
+            frontend.follow_reload(now);
+            if has_kept_connections {
+                frontend.kept.add(now, Tally { asked: requests, answered });
+            } else {
+                frontend.kept = Series::default();
+            }
             if down.are_all_servers_down {
                 // A client that follows a redirect and then fails has had an answer too, so each failure cancels one.
                 let followed = answered.min(requests.saturating_sub(answered));
@@ -149,6 +209,27 @@ pub enum WithoutServers {
 }
 
 impl Engine {
+    pub(super) fn follow_answers(&mut self, checkup: &Checkup) {
+        self.answers.on_checkup(self.now, checkup, self.has_kept_connections());
+    }
+
+    fn has_kept_connections(&self) -> bool {
+        self.relay_status(self.now, &self.settings.me).remaining.is_some()
+    }
+
+    /// Returns true if most HTTP requests keep failing on the connections that this member has kept as a former owner.
+    pub fn fails_kept_connections(&self) -> bool {
+        let mut http = self.service_frontends().filter(|(_, frontend)| frontend.latest.is_http);
+        self.has_kept_connections()
+            && http.any(|(_, frontend)| frontend.kept.has_failed_for(REJECTION_SPAN, self.now).is_some())
+    }
+
+    /// Returns a service frontend that worked before HAProxy's last reload, and fails most requests since then.
+    pub(super) fn broken_by_reload(&self) -> Option<&String> {
+        let mut frontends = self.service_frontends();
+        frontends.find(|(_, frontend)| frontend.is_broken_by_reload(self.now)).map(|(name, _)| name)
+    }
+
     /// Returns true if the frontend `name` is part of the declared service, or if vipd cannot tell.
     pub(super) fn is_service_frontend(&self, name: &str) -> bool {
         self.is_known_service_frontend(name) || self.contacts.view().service_frontends.is_none()
@@ -224,6 +305,34 @@ mod tests {
     fn a_suspicion_ends_when_the_clients_have_left() {
         assert_eq!(suspicious(60, |second| (u64::from(second <= 15), 0)), Vec::from_iter(15..30));
         assert_eq!(suspicious(200, |second| (u64::from(second % 20 == 0), 0)), [0; 0], "stray requests");
+    }
+
+    /// HAProxy is reloaded in second 30. Returns true if the frontend counts as broken in second `until`.
+    fn is_broken(until: u64, clients: impl Fn(u64) -> (u64, u64)) -> bool {
+        let (mut answers, mut total) = (Answers::default(), Traffic { is_http: true, ..Traffic::default() });
+        for second in 0..=until {
+            let (requests, answered) = clients(second);
+            total = total.plus(Traffic { requests, answered, ..total });
+            let traffic = [("web".to_owned(), total)].into();
+            let checkup = Checkup {
+                proxies_down: Some(vipd_model::ProxiesDown { traffic, ..Default::default() }),
+                process: Some(u32::from(second >= 30)),
+                ..Checkup::default()
+            };
+            answers.on_checkup(Time::from_millis(second * 1000), &checkup, false);
+        }
+        answers.frontends.unwrap()["web"].is_broken_by_reload(Time::from_millis(until * 1000))
+    }
+
+    #[test]
+    fn a_reload_is_blamed_only_for_lost_answers() {
+        let lost_rule = |second| (4, if second < 30 { 4 } else { 0 });
+        assert_eq!([31, 38, 600].map(|until| is_broken(until, lost_rule)), [false, true, true]);
+        assert!(!is_broken(60, |second| (4, if (30..50).contains(&second) { 0 } else { 4 })), "repaired");
+        assert!(!is_broken(60, |_| (4, 0)), "a scanner alone");
+        assert!(!is_broken(60, |second| (if second < 30 { 1 } else { 9 }, 1)), "a scanner joins the clients");
+        let at_night = |second| if second < 100 { (4, 4) } else { (1, 0) };
+        assert!(!is_broken(200, at_night), "a scanner after the clients");
     }
 
     #[test]

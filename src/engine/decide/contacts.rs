@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::choice::evidence::reachability::PortVerdict;
 use super::choice::evidence::service::Service;
-use super::timing::{STALL_MEMORY, UNATTENDED_LIMIT};
+use super::timing::{ROUTE_LAG_MAX, STALL_MEMORY, UNATTENDED_LIMIT};
 use super::{Effect, Engine, Peer};
 use vipd_model::{
     CheckIntervals, Health, Member, Name, OnUnreachable, PORTS_MAX, Part, PartState, PortSet, Time,
@@ -87,6 +87,10 @@ pub struct ProbePlan {
     pub private_ips: Vec<IpAddr>,
     /// The local ports that the other members cannot connect to.
     pub suspected_ports: PortSet,
+    /// HAProxy has no free slot somewhere, so the task looks whether clients wait for one.
+    pub is_full: bool,
+    /// This member is drained and has lately had an Elastic IP, so the task looks whether new clients still arrive.
+    pub watches_arrivals: bool,
 }
 
 /// What the probe task has found.
@@ -107,6 +111,10 @@ pub struct ProbeView {
     /// The local ports on which a client has lately completed a handshake. `None` until the sockets have been sampled
     /// for the current suspected ports.
     pub handshakes: Option<PortSet>,
+    /// HAProxy is full, but no connection has lately been waiting to be accepted.
+    pub is_nobody_waiting: bool,
+    /// A new client has lately connected. False unless the plan watches the arrivals.
+    pub has_arrivals: bool,
 }
 
 #[derive(Debug, Default)]
@@ -201,9 +209,18 @@ impl Engine {
         let named_ports = &self.settings.tunable.service_ports;
         let probed = PortSet::from_iter(named_ports.iter().copied().take(PORTS_MAX));
         let is_probing = self.settings.tunable.on_unreachable != OnUnreachable::Off;
+        let private_ips =
+            self.settings.elastic_ips.iter().filter_map(|ip| self.private_ip(&self.settings.me, ip));
+        let of_clients = ProbePlan {
+            private_ips: private_ips.map(IpAddr::V4).collect(),
+            is_full: !self.checkup.no_slot.is_empty(),
+            watches_arrivals: self.ledger.drained.contains(&self.settings.me)
+                && self.has_had_elastic_ip_within(ROUTE_LAG_MAX),
+            ..ProbePlan::default()
+        };
         // The declared parts need a list of the local sockets, also without probes.
         if !is_probing && named_ports.is_empty() {
-            return ProbePlan::default();
+            return of_clients;
         }
         let others = self.raft.members().filter(|(_, member)| is_probing && member.name != self.settings.me);
         let targets = others.filter_map(|(_, member)| {
@@ -219,8 +236,6 @@ impl Engine {
                 (ports, is_stopping || has_clients || self.contacts.asked_about(name).is_some()),
             ))
         });
-        let private_ips =
-            self.settings.elastic_ips.iter().filter_map(|ip| self.private_ip(&self.settings.me, ip));
         let targets: BTreeMap<_, _> = targets.collect();
         ProbePlan {
             expected_ports: if probed.is_empty() { self.reached_ports() } else { probed },
@@ -235,8 +250,8 @@ impl Engine {
                 .proxies_down
                 .as_ref()
                 .is_some_and(|down| !down.has_disabled_frontend),
-            private_ips: private_ips.map(IpAddr::V4).collect(),
             suspected_ports: self.reachability.suspected_ports(),
+            ..of_clients
         }
     }
 

@@ -33,7 +33,8 @@ impl Engine {
             Event::ProposalFailed(command) => self.proposal_failed(now, &command),
             Event::Health(checkup) => {
                 self.rejections.on_checkup(now.time, &checkup);
-                self.answers.on_checkup(now.time, &checkup);
+                self.follow_answers(&checkup);
+                self.follow_process(&checkup);
                 self.checkup = checkup;
             }
             Event::Disk(disk) => self.disk = disk,

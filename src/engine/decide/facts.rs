@@ -105,7 +105,7 @@ impl Engine {
             port_verdict: self.closed_port().map(|(_, verdict)| verdict),
             is_host_stopping: self.is_host_stopping(),
             notice: self.host_notice(),
-            failure_spread: self.checkup.spread,
+            failure_spread: self.failure_spread(),
             proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
             has_unknown_backends: self.checkup.proxies_down.iter().any(|down| down.backends.are_some_unknown),
             on_backups: self

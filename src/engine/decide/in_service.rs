@@ -54,10 +54,8 @@ impl Engine {
         if let Some(why) = self.checkup.blind_check.as_ref().filter(|_| self.checkup.are_rows_unread) {
             return Some(format!("a health check cannot look at HAProxy: {why}"));
         }
-        if let Some(backend) = self.unchecked_backend().filter(|_| !self.health().is_unhealthy()) {
-            return Some(format!(
-                "it waits for the new HAProxy process to check the servers of backend {backend}"
-            ));
+        if let Some(why) = self.awaits_first_checks() {
+            return Some(why);
         }
         // A lost part can make the member unhealthy too, but only this reason says how to retire the part.
         if let Some(why) = self.lacks_expected_part().filter(|_| !self.health().is_unhealthy()) {
@@ -69,6 +67,15 @@ impl Engine {
                 return Some(format!("its health is not known: {why}"));
             }
             Health::Healthy | Health::NotChecked => {}
+        }
+        // The member turns unhealthy only after a wait, which a rollout must not overtake.
+        if self.outdone.has_begun() {
+            return Some(format!("it serves less than another member: {}", self.why_proxies_fail()));
+        }
+        if let Some(frontend) = self.broken_by_reload() {
+            return Some(format!(
+                "its frontend {frontend} worked before HAProxy's last reload, and now fails most requests"
+            ));
         }
         if let Some(why) = self.ineligible_apart_from_drain() {
             return Some(format!("it is not allowed to become the owner: {why}"));
@@ -85,11 +92,6 @@ impl Engine {
             (None, Some(why)) => Some(format!("EC2 answers it only with errors: {why}")),
             (None, None) => self.reached().is_none().then(|| "EC2 has not answered it yet".to_owned()),
         }
-    }
-
-    /// A required backend whose state is only remembered, or not known at all. A reload may have broken it.
-    fn unchecked_backend(&self) -> Option<&String> {
-        self.checkup.proxies_down.as_ref()?.backends.unchecked.first()
     }
 
     fn lacks_expected_part(&self) -> Option<String> {

@@ -43,6 +43,7 @@ mod elastic;
 mod elections;
 mod event;
 mod facts;
+mod failure_series;
 mod fence;
 mod handover;
 mod held_moves;
@@ -52,6 +53,7 @@ mod inherited;
 mod leader_died;
 mod membership;
 mod move_times;
+mod new_process;
 mod orders;
 mod own_sockets;
 mod owning;
@@ -122,6 +124,7 @@ use elastic::PrivateIps;
 use handover::{HandingOver, Transfers};
 use host_notices::HostNotices;
 use membership::Changing;
+use new_process::NewProcess;
 use orders::Orders;
 use owning::Owning;
 use permissions::Permissions;
@@ -156,6 +159,9 @@ pub struct Engine {
     checkup: Checkup,
     rejections: Rejections,
     answers: Answers,
+    new_process: NewProcess,
+    /// When the ledger last showed that an Elastic IP may lead to this member.
+    had_elastic_ip: Option<Time>,
     /// The last index of the log when this vipd started.
     first_log_end: Option<u64>,
     declared: Declared,
@@ -224,6 +230,8 @@ impl Engine {
             checkup: Checkup::default(),
             rejections: Rejections::default(),
             answers: Answers::default(),
+            new_process: NewProcess::default(),
+            had_elastic_ip: None,
             first_log_end: None,
             declared: Declared::default(),
             outdone: Outdone::default(),

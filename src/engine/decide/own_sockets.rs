@@ -1,8 +1,8 @@
 //! Interprets the listings of this host's sockets, for the probe task.
 //!
-//! The kernel does not tell vipd which program has a socket. But an HAProxy process closes a listener only if that frontend
-//! is disabled. So a socket that closes beside an unchanged HAProxy was another program's. That happens if NAT leads the
-//! clients from the service port to HAProxy, while a local server has the service port itself.
+//! A declared port without a socket is lacking, whichever program had it. The exception is a port that NAT leads to HAProxy,
+//! while a local server has had the port itself. An HAProxy process closes a listener only if that frontend is disabled, so a
+//! socket that closes beside an unchanged HAProxy was another program's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -41,19 +41,32 @@ impl OwnSockets {
         Some(RELOAD_OVERLAP.saturating_sub(now.since(since))).filter(|left| !left.is_zero())
     }
 
-    /// Corrects a listing that began at `began`.
+    /// Returns true if [`Self::correct`] needs to know which ports NAT leads elsewhere.
+    pub fn has_lost_socket(&self, parts: &BTreeMap<Part, PartState>) -> bool {
+        parts.iter().any(|(part, state)| !state.works() && self.settled.contains_key(part))
+    }
+
+    /// Corrects a listing that began at `began`. `redirected` has the named ports that NAT leads elsewhere.
     pub fn correct(
         &mut self,
         began: Time,
         plan: &ProbePlan,
+        redirected: &BTreeSet<u16>,
         addresses: &mut Vec<SocketAddr>,
         parts: &mut BTreeMap<Part, PartState>,
     ) {
         let is_settled = self.process.is_some_and(|(_, since)| began.since(since) >= RELOAD_OVERLAP);
         for (part, state) in parts.iter_mut() {
+            let is_redirected = match part {
+                Part::Port(port) => redirected.contains(port),
+                Part::Backend(_) | Part::Vip(_) | Part::ElasticIps => !redirected.is_empty(),
+            };
             if state.works() && is_settled {
                 self.settled.insert(part.clone(), *state);
-            } else if let Some(before) = self.settled.get(part).filter(|_| plan.are_frontends_enabled) {
+            } else if is_redirected
+                && plan.are_frontends_enabled
+                && let Some(before) = self.settled.get(part)
+            {
                 *state = *before;
             }
         }
@@ -92,14 +105,14 @@ mod tests {
         }
     }
 
-    /// Lists the only service port, and returns whether the member then lacks it.
+    /// Lists the only service port, which NAT leads elsewhere, and returns whether the member then lacks it.
     fn lacks_port(sockets: &mut OwnSockets, second: u64, plan: &ProbePlan, is_bound: bool) -> bool {
         let now = Time::from_millis(second * 1000);
         let state = if is_bound { PartState::Served } else { PartState::Lacking(Lack::Unbound) };
         let mut addresses = Vec::from_iter(is_bound.then_some(([10, 0, 1, 10], 80).into()));
         let mut parts = [(Part::Port(80), state)].into();
         sockets.follow(now, plan);
-        sockets.correct(now, plan, &mut addresses, &mut parts);
+        sockets.correct(now, plan, &[80].into(), &mut addresses, &mut parts);
         let is_lacking = parts.values().any(|state| state.is_lacking());
         assert_eq!(
             !addresses.is_empty(),
@@ -110,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn only_haproxy_loses_a_port() {
+    fn only_haproxy_loses_a_redirected_port() {
         let first = plan(Some(1), true);
         for later in [plan(Some(2), true), plan(Some(1), false), plan(None, true)] {
             let mut sockets = OwnSockets::default();
@@ -120,6 +133,18 @@ mod tests {
             assert!(!lacks_port(&mut sockets, 9, &first, false), "HAProxy has not changed");
             assert!(lacks_port(&mut sockets, 10, &later, false), "{later:?}");
         }
+    }
+
+    #[test]
+    fn another_programs_port_is_lacking_without_nat() {
+        let (mut sockets, plan) = (OwnSockets::default(), plan(Some(1), true));
+        for second in [0, 3] {
+            assert!(!lacks_port(&mut sockets, second, &plan, true));
+        }
+        let mut parts = [(Part::Port(80), PartState::Lacking(Lack::Unbound))].into();
+        assert!(sockets.has_lost_socket(&parts));
+        sockets.correct(Time::from_millis(9_000), &plan, &[443].into(), &mut Vec::new(), &mut parts);
+        assert!(parts[&Part::Port(80)].is_lacking());
     }
 
     #[test]
@@ -138,7 +163,13 @@ mod tests {
         assert!(!lacks_port(&mut sockets, 0, &blind, true));
         assert!(lacks_port(&mut sockets, 40, &blind, false));
         let (derived, mut addresses) = (ProbePlan { named_ports: [].into(), ..blind }, Vec::new());
-        sockets.correct(Time::from_millis(50_000), &derived, &mut addresses, &mut BTreeMap::new());
+        sockets.correct(
+            Time::from_millis(50_000),
+            &derived,
+            &[].into(),
+            &mut addresses,
+            &mut BTreeMap::new(),
+        );
         assert_eq!(addresses.len(), 1);
     }
 

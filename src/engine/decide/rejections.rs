@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Engine;
 use super::answers::{READINGS_MIN, Tally, WithoutServers};
+use super::failure_series::FailureSeries;
 use super::timing::{DELAY_SPAN, REJECTION_MEMORY, REJECTION_SPAN};
-use vipd_model::{Backends, Checkup, Counters, NoSlot, Part, Time, truncate};
+use vipd_model::{Backends, Checkup, Counters, NoSlot, Part, ProxiesDown, Time, truncate};
 
 /// A `listen` section that has had servers counts as a router once it has handed over this many more clients than it has kept.
 const ROUTER_LEAD: u64 = 20;
@@ -46,6 +47,7 @@ struct History {
     condition: Condition,
     latest: Counters,
     rises: Option<Rises>,
+    series: Option<FailureSeries>,
     /// The backend belongs to a `listen` section without servers that passes its clients to other backends. It gets only the
     /// leftovers, such as connections that close without a word.
     is_router: bool,
@@ -112,7 +114,7 @@ impl Rejections {
 
 impl History {
     fn new(condition: Condition, latest: Counters) -> Self {
-        Self { condition, latest, rises: None, is_router: false, growth: VecDeque::new() }
+        Self { condition, latest, rises: None, series: None, is_router: false, growth: VecDeque::new() }
     }
 
     fn add(&mut self, now: Time, counters: Counters) {
@@ -125,8 +127,16 @@ impl History {
         else {
             return;
         };
+        let growth = Counters {
+            requests,
+            turned_away,
+            failed: counters.failed.saturating_sub(before.failed),
+            answered: counters.answered.saturating_sub(before.answered),
+            ..counters
+        };
+        self.series = FailureSeries::next(self.series, now, growth);
         if counters != before {
-            self.growth.push_back((now, Counters { requests, turned_away, ..counters }));
+            self.growth.push_back((now, growth));
         }
         if turned_away > 0 {
             let rises = self.recent_rises(now).unwrap_or(Rises { first: now, latest: now, count: 0 });
@@ -163,8 +173,12 @@ impl History {
 }
 
 impl Engine {
-    /// Returns true if a limit that concerns the declared service has had no free slot for some seconds.
+    /// Returns true if a limit that concerns the declared service has had no free slot for some seconds, and clients may be
+    /// waiting for one.
     pub fn stays_full(&self) -> bool {
+        if self.contacts.view().is_nobody_waiting {
+            return false;
+        }
         let concerns_service = |limit: &NoSlot| match limit {
             NoSlot::Anywhere => true,
             NoSlot::Frontend(name) => self.is_service_frontend(name),
@@ -190,11 +204,21 @@ impl Engine {
         self.rejections.rejecting(self.now).map(|(name, _)| name)
     }
 
-    /// The backends that do not work and matter, because they are required or keep turning clients away.
+    /// The required backends that are up, but whose last requests have all failed.
+    pub fn backends_failing_in_a_row(&self) -> impl Iterator<Item = &String> {
+        let up = self.rejections.backends.iter().filter(|(_, history)| history.condition == Condition::Up);
+        up.filter(|(_, history)| history.series.is_some_and(|series| series.is_suspicious(self.now)))
+            .map(|(name, _)| name)
+    }
+
+    /// The backends that do not work and matter, because they are required or keep turning clients away. Only the counters tell
+    /// whether servers of weight 0 get the clients.
     pub fn failing_backends(&self) -> BTreeSet<&String> {
-        let down = self.checkup.proxies_down.iter();
-        let required = down.flat_map(|down| down.backends.down.union(&down.backends.unpublished));
-        required.chain(self.down_as_empty()).chain(self.rejecting_backends()).collect()
+        let mut failing: BTreeSet<&String> = self.down_as_empty().chain(self.rejecting_backends()).collect();
+        if let Some(ProxiesDown { backends, .. }) = &self.checkup.proxies_down {
+            failing.extend(backends.down.difference(&backends.weightless).chain(&backends.unpublished));
+        }
+        failing
     }
 
     fn down_as_empty(&self) -> impl Iterator<Item = &String> {
@@ -243,7 +267,6 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use vipd_model::ProxiesDown;
 
     /// Each reading is a second, whether the backend is up, its requests, and how many of them it has turned away.
     fn is_rejecting(readings: impl IntoIterator<Item = (u64, bool, u64, u64)>) -> bool {

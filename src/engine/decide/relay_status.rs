@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::timing::{ADDRESS_LINGER, CUT_OFF_GRACE};
+use super::timing::{ADDRESS_LINGER, CUT_OFF_GRACE, ELASTIC_IP_LAG};
 use super::{Engine, RelayReport};
 use vipd_model::{Name, Routing, Time};
 
@@ -80,6 +80,15 @@ impl Engine {
     /// Returns true if the routing is zonal and this member has counted its connections since losing its last route.
     pub fn has_counted_connections(&self) -> bool {
         self.routing() == Routing::Zonal && self.relay.zonal_connections().is_some()
+    }
+
+    /// Returns true if the clients of an Elastic IP may arrive here, also just after it has left.
+    pub fn gets_elastic_ip_clients(&self) -> bool {
+        self.has_had_elastic_ip_within(ELASTIC_IP_LAG) || self.contacts.view().has_arrivals
+    }
+
+    pub(super) fn has_had_elastic_ip_within(&self, span: Duration) -> bool {
+        self.had_elastic_ip.is_some_and(|at| self.now.since(at) < span)
     }
 
     pub fn relay_status(&self, now: Time, name: &Name) -> RelayStatus {

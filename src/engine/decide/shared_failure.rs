@@ -26,6 +26,10 @@ pub(super) struct Outdone {
 }
 
 impl Outdone {
+    pub(super) fn has_begun(&self) -> bool {
+        self.since.is_some()
+    }
+
     /// Returns true if the difference has lasted too long to be a failure that the other members have yet to notice.
     fn is_proven(&self, now: Time, spread_of_empty: Duration) -> bool {
         let longest = self.failures.keys().copied().fold(spread_of_empty, Duration::max);
@@ -129,10 +133,23 @@ impl Engine {
             }
         }
         if spreads.is_empty() {
-            // No backend works here, and the other member's report does not say which of its own does.
-            spreads.push(spread_of(intervals.values().max()));
+            // No backend works here. The only backend needs no name to count as required.
+            let is_only_one = intervals.len() <= 1;
+            spreads.push(if is_only_one { spread_of(intervals.values().next()) } else { SERVER_SPREAD });
         }
         spreads
+    }
+
+    /// Returns how much later the other members may notice what has failed this member's health check. A health page that
+    /// tests `nbsrv` fails with a required backend, and then has that backend's spread.
+    pub fn failure_spread(&self) -> Duration {
+        let spread = self.checkup.spread;
+        if spread.is_zero() || self.settings.elastic_ips.is_empty() {
+            return spread;
+        }
+        let intervals = &self.contacts.view().check_intervals;
+        let down = self.checkup.proxies_down.iter().flat_map(|down| &down.backends.down);
+        down.map(|name| spread_of(intervals.get(name))).fold(spread, Duration::max)
     }
 
     /// Returns true if the wait of [`Outdone`] goes on against `peer`.

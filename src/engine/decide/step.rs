@@ -89,6 +89,9 @@ impl Engine {
         // Assess the members first, because all the decisions below depend on the result.
         self.host_notices.follow(now.wall, self.settings.relay_limit, out);
         self.outdone = self.next_outdone(now.time);
+        if self.ledger.assignment.may_have_elastic_ip(&self.settings.me) {
+            self.had_elastic_ip = Some(now.time);
+        }
         self.judge_members(is_heartbeat, is_report, out);
         // Do the leader's work. Apply operators' orders before advancing `self.stage`, so that a handover started by a
         // drain makes progress in this same step.

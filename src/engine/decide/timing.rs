@@ -235,14 +235,24 @@ pub const EXIT_GRACE: Duration = Duration::from_secs(1);
 /// packets arrive.
 pub(super) const LAST_ROUTE_WAIT: Duration = Duration::from_secs(5);
 
-/// A member hands over its clients ahead of an EC2 scheduled event. The lead time is `relay.limit_s` plus this margin.
-/// The margin allows for slow EC2 calls and clock errors.
+/// A member hands over its clients ahead of an EC2 scheduled event. The lead time is `relay.limit_s`, in which most open
+/// connections end, plus this margin. The margin allows for slow EC2 calls and clock errors.
 pub(super) const SCHEDULED_EVENT_MARGIN: Duration = Duration::from_secs(300);
 
 /// How long before a scheduled event the clients stop waiting for a member without a drawback. A Spot interruption gives
 /// the same time.
 pub(super) const SCHEDULED_EVENT_LAST_CALL: Duration = Duration::from_secs(120);
 const _: () = assert!(SCHEDULED_EVENT_LAST_CALL.as_secs() < SCHEDULED_EVENT_MARGIN.as_secs());
+
+/// How long `in-service` waits for the checks of an HAProxy that is reloaded again and again.
+pub(super) const RELOADING_LIMIT: Duration = Duration::from_secs(20);
+
+/// That wait starts anew once the checks have caught up for this long, because `vipctl in-service --wait` sees such a pause.
+pub(super) const RELOAD_PAUSE: Duration = Duration::from_secs(3);
+
+/// How long an Elastic IP's packets may still arrive at its former member, if no new connection shows that they do. Others
+/// have measured three to six seconds.
+pub(super) const ELASTIC_IP_LAG: Duration = Duration::from_secs(10);
 
 /// How long after a reload the old HAProxy process may still listen.
 pub(super) const RELOAD_OVERLAP: Duration = Duration::from_secs(3);
@@ -330,6 +340,12 @@ pub(super) const REJECTION_SPAN: Duration = Duration::from_secs(4);
 
 /// How long most requests of a frontend have to fail before the verdict is `unknown`. A deployment is over sooner.
 pub(super) const SUSPICION_SPAN: Duration = Duration::from_secs(15);
+
+/// A series of failed requests at a quiet backend is forgotten once it has had no request for this long.
+pub(super) const QUIET_SERIES_MEMORY: Duration = Duration::from_secs(600);
+
+/// A request that has not failed within this time counts as a success, because a TCP connection or a WebSocket may never end.
+pub(super) const OPEN_REQUEST_SPAN: Duration = Duration::from_secs(30);
 
 /// How long a queue or a rate limit has to delay clients before `status` warns. Both exist to absorb a burst.
 pub(super) const DELAY_SPAN: Duration = Duration::from_secs(10);

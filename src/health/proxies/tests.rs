@@ -84,7 +84,8 @@ fn counters_are_kept_of_backends_that_are_down_or_required() {
         "api,BACKEND,UP,0,1,0,,0,1,0,7,9",
     ];
     let db = Counters { requests: 6, turned_away: 5, ..Counters::default() };
-    let shop = Counters { requests: 9, turned_away: 7, has_queue: true, handed_over: 0 };
+    let shop =
+        Counters { requests: 9, turned_away: 7, failed: 7, answered: 2, has_queue: true, handed_over: 0 };
     assert_eq!(with_servers(&rows, &[]).counters, [("db".to_owned(), db), ("shop".to_owned(), shop)].into());
 }
 
@@ -304,4 +305,31 @@ async fn the_load_does_not_wait_for_the_servers() {
     };
     let mut reader = reader();
     tokio::join!(haproxy, reader.read(&path, |early| load.set(early).unwrap()));
+}
+
+#[test]
+fn only_a_check_of_the_new_process_is_evidence() {
+    let rows = ["shop,BACKEND,UP,0,1,0,,0,1,0"];
+    // The last cell is the age of the server's state.
+    for (servers, unchecked, restored) in [
+        (&["shop,UP,0,L4OK,one,,0,4"][..], false, false),
+        (&["shop,UP,0,L4OK,one,,0,900"], false, true),
+        (&["shop,UP 2/3,0,L4CON,one,,0,900"], true, false),
+        (&["shop,UP,0,L4OK,one,,0,4", "shop,UP 1/3,1,INI,spare,,0,4"], false, false),
+        (&["shop,DOWN,0,L4CON,one,,0,4", "shop,UP 1/3,1,INI,spare,,0,4"], true, false),
+    ] {
+        for mut reader in [reader(), Reader::new([].into(), Meter::default())] {
+            let backends = reader.sees(Instant::now(), "Uptime_sec: 3", &rows, servers).down.backends;
+            let found = (backends.unchecked.contains("shop"), backends.restored.contains("shop"));
+            assert_eq!(found, (unchecked, restored), "{servers:?}");
+        }
+    }
+}
+
+#[test]
+fn a_required_backend_with_weight_0_is_marked() {
+    let rows =
+        ["shop,BACKEND,DOWN,0,1,0,,0,0,0", "mail,BACKEND,DOWN,0,1,0,,0,0,0", "other,BACKEND,UP,0,1,0,,0,1,0"];
+    let backends = with_servers(&rows, &["shop,UP,0,L4OK", "mail,DOWN,0,L4CON"]).backends;
+    assert_eq!((backends.down.len(), Vec::from_iter(backends.weightless)), (2, vec!["shop".to_owned()]));
 }

@@ -99,9 +99,12 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             return;
         }
         let to = self.view().verdict();
-        let Some(change) = self.verdict.observe(now, &to) else { return };
+        let is_served = to == Clients::Served.word();
+        let change =
+            if is_served { self.verdict.observe_good(now, &to) } else { self.verdict.observe(now, &to) };
+        let Some(change) = change else { return };
         let (from, left_out) = (Some(change.from).filter(|from| !from.is_empty()), change.left_out);
-        if to == Clients::Served.word() {
+        if is_served {
             tracing::info!(from, to, left_out, "the verdict about the clients");
         } else {
             let cause = self.view().cause_of_verdict();

@@ -70,6 +70,13 @@ impl Admin for AdminService {
         Ok(Response::new(self.handler(&request).doctor().await?))
     }
 
+    async fn find_connection(
+        &self,
+        request: Request<proto::Connection>,
+    ) -> Result<Response<proto::ConnectionHolder>, Status> {
+        Ok(Response::new(self.handler(&request).find_connection(request.into_inner()).await?))
+    }
+
     async fn get_iam_policies(
         &self,
         _: Request<proto::IamPoliciesRequest>,

@@ -258,6 +258,8 @@ pub struct AdminHandler {
     queries: mpsc::Sender<Query>,
     group: tokio::sync::watch::Receiver<Option<Group>>,
     examiner: Arc<OnceLock<Arc<dyn Examiner>>>,
+    /// Why vipd cannot open one of its ports yet. There is no `examiner` meanwhile.
+    port_wait: tokio::sync::watch::Sender<Option<String>>,
     /// The source of the revocation lists that other members ask for. `None` without TLS.
     credentials: Option<Arc<Credentials>>,
     /// The caller's identity, which is sent along with requests to other members.
@@ -272,6 +274,7 @@ impl AdminHandler {
             queries,
             group,
             examiner: Arc::default(),
+            port_wait: tokio::sync::watch::Sender::default(),
             credentials: None,
             who: Arc::default(),
             refusals: Arc::default(),
@@ -296,7 +299,15 @@ impl AdminHandler {
         self.examiner.get().map(AsRef::as_ref).ok_or_else(|| self.starting())
     }
 
+    pub(super) fn set_port_wait(&self, why: Option<String>) {
+        self.port_wait.send_replace(why);
+    }
+
     fn starting(&self) -> Failure {
+        if let Some(why) = self.port_wait.borrow().as_ref() {
+            let next = "if that lasts, correct vipd.toml and run systemctl restart vipd";
+            return Failure::new(FailureKind::NoQuorum, format!("vipd is starting, and {why}"), next);
+        }
         Failure::starting(self.examiner.get().map(|examiner| examiner.waits()))
     }
 
@@ -587,6 +598,10 @@ impl AdminHandler {
                 Ok(examiner) => raft::Answer::ServicePorts(examiner.service_ports().await),
                 Err(Failure(failure)) => raft::Answer::Failure(failure),
             },
+            raft::Verb::FindConnection(connection) => match self.find_own_connection(&connection).await {
+                Ok(holder) => raft::Answer::ConnectionHolder(holder),
+                Err(Failure(failure)) => raft::Answer::Failure(failure),
+            },
             raft::Verb::RevocationList(request) => {
                 let der = self.credentials.as_ref().and_then(|credentials| credentials.list(&request.id));
                 raft::Answer::RevocationList(proto::RevocationList { der: der.unwrap_or_default() })
@@ -609,8 +624,10 @@ impl AdminHandler {
     }
 }
 
+mod connections;
 #[cfg(debug_assertions)]
 pub mod fuzz;
+
 /// The sender of a request. If this member is not the leader, it delegates operators' requests to the leader, and
 /// refuses requests from other members.
 enum Asked {

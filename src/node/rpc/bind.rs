@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
+use super::admin_handler::AdminHandler;
 use vipd_net::survey::{self, Listener};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -107,17 +108,25 @@ fn collides(other: &Listener, address: SocketAddr) -> bool {
 }
 
 /// Binds a port that vipd cannot run without. Waits for a missing address, and for an outgoing connection that uses the port
-/// as its source port.
-pub(super) async fn required(key: &'static str, address: SocketAddr) -> Result<TcpListener, BindError> {
+/// as its source port. `handler` tells operators about the wait.
+pub(super) async fn required(
+    key: &'static str,
+    address: SocketAddr,
+    handler: &AdminHandler,
+) -> Result<TcpListener, BindError> {
     let (deadline, mut logged) = (Instant::now() + START_TIMEOUT, None);
     loop {
         let error = match now(key, address).await {
-            Ok(listener) => return Ok(listener),
+            Ok(listener) => {
+                handler.set_port_wait(None);
+                return Ok(listener);
+            }
             Err(error) => error,
         };
         let Some(awaited) = error.awaited().filter(|_| Instant::now() < deadline) else { return Err(error) };
         if logged.replace(awaited) != Some(awaited) {
             tracing::warn!("{error}; waiting up to {} s for {awaited}", START_TIMEOUT.as_secs());
+            handler.set_port_wait(Some(format!("waits for {awaited}: it {error}")));
         }
         sleep(RETRY_INTERVAL).await;
     }

@@ -66,8 +66,9 @@ pub async fn peers(
     transport: &Transport,
     service: PeerServer<PeerService>,
     lifelines: Lifelines,
+    handler: &AdminHandler,
 ) -> Result<(), ListenError> {
-    let listener = bind::required("peer.listen", config.peer_listen).await?;
+    let listener = bind::required("peer.listen", config.peer_listen, handler).await?;
     let limiter = ConnectionLimiter::new(limits::PEERS);
     let known = lifelines.clone();
     tokio::spawn(limits::track_member_addresses(limiter.clone(), move || known.addresses()));
@@ -123,17 +124,16 @@ fn panic_on_end(port: &str, served: Result<(), tonic::transport::Error>) {
     panic!("the {port} port is no longer served: {served:?}");
 }
 
-/// Serves the operators' TCP port and unix socket, with gRPC's health and reflection services.
+/// Serves the operators' unix socket and TCP port, with gRPC's health and reflection services. The socket comes first, so that
+/// `vipctl` can say why a port is not open yet.
 pub async fn operators(
     config: &Config,
     transport: &Transport,
     handler: AdminHandler,
 ) -> Result<(), ListenError> {
-    let routes = routes(handler).await?;
-    if let Some(address) = config.admin_listen {
-        serve_operators(bind::required("admin.listen", address).await?, transport, routes.clone());
-    }
+    let routes = routes(handler.clone()).await?;
     if let Some(path) = &config.admin_socket {
+        let routes = routes.clone();
         let authenticator = SocketAuthenticator::new(config.admin_group.as_deref())?;
         let listener = authenticator.listen(path, config.admin_group.as_deref())?;
         tokio::spawn(async move {
@@ -141,6 +141,9 @@ pub async fn operators(
             let server = &mut server(&limits::OPERATOR_BOUNDS, Age::USUAL);
             panic_on_end("operators' unix", server.add_routes(routes).serve_with_incoming(calls).await);
         });
+    }
+    if let Some(address) = config.admin_listen {
+        serve_operators(bind::required("admin.listen", address, &handler).await?, transport, routes);
     }
     Ok(())
 }

@@ -173,7 +173,11 @@ impl View<'_> {
             return Judgement { clients: Clients::Unknown, outage: Some(unmanaged), outage_suspected: true };
         }
         let may_be_outdated = self.engine.may_have_missed_a_move(self.has_quorum());
-        let clients = if may_be_outdated { Clients::Unknown } else { clients::summarize(&routes) };
+        let clients = match clients::summarize(&routes) {
+            _ if may_be_outdated => Clients::Unknown,
+            Clients::Served if members.iter().any(doubts::fails_kept_connections) => Clients::Unknown,
+            clients => clients,
+        };
         // A member that is merely behind with its log leaves the suspicion to the others.
         let is_behind = may_be_outdated && self.has_quorum();
         let outage_suspected = clients == Clients::Unknown

@@ -148,3 +148,38 @@ fn brief_throttling_leaves_a_member_in_service() {
     w.looks_fail(secs(30), &throttled);
     assert!(w.why_not_in_service().is_some_and(|why| why.contains("only with errors")));
 }
+
+impl World {
+    /// Shows a reading of HAProxy's process `id`, and returns true if the member is then in service.
+    fn reads_process(&mut self, id: u32, backends: Backends) -> bool {
+        let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
+        self.event(Event::Health(Checkup { proxies_down, process: Some(id), ..Health::Healthy.into() }));
+        self.why_not_in_service().is_none()
+    }
+}
+
+#[test]
+fn a_restored_state_counts_after_two_intervals() {
+    let mut w = World::follower_in_service();
+    w.checks_every(&[("app", 2)]);
+    let restored = || Backends { restored: ["app".to_owned()].into(), ..Backends::default() };
+    assert!(!w.reads_process(1, restored()));
+    w.run(ms(3_900));
+    assert!(!w.reads_process(1, restored()));
+    w.run(ms(200));
+    assert!(w.reads_process(1, restored()));
+    assert!(!w.reads_process(2, restored()));
+}
+
+#[test]
+fn only_endless_reloads_end_the_wait_for_checks() {
+    for (reloads_every, passes_after) in [(1, Some(21)), (3, Some(21)), (60, None)] {
+        let mut w = World::follower_in_service();
+        let passed = (0..40).find(|second| {
+            w.run(secs(1));
+            let unchecked = Backends { unchecked: ["app".to_owned()].into(), ..Backends::default() };
+            w.reads_process(second / reloads_every, unchecked)
+        });
+        assert_eq!(passed, passes_after, "a reload every {reloads_every} s");
+    }
+}

@@ -212,10 +212,23 @@ fn each_backend_has_its_own_wait() {
 }
 
 #[test]
+fn a_health_page_has_the_spread_of_the_backend() {
+    for (elastic_ips, spread, expected) in [(1, 3, 7), (1, 0, 0), (0, 3, 3)] {
+        let mut w = World::checking(elastic_ips, &[("app", 6)]);
+        let failed = Checkup { spread: secs(spread), ..Health::Unhealthy("answers 503".into()).into() };
+        w.event(Event::Health(Checkup { proxies_down: Some(reading("app")), ..failed }));
+        assert_eq!(w.engine.failure_spread(), secs(expected));
+    }
+}
+
+#[test]
 fn a_sole_backend_waits_without_being_required() {
-    let mut w = World::checking(1, &[("shop", 9)]);
-    let backends = Backends { has_server: Some(false), ..Backends::default() };
-    let proxies_down = Some(ProxiesDown { backends, ..reading("all") });
-    w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
-    w.assert_unhealthy_after(10);
+    for (intervals, seconds) in [(&[("shop", 9)][..], 10), (&[("shop", 2), ("reports", 60)], 3)] {
+        let mut w = World::checking(1, intervals);
+        let backends = Backends { has_server: Some(false), ..Backends::default() };
+        let proxies_down = Some(ProxiesDown { backends, ..reading("all") });
+        w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+        assert!(w.engine.not_in_service(true, false).is_some());
+        w.assert_unhealthy_after(seconds);
+    }
 }

@@ -26,6 +26,7 @@ pub fn verb(verb: &raft::Verb) {
         raft::Verb::Status(_)
         | raft::Verb::Examine(_)
         | raft::Verb::ServicePorts(_)
+        | raft::Verb::FindConnection(_)
         | raft::Verb::RevocationList(_) => {}
         raft::Verb::Transfer(request) => {
             drop(request.to.as_deref().map(member).transpose());

@@ -14,6 +14,7 @@ pub(super) const REASONS: [Kind; 4] =
 pub(super) fn is_in_doubt(member: &proto::Member) -> bool {
     let rejections = read_rejections(member);
     !rejections.failing_frontends.is_empty()
+        || !rejections.failing_in_a_row.is_empty()
         || rejections.idle_without_servers
         || rejections.rows_unread
         || has_unseen_backend(member)
@@ -28,7 +29,50 @@ fn has_unseen_backend(member: &proto::Member) -> bool {
 
 pub(super) fn warnings(members: &[proto::Member]) -> Vec<Problem> {
     let serving = || members.iter().filter(|m| may_serve(m));
-    [per_member(serving(), failing_frontends), per_member(serving(), delay)].concat()
+    [
+        per_member(serving(), failing_frontends),
+        per_member(serving(), failing_in_a_row),
+        per_member(members, kept_connections),
+        per_member(serving(), delay),
+    ]
+    .concat()
+}
+
+/// Returns true if `member` fails clients that no route leads to it any more.
+pub(super) fn fails_kept_connections(member: &proto::Member) -> bool {
+    member.reachable && read_rejections(member).fails_kept_connections
+}
+
+fn kept_connections(m: &proto::Member, who: &Names) -> Option<Problem> {
+    fails_kept_connections(m).then(|| {
+        Problem::new(
+            Kind::FrontendFails,
+            format!("most requests fail on the connections that {who} kept after a move"),
+        )
+        .with_remedy("systemctl reload haproxy there, which makes those clients reconnect")
+        .with_remark("vipctl doctor names the settings with which HAProxy closes such connections by itself")
+    })
+}
+
+/// A backend that keeps turning clients away has a problem of its own.
+fn failing_in_a_row(m: &proto::Member, who: &Names) -> Option<Problem> {
+    let proto::Rejections { mut failing_in_a_row, turning_away, failing_frontends, .. } = read_rejections(m);
+    failing_in_a_row.retain(|name| !turning_away.contains(name));
+    if failing_in_a_row.is_empty() || !failing_frontends.is_empty() {
+        return None;
+    }
+    let names = Names::of(failing_in_a_row);
+    let summary = format!(
+        "the last requests to {} {names} on {who} have all failed",
+        names.pick("backend", "backends")
+    );
+    let problem = Problem::new(Kind::FrontendFails, summary)
+        .with_remedy("try a request, and read HAProxy's log: the servers pass their checks, but may refuse or fail the traffic");
+    Some(
+        problem.with_remark(
+            "this moves no client, and ends with a success or after ten minutes without a request",
+        ),
+    )
 }
 
 fn failing_frontends(m: &proto::Member, who: &Names) -> Option<Problem> {

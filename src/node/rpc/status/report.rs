@@ -108,6 +108,7 @@ impl View<'_> {
             resets_connections: None,
             unfit: None,
             haproxy_exited: d.checkup().has_exited,
+            gets_elastic_ip_clients: d.gets_elastic_ip_clients(),
             haproxy_absent: matches!(fitness, Health::Absent(_)),
             blind_check: d.checkup().blind_check.clone().unwrap_or_default(),
             socket_moved: d.has_socket_moved(),
@@ -138,7 +139,7 @@ impl View<'_> {
                 .collect(),
             stopping: d.is_stopping(),
             failure_may_be_shared: d.may_share_failure(),
-            failure_spread_ms: Some(millis(d.checkup().spread)),
+            failure_spread_ms: Some(millis(d.failure_spread())),
             host_stopping: d.is_host_stopping(),
             // Version 0.4 assigns no Elastic IPs with single routing unless every member says this.
             assigns_elastic_ips: true,
@@ -185,6 +186,8 @@ impl View<'_> {
             delay: d.lasting_delay().unwrap_or_default().to_owned(),
             turning_away: d.rejecting_backends().take(BACKENDS_NAMED).map(name).collect(),
             broken: d.broken_backends().take(BACKENDS_NAMED).map(name).collect(),
+            failing_in_a_row: d.backends_failing_in_a_row().take(FRONTENDS_NAMED).map(name).collect(),
+            fails_kept_connections: d.fails_kept_connections(),
         }
     }
 

@@ -42,8 +42,9 @@ pub enum Drawback {
     /// That is no loss, but no proof of a gain either: the target may have forgotten that a server is in maintenance.
     FewerProxiesDown,
     MoreProxiesDown(u32),
-    /// This many required backends would serve the clients from backup servers, such as a read-only replica.
-    OnBackups(usize),
+    /// This many required backends would serve the clients from backup servers, such as a read-only replica. The second number
+    /// is that of `MoreProxiesDown`, because all targets may share the first.
+    OnBackups(usize, u32),
     AtMaxconn,
     /// The target lacks a declared part that is still being added.
     LacksNewPart,
@@ -127,12 +128,16 @@ impl Drawbacks {
             return Drawback::AtMaxconn;
         }
         let on_backups = self.on_backups.iter().filter(|backend| !source.serves_without(backend)).count();
-        if on_backups > 0 && !mutant::on(Mutant::OnBackups) {
-            return Drawback::OnBackups(on_backups);
-        }
         // Clients that have to escape are best off where the fewest proxies are down.
         let usual = if source.serves { source.proxies_down } else { Some(0) };
-        match self.proxies_down.zip(usual) {
+        let counts = self.proxies_down.zip(usual);
+        if on_backups > 0 && !mutant::on(Mutant::OnBackups) {
+            return Drawback::OnBackups(
+                on_backups,
+                counts.map_or(0, |(here, usual)| here.saturating_sub(usual)),
+            );
+        }
+        match counts {
             Some((here, usual)) if here > usual => Drawback::MoreProxiesDown(here - usual),
             Some((here, usual)) if here < usual => Drawback::FewerProxiesDown,
             Some(_) | None => Drawback::None,
@@ -211,7 +216,7 @@ impl Members<'_> {
             Drawback::None => "nothing differs".to_owned(),
             Drawback::FewerProxiesDown => "fewer of its frontends and backends are down".to_owned(),
             Drawback::MoreProxiesDown(_) => "more of its frontends or backends are down".to_owned(),
-            Drawback::OnBackups(_) => {
+            Drawback::OnBackups(..) => {
                 let backends: Vec<String> = on_backups.iter().map(ToString::to_string).collect();
                 format!("it has only backup servers for {}", backends.join(" and "))
             }

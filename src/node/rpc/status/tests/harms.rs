@@ -122,7 +122,8 @@ fn a_router_is_not_judged_by_its_leftovers() {
             let has_servers = [("app".to_owned(), had_servers && second == 0)].into();
             let backends = Backends { up: ["app".to_owned()].into(), has_servers, ..Backends::default() };
             let handed_over = handed_over[usize::from(second > 3)];
-            let counters = Counters { requests: second, turned_away: second, has_queue: false, handed_over };
+            let counters =
+                Counters { requests: second, turned_away: second, handed_over, ..Counters::default() };
             let down = ProxiesDown {
                 backends,
                 counters: [("app".to_owned(), counters)].into(),
@@ -147,7 +148,7 @@ fn a_required_backend_that_is_up_can_fail_its_clients() {
             let backends = Backends { up: ["app".to_owned()].into(), has_servers, ..Backends::default() };
             let counters = [(
                 "app".to_owned(),
-                Counters { requests: count, turned_away: count, has_queue, handed_over: 0 },
+                Counters { requests: count, turned_away: count, has_queue, ..Counters::default() },
             )]
             .into();
             let down = ProxiesDown { backends, counters, ..ProxiesDown::default() };

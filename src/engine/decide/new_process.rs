@@ -1,0 +1,81 @@
+//! Keeps a member out of service until its new HAProxy process has checked the servers. Nothing here moves a client.
+
+use std::time::Duration;
+
+use super::Engine;
+use super::timing::{RELOAD_PAUSE, RELOADING_LIMIT, UNKNOWN_SPREAD};
+use vipd_model::{Checkup, Time};
+
+#[derive(Debug, Default)]
+pub(super) struct NewProcess {
+    id: Option<u32>,
+    /// When vipd first saw that process.
+    since: Time,
+    wait: Option<Wait>,
+}
+
+/// A time in which one process after another has been waiting for its checks.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    first: Time,
+    latest: Time,
+    /// How many processes have started during the wait.
+    reloads: u32,
+}
+
+/// So many reloads within one wait are not an operator's.
+const RELOADS_BY_HAND: u32 = 3;
+
+impl NewProcess {
+    /// Returns true if HAProxy is reloaded so often that its checks may never catch up.
+    fn keeps_reloading(&self, now: Time) -> bool {
+        self.wait
+            .is_some_and(|wait| wait.reloads > RELOADS_BY_HAND && now.since(wait.first) >= RELOADING_LIMIT)
+    }
+}
+
+impl Engine {
+    /// Call this before `next` replaces the current checkup.
+    pub(super) fn follow_process(&mut self, next: &Checkup) {
+        let now = self.now;
+        let is_waiting = self.unchecked_backend().is_some() || self.checkup.is_reading_outdated;
+        let process = &mut self.new_process;
+        process.wait = match process.wait {
+            Some(wait) if is_waiting => Some(Wait { latest: now, ..wait }),
+            Some(wait) if now.since(wait.latest) < RELOAD_PAUSE => Some(wait),
+            None if is_waiting => Some(Wait { first: now, latest: now, reloads: 0 }),
+            Some(_) | None => None,
+        };
+        if next.process != process.id {
+            (process.id, process.since) = (next.process, now);
+            if let Some(wait) = &mut process.wait {
+                wait.reloads = wait.reloads.saturating_add(1);
+            }
+        }
+    }
+
+    /// Says what the member is waiting for, if a reload may have broken something that its HAProxy does not show yet.
+    pub(super) fn awaits_first_checks(&self) -> Option<String> {
+        if self.health().is_unhealthy() || self.new_process.keeps_reloading(self.now) {
+            return None;
+        }
+        if self.checkup.is_reading_outdated {
+            return Some("it has not read the state of the new HAProxy process yet".to_owned());
+        }
+        let backend = self.unchecked_backend()?;
+        Some(format!("it waits for the new HAProxy process to check the servers of backend {backend}"))
+    }
+
+    fn unchecked_backend(&self) -> Option<&String> {
+        let backends = &self.checkup.proxies_down.as_ref()?.backends;
+        let age = self.now.since(self.new_process.since);
+        let restored = backends.restored.iter().filter(|name| age < self.first_result_within(name));
+        backends.unchecked.iter().chain(restored).next()
+    }
+
+    /// HAProxy starts the first check of each server within one interval, and by default gives it another to complete.
+    fn first_result_within(&self, backend: &str) -> Duration {
+        let interval = self.contacts.view().check_intervals.get(backend);
+        interval.copied().unwrap_or(UNKNOWN_SPREAD).saturating_mul(2)
+    }
+}

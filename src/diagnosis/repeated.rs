@@ -9,7 +9,7 @@ pub fn of_status(status: &proto::Status, findings: &[proto::Finding]) -> Vec<pro
     let complaints: Vec<_> = findings.iter().filter(|found| found.level != Level::Ok.word()).collect();
     let mut repeated = Vec::new();
     for problem in &status.problem_details {
-        if !complaints.iter().any(|found| reports(found, problem)) {
+        if !is_reported(problem, &complaints) {
             repeated.push(
                 Finding::from_problem(Level::Warn, "status", problem, "vipctl status reports this").of(""),
             );
@@ -18,16 +18,19 @@ pub fn of_status(status: &proto::Status, findings: &[proto::Finding]) -> Vec<pro
     repeated
 }
 
-fn reports(found: &proto::Finding, problem: &Problem) -> bool {
-    if found.finding == problem.statement() {
-        return true;
-    }
-    let is_about_it =
-        found.member.is_empty() || problem.members.is_empty() || problem.members.contains(&found.member);
+fn is_reported(problem: &Problem, complaints: &[&proto::Finding]) -> bool {
+    let alike: Vec<_> = complaints.iter().filter(|found| is_alike(found, problem)).collect();
+    let has_complaint =
+        |member: &String| alike.iter().any(|found| found.member.is_empty() || found.member == *member);
+    complaints.iter().any(|found| found.finding == problem.statement())
+        || (!alike.is_empty() && problem.members.iter().all(has_complaint))
+}
+
+fn is_alike(found: &proto::Finding, problem: &Problem) -> bool {
     let has_same_cause = problem.severity() == Severity::Error
         && !problem.reason.is_empty()
         && found.finding.contains(&problem.reason);
-    is_about_it && (has_same_cause || own_checks(problem.kind()).contains(&found.check.as_str()))
+    has_same_cause || own_checks(problem.kind()).contains(&found.check.as_str())
 }
 
 /// The checks that report a kind of problem in their own words.

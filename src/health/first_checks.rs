@@ -48,7 +48,7 @@ pub(super) fn unresolved<'a>(servers: &[Server<'a>]) -> BTreeSet<&'a str> {
     without.iter().map(|server| server.backend).filter(|backend| !resolved.contains(backend)).collect()
 }
 
-/// Returns the best evidence for each backend that has a server up, in a process that has run for `uptime` seconds.
+/// Returns the best evidence for each backend that has a server up or unchecked, in a process that has run for `uptime` seconds.
 pub(super) fn evidence<'a>(
     proxies: &[Proxy<'a>],
     servers: Option<&[Server<'a>]>,
@@ -59,7 +59,7 @@ pub(super) fn evidence<'a>(
     };
     let waiting = waiting(servers);
     let mut best = BTreeMap::new();
-    for server in servers.iter().filter(|server| server.is_up) {
+    for server in servers.iter().filter(|server| server.is_up || server.is_unchecked) {
         let evidence = if server.is_falling || waiting.contains(&(server.backend, server.name)) {
             Evidence::None
         } else if server.unchanged_for > uptime.saturating_add(1) {

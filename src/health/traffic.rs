@@ -188,6 +188,7 @@ fn http_traffic(growth: Counts, corrections: Corrections) -> Traffic {
         is_http: true,
         requests,
         answered,
+        errors: growth.server_errors,
         denied: sum([growth.denied_requests - (requests - not_denied), growth.denied_connections]),
     }
 }
@@ -210,6 +211,7 @@ fn tcp_traffic(growth: Counts) -> Traffic {
         is_http: false,
         requests,
         answered: if growth.bytes_out > 0 { requests } else { 0 },
+        errors: 0,
         denied: sum([growth.denied_requests, growth.denied_connections]),
     }
 }

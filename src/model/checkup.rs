@@ -102,6 +102,8 @@ pub struct Traffic {
     pub requests: u64,
     /// The HTTP responses with a status below 500, or the TCP connections that may have got data.
     pub answered: u64,
+    /// The HTTP responses with a 5xx. The other requests without an answer may still get one.
+    pub errors: u64,
     pub denied: u64,
 }
 
@@ -125,6 +127,7 @@ impl Traffic {
             is_http: self.is_http,
             requests: operation(self.requests, other.requests),
             answered: operation(self.answered, other.answered),
+            errors: operation(self.errors, other.errors),
             denied: operation(self.denied, other.denied),
         }
     }

@@ -1,6 +1,8 @@
 //! Finds the TCP ports that this host's destination NAT may lead elsewhere.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::process::Command;
@@ -8,8 +10,11 @@ use tokio::process::Command;
 /// `nft` needs some tenths of a second for the rules of a container host.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The tables of legacy iptables, whose rules `nft` does not list.
-const LEGACY_TABLES: [&str; 2] = ["/proc/net/ip_tables_names", "/proc/net/ip6_tables_names"];
+/// The tables of legacy iptables, whose rules `nft` does not list, each with the kernel module of its NAT.
+const LEGACY_TABLES: [(&str, &str); 2] = [
+    ("/proc/net/ip_tables_names", "/sys/module/iptable_nat"),
+    ("/proc/net/ip6_tables_names", "/sys/module/ip6table_nat"),
+];
 
 /// How `nft` prints a destination NAT, also one that iptables has added.
 const STATEMENTS: [&str; 6] =
@@ -24,14 +29,22 @@ pub(crate) async fn redirected(mut ports: BTreeSet<u16>) -> BTreeSet<u16> {
 }
 
 async fn rules() -> Option<String> {
-    for path in LEGACY_TABLES {
-        if tokio::fs::read_to_string(path).await.is_ok_and(|names| names.lines().any(|name| name == "nat")) {
+    for (tables, module) in LEGACY_TABLES {
+        if has_legacy_nat(tokio::fs::read_to_string(tables).await, Path::new(module)) {
             return None;
         }
     }
     let listing = Command::new("nft").args(["--terse", "list", "ruleset"]).kill_on_drop(true).output();
     let output = tokio::time::timeout(LISTING_TIMEOUT, listing).await.ok()?.ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).to_lowercase())
+}
+
+/// Only root may list the tables. Others have to go by the kernel's module.
+fn has_legacy_nat(tables: io::Result<String>, module: &Path) -> bool {
+    match tables {
+        Ok(names) => names.lines().any(|name| name == "nat"),
+        Err(_) => module.exists(),
+    }
 }
 
 /// A rule that takes its ports from a named set or a map may translate any port.
@@ -55,6 +68,15 @@ fn may_have(range: &str, port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unreadable_legacy_tables_may_have_nat() {
+        let denied = || Err(io::ErrorKind::PermissionDenied.into());
+        let (loaded, absent) = (Path::new("/"), Path::new("/sys/module/absent"));
+        assert!(has_legacy_nat(denied(), loaded) && !has_legacy_nat(denied(), absent));
+        assert!(has_legacy_nat(Ok("filter\nnat\n".into()), absent));
+        assert!(!has_legacy_nat(Ok("filter\n".into()), loaded));
+    }
 
     #[test]
     fn only_a_rule_for_the_port_translates_it() {

@@ -75,7 +75,8 @@ impl Backends {
     /// Counts requests for the backend `name` at the frontend.
     pub fn count_at_frontend(&mut self, name: &str, requests: u64) {
         let answered = if self.is_down(name) || self.has_lost_rules { 0 } else { requests };
-        self.traffic = Traffic { is_http: true, requests, answered, denied: 0 }.plus(self.traffic);
+        let errors = requests.saturating_sub(answered);
+        self.traffic = Traffic { is_http: true, requests, answered, errors, denied: 0 }.plus(self.traffic);
     }
 
     pub fn has_turned_clients_away(&self) -> bool {

@@ -35,6 +35,8 @@ struct Frontend {
     latest: Traffic,
     /// The requests that no rule has denied.
     requests: Series,
+    /// All clients, also those that a rule has denied.
+    clients: Series,
     /// All clients since HAProxy has lost its last server. A rule that denies by `nbsrv` turns them away too.
     without_servers: Series,
     /// The requests since this member has lost its routes, and kept its connections.
@@ -49,6 +51,8 @@ struct Reload {
     at: Time,
     /// The frontend's answers in the last [`REJECTION_MEMORY`] before that.
     answered: u64,
+    /// The frontend's total of 5xx responses at that time.
+    errors: u64,
 }
 
 impl Frontend {
@@ -56,6 +60,7 @@ impl Frontend {
         Self {
             latest,
             requests: Series::default(),
+            clients: Series::default(),
             without_servers: Series::default(),
             kept: Series::default(),
             reload: None,
@@ -65,7 +70,7 @@ impl Frontend {
     fn on_reload(&mut self, now: Time) {
         let before = self.requests.within(REJECTION_MEMORY, now);
         if self.reload.is_none() && before.answered > before.failed() {
-            self.reload = Some(Reload { at: now, answered: before.answered });
+            self.reload = Some(Reload { at: now, answered: before.answered, errors: self.latest.errors });
         }
     }
 
@@ -80,13 +85,15 @@ impl Frontend {
         }
     }
 
-    /// Returns true if failures have replaced most answers since the reload. A scanner only adds failures.
+    /// Returns true if errors have replaced most answers since the reload. A scanner only adds errors, and slow responses only
+    /// delay the answers.
     fn is_broken_by_reload(&self, now: Time) -> bool {
         let Some(reload) = self.reload else { return false };
         let Some(tally) = self.requests.has_failed_for(REJECTION_SPAN, now) else { return false };
         let failing_for = self.requests.failures.map_or(Duration::ZERO, |failures| now.since(failures.first));
         let usual = reload.answered.saturating_mul(failing_for.as_secs()) / REJECTION_MEMORY.as_secs();
-        self.latest.is_http && tally.answered <= usual / 2
+        let errors = self.latest.errors.saturating_sub(reload.errors);
+        tally.answered <= usual / 2 && errors > tally.failed() / 2
     }
 }
 
@@ -164,7 +171,7 @@ impl Series {
 }
 
 impl Answers {
-    fn on_checkup(&mut self, now: Time, checkup: &Checkup, has_kept_connections: bool) {
+    pub(super) fn on_checkup(&mut self, now: Time, checkup: &Checkup, has_kept_connections: bool) {
         let is_reloaded = std::mem::replace(&mut self.process, checkup.process) != checkup.process;
         let (is_first, mut before) = (self.frontends.is_none(), self.frontends.take().unwrap_or_default());
         let Some(down) = &checkup.proxies_down else { return };
@@ -179,6 +186,7 @@ impl Answers {
             let Traffic { requests, answered, denied, .. } = latest.since(frontend.latest);
             frontend.latest = latest;
             frontend.requests.add(now, Tally { asked: requests, answered });
+            frontend.clients.add(now, Tally { asked: requests.saturating_add(denied), answered });
             frontend.follow_reload(now);
             if has_kept_connections {
                 frontend.kept.add(now, Tally { asked: requests, answered });
@@ -209,19 +217,22 @@ pub enum WithoutServers {
 }
 
 impl Engine {
-    pub(super) fn follow_answers(&mut self, checkup: &Checkup) {
-        self.answers.on_checkup(self.now, checkup, self.has_kept_connections());
-    }
-
-    fn has_kept_connections(&self) -> bool {
-        self.relay_status(self.now, &self.settings.me).remaining.is_some()
+    pub(super) fn has_kept_connections(&self) -> bool {
+        self.relay_status(self.now, &self.settings.me).remaining.is_some() && !self.is_server()
     }
 
     /// Returns true if most HTTP requests keep failing on the connections that this member has kept as a former owner.
     pub fn fails_kept_connections(&self) -> bool {
-        let mut http = self.service_frontends().filter(|(_, frontend)| frontend.latest.is_http);
-        self.has_kept_connections()
-            && http.any(|(_, frontend)| frontend.kept.has_failed_for(REJECTION_SPAN, self.now).is_some())
+        let http = self.service_frontends().filter(|(_, frontend)| frontend.latest.is_http);
+        let mut failures =
+            http.filter_map(|(_, frontend)| frontend.kept.has_failed_for(REJECTION_SPAN, self.now));
+        self.has_kept_connections() && failures.any(|tally| tally.failed() >= SUSPICIOUS_FAILURES)
+    }
+
+    /// Returns true if most clients of a service frontend keep failing, or keep being denied by a rule.
+    pub(super) fn turns_most_clients_away(&self) -> bool {
+        let mut frontends = self.service_frontends();
+        frontends.any(|(_, frontend)| frontend.clients.has_failed_for(REJECTION_SPAN, self.now).is_some())
     }
 
     /// Returns a service frontend that worked before HAProxy's last reload, and fails most requests since then.
@@ -309,10 +320,16 @@ mod tests {
 
     /// HAProxy is reloaded in second 30. Returns true if the frontend counts as broken in second `until`.
     fn is_broken(until: u64, clients: impl Fn(u64) -> (u64, u64)) -> bool {
+        is_broken_with(until, |second| {
+            let (requests, answered) = clients(second);
+            Traffic { requests, answered, errors: requests - answered, ..Traffic::default() }
+        })
+    }
+
+    fn is_broken_with(until: u64, traffic: impl Fn(u64) -> Traffic) -> bool {
         let (mut answers, mut total) = (Answers::default(), Traffic { is_http: true, ..Traffic::default() });
         for second in 0..=until {
-            let (requests, answered) = clients(second);
-            total = total.plus(Traffic { requests, answered, ..total });
+            total = total.plus(traffic(second));
             let traffic = [("web".to_owned(), total)].into();
             let checkup = Checkup {
                 proxies_down: Some(vipd_model::ProxiesDown { traffic, ..Default::default() }),
@@ -333,6 +350,9 @@ mod tests {
         assert!(!is_broken(60, |second| (if second < 30 { 1 } else { 9 }, 1)), "a scanner joins the clients");
         let at_night = |second| if second < 100 { (4, 4) } else { (1, 0) };
         assert!(!is_broken(200, at_night), "a scanner after the clients");
+        let long_polls =
+            |second| Traffic { requests: 4, answered: if second < 30 { 4 } else { 0 }, ..Traffic::default() };
+        assert!(!is_broken_with(60, long_polls), "the old process has the answers that are due");
     }
 
     #[test]

@@ -33,8 +33,8 @@ impl Engine {
             Event::ProposalFailed(command) => self.proposal_failed(now, &command),
             Event::Health(checkup) => {
                 self.rejections.on_checkup(now.time, &checkup);
-                self.follow_answers(&checkup);
-                self.follow_process(&checkup);
+                self.answers.on_checkup(now.time, &checkup, self.has_kept_connections());
+                self.new_process.on_checkup(now.time, &checkup, self.lacks_first_checks());
                 self.checkup = checkup;
             }
             Event::Disk(disk) => self.disk = disk,

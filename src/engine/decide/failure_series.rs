@@ -41,13 +41,16 @@ impl FailureSeries {
     }
 
     fn lasts(self, now: Time) -> bool {
-        let has_succeeded = self.open_since.is_some_and(|since| now.since(since) >= OPEN_REQUEST_SPAN);
-        !has_succeeded && now.since(self.latest) < QUIET_SERIES_MEMORY
+        now.since(self.latest) < QUIET_SERIES_MEMORY
     }
 
     /// A short series at a busy backend is a deployment.
     pub(super) fn is_suspicious(self, now: Time) -> bool {
-        self.lasts(now) && self.failed >= FAILURES_MIN && now.since(self.first) >= SUSPICION_SPAN
+        let may_succeed = self.open_since.is_some_and(|since| now.since(since) >= OPEN_REQUEST_SPAN);
+        self.lasts(now)
+            && !may_succeed
+            && self.failed >= FAILURES_MIN
+            && now.since(self.first) >= SUSPICION_SPAN
     }
 }
 
@@ -81,5 +84,16 @@ mod tests {
         assert_eq!(suspicious("fff"), Some((43, 642)));
         assert_eq!(suspicious("ffffa"), Some((43, 82)));
         assert_eq!(suspicious("fffo"), Some((43, 89)));
+    }
+
+    #[test]
+    fn requests_that_time_out_late_count() {
+        let mut series = None;
+        for second in 0..=170 {
+            let (requests, failed) = (u64::from(second % 60 == 0), u64::from(second % 60 == 50));
+            let growth = Counters { requests, failed, ..Counters::default() };
+            series = FailureSeries::next(series, Time::from_millis(second * 1_000), growth);
+        }
+        assert!(series.unwrap().is_suspicious(Time::from_millis(170_000)));
     }
 }

@@ -54,7 +54,7 @@ impl Engine {
         if let Some(why) = self.checkup.blind_check.as_ref().filter(|_| self.checkup.are_rows_unread) {
             return Some(format!("a health check cannot look at HAProxy: {why}"));
         }
-        if let Some(why) = self.awaits_first_checks() {
+        if let Some(why) = self.wait_for_first_checks() {
             return Some(why);
         }
         // A lost part can make the member unhealthy too, but only this reason says how to retire the part.

@@ -27,6 +27,23 @@ struct Wait {
 const RELOADS_BY_HAND: u32 = 3;
 
 impl NewProcess {
+    /// `was_waiting` says whether the previous checkup still lacked the first checks.
+    pub(super) fn on_checkup(&mut self, now: Time, checkup: &Checkup, was_waiting: bool) {
+        self.wait = match self.wait {
+            Some(wait) if was_waiting => Some(Wait { latest: now, ..wait }),
+            Some(wait) if now.since(wait.latest) < RELOAD_PAUSE => Some(wait),
+            None if was_waiting => Some(Wait { first: now, latest: now, reloads: 0 }),
+            Some(_) | None => None,
+        };
+        if checkup.process != self.id {
+            self.id = checkup.process;
+            self.since = now;
+            if let Some(wait) = &mut self.wait {
+                wait.reloads = wait.reloads.saturating_add(1);
+            }
+        }
+    }
+
     /// Returns true if HAProxy is reloaded so often that its checks may never catch up.
     fn keeps_reloading(&self, now: Time) -> bool {
         self.wait
@@ -35,27 +52,12 @@ impl NewProcess {
 }
 
 impl Engine {
-    /// Call this before `next` replaces the current checkup.
-    pub(super) fn follow_process(&mut self, next: &Checkup) {
-        let now = self.now;
-        let is_waiting = self.unchecked_backend().is_some() || self.checkup.is_reading_outdated;
-        let process = &mut self.new_process;
-        process.wait = match process.wait {
-            Some(wait) if is_waiting => Some(Wait { latest: now, ..wait }),
-            Some(wait) if now.since(wait.latest) < RELOAD_PAUSE => Some(wait),
-            None if is_waiting => Some(Wait { first: now, latest: now, reloads: 0 }),
-            Some(_) | None => None,
-        };
-        if next.process != process.id {
-            (process.id, process.since) = (next.process, now);
-            if let Some(wait) = &mut process.wait {
-                wait.reloads = wait.reloads.saturating_add(1);
-            }
-        }
+    pub(super) fn lacks_first_checks(&self) -> bool {
+        self.unchecked_backend().is_some() || self.checkup.is_reading_outdated
     }
 
     /// Says what the member is waiting for, if a reload may have broken something that its HAProxy does not show yet.
-    pub(super) fn awaits_first_checks(&self) -> Option<String> {
+    pub(super) fn wait_for_first_checks(&self) -> Option<String> {
         if self.health().is_unhealthy() || self.new_process.keeps_reloading(self.now) {
             return None;
         }

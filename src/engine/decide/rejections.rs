@@ -91,6 +91,12 @@ impl Rejections {
         self.backends.get(name).is_some_and(|history| history.recent_rises(now).is_some())
     }
 
+    fn has_answered(&self, name: &str) -> bool {
+        self.backends
+            .get(name)
+            .is_some_and(|history| history.growth.iter().any(|(_, growth)| growth.answered > 0))
+    }
+
     /// Returns true if a backend that HAProxy calls down has lately turned a client away.
     pub(super) fn has_busy_backend_down(&self, now: Time) -> bool {
         let mut down = self.backends.values().filter(|history| history.condition == Condition::Down);
@@ -176,15 +182,22 @@ impl Engine {
     /// Returns true if a limit that concerns the declared service has had no free slot for some seconds, and clients may be
     /// waiting for one.
     pub fn stays_full(&self) -> bool {
-        if self.contacts.view().is_nobody_waiting {
-            return false;
-        }
-        let concerns_service = |limit: &NoSlot| match limit {
-            NoSlot::Anywhere => true,
-            NoSlot::Frontend(name) => self.is_service_frontend(name),
-        };
         let mut limits = self.rejections.full_since.iter();
-        limits.any(|(limit, since)| self.now.since(*since) >= REJECTION_SPAN && concerns_service(limit))
+        limits
+            .any(|(limit, since)| self.now.since(*since) >= REJECTION_SPAN && self.may_hold_clients_up(limit))
+    }
+
+    fn may_hold_clients_up(&self, limit: &NoSlot) -> bool {
+        let view = self.contacts.view();
+        match limit {
+            // The queue of an inner frontend, on loopback or a unix socket, is not watched.
+            NoSlot::Frontend(name)
+                if view.service_frontends.as_ref().is_some_and(|all| !all.contains(name)) =>
+            {
+                self.is_service_frontend(name)
+            }
+            NoSlot::Frontend(_) | NoSlot::Anywhere => !view.is_nobody_waiting,
+        }
     }
 
     /// Describes a rate limit or a queue that keeps delaying clients.
@@ -217,6 +230,10 @@ impl Engine {
         let mut failing: BTreeSet<&String> = self.down_as_empty().chain(self.rejecting_backends()).collect();
         if let Some(ProxiesDown { backends, .. }) = &self.checkup.proxies_down {
             failing.extend(backends.down.difference(&backends.weightless).chain(&backends.unpublished));
+            // A rule that denies by `nbsrv` leaves no trace in the backend's counters.
+            if !backends.weightless.is_empty() && self.turns_most_clients_away() {
+                failing.extend(backends.weightless.iter().filter(|name| !self.rejections.has_answered(name)));
+            }
         }
         failing
     }

@@ -344,7 +344,7 @@ pub(super) const SUSPICION_SPAN: Duration = Duration::from_secs(15);
 /// A series of failed requests at a quiet backend is forgotten once it has had no request for this long.
 pub(super) const QUIET_SERIES_MEMORY: Duration = Duration::from_secs(600);
 
-/// A request that has not failed within this time counts as a success, because a TCP connection or a WebSocket may never end.
+/// A request that has not failed within this time counts as a success until it fails, because a TCP connection or a WebSocket may never end.
 pub(super) const OPEN_REQUEST_SPAN: Duration = Duration::from_secs(30);
 
 /// How long a queue or a rate limit has to delay clients before `status` warns. Both exist to absorb a burst.

@@ -83,7 +83,7 @@ fn counters_are_kept_of_backends_that_are_down_or_required() {
         "shop,BACKEND,UP,0,1,0,,2,1,0,7,9",
         "api,BACKEND,UP,0,1,0,,0,1,0,7,9",
     ];
-    let db = Counters { requests: 6, turned_away: 5, ..Counters::default() };
+    let db = Counters { requests: 6, turned_away: 5, failed: 5, answered: 1, ..Counters::default() };
     let shop =
         Counters { requests: 9, turned_away: 7, failed: 7, answered: 2, has_queue: true, handed_over: 0 };
     assert_eq!(with_servers(&rows, &[]).counters, [("db".to_owned(), db), ("shop".to_owned(), shop)].into());
@@ -314,6 +314,7 @@ fn only_a_check_of_the_new_process_is_evidence() {
     for (servers, unchecked, restored) in [
         (&["shop,UP,0,L4OK,one,,0,4"][..], false, false),
         (&["shop,UP,0,L4OK,one,,0,900"], false, true),
+        (&["shop,DOWN 1/2,0,INI,one,,0,4"], true, false),
         (&["shop,UP 2/3,0,L4CON,one,,0,900"], true, false),
         (&["shop,UP,0,L4OK,one,,0,4", "shop,UP 1/3,1,INI,spare,,0,4"], false, false),
         (&["shop,DOWN,0,L4CON,one,,0,4", "shop,UP 1/3,1,INI,spare,,0,4"], true, false),

@@ -4,8 +4,8 @@ use super::*;
 use vipd_engine::decide::ProbeView;
 use vipd_model::{Checkup, ProxiesDown, Traffic};
 
-const ANSWERED: Traffic = Traffic { is_http: true, requests: 4, answered: 4, denied: 0 };
-const FAILED: Traffic = Traffic { answered: 0, ..ANSWERED };
+const ANSWERED: Traffic = Traffic { is_http: true, requests: 4, answered: 4, errors: 0, denied: 0 };
+const FAILED: Traffic = Traffic { answered: 0, errors: 4, ..ANSWERED };
 const DENIED: Traffic = Traffic { requests: 0, answered: 0, denied: 4, ..ANSWERED };
 const NOBODY: Traffic = Traffic { denied: 0, ..DENIED };
 
@@ -90,6 +90,18 @@ fn without_servers_the_frontends_decide() {
         scene.serve(15, frontend, NOBODY, &no_server);
         assert_eq!(scene.view().verdict(), "unknown", "{frontend}: {each:?}");
         assert!(scene.view().status().warnings[0].contains("vipd cannot tell whether HAProxy answers"));
+    }
+}
+
+#[test]
+fn servers_of_weight_0_matter_once_a_rule_turns_the_clients_away() {
+    let app = || ["app".to_owned()].into();
+    let backends = vipd_model::Backends { down: app(), weightless: app(), ..Default::default() };
+    let weightless = ProxiesDown { count: 1, backends, ..Default::default() };
+    for (each, is_failing) in [(ANSWERED, false), (NOBODY, false), (DENIED, true)] {
+        let mut scene = Scene::with_frontend();
+        scene.serve(8, "web", each, &weightless);
+        assert_eq!(!scene.engine.failing_backends().is_empty(), is_failing, "{each:?}");
     }
 }
 

@@ -13,8 +13,6 @@
 #![warn(unreachable_pub)]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,6 +23,7 @@ pub use vipd_model::{Member, OnQuorumLoss, OnUnreachable, Routing};
 pub mod bundle;
 mod check;
 mod document;
+pub mod file;
 mod filter;
 pub mod iam;
 mod keys;
@@ -45,7 +44,7 @@ pub use reload::InForce;
 pub use report::{ConfigError, Mistake};
 
 /// The maximum size of a configuration file. For comparison, a file with a thousand route tables takes 30 KiB.
-pub const MAX_FILE_BYTES: u64 = 1 << 20;
+pub const MAX_FILE_BYTES: u64 = file::MAX_BYTES;
 
 /// The environment variable that sets this member's name, so that all members can share one file. It takes precedence
 /// over the file's `member`.
@@ -171,14 +170,10 @@ impl Config {
     }
 
     fn load_for(path: &Path, host: Host) -> Result<Self, ConfigError> {
-        let unreadable = |source| ConfigError::Unreadable { path: path.to_path_buf(), source };
-        let mut text = Vec::new();
-        // Read one byte past the limit, so that `parse` can detect an oversized file.
-        File::open(path)
-            .map_err(unreadable)?
-            .take(MAX_FILE_BYTES + 1)
-            .read_to_end(&mut text)
-            .map_err(unreadable)?;
+        let text = file::read(path).map_err(|source| match source.kind() {
+            std::io::ErrorKind::FileTooLarge => ConfigError::TooLong { origin: path.display().to_string() },
+            _ => ConfigError::Unreadable { path: path.to_path_buf(), source },
+        })?;
         let mut config = Self::parse_for(&text, &path.display().to_string(), Environment::read(), host)?;
         // An adopted host keeps its own file, so only the record of `vipctl install` shows that it gets bundles.
         config.is_set_up_by_init |= path.with_extension("toml.installed").exists();

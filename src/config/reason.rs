@@ -147,6 +147,9 @@ pub enum Reason {
     #[error("{what} \"{value}\" is listed twice")]
     #[diagnostic(help("remove one of the two, or correct it"))]
     Twice { what: &'static str, value: String },
+    #[error("the file lists {0} members, and the limit is {max}", max = vipd_model::MEMBERS_MAX)]
+    #[diagnostic(help("list fewer members, or split them into two clusters"))]
+    TooManyMembers(usize),
     #[error("every member is a witness: nobody could own the VIP")]
     #[diagnostic(help("set witness = false for at least one member that runs HAProxy"))]
     OnlyWitnesses,

@@ -124,12 +124,14 @@ impl Client {
         let shares = u32::try_from(self.targets.len()).unwrap_or(u32::MAX).saturating_add(1);
         let share = (self.timeout / shares).min(LONGEST_TRY);
         let (mut tried, mut second_choice) = (Vec::new(), None);
+        let mut crowded = None;
         for target in &self.targets {
             let name = &target.name;
             let limit = deadline.min(Instant::now() + share);
             match timeout_at(limit, reach(target)).await {
-                Ok(Ok(session)) if is_wanted(&session) => return Ok(session),
-                Ok(Ok(session)) => second_choice = second_choice.or(Some(session)),
+                Ok(Ok(Ok(session))) if is_wanted(&session) => return Ok(session),
+                Ok(Ok(Ok(session))) => second_choice = second_choice.or(Some(session)),
+                Ok(Ok(Err(error))) => crowded = Some(Error { cause: format!("{name}: {error}"), ..error }),
                 Ok(Err(cause)) => tried.push(format!("{name}: {cause}")),
                 Err(_) => tried.push(match target.dns_failure() {
                     Some(failure) => format!("{name}: {failure}"),
@@ -138,7 +140,8 @@ impl Client {
             }
         }
         let cause = format!("no endpoint reached ({})", tried.join("; "));
-        second_choice.ok_or_else(|| Error::new(Kind::Unreachable, cause, self.next_step()))
+        second_choice
+            .ok_or_else(|| crowded.unwrap_or_else(|| Error::new(Kind::Unreachable, cause, self.next_step())))
     }
 
     fn next_step(&self) -> &'static str {
@@ -314,7 +317,8 @@ async fn answer<T>(
 }
 
 /// Connects and requests the member's local status. Even an error response shows that the member is alive.
-async fn reach(target: &Target) -> Result<Session, String> {
+/// The inner error is that of a member which runs, but has too many connections.
+async fn reach(target: &Target) -> Result<Result<Session, Error>, String> {
     let mut admin = AdminClient::new(channel(target).await?);
     let local = match admin.get_status(StatusRequest { local: true }).await {
         Ok(response) => Some(response.into_inner()),
@@ -322,9 +326,12 @@ async fn reach(target: &Target) -> Result<Session, String> {
         Err(status) if status.code() == Code::Unavailable && status.details().is_empty() => {
             return Err(status.message().to_owned());
         }
+        Err(status) if status.code() == Code::ResourceExhausted => {
+            return Ok(Err(Error::from_status(&target.name, &status)));
+        }
         Err(_) => None,
     };
-    Ok(Session { admin, endpoint: target.name.clone(), local })
+    Ok(Ok(Session { admin, endpoint: target.name.clone(), local }))
 }
 
 /// Loads the user's certificate and key, and the CA for verifying members' certificates.

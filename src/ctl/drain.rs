@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::member::{is_present, nothing_to_do};
 use crate::order::{self, Order};
-use crate::{Output, duration, idle, render};
+use crate::{Output, duration, idle, progress, render};
 
 /// Keep a member from owning the VIP, until undrain
 ///
@@ -27,9 +27,9 @@ pub(crate) struct Arguments {
     /// The member, as vipctl status names it
     #[arg(value_name = "NAME")]
     member: String,
-    /// How long the route may take to move: 500ms, 10s, 2m
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
-    wait: Duration,
+    /// How long the routes may take to move: 500ms, 10s, 2m [default: 10s, plus 400ms for each route beyond 40]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    wait: Option<Duration>,
     /// Hand over even if the cluster is paused, or the other members would serve the clients worse
     #[arg(long)]
     force: bool,
@@ -53,10 +53,14 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: Arguments) -
     let words = format!("{member} is drained: it owns nothing until vipctl undrain {member}");
     let order = Order::Drain.into();
     let request = OrderRequest { order, member: member.clone(), force, ..OrderRequest::default() };
+    let session = client.connect(client.deadline()).await?;
+    let wait = wait.unwrap_or_else(|| progress::wait_for_routes(session.local.as_ref()));
+    let orders =
+        progress::while_routes_move(client, order::send(client, session, request, Some(wait))).await?;
     if !until_idle {
-        return order::give(client, output, request, Some(wait), &words).await;
+        order::show(output, &orders, &words)?;
+        return Ok(ExitCode::SUCCESS);
     }
-    let orders = order::ask(client, request, Some(wait)).await?;
     // Print text now, but JSON only after the wait. JSON output must be a single value, and that value is an error if
     // the wait fails.
     if output == Output::Table {

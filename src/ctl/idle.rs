@@ -10,13 +10,11 @@ use vipd_api::words::HealthState;
 
 use crate::client::Client;
 use crate::error::{Error, Kind};
+use crate::progress::Progress;
 use crate::status::View;
 use crate::{render, status};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The interval between progress lines when the output is a file or a pipe.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long to keep polling without a response from a member that has a quorum. After this time the wait fails.
 const SILENCE_LIMIT: Duration = Duration::from_secs(30);
@@ -28,13 +26,13 @@ const NEAR_THE_LIMIT_S: u64 = 2;
 /// Waits until `member` has no open connections and its host receives no client packets. Returns a note about
 /// connections that were reset, or an empty string if all of them closed normally.
 pub(crate) async fn wait(client: &Client, member: &str) -> Result<String, Error> {
-    let mut progress = Progress { is_terminal: render::errors_on_a_terminal(), told: None };
+    let mut progress = Progress::new();
     let ended = watch(client, member, &mut progress).await;
     progress.end();
     ended
 }
 
-async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result<String, Error> {
+async fn watch(client: &Client, member: &str, progress: &mut Progress<Obstacle>) -> Result<String, Error> {
     let (mut session, mut has_counted) = (None, false);
     let (mut last, mut answered, mut known) = (RelayState::default(), Instant::now(), Instant::now());
     loop {
@@ -144,34 +142,6 @@ fn find<'a>(status: &'a Status, member: &str) -> Result<&'a Member, Error> {
 enum Obstacle {
     Connections,
     Packets,
-}
-
-struct Progress {
-    is_terminal: bool,
-    told: Option<(Obstacle, Instant)>,
-}
-
-impl Progress {
-    /// Prints progress. On a terminal each line overwrites the previous one. In a file or pipe, a line is printed only
-    /// when `obstacle` changes, or after `PROGRESS_INTERVAL`.
-    fn tell(&mut self, obstacle: Obstacle, line: &str) {
-        let is_known =
-            self.told.is_some_and(|(told, at)| told == obstacle && at.elapsed() < PROGRESS_INTERVAL);
-        if !self.is_terminal && is_known {
-            return;
-        }
-        self.told = Some((obstacle, Instant::now()));
-        // Turn off the terminal's line wrapping, because a wrapped line could not be overwritten.
-        let line =
-            if self.is_terminal { format!("\r\x1b[K\x1b[?7l{line}\x1b[?7h") } else { format!("{line}\n") };
-        render::complain(&line);
-    }
-
-    fn end(&self) {
-        if self.is_terminal && self.told.is_some() {
-            render::complain("\r\x1b[K");
-        }
-    }
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ mod member;
 mod new_file;
 mod order;
 mod pause;
+mod progress;
 mod reader;
 mod rebalance;
 mod render;

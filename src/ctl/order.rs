@@ -7,7 +7,7 @@ pub(crate) use vipd_api::proto::order_request::Order;
 use vipd_api::proto::{OrderRequest, StandingOrders};
 
 use crate::Output;
-use crate::client::Client;
+use crate::client::{Client, Session};
 use crate::error::Error;
 use crate::render::{self, Tone, tone};
 
@@ -29,7 +29,16 @@ pub(crate) async fn ask(
     request: OrderRequest,
     wait: Option<Duration>,
 ) -> Result<StandingOrders, Error> {
-    let mut session = client.connect(client.deadline()).await?;
+    send(client, client.connect(client.deadline()).await?, request, wait).await
+}
+
+/// Like [`ask`], on an open `session`.
+pub(crate) async fn send(
+    client: &Client,
+    mut session: Session,
+    request: OrderRequest,
+    wait: Option<Duration>,
+) -> Result<StandingOrders, Error> {
     let within = wait.unwrap_or_else(|| client.patience());
     let wait_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
     let deadline = client.deadline() + wait.unwrap_or_default();

@@ -10,7 +10,7 @@ use vipd_api::proto::{Move, Right, TransferLeaderRequest, TransferLeaderResponse
 use crate::client::Client;
 use crate::error::{Error, Kind};
 use crate::render::{self, Tone, tone};
-use crate::{Output, duration};
+use crate::{Output, duration, progress};
 
 /// Move the VIP to another member; returns when the route has moved
 ///
@@ -27,9 +27,9 @@ pub(crate) struct Arguments {
     /// A member name given without --to, as in vipctl drain NAME. It is parsed only so that the error can suggest --to
     #[arg(value_name = "NAME", hide = true)]
     bare_name: Option<String>,
-    /// How long the route may take to move: 500ms, 10s, 2m
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
-    wait: Duration,
+    /// How long the routes may take to move: 500ms, 10s, 2m [default: 10s, plus 400ms for each route beyond 40]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    wait: Option<Duration>,
     /// Change nothing; say what would happen, and what EC2 said about the target's permissions
     #[arg(long)]
     dry_run: bool,
@@ -44,14 +44,15 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: Arguments) -
         return Err(Error::new(Kind::Usage, cause, format!("vipctl transfer-leader --to {name}")));
     }
     let mut session = client.connect(client.deadline()).await?;
+    let wait = arguments.wait.unwrap_or_else(|| progress::wait_for_routes(session.local.as_ref()));
     let request = TransferLeaderRequest {
         to: arguments.to,
-        wait_ms: u64::try_from(arguments.wait.as_millis()).unwrap_or(u64::MAX),
+        wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
         dry_run: arguments.dry_run,
         force: arguments.force,
     };
-    let deadline = client.deadline() + arguments.wait;
-    let answer = session.transfer_leader(request, deadline).await?;
+    let deadline = client.deadline() + wait;
+    let answer = progress::while_routes_move(client, session.transfer_leader(request, deadline)).await?;
     let last_move = answer.last_move.clone().ok_or_else(|| {
         let next = "see vipctl history -n 1";
         Error::new(Kind::Failed, format!("{}: answered without a move", session.endpoint), next)

@@ -19,8 +19,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use self::config::Bind;
 pub use self::config::sockets;
+use self::config::{Bind, Parsed};
 pub use self::foreign_ports::foreign_ports;
 use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
@@ -51,13 +51,16 @@ pub fn bind_for_ports(
     vips: &[Vip],
     service_ports: &BTreeSet<u16>,
 ) -> Vec<Finding> {
-    let (binds, unread) = config::binds_and_unread_files(root);
+    let Parsed { binds, unread, is_too_large, .. } = &*config::read(root);
+    if *is_too_large {
+        return vec![too_large(unread)];
+    }
     let judge = |vip: &Vip| {
-        let listeners = Listeners::new(*vip, vips, &binds, network);
+        let listeners = Listeners::new(*vip, vips, binds, network);
         let is_refused = listeners.is_refused(service_ports, unread.is_empty());
         let mut found = listeners.judge(binds_foreign_addresses(root, *vip), service_ports, is_refused);
         if !unread.is_empty() {
-            found.finding = format!("{}; vipd has not read {}", found.finding, Names::of(&unread));
+            found.finding = format!("{}; vipd has not read {}", found.finding, Names::of(unread));
         }
         if is_refused { found.blocking(Blocked::Address(*vip)) } else { found }
     };
@@ -66,13 +69,14 @@ pub fn bind_for_ports(
 
 /// Returns the ports on which this member would serve clients, grouped by VIP.
 pub fn service_ports(root: &Root, network: &Network, vips: &[Vip]) -> Vec<proto::ServicePort> {
-    let binds = config::binds(root);
-    vips.iter().flat_map(|vip| Listeners::new(*vip, vips, &binds, network).ports()).collect()
+    let parsed = config::read(root);
+    vips.iter().flat_map(|vip| Listeners::new(*vip, vips, &parsed.binds, network).ports()).collect()
 }
 
 /// Returns the ports in HAProxy's `bind` lines, or `None` if they cannot all be determined from the configuration.
 pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
-    let ports = config::binds(root).into_iter().filter(is_public).map(|bind| bind.ports);
+    let parsed = config::read(root);
+    let ports = parsed.binds.iter().filter(|bind| is_public(bind)).map(|bind| bind.ports.clone());
     ports.collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
 }
 
@@ -85,15 +89,31 @@ pub fn service_file(root: &Root) -> service::File {
             frontend: bind.frontend,
         })
     };
-    let (binds, check_intervals) = config::service(root);
-    service::File { binds: binds.into_iter().filter(is_public).filter_map(known).collect(), check_intervals }
+    let parsed = config::read(root);
+    let binds =
+        parsed.service_binds.iter().filter(|bind| is_public(bind)).cloned().filter_map(known).collect();
+    service::File { binds, check_intervals: parsed.check_intervals.clone() }
 }
 
 /// Names the settings of docs/HAPROXY.md that HAProxy's configuration lacks.
 pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
-    let (mut binds, settings) = config::settings(root)?;
-    binds.retain(|bind| is_public(bind) && is_wanted(bind, &health.service_ports));
-    settings.judge(&binds.into_iter().map(|bind| bind.frontend).collect(), &health.required_backends)
+    let Parsed { service_binds, settings, unread, .. } = &*config::read(root);
+    if !unread.is_empty() {
+        return None;
+    }
+    let binds = service_binds.iter().filter(|bind| is_public(bind) && is_wanted(bind, &health.service_ports));
+    settings.judge(&binds.map(|bind| bind.frontend.clone()).collect(), &health.required_backends)
+}
+
+fn too_large(files: &[String]) -> Finding {
+    let limit = format!("{} MiB in {} files", config::BYTES_MAX >> 20, config::FILES_MAX);
+    Finding::new(
+        Level::Warn,
+        CHECK,
+        format!("vipd has not read {}, because its limit is {limit}", Names::of(files)),
+        "the bind lines and the check intervals are not known",
+        "set health.service_ports, and see with ss -ltn that HAProxy listens on a wildcard address",
+    )
 }
 
 /// Returns true if `bind` has a declared port, or if no port is declared.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::finding::{Finding, Level};
+use vipd_config::file;
 use vipd_model::Vip;
 
 /// The maximum number of bytes read from a file. It keeps a huge or endless file from exhausting the memory.
@@ -20,13 +21,21 @@ impl Root {
         Self(path.into())
     }
 
-    /// `None` if the file does not exist or may not be read. `path` has no leading slash.
+    /// `None` if the file does not exist, may not be read, or is too large. `path` has no leading slash.
     pub fn read(&self, path: &str) -> Option<String> {
-        use std::io::Read as _;
-        let mut text = Vec::new();
-        let file = std::fs::File::open(self.0.join(path)).ok()?;
-        file.take(FILE_MAX).read_to_end(&mut text).ok()?;
-        Some(String::from_utf8_lossy(&text).into_owned())
+        self.read_at_most(path, FILE_MAX)
+    }
+
+    pub fn read_at_most(&self, path: &str, limit: u64) -> Option<String> {
+        let bytes = file::read_at_most(std::fs::File::open(self.0.join(path)).ok()?, limit).ok()?;
+        Some(
+            String::from_utf8(bytes)
+                .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()),
+        )
+    }
+
+    pub fn version(&self, path: &str) -> Option<file::Version> {
+        file::Version::of(self.0.join(path))
     }
 
     pub fn exists(&self, path: &str) -> bool {

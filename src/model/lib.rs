@@ -36,7 +36,7 @@ pub use declared::{Declared, DeclaredPart, Lack, Part, PartState, SHORTENED_PORT
 pub use disk::{Disk, DiskProblem};
 pub use host_notice::{HostNotice, NoticeKind, NoticeUrgency};
 pub use ineligible::Ineligible;
-pub use member::{Member, USUAL_PRIORITY};
+pub use member::{MEMBERS_MAX, Member, USUAL_PRIORITY};
 pub use move_kind::MoveKind;
 pub use port_set::{PORTS_MAX, PortSet};
 pub use release::{Release, UPGRADE_ADVICE};

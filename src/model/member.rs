@@ -32,3 +32,7 @@ impl Member {
         }
     }
 }
+
+/// The maximum number of members, and of incarnations in the membership. A cluster has a handful of members, and each may have
+/// a replacement joining. The wire format allows 64 (`raft/codec.rs`).
+pub const MEMBERS_MAX: usize = 32;

@@ -96,6 +96,8 @@ mutants! {
     VoterKnowsItIsIn,
     /// A member takes part although its data directory was restored from an older copy (hole 9).
     OlderCopy,
+    /// A member keeps a ledger that contradicts the leader's log.
+    Diverged,
     /// A member that does not own the VIP removes its address, although it sees a route that leads to it.
     AddressWhileRouted,
     /// An owner without a lease does not renew its address's kernel lifetime.

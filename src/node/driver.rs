@@ -387,6 +387,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             quarantined: self.has_just_started(),
             not_taken_in: self.adapters.group.refused(),
             strays: self.adapters.group.strays(),
+            lost_data: self.adapters.group.lost_data(),
             unresolved: dns::failures(),
             now: clock::now(),
             credentials: self.adapters.credentials.as_deref(),

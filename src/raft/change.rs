@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::vote::RaftLeaderId as _;
 
@@ -163,7 +164,7 @@ async fn write_if(
     let change = settled(shared).await?.change_membership_if(members, false, only);
     match runtime::timeout(CHANGE_DEADLINE, change).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(Refusal::Unchanged(error.to_string())),
+        Ok(Err(error)) => Err(unchanged(&error)),
         Err(_) => Err(Refusal::Unchanged(format!("no majority committed it within {CHANGE_DEADLINE:?}"))),
     }
 }
@@ -214,9 +215,19 @@ pub(super) async fn add_learner(
     let learn = settled(shared).await?.add_learner(id.0, node, waits_for_learner);
     match runtime::timeout(patience, learn).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(Refusal::Unchanged(error.to_string())),
+        Ok(Err(error)) => Err(unchanged(&error)),
         Err(_) => Err(no_match(patience)),
     }
+}
+
+/// openraft refuses a write with `ForwardToLeader` also while it leads without a majority.
+fn unchanged(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Refusal {
+    Refusal::Unchanged(match error.api_error() {
+        Some(ClientWriteError::ForwardToLeader(_)) => {
+            "this member has no majority, or is no longer the owner".to_owned()
+        }
+        Some(_) | None => error.to_string(),
+    })
 }
 
 fn no_match(patience: Duration) -> Refusal {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::form::hello;
+use super::reverted::has_majority_without_old;
 use super::types::Node;
 use super::{Shared, StrayKind, change};
 use vipd_api::proto;
@@ -57,7 +58,10 @@ pub(super) enum JoinError {
         "the old data directory of {0} was heard {1} ms ago: it is replaced once it has been silent for 10 s"
     )]
     OldLives(String, u128),
-    #[error("without {0} the other members have no majority: start them, or wait until they answer")]
+    #[error(
+        "without {0} the other members have no majority: start them, or wait until they answer; vipctl status on a member that \
+         has its data says more"
+    )]
     NoMajorityWithout(String),
     #[error("another membership change is under way")]
     Busy,
@@ -109,6 +113,9 @@ pub(super) async fn admit(
             return Err(JoinError::AnotherLives(name, node.peer.clone()));
         }
         Ok(_) | Err(_) => return Err(not_there(name, node.peer.clone(), from)),
+    }
+    if !has_majority_without_old(shared, &old) {
+        return Err(JoinError::NoMajorityWithout(name));
     }
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| JoinError::Busy)?;
     for id in &old {

@@ -22,12 +22,14 @@ mod clones;
 pub mod codec;
 mod contacts;
 mod delegated;
+mod diverged;
 mod form;
 #[cfg(debug_assertions)]
 pub mod fuzz;
 mod join;
 pub mod lifeline;
 mod links;
+mod lost_data;
 mod network;
 mod quarantine;
 mod removed;
@@ -67,6 +69,8 @@ pub use links::direct;
 pub use links::{CallError, Carrier, Dial, GrpcDialer, Renewal};
 
 use self::links::Links;
+pub use self::lost_data::DataLoss;
+use self::lost_data::LostData;
 use self::quarantine::Quarantine;
 use self::store::{Applied, DurableState, LedgerStateMachine, StoreError};
 use self::types::{Node, Raft, TypeConfig};
@@ -136,6 +140,9 @@ pub struct Shared {
     /// removal.
     review: Notify,
     copies: reverted::Copies,
+    lost_data: LostData,
+    /// Whether the log was empty when this process started.
+    started_empty: bool,
     clones: Clones,
     changing: tokio::sync::Mutex<()>,
     delegation_handler: OnceLock<DelegationHandler>,
@@ -206,6 +213,10 @@ impl Shared {
         self.nodes().into_iter().filter(|(id, _)| *id != self.me).collect()
     }
 
+    fn leader(&self) -> Option<Incarnation> {
+        self.raft.get()?.server_metrics().borrow_watched().current_leader.map(Incarnation)
+    }
+
     fn is_voter(&self) -> bool {
         self.raft.get().is_some_and(|raft| raft.voter_ids().any(|id| id == self.me.0))
     }
@@ -269,6 +280,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             members: config.members.clone(),
             lease_ms: ms(config.timing.lease()),
             round_trip_limit: config.timing.round_trip_limit(),
+            started_empty: store.log_is_empty(),
             store,
             raft: OnceLock::new(),
             links: Links::new(dial, greeting, renewal),
@@ -283,6 +295,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             applied: applied.clone(),
             review: Notify::new(),
             copies: reverted::Copies::default(),
+            lost_data: LostData::default(),
             clones: Clones::new(clock::now()),
             changing: tokio::sync::Mutex::default(),
             delegation_handler: OnceLock::new(),
@@ -380,6 +393,8 @@ fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<ope
         enable_leader_restore: Some(false),
         removed_leader_step_down: StepDownPolicy::Never,
         enable_elect: false,
+        // A member may go on with an older copy of its log (`reverted.rs`), or without one (`diverged.rs`).
+        allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_every),
         max_in_snapshot_log_to_keep: snapshot_every,
         ..openraft::Config::default()
@@ -401,8 +416,7 @@ impl Group {
         (view.nodes.contains_key(&self.shared.me) || view.removed.is_some()).then(|| addresses.collect())
     }
 
-    /// Waits until this member has abandoned its data directory. The process then has to restart. It begins with an
-    /// empty directory and joins as a new incarnation.
+    /// Waits until this member has abandoned its data directory or its log. The process then has to restart.
     pub fn abandoned(&self) -> impl Future<Output = ()> + Send + use<> {
         self.shared.copies.abandoned()
     }
@@ -533,6 +547,11 @@ impl Group {
     /// Returns the hosts that claim to be a member but are not at that member's address.
     pub fn strays(&self) -> Vec<Stray> {
         self.shared.clones.strays(clock::now())
+    }
+
+    /// Returns the members that are running without their data, and have asked this member for help.
+    pub fn lost_data(&self) -> BTreeMap<Name, DataLoss> {
+        self.shared.lost_data.recent(clock::now())
     }
 
     /// Returns the current state of Raft.

@@ -477,7 +477,7 @@ impl Shared {
             let now = clock::now();
             let barred = now < self.quarantine.until()
                 || self.inclusion.removed_at().is_some()
-                || self.copies.is_reverted();
+                || !self.copies.may_campaign();
             if !still || now >= until || barred || self.promise().ended_term(now) != term {
                 return;
             }

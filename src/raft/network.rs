@@ -76,7 +76,7 @@ impl Network {
 
     /// Builds a vote request. Fails while this member may not campaign.
     fn to_vote_request(&self, rpc: &VoteRequest<TypeConfig>, pre_vote: bool) -> Rpc<proto::VoteRequest> {
-        if self.shared.copies.is_reverted() {
+        if !self.shared.copies.may_campaign() {
             return Err(unreachable("this member's data directory is an older copy"));
         }
         if self.shared.clones.is_clone() {

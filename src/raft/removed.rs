@@ -20,7 +20,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use super::Shared;
 use super::codec::MAX_NUMBER;
 use super::types::StoredMembership;
-use vipd_engine::decide::MEMBERS_MAX;
+use vipd_model::MEMBERS_MAX;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Incarnation, Name, Term};
 use vipd_runtime::clock;
@@ -183,7 +183,7 @@ impl Shared {
         let quarantine_ended = !self.quarantine.is_on() || mutant::on(Mutant::QuarantineCampaign);
         let may = quarantine_ended
             && self.inclusion.removed_at().is_none()
-            && !self.copies.is_reverted()
+            && self.copies.may_campaign()
             && !self.clones.is_clone();
         if let Some(raft) = self.raft.get() {
             raft.runtime_config().elect(may);

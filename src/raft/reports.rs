@@ -256,6 +256,7 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
         process: shared.clones.own_process(),
         is_clone: shared.clones.is_clone(),
         tunnel_secret: shared.reports.secrets.field(),
+        ledger: shared.leaders_digest(),
     };
     let asked = clock::now();
     let answer = shared

@@ -19,6 +19,10 @@
 //!   az-c  abandons the directory, starts again with an empty one, and joins as a new incarnation (`join.rs`)
 //! ```
 //!
+//! If so many members have lost data that the others can never form a majority, the older copies are the best that is left.
+//! They vote again once all other members are present, and do not campaign until they have followed a leader. So the newest log
+//! wins.
+//!
 //! The peers' counts are kept only in memory. So a rollback goes undetected if all members that knew the higher count
 //! have since restarted.
 
@@ -30,13 +34,15 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 
-use super::Shared;
 use super::join::{JoinError, JoinRefusals};
+use super::store::StoreError;
 use super::types::Node;
+use super::{DataLoss, Shared};
 use vipd_api::proto;
-use vipd_engine::decide::{MEMBERS_MAX, absent_after};
+use vipd_engine::decide::absent_after;
+use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Incarnation, truncate};
+use vipd_model::{Incarnation, MEMBERS_MAX, truncate};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
 
@@ -107,15 +113,24 @@ impl Copies {
             known,
             "this data directory is an older copy of itself: it lacks entries or votes that this member had saved and reported \
              to the others, as after restoring a backup or a disk snapshot. This member does not vote. It starts over with an \
-             empty directory as soon as the other members have a majority, so bring them back; do not empty data_dir by hand. \
-             In a cluster of two, restart vipd on the other member, and then here"
+             empty directory as soon as the other members have a majority, so bring them back; do not empty data_dir by hand."
         );
         true
     }
 
     /// Whether this member's directory is known to be an older copy.
     pub(super) fn is_reverted(&self) -> bool {
-        *self.own.borrow() != Directory::Current
+        matches!(*self.own.borrow(), Directory::OlderCopy | Directory::Abandoned)
+    }
+
+    /// An older copy must not lead, because it would undo the entries that it lacks.
+    pub(super) fn may_campaign(&self) -> bool {
+        *self.own.borrow() == Directory::Current
+    }
+
+    /// Takes this member out of Raft, and makes its process restart.
+    pub(super) fn restart(&self) {
+        self.set(Directory::Abandoned);
     }
 
     fn set(&self, directory: Directory) {
@@ -140,7 +155,9 @@ enum Directory {
     Current,
     /// The directory was rolled back, and lacks changes that this member had saved.
     OlderCopy,
-    /// The directory was abandoned, so the next start uses an empty one.
+    /// The directory is an older copy, but the cluster needs its vote. It has not followed a leader yet.
+    Resumed,
+    /// The directory or its log was abandoned, so the process has to restart.
     Abandoned,
 }
 
@@ -153,17 +170,68 @@ impl Shared {
             self.update_elections();
         }
     }
+
+    pub(super) fn on_append_accepted(&self) {
+        if *self.copies.own.borrow() == Directory::Resumed {
+            self.copies.set(Directory::Current);
+            self.update_elections();
+        }
+    }
+
+    /// Records that the sender of `request` has lost its data, if it uses a voter's name.
+    pub(super) fn note_lost_data(&self, request: &proto::JoinRequest) {
+        let (nodes, id) = (self.nodes(), Incarnation(request.incarnation));
+        let is_member = nodes.values().any(|node| node.name == request.member);
+        let loss = if request.reverted { DataLoss::Restored } else { DataLoss::Emptied };
+        if is_member
+            && nodes.contains_key(&id) == request.reverted
+            && self.is_of_this_group(request).is_ok()
+            && let Ok(name) = request.member.parse()
+        {
+            self.lost_data.note(name, loss, clock::now());
+        }
+    }
 }
 
-/// Returns true if a majority of every voter set is present, not counting the member `who`.
-fn has_majority_without(
-    voters: &[BTreeSet<u64>],
-    who: Incarnation,
-    is_present: impl Fn(Incarnation) -> bool,
-) -> bool {
-    voters.iter().all(|set| {
-        let present = set.iter().map(|id| Incarnation(*id)).filter(|id| *id != who && is_present(*id));
-        present.count() * 2 > set.len()
+/// Returns true if the voters that still have their data are all present, and are no majority.
+pub(super) fn are_copies_needed(shared: &Shared, request: &proto::JoinRequest) -> bool {
+    let Some(raft) = shared.raft.get() else { return false };
+    if shared.is_of_this_group(request).is_err() || !shared.copies.may_campaign() || !shared.is_voter() {
+        return false;
+    }
+    let now = clock::now();
+    let (lost, heard) = (shared.lost_data.recent(now), shared.reports.heard().borrow().clone());
+    let voters = raft.server_metrics().borrow_watched().membership_config.get_joint_config().clone();
+    let mut intact = BTreeSet::from([shared.me]);
+    for (id, node) in
+        shared.others().into_iter().filter(|(id, _)| voters.iter().any(|set| set.contains(&id.0)))
+    {
+        let Ok(name) = node.name.parse() else { return false };
+        if lost.contains_key(&name) {
+            continue;
+        }
+        if heard.get(&name).is_none_or(|(at, _)| now.since(*at) >= REPORT_TIMEOUT) {
+            return false;
+        }
+        intact.insert(id);
+    }
+    !is_majority(&voters, |id| intact.contains(&id))
+}
+
+fn is_majority(voters: &[BTreeSet<u64>], is_present: impl Fn(Incarnation) -> bool) -> bool {
+    voters.iter().all(|set| set.iter().filter(|id| is_present(Incarnation(**id))).count() * 2 > set.len())
+}
+
+/// Returns true if a majority answers this leader, not counting the `old` directories.
+pub(super) fn has_majority_without_old(shared: &Shared, old: &BTreeSet<Incarnation>) -> bool {
+    let Some(raft) = shared.raft.get() else { return false };
+    let voters = raft.server_metrics().borrow_watched().membership_config.get_joint_config().clone();
+    // `absent_after` expects the maximum election timeout, which equals the lease duration.
+    let patience = absent_after(Duration::from_millis(shared.lease_ms));
+    let now = clock::now();
+    is_majority(&voters, |id| {
+        let answers = shared.contacts.last_answer(id).is_some_and(|answered| now.since(answered) < patience);
+        !old.contains(&id) && (id == shared.me || answers)
     })
 }
 
@@ -171,17 +239,10 @@ fn has_majority_without(
 /// the other members form a majority without that member. Otherwise the abandoned log might hold the last copy of an
 /// entry.
 pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) -> Result<(), JoinError> {
-    let raft = shared.raft.get().filter(|raft| raft.is_leader()).ok_or(JoinError::NotLeader)?;
+    shared.raft.get().filter(|raft| raft.is_leader()).ok_or(JoinError::NotLeader)?;
     shared.is_of_this_group(request)?;
     let (name, old) = (truncate(&request.member), Incarnation(request.incarnation));
-    let voters = raft.server_metrics().borrow_watched().membership_config.get_joint_config().clone();
-    // `absent_after` expects the maximum election timeout, which equals the lease duration.
-    let (now, patience) = (clock::now(), absent_after(Duration::from_millis(shared.lease_ms)));
-    let is_present = |id| {
-        id == shared.me
-            || shared.contacts.last_answer(id).is_some_and(|answered| now.since(answered) < patience)
-    };
-    if !has_majority_without(&voters, old, is_present) {
+    if !has_majority_without_old(shared, &[old].into()) {
         return Err(JoinError::NoMajorityWithout(name));
     }
     tracing::warn!(
@@ -196,25 +257,21 @@ pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) ->
     Ok(())
 }
 
-/// Waits until this directory turns out to be an older copy, and abandons it once the leader agrees.
+/// Whenever this directory turns out to be an older copy, asks the other members what to do.
 pub(super) async fn start_over(shared: Arc<Shared>) {
     let mut directory = shared.copies.own.subscribe();
-    if directory.wait_for(|directory| *directory == Directory::OlderCopy).await.is_err() {
-        return;
-    }
     let mut refusals = JoinRefusals::default();
-    loop {
+    while directory.wait_for(|directory| *directory == Directory::OlderCopy).await.is_ok() {
         for (name, address) in shared.askable() {
             let request = shared.join_request(true);
             let call = shared
                 .links
                 .call(&name, &address, ASK_DEADLINE, |mut c| async move { c.join(request).await });
             let Ok(mut answer) = call.await else { continue };
-            if answer.start_over {
-                match shared.store.abandon() {
-                    Ok(()) => return shared.copies.set(Directory::Abandoned),
-                    Err(error) => answer.reason = error.to_string(),
-                }
+            match obey(&shared, &answer).await {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(error) => answer.reason = error.to_string(),
             }
             if let Some(why) = refusals.news(&address, &answer) {
                 tracing::warn!(by = %address, "this member cannot start over yet: {why}");
@@ -222,4 +279,23 @@ pub(super) async fn start_over(shared: Arc<Shared>) {
         }
         runtime::sleep(ASK_INTERVAL).await;
     }
+}
+
+/// Returns false if `answer` is a refusal.
+async fn obey(shared: &Shared, answer: &proto::JoinResponse) -> Result<bool, StoreError> {
+    if answer.start_over {
+        shared.store.abandon()?;
+        shared.copies.restart();
+    } else if let Some(known) = answer.resume_after {
+        // Otherwise the next message would reveal the older copy again.
+        shared.store.raise_saved_changes(known).await?;
+        tracing::warn!(
+            "the other members can have no majority without this one, so it votes with its older data, and catches up from the \
+             next owner. Check vipctl status for changes that only the restored members knew"
+        );
+        shared.copies.set(Directory::Resumed);
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
 }

@@ -31,6 +31,8 @@ type Answer<T> = Result<Response<T>, Status>;
 /// contains two 63-character names.
 const WHO_MAX: usize = 200;
 
+const REBUILDS: &str = "this member has applied other entries, and rebuilds its ledger";
+
 /// Serves the peer port of one member.
 #[derive(Clone)]
 pub struct PeerService(pub(super) Arc<Shared>);
@@ -256,6 +258,14 @@ impl Peer for PeerService {
         let (principal, request) = open(request)?;
         self.0.is_named(&principal, &request.member)?;
         let reverted = request.reverted;
+        self.0.note_lost_data(&request);
+        if reverted && super::reverted::are_copies_needed(&self.0, &request) {
+            let known = self.0.copies.saved_count(Incarnation(request.incarnation));
+            return Ok(Response::new(proto::JoinResponse {
+                resume_after: Some(known),
+                ..Default::default()
+            }));
+        }
         let answer = if reverted {
             super::reverted::allow_start_over(&self.0, &request)
         } else {
@@ -276,6 +286,11 @@ impl Peer for PeerService {
         let raft = self.admit_from(&principal, request.envelope.as_ref(), request.vote.as_ref())?;
         let rpc = AppendEntriesRequest::from_proto(request).map_err(garbled)?;
         self.hears(&rpc.vote)?;
+        let ids: Vec<_> =
+            rpc.prev_log_id.into_iter().chain(rpc.entries.iter().map(|entry| entry.log_id)).collect();
+        if !self.0.agrees_with_log(raft, &rpc.vote, &ids).await {
+            return Err(Status::unavailable(REBUILDS));
+        }
         // The promise starts when the append arrives. The leader's lease started when the append was sent, so the lease
         // expires before the promise.
         let (came, term) = (clock::now(), Term(rpc.vote.leader_id.term));
@@ -289,6 +304,7 @@ impl Peer for PeerService {
                 return Err(Status::unavailable(format!("no longer bound to the leader of term {term}")));
             }
             self.0.contacts.note_heard(leader);
+            self.0.on_append_accepted();
         }
         let mut answer = AppendAnswer::from(response).to_proto().map_err(internal)?;
         answer.granted_ms = if accepted { self.0.lease_ms } else { 0 };
@@ -348,6 +364,9 @@ impl Peer for PeerService {
         let raft = self.admit_from(&principal, request.envelope.as_ref(), request.vote.as_ref())?;
         let (vote, push) = SnapshotPush::from_leader(request).map_err(garbled)?;
         self.hears(&vote)?;
+        if !self.0.agrees_with_log(raft, &vote, push.meta.last_log_id.as_slice()).await {
+            return Err(Status::unavailable(REBUILDS));
+        }
         let snapshot = Snapshot { meta: push.meta, snapshot: push.data };
         let response = raft.install_full_snapshot(vote, snapshot).await.map_err(internal)?;
         Ok(Response::new(response.to_proto().map_err(internal)?))
@@ -389,6 +408,9 @@ impl Peer for PeerService {
         let (clones, now) = (&self.0.clones, clock::now());
         let mine = if clones.accepts((from, &node), &request, source, now) {
             self.0.reports.secrets.learn(&node.name, request.tunnel_secret.as_deref());
+            if let Some(digest) = request.ledger {
+                self.0.compare_ledger(from, digest);
+            }
             self.0.reports.exchange(member).map_err(|error| {
                 self.0.refusals.log(&principal, format_args!("refused: {error}"));
                 Status::invalid_argument(error.to_string())

@@ -1,4 +1,4 @@
-//! A member's data directory is restored from a backup while the other members keep running.
+//! Data directories are restored from backups, or emptied, while another member keeps running.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use vip_lab::control::Request;
 
-use crate::lab::{BOUND, Lab, holds, until};
+use crate::lab::{BOUND, Lab, holds, text, until};
 use crate::status::others;
 
 /// A leader adds no member in the first 10 s of its term. The other steps get the usual timeout.
@@ -91,4 +91,90 @@ fn starting_over_keeps_a_stop_signal() {
 #[ignore = "release: a variant of a case in the default tier"]
 fn the_exec_keeps_a_stop_signal() {
     stop_while_starting_over("execstop", "start.exec", false);
+}
+
+/// Kills the owner, and checks that a client is served by its successor.
+fn fail_over(lab: &Lab) {
+    let owner = lab.steady();
+    lab.ok(&["kill", &owner]);
+    lab.client_reaches(&lab.wait_for_takeover_from(&owner));
+}
+
+#[test]
+#[ignore = "release: the simulation has this case too"]
+fn a_restored_majority_catches_up() {
+    let lab = Lab::up("restored2");
+    let owner = lab.steady();
+    let backup = |member: &str| lab.dir.join(format!("backup-{member}"));
+    for member in others(&owner) {
+        lab.ok(&["freeze", member, "--only", "vipd"]);
+        copy(&lab.dir.join(member).join("data"), &backup(member));
+        lab.ok(&["continue", member, "--only", "vipd"]);
+    }
+    let owner_then = lab.steady();
+    let drained = *others(&owner).iter().find(|member| **member != owner_then).unwrap();
+    for order in [&["pause"][..], &["resume"], &["drain", drained]] {
+        assert_eq!(lab.vipctl_json(&owner, order).0, 0);
+    }
+    // The members learn each other's counts of saved changes from the next reports.
+    lab.wait_for_status(&owner, "no member lags behind", |s| s.members.iter().all(|m| m.lag == 0));
+    for member in others(&owner) {
+        lab.ok(&["kill", member, "--only", "vipd"]);
+    }
+    for member in others(&owner) {
+        let data = lab.dir.join(member).join("data");
+        std::fs::remove_dir_all(&data).unwrap();
+        copy(&backup(member), &data);
+        lab.ok(&["start", member, "--only", "vipd"]);
+    }
+    until("the cluster is steady, and still has the drain", JOIN_BOUND, || {
+        let status = lab.status(drained)?;
+        holds(status.state == "steady" && status.member(drained).drained, || format!("{status:?}"))
+    });
+    assert_eq!(lab.vipctl_json(&owner, &["undrain", drained]).0, 0);
+    fail_over(&lab);
+}
+
+/// Follows "A majority is lost for good" in RECOVERY.md, to which `status` points.
+#[test]
+#[ignore = "release: it forms two clusters"]
+fn the_advice_after_an_emptied_majority_works() {
+    let lab = Lab::up("emptied2");
+    let survivor = lab.steady();
+    let emptied = others(&survivor);
+    let stop_and_empty = |member: &str| {
+        lab.ok(&["kill", member, "--only", "vipd"]);
+        std::fs::remove_dir_all(lab.dir.join(member).join("data")).unwrap();
+    };
+    emptied.iter().for_each(|member| stop_and_empty(member));
+    lab.ok(&["start", "all", "--only", "vipd"]);
+    until("status advises a new cluster", JOIN_BOUND, || {
+        let page = text(&lab.vipctl(&survivor, &["status"]).stdout);
+        let advice = format!("bootstrap a new cluster on {survivor}");
+        holds(page.contains("have lost their data") && page.contains(&advice), || page.clone())
+    });
+    assert!(!lab.vipd_log(emptied[0]).contains("forward request"), "openraft's words reach the journal");
+
+    emptied.iter().for_each(|member| stop_and_empty(member));
+    stop_and_empty(&survivor);
+    let file = lab.dir.join(&survivor).join("vipd.toml");
+    let mut config: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
+    let members = config["members"].as_array_mut().unwrap();
+    let lost: Vec<_> = members.extract_if(.., |member| member["name"].as_str() != Some(&survivor)).collect();
+    std::fs::write(&file, config.to_string()).unwrap();
+    lab.ok(&["start", &survivor, "--only", "vipd"]);
+    lab.wait_for_status(&survivor, "a cluster of one has formed", |status| status.owner.is_some());
+    for member in &lost {
+        let (name, peer) = (member["name"].as_str().unwrap(), member["peer"].as_str().unwrap());
+        lab.ok(&["start", name, "--only", "vipd"]);
+        until("the member is added", JOIN_BOUND, || {
+            let (code, answer) = lab.vipctl_json(&survivor, &["member", "add", name, "--peer", peer]);
+            holds(code == 0, || answer.to_string())
+        });
+        until("the member is promoted", JOIN_BOUND, || {
+            let (code, answer) = lab.vipctl_json(&survivor, &["member", "promote", name]);
+            holds(code == 0, || answer.to_string())
+        });
+    }
+    fail_over(&lab);
 }

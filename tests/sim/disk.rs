@@ -85,11 +85,14 @@ struct DiskState {
     copy: Option<Content>,
     /// The next open begins with an empty directory.
     is_abandoned: bool,
+    /// The next open drops the log.
+    has_diverged: bool,
     quality: DiskQuality,
     trouble: Option<DiskTrouble>,
     /// The saves that each trouble has hit.
     troubled_saves: BTreeMap<&'static str, u64>,
     rng: SmallRng,
+    dropped_logs: u64,
     installed: u64,
     starts_from_snapshot: u64,
     slow_saves: u64,
@@ -120,10 +123,12 @@ impl Disk {
             saved: Content::default(),
             copy: None,
             is_abandoned: false,
+            has_diverged: false,
             quality: DiskQuality::default(),
             trouble: None,
             troubled_saves: BTreeMap::new(),
             rng: SmallRng::seed_from_u64(seed),
+            dropped_logs: 0,
             installed: 0,
             starts_from_snapshot: 0,
             slow_saves: 0,
@@ -216,6 +221,10 @@ impl Disk {
         (p.installed, p.starts_from_snapshot)
     }
 
+    pub fn dropped_logs(&self) -> u64 {
+        self.lock().dropped_logs
+    }
+
     /// Empties the directory, so that the next open creates a new incarnation.
     pub fn wipe(&self) {
         self.lock().wipe();
@@ -244,6 +253,13 @@ impl Disk {
             let mut p = self.lock();
             if std::mem::take(&mut p.is_abandoned) {
                 p.wipe();
+            }
+            if std::mem::take(&mut p.has_diverged) {
+                let Content { incarnation, changes, group, longest_lease_ms, vote, .. } = p.saved;
+                p.saved =
+                    Content { incarnation, changes, group, longest_lease_ms, vote, ..Content::default() };
+                p.written = p.saved.clone();
+                p.dropped_logs += 1;
             }
             let fresh = p.saved.incarnation == 0;
             p.starts_from_snapshot += u64::from(p.saved.snapshot.is_some());
@@ -414,6 +430,15 @@ impl DurableState for SimStore {
 
     fn abandon(&self) -> Result<(), StoreError> {
         self.disk.lock().is_abandoned = true;
+        Ok(())
+    }
+
+    fn raise_saved_changes(&self, count: u64) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(self.change(move |c| c.changes = c.changes.max(count + 1)))
+    }
+
+    fn drop_log(&self) -> Result<(), StoreError> {
+        self.disk.lock().has_diverged = true;
         Ok(())
     }
 

@@ -20,6 +20,7 @@ use crate::judge::SERVED;
 use crate::kernels::LEASED_DIRECTIONS;
 use crate::moves;
 use crate::needless_moves;
+use crate::old_copies::{self, SAME_LEDGERS, Third};
 use crate::routine;
 use crate::runner::{OnViolation, run_seeds};
 use crate::seat::Profile;
@@ -154,6 +155,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::DisplaceForeignIp
         | Mutant::SharedGrace
         | Mutant::KeepInherited
+        | Mutant::Diverged
         | Mutant::CancelOnTrustedRead => unreachable!("{mutant:?} has a plan in `routing_case`"),
         Mutant::KeepElasticIp | Mutant::MissedMove | Mutant::NextTarget | Mutant::LateAssociation => {
             unreachable!("{mutant:?} has a plan in `harm_case`")
@@ -202,6 +204,7 @@ fn routing_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::AssociateAgain => (elastic::plan(Storyline::AssociationsLag), &[ASSOCIATED_ONCE]),
         Mutant::DisplaceForeignIp => (elastic::plan(Storyline::ForeignIp), &[FREE_ADDRESS]),
         Mutant::SharedGrace => (grace::plan(Storyline::LinkFlaps, Routing::Zonal), &[SERVED]),
+        Mutant::Diverged => (old_copies::plan(Third::IsDown), &[SAME_LEDGERS]),
         Mutant::KeepInherited => (stale_reads::inherited_move(), &[NO_HARM]),
         Mutant::CancelOnTrustedRead => (stale_reads::slow_disks(), &[NO_STORM]),
         _ => return None,

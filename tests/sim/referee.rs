@@ -77,6 +77,8 @@ struct Book {
     names: Vec<String>,
     lives: BTreeMap<usize, Life>,
     invariants: Invariants,
+    /// A majority has lost its history, so only the invariants of the fence apply.
+    is_history_split: bool,
     violations: Vec<Violation>,
     lines: Option<Vec<String>>,
     /// Whether the transcript includes every message.
@@ -156,6 +158,7 @@ impl Referee {
             names,
             lives: BTreeMap::new(),
             invariants: Invariants::default(),
+            is_history_split: false,
             violations: Vec::new(),
             lines: (transcript != Transcript::None).then(Vec::new),
             messages: transcript == Transcript::Whole,
@@ -196,6 +199,17 @@ impl Referee {
 
     pub fn violations(&self) -> Vec<Violation> {
         self.lock().violations.clone()
+    }
+
+    pub fn split_history(&self) {
+        self.lock().is_history_split = true;
+    }
+
+    /// Applies all invariants again, as to a cluster without a past.
+    pub fn join_history(&self) {
+        let mut book = self.lock();
+        book.is_history_split = false;
+        book.invariants.forget_history();
     }
 
     /// Records a violation that a story or a model has found.
@@ -778,7 +792,9 @@ impl Book {
 
     fn see(&mut self, seen: &Observation<'_>) {
         for (property, words) in self.invariants.see(true_now(), seen) {
-            self.violated(property, words);
+            if !self.is_history_split || Invariants::OF_THE_FENCE.contains(&property) {
+                self.violated(property, words);
+            }
         }
     }
 

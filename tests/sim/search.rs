@@ -9,16 +9,20 @@ use vipd_model::Routing;
 
 use crate::budget::Class;
 use crate::conditions::{Conditions, Setup};
+use crate::old_copies::{self, Third};
 use crate::runner::{OnViolation, Tally, run_seed_sequence, run_seeds_with};
 use crate::stories::{Storyline, none};
 use crate::world::Plan;
 use crate::{chaos, env_number, needless_moves};
 
-/// One seed in eight is an ordinary seed, and one in 64 only pauses hosts. The others have lasting troubles, and two
-/// in eight have overlapping faults first.
+/// One seed in eight is an ordinary seed, one in 64 only pauses hosts, and one in 64 restores a majority. The others have
+/// lasting troubles, and two in eight have overlapping faults first.
 fn plan(seed: u64) -> Plan {
     if seed % 64 == 62 {
         return needless_moves::plan_with_pauses(seed / 64);
+    }
+    if seed % 64 == 61 {
+        return old_copies::plan(if seed % 256 == 61 { Third::Runs } else { Third::IsDown });
     }
     if seed % 8 == 7 {
         return Plan::of_seed(seed / 8);

@@ -32,6 +32,7 @@ mod modes;
 mod moves;
 mod mutants;
 mod needless_moves;
+mod old_copies;
 mod panics;
 mod ports;
 mod previous_release;

@@ -64,6 +64,8 @@ pub enum Storyline {
     /// These two are in `stale_reads.rs`.
     SuccessorMissesAMove(crate::stale_reads::TermEnd, Duration),
     HaproxyRestartsBesideSlowDisks,
+    /// Two members start from backups, and then the owner is lost (`old_copies.rs`).
+    MajorityIsRestored(crate::old_copies::Third),
     /// These two are in `grace.rs`.
     LinkFlaps,
     HostKeepsPausing,
@@ -236,6 +238,11 @@ impl World {
             }
             Storyline::HaproxyRestartsBesideSlowDisks => {
                 self.haproxy_restarts_beside_slow_disks().await.map(|()| None)
+            }
+            Storyline::MajorityIsRestored(third) => {
+                self.majority_is_restored(third).await?;
+                self.run_until(true_now() + CALM_PERIOD).await;
+                self.owner_dies().await.map(|(failover, _)| Some(failover))
             }
             Storyline::LinkFlaps => self.link_flaps().await.map(|()| None),
             Storyline::HostKeepsPausing => self.host_keeps_pausing().await.map(|()| None),

@@ -170,14 +170,15 @@ async fn fault_66_one_address_has_its_places_on_each_port_and_no_more() {
         }
         let mut one_more = scene.handshake(port, who).await;
         let _ = one_more.write_all(PREFACE).await;
-        assert_eq!(settings(&mut one_more).await, None, "one more of {who}");
+        // An operator's connection stays for a second, in which its requests learn the limit (`places.rs`).
+        assert!(ends(one_more).await < Duration::from_secs(5), "one more of {who}");
         // Its place is free once it is gone.
         held.pop();
         let freed = Instant::now();
         loop {
             let mut again = scene.handshake(port, who).await;
             let _ = again.write_all(PREFACE).await;
-            if settings(&mut again).await.is_some() {
+            if timeout(Duration::from_secs(2), ends(again)).await.is_err() {
                 break;
             }
             assert!(freed.elapsed() < BOUND, "the place of {who} is not free again");

@@ -33,7 +33,13 @@ async fn asks(mine: &Arc<Credentials>, address: &str) -> Option<Channel> {
     let asked = tokio::time::timeout(BOUND, client.get_status(StatusRequest::default()));
     let answer = asked.await.expect("an answer, or an end");
     // The desk belongs to no group, and says so.
-    answer.is_err_and(|status| status.code() == Code::Aborted).then_some(channel)
+    let refusal = answer.expect_err("a refusal");
+    if refusal.code() == Code::Aborted {
+        return Some(channel);
+    }
+    assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
+    assert!(refusal.message().contains("the limit is 16 from one address"), "{refusal}");
+    None
 }
 
 #[tokio::test]

@@ -9,8 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use vipd_config::file::Version;
 use vipd_config::{Config, InForce};
-use vipd_transport::tls::{Credentials, Transport};
+use vipd_model::WallMs;
+use vipd_runtime::clock;
+use vipd_transport::tls::{Credentials, Files, Transport};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -20,17 +23,21 @@ const PROBLEM_MAX: usize = 400;
 
 /// Polls the configuration and the TLS files until the process exits.
 pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_force: watch::Sender<InForce>) {
+    let mut valid: Option<Valid> = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (path, credentials) = (path.clone(), credentials.clone());
+        let (path, credentials, known) = (path.clone(), credentials.clone(), valid.take());
         // Read on another thread, so that a hung file system does not stop the heartbeats.
         let look = tokio::task::spawn_blocking(move || {
             if let Some(credentials) = &credentials {
                 take_changed(credentials);
             }
-            start_problem(&path)
+            known.filter(Valid::still_holds).map_or_else(|| validate(&path), Ok)
         });
-        let Ok(problem) = look.await else { continue };
+        let Ok(result) = look.await else { continue };
+        let problem: Option<String> =
+            result.as_ref().err().map(|why| why.chars().take(PROBLEM_MAX).collect());
+        valid = result.ok();
         in_force.send_if_modified(|in_force| {
             let has_changed = in_force.start_problem != problem;
             if let (Some(why), None) = (&problem, &in_force.start_problem) {
@@ -50,10 +57,27 @@ fn take_changed(credentials: &Credentials) {
     }
 }
 
-fn start_problem(path: &Path) -> Option<String> {
-    let problem = match Config::load(path) {
-        Ok(config) => Transport::of_member(&config).err().map(|error| format!("{error}; {}", error.next())),
-        Err(error) => Some(error.to_string()),
-    };
-    problem.map(|why| why.chars().take(PROBLEM_MAX).collect())
+/// The files with which vipd would start, and the period in which their certificates are valid.
+struct Valid {
+    files: Vec<(PathBuf, Option<Version>)>,
+    period: Option<(WallMs, WallMs)>,
+}
+
+impl Valid {
+    fn still_holds(&self) -> bool {
+        let is_unchanged = |(path, version): &(PathBuf, Option<Version>)| Version::of(path) == *version;
+        self.files.iter().all(is_unchanged)
+            && self.period.is_none_or(|(from, until)| (from..until).contains(&clock::wall()))
+    }
+}
+
+/// Returns why vipd would not start with the configuration at `path`.
+fn validate(path: &Path) -> Result<Valid, String> {
+    // A file that has just changed may change again unnoticed, so it gets no version, and is read once more.
+    let version = |path: &Path| (path.to_owned(), Version::of(path).filter(|version| version.is_settled()));
+    let mut files = vec![version(path)];
+    let config = Config::load(path).map_err(|error| error.to_string())?;
+    files.extend(Files::of(&config.tls).iter().flat_map(Files::paths).map(|path| version(path)));
+    let transport = Transport::of_member(&config).map_err(|error| format!("{error}; {}", error.next()))?;
+    Ok(Valid { files, period: transport.credentials().map(|credentials| credentials.validity()) })
 }

@@ -41,9 +41,9 @@ use vipd_vpc::{Stamp, notices, own_interface, unmanaged, warm};
 use super::place::{self, InsideTheVpc};
 use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
 
-/// The error that restarts vipd after this member has abandoned its data directory (`raft/reverted.rs`).
+/// The error that restarts vipd after this member has abandoned its data directory or its log (`raft/reverted.rs`, `raft/diverged.rs`).
 #[derive(Debug, thiserror::Error)]
-#[error("this member starts over with an empty data directory")]
+#[error("this member starts over with an empty log")]
 pub struct StartOver;
 
 /// How long to wait for tokio to deliver a signal that the process has already received.

@@ -165,6 +165,9 @@ fn members(c: &mut Checker, raw: &Raw) -> Option<Vec<Member>> {
             });
         }
     }
+    if let Some(beyond) = raw.members.get(vipd_model::MEMBERS_MAX) {
+        c.refuse(Reason::TooManyMembers(raw.members.len()), vec![(beyond.span(), "one too many")]);
+    }
     let witnesses = raw.members.iter().filter_map(|m| m.get_ref().witness.as_ref());
     let witnesses: Vec<_> = witnesses.filter(|w| *w.get_ref()).map(|w| (w.span(), "witness")).collect();
     if witnesses.len() == raw.members.len() {

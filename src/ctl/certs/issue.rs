@@ -230,7 +230,7 @@ impl Ca {
 
 /// Reads a PEM file in the CA's directory.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).map_err(|error| {
+    vipd_config::file::read(path).map_err(|error| {
         let cause = format!("cannot read {}: {error}", path.display());
         Error::new(
             Kind::Usage,

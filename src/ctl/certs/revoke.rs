@@ -164,7 +164,7 @@ fn of_file(ca: &Ca, file: &Path) -> Result<Described, Error> {
             "name a role and a name, or the certificate's file as certs issue wrote it",
         )
     };
-    let pem = std::fs::read(file).map_err(|e| unfit(format!("it cannot be read: {e}")))?;
+    let pem = vipd_config::file::read(file).map_err(|e| unfit(format!("it cannot be read: {e}")))?;
     let described = describe(&pem).map_err(|e| unfit(e.to_string()))?;
     let Some(leaf) = described.into_iter().find(|certificate| !certificate.is_ca) else {
         let cause =
@@ -193,7 +193,7 @@ fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
     let refused = |why: String, next| Error::new(Kind::Refused, format!("{}: {why}", path.display()), next);
     let broken = "restore the list from a backup: without it, members would accept its certificates again; move the file away \
                   only if it never was a revocation list";
-    match std::fs::read(path) {
+    match vipd_config::file::read(path) {
         Ok(pem) => revoked(&pem).map_err(|error| refused(error.to_string(), broken)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(refused(error.to_string(), "let this user read the file; do not move it away")),
@@ -204,7 +204,7 @@ fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
 fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
     // CRL numbers must increase (RFC 5280, section 5.2.3), and members take only a list with a higher one. The time
     // orders even the lists of two copies of the directory. The old number counts too, because this clock may be behind.
-    let old = describe_lists(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
+    let old = describe_lists(&vipd_config::file::read(path).unwrap_or_default()).unwrap_or_default();
     let number = old.iter().filter_map(|list| list.number?.checked_add(1)).fold(wall().0, u64::max);
     new_file::replace(path, sign(ca, number, all)?.as_bytes(), 0o644, None)
 }

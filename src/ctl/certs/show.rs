@@ -76,7 +76,7 @@ pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
 
 fn read(file: &Path) -> Result<Vec<Item>, Error> {
     let next = "name a file with certificates in PEM";
-    let bytes = std::fs::read(file)
+    let bytes = vipd_config::file::read(file)
         .map_err(|error| Error::new(Kind::Usage, format!("cannot read {}: {error}", file.display()), next))?;
     match (describe(&bytes), describe_lists(&bytes)) {
         (Ok(all), _) => Ok(all.into_iter().map(|one| Item::Certificate(shown_of(file, one))).collect()),

@@ -126,6 +126,6 @@ fn make_dir_of(path: &Path) -> Result<(), Error> {
 
 /// Returns the short host name, which keepalived matches against `@NAME` conditions.
 fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = vipd_config::file::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.trim().split('.').next().unwrap_or_default().to_owned()
 }

@@ -2,15 +2,10 @@
 //! evaluates conditions and replaces parameters.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::account::Account;
-
-/// The maximum size of an input file. Even a configuration with a thousand instances is smaller.
-const FILE_MAX_BYTES: u64 = 1 << 20;
 
 /// The maximum number of files to read. Exceeding it indicates a recursive `include`.
 const FILES_MAX: usize = 256;
@@ -332,16 +327,10 @@ fn without_comment(line: &str) -> String {
 /// lossily, which affects only comments.
 fn text_of(path: &Path) -> Result<String, SourceError> {
     let shown = || path.display().to_string();
-    let unreadable = |source| SourceError::Unreadable { path: shown(), source };
-    let mut bytes = Vec::new();
-    File::open(path)
-        .map_err(unreadable)?
-        .take(FILE_MAX_BYTES + 1)
-        .read_to_end(&mut bytes)
-        .map_err(unreadable)?;
-    if bytes.len() as u64 > FILE_MAX_BYTES {
-        return Err(SourceError::TooLong(shown()));
-    }
+    let bytes = vipd_config::file::read(path).map_err(|source| match source.kind() {
+        std::io::ErrorKind::FileTooLarge => SourceError::TooLong(shown()),
+        _ => SourceError::Unreadable { path: shown(), source },
+    })?;
     let text = match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),

@@ -45,7 +45,7 @@ impl Description {
                 "make the file readable, or correct it",
             )
         };
-        let bytes = match std::fs::read(&path) {
+        let bytes = match vipd_config::file::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|error| unreadable(&error.to_string()))?,
         };

@@ -87,7 +87,7 @@ pub(super) fn write(
     // Resolve symlinks first. `group.toml` may be a link into a repository, and must not be replaced by a regular file.
     let path = dir.join(description::FILE);
     let path = path.canonicalize().unwrap_or(path);
-    if std::fs::read_to_string(&path).ok().as_deref() != Some(description) {
+    if vipd_config::file::read_to_string(&path).ok().as_deref() != Some(description) {
         replace(&path, description.as_bytes(), 0o644, None)?;
     }
     let earlier = history.earlier();
@@ -128,7 +128,7 @@ pub(super) fn write(
 /// Makes git ignore the files that contain a key, and the certificate that is useless without its key.
 fn ignore_secrets(dir: &Path) -> Result<(), Error> {
     let path = dir.join(".gitignore");
-    let before = std::fs::read(&path).unwrap_or_default();
+    let before = vipd_config::file::read(&path).unwrap_or_default();
     let text = String::from_utf8_lossy(&before);
     let mut missing = vec!["*.key", "*.bundle", OPERATOR_CERT];
     missing.retain(|pattern| !text.lines().any(|line| line.trim() == *pattern));
@@ -145,7 +145,7 @@ fn ignore_secrets(dir: &Path) -> Result<(), Error> {
 /// Returns true if the operator's certificate is from the present CA, is not revoked, and has over half of its lifetime
 /// left. Each new one would be one more key that opens the group.
 fn has_fresh_operator(dir: &Path) -> bool {
-    let read = |file: &str| std::fs::read(dir.join(file)).unwrap_or_default();
+    let read = |file: &str| vipd_config::file::read(dir.join(file)).unwrap_or_default();
     let first = |file: &str| describe(&read(file)).ok()?.into_iter().next();
     let Some((leaf, ca)) = first(OPERATOR_CERT).zip(first(CA_CERT)) else { return false };
     let is_revoked =
@@ -156,9 +156,9 @@ fn has_fresh_operator(dir: &Path) -> bool {
 
 /// Returns the time of the latest certificate revocation for each member.
 pub(super) fn revocations(dir: &Path) -> BTreeMap<Name, WallMs> {
-    let list = revoked(&std::fs::read(dir.join(CRL)).unwrap_or_default()).unwrap_or_default();
+    let list = revoked(&vipd_config::file::read(dir.join(CRL)).unwrap_or_default()).unwrap_or_default();
     let revocation = |path: &Path| {
-        let leaf = describe(&std::fs::read(path).ok()?).ok()?.into_iter().next()?;
+        let leaf = describe(&vipd_config::file::read(path).ok()?).ok()?.into_iter().next()?;
         let member = leaf.uris.first()?.rsplit_once("/member/")?.1.parse().ok()?;
         Some((member, list.iter().find(|one| one.serial == leaf.serial_bytes)?.at))
     };

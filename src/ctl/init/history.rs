@@ -48,7 +48,7 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(dir: &Path, setup: Setup) -> Self {
-        let crl = crc32fast::hash(&std::fs::read(dir.join(CRL)).unwrap_or_default());
+        let crl = crc32fast::hash(&vipd_config::file::read(dir.join(CRL)).unwrap_or_default());
         Self { setup, crl, revocations: super::files::revocations(dir), steps: Vec::new(), lost: Vec::new() }
     }
 
@@ -155,8 +155,9 @@ impl History {
 /// Reconstructs the record of the last run, for a directory written by version 0.3. The group is read from a bundle,
 /// because the operator may have edited `setup.json` since that run.
 fn from_bundles(dir: &Path, setup: &Setup) -> Run {
-    let bundle =
-        |host: &Host| Bundle::read(&std::fs::read(dir.join(format!("{}.bundle", host.name))).ok()?).ok();
+    let bundle = |host: &Host| {
+        Bundle::read(&vipd_config::file::read(dir.join(format!("{}.bundle", host.name))).ok()?).ok()
+    };
     match setup.group.hosts.iter().find_map(bundle) {
         Some(Bundle { group, crl, .. }) => Run {
             revocations: BTreeMap::new(),
@@ -171,7 +172,7 @@ fn from_bundles(dir: &Path, setup: &Setup) -> Run {
 
 fn read<T: DeserializeOwned>(path: &Path, next: &str) -> Result<Option<T>, Error> {
     let unusable = |why: String| Error::new(Kind::Usage, format!("{}: {why}", path.display()), next);
-    match std::fs::read_to_string(path) {
+    match vipd_config::file::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(unusable(error.to_string())),
         Ok(text) => serde_json::from_str(text.trim_start_matches('\u{feff}'))

@@ -20,7 +20,7 @@ const KEPT: usize = 1000;
 /// Returns the known revisions, the current one last. Adds a revision unless `group` is the same as in the `last` run.
 pub(super) fn update(dir: &Path, last: Option<&Group>, group: &Group) -> Result<Vec<u32>, Error> {
     let path = dir.join(FILE);
-    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    let text = vipd_config::file::read_to_string(&path).unwrap_or_default();
     let mut known: Vec<u32> = text.lines().filter_map(|line| line.trim().parse().ok()).collect();
     if known.is_empty() || last != Some(group) {
         // The earlier revisions are part of the checksum, so that a return to an earlier group is a new revision.

@@ -34,7 +34,7 @@ impl Change {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        std::fs::read(&self.path).is_ok_and(|bytes| bytes == self.bytes)
+        vipd_config::file::read(&self.path).is_ok_and(|bytes| bytes == self.bytes)
     }
 
     pub(super) fn overwrites(&self) -> bool {
@@ -44,7 +44,7 @@ impl Change {
     /// Returns a change that would restore the file to its current state, or `None` if it is missing.
     fn undoing(&self) -> Result<Option<Self>, Error> {
         let path = self.path.clone();
-        match std::fs::read(&path).and_then(|bytes| Ok((bytes, std::fs::metadata(&path)?))) {
+        match vipd_config::file::read(&path).and_then(|bytes| Ok((bytes, std::fs::metadata(&path)?))) {
             Ok((bytes, file)) => {
                 Ok(Some(Self { path, bytes, mode: file.mode() & 0o7777, group: Some(file.gid()) }))
             }
@@ -69,7 +69,7 @@ impl Change {
 
 /// Whether the file is missing, or has nothing but comments.
 pub(super) fn is_blank(path: &Path) -> bool {
-    match std::fs::read_to_string(path) {
+    match vipd_config::file::read_to_string(path) {
         Ok(text) => text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')),
         Err(error) => error.kind() == ErrorKind::NotFound,
     }

@@ -43,10 +43,10 @@ impl Installed {
                 return Err(Error::new(Kind::Refused, error.to_string(), "correct it, or add --replace-all"));
             }
         };
-        let bytes = std::fs::read(path).map_err(|error| {
+        let bytes = vipd_config::file::read(path).map_err(|error| {
             Error::new(Kind::Failed, format!("{CONFIGURATION} cannot be read: {error}"), "move it away")
         })?;
-        let record = std::fs::read(RECORD).ok();
+        let record = vipd_config::file::read(RECORD).ok();
         let mut installed = Self {
             config,
             document: Document::parse(&bytes, CONFIGURATION).map_err(|error| error.to_string()),

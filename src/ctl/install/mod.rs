@@ -10,7 +10,6 @@ mod revision;
 mod revocations;
 mod running;
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -241,7 +240,7 @@ fn refuse_overwriting(files: &[Change], arguments: &Arguments) -> Result<(), Err
 
 /// Fails if the file at `path` contains another CA in addition to the bundled CA, as it does during a CA rotation.
 fn refuse_losing_a_ca(path: &Path, bundled: &str) -> Result<(), Error> {
-    let installed = std::fs::read_to_string(path).unwrap_or_default();
+    let installed = vipd_config::file::read_to_string(path).unwrap_or_default();
     if !installed.contains(bundled.trim()) || installed.trim() == bundled.trim() {
         return Ok(());
     }
@@ -275,17 +274,12 @@ fn check_tls_paths(config: &Config, installed: Option<&Config>) -> Result<(), Er
 }
 
 fn read(path: &Path) -> Result<Bundle, Error> {
-    let limit = bundle::MAX_BYTES + 1;
-    let mut bytes = Vec::new();
     let (name, read) = if path == Path::new("-") {
-        ("standard input".to_owned(), std::io::stdin().take(limit).read_to_end(&mut bytes))
+        ("standard input".to_owned(), vipd_config::file::read_at_most(std::io::stdin(), bundle::MAX_BYTES))
     } else {
-        (
-            path.display().to_string(),
-            std::fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)),
-        )
+        (path.display().to_string(), vipd_config::file::read(path))
     };
-    read.map_err(|error| unusable(format!("{name} cannot be read: {error}")))?;
+    let bytes = read.map_err(|error| unusable(format!("{name} cannot be read: {error}")))?;
     Bundle::read(&bytes).map_err(|error| unusable(format!("{name} is refused: {error}")))
 }
 

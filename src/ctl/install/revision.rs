@@ -38,5 +38,5 @@ fn knows_last_change(bundle: &Bundle) -> bool {
 }
 
 fn installed() -> Option<u32> {
-    std::fs::read_to_string(PATH).ok()?.trim().parse().ok()
+    vipd_config::file::read_to_string(PATH).ok()?.trim().parse().ok()
 }

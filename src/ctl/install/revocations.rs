@@ -31,7 +31,7 @@ pub(super) fn stricter_file(config: &Config, bundled: &str) -> Option<PathBuf> {
     let lists = describe_lists(bundled.as_bytes()).unwrap_or_default();
     let serials = serials(bundled.as_bytes());
     let revokes_more = |path: &PathBuf| {
-        let known = describe_lists(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
+        let known = describe_lists(&vipd_config::file::read(path).unwrap_or_default()).unwrap_or_default();
         // vipd also keeps the lists of a former CA, which the bundle's list does not replace.
         let is_replaced = |issuer: &str| {
             Some(path) == config.tls.crl.as_ref() || lists.iter().any(|list| list.issuer == issuer)
@@ -104,7 +104,7 @@ impl HeldList {
 fn may_lock_out(revoked: &BTreeSet<String>, installed: &Path, running: Option<&Running>) -> bool {
     match running {
         Some(running) => !users_of(revoked, running.status()).is_empty(),
-        None => !revoked.is_subset(&serials(&std::fs::read(installed).unwrap_or_default())),
+        None => !revoked.is_subset(&serials(&vipd_config::file::read(installed).unwrap_or_default())),
     }
 }
 

@@ -3,16 +3,18 @@
 //! This is not a full parser. It does not resolve host names or evaluate conditions, because the kernel's socket list
 //! already shows what HAProxy ended up binding.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::check_intervals::Checks;
 use super::launch::{self, Launch, Variables};
 use super::purpose::Purposes;
 use super::settings::Settings;
 use crate::host::Root;
+use vipd_config::file::Version;
 use vipd_model::CheckIntervals;
 
 /// The prefixes that may precede the `@` in a TCP address (HAProxy's manual, "Address formats").
@@ -22,8 +24,12 @@ const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mpt
 /// the length of a value.
 const EXPANDED_MAX_BYTES: usize = 4096;
 
-/// The maximum number of HAProxy configuration files to read.
-const FILES_MAX: usize = 64;
+/// The maximum number of HAProxy's configuration files, and their total size. Generators write some megabytes.
+pub(super) const FILES_MAX: usize = 10_000;
+pub(super) const BYTES_MAX: u64 = 64 << 20;
+
+/// How many HAProxys on one host keep their parsed configuration.
+const RECENT_MAX: usize = 4;
 
 /// The maximum number of HAProxy processes whose files are read. Each reload may leave one.
 const HAPROXYS_MAX: usize = 16;
@@ -53,66 +59,96 @@ impl Bind {
     }
 }
 
-/// The TCP addresses of all frontends that are not disabled.
-pub(super) fn binds(root: &Root) -> Vec<Bind> {
-    parse(root).finished
+/// What HAProxy's configuration says.
+pub(super) struct Parsed {
+    /// The TCP addresses of all frontends that are not disabled.
+    pub binds: Vec<Bind>,
+    /// Those of `binds` whose frontends do more than show statistics or health.
+    pub service_binds: Vec<Bind>,
+    pub check_intervals: CheckIntervals,
+    pub settings: Settings,
+    /// The paths of the runtime sockets.
+    sockets: Vec<String>,
+    /// The files that were not read.
+    pub unread: Vec<String>,
+    /// No file was read, because they exceed a limit.
+    pub is_too_large: bool,
 }
 
-/// Like [`binds`], and also returns the files that were not read.
-pub(super) fn binds_and_unread_files(root: &Root) -> (Vec<Bind>, Vec<String>) {
-    let Parser { finished, unread, .. } = parse(root);
-    (finished, unread)
-}
+/// A result, with all that it depends on.
+type Recent = (Launch, Vec<Option<Version>>, Arc<Parsed>);
 
-/// Like [`binds`], without the frontends that only show statistics or health. Also returns the backends' check intervals.
-pub(super) fn service(root: &Root) -> (Vec<Bind>, CheckIntervals) {
-    let Parser { mut finished, purposes, checks, .. } = parse(root);
-    finished.retain(|bind| !purposes.only_shows_status(bind.section));
-    (finished, checks.intervals())
-}
+/// The latest results, the newest last.
+static RECENT: Mutex<VecDeque<Recent>> = Mutex::new(VecDeque::new());
 
-/// Returns the binds of [`service`], and the settings of all sections. Returns `None` unless all files were read.
-pub(super) fn settings(root: &Root) -> Option<(Vec<Bind>, Settings)> {
-    let Parser { mut finished, purposes, settings, unread, .. } = parse(root);
-    finished.retain(|bind| !purposes.only_shows_status(bind.section));
-    unread.is_empty().then_some((finished, settings))
+/// Reads the configuration of the running HAProxy.
+pub(super) fn read(root: &Root) -> Arc<Parsed> {
+    read_files(root, launch::find(root))
 }
 
 /// The paths of the runtime sockets.
 pub fn sockets(root: &Root) -> Vec<String> {
-    parse(root).sockets
+    read(root).sockets.clone()
 }
 
 /// The binds of the HAProxy that has the runtime socket `socket`, because a host may run several. Returns `None` unless the
 /// ports of all its binds are known.
 pub(super) fn all_binds_beside(root: &Root, socket: Option<&Path>) -> Option<Vec<Bind>> {
-    let has_socket = |parser: &Parser| parser.sockets.iter().any(|path| Some(Path::new(path)) == socket);
-    let mut running = launch::find_all(root).take(HAPROXYS_MAX).map(|launch| parse_files(root, launch));
-    let Parser { finished, unread, .. } = running.find(has_socket).unwrap_or_else(|| parse(root));
-    let is_complete = unread.is_empty() && finished.iter().all(|bind| bind.ports.is_some());
-    (is_complete && !finished.is_empty()).then_some(finished)
+    let has_socket = |parsed: &Arc<Parsed>| parsed.sockets.iter().any(|path| Some(Path::new(path)) == socket);
+    let mut running = launch::find_all(root).take(HAPROXYS_MAX).map(|launch| read_files(root, launch));
+    let Parsed { binds, unread, .. } = &*running.find(has_socket).unwrap_or_else(|| read(root));
+    let is_complete = unread.is_empty() && binds.iter().all(|bind| bind.ports.is_some());
+    (is_complete && !binds.is_empty()).then(|| binds.clone())
 }
 
-fn parse(root: &Root) -> Parser {
-    parse_files(root, launch::find(root))
+/// Parses the files, unless they are unchanged. Callers wait for each other, so that a large file is parsed only once.
+fn read_files(root: &Root, launch: Launch) -> Arc<Parsed> {
+    let versions: Vec<_> = launch.files.iter().take(FILES_MAX).map(|file| root.version(file)).collect();
+    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((.., parsed)) = recent.iter().find(|(known, of, _)| *known == launch && *of == versions) {
+        return Arc::clone(parsed);
+    }
+    let bytes: u64 = versions.iter().flatten().map(|version| version.bytes).sum();
+    let parsed = Arc::new(parse(root, &launch, bytes > BYTES_MAX || launch.files.len() > FILES_MAX));
+    recent.retain(|(known, ..)| known.files != launch.files);
+    if versions.iter().all(|version| version.is_some_and(Version::is_settled)) {
+        if recent.len() == RECENT_MAX {
+            recent.pop_front();
+        }
+        recent.push_back((launch, versions, Arc::clone(&parsed)));
+    }
+    parsed
 }
 
-fn parse_files(root: &Root, Launch { files, variables }: Launch) -> Parser {
-    let mut parser = Parser { variables, ..Parser::default() };
-    for (index, file) in files.into_iter().enumerate() {
-        let text = if index < FILES_MAX { root.read(&file) } else { None };
+/// A part of the files would lead to wrong conclusions, so none is read if they are too large.
+fn parse(root: &Root, launch: &Launch, is_too_large: bool) -> Parsed {
+    let mut parser = Parser { variables: launch.variables.clone(), ..Parser::default() };
+    let mut unread = Vec::new();
+    for file in &launch.files {
+        let text = if is_too_large { None } else { root.read_at_most(file, BYTES_MAX) };
         let Some(text) = text else {
-            parser.unread.push(Root::shown(&file));
+            unread.push(Root::shown(file));
             continue;
         };
         for (number, line) in (1..).zip(text.lines()) {
             let words = words(line);
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            parser.line(&words, || format!("{}:{number}", Root::shown(&file)));
+            parser.line(&words, || format!("{}:{number}", Root::shown(file)));
         }
     }
     parser.end_section();
-    parser
+    let Parser { finished: binds, purposes, checks, settings, sockets, .. } = parser;
+    let service_binds =
+        binds.iter().filter(|bind| !purposes.only_shows_status(bind.section)).cloned().collect();
+    Parsed {
+        binds,
+        service_binds,
+        check_intervals: checks.intervals(),
+        settings,
+        sockets,
+        unread,
+        is_too_large,
+    }
 }
 
 #[derive(Default)]
@@ -133,7 +169,6 @@ struct Parser {
     named_defaults: BTreeMap<String, State>,
     finished: Vec<Bind>,
     sockets: Vec<String>,
-    unread: Vec<String>,
     purposes: Purposes,
     checks: Checks,
     settings: Settings,

@@ -13,6 +13,7 @@ const UNITS: [&str; 4] =
 
 pub(super) type Variables = BTreeMap<String, String>;
 
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Launch {
     /// The configuration files, in the order in which HAProxy reads them. The paths have no leading slash.
     pub files: Vec<String>,

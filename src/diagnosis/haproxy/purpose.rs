@@ -1,11 +1,11 @@
 //! Tells the sections of HAProxy's configuration that only show statistics or health from those that serve clients. A
 //! section counts as a service unless its lines prove otherwise.
 
+use std::collections::BTreeMap;
+
 /// What the lines of one `frontend`, `listen` or `backend` do with a request.
 #[derive(Default)]
 struct Section {
-    /// The name under which a frontend can refer to it. `None` for a `frontend`.
-    backend_name: Option<String>,
     shows_status: bool,
     serves: bool,
     default_backend: Option<String>,
@@ -16,6 +16,8 @@ struct Section {
 pub(super) struct Purposes {
     finished: Vec<Section>,
     current: Section,
+    /// The number of each section to which a frontend can refer.
+    backends: BTreeMap<String, usize>,
     is_in_defaults: bool,
     /// The `default_backend` of the latest `defaults` section.
     inherited: Option<String>,
@@ -49,18 +51,21 @@ impl Purposes {
     }
 
     fn begin(&mut self, backend_name: Option<&str>) {
-        let (backend_name, default_backend) = (backend_name.map(str::to_owned), self.inherited.clone());
-        let next = Section { backend_name, default_backend, ..Section::default() };
+        let next = Section { default_backend: self.inherited.clone(), ..Section::default() };
         self.finished.push(std::mem::replace(&mut self.current, next));
+        self.backends.extend(backend_name.map(|name| (name.to_owned(), self.finished.len())));
         self.is_in_defaults = false;
+    }
+
+    fn section(&self, number: usize) -> &Section {
+        self.finished.get(number).unwrap_or(&self.current)
     }
 
     /// Returns true if the section and its backends show a status page, and serve nothing else.
     pub(super) fn only_shows_status(&self, number: usize) -> bool {
-        let all = || self.finished.iter().chain([&self.current]);
-        let Some(section) = all().nth(number) else { return false };
+        let section = self.section(number);
         let names = section.default_backend.iter().chain(&section.other_backends);
-        let backends = names.map(|name| all().find(|other| other.backend_name.as_ref() == Some(name)));
+        let backends = names.map(|name| Some(self.section(*self.backends.get(name)?)));
         // A backend whose name is computed for each request may be any backend.
         let Some(involved) = backends.chain([Some(section)]).collect::<Option<Vec<_>>>() else {
             return false;

@@ -126,8 +126,19 @@ fn an_unread_file_is_named_and_proves_no_outage() {
     assert!(found.level == Level::Warn && found.finding.ends_with("has not read /srv/more"), "{found:?}");
     let host = host.with("srv/more/README", "");
     assert!(check_bind(&host).blocks.is_some(), "the directory has no file for HAProxy");
-    let host = (10..74).fold(host, |host, n| host.with(&format!("srv/more/{n}.cfg"), ""));
-    assert!(check_bind(&host).finding.ends_with("has not read /srv/more/73.cfg"));
+}
+
+#[test]
+fn a_large_file_is_read_whole_or_not_at_all() {
+    let check = |mebibytes: usize| {
+        let comments = format!("#{}\n", " ".repeat(1022)).repeat(mebibytes << 10);
+        let text = format!("listen stats\n bind 10.0.1.10:81\n{comments}frontend web\n bind *:80\n");
+        check_bind(&haproxy_host(&text, &["10.0.1.10:81", "0.0.0.0:80"]))
+    };
+    let whole = check(3);
+    assert!(whole.blocks.is_none() && !whole.finding.contains("has not read"), "{whole:?}");
+    let unread = check(64);
+    assert!(unread.blocks.is_none() && unread.finding.contains("its limit is 64 MiB"), "{unread:?}");
 }
 
 #[test]

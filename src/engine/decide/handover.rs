@@ -10,6 +10,7 @@ use super::choice::place::owner::{HandoverPlan, Successor};
 use super::claiming::Claiming;
 use super::elections::transfer_delay;
 use super::owning::Owning;
+use super::stop::STOP_REQUEST;
 use super::timing::{CALL_END_MARGIN, TRANSFER_INTERVAL};
 use super::{
     Answer, Effect, Engine, Notice, Now, RaftView, Rationale, Refusal, Request, RequestId, RequestedBy,
@@ -347,7 +348,15 @@ impl Engine {
         let newer = self.ledger.claim.as_ref().filter(|c| Some(c.epoch) > w.from_epoch);
         let answer = match newer {
             Some(c) if c.member != w.to => Err(Refusal::Elsewhere(c.member.clone(), w.to.clone())),
-            Some(c) if c.done && self.ledger.is_out_of_sync() => Err(Refusal::NotInSync(c.member.clone())),
+            Some(c) if c.done && self.ledger.is_out_of_sync() => {
+                // EC2's rate limit spreads many routes over a minute. But no wait cures a denial, and a stopping member has its
+                // own rules for the routes that are left.
+                let is_denied = self.peers.get(&c.member).is_some_and(|owner| !owner.denied.is_empty());
+                if now.time < w.deadline && !is_denied && w.id != STOP_REQUEST {
+                    return;
+                }
+                Err(Refusal::NotInSync(c.member.clone()))
+            }
             Some(c) if c.done => Ok(Answer::Moved(c.epoch)),
             Some(_) | None if now.time >= w.deadline => {
                 let owner = self.ledger.owner().map_or_else(|| "not known".to_owned(), ToString::to_string);

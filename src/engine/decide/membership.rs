@@ -22,11 +22,7 @@ use super::choice::eligible::objections::too_far_behind;
 use super::timing::{JOINT_MEMBERSHIP_LIMIT, LEARNER_GRACE, MEMBERSHIP_CHECK_INTERVAL};
 use super::{Answer, Effect, Engine, Notice, Now, Peer, Refusal, Request, RequestId, Role};
 use crate::ledger::{Cause, Command};
-use vipd_model::{DiskProblem, Incarnation, Member, Name, Time};
-
-/// The maximum number of incarnations in the membership. A group has a handful of members, and each may have a
-/// replacement joining. The wire format allows 64 (`raft/codec.rs`).
-pub const MEMBERS_MAX: usize = 32;
+use vipd_model::{DiskProblem, Incarnation, MEMBERS_MAX, Member, Name, Time};
 
 /// A membership change that an operator has requested.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -99,7 +99,7 @@ pub use fence::lease::Lease;
 pub use fence::permit::{Gate, Permit};
 pub use fence::promise::{AppendVerdict, Promise};
 pub use fence::voter::{Abstention, Ballot, Voter};
-pub use membership::{Change, MEMBERS_MAX, MemberChange};
+pub use membership::{Change, MemberChange};
 pub use own_sockets::OwnSockets;
 pub use permissions::{Denied, Permission};
 pub use presence::absent_after;

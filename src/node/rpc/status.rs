@@ -34,7 +34,7 @@ use vipd_config::Config;
 use vipd_engine::decide::{Engine, Role, Waits};
 use vipd_model::route::UnmanagedRoute;
 use vipd_model::{EniId, Incarnation, Member, Name, Time, WallMs, cut};
-use vipd_raft::{Heard, Stray};
+use vipd_raft::{DataLoss, Heard, Stray};
 use vipd_runtime::dns::Unresolved;
 use vipd_transport::tls::Credentials;
 
@@ -67,6 +67,8 @@ pub struct View<'a> {
     pub not_taken_in: String,
     /// The hosts that use a member's name but do not connect from that member's address.
     pub strays: Vec<Stray>,
+    /// The members that are running without their data.
+    pub lost_data: BTreeMap<Name, DataLoss>,
     /// The names that do not resolve on this host.
     pub unresolved: Vec<Unresolved>,
     pub now: Time,

@@ -93,6 +93,7 @@ fn group_seeds() -> Vec<(&'static str, Vec<u8>)> {
     };
     let join = proto::JoinRequest { cluster, group, member: "az-b".into(), incarnation: 5, reverted: true };
     let refused = proto::JoinResponse {
+        resume_after: None,
         by_leader: Some(false),
         taken_in: false,
         reason: "this member is not the owner".into(),

@@ -66,6 +66,9 @@ impl Core {
         if let Found::Newer(found) = found {
             return Err(StoreError::NewerFormat { path: dir.to_owned(), found, known: FORMAT });
         }
+        if found == Found::Nothing {
+            dir::remove_unfinished_database(dir).map_err(StoreError::unwritable(dir))?;
+        }
         // Catch panics, because sled panics when it opens a database with certain kinds of corruption.
         let load = || Self::load(dir, cluster, member, on_fatal, lock, mark, found);
         catch_unwind(AssertUnwindSafe(load)).unwrap_or_else(|panic| {
@@ -130,11 +133,25 @@ impl Core {
             on_fatal,
             _lock: lock,
         };
+        if dir.join(dir::DIVERGED).exists() {
+            core.drop_log()?;
+        }
         verify::contents(&core)?;
         if fresh {
             core.update(|_| Ok(()))?;
         }
         Ok((core, mark))
+    }
+
+    /// Removes the head's references to the log and the blobs. [`verify::contents`] then removes their data.
+    fn drop_log(&self) -> Result<(), StoreError> {
+        self.write(self.meta.remove(COMMITTED))?;
+        self.update(|head| {
+            let empty = Head::new(head.cluster.clone(), head.member.clone(), head.incarnation);
+            let Head { group, longest_lease_ms, vote, change, .. } = *head;
+            *head = Head { group, longest_lease_ms, vote, change, ..empty };
+            Ok(())
+        })
     }
 
     /// Returns a copy of the current head.

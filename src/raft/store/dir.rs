@@ -102,17 +102,37 @@ pub(super) fn remove_unfinished_snapshots(dir: &Path) -> std::io::Result<()> {
 }
 
 /// The name of the file that marks the data in its directory as abandoned.
-const ABANDONED: &str = "abandoned";
+pub(super) const ABANDONED: &str = "abandoned";
+
+/// The name of the file that marks the log in its directory as one that the cluster has overwritten.
+pub(super) const DIVERGED: &str = "diverged";
 
 /// The subdirectory where abandoned data is kept for inspection. It holds only the most recently abandoned data.
 const ASIDE: &str = "set-aside";
 
-/// Marks the data in `dir` as abandoned. The data is still in use, so it is not moved aside until the store is next
-/// opened.
-pub(super) fn abandon(dir: &Path) -> Result<(), StoreError> {
-    let made = File::create(dir.join(ABANDONED)).and_then(|file| file.sync_all());
+/// Creates the marker file `name`. The data is still in use, so the marker takes effect when the store is next opened.
+pub(super) fn mark(dir: &Path, name: &str) -> Result<(), StoreError> {
+    let made = File::create(dir.join(name)).and_then(|file| file.sync_all());
     made.map_err(StoreError::unwritable(dir))?;
     sync(dir)
+}
+
+pub(super) fn unmark(dir: &Path, name: &str) -> Result<(), StoreError> {
+    match std::fs::remove_file(dir.join(name)) {
+        Ok(()) => sync(dir),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(StoreError::unwritable(dir)(error)),
+    }
+}
+
+/// Removes what a first start has left if it was killed before sled had created its data file. sled would refuse half a
+/// `conf`. The caller has checked that nothing was ever saved.
+pub(super) fn remove_unfinished_database(dir: &Path) -> std::io::Result<()> {
+    if db(dir).try_exists()? && !db_file(dir).try_exists()? {
+        std::fs::remove_dir_all(db(dir))
+    } else {
+        Ok(())
+    }
 }
 
 /// Moves abandoned data aside, so that this member starts as a new incarnation. If a crash interrupts the move, the

@@ -10,6 +10,7 @@
 //!  DIR/addresses, DIR/elastic-ips   not part of the store; the addresses that vipd has added to this host
 //!  DIR/reserve    no data: disk space that is released when the disk is full (`space.rs`)
 //!  DIR/abandoned  the data is of no use any more: the next open moves it to `set-aside` and starts with none
+//!  DIR/diverged   the cluster has overwritten this log: the next open drops it, and keeps the identity and the vote
 //!  DIR/set-aside/ the data that was abandoned last; vipd never reads it
 //!
 //!  append ──▶ sled (in memory) ──▶ queue ──▶ flusher thread: flush, fdatasync, mark ──▶ callbacks
@@ -93,6 +94,7 @@ impl Store {
         // Sync the data that was just loaded, because from now on it is treated as durable. If the previous process was
         // killed between sled's flush and fdatasync(2), its last data is only in the kernel's cache.
         saver.save()?;
+        dir::unmark(dir, dir::DIVERGED)?;
         if core.fresh {
             dir::sync_created(dir)?;
         }

@@ -46,6 +46,16 @@ pub trait DurableState: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Raises [`saved_changes`](Self::saved_changes) above `count`.
+    fn raise_saved_changes(&self, _count: u64) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Makes the next open drop the log, the snapshot and the founding record. The identity and the vote stay.
+    fn drop_log(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Measures the disk by syncing a small write, which is queued behind pending saves. Returns `None` if this store
     /// does not support probing, or has failed.
     fn probe(&self) -> BoxFuture<'_, Option<Probe>> {
@@ -111,7 +121,22 @@ impl DurableState for Store {
     }
 
     fn abandon(&self) -> Result<(), StoreError> {
-        dir::abandon(&self.core.dir)
+        dir::mark(&self.core.dir, dir::ABANDONED)
+    }
+
+    fn raise_saved_changes(&self, count: u64) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            self.core.update(|head| {
+                // The count comes from another member, and has to leave room for all later changes.
+                head.change = head.change.max(count.min(u64::MAX / 2));
+                Ok(())
+            })?;
+            self.flusher.saved().await
+        })
+    }
+
+    fn drop_log(&self) -> Result<(), StoreError> {
+        dir::mark(&self.core.dir, dir::DIVERGED)
     }
 
     fn probe(&self) -> BoxFuture<'_, Option<Probe>> {

@@ -283,6 +283,48 @@ async fn abandoning_data_starts_a_new_incarnation() {
     }
 }
 
+#[tokio::test]
+async fn dropping_the_log_keeps_the_identity_and_the_vote() {
+    use openraft::RaftLogReader as _;
+    use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
+    let (dir, vote) = (tempfile::tempdir().unwrap(), crate::types::Vote::new(3, 1));
+    let id = crate::types::LogId::new_term_index(3, 0);
+    let mut store = open(dir.path()).unwrap();
+    let incarnation = store.incarnation();
+    store.set_group(GroupId(7)).await.unwrap();
+    store.set_forming(b"founded").await.unwrap();
+    store.save_vote(&vote).await.unwrap();
+    store.drop_log().unwrap();
+    for is_dropped in [true, false] {
+        store
+            .blocking_append([crate::types::Entry { log_id: id, payload: openraft::EntryPayload::Blank }])
+            .await
+            .unwrap();
+        store.save_committed(Some(id)).await.unwrap();
+        drop(store);
+        store = open(dir.path()).unwrap();
+        assert_eq!(store.log_is_empty(), is_dropped);
+        assert!(!is_dropped || store.read_committed().await.unwrap().is_none());
+        assert_eq!(
+            (store.incarnation(), store.group(), store.forming()),
+            (incarnation, Some(GroupId(7)), None)
+        );
+        assert_eq!(store.get_log_reader().await.read_vote().await.unwrap(), Some(vote));
+    }
+}
+
+#[test]
+fn a_killed_first_start_prevents_no_second() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("db")).unwrap();
+    std::fs::write(
+        dir.path().join("db/conf"),
+        "segment_size: 65536\nuse_compression: false\nversion: 0.34\n",
+    )
+    .unwrap();
+    assert!(open(dir.path()).unwrap().is_fresh());
+}
+
 /// Other members remember this number to detect an older copy of the directory. It counts only saved changes, so that a
 /// power loss cannot lower it.
 #[tokio::test]

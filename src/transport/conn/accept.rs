@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::caller::{Age, Caller, Known, Origin};
 use super::detect::{Protocol, Rewound, detect};
-use super::limiter::{ConnectionLimiter, ConnectionSlot};
+use super::limiter::{ConnectionLimiter, ConnectionSlot, Crowded};
 use super::limits;
 use super::socket::SocketAuthenticator;
 use crate::tls::{ConnectError, Port, Principal, Role, Transport, Wire};
@@ -121,8 +121,18 @@ impl Acceptor {
 
     /// Reserves a slot for an identified caller. `None` if no slot is left for it.
     fn reserve(&self, from: SocketAddr, principal: Principal) -> Option<Caller> {
-        let slot = Arc::new(keep_slot(self.limiter.admit(from.ip())?, &principal)?);
-        Some(Caller { from: Origin::Tcp(from), principal, slot })
+        let slot = self.limiter.admit(from.ip()).and_then(|slot| keep_slot(slot, &principal));
+        let Some(slot) = slot else {
+            self.refusals.log(
+                &from,
+                format_args!(
+                    "a connection to the {} port is refused: too many connections",
+                    self.port.label()
+                ),
+            );
+            return None;
+        };
+        Some(Caller { from: Origin::Tcp(from), principal, slot: Arc::new(slot), crowded: None })
     }
 
     /// Authenticates the caller within `HANDSHAKE_DEADLINE`. Without TLS, the caller's identity is not verified.
@@ -170,17 +180,66 @@ pub fn members<F: Future<Output = ()> + Send>(
     ReceiverStream::new(calls)
 }
 
+/// The slots of a listener for operators. A caller that finds none gets a brief one, in which it learns the limit.
+#[derive(Clone)]
+struct OperatorSlots {
+    usual: ConnectionLimiter,
+    brief: ConnectionLimiter,
+    refusals: Arc<Refusals>,
+}
+
+enum Slot {
+    Usual(ConnectionSlot),
+    Brief(ConnectionSlot),
+}
+
+impl OperatorSlots {
+    fn new(usual: ConnectionLimiter) -> Self {
+        Self { usual, brief: ConnectionLimiter::new(limits::TURNED_AWAY), refusals: Arc::default() }
+    }
+
+    fn take(&self, address: IpAddr) -> Option<Slot> {
+        self.usual.admit(address).map(Slot::Usual).or_else(|| self.brief.admit(NO_ADDRESS).map(Slot::Brief))
+    }
+
+    fn admit<S>(
+        &self,
+        stream: S,
+        from: Origin,
+        principal: Principal,
+        slot: Slot,
+        age: Age,
+    ) -> Option<Known<S>> {
+        let brief = match slot {
+            Slot::Usual(slot) => match keep_slot(slot, &principal) {
+                Some(slot) => {
+                    let caller = Caller { from, principal, slot: Arc::new(slot), crowded: None };
+                    return Some(Known::new(stream, caller, age));
+                }
+                None => self.brief.admit(NO_ADDRESS),
+            },
+            Slot::Brief(slot) => Some(slot),
+        };
+        let crowded = Crowded(self.usual.limits());
+        self.refusals.log(&from, format_args!("a connection of {principal} is refused: {crowded}"));
+        let caller = Caller { from, principal, slot: Arc::new(brief?), crowded: Some(crowded) };
+        Some(Known::new(stream, caller, Age::BRIEF))
+    }
+}
+
 /// Accepts the operators' connections over TCP.
 pub fn operators(listener: TcpListener, transport: &Transport, age: Age) -> Connections<Wire> {
     let acceptor = Acceptor::new(transport, Port::Operators, ConnectionLimiter::new(limits::OPERATORS));
+    let slots = OperatorSlots::new(acceptor.limiter.clone());
     let (sender, calls) = mpsc::channel(CALLS_MAX);
     tokio::spawn(accept(Port::Operators, listener, move |stream, from| {
-        let (acceptor, sender) = (acceptor.clone(), sender.clone());
+        let (acceptor, slots, sender) = (acceptor.clone(), slots.clone(), sender.clone());
         async move {
             if let Some((wire, principal)) = acceptor.handshake(stream, from).await
-                && let Some(caller) = acceptor.reserve(from, principal)
+                && let Some(slot) = slots.take(from.ip())
+                && let Some(known) = slots.admit(wire, Origin::Tcp(from), principal, slot, age)
             {
-                let _ = sender.send(Ok(Known::new(wire, caller, age))).await;
+                let _ = sender.send(Ok(known)).await;
             }
         }
     }));
@@ -190,19 +249,20 @@ pub fn operators(listener: TcpListener, transport: &Transport, age: Age) -> Conn
 /// Accepts the connections of the unix socket.
 pub fn local(listener: UnixListener, authenticator: SocketAuthenticator) -> Connections<UnixStream> {
     let (sender, calls) = mpsc::channel(CALLS_MAX);
-    let limiter = ConnectionLimiter::new(limits::LOCAL);
+    let slots = OperatorSlots::new(ConnectionLimiter::new(limits::LOCAL));
     tokio::spawn(async move {
         loop {
             let (stream, _) = next("unix socket", || listener.accept()).await;
             // Drop the connection if the peer's credentials are unavailable, because the caller cannot be identified.
             let Ok(peer) = stream.peer_cred() else { continue };
-            let Some(slot) = limiter.admit(NO_ADDRESS) else { continue };
-            let (authenticator, sender) = (authenticator.clone(), sender.clone());
+            let Some(slot) = slots.take(NO_ADDRESS) else { continue };
+            let (authenticator, slots, sender) = (authenticator.clone(), slots.clone(), sender.clone());
             tokio::spawn(async move {
                 let principal = authenticator.principal(&peer).await;
-                let Some(slot) = keep_slot(slot, &principal).map(Arc::new) else { return };
-                let caller = Caller { from: Origin::Unix { pid: peer.pid() }, principal, slot };
-                let _ = sender.send(Ok(Known::new(stream, caller, Age::USUAL))).await;
+                let from = Origin::Unix { pid: peer.pid() };
+                if let Some(known) = slots.admit(stream, from, principal, slot, Age::USUAL) {
+                    let _ = sender.send(Ok(known)).await;
+                }
             });
         }
     });

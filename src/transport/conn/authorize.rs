@@ -12,6 +12,7 @@ use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
 use super::caller::{Caller, Origin};
+use super::limiter::Crowded;
 use super::roles::{self, Denied};
 use vipd_api::proto::Failure;
 use vipd_runtime::log_limit::Refusals;
@@ -46,6 +47,9 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let caller = request.extensions().get::<Caller>().cloned();
+        if let Some(crowded) = caller.as_ref().and_then(|caller| caller.crowded) {
+            return Either::Right(ready(Ok(turn_away(crowded).into_http())));
+        }
         match roles::check(caller.as_ref().map(|c| &c.principal), request.uri().path()) {
             Ok(allowed) => {
                 if let Some(Caller { principal, from, .. }) = caller {
@@ -90,6 +94,12 @@ impl From<&Denied> for Failure {
         };
         Self { kind: "refused".to_owned(), cause: denied.to_string(), next: next.to_owned() }
     }
+}
+
+fn turn_away(crowded: Crowded) -> Status {
+    let next = "end some vipctl status --watch or vipctl follow, or ask another member".to_owned();
+    let failure = Failure { kind: "failed".to_owned(), cause: crowded.to_string(), next };
+    Status::with_details(tonic::Code::ResourceExhausted, crowded.to_string(), failure.encode_to_vec().into())
 }
 
 fn refuse(denied: &Denied) -> Status {

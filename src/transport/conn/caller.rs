@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-use super::limiter::ConnectionSlot;
+use super::limiter::{ConnectionSlot, Crowded};
 use crate::conn::max_age::MaxAge;
 use crate::tls::Principal;
 
@@ -36,6 +36,9 @@ pub struct Age {
 impl Age {
     /// The limits that vipd uses in production.
     pub const USUAL: Self = Self { max: AGE_MAX, grace: GRACE };
+
+    /// For a connection that only learns why it is refused.
+    pub(super) const BRIEF: Self = Self { max: Duration::from_secs(1), grace: Duration::ZERO };
 }
 
 /// How long to wait for the first byte on a new connection. Clients send the HTTP/2 preface immediately.
@@ -49,6 +52,8 @@ pub struct Caller {
     /// The connection's slot in the limiter. It is freed once the connection is closed and all its requests have
     /// completed.
     pub slot: Arc<ConnectionSlot>,
+    /// Set if the connection is over a limit, and is open only so that its requests can be refused with that reason.
+    pub crowded: Option<Crowded>,
 }
 
 /// The origin of a call, for the log.

@@ -22,6 +22,15 @@ pub struct ConnectionLimits {
     pub half_for_operators: bool,
 }
 
+/// Why a connection gets no slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "too many connections: the limit is {} from one address and {} in all, and viewers get half of each",
+    .0.per_other_address,
+    .0.others_total
+)]
+pub struct Crowded(pub ConnectionLimits);
+
 /// Counts the connections of one listener. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimiter(Arc<Inner>);
@@ -76,6 +85,10 @@ fn plain(address: IpAddr) -> IpAddr {
 impl ConnectionLimiter {
     pub fn new(limits: ConnectionLimits) -> Self {
         Self(Arc::new(Inner { limits, counts: Mutex::default() }))
+    }
+
+    pub fn limits(&self) -> ConnectionLimits {
+        self.0.limits
     }
 
     /// Replaces the members' addresses.

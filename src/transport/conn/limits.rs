@@ -35,6 +35,14 @@ pub const LOCAL: ConnectionLimits = ConnectionLimits {
     half_for_operators: true,
 };
 
+/// The limits of the operators' connections that are over their own limit. Each stays open for a second, to learn that.
+pub const TURNED_AWAY: ConnectionLimits = ConnectionLimits {
+    others_total: 16,
+    per_other_address: 16,
+    per_member_address: 0,
+    half_for_operators: false,
+};
+
 /// The limits on concurrent streams and buffered request data for one port.
 #[derive(Debug)]
 pub struct Bounds {

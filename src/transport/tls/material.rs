@@ -1,8 +1,7 @@
 //! Reads the TLS files, and checks that they are consistent with each other before any of them is used.
 
 use std::fs::File;
-use std::io::Read as _;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,9 +35,9 @@ pub struct Files {
     pub crl: Option<PathBuf>,
 }
 
-/// The inode, size and ctime of each TLS file, used to detect changes. A missing file is `None`.
+/// The version of each TLS file. A missing file is `None`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Version(Vec<Option<(u64, u64, i64, i64)>>);
+pub(super) struct Version(Vec<Option<vipd_config::file::Version>>);
 
 impl Files {
     /// Returns the configured paths, or `None` if TLS is disabled (`tls.insecure`).
@@ -53,11 +52,11 @@ impl Files {
 
     /// A value that changes when one of the files is written or replaced.
     pub(super) fn version(&self) -> Version {
-        let of_file = |path: &PathBuf| {
-            let file = std::fs::metadata(path).ok()?;
-            Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
-        };
-        Version([&self.ca, &self.cert, &self.key].into_iter().chain(&self.crl).map(of_file).collect())
+        Version(self.paths().map(vipd_config::file::Version::of).collect())
+    }
+
+    pub fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.ca, &self.cert, &self.key].into_iter().chain(&self.crl)
     }
 }
 
@@ -178,13 +177,10 @@ fn open(key: &'static str, path: &Path) -> Result<File, LoadError> {
 }
 
 fn read(key: &'static str, path: &Path, file: File) -> Result<Vec<u8>, LoadError> {
-    let mut bytes = Vec::new();
-    let read = file.take(FILE_MAX + 1).read_to_end(&mut bytes);
-    read.map_err(|source| LoadError::Unreadable { key, path: path.to_owned(), source })?;
-    if bytes.len() as u64 > FILE_MAX {
-        return Err(LoadError::TooLong { key, path: path.to_owned() });
-    }
-    Ok(bytes)
+    vipd_config::file::read_at_most(file, FILE_MAX).map_err(|source| match source.kind() {
+        std::io::ErrorKind::FileTooLarge => LoadError::TooLong { key, path: path.to_owned() },
+        _ => LoadError::Unreadable { key, path: path.to_owned(), source },
+    })
 }
 
 /// Reads all objects of the `wanted` kind from a PEM file. Fails if there are none.

@@ -283,6 +283,24 @@ pub struct Invariants {
 }
 
 impl Invariants {
+    /// The properties that hold even if a majority has started from backups.
+    pub const OF_THE_FENCE: [&'static str; 3] = [
+        one_permit::OnePermit::PROPERTY,
+        leased_call::LeasedCall::PROPERTY,
+        bounded_attempt::BoundedAttempt::PROPERTY,
+    ];
+
+    /// Forgets what the invariants know of the log and of past terms.
+    pub fn forget_history(&mut self) {
+        self.newest_epoch = 0;
+        self.one_leader = Default::default();
+        self.one_vote = Default::default();
+        self.rising_epochs = Default::default();
+        self.nothing_lost = Default::default();
+        self.same_ledger = Default::default();
+        self.no_flapping = Default::default();
+    }
+
     /// Shows the observation to every invariant. Returns the violations, each with its property's name.
     pub fn see(&mut self, at: Duration, seen: &Observation<'_>) -> Vec<(&'static str, String)> {
         let mut wrong = Vec::new();

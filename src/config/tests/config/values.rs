@@ -228,3 +228,14 @@ fn a_long_list_is_refused_in_a_few_lines() {
         assert!(shown.lines().count() <= 25 && shown.contains(words), "{shown}");
     }
 }
+
+#[test]
+fn a_cluster_has_at_most_32_members() {
+    let with = |count: usize| {
+        let others =
+            (2..=count).map(|n| format!("[[members]]\nname = \"m{n}\"\npeer = \"10.1.0.{n}:7400\"\n"));
+        parse(least_with("[vip]", &format!("{}[vip]", String::from_iter(others))))
+    };
+    assert!(with(32).is_ok());
+    assert!(with(33).unwrap_err().to_string().contains("the file lists 33 members, and the limit is 32"));
+}

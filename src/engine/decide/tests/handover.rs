@@ -379,6 +379,8 @@ fn the_answer_names_a_failed_outcome() {
 
     let mut w = taken_over_by("b", B);
     w.end_move(false);
+    assert!(w.engine.transfers.is_watching(), "the routes may still move within --wait");
+    w.run(secs(30));
     assert_eq!(answer(&w), &Err(Refusal::NotInSync(name("b"))));
 
     let mut w = triggered();

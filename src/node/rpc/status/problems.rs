@@ -15,6 +15,7 @@ use vipd_api::{notices, relay, routes};
 use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::{PortVerdict, Staying};
 use vipd_model::{DiskProblem, Name, truncate};
+use vipd_raft::DataLoss;
 use vipd_runtime::clock;
 use vipd_transport::tls::Credentials;
 
@@ -139,6 +140,9 @@ impl View<'_> {
             return expired_certificates(result, &Names::of(&expired))
                 .of_members(members.iter().map(|m| &m.name));
         }
+        if let Some(problem) = self.without_data(result) {
+            return problem;
+        }
         if self.engine.is_majority(|name| self.reports(name.as_str())) {
             let running = format!("{result}; a majority is running ({})", Names::of(names(true)));
             let problem = match members.iter().find_map(|m| self.delay(m)) {
@@ -158,6 +162,31 @@ impl View<'_> {
             .with_remedy(format!("start vipd on {silent}"))
             .with_remark(format!("if vipd runs there, check TCP {port} between the members"))
             .with_remark("RUNBOOK.md, \"No quorum\", says when to run vipctl rescue, and what to do if those hosts are lost")
+    }
+
+    /// Returns a problem if so many members run with an empty data directory that the others can never form a majority.
+    fn without_data(&self, result: &str) -> Option<Problem> {
+        if self.engine.is_majority(|name| !self.is_emptied(name.as_str())) {
+            return None;
+        }
+        let emptied = self.lost_data.keys().filter(|name| self.is_emptied(name.as_str()));
+        let names = Names::of(emptied.clone());
+        let summary = format!(
+            "{result}; {names} {} lost {} data",
+            names.pick("has", "have"),
+            names.pick("its", "their")
+        );
+        let remedy = format!(
+            "if you still have the old data directories, put them back. Otherwise bootstrap a new cluster on {}: RECOVERY.md, \
+             \"A majority is lost for good\"",
+            self.config.member
+        );
+        Some(Problem::new(Kind::NoQuorum, summary).of_members(emptied).with_remedy(remedy))
+    }
+
+    fn is_emptied(&self, member: &str) -> bool {
+        let is_it = |(name, loss): (&Name, &DataLoss)| name.as_str() == member && *loss == DataLoss::Emptied;
+        self.lost_data.iter().any(is_it) && !self.reports(member)
     }
 
     /// Returns the most serious problem of member `m`, with its remedy.
@@ -213,6 +242,11 @@ impl View<'_> {
     }
 
     fn silence(&self, m: &proto::Member, who: &Names) -> Problem {
+        if self.is_emptied(&m.name) {
+            let summary = format!("{who} {} with an empty data directory", who.pick("runs", "run"));
+            return Problem::new(Kind::Silent, summary)
+                .with_remedy("wait: an emptied member joins by itself if the others have a majority");
+        }
         let since = match m.silent_ms {
             Some(ms) => format!("silent for {} s", ms / 1000),
             None => format!("no report since vipd started on {}", self.config.member),

@@ -199,6 +199,7 @@ impl Scene {
             quarantined: false,
             not_taken_in: String::new(),
             strays: Vec::new(),
+            lost_data: [].into(),
             unresolved: Vec::new(),
             now: self.now,
             credentials: None,

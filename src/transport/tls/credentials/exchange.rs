@@ -75,7 +75,7 @@ impl Credentials {
     /// Adds the lists that an earlier process has kept. A missing or damaged file adds nothing, and the other members then
     /// provide the lists again. Fails if a list revokes this member's certificate.
     pub(super) fn restore_lists(&self, path: &Path) -> Result<(), LoadError> {
-        let text = std::fs::read(path).unwrap_or_default();
+        let text = vipd_config::file::read(path).unwrap_or_default();
         let kept = CertificateRevocationListDer::pem_slice_iter(&text).map_while(Result::ok);
         let kept: Vec<List> = kept.filter_map(|der| List::parse(der).ok()).collect();
         let before = self.ready();

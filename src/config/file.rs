@@ -1,0 +1,68 @@
+//! Reads a file that a user names, up to a limit, and tells whether a file has changed.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+/// The limit of a configuration file, a bundle or a PEM file. The largest real ones have a tenth of that.
+pub const MAX_BYTES: u64 = 1 << 20;
+
+/// File systems round the time of a change, so a second change within this time may leave no trace.
+const TIME_RESOLUTION: Duration = Duration::from_secs(2);
+
+/// Reads a whole file. Past [`MAX_BYTES`], the error has the kind [`ErrorKind::FileTooLarge`].
+pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    read_at_most(File::open(path)?, MAX_BYTES)
+}
+
+/// Like [`read`], for a file that vipd or vipctl has written as UTF-8.
+pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
+    String::from_utf8(read(path)?).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
+}
+
+pub fn read_at_most(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    source.take(limit + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > limit {
+        return Err(io::Error::new(
+            ErrorKind::FileTooLarge,
+            format!("it is larger than the limit of {} MiB", limit >> 20),
+        ));
+    }
+    Ok(bytes)
+}
+
+/// Changes whenever a file is written, replaced or given other permissions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Version {
+    inode: u64,
+    pub bytes: u64,
+    changed: SystemTime,
+}
+
+impl Version {
+    /// Returns `None` for a file that is missing.
+    pub fn of(path: impl AsRef<Path>) -> Option<Self> {
+        let file = std::fs::metadata(path).ok()?;
+        let since_epoch = Duration::new(file.ctime().try_into().ok()?, file.ctime_nsec().try_into().ok()?);
+        Some(Self { inode: file.ino(), bytes: file.len(), changed: SystemTime::UNIX_EPOCH + since_epoch })
+    }
+
+    /// Returns true if the next change of the file is sure to change its version.
+    pub fn is_settled(self) -> bool {
+        self.changed.elapsed().is_ok_and(|age| age >= TIME_RESOLUTION)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endless_file_names_the_limit() {
+        assert_eq!(read("/dev/zero").unwrap_err().to_string(), "it is larger than the limit of 1 MiB");
+        assert_eq!(read_at_most(&b"abc"[..], 3).unwrap(), b"abc");
+    }
+}

@@ -61,6 +61,7 @@ pub(crate) struct Session {
     pub endpoint: String,
     /// The local status that the member returned when vipctl connected, if any.
     pub local: Option<Status>,
+    is_watching: bool,
 }
 
 impl Client {
@@ -167,15 +168,20 @@ impl Session {
         self.local.as_ref().is_some_and(|own| own.has_quorum())
     }
 
+    /// From now on, accepts a status that the member shares with other viewers.
+    pub(crate) fn watch(&mut self) {
+        self.is_watching = true;
+    }
+
     /// The status of the group.
     pub(crate) async fn status(&mut self, deadline: Instant) -> Result<Status, Error> {
-        let call = self.admin.get_status(StatusRequest { local: false });
+        let call = self.admin.get_status(StatusRequest { local: false, shared: self.is_watching });
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// Fetches the member's local status. The member responds without contacting other members.
     pub(crate) async fn own_status(&mut self, deadline: Instant) -> Result<Status, Error> {
-        let call = self.admin.get_status(StatusRequest { local: true });
+        let call = self.admin.get_status(StatusRequest { local: true, shared: false });
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
@@ -320,7 +326,7 @@ async fn answer<T>(
 /// The inner error is that of a member which runs, but has too many connections.
 async fn reach(target: &Target) -> Result<Result<Session, Error>, String> {
     let mut admin = AdminClient::new(channel(target).await?);
-    let local = match admin.get_status(StatusRequest { local: true }).await {
+    let local = match admin.get_status(StatusRequest { local: true, shared: false }).await {
         Ok(response) => Some(response.into_inner()),
         Err(status) if status.source().is_some() => return Err(why_broken(&status)),
         Err(status) if status.code() == Code::Unavailable && status.details().is_empty() => {
@@ -331,7 +337,7 @@ async fn reach(target: &Target) -> Result<Result<Session, Error>, String> {
         }
         Err(_) => None,
     };
-    Ok(Ok(Session { admin, endpoint: target.name.clone(), local }))
+    Ok(Ok(Session { admin, endpoint: target.name.clone(), local, is_watching: false }))
 }
 
 /// Loads the user's certificate and key, and the CA for verifying members' certificates.

@@ -10,7 +10,7 @@ use vipd_api::words::HealthState;
 use vipd_model::cut;
 
 use crate::Output;
-use crate::client::Client;
+use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
 use crate::fold;
 use crate::reader;
@@ -51,6 +51,9 @@ async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
     loop {
         let look = async {
             ticks.tick().await;
+            if let Some(session) = &mut session {
+                Session::watch(session);
+            }
             status::look(client, &mut session).await
         };
         let look = tokio::select! {

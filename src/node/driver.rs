@@ -113,6 +113,8 @@ pub struct Driver<C, N> {
     /// When the processes of other members exited.
     exits: BTreeMap<Name, vipd_model::Time>,
     readiness: watch::Sender<Readiness>,
+    /// Whether this member was in service when it last had a majority.
+    was_in_service: bool,
     exit: Option<Exit>,
     /// When the other members' reports have to be evaluated again, because a report has changed or timed out.
     reports_due: vipd_model::Time,
@@ -219,6 +221,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             heard: Heard::new(),
             exits: BTreeMap::new(),
             readiness,
+            was_in_service: false,
             exit: None,
             reports_due: clock::now(),
             shown: clock::now(),

@@ -194,8 +194,7 @@ impl Lifelines {
                 };
                 // A FIN means that the follower's process has exited, with two exceptions. The follower may have
                 // renewed its lifeline, in which case the new one is already open. Or it may follow another leader, in
-                // which case this member no longer leads. At a handover the FIN can arrive just before this member steps
-                // down. The follower then counts as exited until its next report.
+                // which case this member no longer leads.
                 if ended && self.leads() && !self.0.lifelines.holds(from) {
                     self.0.forget(from);
                 }
@@ -329,15 +328,18 @@ pub(super) async fn keep(shared: Arc<Shared>) {
     let mut not_before = (Term(0), clock::now());
     loop {
         let followed = shared.followed();
+        // Keep the lifeline during an election. The last leader may not have stepped down yet, and would tell all members that
+        // this one has exited. In a large cluster their reports about that would delay the handover.
+        let is_needed = followed.is_some() || shared.leader().is_none();
         // Close a lifeline at its maximum age, even without a replacement. Closing it ourselves is not treated as a
-        // sign that the leader has exited. The age check needs no timer of its own, because each attempt to renew the
-        // lifeline wakes this loop.
-        if followed.is_none() || line.as_ref().is_some_and(|line| clock::now() >= line.ends) {
-            line = None;
-        }
+        // sign that the leader has exited.
+        line.take_if(|line| !is_needed || clock::now() >= line.ends);
         let held = line.as_ref().map(|line| (line.term, line.renew));
-        let due = followed.as_ref().map(|f| due(f.term, held, not_before));
-        shared.lifelines.note_own(line.is_some());
+        let due = match &followed {
+            Some(followed) => Some(due(followed.term, held, not_before)),
+            None => line.as_ref().map(|line| line.ends),
+        };
+        shared.lifelines.note_own(line.is_some() && followed.is_some());
         tokio::select! {
             biased;
             end = ended(&mut line) => {

@@ -35,11 +35,7 @@ fn has_connections(report: &proto::Member) -> bool {
     report.relay.as_ref().is_some_and(|relay| relay.connections > 0)
 }
 
-fn is_in_service(report: &proto::Member) -> bool {
-    report.not_in_service().is_empty()
-}
-
-/// Whether the report has changed in a field that affects the other members' decisions, or an operator's gate.
+/// Whether the report has changed in a field that affects the other members' decisions.
 fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
     let fitness = |m: &proto::Member| {
         (
@@ -60,7 +56,6 @@ fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
         || (&old.backends, &old.declared, &old.blockers) != (&new.backends, &new.declared, &new.blockers)
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
-        || is_in_service(old) != is_in_service(new)
         || (&old.revocation_lists, &old.certificate_serial)
             != (&new.revocation_lists, &new.certificate_serial)
 }
@@ -90,6 +85,11 @@ impl Reports {
         if urgent {
             self.changed.notify_one();
         }
+    }
+
+    /// Sends this member's report without waiting for the next round.
+    pub fn send_now(&self) {
+        self.changed.notify_one();
     }
 
     /// Sends this member's tunnel secret to the other members. Call it once the relay rules are installed, because

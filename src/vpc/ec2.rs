@@ -92,6 +92,7 @@ pub struct Ec2 {
     /// The VPC of the managed tables. It is set by the first read that finds a table.
     vpc: OnceLock<String>,
     own_vpc: OwnVpc,
+    turn: tokio::sync::Mutex<()>,
     /// The value of `aws.eni`, if configured.
     eni: Option<EniId>,
     /// Whether IMDS may be queried. False if the caller supplied the region and credentials through `with_config`.
@@ -189,6 +190,7 @@ impl Ec2 {
             assumes_role: config.assume_role_arn.is_some(),
             tables: Mutex::new(Arc::new(Tables::of(config))),
             vpc: OnceLock::new(),
+            turn: tokio::sync::Mutex::default(),
             own_vpc: OwnVpc::default(),
             eni: config.eni.clone(),
             may_ask_imds: false,
@@ -483,6 +485,15 @@ impl Ec2 {
     }
 }
 
+impl Ec2 {
+    /// Lets the thread's other tasks run between two swaps. A move begins with up to fifty, and each takes a while to build and
+    /// sign. The clients do not wait for them, but for the address and the forwarding.
+    async fn wait_for_turn(&self) {
+        let _turn = self.turn.lock().await;
+        tokio::task::yield_now().await;
+    }
+}
+
 impl Cloud for Ec2 {
     async fn read_routes(&self, interfaces: &[EniId], stamp: Stamp) -> Result<ObservedRoutes, CloudError> {
         let tables = self.tables_now();
@@ -505,6 +516,7 @@ impl Cloud for Ec2 {
     }
 
     async fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> Outcome {
+        self.wait_for_turn().await;
         // Fail early if the gate is closed, to avoid connecting and signing. The decisive check is made when the body
         // is sent.
         if let Err(fenced) = gate.check(&permit, clock::now()) {

@@ -137,8 +137,10 @@ impl Lab {
         let socket = format!("unix:{}", self.dir.join(member).join("admin.sock").display());
         let response = block_on(async {
             let mut admin = AdminClient::connect(socket).await.map_err(|error| format!("{error:?}"))?;
-            let response =
-                tokio::time::timeout(STATUS_TIMEOUT, admin.get_status(StatusRequest { local: false }));
+            let response = tokio::time::timeout(
+                STATUS_TIMEOUT,
+                admin.get_status(StatusRequest { local: false, shared: false }),
+            );
             Ok::<_, String>(response.await.ok().and_then(Result::ok))
         })?;
         if let Some(status) = response {

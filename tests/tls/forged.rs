@@ -377,6 +377,6 @@ async fn fault_64_what_a_member_passes_on_needs_the_role_of_an_operator() {
         assert_ne!(kind(Some(handler.answer(passed).await)), "refused", "{verb:?}");
     }
     // Members read each other's status for themselves.
-    let status = Verb::Status(StatusRequest { local: true });
+    let status = Verb::Status(StatusRequest { local: true, shared: false });
     assert_eq!(pass_on(&status, "", "").await, "no-quorum");
 }

@@ -13,7 +13,7 @@ use vipd_runtime::clock;
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Updates the report to the other members, and the answers to health checks.
-    pub(super) fn publish(&self) {
+    pub(super) fn publish(&mut self) {
         let choices = self.choices.recent(clock::now());
         self.adapters.group.reports().set(proto::Member { choices, ..self.view().me() });
         let readiness = Readiness {
@@ -22,6 +22,11 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             server: self.engine.is_server(),
             not_in_service: self.view().not_in_service(),
         };
+        // An operator's gate waits for this change. An election is no such change, and has no time for a round of reports.
+        let is_in_service = readiness.not_in_service.is_none();
+        if readiness.ready && std::mem::replace(&mut self.was_in_service, is_in_service) != is_in_service {
+            self.adapters.group.reports().send_now();
+        }
         self.readiness.send_if_modified(|old| {
             let is_new = *old != readiness;
             *old = readiness;

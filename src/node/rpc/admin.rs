@@ -32,7 +32,9 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::StatusRequest>,
     ) -> Result<Response<proto::Status>, Status> {
-        Ok(Response::new(self.0.status(request.into_inner().local).await?))
+        let proto::StatusRequest { local, shared } = request.into_inner();
+        let status = if shared && !local { self.0.shared_status().await } else { self.0.status(local).await };
+        Ok(Response::new(status?))
     }
 
     async fn transfer_leader(

@@ -9,6 +9,7 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::delegated;
+use super::recent::Recent;
 use crate::metrics::Gauge;
 use vipd_api::advice::add_older_members;
 use vipd_api::backups;
@@ -266,6 +267,7 @@ pub struct AdminHandler {
     who: Arc<Who>,
     /// Rate-limits the log messages about requests delegated by other members.
     refusals: Arc<Refusals>,
+    recent_status: Arc<Recent<Result<proto::Status, Failure>>>,
 }
 
 impl AdminHandler {
@@ -278,6 +280,7 @@ impl AdminHandler {
             credentials: None,
             who: Arc::default(),
             refusals: Arc::default(),
+            recent_status: Arc::default(),
         }
     }
 
@@ -394,9 +397,14 @@ impl AdminHandler {
         Ok(status)
     }
 
+    /// Like [`Self::status`], but it may be a moment old.
+    pub async fn shared_status(&self) -> Result<proto::Status, Failure> {
+        self.recent_status.or(self.status(false)).await
+    }
+
     async fn view(&self, local: bool) -> Result<proto::Status, Failure> {
         if !local {
-            let verb = raft::Verb::Status(proto::StatusRequest { local: true });
+            let verb = raft::Verb::Status(proto::StatusRequest { local: true, shared: false });
             if let Ok(raft::Answer::Status(mut status)) = self.delegate(verb, LEADER_TIMEOUT).await {
                 add_older_members(&mut status);
                 return Ok(status);

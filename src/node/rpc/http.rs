@@ -1,9 +1,11 @@
 //! Serves `/metrics`, `/livez`, `/readyz`, `/leader`, `/server` and `/in-service` to Prometheus and to load balancer
 //! health checks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
@@ -16,7 +18,9 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use super::admin_handler::AdminHandler;
-use crate::metrics::{Gauge, MEDIA_TYPE, Metrics};
+use super::recent::{Demand, Recent};
+use crate::metrics::{MEDIA_TYPE, Metrics};
+use vipd_runtime::clock;
 use vipd_transport::conn::accept;
 use vipd_transport::conn::limiter::{ConnectionLimiter, ConnectionLimits};
 
@@ -108,8 +112,9 @@ pub fn router(metrics: Metrics, member: AdminHandler, readiness: watch::Receiver
     let check =
         |ok: bool| if ok { (StatusCode::OK, "ok\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "no\n") };
     let asked = MethodFilter::GET.or(MethodFilter::OPTIONS);
+    let scrapes = Arc::new(Scrapes { metrics, member, demand: Demand::default(), recent: Recent::default() });
     Router::new()
-        .route("/metrics", on(asked, move || async move { scrape(&metrics, &member.gauges().await) }))
+        .route("/metrics", on(asked, move || async move { scrapes.answer().await }))
         .route("/livez", on(asked, || async { "ok\n" }))
         .route("/readyz", on(asked, move || async move { check(ready.borrow().ready) }))
         .route("/leader", on(asked, move || async move { check(readiness.borrow().owner) }))
@@ -124,10 +129,26 @@ fn say_why(readiness: &Readiness) -> (StatusCode, String) {
     }
 }
 
-fn scrape(metrics: &Metrics, gauges: &[Gauge]) -> Response {
-    match metrics.text(gauges) {
-        Ok(text) => ([(CONTENT_TYPE, MEDIA_TYPE)], text).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+struct Scrapes {
+    metrics: Metrics,
+    member: AdminHandler,
+    demand: Demand,
+    recent: Recent<Result<Bytes, String>>,
+}
+
+impl Scrapes {
+    async fn answer(&self) -> Response {
+        let is_crowded = self.demand.is_high(clock::now());
+        let text = if is_crowded { self.recent.or(self.render()).await } else { self.render().await };
+        match text {
+            Ok(text) => ([(CONTENT_TYPE, MEDIA_TYPE)], text).into_response(),
+            Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error).into_response(),
+        }
+    }
+
+    async fn render(&self) -> Result<Bytes, String> {
+        let gauges = self.member.gauges().await;
+        self.metrics.text(&gauges).map(Bytes::from).map_err(|error| format!("{error}\n"))
     }
 }
 

@@ -12,6 +12,7 @@ pub mod bind;
 mod delegated;
 pub mod http;
 pub mod listen;
+mod recent;
 pub mod status;
 
 pub use vipd_api::{config_drift, words};

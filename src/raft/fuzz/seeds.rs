@@ -125,7 +125,10 @@ fn group_seeds() -> Vec<(&'static str, Vec<u8>)> {
         ("report", with_selector(13, &report)),
         ("report-answer", with_selector(16, &told)),
         ("forward-failed", with_selector(17, &failed)),
-        ("forward-status", with_selector(14, &forward(Verb::Status(proto::StatusRequest { local: true })))),
+        (
+            "forward-status",
+            with_selector(14, &forward(Verb::Status(proto::StatusRequest { local: true, shared: false }))),
+        ),
         ("forward-transfer", with_selector(14, &forward(Verb::Transfer(transfer)))),
         ("forward-order", with_selector(14, &named)),
         ("lifeline", with_selector(15, &proto::LifelineGreeting { envelope: Some(envelope()), term: 7 })),

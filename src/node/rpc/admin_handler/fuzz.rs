@@ -58,7 +58,7 @@ pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         next: "vipctl resume".into(),
     };
     vec![
-        ("operator", "status", with(0, proto::StatusRequest { local: true }.encode_to_vec())),
+        ("operator", "status", with(0, proto::StatusRequest { local: true, shared: false }.encode_to_vec())),
         ("operator", "transfer", with(1, transfer.encode_to_vec())),
         ("operator", "drain", with(2, drain.encode_to_vec())),
         ("operator", "history", with(3, proto::HistoryRequest { limit: 20 }.encode_to_vec())),

@@ -261,17 +261,20 @@ impl Members<'_> {
                     || report.declared.state(&Part::Port(*port)).is_lacking()
                     || (offered().all(|own| own != *port) && is_complete()))
         };
-        self.reached_ports().filter(is_missing).collect()
+        self.reached_ports().into_iter().filter(is_missing).collect()
     }
 
-    /// The ports that some member reaches on some host, with repeats.
-    fn reached_ports(&self) -> impl Iterator<Item = u16> {
+    /// The ports that some member reaches on some host.
+    fn reached_ports(&self) -> BTreeSet<u16> {
         let reported = self
             .others
             .iter()
             .filter_map(MemberState::current_report)
             .flat_map(|report| report.contacts.values());
         let own = self.others.iter().map(|member| &member.contact);
-        reported.chain(own).flat_map(|contact| contact.ports.open.iter())
+        // There is a set for each pair of members, and nearly all are equal.
+        let mut sets: Vec<PortSet> = reported.chain(own).map(|contact| contact.ports.open).collect();
+        sets.dedup();
+        sets.into_iter().flat_map(PortSet::iter).collect()
     }
 }

@@ -141,8 +141,6 @@ pub struct Shared {
     review: Notify,
     copies: reverted::Copies,
     lost_data: LostData,
-    /// Whether the log was empty when this process started.
-    started_empty: bool,
     clones: Clones,
     changing: tokio::sync::Mutex<()>,
     delegation_handler: OnceLock<DelegationHandler>,
@@ -280,7 +278,6 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             members: config.members.clone(),
             lease_ms: ms(config.timing.lease()),
             round_trip_limit: config.timing.round_trip_limit(),
-            started_empty: store.log_is_empty(),
             store,
             raft: OnceLock::new(),
             links: Links::new(dial, greeting, renewal),

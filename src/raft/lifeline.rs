@@ -62,6 +62,9 @@ const HELD_MAX: usize = 4;
 /// The delay before reconnecting after a lifeline has broken or failed to open.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
+/// How much later the lifelines to a new leader are opened, for each member beyond the third.
+const HANDSHAKE_ALLOWANCE: Duration = Duration::from_millis(25);
+
 /// The delay before retrying a refused pre-vote. A retry can succeed, because the voter may simply not have seen the
 /// leader's FIN yet.
 const PRE_VOTE_PAUSE: Duration = Duration::from_millis(5);
@@ -334,6 +337,9 @@ pub(super) async fn keep(shared: Arc<Shared>) {
         // Close a lifeline at its maximum age, even without a replacement. Closing it ourselves is not treated as a
         // sign that the leader has exited.
         line.take_if(|line| !is_needed || clock::now() >= line.ends);
+        if let Some(followed) = followed.as_ref().filter(|followed| followed.term != not_before.0) {
+            not_before = (followed.term, clock::now() + first_pause(shared.nodes().len()));
+        }
         let held = line.as_ref().map(|line| (line.term, line.renew));
         let due = match &followed {
             Some(followed) => Some(due(followed.term, held, not_before)),
@@ -368,7 +374,12 @@ pub(super) async fn keep(shared: Arc<Shared>) {
     }
 }
 
-/// Returns when to open the next lifeline to the leader of `term`. After a change of leader, it is due immediately.
+/// The clients wait for a new leader's claim, which must not wait for the TLS handshakes of a large cluster.
+fn first_pause(members: usize) -> Duration {
+    HANDSHAKE_ALLOWANCE * u32::try_from(members.saturating_sub(3)).unwrap_or_default().min(8)
+}
+
+/// Returns when to open the next lifeline to the leader of `term`.
 ///
 /// `held` contains the current lifeline's term and renewal time. `not_before` contains the term of the last attempted
 /// or lost lifeline, and the earliest time to retry. Each pair is ignored if its term differs from `term`.

@@ -256,8 +256,8 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
         process: shared.clones.own_process(),
         is_clone: shared.clones.is_clone(),
         tunnel_secret: shared.reports.secrets.field(),
-        ledger: shared.leaders_digest(),
     };
+    let before = shared.before_report_to(id);
     let asked = clock::now();
     let answer = shared
         .links
@@ -265,6 +265,9 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
         .await;
     if let Ok(answer) = &answer {
         shared.compare_saved(answer.known);
+        if let Some((before, leader)) = before.zip(answer.leader) {
+            shared.compare_with_leader(before, &leader);
+        }
         if let Some(ago) = answer.other_answered_ms {
             shared.on_other_answered(Duration::from_millis(ago), asked);
         }

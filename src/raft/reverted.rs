@@ -20,8 +20,8 @@
 //! ```
 //!
 //! If so many members have lost data that the others can never form a majority, the older copies are the best that is left.
-//! They vote again once all other members are present, and do not campaign until they have followed a leader. So the newest log
-//! wins.
+//! They vote again once all other members are present, and do not campaign until they have caught up with a leader. So the newest log
+//! wins, unless they restart in between.
 //!
 //! The peers' counts are kept only in memory. So a rollback goes undetected if all members that knew the higher count
 //! have since restarted.
@@ -42,7 +42,7 @@ use vipd_api::proto;
 use vipd_engine::decide::absent_after;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Incarnation, MEMBERS_MAX, truncate};
+use vipd_model::{Incarnation, MEMBERS_MAX, Term, truncate};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
 
@@ -155,7 +155,7 @@ enum Directory {
     Current,
     /// The directory was rolled back, and lacks changes that this member had saved.
     OlderCopy,
-    /// The directory is an older copy, but the cluster needs its vote. It has not followed a leader yet.
+    /// The directory is an older copy, but the cluster needs its vote. It has not caught up with a leader yet.
     Resumed,
     /// The directory or its log was abandoned, so the process has to restart.
     Abandoned,
@@ -171,8 +171,9 @@ impl Shared {
         }
     }
 
-    pub(super) fn on_append_accepted(&self) {
-        if *self.copies.own.borrow() == Directory::Resumed {
+    /// A member has caught up once it has applied an entry of the present leader.
+    pub(super) fn on_append_accepted(&self, term: Term) {
+        if *self.copies.own.borrow() == Directory::Resumed && self.applied.borrow().term >= term.0 {
             self.copies.set(Directory::Current);
             self.update_elections();
         }

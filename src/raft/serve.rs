@@ -304,7 +304,7 @@ impl Peer for PeerService {
                 return Err(Status::unavailable(format!("no longer bound to the leader of term {term}")));
             }
             self.0.contacts.note_heard(leader);
-            self.0.on_append_accepted();
+            self.0.on_append_accepted(term);
         }
         let mut answer = AppendAnswer::from(response).to_proto().map_err(internal)?;
         answer.granted_ms = if accepted { self.0.lease_ms } else { 0 };
@@ -408,9 +408,6 @@ impl Peer for PeerService {
         let (clones, now) = (&self.0.clones, clock::now());
         let mine = if clones.accepts((from, &node), &request, source, now) {
             self.0.reports.secrets.learn(&node.name, request.tunnel_secret.as_deref());
-            if let Some(digest) = request.ledger {
-                self.0.compare_ledger(from, digest);
-            }
             self.0.reports.exchange(member).map_err(|error| {
                 self.0.refusals.log(&principal, format_args!("refused: {error}"));
                 Status::invalid_argument(error.to_string())
@@ -428,6 +425,7 @@ impl Peer for PeerService {
             process: clones.own_process(),
             other_answered_ms: clones.other_answered(from, request.process, now).map(super::ms),
             tunnel_secret: self.0.reports.secrets.field(),
+            leader: self.0.leaders_state().await,
         };
         Ok(Response::new(answer))
     }

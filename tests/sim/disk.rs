@@ -256,6 +256,7 @@ impl Disk {
             }
             if std::mem::take(&mut p.has_diverged) {
                 let Content { incarnation, changes, group, longest_lease_ms, vote, .. } = p.saved;
+                let vote = vote.map(|vote| Vote { committed: false, ..vote });
                 p.saved =
                     Content { incarnation, changes, group, longest_lease_ms, vote, ..Content::default() };
                 p.written = p.saved.clone();

@@ -65,7 +65,8 @@ struct Valid {
 
 impl Valid {
     fn still_holds(&self) -> bool {
-        let is_unchanged = |(path, version): &(PathBuf, Option<Version>)| Version::of(path) == *version;
+        let is_unchanged =
+            |(path, version): &(PathBuf, Option<Version>)| version.is_some() && Version::of(path) == *version;
         self.files.iter().all(is_unchanged)
             && self.period.is_none_or(|(from, until)| (from..until).contains(&clock::wall()))
     }

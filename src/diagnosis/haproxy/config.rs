@@ -111,7 +111,10 @@ fn read_files(root: &Root, launch: Launch) -> Arc<Parsed> {
     let bytes: u64 = versions.iter().flatten().map(|version| version.bytes).sum();
     let parsed = Arc::new(parse(root, &launch, bytes > BYTES_MAX || launch.files.len() > FILES_MAX));
     recent.retain(|(known, ..)| known.files != launch.files);
-    if versions.iter().all(|version| version.is_some_and(Version::is_settled)) {
+    // A file that exists but was not read may be readable the next time.
+    let missing = versions.iter().filter(|version| version.is_none()).count();
+    let is_final = parsed.is_too_large || parsed.unread.len() == missing;
+    if is_final && versions.iter().flatten().all(|version| version.is_settled()) {
         if recent.len() == RECENT_MAX {
             recent.pop_front();
         }

@@ -162,6 +162,12 @@ impl Addresses {
         }
     }
 
+    /// Returns true if the kernel has neither added nor refused some VIP yet.
+    pub(super) fn is_adding(&self) -> bool {
+        let is_open = |trying: &Trying| trying.attempt == Attempt::Add && trying.refusals == 0;
+        self.attempts.iter().any(|(vip, trying)| is_open(trying) && !self.present.contains(vip))
+    }
+
     fn may_try(&self, now: Now, vip: Vip) -> bool {
         self.attempts.get(&vip).is_none_or(|trying| now.time >= trying.again)
     }

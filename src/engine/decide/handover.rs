@@ -177,7 +177,10 @@ impl Engine {
 
     /// Checks that a requested move or rebalance can start now.
     fn may_move_now(&self, now: Time, while_paused: WhilePaused) -> Result<(), Refusal> {
-        if let Some(w) = &self.transfers.watching {
+        // The request of a finished move may still wait for its routes. That must not keep the next one from the new owner.
+        if let Some(w) = &self.transfers.watching
+            && !self.ledger.claim.as_ref().is_some_and(|claim| claim.done && Some(claim.epoch) > w.from_epoch)
+        {
             return Err(Refusal::UnderWay(w.to.clone()));
         }
         match &self.stage {

@@ -35,7 +35,9 @@ impl Engine {
         let is_routine = self.is_routine(&event);
         let may_change_parts =
             is_report || matches!(event, Event::Health(_) | Event::Probed(_) | Event::Configured(_));
+        let may_wait = is_heartbeat || matches!(event, Event::Addresses(_) | Event::AddressTried { .. });
         self.dispatch(now, event, &mut out);
+        let is_routine = is_routine || (may_wait && self.is_adding_addresses());
         if may_change_parts {
             self.follow_declared(&mut out);
         }
@@ -71,6 +73,15 @@ impl Engine {
             && !self.is_busy()
             && self.published.is_some()
             && is_punctual(from)
+    }
+
+    /// Returns true while a new owner waits for the kernel to add several VIPs. The passes are slow with many routes, and the
+    /// clients wait for the last VIP.
+    fn is_adding_addresses(&self) -> bool {
+        matches!(self.stage, Stage::Owning(_))
+            && self.settings.vips.len() > 1
+            && self.addresses.is_adding()
+            && self.now.since(self.passed) < BUSY_TICK
     }
 
     /// Returns true if nothing is wrong or under way. Every timer that runs then takes seconds.

@@ -15,6 +15,7 @@ use super::head::{FORMAT, Head, Stored};
 use super::mark::{Found, Mark};
 use super::space;
 use super::verify;
+use crate::types::Vote;
 
 /// The key of the head record in the `meta` tree.
 pub(super) const HEAD: &[u8] = b"head";
@@ -27,6 +28,7 @@ pub(super) struct Core {
     pub dir: PathBuf,
     /// True if the store was newly created rather than loaded from existing data.
     pub fresh: bool,
+    pub has_dropped_log: bool,
     pub db: sled::Db,
     pub meta: sled::Tree,
     pub log: sled::Tree,
@@ -120,6 +122,7 @@ impl Core {
         let core = Self {
             dir: dir.to_owned(),
             fresh,
+            has_dropped_log: dir.join(dir::DIVERGED).exists(),
             db,
             meta,
             log,
@@ -133,7 +136,7 @@ impl Core {
             on_fatal,
             _lock: lock,
         };
-        if dir.join(dir::DIVERGED).exists() {
+        if core.has_dropped_log {
             core.drop_log()?;
         }
         verify::contents(&core)?;
@@ -149,6 +152,7 @@ impl Core {
         self.update(|head| {
             let empty = Head::new(head.cluster.clone(), head.member.clone(), head.incarnation);
             let Head { group, longest_lease_ms, vote, change, .. } = *head;
+            let vote = vote.map(|vote| Vote { committed: false, ..vote });
             *head = Head { group, longest_lease_ms, vote, change, ..empty };
             Ok(())
         })

@@ -51,7 +51,13 @@ pub trait DurableState: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Makes the next open drop the log, the snapshot and the founding record. The identity and the vote stay.
+    /// Returns true if this open has dropped the log.
+    fn has_dropped_log(&self) -> bool {
+        false
+    }
+
+    /// Makes the next open drop the log, the snapshot and the founding record. The identity and the vote stay. The vote becomes
+    /// uncommitted, so that Raft accepts another leader of its term.
     fn drop_log(&self) -> Result<(), StoreError> {
         Ok(())
     }
@@ -133,6 +139,10 @@ impl DurableState for Store {
             })?;
             self.flusher.saved().await
         })
+    }
+
+    fn has_dropped_log(&self) -> bool {
+        self.core.has_dropped_log
     }
 
     fn drop_log(&self) -> Result<(), StoreError> {

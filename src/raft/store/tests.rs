@@ -293,7 +293,7 @@ async fn dropping_the_log_keeps_the_identity_and_the_vote() {
     let incarnation = store.incarnation();
     store.set_group(GroupId(7)).await.unwrap();
     store.set_forming(b"founded").await.unwrap();
-    store.save_vote(&vote).await.unwrap();
+    store.save_vote(&crate::types::Vote { committed: true, ..vote }).await.unwrap();
     store.drop_log().unwrap();
     for is_dropped in [true, false] {
         store
@@ -303,7 +303,7 @@ async fn dropping_the_log_keeps_the_identity_and_the_vote() {
         store.save_committed(Some(id)).await.unwrap();
         drop(store);
         store = open(dir.path()).unwrap();
-        assert_eq!(store.log_is_empty(), is_dropped);
+        assert_eq!((store.log_is_empty(), store.has_dropped_log()), (is_dropped, is_dropped));
         assert!(!is_dropped || store.read_committed().await.unwrap().is_none());
         assert_eq!(
             (store.incarnation(), store.group(), store.forming()),

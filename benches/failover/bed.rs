@@ -18,7 +18,7 @@ use vip_lab::topology::{Part, Way};
 use vip_lab::{lifecycle, ns};
 
 use crate::plan::{CROWD, EC2_IDLE_TIMEOUT, Fault, Group, Layout, Profile, System};
-use crate::{held, zones};
+use crate::{held, size, zones};
 
 /// How often the client opens a new connection.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
@@ -61,6 +61,7 @@ impl Testbed {
         let mut spec = Spec::new(&site.name, &site.dir, 3, group.tables)?;
         match group.layout {
             Layout::Overlay => {}
+            Layout::Large => spec = size::large_spec(site)?,
             Layout::ZoneClients(routing) => {
                 spec.add_zone_clients();
                 spec.set_routing(routing);
@@ -294,6 +295,9 @@ fn vipd_overrides(group: &Group) -> Vec<String> {
     }
     if group.is_warm() {
         sets.push(format!("aws.warm_connections={}", group.tables));
+    }
+    if group.layout == Layout::Large {
+        sets.extend(size::large_settings());
     }
     if group.idle {
         return sets;

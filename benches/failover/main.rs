@@ -1,12 +1,13 @@
 //! Measures the clients' outage after each kind of fault. One invocation compares vipd with keepalived and the AWS CLI.
 //!
-//! `cargo bench --workspace --bench failover -- [short|full|aws|zones|elastic-ip|hosts|traffic|idle] [--runs N] [--out DIR]`, as root.
+//! `cargo bench --workspace --bench failover -- [short|full|aws|zones|elastic-ip|hosts|size|traffic|idle] [--runs N] [--out DIR]`, as root.
 //!
 //! ```text
 //!   plan: what is measured      bed: the lab             run: one fault, the client's view
 //!   vipd, keepalived: daemons   idle: the cost at rest   tables, aws, plot: what is written
 //!   traffic: the rules' cost    yardstick: the cost of the calls alone
 //!   zones: zonal routing, step by step                   hosts: notices and closed ports
+//!   size: a large cluster
 //! ```
 //!
 //! The benchmark asserts no time limits. `short` shows within a quarter of an hour that everything works. Published
@@ -25,6 +26,7 @@ mod plot;
 mod ranks;
 mod results;
 mod run;
+mod size;
 mod tables;
 mod traffic;
 mod vipd;
@@ -91,7 +93,7 @@ struct Cli {
 enum Form {
     /// Under fifteen minutes.
     Short,
-    /// About five hours. It includes aws, zones, elastic-ip, hosts and traffic.
+    /// About five hours. It includes aws, zones, elastic-ip, hosts, size and traffic.
     Full,
     /// Ten minutes: an EC2 that is slow or down, and routes that take effect late.
     Aws,
@@ -101,6 +103,8 @@ enum Form {
     ElasticIp,
     /// Fifteen minutes: hosts that leave with notice, and service ports that a firewall closes.
     Hosts,
+    /// Five minutes: a large cluster beside a small one.
+    Size,
     /// Three minutes: wrk against HAProxy, with and without the rules, and through the tunnel.
     Traffic,
     /// Ten minutes: only what the members cost at rest.
@@ -131,7 +135,7 @@ impl Cli {
     fn is_published(&self) -> bool {
         matches!(
             self.form,
-            Form::Full | Form::Aws | Form::Zones | Form::ElasticIp | Form::Hosts | Form::Traffic
+            Form::Full | Form::Aws | Form::Zones | Form::ElasticIp | Form::Hosts | Form::Size | Form::Traffic
         ) && self.only.is_none()
             && self.fault.is_empty()
     }
@@ -151,6 +155,7 @@ fn main() -> anyhow::Result<()> {
         Form::Zones => (vec![Plan::zones()], "zones"),
         Form::ElasticIp => (vec![Plan::elastic_ip()], "elastic-ip"),
         Form::Hosts => (vec![Plan::hosts()], "hosts"),
+        Form::Size => (vec![Plan::size()], "size"),
         Form::Traffic => (vec![Plan::traffic()], "traffic"),
         Form::Idle => (vec![Plan::idle()], "idle"),
     };
@@ -410,6 +415,7 @@ fn markdown(results: &Results) -> String {
         Section::Zones => zones::tables::markdown(results),
         Section::ElasticIp => aws::elastic_ip_markdown(results),
         Section::Hosts => hosts::tables::markdown(results),
+        Section::Size => size::markdown(results),
         Section::Traffic => traffic::tables::markdown(results),
     }
 }
@@ -418,10 +424,10 @@ fn markdown(results: &Results) -> String {
 fn write(out: &Path, results: &Results) -> anyhow::Result<()> {
     results.write(out)?;
     tables::write(out, results.section, &markdown(results))?;
-    match results.section {
-        Section::Aws => plot::write(out, results),
-        Section::Failover | Section::Zones | Section::ElasticIp | Section::Hosts | Section::Traffic => Ok(()),
+    if results.section == Section::Aws {
+        plot::write(out, results)?;
     }
+    Ok(())
 }
 
 /// The progress of the benchmark, measured in estimated time.

@@ -9,7 +9,7 @@ use serde::Serialize;
 use vip_lab::spec::Routing;
 
 use crate::zones::{SCRIPTS, Script};
-use crate::{hosts, traffic};
+use crate::{hosts, size, traffic};
 
 /// A fault of the owner, or a planned move.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, ValueEnum)]
@@ -174,6 +174,8 @@ impl System {
 pub enum Layout {
     /// An overlay address, and one client in the VPC.
     Overlay,
+    /// Like `Overlay`, in a cluster with many members, VIPs, ports and backends (`size.rs`).
+    Large,
     /// An overlay address, and a client in each zone.
     ZoneClients(Routing),
     /// Zonal routing with only one client. Without the zones' clients, the router does not count packets between zones.
@@ -257,6 +259,8 @@ impl Group {
         let ms = ms + self.route_lag_ms + u64::try_from(self.held / 3).unwrap_or(u64::MAX);
         let ec2_down = if fault == Fault::Ec2Down { EC2_DOWN } else { Duration::ZERO };
         let lease_waits = if self.held == CROWD { LEASE_METRIC_SPAN * 2 } else { Duration::ZERO };
+        // EC2's rate limit makes the large cluster's move last a minute.
+        let ms = ms + if self.layout == Layout::Large { 60_000 } else { 0 };
         Duration::from_millis(ms) + self.rest() + self.linger() + ec2_down + lease_waits
     }
 
@@ -347,6 +351,8 @@ pub enum Section {
     Traffic,
     /// Hosts that leave with notice, and closed service ports.
     Hosts,
+    /// A large cluster beside a small one.
+    Size,
 }
 
 impl Section {
@@ -359,6 +365,7 @@ impl Section {
             Self::ElasticIp => "failover-elastic-ip",
             Self::Traffic => "failover-traffic",
             Self::Hosts => "failover-hosts",
+            Self::Size => "failover-size",
         }
     }
 }
@@ -480,10 +487,24 @@ impl Plan {
         }
     }
 
+    /// A large cluster beside a small one.
+    pub fn size() -> Self {
+        let small = Group::new(System::Vipd(Profile::Balanced), SLOW_EC2_MS, TABLES, &[Fault::HaproxyKilled]);
+        let large = Group { layout: Layout::Large, tables: size::LARGE_TABLES, ..small.clone() };
+        Self { section: Section::Size, groups: vec![small, large], ..Self::short() }
+    }
+
     /// Returns every published plan, each with as many runs as `full`.
     pub fn all() -> Vec<Self> {
-        let plans =
-            [Self::traffic(), Self::aws(), Self::zones(), Self::elastic_ip(), Self::hosts(), Self::full()];
+        let plans = [
+            Self::traffic(),
+            Self::aws(),
+            Self::zones(),
+            Self::elastic_ip(),
+            Self::hosts(),
+            Self::size(),
+            Self::full(),
+        ];
         plans.map(|plan| Self { runs: Self::full().runs, ..plan }).into()
     }
 

@@ -27,7 +27,7 @@ pub fn write(out: &Path, section: Section, tables: &str) -> anyhow::Result<()> {
     let (_, after) = rest.split_once(&end).with_context(|| format!("no {end:?} in {}", page.display()))?;
     let plot = match section {
         Section::Aws => "![Outages and reset connections, by fault: vipd and keepalived](failover.svg)\n\n",
-        Section::Failover | Section::Zones | Section::ElasticIp | Section::Traffic | Section::Hosts => "",
+        _ => "",
     };
     replace(&page, format!("{before}{begin}\n{plot}{tables}\n{end}{after}").as_bytes())
 }

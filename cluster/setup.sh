@@ -307,8 +307,6 @@ setup() {
     local packages=() own=() name
     for name in "$@"; do
         case "$name" in
-        # Build scripts that were written for 0.4 name it. The package no longer needs it.
-        cargo-deb) ;;
         moto | awscli | promtool | firewalls | cargo-deny | cargo-fuzz | mdbook | debian-13 | newest-haproxy | released) own+=("$name") ;;
         *) packages+=("$name") ;;
         esac

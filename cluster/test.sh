@@ -184,7 +184,6 @@ is_quick=0 tools=("${DEFAULT_TOOLS[@]}")
 case "${1:-}" in
 quick) known=("${QUICK[@]}") is_quick=1 && shift ;;
 release) known=("${RELEASE[@]}") tools=("${RELEASE_TOOLS[@]}") VIPD_TIER=release VIPD_MARKS='test.sh|release' && shift ;;
-all) known=("${DEFAULT[@]}") && shift ;;
 *) known=("${DEFAULT[@]}") ;;
 esac
 export VIPD_TOOLS="${tools[*]}"

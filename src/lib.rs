@@ -1,7 +1,6 @@
 //! vipd keeps an overlay IP on a healthy HAProxy. `docs/internals/ARCHITECTURE.md` has a picture of its crates.
 //!
-//! Only [`proto`] is meant for other programs. The hidden names keep working for those that use them, but the project
-//! itself imports each module from its own crate.
+//! Only [`proto`] is meant for other programs.
 
 #![warn(unreachable_pub)]
 
@@ -14,29 +13,3 @@ compile_error!(
 pub mod fuzz;
 
 pub use vipd_api::proto;
-
-#[doc(hidden)]
-pub use {
-    vipd_config::{self as config, bundle},
-    vipd_datapath::probes,
-    vipd_engine::{decide, ledger},
-    vipd_health as health,
-    vipd_model::{self as model, mutant},
-    vipd_node::{driver, metrics, relay_task, rpc, systemd},
-    vipd_raft as raft,
-    vipd_runtime::{self as runtime, clock, dns, fault},
-    vipd_transport::{conn, tls},
-    vipd_vpc as vpc,
-};
-
-#[doc(hidden)]
-pub mod doctor {
-    pub use vipd_diagnosis::*;
-    pub use vipd_doctor::*;
-}
-
-#[doc(hidden)]
-pub mod net {
-    pub use vipd_datapath::{Addresses, Interface, relay_datapath, watch_ipv6};
-    pub use vipd_net::*;
-}

@@ -137,18 +137,6 @@ fn one_script_sets_the_version() {
     );
 }
 
-/// A crate that logs needs a row in `log/targets.rs`, or the users' filters would miss it.
-#[test]
-fn every_crate_that_logs_has_a_name_for_users() {
-    let names = include_str!("../src/bin/vipd/log/targets.rs");
-    let is_library =
-        |source: &&Source| Path::new(ROOT).join("src").join(&source.module).join("lib.rs").exists();
-    let logs = |source: &&Source| source.code.contains("tracing::") && source.module != "config";
-    for source in sources().iter().filter(is_library).filter(logs) {
-        assert!(names.contains(&format!("(\"vipd_{}", source.module)), "{}", source.path.display());
-    }
-}
-
 #[test]
 fn no_released_program_has_a_fuzz_target() {
     let mut found = 0;

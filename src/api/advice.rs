@@ -1,7 +1,7 @@
 //! The problems and remedies that `status` and `doctor` both show.
 
 use super::problem::{Kind, Names, per_member};
-use super::words::{GroupState, printed_reason};
+use super::words::GroupState;
 use crate::proto::{self, Problem};
 use vipd_model::{DiskProblem, Release, UPGRADE_ADVICE};
 
@@ -51,10 +51,7 @@ pub fn held(status: &proto::Status) -> Vec<Problem> {
             format!("the VIP waits {left} s on {on} (policy.min_hold_s) before it goes back to {to}");
         let remedy =
             remedy.clone().unwrap_or_else(|| format!("vipctl transfer-leader --to {to} moves it now"));
-        Problem::new(Kind::MoveWaits, summary)
-            .because(&printed_reason(reason))
-            .of_members([on, to])
-            .with_remedy(remedy)
+        Problem::new(Kind::MoveWaits, summary).because(reason).of_members([on, to]).with_remedy(remedy)
     });
     paused.into_iter().chain(waits).collect()
 }
@@ -105,10 +102,7 @@ pub fn without_declared_parts(members: &[proto::Member]) -> Vec<Problem> {
             let summary = format!("in-service and returns ignore the declared ports and backends of {who}");
             Problem::new(Kind::BackendUnchecked, summary)
                 .because("the report does not list them")
-                .with_remedy("upgrade vipd there")
-                .with_remark(
-                    "if vipd is up to date, the list does not fit into a report, so declare fewer parts",
-                )
+                .with_remedy("declare fewer parts, so that their list fits into a report")
         })
     })
 }
@@ -121,5 +115,4 @@ pub fn add_older_members(status: &mut proto::Status) {
             status.state = GroupState::Degraded.into();
         }
     }
-    without_declared_parts(&status.members).into_iter().for_each(|warning| status.add_problem(warning));
 }

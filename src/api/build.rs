@@ -7,11 +7,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(["vipd/v1/admin.proto", "vipd/v1/peer.proto"], ["../../proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("vipd.bin"), descriptors.encode_to_vec())?;
-    let mut served = descriptors.clone();
-    for service in served.file.iter_mut().flat_map(|file| &mut file.service) {
-        service.method.retain(|method| !method.options.as_ref().is_some_and(|options| options.deprecated()));
-    }
-    std::fs::write(out.join("served.bin"), served.encode_to_vec())?;
     tonic_prost_build::configure()
         .codec_path("crate::unpack::Bounded")
         .type_attribute(".vipd.v1", "#[derive(serde::Serialize)]")

@@ -1,4 +1,4 @@
-//! Carries an [`Explanation`] in a message: as one text for every reader, and in parts for those since 0.6.
+//! Carries an [`Explanation`] in a message: as one text for scripts, and in parts.
 
 use crate::proto::{self, ErrorParts};
 use vipd_model::route::Explanation;

@@ -21,9 +21,6 @@ pub mod words;
 /// The version, and for a release build also the commit.
 pub const LONG_VERSION: &str = env!("VIPD_VERSION");
 
-/// [`proto::DESCRIPTORS`] without the deprecated methods, which vipd refuses. gRPC reflection serves these.
-pub const SERVED_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served.bin"));
-
 /// The generated code for the messages and services in `proto/vipd/v1`.
 pub mod proto {
     #![allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, reason = "generated code")]

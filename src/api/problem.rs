@@ -17,7 +17,6 @@ words! {
         Removed = "removed",
         NotAMember = "not-a-member",
         NoQuorum = "no-quorum",
-        UpgradeNeeded = "upgrade-needed",
         ZonesUnreadable = "zones-unreadable",
         NoRoutes = "no-routes",
         RouteMissing = "route-missing",
@@ -145,7 +144,7 @@ impl Problem {
     pub fn because_of(self, error: &Explanation) -> Self {
         let cause = quote(&error.cause);
         if error.remedy.is_empty() {
-            // The reason may be the whole text of an older member, whose advice is at the end.
+            // A long report has only the whole text, whose advice is at the end.
             return Self { cause, reason: shorten(&error.reason, 2 * QUOTE_MAX), ..self };
         }
         Self { cause, reason: quote(&error.reason), remedy: quote(&error.remedy), ..self }
@@ -335,21 +334,8 @@ fn per_cause<'a, T: 'a>(
 }
 
 impl proto::Status {
-    /// Returns all problems and warnings. If the status has them only as lines of text, they get the kind `Other`.
-    pub fn all_problems(&self) -> Vec<Problem> {
-        if !self.problem_details.is_empty() {
-            return self.problem_details.clone();
-        }
-        let other = |line: &String| Problem::new(Kind::Other, line);
-        let warning = |line| Problem { severity: Severity::Warning.into(), ..other(line) };
-        self.problems.iter().map(other).chain(self.warnings.iter().map(warning)).collect()
-    }
-
     /// Appends `problem`, unless the status already contains it.
     pub fn add_problem(&mut self, mut problem: Problem) {
-        if self.problem_details.is_empty() {
-            self.problem_details = self.all_problems();
-        }
         problem.repeats_cause =
             self.problem_details.iter().any(|earlier| earlier.shares_cause_with(&problem));
         let lines = match problem.severity() {

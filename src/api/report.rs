@@ -10,9 +10,6 @@ use vipd_model::{Backends, Declared, DeclaredPart, Disk, Health, Lack, Part, Par
 /// How many declared ports get an entry of their own. An entry takes six times the space of a number.
 const PORT_ENTRIES_MAX: usize = 64;
 
-/// See `Declared.revision` in admin.proto.
-const DECLARED_REVISION: u32 = 1;
-
 const EMPTY: PartState = PartState::Lacking(Lack::Empty);
 const MISSING: PartState = PartState::Lacking(Lack::Missing);
 
@@ -46,6 +43,7 @@ pub fn backends(down: &ProxiesDown) -> proto::Backends {
         down: failed,
         missing,
         on_backups,
+        // Only 0.9 reads this copy: delete it in 0.11.
         proxies_down: down.count,
         some_unknown: are_some_unknown,
         // A change of this field sends the report at once, and with it the reason why the member is not in service.
@@ -86,11 +84,7 @@ pub fn declared(declared: &Declared) -> proto::Declared {
         state: state.to_owned(),
         expected,
     };
-    proto::Declared {
-        parts,
-        more_ports: more_ports.into_iter().map(group).collect(),
-        revision: DECLARED_REVISION,
-    }
+    proto::Declared { parts, more_ports: more_ports.into_iter().map(group).collect() }
 }
 
 /// Reads the declared parts from a report. Skips the kinds that this version does not know.
@@ -121,24 +115,11 @@ pub fn read_declared(member: &proto::Member) -> Declared {
     list.parts.iter().filter_map(read).chain(more_ports).collect()
 }
 
-/// Reads how many frontends and backends are down, from a report of either version.
-pub fn read_proxies_down(member: &proto::Member) -> Option<u32> {
-    member.backends.as_ref().map(|backends| backends.proxies_down).or(member.proxies_down)
-}
-
-/// Version 0.6 reads no counters, so its rejections are inferred from the proxies that are down.
 pub fn read_rejections(member: &proto::Member) -> proto::Rejections {
-    member.rejections.clone().unwrap_or_else(|| {
-        let required_down = member.backends.as_ref().map_or(0, |backends| backends.down.len());
-        proto::Rejections {
-            failing_backends: u32::try_from(required_down).unwrap_or(u32::MAX),
-            serves_nobody: member.all_proxies_down,
-            ..proto::Rejections::default()
-        }
-    })
+    member.rejections.clone().unwrap_or_default()
 }
 
-/// Reads the state of the disk from a report. Returns `None` if the member's version of vipd does not report it.
+/// Reads the state of the disk from a report. Returns `None` for a member that has not reported.
 pub fn read_disk(member: &proto::Member) -> Option<Disk> {
     Some(Disk {
         sync: Duration::try_from_secs_f64(member.disk_sync_ms? / 1000.0).unwrap_or_default(),

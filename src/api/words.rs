@@ -99,30 +99,3 @@ impl proto::Failure {
         FailureKind::of(&self.kind)
     }
 }
-
-/// Returns the reason of a move as people should read it. The stored sentence calls every return a failback, although only a
-/// return to a higher priority depends on `policy.failback`.
-pub fn printed_reason(stored: &str) -> String {
-    match stored.strip_prefix("failback: ") {
-        Some(why) if why.contains(" lacks ") || why.ends_with(" serves the Elastic IPs") => {
-            format!("return: {why}")
-        }
-        _ => stored.to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_return_to_a_higher_priority_is_printed_as_a_failback() {
-        for (why, word) in [
-            ("az-b lacks port 443, which the clients had on az-a", "return"),
-            ("az-a serves the Elastic IPs", "return"),
-            ("az-a has priority 200, az-b has 100", "failback"),
-        ] {
-            assert_eq!(printed_reason(&format!("failback: {why}")), format!("{word}: {why}"));
-        }
-    }
-}

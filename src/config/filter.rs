@@ -49,7 +49,7 @@ pub fn log_filter(text: &str) -> Result<Option<String>, FilterError> {
     // This check is skipped for span filters (`[span{field=value}]`), because `Targets` cannot parse them.
     let drops_errors = filter
         .parse::<Targets>()
-        .is_ok_and(|targets| !targets.would_enable("vipd::driver", &tracing::Level::ERROR));
+        .is_ok_and(|targets| !targets.would_enable("vipd_node::driver", &tracing::Level::ERROR));
     if drops_errors && !is_off {
         return Err(FilterError::Silent(parts.into_iter().next().unwrap_or_default()));
     }
@@ -75,9 +75,9 @@ mod tests {
             ("warning", Some("warn")),
             ("Warning", Some("warn")),
             ("info,vipd=debug", Some("info,vipd=debug")),
-            (" info , vipd::raft=notice ", Some("info,vipd::raft=info")),
+            (" info , vipd_raft=notice ", Some("info,vipd_raft=info")),
             ("vipd=debug", Some("vipd=debug")),
-            ("vipd::driver", Some("vipd::driver")),
+            ("vipd_node", Some("vipd_node")),
             ("off", Some("off")),
             ("vipd=off", Some("vipd=off")),
             ("", None),

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 
 use clap::Args;
 use vipd_api::proto::{HistoryRequest, Move, Status};
-use vipd_api::words::printed_reason;
 
 use crate::Output;
 use crate::client::Client;
@@ -82,7 +81,7 @@ fn page(moves: &[Move]) -> String {
             dash(&m.to),
             m.term.to_string(),
             m.total_ms.map_or_else(|| "-".into(), ms),
-            dash(&printed_reason(&m.reason)),
+            dash(&m.reason),
         ]
     });
     let width = render::Width::of_stdout();

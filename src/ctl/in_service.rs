@@ -8,7 +8,6 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
 use vipd_api::problem::Names;
 use vipd_api::proto::{Member, Status};
-use vipd_api::words::HealthState;
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
@@ -122,30 +121,10 @@ fn lacks(member: &Member) -> Option<String> {
     if !member.reachable {
         return Some("it does not answer".to_owned());
     }
-    match &member.not_in_service {
-        Some(why) => Some(why.clone()).filter(|why| !why.is_empty()),
-        None => lacks_by_its_report(member),
-    }
+    Some(member.not_in_service().to_owned()).filter(|why| !why.is_empty())
 }
 
 fn lacks_a_vote(member: &Member, status: &Status) -> Option<String> {
     let votes = member.reachable && member.voter && !member.quarantined && status.has_quorum();
     (!votes).then(|| lacks(member).unwrap_or_else(|| "it hears no majority".to_owned()))
-}
-
-/// Infers why a member is not in service from its other status fields. This is for vipd versions that do not report
-/// `not_in_service`.
-fn lacks_by_its_report(member: &Member) -> Option<String> {
-    if !member.voter {
-        Some("it does not vote yet".to_owned())
-    } else if member.quarantined {
-        Some("it has just started, and votes in a moment".to_owned())
-    } else if member.witness {
-        None
-    } else if member.health() != HealthState::Healthy {
-        Some(format!("its health is {}: {}", member.health, member.health_reason))
-    } else {
-        let why = [&member.not_eligible, &member.cloud_error].into_iter().find(|why| !why.is_empty());
-        why.cloned()
-    }
 }

@@ -218,7 +218,7 @@ pub(crate) fn move_in_words(m: &Move) -> String {
         words.push_str(&format!(", term {}", m.term));
     }
     if !m.reason.is_empty() {
-        words.push_str(&format!(": {}", clean(&vipd_api::words::printed_reason(&m.reason))));
+        words.push_str(&format!(": {}", clean(&m.reason)));
     }
     words
 }

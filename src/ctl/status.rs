@@ -142,7 +142,8 @@ fn routes(status: &Status) -> impl Iterator<Item = (&VipRoutes, &Route)> {
 
 /// Renders the whole status as human-readable text.
 pub(crate) fn page(status: &Status) -> String {
-    let (width, problems) = (Width::of_stdout(), status.all_problems());
+    let width = Width::of_stdout();
+    let problems = status.problem_details.clone();
     let mut page = width.paragraph("", &headline(status, width));
     page.push_str(&problem_lines(&problems, is_large(status), width));
     if status.set_up_by_init && problems.iter().any(|problem| !problem.remedy.is_empty()) {
@@ -163,8 +164,7 @@ pub(crate) fn page(status: &Status) -> String {
     if let Some(last) = &status.last_move {
         // If there are problems, abbreviate the move to leave room for them. `vipctl history` shows it in full.
         let has_room = status.problems.is_empty();
-        let reason = vipd_api::words::printed_reason(&last.reason);
-        let reason = if has_room { reason } else { cut(&reason, BRIEF_REASON_MAX) };
+        let reason = if has_room { last.reason.clone() } else { cut(&last.reason, BRIEF_REASON_MAX) };
         let words = render::move_in_words(&Move { reason, ..last.clone() });
         page.push('\n');
         let at = tone(Tone::Dim, &render::time_ms(&last.at));
@@ -535,14 +535,6 @@ pub(crate) mod tests {
     }
 
     /// Older members send their problems and warnings only as text.
-    #[test]
-    fn problems_in_plain_text_are_kept() {
-        let mut status =
-            Status { problems: vec!["old".into()], warnings: vec!["mild".into()], ..Status::default() };
-        status.add_problem(Problem::new(Kind::OwnViewOnly, "new"));
-        assert_eq!(lines(&status), ["  ! old", "  warning: mild", "  ! new"]);
-    }
-
     /// Returns a zonal cluster of eight members. `target` gives the member to which the route of a VIP in a table
     /// points. The table's own member is `table % 8`.
     pub(crate) fn cluster(vips: usize, tables: usize, target: fn(usize, usize) -> usize) -> Status {

@@ -159,8 +159,8 @@ fn lasting(status: &Status) -> Status {
     }
     status.vips.iter_mut().flat_map(|vip| &mut vip.routes).for_each(|route| route.outdated_read_ms = None);
     status.waiting.iter_mut().for_each(|w| w.left_ms = 0);
-    let problems = status.all_problems();
-    (status.problems, status.warnings, status.problem_details) = Default::default();
+    let problems = std::mem::take(&mut status.problem_details);
+    (status.problems, status.warnings) = Default::default();
     for mut problem in problems {
         problem.summary = format!("{} {:?} {:?}", problem.key, problem.members, problem.resources);
         status.add_problem(problem);
@@ -181,7 +181,7 @@ fn short_line(status: &Status) -> String {
     if !status::is_large(status) || whole.len() <= LINE_MAX {
         return whole;
     }
-    let mut problems = status.all_problems();
+    let mut problems = status.problem_details.clone();
     problems.retain(|problem| problem.severity() != Severity::Warning);
     let mut line = summary(status);
     for (problem, folded) in fold::alike(&problems, 1, status::likeness) {
@@ -271,7 +271,6 @@ mod tests {
             vip_interface: String::new(),
             private_ips: Vec::new(),
             stopping: false,
-            failure_may_be_shared: false,
             name: "az-a".to_owned(),
             zone: "eu-west-1a".to_owned(),
             role: "leader".to_owned(),
@@ -343,14 +342,12 @@ mod tests {
             second_haproxy: None,
             failure_spread_ms: Some(500),
             host_stopping: false,
-            assigns_elastic_ips: true,
             wrong_routes: Vec::new(),
             contacts: Vec::new(),
             service_ports: Vec::new(),
             blind_check: String::new(),
             socket_moved: false,
             settings_cut: false,
-            unbound_ports: Vec::new(),
             declared: None,
             ec2_failure: None,
             rejections: None,

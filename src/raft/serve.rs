@@ -440,8 +440,4 @@ impl Peer for PeerService {
         let delegated = Delegated { verb, by: principal, who };
         Ok(Response::new(proto::ForwardResponse { answer: Some(delegation_handler(delegated).await) }))
     }
-
-    async fn relay(&self, _: Request<proto::RelayRequest>) -> Answer<proto::RelayResponse> {
-        Err(Status::unimplemented("Peer.Relay is deprecated"))
-    }
 }

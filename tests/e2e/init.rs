@@ -122,7 +122,7 @@ fn the_offered_commands_end_the_tracking() {
     let said = run_as_operator(&lab, &INIT);
     assert!(said.contains("reject if { dst_port 80 } !{ src 10.0.0.0/16 "), "{said}");
     assert!(!said.contains("may reject present clients"), "{said}");
-    // A new directory has no setup.json from the first run, so `init` judges only by the rules in EC2.
+    // A new directory has no record of the first run, so `init` judges only by the rules in EC2.
     let said = run_as_operator(&lab, &[&init[..], &["--dir", "other"]].concat());
     let warns_of_tracking = said.lines().any(|line| line.starts_with("warning") && line.contains("track"));
     assert!(said.contains("do not track") && said.contains("rules allow it") && !warns_of_tracking, "{said}");

@@ -55,8 +55,8 @@ impl Lab {
             s.members.iter().all(|m| !m.reachable || !m.quarantined)
         });
         self.wait_for_status(&owner, "every host forwards to the owner", |s| {
-            let relays = s.members.iter().filter(|m| m.name != owner).filter_map(|m| m.relay.as_ref());
-            relays.filter(|relay| relay.can_forward).all(|relay| relay.forwards_to.as_ref() == Some(&owner))
+            let mut relays = s.members.iter().filter(|m| m.name != owner).filter_map(|m| m.relay.as_ref());
+            relays.all(|relay| relay.forwards_to.as_ref() == Some(&owner))
         });
         owner
     }

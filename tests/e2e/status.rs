@@ -73,10 +73,6 @@ pub struct Relay {
     pub problem: String,
     pub connections: usize,
     pub ends_in_s: Option<u64>,
-    /// Version 0.2 omits the following fields.
-    #[serde(default)]
-    pub can_forward: bool,
-    #[serde(default)]
     pub has_traffic: bool,
     pub forwards_to: Option<String>,
     pub route_lag_ms: Option<u64>,

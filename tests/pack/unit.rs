@@ -51,16 +51,26 @@ fn fault_07_only_a_wrong_setup_ends_the_restarts() {
     assert_eq!(value("RestartPreventExitStatus"), "2 214 216");
 }
 
-/// The unit announces a shutdown with SIGPWR, but only to a process that catches that signal.
 #[test]
-fn the_shutdown_signal_needs_a_handler() {
+fn only_a_shutdown_is_announced() {
     let unit = read(UNIT);
     let script = unit.lines().find_map(|line| line.strip_prefix("ExecStop=-+/bin/sh -c '")).unwrap();
-    let script =
-        format!("systemctl() {{ echo stopping; }}; {}", script.trim_end_matches('\'').replace("$$", "$"));
-    for (trap, said) in [("trap 'echo told' PWR", "told\nend\n"), ("trap : TERM", "end\n")] {
+    let script = script.trim_end_matches('\'').replace("$$", "$");
+    for (state, said) in [
+        (
+            "stopping",
+            "told
+end
+",
+        ),
+        (
+            "running", "end
+",
+        ),
+    ] {
+        let script = format!("systemctl() {{ echo {state}; }}; {script}");
         let mut vipd = Command::new("sh");
-        vipd.args(["-c", &format!("{trap}; MAINPID=$$ sh -c \"$0\"; echo end"), &script]);
+        vipd.args(["-c", "trap 'echo told' PWR; MAINPID=$$ sh -c \"$0\"; echo end", &script]);
         assert_eq!(ok(&mut vipd), said);
     }
 }

@@ -31,7 +31,7 @@ const BOUND: Duration = Duration::from_secs(10);
 /// The path of every method that is described, ours and the two services of gRPC's own.
 pub fn methods() -> Vec<String> {
     let sets = [
-        vipd_api::SERVED_DESCRIPTORS,
+        vipd_api::proto::DESCRIPTORS,
         tonic_health::pb::FILE_DESCRIPTOR_SET,
         tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
     ];

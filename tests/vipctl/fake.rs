@@ -277,14 +277,12 @@ pub fn steady() -> Status {
 }
 
 pub fn no_quorum() -> Status {
-    let mut status = Status {
-        leader: None,
-        state: "no-quorum".into(),
-        problems: vec!["no leader since 12 s".into()],
-        lease_remaining_ms: None,
-        ..steady()
-    };
+    let mut status = Status { leader: None, state: "no-quorum".into(), lease_remaining_ms: None, ..steady() };
     status.members[0].reachable = false;
+    status.add_problem(vipd_api::proto::Problem::new(
+        vipd_api::problem::Kind::NoQuorum,
+        "no leader since 12 s",
+    ));
     status
 }
 

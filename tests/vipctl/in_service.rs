@@ -7,14 +7,14 @@ use serde_json::json;
 use super::*;
 
 /// Makes the fake member az-a report why members are not in service: `of_b` for az-b, and `of_a` for the others. An
-/// empty reason means in service, and `None` stands for a version that reports no reason.
-fn set_reasons(fake: &Fake, of_a: Option<&str>, of_b: Option<&str>) {
+/// empty reason means in service.
+fn set_reasons(fake: &Fake, of_a: &str, of_b: &str) {
     fake.script(|s| {
         let mut status = steady();
         status.seen_by = "az-a".into();
         for member in &mut status.members {
             let of = if member.name == "az-b" { of_b } else { of_a };
-            member.not_in_service = of.map(str::to_owned);
+            member.not_in_service = Some(of.to_owned());
         }
         s.local = status.clone();
         s.group = Answer::Is(status);
@@ -25,14 +25,14 @@ fn set_reasons(fake: &Fake, of_a: Option<&str>, of_b: Option<&str>) {
 async fn in_service_checks_one_member_or_all() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
-    set_reasons(&fake, Some(""), Some("it does not vote yet"));
+    set_reasons(&fake, "", "it does not vote yet");
     let output = vipctl(&[&endpoint], &["in-service"]).await;
     assert_eq!((code(output.status), text(&output.stdout)), (0, "in service: az-a\n"));
     let output = vipctl(&[&endpoint], &["in-service", "--all"]).await;
     let said = text(&output.stderr);
     assert_eq!(code(output.status), 4, "{said}");
     assert!(said.contains("error: not in service: az-b: it does not vote yet\nnext: repair it"), "{said}");
-    set_reasons(&fake, Some(""), Some(""));
+    set_reasons(&fake, "", "");
     let output = vipctl(&[&endpoint], &["-o", "json", "in-service", "--all"]).await;
     assert_eq!(json(&output), json!({"in_service": ["az-a", "az-b", "az-c"]}));
 }
@@ -66,39 +66,25 @@ async fn in_service_waits_for_vipd_and_readiness() {
     let mut waiting =
         command(&[&endpoint], &["in-service", "--wait", "10s"]).stdout(Stdio::piped()).spawn().unwrap();
     let fake = Fake::new();
-    set_reasons(&fake, Some("it lags 120 log entries"), None);
+    set_reasons(&fake, "it lags 120 log entries", "");
     fake.on_unix(&path).await;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     assert!(waiting.try_wait().unwrap().is_none(), "it has not caught up");
-    set_reasons(&fake, Some(""), None);
+    set_reasons(&fake, "", "");
     let output = tokio::time::timeout(BOUND, waiting.wait_with_output()).await.unwrap().unwrap();
     assert_eq!((code(output.status), text(&output.stdout)), (0, "in service: az-a\n"));
 }
 
-/// During an upgrade, older members do not report `not_in_service`.
 #[tokio::test]
-async fn older_members_are_judged_by_their_status() {
+async fn a_silent_member_is_not_in_service() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
-    set_reasons(&fake, Some(""), None);
-    let all = ["in-service", "--all"];
-    assert_eq!(code(vipctl(&[&endpoint], &all).await.status), 0);
-    type Wrong = (fn(&mut Member), &'static str);
-    let wrongs: [Wrong; 5] = [
-        (|m| m.reachable = false, "it does not answer"),
-        (|m| m.voter = false, "it does not vote yet"),
-        (|m| m.quarantined = true, "it has just started"),
-        (|m| m.health = "unhealthy".into(), "its health is unhealthy"),
-        (|m| m.cloud_error = "no route to EC2".into(), "no route to EC2"),
-    ];
-    for (wrong, words) in wrongs {
-        set_reasons(&fake, Some(""), None);
-        fake.script(|s| {
-            let Answer::Is(status) = &mut s.group else { panic!() };
-            wrong(status.members.iter_mut().find(|m| m.name == "az-b").unwrap());
-        });
-        let output = vipctl(&[&endpoint], &all).await;
-        assert_eq!(code(output.status), 4);
-        assert!(text(&output.stderr).contains(&format!("az-b: {words}")), "{output:?}");
-    }
+    set_reasons(&fake, "", "");
+    fake.script(|s| {
+        let Answer::Is(status) = &mut s.group else { panic!() };
+        status.members[1].reachable = false;
+    });
+    let output = vipctl(&[&endpoint], &["in-service", "--all"]).await;
+    assert_eq!(code(output.status), 4);
+    assert!(text(&output.stderr).contains("az-b: it does not answer"), "{output:?}");
 }

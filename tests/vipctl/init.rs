@@ -212,7 +212,7 @@ async fn only_a_new_cluster_gets_create_missing() {
     let machine = Machine::with_group().await;
     assert!(machine.configuration("az-a").aws.create_missing && machine.script().contains("ec2:CreateRoute"));
     machine.edit_and_init("create_missing = true\n", "").await;
-    for forget in [":", "rm -r edge/state edge/setup.json"] {
+    for forget in [":", "rm -r edge/state"] {
         machine.shell(forget);
         assert_eq!(machine.init(&[&["--offline"]]).await.0, 0);
         assert!(

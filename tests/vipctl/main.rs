@@ -123,7 +123,10 @@ async fn status_names_what_is_wrong() {
     let fake = Fake::new();
     fake.script(|s| {
         let mut status = Status { state: "degraded".into(), ..steady() };
-        status.problems = vec!["1 of 2 routes in sync\x1b[31m".into()];
+        status.add_problem(vipd_api::proto::Problem::new(
+            vipd_api::problem::Kind::Other,
+            "1 of 2 routes in sync\x1b[31m",
+        ));
         status.members[2] = Member {
             reachable: false,
             health: "unhealthy".into(),

@@ -227,9 +227,12 @@ async fn status_shows_drains_and_the_pause() {
             state: "paused".into(),
             paused: true,
             paused_since: Some("2026-11-22T10:00:00Z".into()),
-            problems: vec!["paused since 2026-11-22T10:00:00Z".into()],
             ..steady()
         };
+        status.add_problem(vipd_api::proto::Problem::new(
+            vipd_api::problem::Kind::Paused,
+            "paused since 2026-11-22T10:00:00Z",
+        ));
         status.members[2].drained = true;
         s.group = Answer::Is(status);
     });

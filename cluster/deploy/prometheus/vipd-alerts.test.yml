@@ -640,11 +640,11 @@ tests:
               summary: 'A route table that vipd-edge lists does not exist'
               description: 'It was deleted, or its id is mistyped. vipctl status names it.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-route-is-missing'
-  - name: 'a backend is down on a member of 0.6 that serves, and on a standby'
+  - name: 'a backend is down on a member that serves, and on a standby'
     interval: 10s
     input_series:
-      - {series: 'vipd_haproxy_proxies_down{job="vipd-edge",instance="az-a"}', values: '0x5 1x30'}
-      - {series: 'vipd_haproxy_proxies_down{job="vipd-edge",instance="az-b"}', values: '1x36'}
+      - {series: 'vipd_haproxy_backends_failing{job="vipd-edge",instance="az-a"}', values: '0x5 1x30'}
+      - {series: 'vipd_haproxy_backends_failing{job="vipd-edge",instance="az-b"}', values: '1x36'}
       - {series: 'vipd_is_server{job="vipd-edge",instance="az-a"}', values: '1x36'}
       - {series: 'vipd_is_server{job="vipd-edge",instance="az-b"}', values: '0x36'}
     alert_rule_test:

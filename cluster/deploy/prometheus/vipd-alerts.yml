@@ -156,8 +156,7 @@ groups:
           description: "A check cannot look at it, so a failure may move nothing. vipctl status shows why: often the path of the runtime socket, or its permissions."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdBackendDown
-        # Members of 0.6 lack the first metric. The second one also counts unused backends, and frontends.
-        expr: (vipd_haproxy_backends_failing or vipd_haproxy_proxies_down) > 0 and on (job, instance) vipd_is_server == 1
+        expr: vipd_haproxy_backends_failing > 0 and on (job, instance) vipd_is_server == 1
         for: 1m
         labels: {severity: warning}
         annotations:

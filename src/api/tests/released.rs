@@ -1,5 +1,6 @@
 //! Checks that every item in the protobuf files of the previous release still exists, with the same name, number and
-//! type. A field or an enum value may be deleted if its number is `reserved`.
+//! type. A field or an enum value may be deleted if its number is `reserved`. So may a deprecated method, and a type that nothing
+//! uses any more.
 //!
 //! To store the descriptors of a release, run this command in its checkout:
 //!
@@ -9,7 +10,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use prost::Message as _;
@@ -29,8 +30,9 @@ struct Number {
 
 #[derive(Default)]
 struct Interface {
-    /// One line for each method, message, field and enum value.
+    /// One line for each method, field and enum value.
     items: BTreeMap<String, Option<Number>>,
+    types: BTreeSet<String>,
     /// The reserved numbers, with the full name of their message or enum.
     reserved: Vec<(String, RangeInclusive<i32>)>,
 }
@@ -41,6 +43,9 @@ impl Interface {
         for file in FileDescriptorSet::decode(descriptors).unwrap().file {
             for service in &file.service {
                 for method in &service.method {
+                    if method.options.as_ref().is_some_and(|options| options.deprecated()) {
+                        continue;
+                    }
                     let streams = (method.client_streaming(), method.server_streaming());
                     let line = format!(
                         "{}/{}: {} -> {} {streams:?}",
@@ -67,6 +72,7 @@ impl Interface {
             for range in &one.reserved_range {
                 self.reserved.push((name.clone(), range.start()..=range.end()));
             }
+            self.types.insert(name);
         }
         for message in messages {
             let name = format!("{scope}.{}", message.name());
@@ -80,12 +86,14 @@ impl Interface {
                 self.reserved.push((name.clone(), range.start()..=range.end() - 1));
             }
             self.add_types(&name, &message.nested_type, &message.enum_type);
-            self.items.insert(name, None);
+            self.types.insert(name);
         }
     }
 
+    /// Whatever has used a deleted type is missing too, and is judged by itself.
     fn reserves(&self, number: &Number) -> bool {
-        self.reserved.iter().any(|(of, range)| *of == number.of && range.contains(&number.value))
+        !self.types.contains(&number.of)
+            || self.reserved.iter().any(|(of, range)| *of == number.of && range.contains(&number.value))
     }
 
     /// Returns the items of `other` that this interface neither has nor reserves.
@@ -134,11 +142,4 @@ fn only_its_own_reserved_number_excuses_a_deletion() {
     let gone: Vec<_> =
         later.lacks(&released).into_iter().filter_map(|line| line.split(" (").next()).collect();
     assert_eq!(gone, ["v1.E. = 1", "v1.M. = 2", "v1.M. = 3"]);
-}
-
-#[test]
-fn reflection_omits_only_relay() {
-    let all = Interface::decode(vipd_api::proto::DESCRIPTORS);
-    let omitted = Interface::decode(vipd_api::SERVED_DESCRIPTORS).lacks(&all);
-    assert!(matches!(&omitted[..], [one] if one.starts_with("Peer/Relay:")), "{omitted:?}");
 }

@@ -1,7 +1,6 @@
 //! Writes the log to standard error. A reload may change its filter.
 
 mod queue;
-mod targets;
 
 use std::io::{self, Write};
 
@@ -53,7 +52,7 @@ fn environment() -> Result<Option<String>, FilterError> {
 
 fn wanted(configured: Option<&str>) -> Result<EnvFilter, FilterError> {
     let text = environment()?;
-    let text = targets::with_module_paths(text.as_deref().or(configured).unwrap_or(USUAL));
+    let text = text.as_deref().or(configured).unwrap_or(USUAL);
     Ok(EnvFilter::builder().parse(format!("{QUIETER},{text}"))?)
 }
 
@@ -123,7 +122,7 @@ pub fn start(queue: Queue, format: Format, configured: Option<&str>) -> Result<F
             let plain = !io::stderr().is_terminal() || std::env::var_os("NO_COLOR").is_some();
             to.with(line.with_ansi(!plain).with_target(false)).init();
         }
-        Format::Json => to.with(line.json().map_event_format(targets::Renamed)).init(),
+        Format::Json => to.with(line.json()).init(),
     }
     Ok(Filter(Box::new(move |filter| handle.reload(filter))))
 }
@@ -161,37 +160,5 @@ mod tests {
         assert_eq!(told.len(), 3, "{said}");
         assert!(told[0].ends_with(r"no\n INFO this member owns the VIP by=az-b\r\nERROR forged"), "{said}");
         assert!(told[1].ends_with("the next one") && told[2].is_empty(), "{said}");
-    }
-
-    /// Logs one debug line from each of three crates, and returns the targets of the lines that pass `filter`.
-    fn logged_targets(filter: &str) -> Vec<String> {
-        let sink = Sink::default();
-        let to = sink.clone();
-        let json = lines(move || to.clone()).json().map_event_format(targets::Renamed);
-        let filter = EnvFilter::new(targets::with_module_paths(filter));
-        tracing::subscriber::with_default(tracing_subscriber::registry().with(json).with(filter), || {
-            tracing::debug!(target: "vipd_raft::store", "a message");
-            tracing::debug!(target: "vipd_node::driver::log", "a message");
-            tracing::debug!(target: "vipd_datapath::watcher", "a message");
-        });
-        let said = sink.0.lock().unwrap();
-        let events = serde_json::Deserializer::from_slice(&said).into_iter::<serde_json::Value>();
-        events.map(|event| event.unwrap()["target"].as_str().unwrap().to_owned()).collect()
-    }
-
-    #[test]
-    fn filters_and_json_use_public_targets() {
-        let (store, driver, watcher) = ("vipd::raft::store", "vipd::driver::log", "vipd::net::watcher");
-        for (filter, expected) in [
-            ("info", &[][..]),
-            ("vipd=debug", &[store, driver, watcher]),
-            ("info,vipd::raft=debug", &[store]),
-            ("vipd::driver", &[driver]),
-            ("vipd::net=debug", &[watcher]),
-            ("vipd::net::watcher=info,vipd::net=debug", &[]),
-            ("debug,vipd::raft::store=warn", &[driver, watcher]),
-        ] {
-            assert_eq!(logged_targets(filter), expected, "{filter}");
-        }
     }
 }

@@ -116,7 +116,7 @@ fn summary(list: &List, dir: &Path) -> String {
         holders.into_iter().map(|who| format!("revoked {} of {who}", count(who))).collect();
     lines.extend(list.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.push(format!("certificates in {}: {}", list.crl.display(), list.certificates));
-    lines.push(if dir.join("setup.json").exists() {
+    lines.push(if crate::init::has_run_in(dir) {
         format!("next: vipctl init --dir {}, and the steps that it prints", dir.display())
     } else {
         "next: copy the list to tls.crl of a running member".to_owned()

@@ -5,7 +5,7 @@
 //! | `ca.pem`, `ca.key`, `crl.pem` | once; `vipctl certs` uses them too. The list grows when a host leaves |
 //! | `group.toml` | once. The operator edits it, and options add to it |
 //! | `.gitignore` | once. Each run adds the lines that it lacks |
-//! | `aws.sh`, `aws-undo.sh`, `NAME.bundle`, `revisions`, `setup.json`, `state/` | by each run |
+//! | `aws.sh`, `aws-undo.sh`, `NAME.bundle`, `revisions`, `state/` | by each run |
 //! | `operator.pem`, `operator.key` | if they are missing, revoked, or past half of their lifetime |
 //! | `issued/` | by each run, and kept, because revoking a certificate needs its file |
 //! | `aws.added` | by `aws.sh` |
@@ -17,7 +17,7 @@ use vipd_config::bundle::Bundle;
 use vipd_model::{Name, WallMs};
 use vipd_transport::tls::{Identity, Role, describe, revoked};
 
-use super::history::{History, SETUP};
+use super::history::{self, History};
 use super::setup::Setup;
 use super::{DEFAULT_CLUSTER, description, revisions, script};
 use crate::certs::files::{CA_CERT, CRL, ISSUED, make_dir};
@@ -34,7 +34,7 @@ pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
     if has_ca(dir) {
         return Ca::read(dir)?.cluster_of(dir, asked);
     }
-    if dir.join(SETUP).exists() {
+    if history::has_run_in(dir) {
         let cause = format!("{} has a cluster, but not its CA", dir.display());
         return Err(Error::new(
             Kind::Refused,

@@ -21,9 +21,8 @@ use crate::error::{Error, Kind};
 use crate::new_file::replace;
 use crate::render;
 
-/// The file in which version 0.3 stores the group's configuration. Each `init` run still writes this file, and picks up
-/// any manual edits to it.
-pub(super) const SETUP: &str = "setup.json";
+/// The file in which version 0.3 has stored the configuration. It is read only if there is no later record.
+const SETUP: &str = "setup.json";
 const FIRST: &str = "state/first.json";
 const LAST: &str = "state/last.json";
 const PENDING: &str = "state/pending.json";
@@ -64,7 +63,6 @@ impl Run {
 }
 
 pub(super) struct History {
-    pub setup_json: Option<Setup>,
     /// The group's oldest known configuration. `vipctl install` uses it as the baseline for detecting local edits if a
     /// host has no `vipd.toml.installed`. Version 0.3 does not write that file.
     pub first: Option<Group>,
@@ -83,9 +81,11 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn read(dir: &Path) -> Result<Self, Error> {
-        let setup_json: Option<Setup> = read(&dir.join(SETUP), "correct the file")?;
         let next = "delete the file, and use --dry-run to see what each host lacks";
-        let last = read(&dir.join(LAST), next)?.or_else(|| Some(from_bundles(dir, setup_json.as_ref()?)));
+        let last = match read(&dir.join(LAST), next)? {
+            Some(last) => Some(last),
+            None => read(&dir.join(SETUP), "correct the file")?.map(|setup| from_bundles(dir, &setup)),
+        };
         let mut done: Option<Run> = read(&dir.join(PENDING), next)?.unwrap_or_else(|| last.clone());
         let first = read(&dir.join(FIRST), next)?.or_else(|| Some(done.as_ref()?.setup.group.clone()));
         let unpruned: Vec<Setup> = read(&dir.join(UNPRUNED), next)?.unwrap_or_default();
@@ -97,7 +97,7 @@ impl History {
         }
         let (has_run_script, is_adopted) =
             (dir.join("aws.added").exists(), last.is_none() && files::has_ca(dir));
-        Ok(Self { setup_json, first, last, done, unpruned, has_run_script, is_adopted })
+        Ok(Self { first, last, done, unpruned, has_run_script, is_adopted })
     }
 
     /// Takes `listed` for the running group, if no earlier run is recorded and the arguments add a host to it. Without a
@@ -147,9 +147,13 @@ impl History {
         write(&dir.join(FIRST), self.first.as_ref())?;
         write(&dir.join(UNPRUNED), (!unpruned.is_empty()).then_some(unpruned))?;
         write(&dir.join(PENDING), next.iter().any(Step::runs_script).then_some(&self.done))?;
-        write(&dir.join(LAST), Some(Run { steps, ..run.clone() }))?;
-        write(&dir.join(SETUP), Some(&run.setup))
+        write(&dir.join(LAST), Some(Run { steps, ..run.clone() }))
     }
+}
+
+/// Returns true if `init` has run in `dir`.
+pub(crate) fn has_run_in(dir: &Path) -> bool {
+    [LAST, SETUP].iter().any(|file| dir.join(file).exists())
 }
 
 /// Reconstructs the record of the last run, for a directory written by version 0.3. The group is read from a bundle,

@@ -39,6 +39,7 @@ use self::description::Description;
 use self::discovery::Vpc;
 use self::filter::Filter;
 use self::groups::Review;
+pub(crate) use self::history::has_run_in;
 use self::history::{History, Run};
 use self::setup::{Cidr, Completed, HostArgument, Setup};
 use self::step::Step;
@@ -249,7 +250,7 @@ fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Desc
     let last = history.last.as_ref().map(|run| &run.setup);
     let known = last.cloned().unwrap_or_else(|| Setup::empty(cluster));
     let read = file.as_ref().map(|file| file.setup(&known)).transpose()?;
-    let edited = newest(dir, known, read.clone(), history.setup_json.clone())?;
+    let edited = read.clone().unwrap_or(known);
     let listed = file.is_some().then(|| edited.clone());
     let mut completed = edited.complete(last, arguments, file.as_ref())?;
     if last.is_none() && !history.is_adopted {
@@ -303,7 +304,7 @@ fn survey(
 fn directory(arguments: &Arguments) -> PathBuf {
     let usual = PathBuf::from(arguments.cluster.as_ref().map_or(DEFAULT_CLUSTER, Name::as_str));
     let here = Path::new(".");
-    let holds_group = files::has_ca(here) && here.join(history::SETUP).exists();
+    let holds_group = files::has_ca(here) && has_run_in(here);
     let is_here = holds_group && arguments.cluster.is_none() && !usual.exists();
     arguments.dir.clone().unwrap_or(if is_here { here.to_owned() } else { usual })
 }
@@ -325,23 +326,6 @@ fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
         cause,
         "name each NAME=ADDRESS, --vip, --route-table and --elastic-ip of its vipd.toml",
     ))
-}
-
-/// Returns the configuration from `group.toml` or `setup.json`, whichever the operator has edited. `known` is the
-/// configuration of the previous run.
-fn newest(
-    dir: &Path,
-    known: Setup,
-    group_toml: Option<Setup>,
-    setup_json: Option<Setup>,
-) -> Result<Setup, Error> {
-    match (group_toml.filter(|setup| *setup != known), setup_json.filter(|setup| *setup != known)) {
-        (Some(one), Some(other)) if description::document(&one) != description::document(&other) => {
-            let cause = format!("both group.toml and setup.json in {} were edited", dir.display());
-            Err(Error::new(Kind::Refused, cause, "make all changes in group.toml, and delete setup.json"))
-        }
-        (group_toml, setup_json) => Ok(group_toml.or(setup_json).unwrap_or(known)),
-    }
 }
 
 /// Returns true if this run should review the security groups. A group without VIPs needs no review, because only VIP

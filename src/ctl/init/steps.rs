@@ -148,7 +148,8 @@ fn stays(host: &Host, old: &Group) -> bool {
 /// Returns an error if a running group cannot be migrated from `old` to `new`.
 pub(super) fn check(old: &Group, new: &Group) -> Result<(), Error> {
     let refuse = |cause: String, next: String| {
-        let otherwise = "If the hosts already run as group.toml says, delete state/ and setup.json beside it";
+        let otherwise =
+            "If the hosts already run as group.toml says, delete state/ and any setup.json beside it";
         Err(Error::new(Kind::Refused, cause, format!("{next}. {otherwise}")))
     };
     let port = old.peer_port();

@@ -52,9 +52,7 @@ pub(super) const SPARE: u16 = 0x10;
 pub(super) const BY_OWNER: u16 = 0x8;
 pub(super) const NEW: u16 = 0x4;
 const LIKELY: u16 = 0x2;
-/// Always sent together with `NEW`. The rules of version 0.4 read it too.
-const LAST: u16 = 0x1;
-pub(super) const ANY_LIKELY: u16 = NEW | LIKELY | LAST;
+pub(super) const ANY_LIKELY: u16 = NEW | LIKELY;
 
 /// The source port of a release message, which lets a kernel accept directions from its local vipd again. Unlike
 /// directions, this message does not refer to a particular member.
@@ -113,7 +111,7 @@ impl Messenger {
             | bit(AT_REST, !directions.is_searching(&host.name));
         for subject in subjects {
             let bits = shared
-                | bit(NEW | LAST, takes_new(subject))
+                | bit(NEW, takes_new(subject))
                 | bit(NEW_ELSEWHERE, has_target && !takes_new(subject))
                 | bit(SPARE, directions.spare.as_ref() == Some(&subject.name))
                 | bit(HOLDS, holds(subject))

@@ -39,10 +39,8 @@ pub(super) const NFPROTO_UNSPEC: u8 = 0;
 const NFPROTO_IPV4: u8 = 2;
 const NFPROTO_IPV6: u8 = 10;
 
-/// The address families that may contain vipd's tables, including tables left by older versions. Each entry has the
-/// family's number and its nftables keyword.
-const TABLE_FAMILIES: [(u8, &str); 4] =
-    [(1, "inet"), (NFPROTO_IPV4, "ip"), (5, "netdev"), (NFPROTO_IPV6, "ip6")];
+/// The address families of vipd's tables, each with its number and its nftables keyword.
+const TABLE_FAMILIES: [(u8, &str); 2] = [(NFPROTO_IPV4, "ip"), (NFPROTO_IPV6, "ip6")];
 
 /// Constants from linux/netlink.h.
 const NLM_F_REQUEST: u16 = 1;

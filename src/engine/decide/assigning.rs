@@ -189,8 +189,9 @@ impl Engine {
             return;
         }
         let assigner = owning.assigner_mut();
+        // 0.9 ignores the Elastic IPs until it has applied this entry. Delete the proposal in 0.11.
         if !self.ledger.all_upgraded {
-            if self.needs_upgraded_members() && self.unknown_or_too_old().next().is_none() {
+            if self.wants_assignment() {
                 assigner.since = now.time;
                 if assigner.upgrade.is_due(now.time) {
                     out.push(assigner.upgrade.propose(now.time, Command::AllUpgraded));
@@ -421,15 +422,8 @@ impl Engine {
         is_expected && self.now.since(assigner.since) < FIRST_ASSIGNMENT_WAIT
     }
 
-    pub(super) fn needs_upgraded_members(&self) -> bool {
+    pub(super) fn wants_assignment(&self) -> bool {
         self.settings.tunable.routing == Routing::Zonal || !self.settings.elastic_ips.is_empty()
-    }
-
-    /// The other members that have not reported yet, or are too old. They might be unable to read an assignment.
-    fn unknown_or_too_old(&self) -> impl Iterator<Item = &Name> {
-        let others =
-            self.raft.members().map(|(_, member)| &member.name).filter(|name| **name != self.settings.me);
-        others.filter(|name| self.peers.get(*name).is_none_or(|peer| peer.too_old.is_some()))
     }
 
     /// The reachable members whose `vip.routing` differs from the local one. Witnesses do not count.
@@ -442,12 +436,6 @@ impl Engine {
 
 /// Read access for `status` and the driver.
 impl Engine {
-    /// Returns the members that prevent the group from enabling zonal routing and Elastic IPs.
-    pub fn upgrade_waits_for(&self) -> Vec<&Name> {
-        let waits = self.needs_upgraded_members() && !self.ledger.all_upgraded;
-        self.unknown_or_too_old().filter(|_| waits).collect()
-    }
-
     /// Whether routes are assigned to this member.
     pub fn is_server(&self) -> bool {
         let tables = self.tables_with_repeats().filter(|_| !self.settings.vips.is_empty());

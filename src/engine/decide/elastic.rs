@@ -31,8 +31,8 @@ impl PrivateIps {
 }
 
 impl Engine {
-    /// Returns the Elastic IPs that the group manages. The list is empty until every member is upgraded, because older
-    /// versions cannot read log entries that contain Elastic IPs.
+    /// Returns the Elastic IPs that the group manages. The list is empty until `AllUpgraded` is applied, as on a
+    /// member of 0.9. Delete that condition in 0.11.
     pub(super) fn elastic_ips(&self) -> &[AllocationId] {
         if self.ledger.all_upgraded { &self.settings.elastic_ips } else { &[] }
     }

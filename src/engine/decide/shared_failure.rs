@@ -164,7 +164,7 @@ impl Engine {
 
     /// Returns true if this member's health check failed so recently that the other members may not have noticed the
     /// same failure yet (`choice/evidence/standing.rs`).
-    pub fn may_share_failure(&self) -> bool {
+    pub(super) fn may_share_failure(&self) -> bool {
         self.standings.get(&self.settings.me).is_some_and(|record| record.may_share_failure)
     }
 

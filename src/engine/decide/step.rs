@@ -158,7 +158,7 @@ impl Engine {
         }
         // Standings are needed only for an assignment, or while the local health check fails.
         let is_assigning = self.routing() == Routing::Zonal
-            || self.needs_upgraded_members()
+            || self.wants_assignment()
             || self.ledger.assignment.has_elastic_ips();
         let was_missed: Vec<bool> = self.standings.iter().map(|(_, record)| record.is_missed).collect();
         self.standings = if is_assigning || self.health().is_unhealthy() {

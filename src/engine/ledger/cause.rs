@@ -50,6 +50,12 @@ impl Reason {
         Self { cause: Cause::Operator, text: ASKED.to_owned() }
     }
 
+    /// Returns the reason for a move to the member that serves the Elastic IPs. Unlike other failbacks, it does not depend on
+    /// `policy.failback`.
+    pub fn to_elastic_ips(to: &Name) -> Self {
+        Self { cause: Cause::Failback, text: format!("return: {to} serves the Elastic IPs") }
+    }
+
     /// Returns the reason for a move away from an ineligible owner. The cause is `Drain` for a drained owner, and
     /// `Membership` for an owner that is leaving the group. This holds even if the move had to wait until another
     /// member could take over.
@@ -118,8 +124,7 @@ impl Cause {
             Cause::Membership => format!("{owner} leaves the group"),
             Cause::Operator => ASKED.to_owned(),
             Cause::Notice => format!("{owner} has a notice from AWS: {why}"),
-            // Version 0.6 reads this sentence as a failback.
-            Cause::Return => format!("failback: {owner} lacks {why}"),
+            Cause::Return => format!("return: {owner} lacks {why}"),
         }
     }
 

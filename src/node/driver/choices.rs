@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use vipd_api::proto;
-use vipd_api::words::printed_reason;
 use vipd_engine::decide::{Notice, Rationale};
 use vipd_model::{Time, WallMs, cut, truncate};
 use vipd_raft::Heard;
@@ -39,7 +38,7 @@ impl Choices {
         let choice = proto::Choice {
             at: wall.rfc3339(),
             to: to.to_string(),
-            reason: truncate(&printed_reason(reason)),
+            reason: truncate(reason),
             passed_over: cut(&passed_over.join("; "), PASSED_OVER_MAX),
         };
         self.0.push_back((now, choice));

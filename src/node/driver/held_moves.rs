@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::log::first_of;
-use vipd_api::words::printed_reason;
 use vipd_engine::decide::{Engine, Role, Staying};
 use vipd_model::{Name, Time};
 use vipd_runtime::change_log::{Change, ChangeLog};
@@ -37,7 +36,7 @@ impl HeldMoves {
             for Staying { resources, motive: reason, why: held_by, .. } in held {
                 let count = (!resources.is_empty()).then_some(resources.len());
                 let first = count.map(|_| tracing::field::debug(first_of(resources)));
-                tracing::info!(%on, count, first, reason = %printed_reason(reason), held_by, left_out, "a move is held");
+                tracing::info!(%on, count, first, %reason, held_by, left_out, "a move is held");
             }
         }
         self.0.retain(|_, log| !log.is_unused());

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::Driver;
 use vipd_api::clients::Clients;
-use vipd_api::words::printed_reason;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::{Change, Exit, Notice, Rationale, Refusal, Waits};
@@ -120,7 +119,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             return;
         }
         if let Some(Waits { to, left, reason }) = waits {
-            tracing::info!(%to, left_s = left.as_secs(), reason = %printed_reason(&reason), "a move waits for policy.min_hold_s");
+            tracing::info!(%to, left_s = left.as_secs(), %reason, "a move waits for policy.min_hold_s");
         }
         self.waits_for = to;
     }
@@ -207,7 +206,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 tracing::warn!(%reason, "not claiming the VIP, although no other member is allowed to own it")
             }
             Notice::HandingOver { to, why: Rationale { reason, passed_over } } => {
-                let reason = printed_reason(&reason);
                 tracing::info!(%to, %reason, passed_over = sentences(&passed_over), "handing over");
             }
             Notice::CalledOff(reason) => tracing::warn!(%reason, "the handover is called off"),
@@ -250,7 +248,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 self.adapters.metrics.reassignments.inc_by(is_in_history.into());
                 let (count, first, passed_over) =
                     (resources.len(), first_of(&resources), sentences(&passed_over));
-                tracing::info!(%from, %to, count, ?first, reason = %printed_reason(&reason), passed_over, "routes go to another member");
+                tracing::info!(%from, %to, count, ?first, %reason, passed_over, "routes go to another member");
             }
             Notice::Routing(routing) => tracing::info!(routing = routing.word(), "the routing has changed"),
             Notice::Contended { route, times } => {
@@ -307,7 +305,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 
     fn move_ended(&mut self, kind: Kind) {
         if let Some(last) = self.engine.ledger().last_move().filter(|_| kind != Kind::Renewal) {
-            tracing::info!(kind = kind.label(), reason = %printed_reason(&last.reason), "the move has ended");
+            tracing::info!(kind = kind.label(), reason = %last.reason, "the move has ended");
             self.adapters.metrics.moved(kind.label(), cause::label(last));
             self.unmeasured = Some(last.epoch);
         }

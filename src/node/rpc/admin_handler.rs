@@ -342,7 +342,7 @@ impl AdminHandler {
         let (findings, service_ports) =
             tokio::join!(examiner.examine(status.clone()), examiner.service_ports());
         let service_ports = Some(service_ports);
-        Ok(proto::Findings { member: status.seen_by, findings, service_ports, attempts: Vec::new() })
+        Ok(proto::Findings { member: status.seen_by, findings, service_ports })
     }
 
     pub async fn iam_policies(&self) -> Result<proto::IamPolicies, Failure> {
@@ -600,10 +600,6 @@ impl AdminHandler {
             },
             raft::Verb::Examine(_) => match self.examine().await {
                 Ok(findings) => raft::Answer::Findings(findings),
-                Err(Failure(failure)) => raft::Answer::Failure(failure),
-            },
-            raft::Verb::ServicePorts(_) => match self.examiner() {
-                Ok(examiner) => raft::Answer::ServicePorts(examiner.service_ports().await),
                 Err(Failure(failure)) => raft::Answer::Failure(failure),
             },
             raft::Verb::FindConnection(connection) => match self.find_own_connection(&connection).await {

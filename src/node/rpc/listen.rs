@@ -153,7 +153,7 @@ pub async fn routes(handler: AdminHandler) -> Result<Routes, ListenError> {
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter.set_serving::<proto::admin_server::AdminServer<admin::AdminService>>().await;
     let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(vipd_api::SERVED_DESCRIPTORS)
+        .register_encoded_file_descriptor_set(vipd_api::proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
     let (health, reflection) = (

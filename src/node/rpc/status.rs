@@ -28,7 +28,6 @@ use crate::revocations;
 use vipd_api::clients::Clients;
 use vipd_api::problem::{Kind, Severity};
 use vipd_api::proto;
-use vipd_api::report::read_proxies_down;
 use vipd_api::words::{GroupState, HealthState, MemberRole};
 use vipd_config::Config;
 use vipd_engine::decide::{Engine, Role, Waits};
@@ -276,7 +275,6 @@ impl View<'_> {
         };
         member.name = m.name.to_string();
         member.choices.clear();
-        member.proxies_down = read_proxies_down(&member);
         member.peer.clone_from(&m.peer);
         member.admin = m.admin.clone().unwrap_or_default();
         member.witness = m.witness;

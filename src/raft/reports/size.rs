@@ -99,7 +99,6 @@ fn drop_repeats(mine: &mut proto::Member) {
         (parts.reason, parts.remedy) = Default::default();
     }
     // The members read the same facts from `declared`.
-    mine.unbound_ports.truncate(SHORTENED_PORTS);
     if let Some(backends) = &mut mine.backends {
         (backends.up, backends.down, backends.missing) = Default::default();
     }

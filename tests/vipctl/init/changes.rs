@@ -48,8 +48,10 @@ impl Machine {
         text(&output.stdout).to_owned()
     }
 
-    /// Deletes the files that version 0.3 did not write from the cluster's directory.
+    /// Makes the cluster's directory look as version 0.3 has left it.
     fn revert_to_0_3(&self) {
+        let last: serde_json::Value = serde_json::from_str(&self.read("edge/state/last.json")).unwrap();
+        self.shell(&format!("cat >edge/setup.json <<'END'\n{}\nEND", last["setup"]));
         self.shell("rm -r edge/group.toml edge/state edge/aws.added");
     }
 }
@@ -227,7 +229,7 @@ async fn an_impossible_change_is_refused() {
         assert_eq!(machine.read("edge/az-a.bundle"), bundle);
         machine.shell("mv edge/group.toml.good edge/group.toml");
     }
-    machine.shell("sed -i s/:7400/:7500/ edge/group.toml; rm -r edge/state edge/setup.json");
+    machine.shell("sed -i s/:7400/:7500/ edge/group.toml; rm -r edge/state");
     assert_eq!(machine.init(&[&["--offline"]]).await.0, 0, "the refusal names this remedy");
 }
 
@@ -341,15 +343,9 @@ async fn a_revocation_combines_with_another_change() {
 async fn a_version_0_3_directory_still_works() {
     let machine = Machine::with_group().await;
     machine.revert_to_0_3();
-    for (old, new) in [("10.0.3.10", "10.0.3.11"), ("10.0.3.11", "10.0.3.12")] {
-        machine.edit("edge/setup.json", old, new);
-        let (_, page) = machine.init(&[&["--offline"]]).await;
-        assert!(page["next"].to_string().contains(&format!("member replace az-c --peer {new}")), "{page}");
-        assert!(machine.read("edge/group.toml").contains(new));
-    }
-    machine.edit("edge/setup.json", "rtb-0a", "rtb-0b");
-    machine.edit("edge/group.toml", "rtb-0a", "rtb-0c");
-    assert_eq!(machine.init(&[&["--offline"]]).await.0, 4);
+    let (_, page) = machine.init(&[&["az-c=10.0.3.11", "--offline"]]).await;
+    assert!(page["next"].to_string().contains("member replace az-c --peer 10.0.3.11"), "{page}");
+    assert!(machine.read("edge/group.toml").contains("10.0.2.10"));
 }
 
 /// Hosts that version 0.3 installed are compared with their own `group.toml` before the IAM policy changes.

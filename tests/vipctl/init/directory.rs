@@ -48,7 +48,7 @@ async fn the_operators_certificate_stays_until_revoked() {
 
 #[tokio::test]
 async fn deleted_members_can_join_again() {
-    for forget in [":", "rm -r edge/state edge/setup.json"] {
+    for forget in [":", "rm -r edge/state"] {
         let machine = Machine::with_group().await;
         machine.shell(&format!("sed -i '/^\\[\\[members/{{N;/az-[ab]/{{N;d}}}}' edge/group.toml; {forget}"));
         let (_, page) = machine.init(&[&["az-a=10.0.1.10", "az-b=10.0.2.11", "--offline"]]).await;

@@ -139,17 +139,14 @@ fn a_member_without_enough_addresses_hands_over() {
 }
 
 #[test]
-fn elastic_ips_wait_for_an_upgrade() {
+fn a_silent_member_holds_no_new_elastic_ip_back() {
     let mut w = World::with(|setup| setup.elastic_ips = vec![own_allocation()]);
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
-    w.peer("c", |peer| peer.too_old = Release::too_old("0.2.0"));
+    w.peer("c", |peer| peer.reachable = false);
     w.lead(1);
     w.run(secs(5));
-    assert_eq!((w.engine.upgrade_waits_for(), w.told(is_association).len()), (vec![&name("c")], 0));
-    w.peer("c", |_| {});
-    w.run(ms(100));
-    assert_eq!(w.told(is_association).len(), 1);
+    assert!(w.ledger.all_upgraded && !w.told(is_association).is_empty());
 }
 
 /// Returns this member as the new owner after b. b still serves the Elastic IP, and its port answers the probes.

@@ -118,7 +118,7 @@ fn an_elastic_ip_names_the_part_for_which_it_returns() {
     reports(&mut w, "b", |b| b.declared = expected(Served));
     w.run(secs(12));
     assert_eq!(servers(&w), "bc");
-    assert_eq!(last_reason(&w), "failback: a lacks port 8080, which the clients had on b");
+    assert_eq!(last_reason(&w), "return: a lacks port 8080, which the clients had on b");
 }
 
 /// An owner that only serves some clients has a problem of its own, which must not pass for the reason.

@@ -173,20 +173,17 @@ fn the_leader_asks_before_a_report_expires() {
     assert_eq!(w.targets(), "abc");
 }
 
-/// Each member needs a recent version, and zonal routing in its own file.
+/// Each member needs zonal routing in its own file.
 #[test]
 fn zonal_routing_waits_for_every_member() {
-    for too_old in [Release::too_old("0.2.0"), None] {
-        let mut w = World::zonal_with(|_| {});
-        w.reports("c", |peer| (peer.too_old, peer.routing) = (too_old, Some(Routing::Single)));
-        w.lead(1);
-        w.run(secs(8));
-        assert_eq!((w.targets(), w.ledger.all_upgraded), ("aaa".into(), too_old.is_none()));
-        assert_eq!(w.engine.upgrade_waits_for().len(), usize::from(too_old.is_some()));
-        w.reports("c", |_| {});
-        w.run(ms(500));
-        assert_eq!(w.targets(), "abc");
-    }
+    let mut w = World::zonal_with(|_| {});
+    w.reports("c", |peer| peer.routing = Some(Routing::Single));
+    w.lead(1);
+    w.run(secs(8));
+    assert_eq!(w.targets(), "aaa");
+    w.reports("c", |_| {});
+    w.run(ms(500));
+    assert_eq!(w.targets(), "abc");
 }
 
 #[test]

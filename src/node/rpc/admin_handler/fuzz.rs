@@ -25,7 +25,6 @@ pub fn verb(verb: &raft::Verb) {
     match verb {
         raft::Verb::Status(_)
         | raft::Verb::Examine(_)
-        | raft::Verb::ServicePorts(_)
         | raft::Verb::FindConnection(_)
         | raft::Verb::RevocationList(_) => {}
         raft::Verb::Transfer(request) => {

@@ -100,7 +100,6 @@ fn harm(problem: &Problem, member: &proto::Member, vip: &proto::VipRoutes) -> Op
         Kind::Removed
         | Kind::NotAMember
         | Kind::NoQuorum
-        | Kind::UpgradeNeeded
         | Kind::ZonesUnreadable
         | Kind::NoEligibleOwner
         | Kind::TooOld

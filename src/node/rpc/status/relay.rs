@@ -11,8 +11,6 @@ impl View<'_> {
         let report = self.engine.relay_report(self.now)?;
         let state = proto::RelayState {
             problem: report.problem.unwrap_or_default(),
-            // Version 0.4 forwards nothing to a member that does not say this.
-            can_forward: true,
             unreached: report.unreached.iter().map(Name::to_string).collect(),
             idle: report.is_idle,
             counted: self.engine.has_counted_connections(),
@@ -33,7 +31,7 @@ impl View<'_> {
             return reported;
         }
         let last_report = self.engine.peers().get(name).and_then(|peer| peer.relay.as_ref());
-        let remembered = last_report.map(|_| proto::RelayState { can_forward: true, ..Default::default() });
+        let remembered = last_report.map(|_| proto::RelayState::default());
         reported.or(remembered).map(|state| self.with_own_knowledge(name, state))
     }
 

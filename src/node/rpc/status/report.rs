@@ -8,9 +8,7 @@ use vipd_api::errors;
 use vipd_api::notices::{self, read_notice};
 use vipd_api::problem::Names;
 use vipd_api::proto;
-use vipd_api::report::{
-    backends, declared, health, read_declared, read_disk, read_health, read_proxies_down, read_rejections,
-};
+use vipd_api::report::{backends, declared, health, read_declared, read_disk, read_health, read_rejections};
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
 use vipd_engine::decide::{
@@ -138,20 +136,11 @@ impl View<'_> {
                 .map(|ip| ip.to_string())
                 .collect(),
             stopping: d.is_stopping(),
-            failure_may_be_shared: d.may_share_failure(),
             failure_spread_ms: Some(millis(d.failure_spread())),
             host_stopping: d.is_host_stopping(),
-            // Version 0.4 assigns no Elastic IPs with single routing unless every member says this.
-            assigns_elastic_ips: true,
             wrong_routes: d.wrong_routes().map(wrong_route).collect(),
             contacts: d.contacts().into_iter().map(contact).collect(),
             service_ports: d.service_ports().iter().map(ToString::to_string).collect(),
-            unbound_ports: d
-                .declared()
-                .unbound_ports()
-                .filter(|_| !d.health().is_unhealthy())
-                .map(u32::from)
-                .collect(),
             declared: Some(declared(d.declared())),
             closed_port: d.closed_port().map(|(port, _)| port.into()),
             closed_port_verdict: d
@@ -284,7 +273,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         eni: member.eni.parse().ok(),
         has_addresses: member.vip_local || member.has_other_vips,
         serves_some: member.serves_some_vips,
-        proxies_down: read_proxies_down(member),
+        proxies_down: member.proxies_down,
         has_unknown_backends: member.backends.iter().any(|backends| backends.some_unknown),
         on_backups: member.backends.iter().flat_map(|backends| backends.on_backups.clone()).collect(),
         has_server: member.backends.as_ref().and_then(|backends| backends.has_server),

@@ -7,7 +7,7 @@ use vipd_api::proto::{self, Problem};
 use vipd_api::routes::no_routes;
 use vipd_api::words::RouteState;
 use vipd_model::route::{Destination, Explanation};
-use vipd_model::{AllocationId, Name, Observed, Release, RouteKey, Routing, Vip};
+use vipd_model::{AllocationId, Name, Observed, RouteKey, Vip};
 
 impl View<'_> {
     /// Returns the routes of every VIP. Overlay addresses come first, followed by Elastic IPs.
@@ -112,21 +112,6 @@ impl View<'_> {
     /// Returns the problems that prevent vipd from managing the routes as configured.
     pub(super) fn routing_problems(&self, status: &proto::Status) -> Vec<Problem> {
         let mut all = Vec::new();
-        let older: Vec<&str> = self.engine.upgrade_waits_for().into_iter().map(Name::as_str).collect();
-        let vip = &self.config.vip;
-        let features = match (vip.routing, vip.elastic_ips.is_empty()) {
-            (Routing::Zonal, true) => "zonal routing is",
-            (Routing::Zonal, false) => "zonal routing and the Elastic IPs are",
-            (Routing::Single, _) => "the Elastic IPs are",
-        };
-        if !older.is_empty() {
-            let summary = format!(
-                "{features} off until every member has reported version {} or newer",
-                Release::PREVIOUS
-            );
-            let remedy = format!("upgrade or start {}", older.join(", "));
-            all.push(Problem::new(Kind::UpgradeNeeded, summary).of_members(older).with_remedy(remedy));
-        }
         all.extend(self.engine.zone_error().map(|error| {
             let summary = "the zones of the route tables cannot be read, so a table without a known one points to the owner";
             Problem::new(Kind::ZonesUnreadable, summary).because_of(error)

@@ -389,7 +389,6 @@ impl_peer_for_liar! {
     snapshot: SnapshotRequest -> SnapshotResponse,
     transfer: TransferRequest -> TransferResponse,
     forward: ForwardRequest -> ForwardResponse,
-    relay: RelayRequest -> RelayResponse,
 }
 
 #[tokio::test]

@@ -552,11 +552,3 @@ async fn fault_66_silent_connections_lock_no_member_out() {
         assert_eq!(read_until_closed(stream).await, b"", "the oldest silent connections are closed");
     }
 }
-
-#[tokio::test]
-#[allow(deprecated, reason = "the test calls the deprecated method on purpose")]
-async fn the_deprecated_relay_is_refused() {
-    let mut member = restarted().await;
-    let refusal = member.client.relay(vipd_api::proto::RelayRequest::default()).await.expect_err("a refusal");
-    assert!(refusal.message().contains("nobody may call /vipd.v1.Peer/Relay"), "{refusal:?}");
-}

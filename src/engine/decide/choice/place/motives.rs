@@ -48,7 +48,7 @@ impl Facts<'_> {
                 let ours = local.agreed.priority;
                 Cause::Failback.reason(me, &format!("{to} has priority {theirs}, {me} has {ours}"))
             }
-            (Motive::Return, _, None) => Cause::Failback.reason(me, &format!("{to} serves the Elastic IPs")),
+            (Motive::Return, _, None) => Reason::to_elastic_ips(to),
             _ => self.why_not_serving(),
         }
     }

@@ -3,7 +3,8 @@
 use crate::proto;
 
 /// Whether clients are served, summarized across all routes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr, strum::EnumString)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Clients {
     Served,
     /// Some routes, but not all, are known to fail.
@@ -16,8 +17,7 @@ pub enum Clients {
 impl Clients {
     /// Parses the `clients` field of `status`.
     pub fn of(status: &proto::Status) -> Self {
-        let known = [Self::Served, Self::PartlyServed, Self::NotServed];
-        known.into_iter().find(|clients| clients.word() == status.clients).unwrap_or(Self::Unknown)
+        status.clients.parse().unwrap_or(Self::Unknown)
     }
 
     /// Whether all clients are served; `None` if that is not known.
@@ -26,15 +26,6 @@ impl Clients {
             Self::Served => Some(true),
             Self::PartlyServed | Self::NotServed => Some(false),
             Self::Unknown => None,
-        }
-    }
-
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Served => "served",
-            Self::PartlyServed => "partly-served",
-            Self::NotServed => "not-served",
-            Self::Unknown => "unknown",
         }
     }
 }

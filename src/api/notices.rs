@@ -2,11 +2,11 @@
 
 use super::problem::{Kind, Names};
 use crate::proto::{self, Problem};
-use vipd_model::{HostNotice, NoticeKind, WallMs};
+use vipd_model::{HostNotice, WallMs};
 
 pub fn report(notice: HostNotice) -> proto::HostNotice {
     proto::HostNotice {
-        kind: notice.kind.word().to_owned(),
+        kind: notice.kind.into_str().to_owned(),
         time: notice.time.map(WallMs::rfc3339),
         near: notice.is_near,
         beginning: notice.is_beginning,
@@ -18,7 +18,7 @@ pub fn read_notice(member: &proto::Member) -> Option<HostNotice> {
     let notice = member.notice.as_ref()?;
     let time = notice.time.as_deref().and_then(WallMs::of_rfc3339);
     Some(HostNotice {
-        kind: NoticeKind::of_word(&notice.kind)?,
+        kind: notice.kind.parse().ok()?,
         time,
         is_near: notice.near,
         is_beginning: notice.beginning,

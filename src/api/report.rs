@@ -64,7 +64,7 @@ pub fn declared(declared: &Declared) -> proto::Declared {
         proto::DeclaredPart {
             kind: kind.to_owned(),
             name,
-            state: state.word().to_owned(),
+            state: state.into_str().to_owned(),
             expected: entry.is_expected,
             has_servers: entry.has_servers,
         }
@@ -74,7 +74,7 @@ pub fn declared(declared: &Declared) -> proto::Declared {
     for (place, own) in declared.iter().enumerate() {
         match own.part {
             Part::Port(port) if place >= PORT_ENTRIES_MAX => {
-                more_ports.entry((own.state.word(), own.is_expected)).or_default().push(port.into());
+                more_ports.entry((own.state.into_str(), own.is_expected)).or_default().push(port.into());
             }
             _ => parts.push(entry(own)),
         }

@@ -148,5 +148,5 @@ pub fn elastic_ips_move(status: &proto::Status, member: &str) -> Option<String> 
 }
 
 pub fn is_zonal(status: &proto::Status) -> bool {
-    Routing::of_word(&status.routing) == Some(Routing::Zonal)
+    status.routing.parse() == Ok(Routing::Zonal)
 }

@@ -3,38 +3,24 @@
 
 use crate::proto;
 
-/// Declares an enum whose variants convert to and from strings. An unknown string, such as one from a newer version, is
-/// parsed as the last variant.
+/// Declares an enum whose words are its variants in kebab case. An unknown word, such as one from a newer version, is parsed as
+/// the default.
 macro_rules! words {
-    ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal,)+ _ => $other:ident = $other_word:literal }) => {
+    ($(#[$doc:meta])* $name:ident $variants:tt) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum $name {
-            $($variant,)+
-            $other,
-        }
+        #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, strum::IntoStaticStr, strum::EnumString)]
+        #[strum(serialize_all = "kebab-case", const_into_str)]
+        pub enum $name $variants
 
         impl $name {
-            pub const ALL: &[Self] = &[$(Self::$variant,)+ Self::$other];
-
-            pub fn word(self) -> &'static str {
-                match self {
-                    $(Self::$variant => $word,)+
-                    Self::$other => $other_word,
-                }
-            }
-
             pub fn of(word: &str) -> Self {
-                match word {
-                    $($word => Self::$variant,)+
-                    _ => Self::$other,
-                }
+                word.parse().unwrap_or_default()
             }
         }
 
         impl From<$name> for String {
             fn from(value: $name) -> Self {
-                value.word().to_owned()
+                value.into_str().to_owned()
             }
         }
     };
@@ -42,27 +28,27 @@ macro_rules! words {
 pub(super) use words;
 
 words! {
-    GroupState { NoQuorum = "no-quorum", Moving = "moving", Paused = "paused", Steady = "steady", _ => Degraded = "degraded" }
+    GroupState { NoQuorum, Moving, Paused, Steady, #[default] Degraded }
 }
 
 words! {
-    HealthState { Healthy = "healthy", Unhealthy = "unhealthy", _ => Unknown = "unknown" }
+    HealthState { Healthy, Unhealthy, #[default] Unknown }
 }
 
 words! {
     MemberRole {
-        Leader = "leader", Follower = "follower", Candidate = "candidate", Learner = "learner", Removed = "removed",
-        _ => Unknown = "unknown"
+        Leader, Follower, Candidate, Learner, Removed,
+        #[default] Unknown
     }
 }
 
 words! {
-    RouteState { Active = "active", Blackhole = "blackhole", Missing = "missing", _ => Unknown = "unknown" }
+    RouteState { Active, Blackhole, Missing, #[default] Unknown }
 }
 
 words! {
     /// Why an operator's request has failed.
-    FailureKind { Usage = "usage", NoQuorum = "no-quorum", Refused = "refused", _ => Failed = "failed" }
+    FailureKind { Usage, NoQuorum, Refused, #[default] Failed }
 }
 
 /// The `kind` of a history entry that moves routes between members without changing the owner.

@@ -125,13 +125,13 @@ impl Bundle {
         Ok(seal(&serde_json::to_string_pretty(self)?))
     }
 
-    /// Parses a bundle. Tolerates what editors and terminals add: a byte order mark, CRLF, and surrounding blank lines.
+    /// Parses a bundle. Tolerates what editors and terminals add: a byte order mark, UTF-16, CRLF, and surrounding blank lines.
     pub fn read(bytes: &[u8]) -> Result<Self, BundleError> {
         if bytes.len() as u64 > MAX_BYTES {
             return Err(BundleError::TooLong);
         }
-        let text = String::from_utf8_lossy(bytes).replace('\r', "");
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = crate::file::decode(bytes).replace('\r', "");
+        let text = text.trim();
         let (head, body) = text.split_once('\n').unwrap_or((text, ""));
         let head = head.strip_prefix(MAGIC).ok_or(BundleError::Foreign)?;
         if head.split(' ').next() != Some(FORMAT) {
@@ -245,6 +245,8 @@ mod tests {
         let text = seal(BODY);
         let bundle = Bundle::read(text.as_bytes()).expect("a bundle");
         let written = bundle.write().expect("a text");
+        let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert!(Bundle::read(&utf16).is_ok_and(|read| read == bundle));
         for text in [written, text.replace('\n', "\r\n"), format!("\u{feff}{text}"), format!("\n{text}\n\n")]
         {
             assert!(Bundle::read(text.as_bytes()).is_ok_and(|read| read == bundle), "{text}");

@@ -1,5 +1,6 @@
-//! Reads a file that a user names, up to a limit, and tells whether a file has changed.
+//! Reads a file that a user names, up to a limit, decodes it, and tells whether a file has changed.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::MetadataExt as _;
@@ -17,9 +18,14 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     read_at_most(File::open(path)?, MAX_BYTES)
 }
 
-/// Like [`read`], for a file that vipd or vipctl has written as UTF-8.
+/// Reads and decodes a whole file.
 pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
-    String::from_utf8(read(path)?).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
+    Ok(decode(&read(path)?).into_owned())
+}
+
+/// Decodes UTF-8, or UTF-16 after a byte order mark, and drops the mark. Anything else becomes U+FFFD.
+pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
+    encoding_rs::UTF_8.decode(bytes).0
 }
 
 pub fn read_at_most(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {

@@ -12,14 +12,11 @@ use vipd_model::ParseError;
 #[derive(Debug, thiserror::Error, Diagnostic)]
 pub enum Reason {
     // Errors in the file's encoding, syntax or structure.
-    #[error("the file begins as UTF-16 does, and is damaged")]
-    #[diagnostic(help("copy the file again, or save it as UTF-8"))]
-    NotUtf16,
-    #[error("byte {offset} of the file (0x{byte:02x}) is not UTF-8")]
+    #[error("a character is damaged, or is not UTF-8")]
     #[diagnostic(help(
         "save the file as UTF-8; if an old Windows program wrote it: iconv -f WINDOWS-1252 -t UTF-8 FILE > FILE.new"
     ))]
-    NotUtf8 { offset: usize, byte: u8 },
+    NotUtf8,
     #[error("not TOML: {message}")]
     #[diagnostic(help("correct this line; https://toml.io/en/v1.0.0 has the rules, texts stand in quotes"))]
     Syntax { message: String },

@@ -223,32 +223,8 @@ pub(super) fn decode(bytes: &[u8], origin: &str) -> Result<Text, ConfigError> {
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > MAX_FILE_BYTES {
         return Err(ConfigError::TooLong { origin: origin.to_owned() });
     }
-    let named = |text: String| Text(Arc::new(NamedSource::new(origin, text)));
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return decode_utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes), named),
-    };
-    let (units, rest) = bytes.get(2..).unwrap_or_default().as_chunks::<2>();
-    match char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>() {
-        Ok(text) if rest.is_empty() => Ok(named(text)),
-        Ok(_) | Err(_) => {
-            Err(ConfigError::new(vec![Mistake::new(&named(String::new()), Reason::NotUtf16, vec![])]))
-        }
-    }
-}
-
-fn decode_utf8(bytes: &[u8], named: impl Fn(String) -> Text) -> Result<Text, ConfigError> {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(named(text.to_owned())),
-        Err(error) => {
-            let offset = error.valid_up_to();
-            // `offset` is still correct after the lossy conversion, which changes nothing before the first invalid
-            // byte. That byte becomes a replacement character.
-            let text = named(String::from_utf8_lossy(bytes).into_owned());
-            let reason = Reason::NotUtf8 { offset, byte: bytes.get(offset).copied().unwrap_or_default() };
-            let place = (offset..offset + char::REPLACEMENT_CHARACTER.len_utf8(), "not UTF-8");
-            Err(ConfigError::new(vec![Mistake::new(&text, reason, vec![place])]))
-        }
-    }
+    let text = Text(Arc::new(NamedSource::new(origin, crate::file::decode(bytes).into_owned())));
+    let Some(offset) = text.as_str().find(char::REPLACEMENT_CHARACTER) else { return Ok(text) };
+    let place = (offset..offset + char::REPLACEMENT_CHARACTER.len_utf8(), "not UTF-8");
+    Err(ConfigError::new(vec![Mistake::new(&text, Reason::NotUtf8, vec![place])]))
 }

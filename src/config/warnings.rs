@@ -154,9 +154,5 @@ impl Config {
 
 /// Returns true if both addresses are probably in one subnet. The file has no masks, so this assumes /24 and /64.
 fn are_neighbours(one: IpAddr, other: IpAddr) -> bool {
-    match (one, other) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => one.to_bits() >> 8 == other.to_bits() >> 8,
-        (IpAddr::V6(one), IpAddr::V6(other)) => one.to_bits() >> 64 == other.to_bits() >> 64,
-        _ => false,
-    }
+    ipnet::IpNet::new(one, if one.is_ipv4() { 24 } else { 64 }).is_ok_and(|subnet| subnet.contains(&other))
 }

@@ -101,7 +101,7 @@ fn count(diagnosis: &Diagnosis, level: Level) -> usize {
 }
 
 fn of_level(diagnosis: &Diagnosis, level: Level) -> impl Iterator<Item = &Finding> {
-    diagnosis.findings.iter().filter(move |f| f.level == level.word())
+    diagnosis.findings.iter().filter(move |f| f.level == level.into_str())
 }
 
 fn verdict(diagnosis: &Diagnosis) -> &'static str {
@@ -109,7 +109,7 @@ fn verdict(diagnosis: &Diagnosis) -> &'static str {
         .into_iter()
         .find(|level| count(diagnosis, *level) > 0)
         .unwrap_or(Level::Ok)
-        .word()
+        .into_str()
 }
 
 /// Merges identical findings from several members. Returns each finding with the names of the members that report it.
@@ -146,7 +146,7 @@ fn in_words(diagnosis: &Diagnosis, lists_passed: bool) -> String {
         for ((f, who), folded) in fold::alike(&findings, ALIKE_MAX, |(f, who)| (who, likeness(f))) {
             let found = clean(&format!("{who}  {}: {}", f.check, fold::lists(&f.finding)));
             text.push('\n');
-            text.push_str(&width.paragraph(&format!("{}  ", tone(colour, level.word())), &found));
+            text.push_str(&width.paragraph(&format!("{}  ", tone(colour, level.into_str())), &found));
             for (label, words) in [("why ", &f.why), ("fix ", &f.mend)] {
                 text.push_str(&width.paragraph(&format!("      {} ", tone(Tone::Dim, label)), &clean(words)));
             }

@@ -187,7 +187,7 @@ pub(crate) fn ms(value: f64) -> String {
 
 /// Formats the move's kind: `failover`, `switchover`, `first` or `reassignment`. A failover gets the warning colour.
 pub(crate) fn move_kind(m: &Move) -> String {
-    tone(if m.kind == MoveKind::Failover.label() { Tone::Warn } else { Tone::Good }, &m.kind)
+    tone(if m.kind == MoveKind::Failover.into_str() { Tone::Warn } else { Tone::Good }, &m.kind)
 }
 
 /// Formats a move as a summary line, followed by a waterfall chart of its phases.
@@ -199,7 +199,7 @@ pub(crate) fn whole_move(m: &Move) -> String {
 pub(crate) fn move_in_words(m: &Move) -> String {
     let from = match &m.from {
         Some(from) => format!("{} ->", clean(from)),
-        None if m.kind == MoveKind::First.label() => "owner".to_owned(),
+        None if m.kind == MoveKind::First.into_str() => "owner".to_owned(),
         None => "to".to_owned(),
     };
     let mut words = format!("{} {from} {}", move_kind(m), tone(Tone::Bold, &m.to));

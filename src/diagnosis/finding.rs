@@ -4,23 +4,14 @@ use vipd_api::proto;
 use vipd_model::Vip;
 
 /// How serious a finding is.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Level {
     Ok,
     /// Something is wrong or could not be verified, but the next failover may still succeed.
     Warn,
     /// The next failover would fail. The problem may be limited to failovers to this member.
     Fail,
-}
-
-impl Level {
-    pub fn word(self) -> &'static str {
-        match self {
-            Level::Ok => "ok",
-            Level::Warn => "warn",
-            Level::Fail => "fail",
-        }
-    }
 }
 
 /// The clients that get no answer from a member.
@@ -81,7 +72,7 @@ impl Finding {
         proto::Finding {
             member: member.to_owned(),
             check: self.check.to_owned(),
-            level: self.level.word().to_owned(),
+            level: self.level.into_str().to_owned(),
             finding: self.finding,
             why: self.why,
             mend: self.mend,

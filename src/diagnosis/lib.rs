@@ -92,7 +92,7 @@ fn host_prerequisites(
 pub fn address(status: &proto::Status, me: &proto::Member) -> Option<Finding> {
     let owns = status.owner.as_ref() == Some(&me.name) && status.state() != GroupState::Moving;
     let check = "address";
-    let is_zonal = routes::is_zonal(status) || me.routing.as_deref() == Some(Routing::Zonal.word());
+    let is_zonal = routes::is_zonal(status) || me.routing.as_deref() == Some(Routing::Zonal.into_str());
     match (owns, me.vip_local) {
         _ if me.configured_vips.is_empty() && !me.configured_elastic_ips.is_empty() => None,
         (_, true) if is_zonal => {

@@ -6,7 +6,7 @@ use vipd_api::proto::{self, Problem};
 
 /// Returns a finding for each problem of `status` that is not among `findings`.
 pub fn of_status(status: &proto::Status, findings: &[proto::Finding]) -> Vec<proto::Finding> {
-    let complaints: Vec<_> = findings.iter().filter(|found| found.level != Level::Ok.word()).collect();
+    let complaints: Vec<_> = findings.iter().filter(|found| found.level != Level::Ok.into_str()).collect();
     let mut repeated = Vec::new();
     for problem in &status.problem_details {
         if !is_reported(problem, &complaints) {

@@ -60,7 +60,8 @@ pub enum PartState {
 }
 
 /// Why a member lacks a part.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr, strum::EnumString)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Lack {
     Unbound,
     /// The port listens only on the host's own address, although it is meant for clients.
@@ -76,19 +77,6 @@ pub enum Lack {
 }
 
 impl PartState {
-    const ALL: [Self; 10] = [
-        Self::Unknown,
-        Self::Served,
-        Self::HostOnly,
-        Self::Lacking(Lack::Unbound),
-        Self::Lacking(Lack::BoundElsewhere),
-        Self::Lacking(Lack::Closed),
-        Self::Lacking(Lack::Down),
-        Self::Lacking(Lack::Empty),
-        Self::Lacking(Lack::Missing),
-        Self::Lacking(Lack::Unpublished),
-    ];
-
     pub fn works(self) -> bool {
         matches!(self, Self::Served | Self::HostOnly)
     }
@@ -98,23 +86,21 @@ impl PartState {
     }
 
     /// Returns the name used in reports and in JSON output.
-    pub fn word(self) -> &'static str {
+    pub fn into_str(self) -> &'static str {
         match self {
             Self::Unknown => "unknown",
             Self::Served => "served",
             Self::HostOnly => "host-only",
-            Self::Lacking(Lack::Unbound) => "unbound",
-            Self::Lacking(Lack::BoundElsewhere) => "bound-elsewhere",
-            Self::Lacking(Lack::Closed) => "closed",
-            Self::Lacking(Lack::Down) => "down",
-            Self::Lacking(Lack::Empty) => "empty",
-            Self::Lacking(Lack::Missing) => "missing",
-            Self::Lacking(Lack::Unpublished) => "unpublished",
+            Self::Lacking(lack) => lack.into_str(),
         }
     }
 
     pub fn of_word(word: &str) -> Self {
-        Self::ALL.into_iter().find(|state| state.word() == word).unwrap_or(Self::Unknown)
+        match word {
+            "served" => Self::Served,
+            "host-only" => Self::HostOnly,
+            _ => word.parse().map_or(Self::Unknown, Self::Lacking),
+        }
     }
 }
 

@@ -4,7 +4,8 @@ use std::fmt;
 
 use super::WallMs;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr, strum::EnumString, strum::VariantArray)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum NoticeKind {
     RebalanceRecommendation,
     /// A reboot, a stop, a retirement or maintenance.
@@ -12,25 +13,6 @@ pub enum NoticeKind {
     SpotInterruption,
     /// Auto Scaling terminates the instance.
     Termination,
-}
-
-impl NoticeKind {
-    pub const ALL: [Self; 4] =
-        [Self::RebalanceRecommendation, Self::ScheduledEvent, Self::SpotInterruption, Self::Termination];
-
-    /// Returns the name used in reports, JSON output and metrics.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::RebalanceRecommendation => "rebalance-recommendation",
-            Self::ScheduledEvent => "scheduled-event",
-            Self::SpotInterruption => "spot-interruption",
-            Self::Termination => "termination",
-        }
-    }
-
-    pub fn of_word(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.word() == word)
-    }
 }
 
 /// How soon a host is expected to go down, ordered from best to worst. When a member receives a notice, its clients

@@ -400,27 +400,14 @@ impl Health {
 }
 
 /// Which members serve clients (`vip.routing`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, strum::IntoStaticStr, strum::EnumString)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Routing {
     /// Every route leads to the owner.
     #[default]
     Single,
     /// Each route table leads to a member in its own zone, and the Elastic IPs are spread over the members.
     Zonal,
-}
-
-impl Routing {
-    /// Returns the value as it is written in the configuration file.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Single => "single",
-            Self::Zonal => "zonal",
-        }
-    }
-
-    pub fn of_word(word: &str) -> Option<Self> {
-        [Self::Single, Self::Zonal].into_iter().find(|routing| routing.word() == word)
-    }
 }
 
 /// How an owner without a quorum treats its address.

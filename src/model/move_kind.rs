@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 /// The type of an ownership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum MoveKind {
     /// The group's first claim.
     First,
@@ -14,15 +16,4 @@ pub enum MoveKind {
     Switchover,
     /// The owner claimed the VIP again. Nothing moved.
     Renewal,
-}
-
-impl MoveKind {
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::First => "first",
-            Self::Failover => "failover",
-            Self::Switchover => "switchover",
-            Self::Renewal => "renewal",
-        }
-    }
 }

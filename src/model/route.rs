@@ -210,7 +210,8 @@ pub enum Outcome {
 }
 
 /// Why a call failed. It displays as its [`Explanation`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum CloudError {
     Throttled {
         action: &'static str,
@@ -242,6 +243,7 @@ pub enum CloudError {
         ms: u64,
     },
     /// Reading the route tables timed out. The timeout covers all pages of the response together.
+    #[strum(serialize = "timeout")]
     SlowRead {
         action: &'static str,
         seconds: u64,
@@ -255,9 +257,11 @@ pub enum CloudError {
     },
     /// The endpoint reported success for a `DryRun` request, which means that it really made the change. EC2 itself
     /// always responds to a dry run with an error.
+    #[strum(serialize = "error")]
     DryRunIgnored {
         action: &'static str,
     },
+    #[strum(serialize = "error")]
     Other {
         action: &'static str,
         code: String,
@@ -297,26 +301,11 @@ impl CloudError {
             | CloudError::Other { .. } => false,
         }
     }
-
-    /// The label in `vipd_ec2_requests_total`.
-    pub fn label(&self) -> &'static str {
-        match self {
-            CloudError::Throttled { .. } => "throttled",
-            CloudError::Unauthorized { .. } => "unauthorized",
-            CloudError::NotFound { .. } => "not-found",
-            CloudError::Clock { .. } => "clock",
-            CloudError::Credentials { .. } => "credentials",
-            CloudError::Unreachable { .. } => "unreachable",
-            CloudError::Timeout { .. } | CloudError::SlowRead { .. } => "timeout",
-            CloudError::Dropped { .. } => "dropped",
-            CloudError::Garbled { .. } => "garbled",
-            CloudError::DryRunIgnored { .. } | CloudError::Other { .. } => "error",
-        }
-    }
 }
 
 /// Why the gate stopped a call. The reason appears as a label of `vipd_fenced_calls_total`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Fenced {
     #[error("this member holds no open permit")]
     Closed,
@@ -324,16 +313,4 @@ pub enum Fenced {
     Superseded,
     #[error("the lease has expired")]
     LeaseOver,
-}
-
-impl Fenced {
-    pub const ALL: [Fenced; 3] = [Fenced::Closed, Fenced::Superseded, Fenced::LeaseOver];
-
-    pub fn label(self) -> &'static str {
-        match self {
-            Fenced::Closed => "closed",
-            Fenced::Superseded => "superseded",
-            Fenced::LeaseOver => "lease-over",
-        }
-    }
 }

@@ -193,7 +193,7 @@ mod tests {
 
     /// The states of the named ports, and then that of the VIP.
     fn states(named: &[u16], binds: &[&str], sockets: &[&str]) -> Vec<&'static str> {
-        own_ports(named, binds, sockets).parts.into_values().map(PartState::word).collect()
+        own_ports(named, binds, sockets).parts.into_values().map(PartState::into_str).collect()
     }
 
     #[test]

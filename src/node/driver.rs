@@ -28,6 +28,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use strum::VariantArray as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::choices::Choices;
@@ -210,8 +211,8 @@ const SHOW_INTERVAL: Duration = Duration::from_millis(500);
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
     pub fn new(adapters: Adapters<C, N>, engine: Engine, readiness: watch::Sender<Readiness>) -> Self {
-        let [closed, superseded, lease_over] = Fenced::ALL.map(Fenced::label);
-        adapters.metrics.start_at_zero(&cause::counted(), &[closed, superseded, lease_over, DROPPED]);
+        let fences: Vec<&str> = Fenced::VARIANTS.iter().map(Fenced::into_str).chain([DROPPED]).collect();
+        adapters.metrics.start_at_zero(&cause::counted(), &fences);
         Self {
             adapters,
             engine,
@@ -537,7 +538,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 }
             };
             if let Outcome::Fenced(why) = &outcome {
-                metrics.fenced(why.label());
+                metrics.fenced(why.into_str());
             }
             log::swap_ended(&swap, &outcome);
             let _ = events.send(Event::Swapped { swap, epoch, outcome }).await;

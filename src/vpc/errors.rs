@@ -60,7 +60,7 @@ impl Failure {
         match self.effect {
             Effect::Fenced(_) => "fenced",
             Effect::Nothing if self.is_dry_run_yes() => "ok",
-            Effect::Nothing | Effect::Unknown => self.error.label(),
+            Effect::Nothing | Effect::Unknown => self.error.into_str(),
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use serde::Deserialize;
+use strum::VariantArray as _;
 use tokio::sync::{mpsc, watch};
 
 use super::imds::Reader;
@@ -21,7 +22,7 @@ use vipd_runtime::lasting_fault::LastingFault;
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The newest notice of each kind.
-type Known = [Option<HostNotice>; NoticeKind::ALL.len()];
+type Known = [Option<HostNotice>; NoticeKind::VARIANTS.len()];
 
 /// Polls the notices until the process exits. Keeps `problem` set while they cannot be read.
 pub async fn watch(
@@ -65,7 +66,7 @@ pub async fn watch(
 /// session token.
 async fn read_all(reader: &mut Option<Reader>, known: &mut Known) -> anyhow::Result<()> {
     let current = reader.take().map_or_else(Reader::new, Ok)?;
-    let responses = join_all(NoticeKind::ALL.map(|kind| read(&current, kind))).await;
+    let responses = join_all(NoticeKind::VARIANTS.iter().map(|kind| read(&current, *kind))).await;
     let mut result = Ok(());
     for (notice, response) in known.iter_mut().zip(responses) {
         result = result.and(response.map(|found| *notice = found));
@@ -182,7 +183,7 @@ mod tests {
     fn a_malformed_response_is_an_error() {
         let undated = events(&[("active", "soon")]);
         for text in ["", "<html>", "{}", "null", "[{}]", r#"{"time": "soon"}"#, &undated] {
-            for kind in NoticeKind::ALL {
+            for &kind in NoticeKind::VARIANTS {
                 assert!(parse(kind, text).is_err(), "{kind:?}: {text}");
             }
         }

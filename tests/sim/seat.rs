@@ -192,7 +192,7 @@ fn config(env: &Environment, listed: usize, seat: usize, profile: Profile, routi
         address(seat),
         setup.vips(),
         setup.elastic_ips(),
-        routing.word(),
+        routing.into_str(),
         setup.lifetime_s,
         setup.tables(),
         eni(seat),

@@ -6,7 +6,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
 };
 use time::{Duration, OffsetDateTime};
-use vipd_transport::tls::{Credentials, Files, describe, private_key};
+use vipd_transport::tls::{Credentials, Files};
 
 use crate::pki::chmod;
 
@@ -116,20 +116,4 @@ fn an_unsupported_algorithm_is_named() {
         let (root, member) = file.split_once("\n\n").unwrap();
         assert_refused(load(root, &[member], member), words);
     }
-}
-
-#[test]
-fn other_formats_are_named() {
-    let said = |file: &[u8]| describe(file).map(drop).map_err(|error| error.to_string());
-    let request = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
-    assert_refused(said(request.pem().unwrap().as_bytes()), "but a block CERTIFICATE REQUEST");
-    assert_refused(said(b"LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg=="), "base64 -d");
-    assert_refused(said(b"\xfe\xed\xfe\xed\0\0\0\x02"), "Java keystore");
-    assert_refused(
-        said(b"\x30\x82\x01\x00\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02"),
-        "pkcs7 -inform der",
-    );
-    let mislabelled = b"-----BEGIN CERTIFICATE-----\nMIIBAAYJKoZIhvcNAQcC\n-----END CERTIFICATE-----\n";
-    assert_refused(said(mislabelled), "pkcs7 -inform pem");
-    assert!(private_key(b"\x30\x77\x02\x01\x01").unwrap_err().to_string().contains("pkey -inform der"));
 }

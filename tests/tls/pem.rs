@@ -20,15 +20,15 @@ fn serials(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     Ok(all.into_iter().map(|one| one.serial_bytes).collect())
 }
 
+fn utf16(text: &str) -> Vec<u8> {
+    [0xff, 0xfe].into_iter().chain(text.encode_utf16().flat_map(u16::to_le_bytes)).collect()
+}
+
 #[test]
 fn concatenated_certificates_are_read_in_any_encoding() {
     let ([a, b], both, _) = two_certificates();
     assert!(both.len() == 2 && both[0] != both[1]);
     let plain = format!("{a}{b}");
-    let utf16 = |text: &str| {
-        let units = text.encode_utf16().flat_map(u16::to_le_bytes);
-        [0xff, 0xfe].into_iter().chain(units).collect::<Vec<u8>>()
-    };
     for (how, file) in [
         ("as they are", plain.clone().into_bytes()),
         ("without a newline between", format!("{}{b}", a.trim_end()).into_bytes()),
@@ -36,11 +36,8 @@ fn concatenated_certificates_are_read_in_any_encoding() {
         ("from Windows", plain.replace('\n', "\r\n").into_bytes()),
         ("from an old Mac", plain.replace('\n', "\r").into_bytes()),
         ("in UTF-16", utf16(&plain)),
-        ("appended in UTF-16", [a.as_bytes(), &utf16(&b)].concat()),
-        ("appended in UTF-16 without a mark", [a.as_bytes(), &utf16(&b)[2..]].concat()),
-        ("appended to UTF-16", [&utf16(&a), b.as_bytes()].concat()),
         ("indented", plain.replace('\n', "\n    ").into_bytes()),
-        ("from JSON", plain.replace('\n', "\\n").into_bytes()),
+        ("with blank lines", plain.replace('\n', "\n\n").into_bytes()),
         ("in one line", plain.replace('\n', " ").into_bytes()),
         ("with comments", format!("# the old CA: 2025\n{a}\nBag Attributes\n{b}# end").into_bytes()),
         ("with a label of old", plain.replace("CERTIFICATE", "X509 CERTIFICATE").into_bytes()),
@@ -50,36 +47,37 @@ fn concatenated_certificates_are_read_in_any_encoding() {
 }
 
 #[test]
-fn a_damaged_file_is_explained() {
+fn no_certificate_is_skipped_in_silence() {
     let ([a, b], _, der) = two_certificates();
-    let lines = a.lines().count();
-    let said = |text: String| serials(text.as_bytes()).expect_err("is refused");
     let cut: String = b.lines().take(3).collect::<Vec<_>>().join("\n");
+    for (how, file) in [
+        ("cut off at the end", format!("{a}{cut}").into_bytes()),
+        ("cut off in the middle", format!("{cut}\n{a}").into_bytes()),
+        ("with long dashes", format!("{a}{}", b.replace("-----", "\u{2014}\u{2014}-")).into_bytes()),
+        ("with a wrong character", format!("{a}{}", b.replacen("MII", "M!I", 1)).into_bytes()),
+        ("appended in UTF-16", [a.as_bytes(), &utf16(&b)].concat()),
+        ("appended to UTF-16", [&utf16(&a), b.as_bytes()].concat()),
+        ("from JSON", a.replace('\n', "\\n").into_bytes()),
+    ] {
+        assert!(serials(&file).expect_err(how).starts_with("has a damaged certificate in PEM"), "{how}");
+    }
+    let error = serials(&der).expect_err("DER");
     assert!(
-        said(format!("{a}{cut}"))
-            .starts_with(&format!("has in line {} the begin of a CERTIFICATE", lines + 1))
+        error.starts_with("has no certificate in PEM") && error.contains("openssl converts DER"),
+        "{error}"
     );
-    assert!(said(format!("{cut}\n{a}")).starts_with("has in line 1 the begin of a CERTIFICATE, and no end"));
-    let dashes = b.replace("-----", "\u{2014}\u{2014}-");
-    assert!(said(format!("{a}{dashes}")).starts_with(&format!("has in line {} a marker", lines + 1)));
-    let damaged = b.replacen("MII", "M!I", 1);
-    assert!(said(format!("{a}{damaged}")).contains("a damaged CERTIFICATE"));
-    let trusted = b.replace("CERTIFICATE", "TRUSTED CERTIFICATE");
-    assert!(said(format!("{a}{trusted}")).contains("openssl x509 -in"));
-    assert_eq!(serials(b"").expect_err("empty"), "has no certificate in PEM");
-    assert!(serials(&der).expect_err("DER").contains("openssl x509 -inform der"));
 }
 
 #[test]
 fn an_encrypted_key_is_explained() {
-    let key = |text: &str| private_key(text.as_bytes()).map(|block| block.text);
-    let plain = rcgen::KeyPair::generate().unwrap().serialize_pem();
-    assert_eq!(key(&plain.replace('\n', "\r\n")).unwrap().trim(), plain.trim());
+    let plain = rcgen::KeyPair::generate().unwrap();
+    let key = private_key(plain.serialize_pem().replace('\n', "\r\n").as_bytes()).unwrap();
+    assert_eq!(key.secret_der(), plain.serialize_der());
     for encrypted in [
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMII=\n-----END ENCRYPTED PRIVATE KEY-----\n",
         "-----BEGIN EC PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nMII=\n-----END EC PRIVATE KEY-----\n",
     ] {
-        let error = key(encrypted).expect_err("is refused").to_string();
-        assert!(error.contains("ENCRYPTED PRIVATE KEY") && error.contains("openssl pkey"), "{error}");
+        let error = private_key(encrypted.as_bytes()).expect_err("is refused").to_string();
+        assert!(error.contains("removes a passphrase"), "{error}");
     }
 }

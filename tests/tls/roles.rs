@@ -325,7 +325,7 @@ async fn fault_64_every_method_on_every_port_with_every_identity() {
         for (user, role) in [(LocalUser::Root, Role::Operator), (LocalUser::Nobody, Role::Viewer)] {
             let call = call_local(&az_a.socket, user, &path);
             let came = timeout(BOUND, call).await.expect("an answer in time");
-            assert_eq!(came, of(role, &path), "{path} on the socket, as {}", role.label());
+            assert_eq!(came, of(role, &path), "{path} on the socket, as {}", role.into_str());
             local.entry(path.clone()).or_default().push(came);
         }
         let came = timeout(BOUND, post(az_a.metrics, &path)).await.expect("an answer in time");

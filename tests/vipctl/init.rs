@@ -248,13 +248,13 @@ async fn zonal_routing_reports_cross_zone_tables() {
 
     let (_, page) = machine.init(&[]).await;
     assert_eq!(page["homes"], json!({"rtb-0a": {"zone": "eu-west-1b", "member": "az-b"}}));
-    assert_eq!(machine.configuration("az-a").vip.routing.word(), "zonal");
+    assert_eq!(machine.configuration("az-a").vip.routing.into_str(), "zonal");
     assert!(
         machine.script().contains("ec2:DescribeSubnets") && machine.script().contains("rtb-0a=10.0.2.10")
     );
     let (_, page) = machine.init(&[&["--routing", "single"]]).await;
     assert!(page["homes"].is_null() && page["next"][1].to_string().contains("--replace-all"), "{page}");
-    assert_eq!(machine.configuration("az-a").vip.routing.word(), "single");
+    assert_eq!(machine.configuration("az-a").vip.routing.into_str(), "single");
 }
 
 #[tokio::test]

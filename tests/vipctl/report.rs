@@ -35,7 +35,6 @@ END
 printf '#!/bin/sh\necho "@th,64,128 0xc0ffee0123456789abcdef012345678 goto directions"\n' >nft
 printf '#!/bin/sh\necho "Cannot open netlink socket" >&2; exit 1\n' >ip
 chmod +x journalctl nft ip
-ln -s "$(command -v tar)" "$(command -v gzip)" .
 "#;
 
 #[tokio::test]

@@ -26,7 +26,7 @@ pub(super) fn vip(c: &mut Checker, table: &Table<raw::Vip>) -> Option<VipConfig>
     };
     let example = "[vip] with addresses = [\"192.168.77.10/32\"]";
     let elastic_ips = elastic::allocations(c, raw.map_or(&None, |v| &v.elastic_ips));
-    let choices = [Routing::Single, Routing::Zonal].map(|routing| (routing.word(), routing));
+    let choices = [Routing::Single, Routing::Zonal].map(|routing| (routing.into_str(), routing));
     let routing = c.choice("vip.routing", raw.map_or(&None, |v| &v.routing), "single, zonal", &choices);
     let list = raw.map_or(&None, |v| &v.addresses);
     if !raw.is_some_and(|v| is_filled(&v.elastic_ips)) {

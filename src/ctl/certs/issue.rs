@@ -91,7 +91,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
 
     let stem = match role {
         Role::Member => identity.name.to_string(),
-        Role::Operator | Role::Viewer => format!("{}-{}", role.label(), identity.name),
+        Role::Operator | Role::Viewer => format!("{}-{}", role.into_str(), identity.name),
     };
     let out = arguments.out.as_ref().unwrap_or(&arguments.dir);
     make_dir(out)?;
@@ -103,7 +103,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     }
     let issued = Issued {
         identity: identity.to_string(),
-        role: role.label(),
+        role: role.into_str(),
         name: identity.name.to_string(),
         cluster: identity.cluster.to_string(),
         cert,
@@ -128,7 +128,8 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
 
 /// Keeps a copy of a new certificate in the CA's directory, so that `certs revoke` can find it by the holder's name.
 pub(crate) fn keep_copy(dir: &Path, identity: &Identity, pair: &Pair) -> Result<(), Error> {
-    let name = format!("{}.{}.{}.pem", identity.role.label(), identity.name, vipd_runtime::clock::wall().0);
+    let name =
+        format!("{}.{}.{}.pem", identity.role.into_str(), identity.name, vipd_runtime::clock::wall().0);
     make_dir(&dir.join(ISSUED))?;
     new_file::replace(&dir.join(ISSUED).join(name), pair.cert.as_bytes(), 0o644, None)
 }
@@ -182,10 +183,10 @@ impl Ca {
             return Err(Error::new(Kind::Usage, cause, next));
         }
         let key = private_key(&read(&key_file)?).map_err(|e| no_key(format!("it {e}")))?;
-        let key = KeyPair::from_pem(&key.text).map_err(|e| no_key(e.to_string()))?;
+        let key = KeyPair::try_from(&key).map_err(|e| no_key(e.to_string()))?;
         // Use the file's first certificate, which is the one that was checked above.
         let cert = certificates(&cert).map_err(|e| unfit(e.to_string()))?.swap_remove(0);
-        let issuer = Issuer::from_ca_cert_pem(&cert.text, key).map_err(|e| unfit(e.to_string()))?;
+        let issuer = Issuer::from_ca_cert_der(&cert, key).map_err(|e| unfit(e.to_string()))?;
         Ok(Self { cluster, subject: described.subject.clone(), issuer, until: described.until })
     }
 
@@ -194,7 +195,7 @@ impl Ca {
         let days = days.unwrap_or(if role == Role::Member { u32::MAX } else { PERSON_DAYS });
         let mut params = CertificateParams::default();
         params.distinguished_name.remove(DnType::CommonName);
-        params.distinguished_name.push(DnType::CommonName, format!("{}/{}", role.label(), identity.name));
+        params.distinguished_name.push(DnType::CommonName, format!("{}/{}", role.into_str(), identity.name));
         params.subject_alt_names =
             vec![SanType::URI(identity.to_string().as_str().try_into().map_err(|e| failed(&e))?)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -105,7 +105,7 @@ fn shown_of(file: &Path, described: Described) -> Shown {
     let lifetime = Lifetime { from: described.from, until: described.until };
     Shown {
         file: file.to_owned(),
-        role: identity.as_ref().map(|i| i.role.label()),
+        role: identity.as_ref().map(|i| i.role.into_str()),
         name: identity.as_ref().map(|i| i.name.to_string()),
         cluster: match &identity {
             Some(identity) => Some(identity.cluster.to_string()),

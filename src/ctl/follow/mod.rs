@@ -230,15 +230,17 @@ impl Follower<'_> {
             Some(group) => ("GROUP", group.as_str(), 0),
             None => ("INSTANCE", instance.as_deref().unwrap_or(cluster), priority),
         };
-        let change = Change { r#type: kind, name, state: state.word(), priority };
+        let change = Change { r#type: kind, name, state: state.into_str(), priority };
         match self.output {
             // Use the same line format as keepalived's `notify_fifo`.
-            Output::Table => {
-                render::print(&format!("{kind} \"{}\" {} {priority}\n", render::clean(name), state.word()))?
-            }
+            Output::Table => render::print(&format!(
+                "{kind} \"{}\" {} {priority}\n",
+                render::clean(name),
+                state.into_str()
+            ))?,
             Output::Json => render::print(&render::json_line(&change)?)?,
         }
-        let four = [kind.to_owned(), name.to_owned(), state.word().to_owned(), priority.to_string()];
+        let four = [kind.to_owned(), name.to_owned(), state.into_str().to_owned(), priority.to_string()];
         self.calls.send(Call { state, four }).await.map_err(|_| {
             let next = "report this as a bug, and start vipctl follow again";
             Error::new(Kind::Failed, "the scripts are no longer run", next)

@@ -107,7 +107,7 @@ impl Scripts {
     async fn run_one(&self, script: &Script, more: &[String], state: State) {
         if let Err(failed) = script.run(more, self.limit).await {
             let Script { option, program, .. } = script;
-            let cause = format!("{option}: {program} {failed}, at the change to {}", state.word());
+            let cause = format!("{option}: {program} {failed}, at the change to {}", state.into_str());
             let next = "the next change runs it again; vipctl follow --help has its time limit";
             Error::new(Kind::Failed, cause, next).report(crate::Output::Table);
         }

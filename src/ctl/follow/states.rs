@@ -1,7 +1,8 @@
 //! Derives keepalived's states from a member's status, and reconstructs the state changes in order.
 
 /// keepalived's states.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE", const_into_str)]
 pub(super) enum State {
     /// The member owns the VIP.
     Master,
@@ -9,17 +10,6 @@ pub(super) enum State {
     Backup,
     /// The member cannot own the VIP, or does not respond.
     Fault,
-}
-
-impl State {
-    /// Returns keepalived's name for the state.
-    pub(super) fn word(self) -> &'static str {
-        match self {
-            Self::Master => "MASTER",
-            Self::Backup => "BACKUP",
-            Self::Fault => "FAULT",
-        }
-    }
 }
 
 /// The state of a member at one moment.

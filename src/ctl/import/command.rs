@@ -69,15 +69,8 @@ fn outside_of_quotes(text: &str) -> String {
 
 /// Quotes words so that a shell passes each of them on unchanged.
 pub(crate) fn in_shell<S: AsRef<str>>(words: &[S]) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:,@%=".contains(c);
-    let quoted = words.iter().map(AsRef::as_ref).map(|word| {
-        if !word.is_empty() && word.chars().all(is_plain) {
-            word.to_owned()
-        } else {
-            format!("'{}'", word.replace('\'', r"'\''"))
-        }
-    });
-    quoted.collect::<Vec<_>>().join(" ")
+    // Only a NUL could make this fail.
+    shlex::Quoter::new().allow_nul(true).join(words.iter().map(AsRef::as_ref)).unwrap_or_default()
 }
 
 /// Returns true if the report can show a command unchanged, so that it is safe to paste.

@@ -409,7 +409,7 @@ fn text_of(path: &str) -> Option<String> {
     if !found.is_file() || !(1..=SCRIPT_MAX_BYTES).contains(&found.len()) {
         return None;
     }
-    let text = String::from_utf8_lossy(&vipd_config::file::read(path).ok()?).into_owned();
+    let text = vipd_config::file::read_to_string(path).ok()?;
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     (!text.contains('\0')).then(|| lines.collect::<Vec<_>>().join("\n").replace("\\\n", " "))
 }

@@ -327,24 +327,12 @@ fn without_comment(line: &str) -> String {
 /// lossily, which affects only comments.
 fn text_of(path: &Path) -> Result<String, SourceError> {
     let shown = || path.display().to_string();
-    let bytes = vipd_config::file::read(path).map_err(|source| match source.kind() {
+    let text = vipd_config::file::read_to_string(path).map_err(|source| match source.kind() {
         std::io::ErrorKind::FileTooLarge => SourceError::TooLong(shown()),
         _ => SourceError::Unreadable { path: shown(), source },
     })?;
-    let text = match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest).into_owned(),
-        all => String::from_utf8_lossy(all).into_owned(),
-    };
     if text.contains('\0') {
         return Err(SourceError::NotText(shown()));
     }
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
-    let (pairs, _) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    String::from_utf16_lossy(&units)
 }

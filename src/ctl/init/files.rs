@@ -76,7 +76,7 @@ pub(super) fn write(
 ) -> Result<(), Error> {
     let group = &setup.group;
     let text_of =
-        |file| issue::read(&dir.join(file)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        |file| issue::read(&dir.join(file)).map(|bytes| vipd_config::file::decode(&bytes).into_owned());
     let joining_crl = revoke::list_without_members(ca, dir)?;
     let put = |file: &str, text: &str, mode| replace(&dir.join(file), text.as_bytes(), mode, None);
     let issue = |role: Role, name: &Name| -> Result<Pair, Error> {

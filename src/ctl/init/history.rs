@@ -179,9 +179,7 @@ fn read<T: DeserializeOwned>(path: &Path, next: &str) -> Result<Option<T>, Error
     match vipd_config::file::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(unusable(error.to_string())),
-        Ok(text) => serde_json::from_str(text.trim_start_matches('\u{feff}'))
-            .map(Some)
-            .map_err(|error| unusable(error.to_string())),
+        Ok(text) => serde_json::from_str(&text).map(Some).map_err(|error| unusable(error.to_string())),
     }
 }
 

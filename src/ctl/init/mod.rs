@@ -133,7 +133,7 @@ fn vip(text: &str) -> Result<Vip, String> {
 }
 
 fn routing(text: &str) -> Result<Routing, &'static str> {
-    Routing::of_word(text).ok_or("write single or zonal")
+    text.parse().map_err(|_| "write single or zonal")
 }
 
 fn vpc(text: &str) -> Result<String, &'static str> {
@@ -344,7 +344,7 @@ fn summary(page: &Page<'_>) -> String {
         ("VIP", words(&group.vips)),
         ("Elastic IPs", words(&group.elastic_ips)),
         ("route tables", words(&group.route_tables)),
-        ("routing", if group.is_zonal { Routing::Zonal.word() } else { "" }.to_owned()),
+        ("routing", if group.is_zonal { Routing::Zonal.into_str() } else { "" }.to_owned()),
     ];
     let facts = facts.into_iter().filter(|(_, value)| !value.is_empty());
     let mut lines: Vec<String> = facts.map(|(label, value)| format!("{label:14}{value}")).collect();
@@ -421,6 +421,5 @@ fn words(values: &[impl ToString]) -> String {
 
 /// Quotes `text` as a single shell word.
 fn shell_word(text: &str) -> String {
-    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', "'\\''")) }
+    crate::import::command::in_shell(&[text])
 }

@@ -12,6 +12,7 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use clap::Args;
+use flate2::write::GzEncoder;
 use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -106,7 +107,9 @@ pub(crate) async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCo
     let scrubber = Scrubber::new(configuration.as_deref().unwrap_or_default());
     let mut parts = collect(global, &arguments.config).await;
     parts.push(("vipd.toml", configuration.map(|text| scrub::without_comments(&text))));
-    let archive = pack(&name, &parts, &scrubber).await?;
+    let archive = pack(&name, &parts, &scrubber).map_err(|error| {
+        Error::new(Kind::Failed, format!("the archive cannot be made: {error}"), "give --out a shorter name")
+    })?;
     let incomplete: Vec<_> = parts.iter().filter(|(_, part)| part.is_err()).map(|(file, _)| *file).collect();
     if !incomplete.is_empty() {
         render::complain(&format!(
@@ -211,26 +214,15 @@ async fn metrics(listen: Option<SocketAddr>) -> Result<String, String> {
 }
 
 /// Scrubs `parts` and packs them into a compressed archive whose top-level directory is `name`.
-async fn pack(name: &str, parts: &[Part], scrubber: &Scrubber) -> Result<Vec<u8>, Error> {
-    let failed = |why: String| {
-        Error::new(
-            Kind::Failed,
-            format!("the archive cannot be made: {why}"),
-            "install tar and gzip, and make room in /tmp",
-        )
-    };
-    let temporary = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
-    let dir = temporary.path().join(name);
-    std::fs::create_dir(&dir).map_err(|error| failed(error.to_string()))?;
+fn pack(name: &str, parts: &[Part], scrubber: &Scrubber) -> std::io::Result<Vec<u8>> {
+    let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), flate2::Compression::default()));
     for (file, part) in parts {
-        let text = part.clone().unwrap_or_else(|why| format!("missing: {why}\n"));
-        std::fs::write(dir.join(file), scrubber.scrub(&text)).map_err(|error| failed(error.to_string()))?;
+        let text = scrubber.scrub(&part.clone().unwrap_or_else(|why| format!("missing: {why}\n")));
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o644);
+        header.set_mtime(vipd_runtime::clock::wall().0 / 1000);
+        archive.append_data(&mut header, Path::new(name).join(file), text.as_bytes())?;
     }
-    let mut tar = Command::new("tar");
-    tar.args(["-czf", "-", name]).current_dir(temporary.path()).stdin(Stdio::null());
-    let output = tar.output().await.map_err(|error| failed(format!("tar cannot be run: {error}")))?;
-    if !output.status.success() {
-        return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
-    }
-    Ok(output.stdout)
+    archive.into_inner()?.finish()
 }

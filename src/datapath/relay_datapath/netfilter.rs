@@ -4,6 +4,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use rtnetlink::packet_core::{
+    DefaultNla, DoneBuffer, Emitable as _, NLA_HEADER_SIZE, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE,
+    NLMSG_ERROR, NetlinkBuffer, NetlinkHeader, NlasIterator,
+};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, Socket, SocketAddr, TokioSocket};
 
@@ -42,14 +46,7 @@ const NFPROTO_IPV6: u8 = 10;
 /// The address families of vipd's tables, each with its number and its nftables keyword.
 const TABLE_FAMILIES: [(u8, &str); 2] = [(NFPROTO_IPV4, "ip"), (NFPROTO_IPV6, "ip6")];
 
-/// Constants from linux/netlink.h.
-const NLM_F_REQUEST: u16 = 1;
-const NLM_F_DUMP: u16 = 0x300;
-const NLMSG_MIN_TYPE: u16 = 0x10;
-const NLA_F_NESTED: u16 = 0x8000;
-
-/// The sizes of `nlmsghdr` and `nfgenmsg`, in bytes.
-const HEADER: usize = 16;
+/// The size of `nfgenmsg`, which precedes the attributes of every message.
 const FAMILY: usize = 4;
 
 /// The maximum number of messages that one call to `sweep` discards. This is enough to empty a full socket buffer
@@ -209,10 +206,15 @@ impl Netlink {
         attributes: &[u8],
         mut each: impl FnMut(&[u8]),
     ) -> io::Result<()> {
-        let length = ((HEADER + FAMILY + attributes.len()) as u32).to_ne_bytes();
-        let flags = (NLM_F_REQUEST | NLM_F_DUMP).to_ne_bytes();
-        let request = [&length[..], &what.to_ne_bytes(), &flags, &[0; 8], &[family, 0, 0, 0], attributes];
-        self.0.send_to(&request.concat(), &SocketAddr::new(0, 0), 0)?;
+        let payload = [&[family, 0, 0, 0], attributes].concat();
+        let mut request = vec![0; NetlinkHeader::default().buffer_len() + payload.len()];
+        let length = u32::try_from(request.len()).map_err(io::Error::other)?;
+        let mut message = NetlinkBuffer::new(&mut request);
+        message.set_length(length);
+        message.set_message_type(what);
+        message.set_flags(NLM_F_REQUEST | NLM_F_DUMP);
+        message.payload_mut().copy_from_slice(&payload);
+        self.0.send_to(&request, &SocketAddr::new(0, 0), 0)?;
         loop {
             let bytes = match self.0.recv_from_full() {
                 Ok((bytes, _)) => bytes,
@@ -220,13 +222,13 @@ impl Netlink {
                 Err(error) => return Err(error),
             };
             let mut rest = bytes.as_slice();
-            while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
-                if u16::from_ne_bytes([e, f]) < NLMSG_MIN_TYPE {
-                    return end_of_dump(rest.get(HEADER..).unwrap_or_default());
+            while !rest.is_empty() {
+                let message = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;
+                if [NLMSG_DONE, NLMSG_ERROR].contains(&message.message_type()) {
+                    return end_of_dump(message.payload());
                 }
-                let length = u32::from_ne_bytes([a, b, c, d]) as usize;
-                each(rest.get(HEADER + FAMILY..length).unwrap_or_default());
-                rest = rest.get(length.next_multiple_of(4).max(HEADER)..).unwrap_or_default();
+                each(message.payload().get(FAMILY..).unwrap_or_default());
+                rest = rest.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
             }
         }
     }
@@ -234,7 +236,7 @@ impl Netlink {
 
 /// Both NLMSG_DONE and NLMSG_ERROR begin with a negative error number. A table or a set that does not exist is empty.
 fn end_of_dump(payload: &[u8]) -> io::Result<()> {
-    let code = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
+    let code = DoneBuffer::new_checked(payload).map_or(0, |end| end.code());
     let error = io::Error::from_raw_os_error(code.saturating_neg());
     if code >= 0 || error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
@@ -245,23 +247,19 @@ pub(super) fn value<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> 
 }
 
 /// Iterates over the values of all netlink attributes of type `kind`.
-fn values(mut attributes: &[u8], kind: u16) -> impl Iterator<Item = &[u8]> {
-    let next = move || {
-        let [a, b, c, d] = *attributes.first_chunk()?;
-        let length = usize::from(u16::from_ne_bytes([a, b]));
-        let value = attributes.get(4..length)?;
-        attributes = attributes.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some((u16::from_ne_bytes([c, d]) & !NLA_F_NESTED, value))
-    };
-    std::iter::from_fn(next).filter(move |(found, _)| *found == kind).map(|(_, value)| value)
+fn values(attributes: &[u8], kind: u16) -> impl Iterator<Item = &[u8]> {
+    let wanted = NlasIterator::new(attributes).flatten().filter(move |attribute| attribute.kind() == kind);
+    wanted.filter_map(|attribute| {
+        let length = usize::from(attribute.length());
+        attribute.into_inner().get(NLA_HEADER_SIZE..length)
+    })
 }
 
-/// Encodes `text` as a NUL-terminated netlink attribute, padded to a multiple of four bytes.
 fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
-    let length = (4 + text.len() + 1) as u16;
-    let mut attribute = [&length.to_ne_bytes(), &kind.to_ne_bytes(), text.as_bytes(), &[0]].concat();
-    attribute.resize(attribute.len().next_multiple_of(4), 0);
-    attribute
+    let attribute = DefaultNla::new(kind, [text.as_bytes(), &[0]].concat());
+    let mut bytes = vec![0; attribute.buffer_len()];
+    attribute.emit(&mut bytes);
+    bytes
 }
 
 /// Parses an IP address from `bytes`, which are in network byte order.

@@ -271,7 +271,7 @@ impl Engine {
     /// The reason for a resource that leaves the assignment, or has a new zone.
     fn describe_change(&self, resource: &Resource, routing: Routing) -> String {
         match resource {
-            _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.word()),
+            _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.into_str()),
             Resource::Table(_) => "the route tables or their zones have changed".to_owned(),
             Resource::ElasticIp(_) => "the Elastic IP has left vip.elastic_ips".to_owned(),
         }

@@ -4,6 +4,7 @@
 //! Do not reword the sentences: records from before 0.3 have only the sentence, so the cause is parsed from it.
 
 use serde::{Deserialize, Deserializer, Serialize};
+use strum::VariantArray as _;
 
 use super::{Handover, Kind, Move};
 use vipd_model::{Ineligible, Name};
@@ -11,6 +12,8 @@ use vipd_model::{Ineligible, Name};
 /// The cause of a switchover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Cause {
     /// HAProxy on the owner is unhealthy.
     Health,
@@ -22,6 +25,7 @@ pub enum Cause {
     Ec2,
     /// The owner has become ineligible: it is a witness, or there is a problem with its interface or its source/dest
     /// check.
+    #[strum(serialize = "not-eligible")]
     Ineligible,
     /// EC2 denies the owner permission to change some or all of the routes.
     Permission,
@@ -72,39 +76,6 @@ impl Reason {
 const ASKED: &str = "asked by an operator";
 
 impl Cause {
-    pub const ALL: [Cause; 12] = [
-        Cause::Health,
-        Cause::Stop,
-        Cause::Drain,
-        Cause::Failback,
-        Cause::Ec2,
-        Cause::Ineligible,
-        Cause::Permission,
-        Cause::Unserved,
-        Cause::Membership,
-        Cause::Operator,
-        Cause::Notice,
-        Cause::Return,
-    ];
-
-    /// The label in metrics.
-    pub fn label(self) -> &'static str {
-        match self {
-            Cause::Health => "health",
-            Cause::Stop => "stop",
-            Cause::Drain => "drain",
-            Cause::Failback => "failback",
-            Cause::Ec2 => "ec2",
-            Cause::Ineligible => "not-eligible",
-            Cause::Permission => "permission",
-            Cause::Unserved => "unserved",
-            Cause::Membership => "membership",
-            Cause::Operator => "operator",
-            Cause::Notice => "notice",
-            Cause::Return => "return",
-        }
-    }
-
     /// Builds the reason that is recorded when `owner` hands over the VIP. `why` gives the details, and may be empty.
     pub fn reason(self, owner: &Name, why: &str) -> Reason {
         Reason { cause: self, text: self.words(owner, why) }
@@ -184,7 +155,7 @@ pub fn label(moved: &Move) -> &'static str {
         Kind::First => FIRST,
         Kind::Failover => LOST,
         Kind::Renewal => "renewal",
-        Kind::Switchover => moved.cause().unwrap_or(Cause::Operator).label(),
+        Kind::Switchover => moved.cause().unwrap_or(Cause::Operator).into_str(),
     }
 }
 
@@ -194,8 +165,11 @@ const LOST: &str = "leader-lost";
 /// Returns every pair of move kind and [`label`] that the metrics count. Renewals are excluded, because they do not
 /// move the VIP.
 pub fn counted() -> Vec<(&'static str, &'static str)> {
-    let switchovers = Cause::ALL.map(|cause| (Kind::Switchover.label(), cause.label()));
-    [(Kind::First.label(), FIRST), (Kind::Failover.label(), LOST)].into_iter().chain(switchovers).collect()
+    let switchovers = Cause::VARIANTS.iter().map(|cause| (Kind::Switchover.into_str(), cause.into_str()));
+    [(Kind::First.into_str(), FIRST), (Kind::Failover.into_str(), LOST)]
+        .into_iter()
+        .chain(switchovers)
+        .collect()
 }
 
 #[cfg(test)]
@@ -212,12 +186,12 @@ mod tests {
 
     #[test]
     fn each_cause_is_parsed_from_its_sentence() {
-        let labels: std::collections::BTreeSet<_> = Cause::ALL.iter().map(|c| c.label()).collect();
-        assert_eq!(labels.len(), Cause::ALL.len());
+        let labels: std::collections::BTreeSet<_> = Cause::VARIANTS.iter().map(|c| c.into_str()).collect();
+        assert_eq!(labels.len(), Cause::VARIANTS.len());
         // A member's name, or text from HAProxy or EC2, must not be mistaken for the cause.
         for owner in ["a", "haproxy", "failback"].map(name) {
-            let others: Vec<String> = Cause::ALL.iter().map(|c| c.words(&owner, "x")).collect();
-            for cause in Cause::ALL {
+            let others: Vec<String> = Cause::VARIANTS.iter().map(|c| c.words(&owner, "x")).collect();
+            for &cause in Cause::VARIANTS {
                 for why in others.iter().map(String::as_str).chain(["", DRAINED, "b has priority 200"]) {
                     let late = cause == Cause::Ineligible && why == DRAINED;
                     let expected = if late { Cause::Drain } else { cause };
@@ -251,7 +225,7 @@ mod tests {
     #[test]
     fn stored_cause_names_are_stable() {
         let names = r#"["health","stop","drain","failback","ec2","ineligible","permission","unserved","membership","operator","notice","return"]"#;
-        assert_eq!(serde_json::to_string(&Cause::ALL).unwrap(), names);
+        assert_eq!(serde_json::to_string(&Cause::VARIANTS).unwrap(), names);
     }
 
     #[test]

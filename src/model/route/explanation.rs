@@ -39,7 +39,7 @@ impl Explanation {
     pub fn is_throttling(&self) -> bool {
         self.cause
             .split_once('/')
-            .is_some_and(|(label, _)| label == CloudError::Throttled { action: "" }.label())
+            .is_some_and(|(label, _)| label == CloudError::Throttled { action: "" }.into_str())
     }
 }
 
@@ -68,7 +68,7 @@ impl CloudError {
     }
 
     fn cause(&self) -> String {
-        let label = self.label();
+        let label = self.into_str();
         match self {
             Self::Unauthorized { action, message, .. } => {
                 format!("{label}/{action}/{}", denial::policy(message))

@@ -45,7 +45,7 @@ impl Failures {
     }
 
     fn swap_failed(&mut self, swap: &Swap, error: &CloudError) {
-        if self.swaps.failed(error.label()) {
+        if self.swaps.failed(error.into_str()) {
             let (table, vip) = fields(&swap.route);
             let failed =
                 if swap.route.is_elastic() { "Elastic IP not associated" } else { "route not changed" };
@@ -67,7 +67,7 @@ impl Failures {
 
 fn read(fault: &mut LastingFault, what: &str, error: Option<&CloudError>) {
     match error {
-        Some(error) if fault.failed(error.label()) => tracing::warn!(%error, "{what} could not be read"),
+        Some(error) if fault.failed(error.into_str()) => tracing::warn!(%error, "{what} could not be read"),
         None if fault.ended() => tracing::info!("{what} can be read again"),
         Some(_) | None => {}
     }

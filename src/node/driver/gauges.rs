@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use strum::VariantArray as _;
+
 use crate::metrics::{Gauge, Sample};
 use crate::rpc::status::View;
 use vipd_api::clients::Clients;
@@ -336,7 +338,7 @@ fn disk_problems(snapshot: &Snapshot<'_>) -> Vec<Sample> {
 
 fn host_notices(snapshot: &Snapshot<'_>) -> Vec<Sample> {
     let worst = snapshot.engine().host_notice().map(|notice| notice.kind);
-    NoticeKind::ALL.map(|kind| sample([kind.word()], (worst == Some(kind)).into())).into()
+    NoticeKind::VARIANTS.iter().map(|kind| sample([kind.into_str()], (worst == Some(*kind)).into())).collect()
 }
 
 fn move_resets(snapshot: &Snapshot<'_>) -> Vec<Sample> {

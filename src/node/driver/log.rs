@@ -98,7 +98,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             return;
         }
         let to = self.view().verdict();
-        let is_served = to == Clients::Served.word();
+        let is_served = to == Clients::Served.into_str();
         let change =
             if is_served { self.verdict.observe_good(now, &to) } else { self.verdict.observe(now, &to) };
         let Some(change) = change else { return };
@@ -250,7 +250,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     (resources.len(), first_of(&resources), sentences(&passed_over));
                 tracing::info!(%from, %to, count, ?first, %reason, passed_over, "routes go to another member");
             }
-            Notice::Routing(routing) => tracing::info!(routing = routing.word(), "the routing has changed"),
+            Notice::Routing(routing) => {
+                tracing::info!(routing = routing.into_str(), "the routing has changed")
+            }
             Notice::Contended { route, times } => {
                 let (table, vip) = fields(&route);
                 tracing::error!(
@@ -269,7 +271,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Notice::PortClosed(Some((port, verdict))) => {
                 tracing::warn!(
                     port,
-                    verdict = verdict.word(),
+                    verdict = verdict.into_str(),
                     "no other member can connect to a service port of this host"
                 );
             }
@@ -305,8 +307,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 
     fn move_ended(&mut self, kind: Kind) {
         if let Some(last) = self.engine.ledger().last_move().filter(|_| kind != Kind::Renewal) {
-            tracing::info!(kind = kind.label(), reason = %last.reason, "the move has ended");
-            self.adapters.metrics.moved(kind.label(), cause::label(last));
+            tracing::info!(kind = kind.into_str(), reason = %last.reason, "the move has ended");
+            self.adapters.metrics.moved(kind.into_str(), cause::label(last));
             self.unmeasured = Some(last.epoch);
         }
         self.measure_move();

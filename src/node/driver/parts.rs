@@ -71,7 +71,7 @@ impl Parts {
 }
 
 fn word(state: Option<PartState>) -> &'static str {
-    state.map_or("none", PartState::word)
+    state.map_or("none", PartState::into_str)
 }
 
 #[cfg(test)]

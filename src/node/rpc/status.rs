@@ -105,10 +105,10 @@ impl View<'_> {
             term: d.raft().term.0,
             leader: d.raft().leader_name().map(ToString::to_string),
             owner: d.ledger().owner().map(ToString::to_string),
-            clients: clients.word().to_owned(),
+            clients: clients.into_str().to_owned(),
             outage_suspected,
             set_up_by_init: self.config.is_set_up_by_init,
-            routing: d.routing().word().to_owned(),
+            routing: d.routing().into_str().to_owned(),
             changing: d.raft().is_changing(),
             members,
             vips,
@@ -141,7 +141,7 @@ impl View<'_> {
     pub fn verdict(&self) -> &'static str {
         let members = self.members();
         let judgement = self.judge(&members, &self.vips(), &self.member_problems(&members));
-        if judgement.outage_suspected { "probably-not-served" } else { judgement.clients.word() }
+        if judgement.outage_suspected { "probably-not-served" } else { judgement.clients.into_str() }
     }
 
     /// Explains a verdict other than `served`.

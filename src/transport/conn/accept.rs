@@ -78,7 +78,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     let mut unknown: VecDeque<AbortHandle> = VecDeque::new();
-    let name = format!("{} port", port.label());
+    let name = format!("{} port", port.into_str());
     loop {
         let (stream, address) = next(&name, || listener.accept()).await;
         unknown.retain(|task| !task.is_finished());
@@ -127,7 +127,7 @@ impl Acceptor {
                 &from,
                 format_args!(
                     "a connection to the {} port is refused: too many connections",
-                    self.port.label()
+                    self.port.into_str()
                 ),
             );
             return None;
@@ -147,7 +147,7 @@ impl Acceptor {
     }
 
     fn log_refusal(&self, from: SocketAddr, why: &ConnectError) {
-        let port = self.port.label();
+        let port = self.port.into_str();
         self.refusals.log(&from, format_args!("a connection to the {port} port is refused: {why}"));
     }
 }

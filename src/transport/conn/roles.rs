@@ -48,14 +48,14 @@ pub enum Denied {
 pub fn check_role(who: &str, role: &str, method: &'static str) -> Result<(), Denied> {
     let roles =
         TABLE.iter().find(|(listed, _)| *listed == method).map(|(_, roles)| *roles).unwrap_or_default();
-    if roles.iter().any(|listed| listed.label() == role) {
+    if roles.iter().any(|listed| listed.into_str() == role) {
         return Ok(());
     }
     Err(denied(if who.is_empty() { "nobody" } else { who }, method, roles))
 }
 
 fn denied(who: &str, method: &'static str, roles: &[Role]) -> Denied {
-    let roles: Vec<&str> = roles.iter().map(|r| r.label()).collect();
+    let roles: Vec<&str> = roles.iter().map(|r| r.into_str()).collect();
     Denied::Role { who: who.to_owned(), method, roles: roles.join(" and ") }
 }
 

@@ -73,7 +73,7 @@ impl LoadError {
                 "issue a certificate for this member: vipctl certs issue member NAME --dir PKI, where PKI is the directory \
                  that vipctl certs init made; put its ca.pem into tls.ca of every member"
             }
-            LoadError::Pem { source, .. } if !matches!(source, PemError::Absent { .. }) => {
+            LoadError::Pem { source, .. } if !source.is_absent => {
                 "correct the file, and see with vipctl certs show what is read from it"
             }
             LoadError::Pem { key: "tls.ca", .. } => "put the ca.pem there that vipctl certs init made",

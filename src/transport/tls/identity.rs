@@ -10,7 +10,10 @@ use x509_parser::prelude::FromDer as _;
 use vipd_model::Name;
 
 /// The role that a certificate gives its holder.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, strum::IntoStaticStr, strum::EnumString,
+)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Role {
     /// Speaks Raft with the other members, on the peer port.
     Member,
@@ -20,22 +23,12 @@ pub enum Role {
     Viewer,
 }
 
-impl Role {
-    pub const ALL: [Role; 3] = [Role::Member, Role::Operator, Role::Viewer];
-
-    pub fn label(self) -> &'static str {
-        match self {
-            Role::Member => "member",
-            Role::Operator => "operator",
-            Role::Viewer => "viewer",
-        }
-    }
-}
-
 /// The two ports that accept TLS connections. Each role is allowed on only one of them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Port {
     Peer,
+    #[strum(serialize = "operators'")]
     Operators,
 }
 
@@ -45,13 +38,6 @@ impl Port {
         match role {
             Role::Member => self == Port::Peer,
             Role::Operator | Role::Viewer => self == Port::Operators,
-        }
-    }
-
-    pub fn label(self) -> &'static str {
-        match self {
-            Port::Peer => "peer",
-            Port::Operators => "operators'",
         }
     }
 }
@@ -66,7 +52,7 @@ pub struct Identity {
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "spiffe://{}/{}/{}", self.cluster, self.role.label(), self.name)
+        write!(f, "spiffe://{}/{}/{}", self.cluster, self.role.into_str(), self.name)
     }
 }
 
@@ -89,7 +75,7 @@ impl FromStr for Identity {
             let mut parts = text.strip_prefix("spiffe://")?.split('/');
             let cluster = parts.next()?.parse().ok()?;
             let role = parts.next()?;
-            let role = Role::ALL.into_iter().find(|r| r.label() == role)?;
+            let role = role.parse().ok()?;
             let name = parts.next()?.parse().ok()?;
             parts.next().is_none().then_some(Identity { cluster, role, name })
         };
@@ -146,7 +132,7 @@ impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Principal::Proven(identity) => identity.fmt(f),
-            Principal::Local { role, uid } => write!(f, "uid {uid} ({})", role.label()),
+            Principal::Local { role, uid } => write!(f, "uid {uid} ({})", role.into_str()),
             Principal::Unproven => f.write_str("somebody (tls.insecure)"),
         }
     }

@@ -18,7 +18,7 @@ use super::error::{LoadError, Refusal, refusal};
 use super::expiry::Lifetime;
 use super::identity::{Identity, IdentityError};
 use super::lists::{LISTS_MAX, List, ListError, Lists, fingerprint_of_cas};
-use super::pem::{self, PemError, Wanted};
+use super::pem::{self, Wanted};
 use super::verify::{Issued, provider};
 use vipd_config::{Tls, key_exposure};
 use vipd_model::WallMs;
@@ -259,8 +259,8 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
         meta.map_err(|source| LoadError::Unreadable { key: "tls.key", path: path.to_owned(), source })?;
     let bytes = read("tls.key", path, file)?;
     let unread = |source| LoadError::Pem { key: "tls.key", path: path.to_owned(), source };
-    let keys: Result<Vec<PrivateKeyDer<'static>>, PemError> = pem::read(&bytes, Wanted::Key);
-    let has_key = !matches!(keys, Err(PemError::Absent { .. }));
+    let key = pem::private_key(&bytes);
+    let has_key = !key.as_ref().is_err_and(|error| error.is_absent);
     if !has_key && pem::certificates(&bytes).is_ok() {
         return Err(LoadError::Swapped { path: path.to_owned() });
     }
@@ -268,7 +268,7 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
     if let Some(who) = key_exposure(mode).filter(|_| has_key) {
         return Err(LoadError::Exposed { path: path.to_owned(), mode, who });
     }
-    Ok(keys.map_err(unread)?.swap_remove(0))
+    key.map_err(unread)
 }
 
 /// Loads the private key. If `ring` does not support the key, the error includes the key type, which is taken from the

@@ -33,7 +33,7 @@ pub use expiry::{Lifetime, Told, Worry, worries};
 pub use identity::{Identity, IdentityError, Port, Principal, Role};
 pub use lists::ListError;
 pub use material::{Files, Material};
-pub use pem::{Block, PemError, certificates, private_key};
+pub use pem::{PemError, certificates, private_key};
 pub use public::{PublicClient, public_client};
 pub use sessions::Session;
 pub use shown::{

@@ -144,7 +144,7 @@ impl ClientCertVerifier for Clients {
             return Err(Unwanted::Cluster(identity, self.cluster.clone()).into());
         }
         if !self.port.takes(identity.role) {
-            return Err(Unwanted::Role(identity, self.port.label()).into());
+            return Err(Unwanted::Role(identity, self.port.into_str()).into());
         }
         Ok(verified)
     }

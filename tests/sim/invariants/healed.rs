@@ -44,7 +44,7 @@ pub fn healed(
     }
     let (ledger, is_zonal) = (&members[owner].applied.ledger, routing == Routing::Zonal);
     if ledger.assignment.is_zonal != is_zonal {
-        return Err(format!("the routing is not {} yet", routing.word()));
+        return Err(format!("the routing is not {} yet", routing.into_str()));
     }
     if members.iter().any(|m| m.applied.ledger.assignment.version != ledger.assignment.version) {
         return Err("the members know different assignments".to_owned());

@@ -1,6 +1,9 @@
 //! Queues log lines for a separate writer thread. The event loop must not write them itself, because a write blocks if
 //! journald stops reading, and the member could then neither vote nor take over. For the same reason, a full queue
 //! drops new lines instead of blocking. Dropped lines are counted.
+//!
+//! `tracing-appender` cannot replace this. It flushes only once, when its guard is dropped, whereas vipd flushes from a panic
+//! hook and from the store's thread. It would also drop the fatal last line if its queue is full.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};

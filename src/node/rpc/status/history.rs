@@ -52,7 +52,7 @@ pub fn a_move(m: &Move) -> proto::Move {
     let ms = |us: u64| us as f64 / 1000.0;
     let Phases { detect, elect, claim, address, route, verify } = m.phases;
     proto::Move {
-        kind: m.kind.label().to_owned(),
+        kind: m.kind.into_str().to_owned(),
         from: m.from.as_ref().map(ToString::to_string),
         to: m.to.to_string(),
         term: m.term.0,

@@ -9,7 +9,7 @@ const CHECK_FILTERS: &str = "check its firewall, its security group, rate limits
      whether its connection tracking table is full";
 
 pub(super) fn port_verdict(member: &proto::Member) -> Option<PortVerdict> {
-    PortVerdict::of_word(&member.closed_port_verdict)
+    member.closed_port_verdict.parse().ok()
 }
 
 pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem> {

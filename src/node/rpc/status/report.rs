@@ -11,12 +11,9 @@ use vipd_api::proto;
 use vipd_api::report::{backends, declared, health, read_declared, read_disk, read_health, read_rejections};
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
-use vipd_engine::decide::{
-    Contact, Peer, Permission, PortVerdict, Ports, RelayReport, Role, Tally, WithoutServers,
-};
+use vipd_engine::decide::{Contact, Peer, Permission, Ports, RelayReport, Role, Tally, WithoutServers};
 use vipd_model::{
-    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Routing, Time, cut,
-    truncate,
+    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Time, cut, truncate,
 };
 use vipd_net::ports::ADDRESSES_MAX;
 use vipd_runtime::clock;
@@ -125,7 +122,7 @@ impl View<'_> {
             leads_without_quorum: self.engine.leads_without_quorum(self.now),
             second_hosts: self.second_hosts(),
             unresolved: self.unresolved.iter().map(ToString::to_string).collect(),
-            routing: Some(self.config.vip.routing.word().to_owned()),
+            routing: Some(self.config.vip.routing.into_str().to_owned()),
             zone_id: self.local_host.zone_id.clone().unwrap_or_default(),
             configured_elastic_ips: elastic_ips().map(ToString::to_string).collect(),
             vip_interface: self.config.vip.interface.clone(),
@@ -145,7 +142,7 @@ impl View<'_> {
             closed_port: d.closed_port().map(|(port, _)| port.into()),
             closed_port_verdict: d
                 .closed_port()
-                .map(|(_, verdict)| verdict.word().to_owned())
+                .map(|(_, verdict)| verdict.into_str().to_owned())
                 .unwrap_or_default(),
             notice: d.host_notice().map(notices::report),
             silent_ms: None,
@@ -300,7 +297,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         relay: member.relay.as_ref().filter(|_| too_old.is_none()).map(read_relay),
         disk: read_disk(member).and_then(|disk| disk.problem()),
         healthy_peers: member.healthy_peers.iter().filter_map(|name| name.parse().ok()).collect(),
-        routing: member.routing.as_deref().and_then(Routing::of_word),
+        routing: member.routing.as_deref().and_then(|word| word.parse().ok()),
         zone_id: Some(member.zone_id.clone()).filter(|id| !id.is_empty()),
         private_ips: (member.configured_elastic_ips.iter().zip(&member.private_ips))
             .filter_map(|(allocation, ip)| Some((allocation.parse().ok()?, ip.parse().ok()?)))
@@ -316,7 +313,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
             .filter_map(|port| port.parse().ok())
             .take(ADDRESSES_MAX)
             .collect(),
-        port_verdict: PortVerdict::of_word(&member.closed_port_verdict),
+        port_verdict: member.closed_port_verdict.parse().ok(),
         notice: read_notice(member),
     }
 }

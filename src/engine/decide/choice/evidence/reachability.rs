@@ -18,7 +18,8 @@ use crate::decide::timing::UNREACHABLE_LIMIT;
 use vipd_model::{OnUnreachable, PortSet, Time};
 
 /// The verdict on a service port that the other members cannot reach. The variants are ordered from worst to best.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::IntoStaticStr, strum::EnumString)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum PortVerdict {
     /// The member counts as unhealthy. No other verdict changes a decision.
     Unreachable,
@@ -35,34 +36,9 @@ pub enum PortVerdict {
 }
 
 impl PortVerdict {
-    pub const ALL: [Self; 6] = [
-        Self::Unreachable,
-        Self::Reported,
-        Self::BackingOff,
-        Self::Unconfirmed,
-        Self::Vetoed,
-        Self::Unanswered,
-    ];
-
     /// Returns true if clients may be unable to connect.
     pub fn is_risk(self) -> bool {
         self < Self::Vetoed
-    }
-
-    pub fn of_word(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|verdict| verdict.word() == word)
-    }
-
-    /// Returns the name of this verdict, as shown in reports and in `status`.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Unreachable => "unreachable",
-            Self::Reported => "reported",
-            Self::BackingOff => "backing-off",
-            Self::Unconfirmed => "unconfirmed",
-            Self::Vetoed => "vetoed",
-            Self::Unanswered => "unanswered",
-        }
     }
 }
 

@@ -215,10 +215,10 @@ fn a_second_haproxy_degrades_the_group() {
 #[test]
 fn the_manual_lists_every_key() {
     let page = include_str!("../../../../../docs/VIPCTL.md");
-    for kind in Kind::ALL {
+    for kind in <Kind as strum::VariantArray>::VARIANTS {
         let severity = proto::Problem::new(*kind, "").severity;
         let row = page.lines().find(|line| line.starts_with(&format!("| `{severity}` |"))).unwrap();
-        assert!(row.contains(&format!("`{}`", kind.word())), "{kind:?}");
+        assert!(row.contains(&format!("`{}`", kind.into_str())), "{kind:?}");
     }
 }
 

@@ -25,7 +25,7 @@ setup build-essential dpkg-dev
 # Prints the path of the .deb.
 build_deb() {
     cargo build --locked --workspace --profile dist --bins
-    cluster/deb/build.sh dist
+    cluster/packaging/deb/build.sh dist
 }
 
 if [[ "$*" == deb ]]; then

@@ -378,7 +378,7 @@ fn every_crate_forbids_unsafe_code_and_a_release_checks_for_overflow() {
 /// The other files of `decide/` may only read the engine, so that each part alone changes its state.
 #[test]
 fn only_the_step_and_the_stages_change_the_engine() {
-    let allowed = ["step.rs", "dispatch.rs", "claiming.rs", "owning.rs", "handover.rs"];
+    let allowed = ["step.rs", "dispatch.rs", "claiming.rs", "handover.rs"];
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine/decide");
     let files = directory.read_dir().expect("a directory");
     for path in files.map(|entry| entry.expect("an entry").path()).filter(|path| path.is_file()) {
@@ -396,7 +396,8 @@ fn the_parts_do_not_know_the_engine() {
     let entries = |directory: PathBuf| {
         directory.read_dir().expect("a directory").map(|entry| entry.expect("an entry").path())
     };
-    let parts = entries(decide).filter(|path| path.is_dir() && !path.ends_with("tests"));
+    let parts =
+        entries(decide).filter(|path| path.is_dir() && !path.ends_with("tests") && !path.ends_with("owning"));
     let files = |path: PathBuf| if path.is_dir() { entries(path).collect() } else { vec![path] };
     for path in parts.flat_map(entries).flat_map(files) {
         assert!(

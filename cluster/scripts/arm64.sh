@@ -46,7 +46,7 @@ build() {
     if [[ ! -d "$(rustc --print target-libdir --target "$TRIPLE")" ]]; then use_debians_rust; fi
     export CARGO_BUILD_TARGET="$TRIPLE" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
     RUSTC_WRAPPER='' cargo build --locked --workspace --profile dist --bins
-    EMULATOR=qemu-aarch64 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu ./cluster/deb/build.sh dist
+    EMULATOR=qemu-aarch64 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu ./cluster/packaging/deb/build.sh dist
 }
 
 # Without this option, a function in $(...) would go on after a failed command.

@@ -33,7 +33,7 @@ if [ "${1:-}" != --isolated ]; then
     if [ "${1:-}" = trial ] || [ "${1:-}" = booted ]; then
         export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/cluster/scripts/rustc.sh}"
         cargo build --workspace --bins
-        package="$(./cluster/deb/build.sh dev "${CARGO_TARGET_DIR:-target}/tmp/deb")"
+        package="$(./cluster/packaging/deb/build.sh dev "${CARGO_TARGET_DIR:-target}/tmp/deb")"
     fi
     if [ "${1:-}" = booted ]; then
         ./cluster/setup.sh haproxy nftables ethtool procps systemd-container debian-13

@@ -7,6 +7,7 @@
 #![warn(unreachable_pub)]
 
 pub mod driver;
+pub mod memory;
 pub mod metrics;
 pub mod relay_task;
 pub mod revocations;

@@ -140,7 +140,7 @@ fn needrestart_leaves_vipd_to_operators() {
     ];
     let said = ok(Command::new("perl")
         .args(["-e", program])
-        .arg(repo("cluster/deb/needrestart.conf"))
+        .arg(repo("cluster/packaging/deb/needrestart.conf"))
         .args(services));
     let expected: Vec<_> = services
         .iter()

@@ -109,7 +109,7 @@ fn admin_group_needs_the_documented_drop_in() {
     // A purge deletes the Raft log and the member's identity, but leaves the keys and says so.
     booted.ok(&["systemctl", "stop", UNIT]);
     booted.put("/etc/vipd/member.key", b"a key");
-    booted.put("/root/postrm", read("cluster/deb/postrm").as_bytes());
+    booted.put("/root/postrm", read("cluster/packaging/deb/postrm").as_bytes());
     let said = booted.ok(&["sh", "/root/postrm", "purge"]);
     assert!(said.contains("stay: ") && said.contains("/etc/vipd/member.key"), "{said}");
     booted.ok(&["test", "-f", "/etc/vipd/member.key"]);

@@ -33,7 +33,7 @@ pub fn package() -> &'static Path {
     PATH.get_or_init(|| {
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("deb");
         let target = Path::new(env!("CARGO_BIN_EXE_vipd")).ancestors().nth(2).unwrap();
-        let mut build = Command::new(repo("cluster/deb/build.sh"));
+        let mut build = Command::new(repo("cluster/packaging/deb/build.sh"));
         let said = ok(build.arg("dev").arg(dir).env("CARGO_TARGET_DIR", target).current_dir(repo("")));
         said.lines().last().unwrap().into()
     })
@@ -130,7 +130,7 @@ fn released_package() -> Vec<u8> {
 #[test]
 #[ignore = "release: it boots one more host"]
 fn an_upgrade_keeps_configuration_and_process() {
-    assert_eq!(read("cluster/deb/vipd.toml"), RELEASED_CONFFILE);
+    assert_eq!(read("cluster/packaging/deb/vipd.toml"), RELEASED_CONFFILE);
     let booted = Booted::up();
     booted.put("/root/released.deb", &released_package());
     booted.ok(&["dpkg", "--install", "/root/released.deb"]);

@@ -14,7 +14,7 @@ for tool in dpkg-deb rpmbuild; do
 done
 if [[ ! -f "${1:-}" ]]; then
     echo "error: there is no package \"${1:-}\"" >&2
-    echo "next: build it with ./cluster/deb/build.sh, and name the path that this prints" >&2
+    echo "next: build it with ./cluster/packaging/deb/build.sh, and name the path that this prints" >&2
     exit 2
 fi
 deb="$(realpath "$1")"

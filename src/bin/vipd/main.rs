@@ -19,8 +19,8 @@ use clap::{CommandFactory as _, Parser};
 
 use vipd_config::Config;
 use vipd_net::NetError;
+use vipd_node::memory::dump_no_core;
 use vipd_node::rpc::listen::ListenError;
-use vipd_node::systemd::dump_no_core;
 use vipd_raft::store::StoreError;
 use vipd_transport::conn::socket::SocketError;
 use vipd_transport::tls::Transport;

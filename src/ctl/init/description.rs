@@ -176,12 +176,14 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
     (group.hosts, group.peer_port) = (hosts, ports.first().copied().filter(|port| *port != PEER_PORT));
     let example = r#"["192.168.77.10/32"]"#;
     let vips = rest.take::<Vec<String>>("vip.addresses", example)?;
-    let vips =
-        vips.iter().map(|vip| super::vip(vip).map_err(|why| rest.fault("vip.addresses", &why, example)));
+    let vips = vips
+        .iter()
+        .map(|vip| super::arguments::vip(vip).map_err(|why| rest.fault("vip.addresses", &why, example)));
     group.vips = vips.collect::<Result<_, _>>()?;
     group.elastic_ips = rest.take("vip.elastic_ips", r#"["eipalloc-0a1b2c3d"]"#)?;
     group.route_tables = rest.take("aws.route_tables", r#"["rtb-0a1b2c3d"]"#)?;
-    group.is_zonal = rest.checked("vip.routing", r#""zonal""#, super::routing)? == Some(Routing::Zonal);
+    group.is_zonal =
+        rest.checked("vip.routing", r#""zonal""#, super::arguments::routing)? == Some(Routing::Zonal);
     let ports: Vec<NonZeroU16> = rest.take("setup.ports", "[80, 443]")?;
     setup.ports = ports.into_iter().map(NonZeroU16::get).collect();
     setup.clients = rest.take("setup.clients", r#"["10.0.0.0/16"]"#)?;
@@ -190,7 +192,7 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
     setup.operators = rest.take("setup.operators", r#"["10.0.9.0/24"]"#)?;
     setup.group.has_admin_port = !setup.operators.is_empty();
     setup.group.service_ports.clone_from(&setup.ports);
-    setup.vpc = rest.checked("setup.vpc", r#""vpc-0a1b2c3d""#, super::vpc)?;
+    setup.vpc = rest.checked("setup.vpc", r#""vpc-0a1b2c3d""#, super::arguments::vpc)?;
     setup.region = rest.checked("setup.region", r#""eu-west-1""#, crate::iam_policy::region)?;
     setup.profile = rest.take("setup.profile", r#""default""#)?;
     if let Some(left) = rest.document.get("setup") {

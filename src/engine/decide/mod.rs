@@ -15,7 +15,7 @@
 //!
 //! [`Engine::step`] uses no clock, IO or randomness. The driver carries out its [`Effect`]s.
 //!
-//! The modules in the subdirectories do not depend on the engine:
+//! `owning/` is the stage of that name. The modules in the other subdirectories do not depend on the engine:
 //!
 //! | directory | what it decides |
 //! |---|---|
@@ -54,15 +54,20 @@ mod leader_died;
 mod membership;
 mod move_times;
 mod new_process;
+mod notice;
 mod orders;
 mod own_sockets;
 mod owning;
+mod peer;
 mod permissions;
 mod presence;
 mod proposal;
+mod raft_view;
+mod refusal;
 mod rejections;
 mod relay_plan;
 mod relay_status;
+mod request;
 mod routes;
 mod settings;
 mod shared_failure;
@@ -90,21 +95,23 @@ pub use choice::place::owner::Waits;
 pub use choice::place::reasons::{Hold, Staying};
 pub use contacts::{Contact, Ports, ProbePlan, ProbeView};
 pub use elections::Elections;
-pub use event::{
-    Answer, Directive, Effect, Event, Notice, Now, Peer, RaftView, Refusal, Request, RequestId, Requested,
-    RequestedBy, Role, TransferMode, WhilePaused,
-};
+pub use event::{Effect, Event, Now};
 pub use fence::leader::Leader;
 pub use fence::lease::Lease;
 pub use fence::permit::{Gate, Permit};
 pub use fence::promise::{AppendVerdict, Promise};
 pub use fence::voter::{Abstention, Ballot, Voter};
 pub use membership::{Change, MemberChange};
+pub use notice::Notice;
 pub use own_sockets::OwnSockets;
+pub use peer::Peer;
 pub use permissions::{Denied, Permission};
 pub use presence::absent_after;
+pub use raft_view::{RaftView, Role};
+pub use refusal::Refusal;
 pub use relay_plan::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayView, Sockets};
 pub use relay_status::RelayStatus;
+pub use request::{Answer, Directive, Request, RequestId, Requested, RequestedBy, TransferMode, WhilePaused};
 pub use settings::{Settings, Tunable};
 pub use stalls::Stalls;
 pub use stop::{Exit, Stop};

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Builds the Debian package of the programs that are built already:
-#   ./cluster/deb/build.sh [PROFILE [DIR]]     dev, target/debian
+#   ./cluster/packaging/deb/build.sh [PROFILE [DIR]]     dev, target/debian
 # Needs dpkg-dev (./cluster/setup.sh dpkg-dev). Prints the package's path.
 # For another architecture, CARGO_BUILD_TARGET names the target, and EMULATOR the program that runs its programs.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 umask 022
 
 for tool in dpkg-deb dpkg-architecture readelf; do
@@ -25,7 +25,7 @@ for program in vipd vipctl; do
         echo "next: cargo build --workspace --bins --profile $profile" >&2
         exit 1
     fi
-    # The package promises this version in cluster/deb/control.
+    # The package promises this version in cluster/packaging/deb/control.
     glibc="$(readelf --version-info --wide "$built/$program" | sed -nE 's/.*Name: GLIBC_2\.([0-9]+).*/\1/p' | sort -n | tail -n 1)"
     if ((glibc > 34)); then
         echo "warning: $program needs glibc 2.$glibc, and will not start on Amazon Linux 2023 or RHEL 9; build it on Debian 12" >&2
@@ -49,8 +49,8 @@ write() { install -D -m 644 /dev/stdin "$root/$1"; }
 run() { ${EMULATOR:+"$EMULATOR"} "$built/$1" "${@:2}"; }
 
 install -D -t "$root/usr/bin" --strip --strip-program="$strip" "$built"/{vipd,vipctl}
-put etc/vipd cluster/deb/{vipd.toml,notify.conf}
-write etc/needrestart/conf.d/vipd-service.conf <cluster/deb/needrestart.conf
+put etc/vipd cluster/packaging/deb/{vipd.toml,notify.conf}
+write etc/needrestart/conf.d/vipd-service.conf <cluster/packaging/deb/needrestart.conf
 put lib/systemd/system cluster/packaging/systemd/*.service
 
 run vipd --man | write usr/share/man/man8/vipd.8
@@ -69,14 +69,14 @@ put $doc/cluster/iam cluster/deploy/iam/policy.json
 for page in README.md CONTRIBUTING.md CHANGELOG.md benches/README.md benches/results/*.* docs/*.md docs/*/*.* docs/*/*/*.*; do
     write "$doc/$page" <"$page"
 done
-put $doc cluster/deb/copyright
+put $doc cluster/packaging/deb/copyright
 
 version="$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)-1"
 size="$(du --summarize --apparent-size --block-size=1K "$root" | cut -f 1)"
-sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" -e "s/@SIZE@/$size/" cluster/deb/control |
+sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" -e "s/@SIZE@/$size/" cluster/packaging/deb/control |
     write DEBIAN/control
 (cd "$root" && find etc -type f -printf '/%p\n' | sort) | write DEBIAN/conffiles
-install -t "$root/DEBIAN" cluster/deb/{postinst,prerm,postrm}
+install -t "$root/DEBIAN" cluster/packaging/deb/{postinst,prerm,postrm}
 
 # Compressing the tests' large programs with xz would take half a minute.
 if [[ "$profile" == dev ]]; then compression=(-Zgzip -z1); else compression=(-Zxz); fi

@@ -1,0 +1,53 @@
+//! Asks the VPC about a cluster: its security groups, its owner and its lost hosts.
+
+use vipd_config::bundle::Host;
+use vipd_model::Name;
+
+use super::discovery::Vpc;
+use super::groups::{self, Review};
+use super::setup::Setup;
+use super::{Arguments, script};
+
+/// What the VPC shows of the group.
+pub(super) struct Survey {
+    pub review: Option<Review>,
+    /// The member that the routes of a running group point to.
+    pub owner: Option<Name>,
+    /// The members whose instance no longer exists.
+    pub gone: Vec<Name>,
+}
+
+/// Reads the VPC, unless `vpc` has it already. Otherwise returns the reason: most clusters can be set up without it.
+pub(super) fn read_vpc(setup: &Setup, vpc: Option<Vpc>, arguments: &Arguments) -> Result<Vpc, String> {
+    match vpc {
+        Some(vpc) => Ok(vpc),
+        None if arguments.offline => Err("--offline is set".to_owned()),
+        None => setup.find_vpc().map_err(|error| error.to_string()),
+    }
+}
+
+pub(super) fn survey(
+    setup: &Setup,
+    vpc: Result<Vpc, String>,
+    last: Option<&Setup>,
+    arguments: &Arguments,
+    dir: &str,
+) -> Survey {
+    let init = format!("vipctl init --dir {dir}");
+    let review = needs_review(setup, last, arguments)
+        .then(|| groups::review(setup, vpc.as_ref().map_err(Clone::clone), &init));
+    let vpc = vpc.ok().filter(|_| last.is_some());
+    let is_gone = |host: &&Host| {
+        !host.is_witness && vpc.as_ref().is_some_and(|vpc| vpc.interface(host.address).is_none())
+    };
+    let gone = setup.group.hosts.iter().filter(is_gone).map(|host| host.name.clone()).collect();
+    Survey { review, owner: vpc.and_then(|vpc| setup.owner(&vpc)), gone }
+}
+
+/// Returns true if this run should review the security groups. A group without VIPs needs no review, because only VIP
+/// traffic is forwarded.
+fn needs_review(setup: &Setup, last: Option<&Setup>, arguments: &Arguments) -> bool {
+    let is_asked = !arguments.ports.is_empty() || !arguments.clients.is_empty() || arguments.untracked;
+    let has_news = last.is_none_or(|last| !script::covers(last, setup));
+    (is_asked || has_news) && !setup.group.vips.is_empty()
+}

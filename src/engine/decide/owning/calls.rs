@@ -1,0 +1,134 @@
+//! Sends the owner's calls to EC2, and takes their outcomes.
+
+use super::Owning;
+use crate::decide::swaps::record::EndedCall;
+use crate::decide::timing::{ADDRESS_WAIT, REFUSED_ADDRESS_WAIT, SIGNATURE_LIFETIME};
+use crate::decide::{Effect, Engine, Now, Stage};
+use crate::ledger::{Command, REQUEST_IDS_KEPT};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::route::{CloudError, Explanation, Outcome, ROUTES_MAX, Swap};
+use vipd_model::{Epoch, Observed};
+
+impl Engine {
+    /// Retries the swaps that EC2 has not accepted, without waiting for a read. EC2 throttles reads and changes
+    /// separately, so a swap may succeed while reads fail. Retrying is safe, because a swap is idempotent.
+    /// While reads fail, also repeats contradicted swaps, and takes a misplaced Elastic IP back from a failed member.
+    pub(super) fn repeat_failed_swaps(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
+        if !self.has_lease(now.time)
+            || self.needs_first_assignment(&o.assigner)
+            || mutant::on(Mutant::RetryWithoutRead)
+        {
+            return;
+        }
+        let may_stay = |shown: &Observed| match shown {
+            Observed::Active(Some(eni)) => {
+                self.member_behind(eni).is_some_and(|at| self.may_keep_elastic_ip(at))
+            }
+            _ => false,
+        };
+        o.swaps.reclaim(|route, shown| self.read_error_of(route).is_some() && !may_stay(shown));
+        let due = o.swaps.overdue(now.time, |route| self.read_error_of(route).is_some());
+        let due = due.filter(|route| !self.is_new_elastic_ip(route, o));
+        let swaps = due.filter_map(|route| self.swap_to_server(route));
+        let swaps = swaps.filter(|swap| o.swaps.may_propose(swap, now.time)).take(ROUTES_MAX).collect();
+        self.propose_swaps(now, o, swaps, out);
+    }
+
+    /// Proposes an intent: the log entry that announces `swaps`. It must be committed before the swaps are sent.
+    pub(super) fn propose_swaps(&self, now: Now, o: &mut Owning, swaps: Vec<Swap>, out: &mut Vec<Effect>) {
+        if swaps.is_empty() {
+            return;
+        }
+        let serial = self.ledger.claim.as_ref().map_or(0, |c| c.serial) + 1;
+        if !mutant::on(Mutant::Intent) {
+            let routes = swaps.iter().map(|s| s.route.clone()).collect();
+            out.push(Effect::Propose(Command::Intent { epoch: o.epoch, serial, routes }));
+        }
+        o.swaps.on_proposed(now.time, serial, swaps);
+    }
+
+    /// Emits the swaps whose intent has been applied, with a fresh permit and within EC2's rate limit. After a new
+    /// claim, swaps are held back until the VIP is on the interface or a timeout expires.
+    pub(super) fn swap(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
+        let is_refused = self.address_problem().is_some() && (!self.serves_some() || self.has_other_vips());
+        let patience = if is_refused { REFUSED_ADDRESS_WAIT } else { ADDRESS_WAIT };
+        let ready = o.move_times.address.is_some() || now.time.since(o.since) >= patience;
+        let Some(permit) = self.permit_for(o.epoch, now.time).filter(|_| ready) else {
+            return;
+        };
+        let sent = o.swaps.send(now.time, &self.ledger.unsettled);
+        out.extend(sent.into_iter().map(|swap| Effect::Swap(swap, permit)));
+    }
+
+    pub(in crate::decide) fn on_swapped(&mut self, now: Now, swap: Swap, epoch: Epoch, outcome: Outcome) {
+        if matches!(outcome, Outcome::Done { .. } | Outcome::Unknown(_)) {
+            self.routes.on_swap_ended(now.time);
+        }
+        let is_for_server =
+            self.destination(&swap.route, self.server_of(&swap.route)).is_none_or(|to| to.eni == swap.eni);
+        let is_for_me = self.settings.eni.as_ref() == Some(&swap.eni);
+        let target = self.member_behind(&swap.eni).cloned();
+        let shown = self.observed().and_then(|observed| observed.routes.get(&swap.route)).cloned();
+        let o = match &mut self.stage {
+            Stage::Owning(o) => o,
+            Stage::HandingOver(h) => &mut h.owning,
+            Stage::Idle | Stage::Claiming(_) | Stage::Transferred { .. } => return,
+        };
+        if o.epoch != epoch || !o.swaps.record(&swap.route).is_in_flight() {
+            return;
+        }
+        let Swap { route, eni, .. } = swap;
+        let resource = route.resource();
+        o.swaps.on_ended(now.time, &route, EndedCall { eni: eni.clone(), is_for_server, shown }, &outcome);
+        o.assigner.review_again();
+        match (&outcome, target) {
+            (Outcome::Done { .. }, Some(target)) => o.refused.clear(resource.clone(), target),
+            (Outcome::Refused(error), Some(target)) => {
+                o.refused.on_refused(now.time, resource.clone(), target, error)
+            }
+            _ => {}
+        }
+        match outcome {
+            Outcome::Done { request_id } => {
+                // Cap the number of request ids. The ledger would discard the excess, and a long list might not fit
+                // into the log entry.
+                let room = REQUEST_IDS_KEPT.saturating_sub(o.request_ids.len());
+                o.request_ids.extend(request_id.into_iter().take(room));
+                self.permissions.record_allowed(now.time, &resource);
+                self.routes.clear_error(&route);
+            }
+            Outcome::Refused(error) => {
+                match &error {
+                    _ if error.is_wrong_verb() => {}
+                    CloudError::NotFound { code, .. }
+                        if is_for_me && code.starts_with("InvalidNetworkInterfaceID") =>
+                    {
+                        self.ec2_access.interface_gone(now.time, &eni, code);
+                    }
+                    // Do not record a denial if we tried to associate an Elastic IP with another member. IAM policies
+                    // also restrict the target interface, so the cause may be that member's interface and not our own
+                    // access.
+                    CloudError::Unauthorized { .. } if is_for_me || !route.is_elastic() => {
+                        self.permissions.record_denied(now.time, &resource, error.explain());
+                    }
+                    _ => {}
+                }
+                self.routes.set_error(route, error.explain());
+            }
+            Outcome::Fenced(why) => {
+                self.routes.set_error(route, Explanation::of_text(why.to_string()));
+            }
+            Outcome::Unknown(error) => {
+                o.calm_at = now.time + SIGNATURE_LIFETIME;
+                self.routes.set_error(route, error.explain());
+            }
+        }
+        if o.swaps.under_way().next().is_none() {
+            if o.move_times.routed.is_none() {
+                o.move_times.routed = Some(now.time);
+            }
+            // Read the routes back now. A read that started before the swap finished may not show its result.
+            self.routes.read_again(now.time);
+        }
+    }
+}

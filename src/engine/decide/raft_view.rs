@@ -1,0 +1,90 @@
+//! The part of Raft's state that the engine needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vipd_model::{Incarnation, Member, Name, Term, Time};
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RaftView {
+    pub role: Role,
+    pub term: Term,
+    pub leader: Option<Incarnation>,
+    /// The voter sets. There is normally one, but there are two during a joint-consensus membership change.
+    pub configs: Vec<BTreeSet<Incarnation>>,
+    /// True if this member is the leader and has not yet committed the voter sets in `configs`. The next leader could
+    /// still undo the change.
+    pub has_uncommitted_voters: bool,
+    /// All members, learners too.
+    pub nodes: BTreeMap<Incarnation, Member>,
+    /// The version of the membership. It never decreases.
+    pub membership: u64,
+    /// The index of the log entry that removed this member from the group.
+    pub removed: Option<u64>,
+    pub last_index: u64,
+    /// When an append from another member last arrived.
+    pub heard: Option<Time>,
+    /// When this member last started a campaign. A campaign starts with the pre-vote, or with the real vote in the case
+    /// of a transfer.
+    pub campaigned: Option<Time>,
+}
+
+impl RaftView {
+    pub fn leader_name(&self) -> Option<&Name> {
+        self.leader.and_then(|id| self.nodes.get(&id)).map(|m| &m.name)
+    }
+
+    pub fn is_voter(&self, name: &Name) -> bool {
+        self.incarnation_of(name).is_some()
+    }
+
+    /// Returns the incarnation of the voter called `name`. During a membership change, only the new voter set is
+    /// searched, because a member that is leaving must not become the next owner.
+    pub fn incarnation_of(&self, name: &Name) -> Option<Incarnation> {
+        let voters = self.configs.last()?;
+        self.nodes.iter().find(|(id, m)| m.name == *name && voters.contains(id)).map(|(id, _)| *id)
+    }
+
+    /// Returns the membership entry for `name`. If two incarnations have this name, prefers the one that is a voter.
+    pub fn member(&self, name: &Name) -> Option<&Member> {
+        self.member_with_id(name).map(|(_, member)| member)
+    }
+
+    pub fn member_with_id(&self, name: &Name) -> Option<(Incarnation, &Member)> {
+        let of_name = |id: &Incarnation| self.nodes.get(id).filter(|m| m.name == *name).map(|m| (*id, m));
+        let voter = self.incarnation_of(name).and_then(|id| of_name(&id));
+        voter.or_else(|| self.nodes.keys().find_map(of_name))
+    }
+
+    /// Returns one entry per member name. A member that rejoins with an empty data directory briefly has two
+    /// incarnations, but is listed only once.
+    pub fn members(&self) -> impl Iterator<Item = (Incarnation, &Member)> {
+        let mut names: Vec<&Name> = self.nodes.values().map(|m| &m.name).collect();
+        names.sort_unstable();
+        names.dedup();
+        names.into_iter().filter_map(|name| self.member_with_id(name))
+    }
+
+    /// Whether two sets of voters are in force, because the voters are changing.
+    pub fn is_joint(&self) -> bool {
+        self.configs.len() > 1
+    }
+
+    /// Whether a change of the voters has begun, and is not final yet.
+    pub fn is_changing(&self) -> bool {
+        self.is_joint() || self.has_uncommitted_voters
+    }
+
+    /// Returns the voters. During a membership change, returns the new set.
+    pub fn voters(&self) -> BTreeSet<Incarnation> {
+        self.configs.last().cloned().unwrap_or_default()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Role {
+    #[default]
+    Learner,
+    Follower,
+    Candidate,
+    Leader,
+}

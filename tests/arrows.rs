@@ -70,7 +70,7 @@ fn the_manifests_keep_their_limits() {
         let own = direct.keys().filter_map(|key| key.strip_prefix("vipd-"));
         own.flat_map(all_of).chain(direct.keys().cloned()).collect()
     }
-    let pure = ["vipd-model", "jiff", "serde", "serde_json", "thiserror"].map(str::to_owned).into();
+    let pure = ["vipd-model", "jiff", "serde", "serde_json", "strum", "thiserror"].map(str::to_owned).into();
     assert_eq!(all_of("engine").difference(&pure).count(), 0, "{:?}", all_of("engine"));
     for (name, barred) in [("ctl", "vipd-engine"), ("ctl", "vipd-vpc"), ("node", "vipd-vpc")] {
         assert!(!all_of(name).contains(barred), "{name} depends on {barred}");

@@ -6,7 +6,6 @@
 
 pub mod advice;
 pub mod backups;
-pub mod clients;
 pub mod config_drift;
 pub mod errors;
 pub mod notices;
@@ -16,6 +15,7 @@ pub mod report;
 pub mod rescue;
 pub mod routes;
 pub mod unpack;
+pub mod verdict;
 pub mod words;
 
 /// The version, and for a release build also the commit.

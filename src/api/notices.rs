@@ -1,7 +1,6 @@
-//! Converts AWS's instance notices, such as Spot interruptions, for use in member reports and in `status`.
+//! Converts AWS's instance notices, such as Spot interruptions, for the members' reports.
 
-use super::problem::{Kind, Names};
-use crate::proto::{self, Problem};
+use crate::proto;
 use vipd_model::{HostNotice, WallMs};
 
 pub fn report(notice: HostNotice) -> proto::HostNotice {
@@ -23,22 +22,4 @@ pub fn read_notice(member: &proto::Member) -> Option<HostNotice> {
         is_near: notice.near,
         is_beginning: notice.beginning,
     })
-}
-
-pub fn problem(member: &proto::Member, who: &Names) -> Option<Problem> {
-    let notice = read_notice(member).filter(|_| member.reachable)?;
-    let consequence = if notice.urgency().is_leaving() {
-        who.pick(
-            "so its clients go to a member that stays longer",
-            "so their clients go to a member that stays longer",
-        )
-    } else {
-        "which moves no clients yet"
-    };
-    let summary = format!("{who} {} a notice from AWS, {consequence}", who.pick("has", "have"));
-    Some(
-        Problem::new(Kind::HostNotice, summary)
-            .because(&notice.to_string())
-            .with_remedy("keep the other members running until the host is back or replaced"),
-    )
 }

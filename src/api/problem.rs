@@ -293,12 +293,23 @@ impl fmt::Display for Names {
     }
 }
 
+/// A member, in any form that has its name.
+pub trait Named {
+    fn name(&self) -> &str;
+}
+
+impl Named for proto::Member {
+    fn name(&self) -> &str {
+        &self.name
+    }
+}
+
 /// Runs `detect` on each member, and merges the problems that differ only in the member's name.
-pub fn per_member<'a>(
-    members: impl IntoIterator<Item = &'a proto::Member>,
-    detect: impl Fn(&proto::Member, &Names) -> Option<Problem>,
+pub fn per_member<'a, M: Named + 'a>(
+    members: impl IntoIterator<Item = &'a M>,
+    detect: impl Fn(&M, &Names) -> Option<Problem>,
 ) -> Vec<Problem> {
-    let found = per_cause(members, |member| &member.name, |member, who| detect(member, who));
+    let found = per_cause(members, M::name, detect);
     found.into_iter().map(|(problem, who)| problem.of_members(who.0)).collect()
 }
 

@@ -115,10 +115,6 @@ pub fn read_declared(member: &proto::Member) -> Declared {
     list.parts.iter().filter_map(read).chain(more_ports).collect()
 }
 
-pub fn read_rejections(member: &proto::Member) -> proto::Rejections {
-    member.rejections.clone().unwrap_or_default()
-}
-
 /// Reads the state of the disk from a report. Returns `None` for a member that has not reported.
 pub fn read_disk(member: &proto::Member) -> Option<Disk> {
     Some(Disk {

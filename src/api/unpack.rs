@@ -42,7 +42,6 @@ const ANSWER: Shape = Shape(&[
     (2, Shape(&[(1, FLAT)])),
     (4, Shape(&[(4, FLAT)])),
     (20, Shape(&[(3, FLAT)])),
-    (21, FLAT),
     (40, Shape(&[(1, MEMBER), (4, FLAT)])),
 ]);
 const MEMBER: Shape = Shape(&[(80, FLAT), (160, FLAT), (165, FLAT), (166, FLAT), (168, FLAT)]);

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use vipd_api::advice::CHANGES_GO_THROUGH_INIT;
-use vipd_api::clients::Clients;
 use vipd_api::problem::{self, Names, Severity, per_resource};
 use vipd_api::proto::{Member, Move, Problem, Route, Status, VipRoutes};
 use vipd_api::relay::forwarding;
 use vipd_api::routes::is_zonal;
+use vipd_api::verdict::Verdict;
 use vipd_api::words::{GroupState, HealthState, MemberRole, RouteState};
 use vipd_model::cut;
 
@@ -252,11 +252,11 @@ fn headline(status: &Status, width: Width) -> String {
     ];
     parts.extend_from_slice(&details);
     if !status.clients.is_empty() {
-        let clients = match Clients::of(status).are_served() {
-            Some(true) => tone(Tone::Good, &status.clients),
-            Some(false) => tone(Tone::Bad, &status.clients),
-            None if status.outage_suspected => tone(Tone::Bad, "probably-not-served"),
-            None => tone(Tone::Warn, &status.clients),
+        let verdict = Verdict::of(status);
+        let clients = match verdict {
+            Verdict::Served => tone(Tone::Good, verdict.into_str()),
+            Verdict::Unknown => tone(Tone::Warn, verdict.into_str()),
+            _ => tone(Tone::Bad, verdict.into_str()),
         };
         parts.insert(1, format!("{} {clients}", tone(Tone::Dim, "clients")));
     }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{Finding, Level};
 use vipd_api::advice::{NO_QUORUM, held, lingering};
-use vipd_api::clients::Clients;
 use vipd_api::config_drift::{Setting, differences, differing_cas, health_differences};
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
 use vipd_api::relay as moves;
 use vipd_api::routes::{crossing, is_zonal, no_routes, out_of_sync};
+use vipd_api::verdict::Verdict;
 use vipd_model::cut;
 
 /// Returns all findings about the group. `answered` lists the members that have returned their own findings.
@@ -313,7 +313,7 @@ fn state_of_group(status: &proto::Status) -> Vec<Finding> {
         finding(check, problem.unwrap_or(&Problem::new(kind, summary)))
     };
     let mut all = Vec::new();
-    if Clients::of(status).are_served() == Some(false) {
+    if Verdict::of(status).are_served() == Some(false) {
         all.push(reported(Kind::NotServed, "a route of the VIP points to no member that serves"));
     }
     if let Some(doubt) = status.problem_details.iter().find(|problem| problem.kind() == Kind::MaybeNotServed)

@@ -40,6 +40,7 @@ use self::lease_low::LeaseLow;
 use self::log::Lasting;
 use self::parts::Parts;
 use crate::metrics::Metrics;
+use crate::report::Report;
 use crate::rpc::admin_handler::Query;
 use crate::rpc::http::Readiness;
 use crate::rpc::status::{LocalHost, View};
@@ -50,8 +51,8 @@ use vipd_config::{Config, InForce};
 use vipd_datapath::Interface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_engine::decide::{
-    Answer, Change, Effect, Engine, Event, Exit, Gate, Now, Peer, Permit, ProbePlan, Refusal, RelayPlan,
-    Request, RequestId, Settings, Stop, Tunable,
+    Answer, Change, Effect, Engine, Event, Exit, Gate, Now, Permit, ProbePlan, Refusal, RelayPlan, Request,
+    RequestId, Settings, Stop, Tunable,
 };
 use vipd_engine::ledger::cause;
 use vipd_model::mutant::{self, Mutant};
@@ -109,7 +110,7 @@ pub struct Driver<C, N> {
     waiting: BTreeMap<RequestId, oneshot::Sender<Result<Answer, Refusal>>>,
     next_request: u64,
     /// Each member's last report, as it arrived and as the engine got it.
-    last_reports: BTreeMap<Name, (Arc<proto::Member>, Peer)>,
+    last_reports: BTreeMap<Name, Report>,
     heard: Heard,
     /// When the processes of other members exited.
     exits: BTreeMap<Name, vipd_model::Time>,
@@ -386,6 +387,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             local_host: &self.adapters.local_host,
             engine: &self.engine,
             heard: &self.heard,
+            reports: &self.last_reports,
             exits: &self.exits,
             leader_heard: self.adapters.group.heard(),
             quarantined: self.has_just_started(),

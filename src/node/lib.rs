@@ -10,6 +10,7 @@ pub mod driver;
 pub mod memory;
 pub mod metrics;
 pub mod relay_task;
+pub mod report;
 pub mod revocations;
 pub mod rpc;
 pub mod systemd;

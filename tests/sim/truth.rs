@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd_api::clients::Clients;
+use vipd_api::verdict::Verdict;
 use vipd_runtime::simulated::true_now;
 
 use crate::seat::{Seat, seat_behind};
@@ -75,7 +75,7 @@ impl World {
         let handler = process.handler.clone();
         let status = process.host.run(async move { handler.status(true).await }).await;
         let Ok(Ok(status)) = status else { return Ok(()) };
-        if Clients::of(&status)
+        if Verdict::of(&status)
             .are_served()
             .is_none_or(|claim| claim == self.do_shown_routes_serve() || self.may_claim(claim))
         {

@@ -483,7 +483,7 @@ async fn wrong_usage_exits_2_and_says_why() {
         (&["nonsense"], "nonsense"),
         (&["--timeout", "5", "status"], "no unit: write 5s or 5ms"),
         (&["--timeout", "0s", "status"], "must be more than 0"),
-        (&["transfer-leader", "--wait", "1h"], "not a time"),
+        (&["transfer-leader", "--wait", "soon"], "not a time"),
         (&["--endpoint", "10.0.1.10:7401", "status"], "write http://HOST:PORT"),
         (&["--endpoint", "https://10.0.1.10:7401", "status"], "https needs a CA"),
         (&["--endpoint", "https://a:1", "--ca", missing, "status"], "https needs your certificate"),

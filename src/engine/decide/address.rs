@@ -165,7 +165,8 @@ impl Addresses {
     /// Returns true if the kernel has neither added nor refused some VIP yet.
     pub(super) fn is_adding(&self) -> bool {
         let is_open = |trying: &Trying| trying.attempt == Attempt::Add && trying.refusals == 0;
-        self.attempts.iter().any(|(vip, trying)| is_open(trying) && !self.present.contains(vip))
+        self.blocked.is_none()
+            && self.attempts.iter().any(|(vip, trying)| is_open(trying) && !self.present.contains(vip))
     }
 
     fn may_try(&self, now: Now, vip: Vip) -> bool {

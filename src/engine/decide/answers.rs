@@ -3,10 +3,11 @@
 //! A counter cannot tell an outage from a scanner on a quiet site. So failing requests alone only make the verdict `unknown`.
 //! They page only together with the fact that no server is up (`rejections.rs`).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Engine;
+use super::streak::{Recent, Streak, Tally};
 use super::timing::{REJECTION_MEMORY, REJECTION_SPAN, SUSPICION_SPAN};
 use vipd_model::{Checkup, Time, Traffic};
 
@@ -18,9 +19,6 @@ const SUSPICIOUS_FAILURES: u64 = 10;
 
 /// An HAProxy without servers counts as serving only with this many answers for each failed request.
 const ANSWERS_PER_FAILURE: u64 = 10;
-
-/// The number of readings in which clients have to fail. A stray request and its retry make only two.
-pub(super) const READINGS_MIN: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Answers {
@@ -90,83 +88,48 @@ impl Frontend {
     fn is_broken_by_reload(&self, now: Time) -> bool {
         let Some(reload) = self.reload else { return false };
         let Some(tally) = self.requests.has_failed_for(REJECTION_SPAN, now) else { return false };
-        let failing_for = self.requests.failures.map_or(Duration::ZERO, |failures| now.since(failures.first));
+        let failing_for =
+            self.requests.failures.map_or(Duration::ZERO, |(streak, _)| now.since(streak.first));
         let usual = reload.answered.saturating_mul(failing_for.as_secs()) / REJECTION_MEMORY.as_secs();
         let errors = self.latest.errors.saturating_sub(reload.errors);
         tally.answered <= usual / 2 && errors > tally.failed() / 2
     }
 }
 
-/// A number of clients, and how many of them were answered.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Tally {
-    pub asked: u64,
-    pub answered: u64,
-}
-
-impl Tally {
-    pub fn failed(self) -> u64 {
-        self.asked.saturating_sub(self.answered)
-    }
-
-    fn mostly_fails(self) -> bool {
-        self.failed() > self.answered
-    }
-
-    fn plus(self, other: Self) -> Self {
-        Self {
-            asked: self.asked.saturating_add(other.asked),
-            answered: self.answered.saturating_add(other.answered),
-        }
-    }
-}
-
 #[derive(Debug, Default)]
 struct Series {
-    /// The clients of each reading of the last [`REJECTION_MEMORY`] that had any.
-    recent: VecDeque<(Time, Tally)>,
-    failures: Option<Failures>,
-}
-
-/// A time in which most clients have failed, without a long gap.
-#[derive(Clone, Copy, Debug)]
-struct Failures {
-    first: Time,
-    latest: Time,
-    readings: u32,
-    tally: Tally,
+    recent: Recent<Tally>,
+    /// Set while most clients fail, with the clients since that began.
+    failures: Option<(Streak, Tally)>,
 }
 
 impl Series {
     fn add(&mut self, now: Time, tally: Tally) {
-        self.recent.retain(|(at, _)| now.since(*at) < REJECTION_MEMORY);
+        self.recent.forget_old(now);
         if tally == Tally::default() {
             return;
         }
-        self.recent.push_back((now, tally));
-        let fresh = Failures { first: now, latest: now, readings: 0, tally: Tally::default() };
-        let mut failures = self.failures(now).unwrap_or(fresh);
-        failures.tally = failures.tally.plus(tally);
+        self.recent.push(now, tally);
+        let (mut streak, so_far) = self.failures(now).unwrap_or((Streak::begin(now), Tally::default()));
         if tally.failed() > 0 {
-            (failures.latest, failures.readings) = (now, failures.readings.saturating_add(1));
+            streak.count_failure(now);
         }
-        self.failures = self.within(RECOVERY_WINDOW, now).mostly_fails().then_some(failures);
+        self.failures =
+            self.within(RECOVERY_WINDOW, now).mostly_fails().then_some((streak, so_far.plus(tally)));
     }
 
     fn within(&self, window: Duration, now: Time) -> Tally {
-        let inside = self.recent.iter().filter(|(at, _)| now.since(*at) < window);
-        inside.fold(Tally::default(), |sum, (_, tally)| sum.plus(*tally))
+        self.recent.within(window, now).fold(Tally::default(), Tally::plus)
     }
 
-    fn failures(&self, now: Time) -> Option<Failures> {
-        self.failures.filter(|failures| now.since(failures.latest) < REJECTION_MEMORY)
+    fn failures(&self, now: Time) -> Option<(Streak, Tally)> {
+        self.failures.filter(|(streak, _)| streak.goes_on(now))
     }
 
     /// Returns the clients so far, if most of them have been failing for `span`.
     fn has_failed_for(&self, span: Duration, now: Time) -> Option<Tally> {
-        let failures = self.failures(now)?;
-        (failures.readings >= READINGS_MIN && failures.latest.since(failures.first) >= span)
-            .then_some(failures.tally)
+        let (streak, tally) = self.failures(now)?;
+        streak.has_lasted(span).then_some(tally)
     }
 }
 
@@ -261,7 +224,7 @@ impl Engine {
         let failing = http.filter_map(|(name, frontend)| {
             Some((name, frontend.requests.has_failed_for(SUSPICION_SPAN, self.now)?))
         });
-        let all: BTreeMap<_, _> = self.rejections.doubtful_routers(self.now).chain(failing).collect();
+        let all: BTreeMap<_, _> = self.rejections.doubtful_dispatchers(self.now).chain(failing).collect();
         all.into_iter().filter(|(_, tally)| tally.failed() >= SUSPICIOUS_FAILURES)
     }
 

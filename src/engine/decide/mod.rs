@@ -75,6 +75,7 @@ mod silence;
 mod stalls;
 mod step;
 mod stop;
+mod streak;
 mod swaps;
 #[cfg(test)]
 mod tests;
@@ -86,10 +87,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use advice::{Advice, Force, Step, WayOut};
-pub use answers::{Tally, WithoutServers};
+pub use answers::WithoutServers;
 pub use choice::evidence::members::Members;
 pub use choice::evidence::reachability::PortVerdict;
-pub use choice::evidence::verdict::Verdict;
+pub use choice::evidence::reception::Reception;
 pub use choice::place::motives::Rationale;
 pub use choice::place::owner::Waits;
 pub use choice::place::reasons::{Hold, Staying};
@@ -115,6 +116,7 @@ pub use request::{Answer, Directive, Request, RequestId, Requested, RequestedBy,
 pub use settings::{Settings, Tunable};
 pub use stalls::Stalls;
 pub use stop::{Exit, Stop};
+pub use streak::Tally;
 pub use vipd_model::route::Fenced;
 
 use crate::ledger::Ledger;

@@ -3,16 +3,18 @@
 //! Only one fact from here can move a client: that an empty backend has turned one away (`declared.rs`). The rest is for
 //! `status` and the metrics.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Engine;
-use super::answers::{READINGS_MIN, Tally, WithoutServers};
+use super::answers::WithoutServers;
 use super::failure_series::FailureSeries;
-use super::timing::{DELAY_SPAN, REJECTION_MEMORY, REJECTION_SPAN};
+use super::streak::{Recent, Streak, Tally};
+use super::timing::{DELAY_SPAN, REJECTION_SPAN};
 use vipd_model::{Backends, Checkup, Counters, NoSlot, Part, ProxiesDown, Time, truncate};
 
-/// A `listen` section that has had servers counts as a router once it has handed over this many more clients than it has kept.
-const ROUTER_LEAD: u64 = 20;
+/// A `listen` section that has had servers counts as a dispatcher once it has passed on this many more clients than it has
+/// kept.
+const DISPATCHER_LEAD: u64 = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
@@ -46,41 +48,40 @@ impl Condition {
 struct History {
     condition: Condition,
     latest: Counters,
-    rises: Option<Rises>,
+    /// The readings in which the backend has turned clients away.
+    streak: Option<Streak>,
     series: Option<FailureSeries>,
-    /// The backend belongs to a `listen` section without servers that passes its clients to other backends. It gets only the
-    /// leftovers, such as connections that close without a word.
-    is_router: bool,
-    /// By how much the counters have grown in each reading of the last [`REJECTION_MEMORY`].
-    growth: VecDeque<(Time, Counters)>,
-}
-
-/// A series of rises of `turned_away` without a long gap.
-#[derive(Clone, Copy, Debug)]
-struct Rises {
-    first: Time,
-    latest: Time,
-    count: u32,
+    /// The backend belongs to a `listen` section without servers that passes its clients on to other backends. It gets only
+    /// the connections that no rule matches, such as those that close without a request.
+    is_dispatcher: bool,
+    growth: Recent<Counters>,
 }
 
 impl Rejections {
     pub(super) fn on_checkup(&mut self, now: Time, checkup: &Checkup) {
-        let since = |limit: &NoSlot| (limit.clone(), self.full_since.get(limit).copied().unwrap_or(now));
-        self.full_since = checkup.no_slot.iter().map(since).collect();
-        self.delayed_since = checkup.delay.as_ref().map(|_| self.delayed_since.unwrap_or(now));
+        self.full_since.retain(|limit, _| checkup.no_slot.contains(limit));
+        for limit in &checkup.no_slot {
+            self.full_since.entry(limit.clone()).or_insert(now);
+        }
+        self.delayed_since = if checkup.delay.is_some() { self.delayed_since.or(Some(now)) } else { None };
         let mut before = std::mem::take(&mut self.backends);
         let Some(down) = &checkup.proxies_down else { return };
         for (name, &latest) in &down.counters {
             let condition = Condition::of(name, &down.backends);
-            let mut history = (before.remove(name).filter(|history| history.condition == condition))
-                .unwrap_or_else(|| History::new(condition, latest));
+            let mut history = match before.remove(name) {
+                Some(history) if history.condition == condition => history,
+                _ => History::new(condition, latest),
+            };
             if down.backends.has_servers.get(name) == Some(&true) && !self.had_servers.contains(name) {
                 self.had_servers.insert(name.clone());
             }
             // A section that has lost its servers may always have passed a few clients on, and now fails the rest.
-            let own_clients =
-                if self.had_servers.contains(name) { latest.requests.saturating_add(ROUTER_LEAD) } else { 0 };
-            history.is_router |= condition == Condition::Empty && latest.handed_over > own_clients;
+            let own_clients = if self.had_servers.contains(name) {
+                latest.requests.saturating_add(DISPATCHER_LEAD)
+            } else {
+                0
+            };
+            history.is_dispatcher |= condition == Condition::Empty && latest.handed_over > own_clients;
             history.add(now, latest);
             self.backends.insert(name.clone(), history);
         }
@@ -88,81 +89,94 @@ impl Rejections {
 
     /// Returns true if the backend `name` has lately turned at least one client away.
     pub(super) fn has_turned_away(&self, name: &str, now: Time) -> bool {
-        self.backends.get(name).is_some_and(|history| history.recent_rises(now).is_some())
+        self.backends.get(name).is_some_and(|history| history.streak(now).is_some())
     }
 
     fn has_answered(&self, name: &str) -> bool {
-        self.backends
-            .get(name)
-            .is_some_and(|history| history.growth.iter().any(|(_, growth)| growth.answered > 0))
+        let Some(history) = self.backends.get(name) else { return false };
+        history.growth.iter().any(|growth| growth.answered > 0)
     }
 
     /// Returns true if a backend that HAProxy calls down has lately turned a client away.
     pub(super) fn has_busy_backend_down(&self, now: Time) -> bool {
-        let mut down = self.backends.values().filter(|history| history.condition == Condition::Down);
-        down.any(|history| history.recent_rises(now).is_some())
+        self.backends
+            .values()
+            .any(|history| history.condition == Condition::Down && history.streak(now).is_some())
     }
 
     fn rejecting(&self, now: Time) -> impl Iterator<Item = (&String, &History)> {
-        self.backends.iter().filter(move |(_, history)| !history.is_router && history.keeps_rejecting(now))
+        self.backends
+            .iter()
+            .filter(move |(_, history)| !history.is_dispatcher && history.keeps_rejecting(now))
     }
 
-    /// The routers that have had only leftovers since HAProxy's reload. Either no client has come, or the reload has lost
-    /// their rules.
-    pub(super) fn doubtful_routers(&self, now: Time) -> impl Iterator<Item = (&String, Tally)> {
+    /// Returns the dispatchers that have passed no client on since HAProxy's reload, but keep turning some away. Either no
+    /// real client has come, or the reload has lost their rules.
+    pub(super) fn doubtful_dispatchers(&self, now: Time) -> impl Iterator<Item = (&String, Tally)> {
         self.backends.iter().filter_map(move |(name, history)| {
-            let Counters { requests, turned_away, handed_over, .. } = history.latest;
-            let tally = Tally { asked: requests, answered: requests.saturating_sub(turned_away) };
-            (history.is_router && handed_over == 0 && history.keeps_rejecting(now)).then_some((name, tally))
+            let is_doubtful =
+                history.is_dispatcher && history.latest.handed_over == 0 && history.keeps_rejecting(now);
+            is_doubtful.then(|| (name, tally(history.latest)))
         })
     }
 }
 
+fn tally(counters: Counters) -> Tally {
+    Tally { asked: counters.requests, answered: counters.requests.saturating_sub(counters.turned_away) }
+}
+
 impl History {
     fn new(condition: Condition, latest: Counters) -> Self {
-        Self { condition, latest, rises: None, series: None, is_router: false, growth: VecDeque::new() }
+        Self {
+            condition,
+            latest,
+            streak: None,
+            series: None,
+            is_dispatcher: false,
+            growth: Recent::default(),
+        }
     }
 
     fn add(&mut self, now: Time, counters: Counters) {
         let before = std::mem::replace(&mut self.latest, counters);
-        self.growth.retain(|(at, _)| now.since(*at) < REJECTION_MEMORY);
-        // A reload resets the counters, so a lower value neither continues nor ends a series.
-        let requests = counters.requests.checked_sub(before.requests);
-        let Some((requests, turned_away)) =
-            requests.zip(counters.turned_away.checked_sub(before.turned_away))
-        else {
+        self.growth.forget_old(now);
+        // A reload resets the counters, so a lower value neither continues nor ends a streak.
+        if counters.requests < before.requests || counters.turned_away < before.turned_away {
             return;
-        };
+        }
         let growth = Counters {
-            requests,
-            turned_away,
+            requests: counters.requests - before.requests,
+            turned_away: counters.turned_away - before.turned_away,
             failed: counters.failed.saturating_sub(before.failed),
             answered: counters.answered.saturating_sub(before.answered),
             ..counters
         };
         self.series = FailureSeries::next(self.series, now, growth);
         if counters != before {
-            self.growth.push_back((now, growth));
+            self.growth.push(now, growth);
         }
-        if turned_away > 0 {
-            let rises = self.recent_rises(now).unwrap_or(Rises { first: now, latest: now, count: 0 });
-            self.rises = Some(Rises { latest: now, count: rises.count.saturating_add(1), ..rises });
+        if growth.turned_away > 0 {
+            let mut streak = self.streak(now).unwrap_or(Streak::begin(now));
+            streak.count_failure(now);
+            self.streak = Some(streak);
         }
     }
 
-    fn recent_rises(&self, now: Time) -> Option<Rises> {
-        self.rises.filter(|rises| now.since(rises.latest) < REJECTION_MEMORY)
+    fn streak(&self, now: Time) -> Option<Streak> {
+        self.streak.filter(|streak| streak.goes_on(now))
     }
 
-    /// A backend that is up has to turn most of its requests away, because a busy one always loses a few.
     fn keeps_rejecting(&self, now: Time) -> bool {
-        let is_lasting =
-            |rises: Rises| rises.count >= READINGS_MIN && rises.latest.since(rises.first) >= REJECTION_SPAN;
-        let sum = |count: fn(&Counters) -> u64| {
-            self.growth.iter().map(|(_, growth)| u128::from(count(growth))).sum::<u128>()
-        };
-        let loses_most = || 2 * sum(|growth| growth.turned_away) > sum(|growth| growth.requests);
-        self.recent_rises(now).is_some_and(is_lasting) && (self.condition == Condition::Down || loses_most())
+        if !self.streak(now).is_some_and(|streak| streak.has_lasted(REJECTION_SPAN)) {
+            return false;
+        }
+        // A backend that is up has to turn most of its requests away, because a busy one always loses a few.
+        let mut sum = Counters::default();
+        for growth in self.growth.iter() {
+            sum.requests = sum.requests.saturating_add(growth.requests);
+            sum.turned_away = sum.turned_away.saturating_add(growth.turned_away);
+        }
+        self.condition == Condition::Down || tally(sum).mostly_fails()
     }
 
     /// Why a backend that HAProxy calls up turns clients away.
@@ -170,7 +184,7 @@ impl History {
         match self.condition {
             Condition::Down => None,
             Condition::Empty => Some("it has no server configured"),
-            Condition::Up if self.growth.iter().any(|(_, growth)| growth.has_queue) => {
+            Condition::Up if self.growth.iter().any(|growth| growth.has_queue) => {
                 Some("they time out in its queue while its servers are at their maxconn")
             }
             Condition::Up => Some("HAProxy cannot connect to its servers, although it counts them as up"),
@@ -202,8 +216,10 @@ impl Engine {
 
     /// Describes a rate limit or a queue that keeps delaying clients.
     pub fn lasting_delay(&self) -> Option<&str> {
-        let since = self.rejections.delayed_since?;
-        self.checkup.delay.as_deref().filter(|_| self.now.since(since) >= DELAY_SPAN)
+        if self.now.since(self.rejections.delayed_since?) < DELAY_SPAN {
+            return None;
+        }
+        self.checkup.delay.as_deref()
     }
 
     /// The backends that would turn a client away, because they are down or have no server.
@@ -250,12 +266,13 @@ impl Engine {
         let Some(down) = &self.checkup.proxies_down else { return String::new() };
         let mut hidden = BTreeMap::new();
         for (name, history) in self.rejections.rejecting(self.now) {
-            let why = |cause| format!("backend {name} turns most requests away, because {cause}");
-            hidden.extend(history.cause().map(|cause| (name, why(cause))));
+            if let Some(cause) = history.cause() {
+                hidden.insert(name, format!("backend {name} turns most requests away, because {cause}"));
+            }
         }
-        hidden.extend(
-            self.down_as_empty().map(|name| (name, format!("backend {name} has no server configured"))),
-        );
+        for name in self.down_as_empty() {
+            hidden.insert(name, format!("backend {name} has no server configured"));
+        }
         let reasons = [truncate(&Vec::from_iter(hidden.into_values()).join(", ")), down.why.clone()];
         Vec::from_iter(reasons.into_iter().filter(|why| !why.is_empty())).join(", ")
     }
@@ -273,11 +290,13 @@ impl Engine {
 
     /// Returns true if HAProxy runs, but probably serves nobody.
     pub fn is_haproxy_useless(&self) -> bool {
-        self.checkup.proxies_down.as_ref().filter(|down| down.is_total).is_some_and(|down| {
-            down.has_disabled_frontend
-                || self.without_servers() == Some(WithoutServers::TurnedAway)
-                || !self.failing_backends().is_empty()
-        })
+        let Some(down) = &self.checkup.proxies_down else { return false };
+        if !down.is_total {
+            return false;
+        }
+        down.has_disabled_frontend
+            || self.without_servers() == Some(WithoutServers::TurnedAway)
+            || !self.failing_backends().is_empty()
     }
 }
 

@@ -100,8 +100,7 @@ impl Engine {
         let is_total_failure = ours.are_all_down && self.rejections.has_busy_backend_down(now);
         let mut is_outdone = false;
         let mut spreads = BTreeSet::new();
-        let rivals = self.rivals(|peer| self.keeps_wait_running(peer, now));
-        for other in rivals.filter(|other| ours.fall_short_of(*other)) {
+        for other in self.serving_more(ours, |peer| self.keeps_wait_running(peer, now)) {
             is_outdone = true;
             if is_total_failure || !ours.are_only_emptier_than(other) {
                 spreads.extend(self.spreads(ours, other));
@@ -204,15 +203,23 @@ impl Engine {
     }
 
     fn has_better_rival(&self, proxies: Proxies<'_>) -> bool {
-        self.rivals(|peer| peer.reachable).any(|other| proxies.fall_short_of(other))
+        self.serving_more(proxies, |peer| peer.reachable).next().is_some()
     }
 
-    /// The proxies of the other members that are present, not unhealthy, and eligible to own the VIP.
-    fn rivals(&self, is_present: impl Fn(&Peer) -> bool) -> impl Iterator<Item = Proxies<'_>> {
-        let may_own = |name| !self.ledger.drained.contains(name) && !self.is_witness(name);
-        let rivals = self.peers.iter().filter(move |(name, _)| may_own(*name)).map(|(_, peer)| peer);
-        let is_fit =
-            move |peer: &&Peer| is_present(peer) && peer.ineligible.is_none() && !peer.health.is_unhealthy();
-        rivals.filter(is_fit).filter_map(Proxies::of_report)
+    /// Returns the proxies of the other members that serve more than `proxies`. Only members count that are present, not
+    /// unhealthy, and allowed to own the VIP.
+    fn serving_more(
+        &self,
+        proxies: Proxies<'_>,
+        is_present: impl Fn(&Peer) -> bool,
+    ) -> impl Iterator<Item = Proxies<'_>> {
+        self.peers.iter().filter_map(move |(name, peer)| {
+            let may_own =
+                !self.ledger.drained.contains(name) && !self.is_witness(name) && peer.ineligible.is_none();
+            if !may_own || !is_present(peer) || peer.health.is_unhealthy() {
+                return None;
+            }
+            Proxies::of_report(peer).filter(|other| proxies.fall_short_of(*other))
+        })
     }
 }

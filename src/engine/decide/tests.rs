@@ -29,6 +29,7 @@ mod rationale;
 mod reachability;
 mod reaching;
 mod recall;
+mod reception;
 mod reload;
 mod repairs;
 mod rest;
@@ -42,7 +43,6 @@ mod too_old;
 mod transcripts;
 mod turns;
 mod unknown_health;
-mod verdict;
 #[allow(unreachable_pub, reason = "the file is in cluster/scripts/unlinted")]
 mod words;
 mod world;

@@ -6,10 +6,10 @@ use strum::VariantArray as _;
 
 use crate::metrics::{Gauge, Sample};
 use crate::rpc::status::View;
-use vipd_api::clients::Clients;
 use vipd_api::proto::{Member, RelayState, Route, Status};
 use vipd_api::relay::{forwarding, has_relay, targets};
 use vipd_api::routes::is_leftover;
+use vipd_api::verdict::Verdict;
 use vipd_engine::decide::{Engine, Role};
 use vipd_model::{DiskProblem, NoticeKind, Routing};
 use vipd_runtime::clock;
@@ -154,7 +154,7 @@ const ROWS: &[Row] = &[
     Row {
         name: "vipd_clients_served",
         help: "1 if every route points to a member that serves all its clients, 0 if one does not; absent if this member cannot know",
-        read: IfKnown(|s| Clients::of(&s.status).are_served().map(f64::from)),
+        read: IfKnown(|s| Verdict::of(&s.status).are_served().map(f64::from)),
     },
     Row {
         name: "vipd_outage_suspected",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Driver;
-use vipd_api::clients::Clients;
+use vipd_api::verdict::Verdict;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::{Change, Exit, Notice, Rationale, Refusal, Waits};
@@ -97,8 +97,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         if self.engine.ledger().claim.as_ref().is_some_and(|claim| !claim.done) {
             return;
         }
-        let to = self.view().verdict();
-        let is_served = to == Clients::Served.into_str();
+        let verdict = self.view().verdict();
+        let to = verdict.into_str();
+        let is_served = verdict == Verdict::Served;
         let change =
             if is_served { self.verdict.observe_good(now, &to) } else { self.verdict.observe(now, &to) };
         let Some(change) = change else { return };

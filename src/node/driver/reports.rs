@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Driver;
-use crate::rpc::status::report::read_report;
+use crate::report::Report;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
@@ -20,23 +20,22 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         for name in self.last_reports.keys().filter(gone).cloned().collect::<Vec<_>>() {
             // The member has exited or left the group. Forget its report, because another member may join under the
             // same name.
-            let last = self.last_reports.remove(&name).into_iter();
             self.exits.insert(name.clone(), now);
-            let exited =
-                |(_, peer)| Event::Peer(name.clone(), Peer { reachable: false, has_exited: true, ..peer });
-            changed.extend(last.map(exited));
+            if let Some(last) = self.last_reports.remove(&name) {
+                changed.push(Event::Peer(name, Peer { reachable: false, has_exited: true, ..last.peer }));
+            }
         }
-        for (name, (at, member)) in &self.heard {
+        for (name, (at, wire)) in &self.heard {
             let reachable = now.since(*at) < REPORT_TIMEOUT;
             let last = self.last_reports.get(name);
-            if last.is_some_and(|(report, peer)| Arc::ptr_eq(report, member) && peer.reachable == reachable) {
+            if last.is_some_and(|last| Arc::ptr_eq(&last.wire, wire) && last.peer.reachable == reachable) {
                 continue;
             }
-            let peer = read_report(member, *at, reachable);
-            if last.is_none_or(|(_, last)| *last != peer) {
-                changed.push(Event::Peer(name.clone(), peer.clone()));
+            let report = Report::parse(Arc::clone(wire), *at, reachable);
+            if last.is_none_or(|last| last.peer != report.peer) {
+                changed.push(Event::Peer(name.clone(), report.peer.clone()));
             }
-            self.last_reports.insert(name.clone(), (Arc::clone(member), peer));
+            self.last_reports.insert(name.clone(), report);
         }
         changed
     }

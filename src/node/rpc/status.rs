@@ -8,11 +8,12 @@ mod doubts;
 mod harm;
 mod history;
 mod hosts;
+mod members;
 mod outage;
+mod own_report;
 mod ports;
 mod problems;
 mod relay;
-pub mod report;
 mod routes;
 mod targets;
 pub mod unmanaged;
@@ -22,17 +23,18 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use self::harm::Impact;
 pub use self::history::a_move;
+use self::members::Seen;
+use crate::report::Report;
 use crate::revocations;
-use vipd_api::clients::Clients;
 use vipd_api::problem::{Kind, Severity};
 use vipd_api::proto;
-use vipd_api::words::{GroupState, HealthState, MemberRole};
+use vipd_api::verdict::Verdict;
+use vipd_api::words::GroupState;
 use vipd_config::Config;
 use vipd_engine::decide::{Engine, Role, Waits};
 use vipd_model::route::UnmanagedRoute;
-use vipd_model::{EniId, Incarnation, Member, Name, Time, WallMs, cut};
+use vipd_model::{EniId, Name, Time, WallMs};
 use vipd_raft::{DataLoss, Heard, Stray};
 use vipd_runtime::dns::Unresolved;
 use vipd_transport::tls::Credentials;
@@ -57,6 +59,8 @@ pub struct View<'a> {
     pub local_host: &'a LocalHost,
     pub engine: &'a Engine,
     pub heard: &'a Heard,
+    /// The reports in `heard`, parsed.
+    pub reports: &'a BTreeMap<Name, Report>,
     /// When each member's process last exited. A member's report is removed from `heard` when its process exits.
     pub exits: &'a BTreeMap<Name, Time>,
     /// When this member last received an append from another leader.
@@ -81,14 +85,9 @@ pub struct View<'a> {
 
 /// What the clients get.
 struct Judgement {
-    clients: Clients,
+    verdict: Verdict,
     outage: Option<proto::Problem>,
-    outage_suspected: bool,
 }
-
-/// The maximum length of a member's `unfit` reason. It is sized for an IAM denial, which includes EC2's message
-/// (`WORDS_MAX`), the ARN, and the line to add to the policy.
-const DENIAL_MAX: usize = 1024;
 
 impl View<'_> {
     /// The status of the whole group, as this member sees it.
@@ -97,7 +96,7 @@ impl View<'_> {
         let members = self.members();
         let vips = self.vips();
         let of_members = self.member_problems(&members);
-        let Judgement { clients, outage, outage_suspected } = self.judge(&members, &vips, &of_members);
+        let Judgement { verdict, outage } = self.judge(&members, &vips, &of_members);
         let claim = d.ledger().claim.as_ref();
         let paused_since = d.ledger().paused.map(WallMs::rfc3339);
         let mut status = proto::Status {
@@ -105,12 +104,10 @@ impl View<'_> {
             term: d.raft().term.0,
             leader: d.raft().leader_name().map(ToString::to_string),
             owner: d.ledger().owner().map(ToString::to_string),
-            clients: clients.into_str().to_owned(),
-            outage_suspected,
             set_up_by_init: self.config.is_set_up_by_init,
             routing: d.routing().into_str().to_owned(),
             changing: d.raft().is_changing(),
-            members,
+            members: self.entries(&members),
             vips,
             last_move: d.ledger().last_move().map(a_move),
             seen_by: self.config.member.to_string(),
@@ -122,7 +119,8 @@ impl View<'_> {
             lease_remaining_ms: d.open_permit().map(|p| millis(p.deadline().since(self.now))),
             ..proto::Status::default()
         };
-        let mut problems = self.problems(&status, outage, of_members);
+        verdict.write_to(&mut status);
+        let mut problems = self.problems(&status, &members, outage, of_members);
         let is_degraded = problems.iter().any(|problem| problem.severity() == Severity::Error);
         status.state = self.state(is_degraded).into();
         // Suggest `vipctl doctor` if the first problem has no remedy. Skip this if the host is outside the group,
@@ -137,11 +135,10 @@ impl View<'_> {
         status
     }
 
-    /// The verdict about the clients in one word. It costs less than the whole status.
-    pub fn verdict(&self) -> &'static str {
+    /// The verdict about the clients costs less than the whole status.
+    pub fn verdict(&self) -> Verdict {
         let members = self.members();
-        let judgement = self.judge(&members, &self.vips(), &self.member_problems(&members));
-        if judgement.outage_suspected { "probably-not-served" } else { judgement.clients.into_str() }
+        self.judge(&members, &self.vips(), &self.member_problems(&members)).verdict
     }
 
     /// Explains a verdict other than `served`.
@@ -159,36 +156,33 @@ impl View<'_> {
     /// `problems` are those of the members.
     fn judge(
         &self,
-        members: &[proto::Member],
+        members: &[Seen<'_>],
         vips: &[proto::VipRoutes],
         problems: &[proto::Problem],
     ) -> Judgement {
         // A host outside the group receives no reports, so it cannot tell whether clients are served.
         if self.is_outside() {
-            return Judgement { clients: Clients::Unknown, outage: None, outage_suspected: false };
+            return Judgement { verdict: Verdict::Unknown, outage: None };
         }
         let routes = self.judge_routes(members, vips, problems);
-        if routes.iter().all(|route| route.impact == Impact::None)
+        let worst = routes.iter().map(|route| route.verdict).max().unwrap_or(Verdict::Unknown);
+        if worst <= Verdict::Unknown
             && let Some(unmanaged) = self.unmanaged_outage(members)
         {
-            return Judgement { clients: Clients::Unknown, outage: Some(unmanaged), outage_suspected: true };
+            return Judgement { verdict: Verdict::ProbablyNotServed, outage: Some(unmanaged) };
         }
         let may_be_outdated = self.engine.may_have_missed_a_move(self.has_quorum());
-        let clients = match clients::summarize(&routes) {
-            _ if may_be_outdated => Clients::Unknown,
-            Clients::Served if members.iter().any(doubts::fails_kept_connections) => Clients::Unknown,
-            clients => clients,
+        let verdict = match worst {
+            // A member that is merely behind with its log leaves the suspicion to the others.
+            Verdict::ProbablyNotServed | Verdict::NotServed if may_be_outdated && !self.has_quorum() => {
+                Verdict::ProbablyNotServed
+            }
+            _ if may_be_outdated => Verdict::Unknown,
+            Verdict::Served if members.iter().any(doubts::fails_kept_connections) => Verdict::Unknown,
+            Verdict::NotServed if routes.iter().any(|route| route.verdict != worst) => Verdict::PartlyServed,
+            _ => worst,
         };
-        // A member that is merely behind with its log leaves the suspicion to the others.
-        let is_behind = may_be_outdated && self.has_quorum();
-        let outage_suspected = clients == Clients::Unknown
-            && !is_behind
-            && routes.iter().any(|route| route.impact >= Impact::Suspected);
-        Judgement {
-            clients,
-            outage: self.outage(members, &routes, problems, may_be_outdated),
-            outage_suspected,
-        }
+        Judgement { verdict, outage: self.outage(members, &routes, problems, may_be_outdated) }
     }
 
     fn state(&self, is_degraded: bool) -> GroupState {
@@ -245,68 +239,6 @@ impl View<'_> {
 
     fn is_drained(&self, name: &Name) -> bool {
         self.engine.ledger().drained.contains(name)
-    }
-
-    /// Returns the members of the group, or the members in the configuration file if no group has formed yet.
-    fn members(&self) -> Vec<proto::Member> {
-        let raft = self.engine.raft();
-        let me = &self.config.member;
-        let mut all: Vec<proto::Member> = raft.members().map(|(id, m)| self.member(Some(id), m)).collect();
-        if all.is_empty() {
-            return self.config.members.iter().map(|m| self.member(None, m)).collect();
-        }
-        if raft.member(me).is_none() {
-            all.push(self.me());
-        }
-        if let Some((age, learners)) = self.engine.lingering(self.now) {
-            let is_one = |m: &&mut proto::Member| learners.iter().any(|name| name.as_str() == m.name);
-            all.iter_mut().filter(is_one).for_each(|m| m.learner_for_s = Some(age.as_secs()));
-        }
-        all
-    }
-
-    fn member(&self, id: Option<Incarnation>, m: &Member) -> proto::Member {
-        let raft = self.engine.raft();
-        let heard = self.heard.get(&m.name);
-        let mut member = if m.name == self.config.member {
-            self.me()
-        } else {
-            heard.map(|(_, member)| proto::Member::clone(member)).unwrap_or_default()
-        };
-        member.name = m.name.to_string();
-        member.choices.clear();
-        member.peer.clone_from(&m.peer);
-        member.admin = m.admin.clone().unwrap_or_default();
-        member.witness = m.witness;
-        member.priority = m.priority;
-        member.drained = self.is_drained(&m.name);
-        if member.zone.is_empty() {
-            member.zone = m.zone.clone().unwrap_or_default();
-        }
-        if let Some(id) = id {
-            member.incarnation = id.to_string();
-        }
-        if m.name == self.config.member {
-            return member;
-        }
-        member.voter = raft.is_voter(&m.name);
-        let reports = self.engine.peers().get(&m.name).is_some_and(|p| p.reachable);
-        member.reachable = reports && self.engine.acknowledges(&m.name);
-        if !member.reachable {
-            member.role = MemberRole::Unknown.into();
-        }
-        if !reports || heard.is_none() {
-            let last_heard = heard.map(|(at, _)| at).or(self.exits.get(&m.name));
-            member.silent_ms = last_heard.map(|at| millis(self.now.since(*at)));
-            member.health = HealthState::Unknown.into();
-            "it does not report".clone_into(&mut member.health_reason);
-        }
-        member.relay = self.relay_of(&m.name, member.relay.take());
-        member.resets_connections = self.resets_connections(&m.name);
-        let leads = raft.role == Role::Leader;
-        member.unfit = leads.then(|| cut(&self.engine.unfit(&m.name).unwrap_or_default(), DENIAL_MAX));
-        member.lag = raft.last_index.saturating_sub(member.applied);
-        member
     }
 
     fn eni_of(&self, name: &Name) -> Option<String> {

@@ -585,13 +585,9 @@ impl World {
         WallMs(self.now.as_nanos() / 1_000_000)
     }
 
-    /// Returns the cause of the ledger's handover, and asserts that older versions derive the same one from its text.
+    /// Returns the cause of the ledger's handover.
     pub(super) fn cause(&self) -> Cause {
-        let handover = self.ledger.handover.as_ref().expect("a handover");
-        let as_older_members_read_it =
-            crate::ledger::Handover { stored_cause: None, ..handover.clone() }.cause();
-        assert_eq!(handover.stored_cause, Some(as_older_members_read_it));
-        handover.cause()
+        self.ledger.handover.as_ref().expect("a handover").cause()
     }
 
     /// Returns true if the gate is open.

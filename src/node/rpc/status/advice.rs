@@ -3,13 +3,12 @@
 use super::View;
 use super::clients::{JudgedRoute, Target};
 use super::harm::{self, Recurs};
+use super::members::Seen;
 use vipd_api::advice::TRIAL;
-use vipd_api::proto::{self, Problem};
-use vipd_api::report::read_rejections;
+use vipd_api::proto::Problem;
 use vipd_api::routes::key;
-use vipd_api::words::HealthState;
 use vipd_engine::decide::{Advice, Force, Hold, Step, WayOut};
-use vipd_model::Name;
+use vipd_model::{Health, Name};
 
 pub(super) const NO_ALTERNATIVE: &str = "no other member can serve, so a move would not help";
 
@@ -32,7 +31,7 @@ impl View<'_> {
     /// `problems` are those of the members.
     pub(super) fn refuges(
         &self,
-        members: &[proto::Member],
+        members: &[Seen<'_>],
         problems: &[Problem],
         judged: &JudgedRoute<'_>,
     ) -> Refuges {
@@ -46,7 +45,7 @@ impl View<'_> {
         // Backends that are all down do not rule a member out if the clients do without them already.
         let needs_no_backend = server.is_some_and(lives_without_backends);
         for member in members.iter().filter(|member| server.is_none_or(|server| server.name != member.name)) {
-            let Ok(name) = member.name.parse::<Name>() else { continue };
+            let name = member.agreed.name.clone();
             let recurs = match &judged.target {
                 _ if harm::worst(problems, member, judged.vip).is_some() => Recurs::Yes,
                 Target::Harmed(server, harm) => harm.recurs(server, member),
@@ -70,7 +69,7 @@ impl View<'_> {
     pub(super) fn way_out(
         &self,
         judged: &JudgedRoute<'_>,
-        server: &proto::Member,
+        server: &Seen<'_>,
         refuges: &[Name],
     ) -> Option<WayOut> {
         self.engine.way_out(self.now, &key(judged.vip, judged.route)?.resource(), &server.name, refuges)
@@ -84,18 +83,19 @@ impl View<'_> {
 }
 
 /// Returns true for a member that may serve clients, although its checks or its backends do not show that.
-fn is_unjudged(member: &proto::Member, needs_no_backend: bool) -> bool {
-    let may_own = member.reachable && member.voter && !member.witness && member.not_eligible.is_empty();
+fn is_unjudged(member: &Seen<'_>, needs_no_backend: bool) -> bool {
+    let may_own =
+        member.is_reachable && member.is_voter && !member.agreed.witness && member.peer.ineligible.is_none();
     may_own
-        && match member.health() {
-            HealthState::Unknown => !member.haproxy_absent,
-            HealthState::Healthy => needs_no_backend && lives_without_backends(member),
-            HealthState::Unhealthy => false,
+        && match member.health {
+            Health::Unknown(_) => true,
+            Health::Healthy | Health::NotChecked => needs_no_backend && lives_without_backends(member),
+            Health::Unhealthy(_) | Health::Absent(_) => false,
         }
 }
 
-fn lives_without_backends(member: &proto::Member) -> bool {
-    member.all_proxies_down && !read_rejections(member).serves_nobody
+fn lives_without_backends(member: &Seen<'_>) -> bool {
+    member.peer.are_all_proxies_down && !member.requests.serves_nobody
 }
 
 /// The command line, followed by `effect` and by what `--force` overrides.

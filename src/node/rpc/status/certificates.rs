@@ -1,25 +1,15 @@
 //! Reports certificates that expire soon, or whose expiry has ended the majority.
 
+use super::members::Seen;
 use vipd_api::problem::{Kind, Names};
-use vipd_api::proto::{self, Problem};
-use vipd_model::WallMs;
+use vipd_api::proto::Problem;
 use vipd_runtime::clock;
 use vipd_transport::tls::Lifetime;
 
-pub(super) fn lifetime(member: &proto::Member) -> Option<Lifetime> {
-    let until = WallMs::of_rfc3339(member.certificate_expires.as_deref()?)?;
-    // A certificate whose start is unknown counts as long-lived.
-    let from = member.certificate_from.as_deref().and_then(WallMs::of_rfc3339).unwrap_or(WallMs(0));
-    Some(Lifetime { from, until })
-}
-
 /// Warns of a certificate that expires soon, relative to its lifetime. `ca` is the lifetime of the local member's CA.
-pub(super) fn expiry(
-    member: &proto::Member,
-    ca: Option<Lifetime>,
-    is_set_up_by_init: bool,
-) -> Option<Problem> {
-    let (lifetime, now) = (lifetime(member)?, clock::wall());
+pub(super) fn expiry(member: &Seen<'_>, ca: Option<Lifetime>, is_set_up_by_init: bool) -> Option<Problem> {
+    let lifetime = member.host.certificate?;
+    let now = clock::wall();
     lifetime.warning(now)?;
     let summary = format!("the certificate of {} {}", member.name, lifetime.ending(now));
     let remedy = if ca.is_some_and(|ca| ca.warning(now).is_some()) {

@@ -2,32 +2,21 @@
 //!
 //! The judgement uses only the routes and the members' reports, so every member can make it, with or without a quorum.
 
-use super::harm::{Harm, Impact};
-use vipd_api::clients::Clients;
+use super::harm::Harm;
+use super::members::Seen;
 use vipd_api::proto;
-use vipd_engine::decide::Verdict;
-
-pub(super) fn summarize(routes: &[JudgedRoute<'_>]) -> Clients {
-    let is_served = |route: &JudgedRoute<'_>| matches!(route.target, Target::Member(_, Verdict::Served));
-    match routes.iter().map(|route| route.impact).max() {
-        Some(Impact::None) if routes.iter().all(is_served) => Clients::Served,
-        Some(Impact::Outage) if routes.iter().all(|route| route.impact == Impact::Outage) => {
-            Clients::NotServed
-        }
-        Some(Impact::Outage | Impact::Partial) => Clients::PartlyServed,
-        Some(Impact::None | Impact::Suspected) | None => Clients::Unknown,
-    }
-}
+use vipd_api::verdict::Verdict;
+use vipd_engine::decide::Reception;
 
 /// Where a route leads.
 #[derive(Debug)]
 pub(super) enum Target<'a> {
     /// The member that receives the packets, and what it does for their clients.
-    Member(&'a proto::Member, Verdict),
+    Member(&'a Seen<'a>, Reception),
     /// The route probably leads to this member, which does not serve. No read or report confirms that.
-    Presumed(&'a proto::Member, Verdict),
+    Presumed(&'a Seen<'a>, Reception),
     /// The member that receives the packets passes its health checks, but has a problem that harms their clients.
-    Harmed(&'a proto::Member, Box<Harm>),
+    Harmed(&'a Seen<'a>, Box<Harm>),
     /// The route is missing, or its target is gone.
     Nothing,
     /// The owner has read that the route points to something that is no member.
@@ -42,5 +31,5 @@ pub(super) struct JudgedRoute<'a> {
     pub vip: &'a proto::VipRoutes,
     pub route: &'a proto::Route,
     pub target: Target<'a>,
-    pub impact: Impact,
+    pub verdict: Verdict,
 }

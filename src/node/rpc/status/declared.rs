@@ -1,27 +1,24 @@
 //! Warns of the declared parts that a member lacks, and of other backends that are down.
 
-use super::problems::may_serve;
-use vipd_api::advice::without_declared_parts;
+use super::members::Seen;
 use vipd_api::problem::{Kind, Names, per_member};
-use vipd_api::proto::{self, Problem};
-use vipd_api::report::{read_declared, read_rejections};
+use vipd_api::proto::Problem;
 use vipd_model::{Declared, Lack, Part, PartState};
 
-pub(super) fn warnings(members: &[proto::Member]) -> Vec<Problem> {
-    let serving = || members.iter().filter(|m| may_serve(m));
-    let running = members.iter().filter(|m| (m.reachable || may_serve(m)) && !m.haproxy_blamed);
+pub(super) fn warnings(members: &[Seen<'_>]) -> Vec<Problem> {
+    let serving = || members.iter().filter(|m| m.may_serve());
+    let running = members.iter().filter(|m| (m.is_reachable || m.may_serve()) && !m.haproxy.is_blamed);
     let mut all = per_member(running, unbound_ports);
     all.extend(per_member(serving(), wrong_bind));
     all.extend(per_member(serving(), proxies_down));
     all.extend(per_member(serving(), missing_backends));
     all.extend(per_member(serving(), empty_backends));
     all.extend(per_member(serving(), backups_only));
-    all.extend(without_declared_parts(members));
     all
 }
 
-fn unbound_ports(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let unbound: Vec<u16> = read_declared(m).unbound_ports().collect();
+fn unbound_ports(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let unbound: Vec<u16> = m.peer.declared.unbound_ports().collect();
     (!unbound.is_empty()).then(|| {
         let ports = Names::of(&unbound);
         let summary = format!("nothing listens on {} {ports} on {who}", ports.pick("port", "ports"));
@@ -31,23 +28,23 @@ fn unbound_ports(m: &proto::Member, who: &Names) -> Option<Problem> {
 }
 
 /// Reports ports that listen, but not where the clients arrive.
-fn wrong_bind(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let declared = read_declared(m);
+fn wrong_bind(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let declared = &m.peer.declared;
     let has_port = declared.iter().any(|entry| matches!(entry.part, Part::Port(_)) && entry.state.works());
     let elsewhere =
         declared.lacking().filter(|entry| entry.state == PartState::Lacking(Lack::BoundElsewhere));
     let addresses = declared.lost().filter(|entry| entry.part.is_address() && has_port);
-    let lacking = elsewhere.chain(addresses).find(|entry| !is_behind_blockers(m, &declared, &entry.part))?;
+    let lacking = elsewhere.chain(addresses).find(|entry| !is_behind_blockers(m, declared, &entry.part))?;
     let remedy = format!("bind a wildcard address in haproxy.cfg, or {}", lacking.part.how_to_retire());
     Some(Problem::new(Kind::PortUnbound, format!("HAProxy on {who} lacks {lacking}")).with_remedy(remedy))
 }
 
 /// Returns true if every address that needs `part` has a blocker. That problem says more, and names the `bind` line.
-fn is_behind_blockers(m: &proto::Member, declared: &Declared, part: &Part) -> bool {
+fn is_behind_blockers(m: &Seen<'_>, declared: &Declared, part: &Part) -> bool {
     let is_blocked = |address: &Part| {
         m.blockers.iter().any(|blocker| match address {
-            Part::Vip(vip) => blocker.vips.contains(&vip.to_string()),
-            _ => blocker.elastic_ips,
+            Part::Vip(vip) => blocker.vips.contains(vip),
+            _ => blocker.blocks_elastic_ips,
         })
     };
     let addresses = declared.iter().map(|entry| &entry.part).filter(|other| other.is_address());
@@ -56,11 +53,15 @@ fn is_behind_blockers(m: &proto::Member, declared: &Declared, part: &Part) -> bo
 }
 
 /// An HAProxy that serves nothing at all has a problem of its own.
-fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let is_optional = m.proxies_down > Some(0)
-        && !m.all_proxies_down
-        && read_declared(m).lacking_for(Lack::Down).next().is_none();
-    let remark = if read_rejections(m).idle_without_servers {
+fn proxies_down(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let why = m.haproxy.why_down.as_ref()?;
+    if m.requests.serves_nobody {
+        return None;
+    }
+    let is_optional = m.peer.proxies_down > Some(0)
+        && !m.peer.are_all_proxies_down
+        && m.peer.declared.lacking_for(Lack::Down).next().is_none();
+    let remark = if m.requests.idle_without_servers {
         Some(
             "no server is up, and vipd cannot tell whether HAProxy answers the clients itself: some requests fail, or too \
              few have come to a frontend that is in health.required_backends, or that binds a service port in haproxy.cfg"
@@ -69,20 +70,16 @@ fn proxies_down(m: &proto::Member, who: &Names) -> Option<Problem> {
     } else {
         is_optional.then(|| "this moves no client unless health.required_backends has the name".to_owned())
     };
-    (!m.proxies_down_reason.is_empty() && !read_rejections(m).serves_nobody).then(|| {
-        let problem = Problem::new(Kind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
-        Problem { remarks: Vec::from_iter(remark), ..problem }.because(&m.proxies_down_reason).with_remedy(
-            if m.proxies_down == Some(0) {
-                "repair the servers of that backend"
-            } else {
-                "bring that backend or frontend up again"
-            },
-        )
-    })
+    let remedy = match m.peer.proxies_down {
+        Some(0) => "repair the servers of that backend",
+        _ => "bring that backend or frontend up again",
+    };
+    let problem = Problem::new(Kind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
+    Some(Problem { remarks: Vec::from_iter(remark), ..problem }.because(why).with_remedy(remedy))
 }
 
-fn missing_backends(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let declared = read_declared(m);
+fn missing_backends(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let declared = &m.peer.declared;
     let missing: Vec<&Part> = declared.lacking_for(Lack::Missing).collect();
     (!missing.is_empty()).then(|| {
         Problem::new(Kind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
@@ -91,8 +88,8 @@ fn missing_backends(m: &proto::Member, who: &Names) -> Option<Problem> {
     })
 }
 
-fn empty_backends(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let declared = read_declared(m);
+fn empty_backends(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let declared = &m.peer.declared;
     let empty: Vec<&Part> = declared.lacking_for(Lack::Empty).collect();
     (!empty.is_empty()).then(|| {
         Problem::new(Kind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
@@ -101,8 +98,11 @@ fn empty_backends(m: &proto::Member, who: &Names) -> Option<Problem> {
     })
 }
 
-fn backups_only(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let names = Names::of(&m.backends.as_ref().filter(|all| !all.on_backups.is_empty())?.on_backups);
+fn backups_only(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    if m.peer.on_backups.is_empty() {
+        return None;
+    }
+    let names = Names::of(&m.peer.on_backups);
     let subject = names.pick("backend", "backends");
     let summary = format!("{subject} {names} on {who} {} on backup servers alone", names.pick("runs", "run"));
     let problem = Problem::new(Kind::BackupsOnly, summary).with_remedy("bring the active servers up again");

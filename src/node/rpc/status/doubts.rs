@@ -1,9 +1,8 @@
 //! What a member only suspects about its clients. A doubt makes the verdict `unknown`, and never pages.
 
-use super::problems::may_serve;
+use super::members::Seen;
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
-use vipd_api::report::{read_declared, read_rejections};
 use vipd_model::{DeclaredPart, Part, PartState};
 
 /// The kinds of problem that give the reason for a doubt.
@@ -11,8 +10,8 @@ pub(super) const REASONS: [Kind; 4] =
     [Kind::FrontendFails, Kind::CheckBlind, Kind::HealthUnknown, Kind::ProxiesDown];
 
 /// Returns true if the clients of `member` may fail, although it passes its health checks.
-pub(super) fn is_in_doubt(member: &proto::Member) -> bool {
-    let rejections = read_rejections(member);
+pub(super) fn is_in_doubt(member: &Seen<'_>) -> bool {
+    let rejections = &member.requests;
     !rejections.failing_frontends.is_empty()
         || !rejections.failing_in_a_row.is_empty()
         || rejections.idle_without_servers
@@ -21,14 +20,14 @@ pub(super) fn is_in_doubt(member: &proto::Member) -> bool {
 }
 
 /// Returns true if `member` cannot read the state of a required backend.
-fn has_unseen_backend(member: &proto::Member) -> bool {
+fn has_unseen_backend(member: &Seen<'_>) -> bool {
     let is_unseen =
         |entry: &DeclaredPart| matches!(entry.part, Part::Backend(_)) && entry.state == PartState::Unknown;
-    !member.blind_check.is_empty() && read_declared(member).iter().any(is_unseen)
+    member.haproxy.blind_check.is_some() && member.peer.declared.iter().any(is_unseen)
 }
 
-pub(super) fn warnings(members: &[proto::Member]) -> Vec<Problem> {
-    let serving = || members.iter().filter(|m| may_serve(m));
+pub(super) fn warnings(members: &[Seen<'_>]) -> Vec<Problem> {
+    let serving = || members.iter().filter(|m| m.may_serve());
     [
         per_member(serving(), failing_frontends),
         per_member(serving(), failing_in_a_row),
@@ -39,11 +38,11 @@ pub(super) fn warnings(members: &[proto::Member]) -> Vec<Problem> {
 }
 
 /// Returns true if `member` fails clients that no route leads to it any more.
-pub(super) fn fails_kept_connections(member: &proto::Member) -> bool {
-    member.reachable && read_rejections(member).fails_kept_connections
+pub(super) fn fails_kept_connections(member: &Seen<'_>) -> bool {
+    member.is_reachable && member.requests.fails_kept_connections
 }
 
-fn kept_connections(m: &proto::Member, who: &Names) -> Option<Problem> {
+fn kept_connections(m: &Seen<'_>, who: &Names) -> Option<Problem> {
     fails_kept_connections(m).then(|| {
         Problem::new(
             Kind::FrontendFails,
@@ -55,10 +54,10 @@ fn kept_connections(m: &proto::Member, who: &Names) -> Option<Problem> {
 }
 
 /// A backend that keeps turning clients away has a problem of its own.
-fn failing_in_a_row(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let proto::Rejections { mut failing_in_a_row, turning_away, failing_frontends, .. } = read_rejections(m);
-    failing_in_a_row.retain(|name| !turning_away.contains(name));
-    if failing_in_a_row.is_empty() || !failing_frontends.is_empty() {
+fn failing_in_a_row(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let mut failing_in_a_row = m.requests.failing_in_a_row.clone();
+    failing_in_a_row.retain(|name| !m.requests.turning_away.contains(name));
+    if failing_in_a_row.is_empty() || !m.requests.failing_frontends.is_empty() {
         return None;
     }
     let names = Names::of(failing_in_a_row);
@@ -75,8 +74,8 @@ fn failing_in_a_row(m: &proto::Member, who: &Names) -> Option<Problem> {
     )
 }
 
-fn failing_frontends(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let frontends = read_rejections(m).failing_frontends;
+fn failing_frontends(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let frontends = &m.requests.failing_frontends;
     let counts =
         |of: &proto::FailingFrontend| format!("{} of {} to frontend {}", of.failed, of.requests, of.name);
     (!frontends.is_empty()).then(|| {
@@ -87,11 +86,11 @@ fn failing_frontends(m: &proto::Member, who: &Names) -> Option<Problem> {
     })
 }
 
-fn delay(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let delay = read_rejections(m).delay;
+fn delay(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let delay = &m.requests.delay;
     (!delay.is_empty()).then(|| {
         Problem::new(Kind::HaproxyDelays, format!("clients keep waiting in a queue of HAProxy on {who}"))
-            .because(&delay)
+            .because(delay)
             .with_remedy(
                 "unless that is intended, raise the limit in haproxy.cfg, or see why the servers are slow",
             )

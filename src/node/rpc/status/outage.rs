@@ -4,16 +4,17 @@
 use super::View;
 use super::advice::{NO_ALTERNATIVE, Refuges, command, release_step, trial};
 use super::clients::{JudgedRoute, Target};
-use super::harm::Impact;
+use super::members::Seen;
 use super::ports::closed_port;
 use super::problems::{WAIT_FOR_EC2, not_healthy};
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
 use vipd_api::rescue;
 use vipd_api::routes::{CREATE_BY_SCRIPT, in_words, key};
+use vipd_api::verdict::Verdict;
 use vipd_api::words::RouteState;
 use vipd_config::OnQuorumLoss;
-use vipd_engine::decide::{Force, Verdict, WayOut};
+use vipd_engine::decide::{Force, Reception, WayOut};
 use vipd_model::route::Explanation;
 use vipd_model::{Name, Resource};
 
@@ -28,18 +29,18 @@ impl View<'_> {
     /// local member may have missed a move. `problems` are those of the members.
     pub(super) fn outage(
         &self,
-        members: &[proto::Member],
+        members: &[Seen<'_>],
         routes: &[JudgedRoute<'_>],
         problems: &[Problem],
         may_be_outdated: bool,
     ) -> Option<Problem> {
-        let failing = routes.iter().filter(|route| route.impact == Impact::Outage).count();
-        let impact = routes.iter().map(|route| route.impact).max()?;
+        let failing = routes.iter().filter(|route| route.verdict == Verdict::NotServed).count();
+        let verdict = routes.iter().map(|route| route.verdict).max()?;
         let (kind, result) = match (failing, routes.len()) {
-            (0, _) if impact == Impact::Suspected => {
+            (0, _) if verdict == Verdict::ProbablyNotServed => {
                 (Kind::MaybeNotServed, "clients are probably not served".to_owned())
             }
-            (0, _) if impact == Impact::Partial && !may_be_outdated => {
+            (0, _) if verdict == Verdict::PartlyServed && !may_be_outdated => {
                 (Kind::NotServed, "some requests fail".to_owned())
             }
             // The missing quorum matters more than a faint doubt.
@@ -52,7 +53,7 @@ impl View<'_> {
             (_, all) if failing == all => (Kind::NotServed, "nobody serves the VIP".to_owned()),
             (_, all) => (Kind::NotServed, format!("nobody serves the VIP on {failing} of {all} routes")),
         };
-        let worst = routes.iter().filter(|route| route.impact == impact);
+        let worst = routes.iter().filter(|route| route.verdict == verdict);
         let ends: Vec<_> = worst.filter_map(|route| Some((route, self.end_of(kind, route)?))).collect();
         let (first, end) = ends.first()?;
         let alike = || ends.iter().filter(|(_, other)| other.summary == end.summary).map(|(route, _)| route);
@@ -75,8 +76,8 @@ impl View<'_> {
     fn end_of(&self, kind: Kind, judged: &JudgedRoute<'_>) -> Option<Problem> {
         let route = |predicate: &str| Problem::new(kind, predicate);
         Some(match &judged.target {
-            Target::Member(member, verdict) | Target::Presumed(member, verdict) => {
-                self.end_at_member(kind, judged, member, *verdict)?
+            Target::Member(member, reception) | Target::Presumed(member, reception) => {
+                self.end_at_member(kind, judged, member, *reception)?
             }
             Target::Harmed(member, harm) => points_to(kind, member, &harm.clause).like(harm.problem.clone()),
             Target::Nothing if judged.route.state() == RouteState::Missing => route("points to nothing"),
@@ -95,57 +96,48 @@ impl View<'_> {
         &self,
         kind: Kind,
         judged: &JudgedRoute<'_>,
-        m: &proto::Member,
-        verdict: Verdict,
+        m: &Seen<'_>,
+        reception: Reception,
     ) -> Option<Problem> {
         let at = |state: &str| points_to(kind, m, state);
         let nameless = Names::default();
-        Some(match verdict {
-            Verdict::Served | Verdict::Unknown => return None,
-            Verdict::Unhealthy => at("which is unhealthy").like(not_healthy(m, &nameless)),
-            Verdict::NoSocket if m.socket_moved => {
+        Some(match reception {
+            Reception::Served | Reception::Unknown => return None,
+            Reception::Unhealthy => at("which is unhealthy").like(not_healthy(m, &nameless)),
+            Reception::NoSocket if m.peer.has_socket_moved => {
                 at("where HAProxy's socket is gone").like(not_healthy(m, &nameless))
             }
-            Verdict::NoSocket => at("where HAProxy may not be running").like(not_healthy(m, &nameless)),
-            Verdict::PortClosed => at("which does not accept clients").like(closed_port(m, &nameless)?),
-            Verdict::PortInDoubt => at("which may not accept clients").like(closed_port(m, &nameless)?),
+            Reception::NoSocket => at("where HAProxy may not be running").like(not_healthy(m, &nameless)),
+            Reception::PortClosed => at("which does not accept clients").like(closed_port(m, &nameless)?),
+            Reception::PortInDoubt => at("which may not accept clients").like(closed_port(m, &nameless)?),
             // Do not advise adding the address by hand, because vipd would remove it again.
-            Verdict::NoAddress
+            Reception::NoAddress
                 if !self.has_quorum() && self.config.policy.on_quorum_loss == OnQuorumLoss::Release =>
             {
                 at("which lacks the address (policy.on_quorum_loss is release)")
                     .with_remedy(rescue::keep_the_address(self.config.is_set_up_by_init))
             }
-            Verdict::NoAddress => at("which lacks the address").with_remedy(format!(
+            Reception::NoAddress => at("which lacks the address").with_remedy(format!(
                 "run there: ip address add {} dev {}{}",
                 judged.vip.address,
-                self.vip_interface_of(m),
+                m.host.vip_interface.as_ref().unwrap_or(&self.config.vip.interface),
                 if judged.vip.address.contains(':') { " nodad preferred_lft 0" } else { "" }
             )),
-            Verdict::Silent if self.keeps_table_while_silent(m, judged.route) => {
+            Reception::Silent if self.keeps_table_while_silent(m, judged.route) => {
                 at("which is silent").with_remark("its service port still answers")
             }
-            Verdict::Silent => at("which is silent"),
-            Verdict::Ineligible => {
-                at("which is not allowed to become the owner").because_of(&m.explain_ineligibility())
+            Reception::Silent => at("which is silent"),
+            Reception::Ineligible => {
+                at("which is not allowed to become the owner").because_of(&m.aws.ineligibility)
             }
         })
     }
 
     /// Returns true if a zone's `route` is still assigned to the silent `member`, whose service port answers.
-    fn keeps_table_while_silent(&self, member: &proto::Member, route: &proto::Route) -> bool {
+    fn keeps_table_while_silent(&self, member: &Seen<'_>, route: &proto::Route) -> bool {
         let states = self.engine.members();
         let answers = states.named(&member.name).is_some_and(|state| states.answers_probes(state.name()));
-        answers && !member.drained && route.zone.is_some() && route.member.as_ref() == Some(&member.name)
-    }
-
-    /// The interface on which `member` configures the VIP. Falls back to the local one if the reported name is unsafe
-    /// in a shell command, or if the member has not reported.
-    fn vip_interface_of(&self, member: &proto::Member) -> String {
-        let name = &member.vip_interface;
-        let is_plain =
-            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-        if is_plain { name.clone() } else { self.config.vip.interface.clone() }
+        answers && !member.is_drained && route.zone.is_some() && route.member.as_ref() == Some(&member.name)
     }
 
     /// Adds to `outage` the reason why the route is not moving to another member. Where possible, the remedy explains
@@ -153,7 +145,7 @@ impl View<'_> {
     fn with_obstacle(
         &self,
         mut outage: Problem,
-        members: &[proto::Member],
+        members: &[Seen<'_>],
         refuges: &Refuges,
         judged: &JudgedRoute<'_>,
     ) -> Problem {
@@ -176,15 +168,15 @@ impl View<'_> {
         let Some((action, error)) = self.ec2_error(judged) else {
             return match (release, &judged.target) {
                 // Adding the address is as quick as a move.
-                (Some(step), Target::Member(_, Verdict::NoAddress)) => outage.then(&step),
+                (Some(step), Target::Member(_, Reception::NoAddress)) => outage.then(&step),
                 (Some(step), _) => Problem { remarks: Vec::new(), ..outage }.with_remedy(step),
-                (None, Target::Harmed(member, _) | Target::Member(member, Verdict::PortClosed)) => {
+                (None, Target::Harmed(member, _) | Target::Member(member, Reception::PortClosed)) => {
                     self.with_way_out(outage, judged, member, refuges)
                 }
                 // The port of a frozen HAProxy answers too, and only an operator can tell the difference.
                 (
                     None,
-                    Target::Member(member, Verdict::Silent) | Target::Presumed(member, Verdict::Silent),
+                    Target::Member(member, Reception::Silent) | Target::Presumed(member, Reception::Silent),
                 ) if self.keeps_table_while_silent(member, judged.route) => {
                     match self.way_out(judged, member, &refuges.sure) {
                         Some(WayOut::Command(advice)) => {
@@ -224,7 +216,7 @@ impl View<'_> {
         &self,
         outage: Problem,
         judged: &JudgedRoute<'_>,
-        server: &proto::Member,
+        server: &Seen<'_>,
         refuges: &Refuges,
     ) -> Problem {
         let is_trial = refuges.sure.is_empty();
@@ -253,7 +245,7 @@ impl View<'_> {
         }
     }
 
-    fn has_elastic_ip(&self, member: &proto::Member) -> bool {
+    fn has_elastic_ip(&self, member: &Seen<'_>) -> bool {
         let mut servers = self.engine.ledger().assignment.servers.iter();
         servers.any(|(resource, server)| {
             matches!(resource, Resource::ElasticIp(_)) && server.as_str() == member.name
@@ -264,19 +256,19 @@ impl View<'_> {
     fn without_majority(
         &self,
         outage: Problem,
-        members: &[proto::Member],
+        members: &[Seen<'_>],
         refuges: &[Name],
         judged: &JudgedRoute<'_>,
     ) -> Problem {
-        let is_best_place = judged.impact == Impact::Partial && refuges.is_empty();
-        if is_best_place || matches!(judged.target, Target::Member(_, Verdict::NoAddress)) {
+        let is_best_place = judged.verdict == Verdict::PartlyServed && refuges.is_empty();
+        if is_best_place || matches!(judged.target, Target::Member(_, Reception::NoAddress)) {
             return outage;
         }
         if self.engine.read_error().is_some_and(Explanation::is_failure_of_ec2) {
             return outage.then("start one of the lost hosts; no route can change while EC2 itself fails");
         }
-        let is_survivor = |m: &&proto::Member| {
-            self.reports(&m.name) && rescue::can_serve(m) && !outage.members.contains(&m.name)
+        let is_survivor = |m: &&Seen<'_>| {
+            self.reports(&m.name) && rescue::can_serve(&self.entry(m)) && !outage.members.contains(&m.name)
         };
         let survivors = members.iter().filter(is_survivor);
         let survivor = survivors.min_by_key(|m| {
@@ -299,7 +291,7 @@ impl View<'_> {
     fn with_manual_change(
         &self,
         outage: Problem,
-        members: &[proto::Member],
+        members: &[Seen<'_>],
         judged: &JudgedRoute<'_>,
         error: &Explanation,
     ) -> Problem {
@@ -308,7 +300,7 @@ impl View<'_> {
             return if self.config.is_set_up_by_init { outage.first(CREATE_BY_SCRIPT) } else { outage };
         }
         let server = members.iter().find(|m| Some(&m.name) == judged.route.member.as_ref());
-        if !server.is_some_and(|m| m.reachable && rescue::can_serve(m)) {
+        if !server.is_some_and(|m| m.is_reachable && rescue::can_serve(&self.entry(m))) {
             outage
         } else if error.is_throttling() {
             outage.then(rescue::WHILE_THROTTLED)
@@ -332,6 +324,6 @@ impl View<'_> {
     }
 }
 
-fn points_to(kind: Kind, member: &proto::Member, state: &str) -> Problem {
+fn points_to(kind: Kind, member: &Seen<'_>, state: &str) -> Problem {
     Problem::new(kind, format!("points to {}, {state}", member.name)).of_members([&member.name])
 }

@@ -1,31 +1,29 @@
 //! Interprets the results of the service port probes for `status`.
 
+use super::members::Seen;
 use vipd_api::problem::{Kind, Names};
-use vipd_api::proto::{self, Problem};
-use vipd_api::report::read_declared;
+use vipd_api::proto::Problem;
 use vipd_engine::decide::PortVerdict;
 
 const CHECK_FILTERS: &str = "check its firewall, its security group, rate limits that count the members' probes, and \
      whether its connection tracking table is full";
 
-pub(super) fn port_verdict(member: &proto::Member) -> Option<PortVerdict> {
-    member.closed_port_verdict.parse().ok()
-}
-
-pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem> {
+pub(super) fn closed_port(member: &Seen<'_>, who: &Names) -> Option<Problem> {
     let problem = failed_probes(member, who)?;
     // The clients that wait for a full HAProxy fill the kernel's queue, so the probes fail too.
-    Some(match member.haproxy_busy.as_str() {
-        "" => problem,
-        limit => problem.first(&format!("raise the limit in haproxy.cfg, because HAProxy is busy: {limit}")),
+    Some(match &member.haproxy.busy {
+        None => problem,
+        Some(limit) => {
+            problem.first(&format!("raise the limit in haproxy.cfg, because HAProxy is busy: {limit}"))
+        }
     })
 }
 
-fn failed_probes(member: &proto::Member, who: &Names) -> Option<Problem> {
-    let cause = format!("no other member can connect to its port {}", member.closed_port?);
+fn failed_probes(member: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let port = member.haproxy.closed_port?;
+    let cause = format!("no other member can connect to its port {port}");
     let closed = |more: &str| {
-        let is_unbound =
-            read_declared(member).unbound_ports().any(|port| member.closed_port == Some(port.into()));
+        let is_unbound = member.peer.declared.unbound_ports().any(|unbound| unbound == port);
         Problem::new(Kind::PortClosed, format!("{who} {} not accept clients", who.pick("does", "do")))
             .because(&format!("{cause}{more}"))
             .with_remedy(if is_unbound {
@@ -34,7 +32,7 @@ fn failed_probes(member: &proto::Member, who: &Names) -> Option<Problem> {
                 CHECK_FILTERS
             })
     };
-    Some(match port_verdict(member)? {
+    Some(match member.peer.port_verdict? {
         PortVerdict::Unreachable => closed(""),
         PortVerdict::Reported => closed(", and policy.on_unreachable is \"report\""),
         PortVerdict::BackingOff => {

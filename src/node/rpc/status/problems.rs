@@ -1,20 +1,22 @@
 //! Detects problems with the group and its members, and suggests remedies. Functions that need only a `proto::Status`
 //! are shared with `doctor`.
 
-use super::certificates::{expired_certificates, expiry, lifetime};
+use super::certificates::{expired_certificates, expiry};
+use super::members::Seen;
 use super::{View, declared, doubts, ports, unmanaged};
+use crate::report::Blocker;
 use vipd_api::advice::{
     NO_QUORUM, PROXIES_MAY_DIFFER, READ_ROWS, disk_remedy, held, lingering, too_old, two_haproxys,
+    without_declared_parts,
 };
 use vipd_api::config_drift::{Difference, differences, differing_cas};
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
-use vipd_api::report::{read_disk, read_rejections};
-use vipd_api::words::HealthState;
-use vipd_api::{notices, relay, routes};
+use vipd_api::report::health;
+use vipd_api::{relay, routes};
 use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::{PortVerdict, Staying};
-use vipd_model::{DiskProblem, Name, truncate};
+use vipd_model::{DiskProblem, Health, Name, truncate};
 use vipd_raft::DataLoss;
 use vipd_runtime::clock;
 use vipd_transport::tls::Credentials;
@@ -27,10 +29,10 @@ impl View<'_> {
     pub(super) fn problems(
         &self,
         status: &proto::Status,
+        members: &[Seen<'_>],
         outage: Option<Problem>,
         of_members: Vec<Problem>,
     ) -> Vec<Problem> {
-        let members = &status.members;
         let mut all: Vec<Problem> = outage.into_iter().chain(self.why_outside_group(members)).collect();
         // A host outside the group does not know where the routes should lead.
         if !self.is_outside() {
@@ -39,23 +41,25 @@ impl View<'_> {
         }
         all.extend(self.why_nothing_moves());
         all.extend(of_members);
+        all.extend(without_declared_parts(&status.members));
         all.extend(differing_settings(status));
         all.extend(self.host_problems(members));
         all.extend(relay::problems(status));
-        all.extend(too_old(members));
+        all.extend(too_old(&status.members));
         all.extend(held(status));
         let owner = self.engine.ledger().owner().and_then(|name| self.eni_of(name));
         // The entry of a silent member has no interface, but its last report had one.
         let last: Vec<String> =
             self.engine.raft().members().filter_map(|(_, m)| self.eni_of(&m.name)).collect();
-        let enis: Vec<&str> = members.iter().map(|m| &m.eni).chain(&last).map(String::as_str).collect();
+        let enis: Vec<&str> =
+            status.members.iter().map(|m| &m.eni).chain(&last).map(String::as_str).collect();
         all.extend(unmanaged::problems(&self.unmanaged.borrow(), owner.as_deref(), &enis, self.config));
         all.extend(per_member(members, |m, who| refused_file(m, who, status.set_up_by_init)));
         all.extend(per_member(members, needs_restart));
         all.extend(per_member(members, |m, _| self.too_far(m)));
         let ca = self.credentials.and_then(Credentials::ca_lifetime);
         all.extend(per_member(members, |m, _| expiry(m, ca, status.set_up_by_init)));
-        all.extend(differing_cas(members));
+        all.extend(differing_cas(&status.members));
         all.extend(self.engine.size_warning().map(|warning| Problem::new(Kind::SmallGroup, warning)));
         // Warn only about tables that belong to a zone. For any other table, cross-zone traffic is expected.
         all.extend(routes::crossing(status, |route| route.zone.is_some()));
@@ -65,12 +69,12 @@ impl View<'_> {
     }
 
     /// The problems with the members' health and service. The verdict about the clients follows from these (`harm.rs`).
-    pub(super) fn member_problems(&self, members: &[proto::Member]) -> Vec<Problem> {
+    pub(super) fn member_problems(&self, members: &[Seen<'_>]) -> Vec<Problem> {
         let mut all = per_member(members, |m, who| self.trouble(m, who));
         all.extend(per_member(members, blind_check));
         all.extend(per_member(members, blocked));
         all.extend(per_member(members, ports::closed_port));
-        all.extend(per_member(members, notices::problem));
+        all.extend(per_member(members, host_notice));
         all.extend(per_member(members, second_haproxy));
         all.extend(per_member(members, limited_haproxy));
         all.extend(declared::warnings(members));
@@ -96,7 +100,7 @@ impl View<'_> {
     }
 
     /// Returns a problem if this member has been removed, has not been added yet, or has no quorum.
-    fn why_outside_group(&self, members: &[proto::Member]) -> Option<Problem> {
+    fn why_outside_group(&self, members: &[Seen<'_>]) -> Option<Problem> {
         let me = &self.config.member;
         if let Some(at) = self.engine.raft().removed {
             let summary =
@@ -123,7 +127,7 @@ impl View<'_> {
             .with_remark(format!("if it has, vipctl member add {me} --peer HOST:PORT there adds this host"))
     }
 
-    fn no_quorum(&self, members: &[proto::Member]) -> Problem {
+    fn no_quorum(&self, members: &[Seen<'_>]) -> Problem {
         let names = |are_reporting: bool| {
             members.iter().map(|m| &m.name).filter(move |name| self.reports(name) == are_reporting)
         };
@@ -133,7 +137,7 @@ impl View<'_> {
                 "no majority: the owner removes the VIP (policy.on_quorum_loss), and the routes stay as they are"
             }
         };
-        let has_expired = |m: &&proto::Member| lifetime(m).is_some_and(|of| of.until <= clock::wall());
+        let has_expired = |m: &&Seen<'_>| m.host.certificate.is_some_and(|of| of.until <= clock::wall());
         let expired: Vec<&String> = members.iter().filter(has_expired).map(|m| &m.name).collect();
         let is_valid = |name: &Name| !expired.iter().any(|expired| *expired == name.as_str());
         if !expired.is_empty() && (!is_valid(&self.config.member) || !self.engine.is_majority(is_valid)) {
@@ -190,65 +194,64 @@ impl View<'_> {
     }
 
     /// Returns the most serious problem of member `m`, with its remedy.
-    fn trouble(&self, m: &proto::Member, who: &Names) -> Option<Problem> {
+    fn trouble(&self, m: &Seen<'_>, who: &Names) -> Option<Problem> {
         let may_not_own = || {
             let problem = Problem::new(
                 Kind::NotEligible,
                 format!("{who} {} not allowed to become the owner", who.pick("is", "are")),
             )
-            .because_of(&m.explain_ineligibility());
-            if m.not_eligible_parts.is_some() && who.are_several() {
+            .because_of(&m.aws.ineligibility);
+            if m.aws.has_interface_problem && who.are_several() {
                 return problem.with_remark("vipctl doctor prints the step for each of them");
             }
             problem
         };
-        if !m.reachable {
+        if !m.is_reachable {
             return match self.wrong_address(m) {
                 _ if self.is_outside() => None,
                 Some(problem) => Some(problem),
                 None if !self.reports(&m.name) => Some(self.silence(m, who)),
-                None if !m.not_eligible.is_empty() => Some(may_not_own()),
+                None if m.peer.ineligible.is_some() => Some(may_not_own()),
                 None => Some(self.not_acknowledging(m)),
             };
         }
         // If the service port is unreachable, `ports::closed_port` reports that, so do not also report bad health.
-        if m.health() != HealthState::Healthy
-            && !m.witness
-            && ports::port_verdict(m) != Some(PortVerdict::Unreachable)
+        if !matches!(m.health, Health::Healthy | Health::NotChecked)
+            && !m.agreed.witness
+            && m.peer.port_verdict != Some(PortVerdict::Unreachable)
         {
             return Some(not_healthy(m, who));
         }
-        if !m.not_eligible.is_empty() && !m.witness {
+        if m.peer.ineligible.is_some() && !m.agreed.witness {
             return Some(may_not_own());
         }
-        if !m.cloud_error.is_empty() {
+        if m.peer.cut_off.is_some() {
             let summary = format!("{who} {} not reach EC2", who.pick("does", "do"));
-            return Some(Problem::new(Kind::Ec2Unreachable, summary).because_of(&m.explain_cloud_error()));
+            return Some(Problem::new(Kind::Ec2Unreachable, summary).because_of(&m.aws.cut_off));
         }
-        if let Some(error) = m.explain_ec2_failure() {
+        if let Some(error) = &m.aws.failure {
             let problem = Problem::new(Kind::Ec2Unreachable, format!("EC2 answers {who} only with errors"));
-            return Some(problem.with_remedy(WAIT_FOR_EC2).because_of(&error));
+            return Some(problem.with_remedy(WAIT_FOR_EC2).because_of(error));
         }
-        let denied = || m.rights.iter().filter(|right| !right.allowed);
-        let tables = || denied().map(|right| truncate(&right.route_table));
-        let error = &denied().next()?.explain_error();
+        let (_, error) = m.aws.denials.first()?;
+        let tables: Vec<_> = m.aws.denials.iter().map(|(id, _)| truncate(id)).collect();
         let summary = format!(
             "{who} {} a permission for {}, so {} the last choice as the owner",
             who.pick("lacks", "lack"),
-            Names::of(tables()),
+            Names::of(&tables),
             who.pick("it is", "they are")
         );
-        Some(Problem::new(Kind::PermissionDenied, summary).because_of(error).of_resources(tables()))
+        Some(Problem::new(Kind::PermissionDenied, summary).because_of(error).of_resources(tables))
     }
 
-    fn silence(&self, m: &proto::Member, who: &Names) -> Problem {
+    fn silence(&self, m: &Seen<'_>, who: &Names) -> Problem {
         if self.is_emptied(&m.name) {
             let summary = format!("{who} {} with an empty data directory", who.pick("runs", "run"));
             return Problem::new(Kind::Silent, summary)
                 .with_remedy("wait: an emptied member joins by itself if the others have a majority");
         }
-        let since = match m.silent_ms {
-            Some(ms) => format!("silent for {} s", ms / 1000),
+        let since = match m.silent_for {
+            Some(time) => format!("silent for {} s", time.as_secs()),
             None => format!("no report since vipd started on {}", self.config.member),
         };
         let summary = format!("{who} {} not answer: {since}", who.pick("does", "do"));
@@ -270,10 +273,10 @@ impl View<'_> {
 
     /// Builds the problem for a member that sends reports but does not acknowledge the leader's messages. The problem
     /// includes the most likely cause.
-    fn not_acknowledging(&self, m: &proto::Member) -> Problem {
+    fn not_acknowledging(&self, m: &Seen<'_>) -> Problem {
         // A measured round trip means that `m` answers our reports, so its peer port is open.
         let (cause, remedy) = match (m.round_trip_ms, self.delay(m)) {
-            (None, _) => ("its peer port does not answer".to_owned(), open_port(&m.peer)),
+            (None, _) => ("its peer port does not answer".to_owned(), open_port(&m.agreed.peer)),
             (Some(_), Some(delay)) => (delay.summary, delay.remedy),
             (Some(round_trip), None) => (
                 format!("its peer port answers within {round_trip:.0} ms"),
@@ -290,11 +293,11 @@ impl View<'_> {
 
     /// Returns the disk problem that `m` has reported, if any. Returns `None` if `m` has stopped sending reports,
     /// because its last report is stale.
-    fn disk_problem(&self, m: &proto::Member) -> Option<DiskProblem> {
-        read_disk(m)?.problem().filter(|_| self.reports(&m.name))
+    fn disk_problem(&self, m: &Seen<'_>) -> Option<DiskProblem> {
+        if self.reports(&m.name) { m.peer.disk } else { None }
     }
 
-    fn sick_disk(&self, m: &proto::Member) -> Option<Problem> {
+    fn sick_disk(&self, m: &Seen<'_>) -> Option<Problem> {
         let problem = self.disk_problem(m)?;
         let summary = format!("{} endangers the next failover: {problem}", m.name);
         Some(Problem::new(Kind::Disk, summary).with_remedy(disk_remedy(problem)))
@@ -302,7 +305,7 @@ impl View<'_> {
 
     /// Reports a slow disk or network link that delays the votes and acknowledgements of `m`. Ignores a full disk,
     /// because it causes no delay.
-    fn delay(&self, m: &proto::Member) -> Option<Problem> {
+    fn delay(&self, m: &Seen<'_>) -> Option<Problem> {
         let Some(disk) = self.disk_problem(m).filter(|problem| !matches!(problem, DiskProblem::Full(_)))
         else {
             return self.too_far(m);
@@ -313,9 +316,9 @@ impl View<'_> {
 
     /// Returns a problem if the round-trip time to `m` is at least `round_trip_limit`. Acknowledgements from `m` then
     /// arrive too late to count towards the local member's quorum.
-    fn too_far(&self, m: &proto::Member) -> Option<Problem> {
+    fn too_far(&self, m: &Seen<'_>) -> Option<Problem> {
         let limit = self.config.timing.round_trip_limit().as_secs_f64() * 1000.0;
-        let round_trip = m.round_trip_least_ms.filter(|round_trip| *round_trip >= limit)?;
+        let round_trip = m.least_round_trip_ms.filter(|round_trip| *round_trip >= limit)?;
         let summary = format!(
             "a round trip from {} to {} takes {round_trip:.0} ms, and the timings wait {limit:.0} ms for an answer",
             self.config.member, m.name
@@ -332,29 +335,27 @@ fn staying(Staying { on, resources, why, .. }: Staying) -> Problem {
     Problem::new(Kind::ClientsStay, summary).because(&why).of_members([on]).of_resources(resources)
 }
 
-pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {
-    let problem = match m.health() {
-        HealthState::Unhealthy => {
-            Problem::new(Kind::Unhealthy, format!("{who} {} unhealthy", who.pick("is", "are")))
-        }
-        _ => Problem::new(Kind::HealthUnknown, format!("the health of {who} is unknown")),
+pub(super) fn not_healthy(m: &Seen<'_>, who: &Names) -> Problem {
+    let problem = if m.health.is_unhealthy() {
+        Problem::new(Kind::Unhealthy, format!("{who} {} unhealthy", who.pick("is", "are")))
+    } else {
+        Problem::new(Kind::HealthUnknown, format!("the health of {who} is unknown"))
     };
-    let has_lost_comparison =
-        m.serves_some_vips && m.refused_vips.is_empty() && !m.proxies_down_reason.is_empty();
-    let problem = problem.because(&m.health_reason);
+    let has_lost_comparison = m.peer.serves_some && m.peer.refused.is_empty() && m.haproxy.why_down.is_some();
+    let problem = problem.because(health(&m.health).1);
     // Only a dead or frozen HAProxy is sure to be a fault of that one host.
-    let is_lost = m.health() == HealthState::Unhealthy && m.failure_spread_ms() == 0;
-    if m.socket_moved {
+    let is_lost = m.health.is_unhealthy() && m.peer.failure_spread.is_zero();
+    if m.peer.has_socket_moved {
         problem
             .with_remedy("set health.haproxy_socket to the path of a `stats socket` line in haproxy.cfg")
             .with_remark("the service ports still answer, so HAProxy probably runs")
-    } else if m.haproxy_blamed && is_lost {
+    } else if m.haproxy.is_blamed && is_lost {
         problem.with_remedy("systemctl restart haproxy there")
-    } else if m.haproxy_blamed && m.haproxy_absent {
+    } else if m.haproxy.is_blamed && matches!(m.health, Health::Absent(_)) {
         problem
             .with_remedy("systemctl start haproxy there")
             .with_remark("if HAProxy runs already, check health.haproxy_socket")
-    } else if m.haproxy_blamed {
+    } else if m.haproxy.is_blamed {
         problem
             .with_remedy("systemctl status haproxy there")
             .with_remark("if HAProxy works, check the settings of [health]")
@@ -367,11 +368,12 @@ pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {
     }
 }
 
-fn blind_check(m: &proto::Member, who: &Names) -> Option<Problem> {
-    (m.reachable && !m.witness && !m.blind_check.is_empty()).then(|| {
+fn blind_check(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let why = m.haproxy.blind_check.as_ref()?;
+    (m.is_reachable && !m.agreed.witness).then(|| {
         Problem::new(Kind::CheckBlind, format!("a health check on {who} cannot look at HAProxy"))
-            .because(&m.blind_check)
-            .with_remedy(if read_rejections(m).rows_unread {
+            .because(why)
+            .with_remedy(if m.requests.rows_unread {
                 READ_ROWS
             } else {
                 "check the settings of [health], and that vipd may open the socket"
@@ -401,25 +403,20 @@ fn differing_settings(status: &proto::Status) -> Vec<Problem> {
     all.chunk_by(|one, next| one.what == next.what).filter_map(problem).collect()
 }
 
-fn refused_file(m: &proto::Member, who: &Names, is_set_up_by_init: bool) -> Option<Problem> {
+fn refused_file(m: &Seen<'_>, who: &Names, is_set_up_by_init: bool) -> Option<Problem> {
     let remedy = if is_set_up_by_init {
         "undo any edit on that host, then systemctl reload vipd there"
     } else {
         "correct the file there, then systemctl reload vipd"
     };
-    (!m.config_refused.is_empty()).then(|| {
-        Problem::new(
-            Kind::ConfigRefused,
-            format!("{who} {} old configuration", who.pick("keeps its", "keep their")),
-        )
-        .because(&m.config_refused)
-        .with_remedy(remedy)
-    })
+    let why = m.host.refused_file.as_ref()?;
+    let summary = format!("{who} {} old configuration", who.pick("keeps its", "keep their"));
+    Some(Problem::new(Kind::ConfigRefused, summary).because(why).with_remedy(remedy))
 }
 
-fn needs_restart(m: &proto::Member, who: &Names) -> Option<Problem> {
-    (!m.restart_for.is_empty()).then(|| {
-        let keys = truncate(&m.restart_for.join(", "));
+fn needs_restart(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    (!m.host.restart_for.is_empty()).then(|| {
+        let keys = truncate(&m.host.restart_for.join(", "));
         Problem::new(
             Kind::RestartNeeded,
             format!("{who} {} a restart to apply {keys}", who.pick("needs", "need")),
@@ -428,40 +425,52 @@ fn needs_restart(m: &proto::Member, who: &Names) -> Option<Problem> {
     })
 }
 
-fn second_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let processes = m.second_haproxy.filter(|_| m.reachable)?;
-    Some(two_haproxys([processes.older, processes.newer], who))
+fn second_haproxy(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let processes = m.haproxy.two_processes?;
+    m.is_reachable.then(|| two_haproxys(processes, who))
 }
 
-/// Returns false if `m` is silent or serves no client. That problem then explains more than any detail of its HAProxy.
-pub(super) fn may_serve(m: &proto::Member) -> bool {
-    match m.health() {
-        HealthState::Healthy => true,
-        HealthState::Unhealthy => m.serves_some_vips,
-        HealthState::Unknown => m.reachable,
+fn host_notice(member: &Seen<'_>, who: &Names) -> Option<Problem> {
+    if !member.is_reachable {
+        return None;
     }
+    let notice = member.peer.notice?;
+    let consequence = if notice.urgency().is_leaving() {
+        who.pick(
+            "so its clients go to a member that stays longer",
+            "so their clients go to a member that stays longer",
+        )
+    } else {
+        "which moves no clients yet"
+    };
+    let summary = format!("{who} {} a notice from AWS, {consequence}", who.pick("has", "have"));
+    Some(
+        Problem::new(Kind::HostNotice, summary)
+            .because(&notice.to_string())
+            .with_remedy("keep the other members running until the host is back or replaced"),
+    )
 }
 
-fn blocked(m: &proto::Member, who: &Names) -> Option<Problem> {
-    let blocker = m.blockers.first().filter(|_| may_serve(m) && !read_rejections(m).serves_nobody)?;
-    Some(blocker_problem(blocker, who))
+fn blocked(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let blocker = m.blockers.first()?;
+    (m.may_serve() && !m.requests.serves_nobody).then(|| blocker_problem(blocker, who))
 }
 
-pub(super) fn blocker_problem(blocker: &proto::Blocker, who: &Names) -> Problem {
+pub(super) fn blocker_problem(blocker: &Blocker, who: &Names) -> Problem {
     let summary = format!("clients would get no answer from {who}");
     Problem::new(Kind::CannotAnswer, summary).because(&blocker.reason).with_remedy(&blocker.remedy)
 }
 
 /// Reports an HAProxy that passes its health checks, but is too busy to accept clients or has all its proxies down.
-fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
-    if !may_serve(m) {
+fn limited_haproxy(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    if !m.may_serve() {
         None
-    } else if read_rejections(m).serves_nobody {
+    } else if m.requests.serves_nobody {
         Some(cannot_serve(m, who))
-    } else if !m.haproxy_busy.is_empty() {
+    } else if let Some(limit) = &m.haproxy.busy {
         let problem =
             Problem::new(Kind::HaproxyBusy, format!("HAProxy on {who} is busy, so new clients wait"));
-        let problem = problem.because(&m.haproxy_busy).with_remedy("raise the limit in haproxy.cfg");
+        let problem = problem.because(limit).with_remedy("raise the limit in haproxy.cfg");
         Some(problem.with_remark(
             "vipd moves no client for that, because the same clients could fill the next HAProxy",
         ))
@@ -470,9 +479,9 @@ fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
     }
 }
 
-fn cannot_serve(m: &proto::Member, who: &Names) -> Problem {
+fn cannot_serve(m: &Seen<'_>, who: &Names) -> Problem {
     Problem::new(Kind::HaproxyCannotServe, format!("HAProxy on {who} runs, but cannot serve"))
-        .because(&m.proxies_down_reason)
+        .because(m.haproxy.why_down.as_deref().unwrap_or_default())
         .with_remedy("check the application, or enable the frontends")
         .with_remark("if that state is intended, set health.haproxy_serving = false")
 }

@@ -20,22 +20,13 @@ impl View<'_> {
         Some(self.with_own_knowledge(&self.config.member, state))
     }
 
-    /// Returns the relay state of member `name`. The state can be available even if that member's vipd has stopped
-    /// reporting, because its kernel still answers our probes.
-    pub(super) fn relay_of(
-        &self,
-        name: &Name,
-        reported: Option<proto::RelayState>,
-    ) -> Option<proto::RelayState> {
-        if self.engine.relay_report(self.now).is_none() {
-            return reported;
-        }
-        let last_report = self.engine.peers().get(name).and_then(|peer| peer.relay.as_ref());
-        let remembered = last_report.map(|_| proto::RelayState::default());
-        reported.or(remembered).map(|state| self.with_own_knowledge(name, state))
+    /// Returns true if both the local member and `name` have a relay, so that the local one probes the other.
+    pub(super) fn watches_relay_of(&self, name: &Name) -> bool {
+        let has_relay = self.engine.peers().get(name).is_some_and(|peer| peer.relay.is_some());
+        has_relay && self.engine.relay_report(self.now).is_some()
     }
 
-    fn with_own_knowledge(&self, name: &Name, state: proto::RelayState) -> proto::RelayState {
+    pub(super) fn with_own_knowledge(&self, name: &Name, state: proto::RelayState) -> proto::RelayState {
         let status = self.engine.relay_status(self.now, name);
         proto::RelayState {
             connections: status.remaining.map_or(0, |(connections, _)| connections),

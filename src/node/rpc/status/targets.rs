@@ -3,18 +3,19 @@
 use super::View;
 use super::clients::{JudgedRoute, Target};
 use super::doubts::is_in_doubt;
-use super::harm::{self, Impact};
+use super::harm;
+use super::members::Seen;
 use vipd_api::proto;
-use vipd_api::relay::{forwards_to, has_failing_handshakes};
 use vipd_api::routes::{is_leftover, key};
+use vipd_api::verdict::Verdict;
 use vipd_api::words::RouteState;
-use vipd_engine::decide::{Members, Role, Verdict};
+use vipd_engine::decide::{Members, Reception, Role};
 use vipd_model::{Name, RouteKey};
 
 impl View<'_> {
     pub(super) fn judge_routes<'a>(
         &self,
-        members: &'a [proto::Member],
+        members: &'a [Seen<'a>],
         vips: &'a [proto::VipRoutes],
         problems: &[proto::Problem],
     ) -> Vec<JudgedRoute<'a>> {
@@ -23,17 +24,17 @@ impl View<'_> {
         for vip in vips {
             for route in vip.routes.iter().filter(|route| !is_leftover(vip, route)) {
                 let target = match self.target(&states, members, vip, route) {
-                    Target::Member(member, verdict @ (Verdict::Served | Verdict::Unknown)) => {
+                    Target::Member(member, reception @ (Reception::Served | Reception::Unknown)) => {
                         match harm::worst(problems, member, vip) {
                             Some(harm) => Target::Harmed(member, Box::new(harm)),
                             None if self.is_contended(vip, route) => Target::Contended,
-                            None if is_in_doubt(member) => Target::Member(member, Verdict::Unknown),
-                            None => Target::Member(member, verdict),
+                            None if is_in_doubt(member) => Target::Member(member, Reception::Unknown),
+                            None => Target::Member(member, reception),
                         }
                     }
                     target => target,
                 };
-                judged.push(JudgedRoute { vip, route, impact: impact(&states, &target), target });
+                judged.push(JudgedRoute { vip, route, verdict: verdict(&states, &target), target });
             }
         }
         judged
@@ -48,7 +49,7 @@ impl View<'_> {
     fn target<'a>(
         &self,
         states: &Members<'_>,
-        members: &'a [proto::Member],
+        members: &'a [Seen<'a>],
         vip: &proto::VipRoutes,
         route: &proto::Route,
     ) -> Target<'a> {
@@ -64,8 +65,10 @@ impl View<'_> {
         let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
         // The packets of an Elastic IP are never forwarded.
-        let forwards_to =
-            |member: &'a proto::Member| forwards_to(member).filter(|_| vip.allocation.is_none());
+        let forwards_to = |member: &'a Seen<'a>| match vip.allocation {
+            None => member.forwarding.forwards_to.as_ref().map(Name::as_str),
+            Some(_) => None,
+        };
         let former_server = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
         let is_assigned = ledger.assignment.servers.contains_key(&resource);
         // Check whether the route's previous target is forwarding packets. If it is, clients reach the same server
@@ -102,19 +105,26 @@ impl View<'_> {
         if self.engine.is_route_disputed(&key, state.name()) {
             return Target::Unknown;
         }
-        let verdict = states.verdict(state, key.vip());
-        let presumed = match verdict {
-            Verdict::Silent | Verdict::Unhealthy | Verdict::PortClosed => Target::Presumed(entry, verdict),
+        let reception = states.reception(state, key.vip());
+        let presumed = match reception {
+            Reception::Silent | Reception::Unhealthy | Reception::PortClosed => {
+                Target::Presumed(entry, reception)
+            }
             _ => Target::Unknown,
         };
         match forwards_to(entry) {
             _ if member.is_none() => presumed,
-            None => Target::Member(entry, verdict),
+            None => Target::Member(entry, reception),
             // A host that is listed as forwarding may in fact be dead. The owner keeps directing a lost host to forward
             // until the tunnel probes show that its kernel is down.
-            Some(_) if has_failing_handshakes(entry) || states.has_vanished(state) => presumed,
+            Some(_)
+                if (entry.forwarding.is_stalled && entry.forwarding.has_traffic)
+                    || states.has_vanished(state) =>
+            {
+                presumed
+            }
             Some(receiver) => match members.iter().find(|m| m.name == receiver).zip(states.named(receiver)) {
-                Some((receiver, state)) => Target::Member(receiver, states.verdict(state, key.vip())),
+                Some((receiver, state)) => Target::Member(receiver, states.reception(state, key.vip())),
                 None => Target::Unknown,
             },
         }
@@ -122,7 +132,7 @@ impl View<'_> {
 
     /// Returns the member to which a route probably still leads, if no read shows a member there. The route stays with
     /// its last confirmed server until somebody changes it.
-    fn last_confirmed(&self, members: &[proto::Member], key: &RouteKey, is_read: bool) -> Option<&Name> {
+    fn last_confirmed(&self, members: &[Seen<'_>], key: &RouteKey, is_read: bool) -> Option<&Name> {
         let (engine, resource) = (self.engine, key.resource());
         let assignment = &engine.ledger().assignment;
         let former = assignment.unconfirmed.get(&resource).and_then(|former| former.first());
@@ -134,30 +144,30 @@ impl View<'_> {
         // A follower does not see the leader's swaps, and nobody sees those of an operator.
         let may_be_swapped =
             engine.is_swap_accepted(key) || (self.has_quorum() && engine.raft().role != Role::Leader);
-        let gets_clients = |m: &proto::Member| {
-            m.reachable && m.name != last.as_str() && m.relay.as_ref().is_some_and(|relay| relay.has_traffic)
-        };
+        let gets_clients =
+            |m: &Seen<'_>| m.is_reachable && m.name != last.as_str() && m.forwarding.has_traffic;
         let is_rescued = !assignment.is_zonal && !key.is_elastic() && members.iter().any(gets_clients);
         (!may_be_swapped && !is_rescued).then_some(last)
     }
 }
 
-fn impact(states: &Members<'_>, target: &Target<'_>) -> Impact {
+fn verdict(states: &Members<'_>, target: &Target<'_>) -> Verdict {
     match target {
-        Target::Member(_, verdict) if verdict.is_failure() => Impact::Outage,
-        Target::Member(member, verdict) | Target::Presumed(member, verdict) => match verdict {
-            Verdict::Served | Verdict::Unknown => Impact::None,
+        Target::Member(_, reception) if reception.is_failure() => Verdict::NotServed,
+        Target::Member(_, Reception::Served) => Verdict::Served,
+        Target::Member(member, reception) | Target::Presumed(member, reception) => match reception {
+            Reception::Served | Reception::Unknown => Verdict::Unknown,
             // vipd knows nothing about this HAProxy, but the probes may show that it works.
-            Verdict::Silent | Verdict::NoSocket if seems_to_answer(states, member) => Impact::None,
-            _ => Impact::Suspected,
+            Reception::Silent | Reception::NoSocket if seems_to_answer(states, member) => Verdict::Unknown,
+            _ => Verdict::ProbablyNotServed,
         },
-        Target::Harmed(_, harm) => harm.impact,
-        Target::Nothing => Impact::Outage,
-        Target::Foreign => Impact::Suspected,
-        Target::Contended | Target::Unknown => Impact::None,
+        Target::Harmed(_, harm) => harm.verdict,
+        Target::Nothing => Verdict::NotServed,
+        Target::Foreign => Verdict::ProbablyNotServed,
+        Target::Contended | Target::Unknown => Verdict::Unknown,
     }
 }
 
-pub(super) fn seems_to_answer(states: &Members<'_>, member: &proto::Member) -> bool {
+pub(super) fn seems_to_answer(states: &Members<'_>, member: &Seen<'_>) -> bool {
     states.named(&member.name).is_some_and(|state| states.seems_to_answer(state.name()))
 }

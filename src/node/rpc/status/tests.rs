@@ -13,12 +13,13 @@ use prost::Message as _;
 
 use super::certificates::expiry;
 use super::history::HISTORY_MAX_BYTES;
+use super::members::DENIAL_MAX;
 use super::problems::open_port;
 use super::*;
 use vipd_engine::decide::{Event, Now, Peer, RaftView, Settings, Tunable};
 use vipd_engine::ledger::{Claim, Kind, Ledger, MOVES_KEPT, Move, Phases, REQUEST_IDS_KEPT};
 use vipd_model::route::{CloudError, ObservedRoutes, ROUTES_MAX};
-use vipd_model::{Epoch, Health, Observed, OnQuorumLoss, RouteKey, RouteTableId, Term};
+use vipd_model::{Epoch, Health, Incarnation, Observed, OnQuorumLoss, RouteKey, RouteTableId, Term};
 use vipd_raft::REPORT_MAX_BYTES;
 use vipd_raft::fuzz::{Said, peer};
 use vipd_runtime::clock;
@@ -68,6 +69,7 @@ struct Scene {
     engine: Engine,
     now: Time,
     heard: Heard,
+    reports: BTreeMap<Name, Report>,
     exits: BTreeMap<Name, Time>,
     unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
     blockers: watch::Receiver<Vec<proto::Blocker>>,
@@ -122,6 +124,7 @@ impl Scene {
             engine,
             now,
             heard,
+            reports: BTreeMap::new(),
             exits: BTreeMap::new(),
             unmanaged,
             blockers: watch::channel(Vec::new()).1,
@@ -179,10 +182,10 @@ impl Scene {
 
     /// Delivers another member's report.
     fn receive_report(&mut self, name: &str, says: proto::Member) {
-        let peer = report::read_report(&says, self.now, true);
+        let report = Report::parse(says.into(), self.now, true);
         let name: Name = name.parse().unwrap();
-        self.step(Event::Peer(name.clone(), peer));
-        self.heard.insert(name, (self.now, says.into()));
+        self.step(Event::Peer(name.clone(), report.peer.clone()));
+        self.reports.insert(name, report);
     }
 
     fn view(&self) -> View<'_> {
@@ -194,6 +197,7 @@ impl Scene {
             local_host: &self.local_host,
             engine: &self.engine,
             heard: &self.heard,
+            reports: &self.reports,
             exits: &self.exits,
             leader_heard: None,
             quarantined: false,
@@ -482,7 +486,9 @@ fn expiry_warnings_scale_with_the_lifetime() {
             certificate_expires: Some(at(now + left)),
             ..proto::Member::default()
         };
-        expiry(&member, None, false).map(|problem| problem.line())
+        let mut scene = Scene::new();
+        scene.receive_report("az-b", member);
+        expiry(&scene.view().members()[1], None, false).map(|problem| problem.line())
     };
     assert_eq!(said(Some(24 * HOUR), 23 * HOUR), None);
     let missed = said(Some(24 * HOUR), 7 * HOUR).unwrap();
@@ -494,9 +500,12 @@ fn expiry_warnings_scale_with_the_lifetime() {
     assert_eq!(said(None, 31 * 24 * HOUR), None);
 
     let member = proto::Member { certificate_expires: Some(at(now + HOUR)), ..proto::Member::default() };
+    let mut scene = Scene::new();
+    scene.receive_report("az-b", member);
+    let member = scene.view().members().remove(1);
     let remedy = |ca| expiry(&member, ca, true).unwrap().remedy;
     assert!(remedy(None).starts_with("run vipctl init"));
-    assert!(remedy(super::certificates::lifetime(&member)).starts_with("replace the CA"));
+    assert!(remedy(member.host.certificate).starts_with("replace the CA"));
 }
 
 #[test]

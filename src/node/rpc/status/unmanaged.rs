@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::View;
+use super::members::Seen;
 use super::targets::seems_to_answer;
 use vipd_api::problem::Kind;
-use vipd_api::proto::{self, Problem};
+use vipd_api::proto::Problem;
 use vipd_config::Config;
 use vipd_model::route::UnmanagedRoute;
 
@@ -14,7 +15,7 @@ const NAMED_MAX: usize = 8;
 
 impl View<'_> {
     /// Reports the unmanaged tables that point to a lost member. vipd does not know whether their subnets have clients.
-    pub(super) fn unmanaged_outage(&self, members: &[proto::Member]) -> Option<Problem> {
+    pub(super) fn unmanaged_outage(&self, members: &[Seen<'_>]) -> Option<Problem> {
         let all = self.unmanaged.borrow();
         if all.is_empty() || !self.has_quorum() {
             return None;

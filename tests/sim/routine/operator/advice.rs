@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use vipd_api::advice::TRIAL;
-use vipd_api::clients::Clients;
 use vipd_api::proto::order_request::Order;
 use vipd_api::proto::{self, OrderRequest, Status, TransferLeaderRequest};
 use vipd_api::rescue;
 use vipd_api::routes::key;
+use vipd_api::verdict::Verdict;
 use vipd_api::words::FailureKind;
 use vipd_model::RouteKey;
 use vipd_node::rpc::admin_handler::{AdminHandler, Failure};
@@ -26,7 +26,7 @@ type Benefits = BTreeMap<RouteKey, BTreeSet<Benefit>>;
 
 impl Operator<'_> {
     pub(super) async fn try_advice(&mut self, status: &Status, outcome: &mut Outcome) {
-        let first = status.problem_details.first().filter(|_| Clients::of(status) != Clients::Served);
+        let first = status.problem_details.first().filter(|_| Verdict::of(status) != Verdict::Served);
         let Some(remedy) = first.map(|first| &first.remedy).filter(|remedy| !commands(remedy).is_empty())
         else {
             return;

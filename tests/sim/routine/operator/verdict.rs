@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use vipd_api::clients::Clients;
 use vipd_api::proto::Status;
+use vipd_api::verdict::Verdict;
 use vipd_model::RouteKey;
 use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::simulated::true_now;
@@ -19,19 +19,6 @@ use crate::seat::seat_behind;
 
 /// How long the verdict may be wrong. A backend's counter has to rise for 4 s, and a report takes another second.
 const VERDICT_TIMEOUT: Duration = secs(10);
-
-/// The first line of `status`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Verdict {
-    Sure(Clients),
-    ProbablyNotServed,
-}
-
-impl Verdict {
-    fn of(status: &Status) -> Self {
-        if status.outage_suspected { Self::ProbablyNotServed } else { Self::Sure(Clients::of(status)) }
-    }
-}
 
 impl Operator<'_> {
     /// Returns the first status with the right verdict, or else describes the wrong one. Time passes meanwhile, so the
@@ -83,15 +70,15 @@ impl Operator<'_> {
         let mut servers = self.servers_of_clients().into_values().flatten();
         let has_lost_rules = servers.any(|seat| world.seats[seat].backends.has_lost_rules);
         if lacking.values().all(BTreeSet::is_empty) {
-            Verdict::Sure(if has_lost_rules { Clients::Unknown } else { Clients::Served })
+            if has_lost_rules { Verdict::Unknown } else { Verdict::Served }
         } else if unserved.len() == 1 && strangers == 1 && is_owner_blind {
-            Verdict::Sure(Clients::Unknown)
+            Verdict::Unknown
         } else if suspected > 0 && suspected == unserved.len() {
             Verdict::ProbablyNotServed
         } else if unserved.len() == lacking.len() {
-            Verdict::Sure(Clients::NotServed)
+            Verdict::NotServed
         } else {
-            Verdict::Sure(Clients::PartlyServed)
+            Verdict::PartlyServed
         }
     }
 

@@ -11,7 +11,7 @@
 //! | How long may its host be silent before it loses an Elastic IP? | [`grace`] |
 //! | Do clients reach the local member? | [`reachability`] |
 //! | Has it failed lately, and how long does it wait? | [`strikes`] |
-//! | What does `status` say about its clients? | [`verdict`] |
+//! | What does `status` say about its clients? | [`reception`] |
 
 pub(crate) mod drawbacks;
 mod exits;
@@ -20,7 +20,7 @@ pub(crate) mod losses;
 pub(crate) mod members;
 mod poor_links;
 pub(crate) mod reachability;
+pub(crate) mod reception;
 pub(crate) mod service;
 pub(crate) mod standing;
 pub(crate) mod strikes;
-pub(crate) mod verdict;

@@ -139,12 +139,12 @@ fn a_silent_member_is_not_healthy() {
     let mut scene = Scene::steady();
     let name: Name = "az-c".parse().unwrap();
     let since = scene.now.before(Duration::from_secs(12));
-    scene.heard.get_mut(&name).unwrap().0 = since;
+    scene.reports.get_mut(&name).unwrap().peer.heard = since;
     scene.silence("az-c");
     assert_eq!(scene.only_problem().summary, "az-c does not answer: silent for 12 s");
     assert_eq!(scene.view().status().members[2].health, "unknown");
 
-    scene.heard.remove(&name);
+    scene.reports.remove(&name);
     assert_eq!(scene.only_problem().summary, "az-c does not answer: no report since vipd started on az-a");
     scene.exits.insert(name, since);
     assert_eq!(scene.only_problem().summary, "az-c does not answer: silent for 12 s");
@@ -225,12 +225,18 @@ fn the_manual_lists_every_key() {
 #[test]
 fn a_down_backend_is_a_warning() {
     let mut scene = Scene::steady();
-    let backends = proto::Backends { proxies_down: 1, on_backups: vec!["mail".into()], ..Default::default() };
+    let backends = proto::Backends { on_backups: vec!["mail".into()], ..Default::default() };
     let declared = declared(&[("backend", "shpo", "missing")], false);
     let proxies_down_reason = "backend api has no server".into();
     scene.receive_report(
         "az-b",
-        proto::Member { backends: Some(backends), declared, proxies_down_reason, ..standby("az-b") },
+        proto::Member {
+            backends: Some(backends),
+            proxies_down: Some(1),
+            declared,
+            proxies_down_reason,
+            ..standby("az-b")
+        },
     );
     let status = scene.view().status();
     assert_eq!((status.state.as_str(), status.members[1].proxies_down), ("steady", Some(1)));

@@ -36,7 +36,7 @@ impl Scene {
 fn a_failing_frontend_is_only_a_suspicion() {
     let mut scene = Scene::with_frontend();
     scene.serve(15, "web", FAILED, &ProxiesDown::default());
-    assert_eq!(scene.view().verdict(), "served");
+    assert_eq!(scene.view().verdict().into_str(), "served");
     scene.serve(1, "web", FAILED, &ProxiesDown::default());
     let status = scene.view().status();
     assert_eq!((&*status.clients, &*status.state, status.outage_suspected), ("unknown", "steady", false));
@@ -46,7 +46,7 @@ fn a_failing_frontend_is_only_a_suspicion() {
     );
     assert!(scene.view().cause_of_verdict().contains("frontend web"));
     scene.serve(3, "web", ANSWERED, &ProxiesDown::default());
-    assert_eq!(scene.view().verdict(), "served");
+    assert_eq!(scene.view().verdict().into_str(), "served");
 }
 
 #[test]
@@ -56,14 +56,14 @@ fn other_traffic_raises_no_suspicion() {
     {
         let mut scene = Scene::with_frontend();
         scene.serve(30, frontend, each, &ProxiesDown::default());
-        assert_eq!(scene.view().verdict(), "served", "{frontend}: {each:?}");
+        assert_eq!(scene.view().verdict().into_str(), "served", "{frontend}: {each:?}");
     }
     let mut scene = Scene::with_frontend();
     for _ in 0..9 {
         scene.serve(1, "web", Traffic { requests: 1, ..FAILED }, &ProxiesDown::default());
         scene.serve(3, "web", NOBODY, &ProxiesDown::default());
     }
-    assert_eq!(scene.view().verdict(), "served", "a few requests");
+    assert_eq!(scene.view().verdict().into_str(), "served", "a few requests");
 }
 
 #[test]
@@ -86,9 +86,9 @@ fn without_servers_the_frontends_decide() {
         let mut scene = Scene::with_frontend();
         scene.serve(20, frontend, ANSWERED, &ProxiesDown::default());
         scene.serve(8, frontend, each, &no_server);
-        assert_eq!(scene.view().verdict(), verdict, "{frontend}: {each:?}");
+        assert_eq!(scene.view().verdict().into_str(), verdict, "{frontend}: {each:?}");
         scene.serve(15, frontend, NOBODY, &no_server);
-        assert_eq!(scene.view().verdict(), "unknown", "{frontend}: {each:?}");
+        assert_eq!(scene.view().verdict().into_str(), "unknown", "{frontend}: {each:?}");
         assert!(scene.view().status().warnings[0].contains("vipd cannot tell whether HAProxy answers"));
     }
 }
@@ -113,7 +113,7 @@ fn earlier_answers_vouch_for_no_restarted_haproxy() {
     scene.check(Health::Healthy.into());
     let proxies_down = Some(ProxiesDown { is_total: true, are_all_servers_down: true, ..before });
     scene.check(Checkup { proxies_down, ..Health::Healthy.into() });
-    assert_eq!(scene.view().verdict(), "unknown");
+    assert_eq!(scene.view().verdict().into_str(), "unknown");
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn unread_rows_end_the_verdict_and_the_gate() {
     let mut scene = Scene::steady();
     let blind_check = Some("no new connection".to_owned());
     scene.check(Checkup { blind_check, are_rows_unread: true, ..Health::Healthy.into() });
-    assert_eq!(scene.view().verdict(), "unknown");
+    assert_eq!(scene.view().verdict().into_str(), "unknown");
     assert!(scene.view().cause_of_verdict().ends_with("cannot look at HAProxy: no new connection"));
     assert!(scene.view().not_in_service().unwrap().ends_with("no new connection"));
 }

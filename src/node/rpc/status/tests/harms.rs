@@ -131,7 +131,7 @@ fn a_router_is_not_judged_by_its_leftovers() {
             };
             scene.check(Checkup { proxies_down: Some(down), ..Health::Healthy.into() });
         }
-        assert_eq!(scene.view().verdict(), clients, "{had_servers}, {handed_over:?}");
+        assert_eq!(scene.view().verdict().into_str(), clients, "{had_servers}, {handed_over:?}");
     }
 }
 

@@ -1,7 +1,7 @@
-//! Tells operators what the clients of a member get. `status` and the metrics show these verdicts.
+//! Says how a member receives the clients whose packets reach it. The verdict of `status` builds on that.
 //!
-//! A verdict refines [`MemberState::serves`], by which the owner decides. The owner has to act on a doubt, so it assumes
-//! that a silent or ineligible member serves nobody. A verdict claims only what is known, and names the doubt otherwise.
+//! A reception refines [`MemberState::serves`], by which the owner decides. The owner has to act on a doubt, so it assumes
+//! that a silent or ineligible member serves nobody. A reception claims only what is known, and names the doubt otherwise.
 
 use super::members::{Access, MemberState, Members};
 use super::reachability::PortVerdict;
@@ -10,7 +10,7 @@ use vipd_model::{Name, Vip};
 
 /// Whether a member serves the clients whose packets reach it and, if not, why.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum Reception {
     Served,
     Unhealthy,
     NoAddress,
@@ -29,7 +29,7 @@ pub enum Verdict {
     Unknown,
 }
 
-impl Verdict {
+impl Reception {
     /// Returns true if the clients are definitely not being served.
     pub fn is_failure(self) -> bool {
         matches!(self, Self::Unhealthy | Self::NoAddress | Self::PortClosed)
@@ -38,7 +38,7 @@ impl Verdict {
 
 impl Members<'_> {
     /// Judges what the clients of `vip` get from `member`. Pass `None` for an Elastic IP.
-    pub fn verdict(&self, member: &MemberState<'_>, vip: Option<Vip>) -> Verdict {
+    pub fn reception(&self, member: &MemberState<'_>, vip: Option<Vip>) -> Reception {
         let is_reached = vip.is_none() && self.answers_for_elastic_ips(member);
         let Some(report) = member.current_report().filter(|_| !self.has_vanished(member)) else {
             // The kernel of a stalled host answers probes too, so they count only if vipd is known to have exited.
@@ -48,28 +48,28 @@ impl Members<'_> {
                 !has_trouble && last.declared.lost().next().is_none()
             });
             return if is_reached && is_stopped && had_everything {
-                Verdict::Served
+                Reception::Served
             } else {
-                Verdict::Silent
+                Reception::Silent
             };
         };
         if report.port_verdict.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed) {
-            return Verdict::PortClosed;
+            return Reception::PortClosed;
         }
         if report.has_socket_moved && (vip.is_none() || report.has_addresses) {
-            return Verdict::NoSocket;
+            return Reception::NoSocket;
         }
         let is_refused = vip.is_some_and(|vip| report.refused.contains(&vip));
         if report.health.is_unhealthy() && (is_refused || !report.serves_some) {
-            return Verdict::Unhealthy;
+            return Reception::Unhealthy;
         }
         match member.serves(vip) {
-            Service::Down if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
-            Service::Down if !is_reached => Verdict::Ineligible,
-            _ if report.port_verdict == Some(PortVerdict::Unconfirmed) => Verdict::PortInDoubt,
-            Service::Healthy | Service::Partial | Service::Down => Verdict::Served,
-            Service::Absent => Verdict::NoSocket,
-            Service::Unknown => Verdict::Unknown,
+            Service::Down if vip.is_some() && !report.has_addresses => Reception::NoAddress,
+            Service::Down if !is_reached => Reception::Ineligible,
+            _ if report.port_verdict == Some(PortVerdict::Unconfirmed) => Reception::PortInDoubt,
+            Service::Healthy | Service::Partial | Service::Down => Reception::Served,
+            Service::Absent => Reception::NoSocket,
+            Service::Unknown => Reception::Unknown,
         }
     }
 
@@ -96,7 +96,7 @@ impl Members<'_> {
     pub fn could_serve(&self, member: &MemberState<'_>) -> bool {
         let is_voting = member.is_voter && member.is_present();
         let is_healthy =
-            member.service() == Service::Healthy && self.verdict(member, None) == Verdict::Served;
+            member.service() == Service::Healthy && self.reception(member, None) == Reception::Served;
         let has_proxies = member.last_report().is_some_and(|report| !report.are_all_proxies_down);
         is_voting && !member.agreed.witness && is_healthy && has_proxies
     }

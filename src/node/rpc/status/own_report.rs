@@ -1,21 +1,16 @@
-//! A member's report about itself: how the sender writes it, and how the other members read it.
-
-use std::time::Duration;
+//! Writes the report that a member sends about itself.
 
 use super::{View, millis};
 use vipd_api::config_drift::health_settings;
 use vipd_api::errors;
-use vipd_api::notices::{self, read_notice};
+use vipd_api::notices;
 use vipd_api::problem::Names;
 use vipd_api::proto;
-use vipd_api::report::{backends, declared, health, read_declared, read_disk, read_health, read_rejections};
+use vipd_api::report::{backends, declared, health};
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
-use vipd_engine::decide::{Contact, Peer, Permission, Ports, RelayReport, Role, Tally, WithoutServers};
-use vipd_model::{
-    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Time, cut, truncate,
-};
-use vipd_net::ports::ADDRESSES_MAX;
+use vipd_engine::decide::{Contact, Permission, Role, Tally, WithoutServers};
+use vipd_model::{EniId, Health, Name, Resource, RouteKey, cut, truncate};
 use vipd_runtime::clock;
 use vipd_transport::tls::Credentials;
 
@@ -237,126 +232,4 @@ fn timings(config: &Config) -> String {
     let t = &config.timing;
     let [heartbeat, least, most] = [t.heartbeat, t.election_min, t.election_max].map(millis);
     format!("heartbeat {heartbeat} ms, election {least} to {most} ms")
-}
-
-/// Parses a member's report into its incarnation and a `Member`. The `Member` holds the settings from the sender's own
-/// configuration file.
-fn read_member(member: &proto::Member) -> Option<(Incarnation, Member)> {
-    let id = u64::from_str_radix(&member.incarnation, 16).ok()?;
-    let text = |text: &str| Some(text.to_owned()).filter(|t| !t.is_empty());
-    let says = Member {
-        name: member.name.parse().ok()?,
-        peer: member.peer.clone(),
-        admin: text(&member.admin),
-        zone: text(&member.zone),
-        priority: member.priority,
-        witness: member.witness,
-    };
-    Some((Incarnation(id), says))
-}
-
-/// Parses a report that arrived at `at`.
-pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
-    let too_old = Release::too_old(&member.version);
-    Peer {
-        reachable,
-        has_exited: member.peer_port_refuses,
-        heard: at,
-        health: read_health(member),
-        has_haproxy_exited: member.haproxy_exited,
-        applied: member.applied,
-        quarantined: member.quarantined,
-        ineligible: Some(member.not_eligible.clone()).filter(|why| !why.is_empty()),
-        eni: member.eni.parse().ok(),
-        has_addresses: member.vip_local || member.has_other_vips,
-        serves_some: member.serves_some_vips,
-        proxies_down: member.proxies_down,
-        has_unknown_backends: member.backends.iter().any(|backends| backends.some_unknown),
-        on_backups: member.backends.iter().flat_map(|backends| backends.on_backups.clone()).collect(),
-        has_server: member.backends.as_ref().and_then(|backends| backends.has_server),
-        declared: read_declared(member),
-        fails_clients: read_rejections(member).failing_backends > 0
-            || member.blockers.iter().any(|blocker| blocker.elastic_ips),
-        has_socket_moved: member.socket_moved,
-        is_full: !member.haproxy_busy.is_empty(),
-        are_all_proxies_down: member.all_proxies_down,
-        refused: member.refused_vips.iter().filter_map(|vip| vip.parse().ok()).collect(),
-        reached: member.cloud_seen_ms.map(|ms| at.before(Duration::from_millis(ms))),
-        cut_off: Some(member.cloud_error.clone()).filter(|why| !why.is_empty()),
-        wrong_routes: member.wrong_routes.iter().filter_map(read_wrong_route).collect(),
-        denied: rights(member)
-            .filter(|(_, right)| !right.allowed)
-            .map(|(table, right)| (table, right.error.clone()))
-            .collect(),
-        allowed: rights(member)
-            .filter(|(_, right)| right.allowed)
-            .map(|(table, right)| (table, at.before(Duration::from_millis(right.age_ms))))
-            .collect(),
-        says: read_member(member),
-        too_old,
-        relay: member.relay.as_ref().filter(|_| too_old.is_none()).map(read_relay),
-        disk: read_disk(member).and_then(|disk| disk.problem()),
-        healthy_peers: member.healthy_peers.iter().filter_map(|name| name.parse().ok()).collect(),
-        routing: member.routing.as_deref().and_then(|word| word.parse().ok()),
-        zone_id: Some(member.zone_id.clone()).filter(|id| !id.is_empty()),
-        private_ips: (member.configured_elastic_ips.iter().zip(&member.private_ips))
-            .filter_map(|(allocation, ip)| Some((allocation.parse().ok()?, ip.parse().ok()?)))
-            .collect(),
-        is_stopping: member.stopping,
-        failure_spread: Duration::from_millis(member.failure_spread_ms()),
-        is_host_stopping: member.host_stopping,
-        leads_without_quorum: member.leads_without_quorum,
-        contacts: member.contacts.iter().filter_map(read_contact).collect(),
-        service_ports: member
-            .service_ports
-            .iter()
-            .filter_map(|port| port.parse().ok())
-            .take(ADDRESSES_MAX)
-            .collect(),
-        port_verdict: member.closed_port_verdict.parse().ok(),
-        notice: read_notice(member),
-    }
-}
-
-/// The permissions in a report, by table.
-fn rights(member: &proto::Member) -> impl Iterator<Item = (Resource, &proto::Right)> {
-    member.rights.iter().filter_map(|right| Some((right.route_table.parse().ok()?, right)))
-}
-
-fn read_ports(ports: &[u32]) -> PortSet {
-    ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect()
-}
-
-fn read_contact(contact: &proto::Contact) -> Option<(Name, Contact)> {
-    let ports = Ports {
-        open: read_ports(&contact.open_ports),
-        closed: read_ports(&contact.closed_ports),
-        unanswered: read_ports(&contact.unanswered_ports),
-    };
-    let read = Contact {
-        is_missed: contact.missed,
-        serves: contact.serves,
-        has_failed: contact.failed,
-        ports,
-        haproxy_answers: contact.haproxy_answers,
-    };
-    Some((contact.member.parse().ok()?, read))
-}
-
-fn read_wrong_route(wrong: &proto::WrongRoute) -> Option<(RouteKey, Option<EniId>)> {
-    let route = match wrong.resource.parse().ok()? {
-        Resource::Table(table) => RouteKey::Overlay { table, vip: wrong.address.parse().ok()? },
-        Resource::ElasticIp(allocation) => RouteKey::Elastic { allocation },
-    };
-    Some((route, wrong.target.parse().ok()))
-}
-
-fn read_relay(relay: &proto::RelayState) -> RelayReport {
-    let problem = Some(relay.problem.clone()).filter(|why| !why.is_empty());
-    RelayReport {
-        problem,
-        open: relay.connections,
-        unreached: relay.unreached.iter().filter_map(|name| name.parse().ok()).collect(),
-        is_idle: relay.idle,
-    }
 }

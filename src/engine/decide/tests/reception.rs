@@ -8,19 +8,19 @@ use vipd_model::*;
 #[test]
 fn a_verdict_follows_the_report() {
     type Change = fn(&mut Peer);
-    let cases: [(Change, Verdict); 12] = [
-        (|_| {}, Verdict::Served),
-        (|p| p.port_verdict = Some(PortVerdict::Vetoed), Verdict::Served),
-        (|p| p.port_verdict = Some(PortVerdict::Unanswered), Verdict::Served),
-        (|p| p.port_verdict = Some(PortVerdict::BackingOff), Verdict::PortClosed),
-        (|p| p.port_verdict = Some(PortVerdict::Unconfirmed), Verdict::PortInDoubt),
-        (|p| p.port_verdict = Some(PortVerdict::Reported), Verdict::PortClosed),
-        (|p| p.health = Health::Unhealthy("down".into()), Verdict::Unhealthy),
-        (|p| p.health = Health::Absent("no socket".into()), Verdict::NoSocket),
-        (|p| p.health = Health::Unknown("no access".into()), Verdict::Unknown),
-        (|p| p.has_addresses = false, Verdict::NoAddress),
-        (|p| p.ineligible = Some("no interface".into()), Verdict::Ineligible),
-        (|p| p.reachable = false, Verdict::Silent),
+    let cases: [(Change, Reception); 12] = [
+        (|_| {}, Reception::Served),
+        (|p| p.port_verdict = Some(PortVerdict::Vetoed), Reception::Served),
+        (|p| p.port_verdict = Some(PortVerdict::Unanswered), Reception::Served),
+        (|p| p.port_verdict = Some(PortVerdict::BackingOff), Reception::PortClosed),
+        (|p| p.port_verdict = Some(PortVerdict::Unconfirmed), Reception::PortInDoubt),
+        (|p| p.port_verdict = Some(PortVerdict::Reported), Reception::PortClosed),
+        (|p| p.health = Health::Unhealthy("down".into()), Reception::Unhealthy),
+        (|p| p.health = Health::Absent("no socket".into()), Reception::NoSocket),
+        (|p| p.health = Health::Unknown("no access".into()), Reception::Unknown),
+        (|p| p.has_addresses = false, Reception::NoAddress),
+        (|p| p.ineligible = Some("no interface".into()), Reception::Ineligible),
+        (|p| p.reachable = false, Reception::Silent),
     ];
     let mut w = World::steady();
     for (change, expected) in cases {
@@ -30,7 +30,7 @@ fn a_verdict_follows_the_report() {
         });
         let members = w.engine.members();
         let b = members.named("b").expect("a member");
-        assert_eq!(members.verdict(b, route("rtb-1").vip()), expected);
+        assert_eq!(members.reception(b, route("rtb-1").vip()), expected);
     }
 }
 
@@ -67,8 +67,8 @@ fn the_probes_vouch_only_for_an_elastic_ip() {
                 other.contact.ports.open = is_open.then_some(80_u16).into_iter().collect();
             }
             let b = members.named("b").expect("a member");
-            assert_eq!(members.verdict(b, None) == Verdict::Served, can_serve && is_open);
-            assert_ne!(members.verdict(b, route("rtb-1").vip()), Verdict::Served);
+            assert_eq!(members.reception(b, None) == Reception::Served, can_serve && is_open);
+            assert_ne!(members.reception(b, route("rtb-1").vip()), Reception::Served);
         }
     }
 }

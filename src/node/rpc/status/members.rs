@@ -1,0 +1,169 @@
+//! Each member as the local one sees it: the last report, and what the cluster knows besides.
+
+use std::borrow::Cow;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{View, millis};
+use crate::report::Report;
+use vipd_api::problem::Named;
+use vipd_api::proto;
+use vipd_api::report::health;
+use vipd_api::words::MemberRole;
+use vipd_engine::decide::{RelayStatus, Role};
+use vipd_model::{Health, Incarnation, Member, cut};
+
+/// The maximum length of a member's `unfit` reason. It is sized for an IAM denial, which includes EC2's message
+/// (`WORDS_MAX`), the ARN, and the line to add to the policy.
+pub(super) const DENIAL_MAX: usize = 1024;
+
+#[derive(Debug)]
+pub(super) struct Seen<'a> {
+    pub name: String,
+    id: Option<Incarnation>,
+    /// Its entry in the membership.
+    pub agreed: Member,
+    pub is_voter: bool,
+    pub is_drained: bool,
+    /// It reports, and acknowledges the leader.
+    pub is_reachable: bool,
+    is_silent: bool,
+    /// `None` while it reports, and if it has never reported.
+    pub silent_for: Option<Duration>,
+    /// Unknown while it is silent.
+    pub health: Health,
+    /// The local member's own knowledge where it has any, because a silent member's kernel still answers the probes.
+    pub forwarding: RelayStatus,
+    report: Cow<'a, Report>,
+}
+
+impl Deref for Seen<'_> {
+    type Target = Report;
+
+    fn deref(&self) -> &Report {
+        &self.report
+    }
+}
+
+impl Named for Seen<'_> {
+    fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl Seen<'_> {
+    /// Returns false if the member is silent or serves no client. That problem then explains more than any detail of its
+    /// HAProxy.
+    pub(super) fn may_serve(&self) -> bool {
+        match self.health {
+            Health::Healthy | Health::NotChecked => true,
+            Health::Unhealthy(_) => self.peer.serves_some,
+            Health::Unknown(_) | Health::Absent(_) => self.is_reachable,
+        }
+    }
+}
+
+impl<'a> View<'a> {
+    /// Returns the members of the cluster, or those in the configuration file if no cluster has formed yet.
+    pub(super) fn members(&self) -> Vec<Seen<'a>> {
+        let raft = self.engine.raft();
+        let mut all: Vec<_> = raft.members().map(|(id, m)| self.see(Some(id), m)).collect();
+        if all.is_empty() {
+            return self.config.members.iter().map(|m| self.see(None, m)).collect();
+        }
+        if raft.member(&self.config.member).is_none() {
+            all.push(self.see(None, &self.config.own()));
+        }
+        all
+    }
+
+    fn see(&self, id: Option<Incarnation>, agreed: &Member) -> Seen<'a> {
+        let name = &agreed.name;
+        let is_me = *name == self.config.member;
+        let last = self.reports.get(name);
+        let report = match last {
+            _ if is_me => Cow::Owned(Report::parse(Arc::new(self.me()), self.now, true)),
+            Some(report) => Cow::Borrowed(report),
+            None => Cow::Owned(Report::parse(Arc::default(), self.now, false)),
+        };
+        let is_silent = !is_me && (last.is_none() || !self.reports(name.as_str()));
+        let last_heard = last.map(|report| report.peer.heard).or(self.exits.get(name).copied());
+        let raft = self.engine.raft();
+        Seen {
+            name: name.to_string(),
+            id,
+            agreed: agreed.clone(),
+            is_voter: raft.is_voter(name) && !(is_me && raft.removed.is_some()),
+            is_drained: self.is_drained(name),
+            is_reachable: is_me || (self.reports(name.as_str()) && self.engine.acknowledges(name)),
+            is_silent,
+            silent_for: if is_silent { last_heard.map(|at| self.now.since(at)) } else { None },
+            health: if is_silent {
+                Health::Unknown("it does not report".to_owned())
+            } else {
+                report.peer.health.clone()
+            },
+            forwarding: if self.watches_relay_of(name) {
+                self.engine.relay_status(self.now, name)
+            } else {
+                report.relay.clone()
+            },
+            report,
+        }
+    }
+
+    /// Prints the members for a status.
+    pub(super) fn entries(&self, members: &[Seen<'_>]) -> Vec<proto::Member> {
+        let mut all: Vec<_> = members.iter().map(|m| self.entry(m)).collect();
+        if let Some((age, learners)) = self.engine.lingering(self.now) {
+            for entry in all.iter_mut().filter(|m| learners.iter().any(|name| name.as_str() == m.name)) {
+                entry.learner_for_s = Some(age.as_secs());
+            }
+        }
+        all
+    }
+
+    pub(super) fn entry(&self, m: &Seen<'_>) -> proto::Member {
+        let Member { name, peer, admin, zone, priority, witness } = &m.agreed;
+        let mut entry = proto::Member {
+            name: m.name.clone(),
+            choices: Vec::new(),
+            peer: peer.clone(),
+            admin: admin.clone().unwrap_or_default(),
+            witness: *witness,
+            priority: *priority,
+            voter: m.is_voter,
+            drained: m.is_drained,
+            reachable: m.is_reachable,
+            silent_ms: m.silent_for.map(millis),
+            ..proto::Member::clone(&m.wire)
+        };
+        if entry.zone.is_empty() {
+            entry.zone = zone.clone().unwrap_or_default();
+        }
+        if let Some(id) = m.id {
+            entry.incarnation = id.to_string();
+        }
+        if *name == self.config.member {
+            return entry;
+        }
+        if !m.is_reachable {
+            entry.role = MemberRole::Unknown.into();
+        }
+        if m.is_silent {
+            let (state, reason) = health(&m.health);
+            entry.health = state.into();
+            entry.health_reason = reason.to_owned();
+        }
+        if self.watches_relay_of(name) {
+            entry.relay = Some(self.with_own_knowledge(name, entry.relay.unwrap_or_default()));
+        }
+        entry.resets_connections = self.resets_connections(name);
+        let raft = self.engine.raft();
+        entry.unfit = (raft.role == Role::Leader)
+            .then(|| cut(&self.engine.unfit(name).unwrap_or_default(), DENIAL_MAX));
+        entry.lag = raft.last_index.saturating_sub(entry.applied);
+        entry
+    }
+}

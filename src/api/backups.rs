@@ -24,12 +24,12 @@ pub fn on_move(status: &proto::Status, from: &str, to: &str) -> Option<String> {
 
 /// The warnings for the routes that have got another member between two statuses.
 pub fn on_moves(before: &proto::Status, after: &proto::Status) -> Vec<String> {
-    let (former, present) = (servers(before), servers(after));
+    let (former, present) = (assignees(before), assignees(after));
     let moved = former.iter().filter_map(|(route, from)| Some((*from, *present.get(route)?)));
     BTreeSet::from_iter(moved).into_iter().filter_map(|(from, to)| on_move(before, from, to)).collect()
 }
 
-fn servers(status: &proto::Status) -> BTreeMap<RouteKey, &str> {
+fn assignees(status: &proto::Status) -> BTreeMap<RouteKey, &str> {
     let routes = status.vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)));
     routes.filter_map(|(vip, route)| Some((key(vip, route)?, route.member.as_deref()?))).collect()
 }
@@ -39,14 +39,17 @@ mod tests {
     use super::*;
 
     /// The backend `db` runs on backups on az-b and az-c.
-    fn with_route_at(server: &str) -> proto::Status {
+    fn with_route_at(assignee: &str) -> proto::Status {
         let member = |name: &str| {
             let on_backups = Vec::from_iter((name != "az-a").then(|| "db".to_owned()));
             let backends = Some(proto::Backends { on_backups, ..proto::Backends::default() });
             proto::Member { name: name.into(), backends, ..proto::Member::default() }
         };
-        let route =
-            proto::Route { route_table: "rtb-0a".into(), member: Some(server.into()), ..Default::default() };
+        let route = proto::Route {
+            route_table: "rtb-0a".into(),
+            member: Some(assignee.into()),
+            ..Default::default()
+        };
         let vip = proto::VipRoutes {
             address: "192.168.77.10/32".into(),
             routes: vec![route],

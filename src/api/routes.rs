@@ -75,11 +75,11 @@ pub const CREATE_BY_SCRIPT: &str =
 const MISSING: &str = "the route is missing";
 
 fn how_to_create(status: &proto::Status, vip: &proto::VipRoutes, route: &proto::Route) -> String {
-    let server = route.member.as_ref().or(status.owner.as_ref());
+    let assignee = route.member.as_ref().or(status.owner.as_ref());
     let eni = status
         .members
         .iter()
-        .find(|m| Some(&m.name) == server && !m.eni.is_empty())
+        .find(|m| Some(&m.name) == assignee && !m.eni.is_empty())
         .map_or("ENI", |m| &m.eni);
     format!("{}, or set aws.create_missing = true", create_command(&route.route_table, &vip.address, eni))
 }

@@ -79,12 +79,12 @@ fn for_the_owner(status: &Status) -> Result<Page<'_>, Error> {
     let mut page = Page::new(owner);
     for vip in &status.vips {
         for route in vip.routes.iter().filter(|route| !route.is_absent) {
-            let server = || server_of(status, vip, route, &owner.name);
+            let assignee = || assignee_of(status, vip, route, &owner.name);
             match &vip.allocation {
                 // AWS may charge for an association, and it may reset connections.
                 Some(_) if route.in_sync => {}
-                Some(allocation) => page.aws.push(associate(server()?, allocation)?),
-                None => page.aws.push(point(server()?, vip, route)),
+                Some(allocation) => page.aws.push(associate(assignee()?, allocation)?),
+                None => page.aws.push(point(assignee()?, vip, route)),
             }
         }
     }
@@ -93,7 +93,7 @@ fn for_the_owner(status: &Status) -> Result<Page<'_>, Error> {
 
 /// Returns the member that the group has chosen for `route`. If that one cannot serve, any other one will do, except for
 /// a route that follows the owner: only the owner has its address.
-fn server_of<'a>(
+fn assignee_of<'a>(
     status: &'a Status,
     vip: &VipRoutes,
     route: &Route,
@@ -144,27 +144,27 @@ fn fit_member<'a>(status: &'a Status, name: &str) -> Result<&'a Member, Error> {
     Err(Error::new(Kind::Refused, cause, next))
 }
 
-fn ec2(server: &Member, arguments: &[&str]) -> String {
-    let region = region_of_zone(&server.zone).map(|region| vec!["--region", region]).unwrap_or_default();
-    in_shell(&[&["aws", "ec2"], arguments, &["--network-interface-id", &server.eni], &region].concat())
+fn ec2(assignee: &Member, arguments: &[&str]) -> String {
+    let region = region_of_zone(&assignee.zone).map(|region| vec!["--region", region]).unwrap_or_default();
+    in_shell(&[&["aws", "ec2"], arguments, &["--network-interface-id", &assignee.eni], &region].concat())
 }
 
-fn point(server: &Member, vip: &VipRoutes, route: &Route) -> String {
+fn point(assignee: &Member, vip: &VipRoutes, route: &Route) -> String {
     let call = if route.state() == RouteState::Missing { "create-route" } else { "replace-route" };
     let option =
         if vip.address.contains(':') { "--destination-ipv6-cidr-block" } else { "--destination-cidr-block" };
-    ec2(server, &[call, "--route-table-id", &route.route_table, option, &vip.address])
+    ec2(assignee, &[call, "--route-table-id", &route.route_table, option, &vip.address])
 }
 
-fn associate(server: &Member, allocation: &str) -> Result<String, Error> {
+fn associate(assignee: &Member, allocation: &str) -> Result<String, Error> {
     let pair =
-        server.configured_elastic_ips.iter().zip(&server.private_ips).find(|(id, _)| *id == allocation);
+        assignee.configured_elastic_ips.iter().zip(&assignee.private_ips).find(|(id, _)| *id == allocation);
     let (_, address) = pair.ok_or_else(|| {
-        let cause = format!("{} has no secondary address for {allocation}", server.name);
+        let cause = format!("{} has no secondary address for {allocation}", assignee.name);
         Error::new(Kind::Refused, cause, "vipctl doctor says how to give it one")
     })?;
     Ok(ec2(
-        server,
+        assignee,
         &[
             "associate-address",
             "--allow-reassociation",

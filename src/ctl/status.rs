@@ -463,7 +463,7 @@ fn route_cells(status: &Status, route: &Route) -> Vec<String> {
     let cells = [
         dash(target) + &private_ip,
         match route.member.as_ref().filter(|_| !route.in_sync && is_zonal(status)) {
-            Some(server) => format!("{member}, assigned to {}", clean(server)),
+            Some(assignee) => format!("{member}, assigned to {}", clean(assignee)),
             None => member,
         },
         tone(route_state, &route.state),

@@ -216,9 +216,9 @@ impl<P: Prober> Task<P> {
             let answers = join_all(unattended.iter().map(|name| self.ask(name))).await;
             let (mut judged, mut is_urgent) = (BTreeMap::new(), false);
             for (name, answer) in unattended.iter().zip(answers) {
-                let verdict = stalls.judge(name, answer, clock::now());
-                is_urgent |= answer == Some(false) && verdict.is_none();
-                judged.extend(verdict.map(|verdict| (name.clone(), verdict)));
+                let judgement = stalls.judge(name, answer, clock::now());
+                is_urgent |= answer == Some(false) && judgement.is_none();
+                judged.extend(judgement.map(|judgement| (name.clone(), judgement)));
             }
             self.change_view(|view| view.haproxy_answers = judged);
             if !is_urgent {

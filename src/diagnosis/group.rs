@@ -349,8 +349,8 @@ fn routes(status: &proto::Status) -> Vec<Finding> {
         findings(check, no_routes(status).into_iter().chain(out_of_sync(status)).chain(contended.cloned()));
     if all.is_empty() {
         let n: usize = status.vips.iter().map(|v| v.routes.len()).sum();
-        let server = if is_zonal(status) { "the members to which they are assigned" } else { "the owner" };
-        all.push(Finding::ok(check, format!("all {n} point to {server}")));
+        let assignee = if is_zonal(status) { "the members to which they are assigned" } else { "the owner" };
+        all.push(Finding::ok(check, format!("all {n} point to {assignee}")));
     }
     if is_zonal(status) && status.vips.first().is_some_and(|vip| vip.allocation.is_none()) {
         let check = "zonal-routing";

@@ -62,27 +62,27 @@ pub fn judge(
     if listed.ports.is_empty() && member.service_ports.is_empty() {
         return vec![];
     }
-    let mut by_verdict: BTreeMap<Verdict, Evidence<'_>> = BTreeMap::new();
+    let mut by_reach: BTreeMap<Reach, Evidence<'_>> = BTreeMap::new();
     let offered = || member.service_ports.iter().filter_map(|text| text.parse::<SocketAddr>().ok());
     for address in offered() {
-        let (verdict, by) = verdict(&member.name, address.port(), status);
-        let evidence = by_verdict.entry(verdict).or_default();
+        let (reach, by) = reach(&member.name, address.port(), status);
+        let evidence = by_reach.entry(reach).or_default();
         evidence.addresses.insert(address.to_string());
         evidence.by.extend(by);
     }
     let owner = status.owner.as_deref();
     let owners_ports = owner.and_then(|name| Some((name, examined.get(name)?.service_ports.as_ref()?)));
     let mut all = Vec::from_iter(owners_ports.and_then(|(owner, served)| missing(listed, owner, served)));
-    if by_verdict.is_empty() {
+    if by_reach.is_empty() {
         all.push(not_probed(listed));
     } else {
         all.extend(partly_probed(listed, &offered().map(|address| address.port().into()).collect()));
     }
     // Omit the `ok` for the open ports if there is any other finding.
-    if by_verdict.len() > 1 || !all.is_empty() {
-        by_verdict.remove(&Verdict::Open);
+    if by_reach.len() > 1 || !all.is_empty() {
+        by_reach.remove(&Reach::Open);
     }
-    all.extend(by_verdict.iter().map(|(verdict, evidence)| finding(*verdict, evidence)));
+    all.extend(by_reach.iter().map(|(reach, evidence)| finding(*reach, evidence)));
     if let Some(last) = all.last_mut() {
         last.finding += &origin(listed);
     }
@@ -121,48 +121,48 @@ fn partly_probed(listed: &proto::ServicePorts, offered: &BTreeSet<u32>) -> Optio
 
 /// What the probes show about one port.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+enum Reach {
     Open,
     /// No member reaches the port on this host, although the same port is reachable on another member.
     ClosedHere,
     ClosedEverywhere,
 }
 
-/// The evidence for one verdict: the probed addresses, and the members that can reach them.
+/// The evidence for one reach: the probed addresses, and the members that can reach them.
 #[derive(Default)]
 struct Evidence<'a> {
     addresses: BTreeSet<String>,
     by: BTreeSet<&'a str>,
 }
 
-/// Returns the verdict for `port` on `member`, and the names of the members that can reach that port.
-fn verdict<'a>(member: &str, port: u16, status: &'a proto::Status) -> (Verdict, Vec<&'a str>) {
+/// Returns the reach for `port` on `member`, and the names of the members that can reach that port.
+fn reach<'a>(member: &str, port: u16, status: &'a proto::Status) -> (Reach, Vec<&'a str>) {
     let observers = status.members.iter().filter(|observer| observer.reachable);
     let views =
         observers.flat_map(|observer| observer.contacts.iter().map(move |contact| (observer, contact)));
     let open = views.filter(|(_, contact)| contact.open_ports.contains(&port.into()));
     let (here, elsewhere): (Vec<_>, Vec<_>) = open.partition(|(_, contact)| contact.member == member);
-    let verdict = match (here.is_empty(), elsewhere.is_empty()) {
-        (false, _) => Verdict::Open,
-        (true, false) => Verdict::ClosedHere,
-        (true, true) => Verdict::ClosedEverywhere,
+    let reach = match (here.is_empty(), elsewhere.is_empty()) {
+        (false, _) => Reach::Open,
+        (true, false) => Reach::ClosedHere,
+        (true, true) => Reach::ClosedEverywhere,
     };
-    (verdict, here.into_iter().map(|(observer, _)| observer.name.as_str()).collect())
+    (reach, here.into_iter().map(|(observer, _)| observer.name.as_str()).collect())
 }
 
-fn finding(verdict: Verdict, evidence: &Evidence<'_>) -> Finding {
+fn finding(reach: Reach, evidence: &Evidence<'_>) -> Finding {
     let addresses = joined(&evidence.addresses);
     let filters = "the host firewall (nft list ruleset, iptables-save, firewall-cmd --list-all) and the security groups";
-    let (why, remedy) = match verdict {
-        Verdict::Open => {
+    let (why, remedy) = match reach {
+        Reach::Open => {
             return Finding::ok(CHECK, format!("{} connected to {addresses}", joined(&evidence.by)));
         }
-        Verdict::ClosedHere => (
+        Reach::ClosedHere => (
             "another member accepts such a connection, so a host firewall or a security group blocks the port on this \
              one. Unless it admits the VIP as a destination, clients get no answer here",
             format!("open the port in {filters} of this member"),
         ),
-        Verdict::ClosedEverywhere => (
+        Reach::ClosedEverywhere => (
             "no member accepts such a connection at its own address. A host firewall or a security group may admit \
              only clients, only the VIP, or nobody, so vipd cannot notice that this member shuts its clients out",
             format!(

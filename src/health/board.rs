@@ -1,4 +1,4 @@
-//! Combines the health check verdicts and the readings of HAProxy's state into one `Checkup`, and publishes it.
+//! Combines the health check assessments and the readings of HAProxy's state into one `Checkup`, and publishes it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::judge::{Verdict, combine, combine_spreads};
+use super::judge::{Assessment, combine, combine_spreads};
 use super::liveness::{Exit, Liveness};
 use super::load::Load;
 use super::proxies::{FIRST_CHECKS, Reading};
@@ -45,7 +45,7 @@ const OVERLAP_MAX: Duration = Duration::from_secs(3);
 /// The newest result of one check.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    pub verdict: Verdict,
+    pub assessment: Assessment,
     /// See [`Checkup::spread`].
     pub spread: Duration,
     /// Describes HAProxy's load if the latest probe got no response because HAProxy is busy. `None` otherwise.
@@ -116,9 +116,13 @@ impl Processes {
 }
 
 impl Board {
-    pub(super) fn new(tx: Arc<watch::Sender<Checkup>>, verdicts: Vec<Verdict>, counts_proxies: bool) -> Self {
-        let entries = verdicts.into_iter().map(|verdict| Entry {
-            verdict,
+    pub(super) fn new(
+        tx: Arc<watch::Sender<Checkup>>,
+        assessments: Vec<Assessment>,
+        counts_proxies: bool,
+    ) -> Self {
+        let entries = assessments.into_iter().map(|assessment| Entry {
+            assessment,
             spread: Duration::ZERO,
             busy: None,
             liveness: Liveness::Unknown,
@@ -210,7 +214,7 @@ impl Board {
 
     fn publish(&self, state: &mut State) {
         let checkup = state.checkup();
-        let doubt = state.entries.iter().find_map(|entry| entry.verdict.doubt());
+        let doubt = state.entries.iter().find_map(|entry| entry.assessment.doubt());
         if let Some(why) = doubt.filter(|_| checkup.health == Health::Healthy)
             && state.doubted.is_none_or(|at| at.elapsed() >= DOUBT_LOG_INTERVAL)
         {
@@ -233,8 +237,9 @@ impl State {
     /// Timeouts that add up fail the member only if every check has them. If one check passes all the time, HAProxy does not
     /// stall.
     fn health(&self) -> Health {
-        let verdicts: Vec<Verdict> = self.entries.iter().map(|entry| entry.verdict.clone()).collect();
-        let health = combine(&verdicts);
+        let assessments: Vec<Assessment> =
+            self.entries.iter().map(|entry| entry.assessment.clone()).collect();
+        let health = combine(&assessments);
         let keeps_stalling = self.entries.iter().filter_map(|entry| entry.keeps_stalling).min() == Some(true);
         if keeps_stalling && !health.is_unhealthy() {
             Health::Unhealthy(KEEPS_STALLING.to_owned())
@@ -248,7 +253,7 @@ impl State {
         let count =
             self.proxies_down.as_ref().filter(|(at, _)| self.counts_proxies && at.elapsed() < COUNT_MEMORY);
         let proxies_down = count.map(|(_, down)| down.clone());
-        let failing = || self.entries.iter().filter(|entry| entry.verdict.health.is_unhealthy());
+        let failing = || self.entries.iter().filter(|entry| entry.assessment.health.is_unhealthy());
         let spread = combine_spreads(failing().map(|entry| entry.spread), proxies_down.as_ref());
         let is_throttled = matches!(self.load(), Some(Load::Throttled(_)));
         let busy = match self.load() {
@@ -265,7 +270,7 @@ impl State {
                 recent.map(|(limit, _)| limit.clone()).collect()
             }
         };
-        let blind = self.entries.iter().find_map(|entry| entry.verdict.blindness());
+        let blind = self.entries.iter().find_map(|entry| entry.assessment.blindness());
         let are_rows_unread = self.counts_proxies
             && blind.is_none()
             && self.unread_since.is_some_and(|since| since.elapsed() >= UNREAD_MAX);
@@ -327,8 +332,8 @@ mod tests {
     #[test]
     fn stalls_add_up_only_in_all_checks() {
         for (stalls, is_unhealthy) in [([Some(true), Some(false)], false), ([Some(true), None], true)] {
-            let verdicts = vec![Verdict { health: Health::Healthy, is_weak: false }; 2];
-            let board = Board::new(Arc::default(), verdicts, true);
+            let assessments = vec![Assessment { health: Health::Healthy, is_weak: false }; 2];
+            let board = Board::new(Arc::default(), assessments, true);
             let mut state = board.lock();
             state.entries.iter_mut().zip(stalls).for_each(|(entry, stalls)| entry.keeps_stalling = stalls);
             assert_eq!(state.health().is_unhealthy(), is_unhealthy, "{stalls:?}");
@@ -339,8 +344,8 @@ mod tests {
     async fn rows_that_stay_unread_are_a_blind_check() {
         for (busy, seconds, is_blind) in [(None, 4, false), (None, 6, true), (Some("maxconn"), 60, false)] {
             let (tx, checkups) = watch::channel(Checkup::default());
-            let verdict = Verdict { health: Health::Healthy, is_weak: false };
-            let board = Board::new(Arc::new(tx), vec![verdict], true);
+            let assessment = Assessment { health: Health::Healthy, is_weak: false };
+            let board = Board::new(Arc::new(tx), vec![assessment], true);
             board.lock().entries[0].busy = busy.map(str::to_owned);
             for _ in 0..seconds {
                 board.show_reading(None);

@@ -1,4 +1,4 @@
-//! Turns a check's probe results into a verdict, and combines the verdicts of all checks. This module reads no clock
+//! Turns a check's probe results into an assessment, and combines the assessments of all checks. This module reads no clock
 //! and does no IO.
 //!
 //! Built-in and external checks use the same rules.
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use vipd_model::{Health, ProxiesDown, SERVER_SPREAD};
 
-/// The time allowed for another member's verdict to arrive, even if its host is under load.
+/// The time allowed for another member's assessment to arrive, even if its host is under load.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
 
-/// The maximum time to wait for the other members' verdicts. The wait is capped because it prolongs the outage if only
+/// The maximum time to wait for the other members' assessments. The wait is capped because it prolongs the outage if only
 /// this member has failed.
 const LONGEST_SPREAD: Duration = Duration::from_secs(5);
 
@@ -24,7 +24,7 @@ const NOT_YET: &str = "not checked yet";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Probe {
     Passed,
-    /// The response was invalid or missing. The verdict becomes unhealthy after `fall` consecutive failures.
+    /// The response was invalid or missing. The assessment becomes unhealthy after `fall` consecutive failures.
     Failed(String),
     /// A failure: a new connection got no response in time. HAProxy is either frozen or busy.
     TimedOut(String),
@@ -43,7 +43,7 @@ pub(super) enum Probe {
     /// otherwise.
     Refused(String),
     /// A process is listening, but did not respond on a new connection: it is either frozen or at its connection limit.
-    /// The verdict is unknown. The process still counts as seen alive, so a later `Absent` proves that it has died.
+    /// The assessment is unknown. The process still counts as seen alive, so a later `Absent` proves that it has died.
     Silent(String),
     /// The probe is inconclusive: the socket cannot be read, or does not belong to HAProxy.
     Mute(String),
@@ -58,8 +58,8 @@ pub(super) enum Probe {
 /// ```
 ///
 /// `Refused` counts as `Absent` if the process was ever seen alive, and as `Failed` otherwise. `Mute` and `Silent`
-/// leave the state unchanged, but the verdict is `Health::Unknown` until the next probe. If the process was never seen
-/// alive, `Absent` also leaves the state unchanged, and the verdict is `Health::Absent` until the next probe.
+/// leave the state unchanged, but the assessment is `Health::Unknown` until the next probe. If the process was never seen
+/// alive, `Absent` also leaves the state unchanged, and the assessment is `Health::Absent` until the next probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Judge {
     rise: u32,
@@ -75,7 +75,7 @@ pub(super) struct Judge {
     is_dead: bool,
     /// True if the most recent unsuccessful probe was `Rejected`.
     was_rejected: bool,
-    /// Overrides the verdict while the latest probe is inconclusive.
+    /// Overrides the assessment while the latest probe is inconclusive.
     mute: Option<Health>,
 }
 
@@ -129,13 +129,13 @@ impl Judge {
         }
     }
 
-    /// Sets the verdict from `probe` alone, bypassing the `rise` and `fall` thresholds.
+    /// Sets the assessment from `probe` alone, bypassing the `rise` and `fall` thresholds.
     pub(super) fn decide(&mut self, probe: &Probe) {
         (self.condition, self.run) = (Condition::Unjudged, 0);
         (0..self.fall).for_each(|_| self.note(probe.clone()));
     }
 
-    /// Sets new thresholds and resets the count of consecutive probes. The current verdict is kept.
+    /// Sets new thresholds and resets the count of consecutive probes. The current assessment is kept.
     pub(super) fn set_limits(&mut self, rise: u32, fall: u32) {
         (self.rise, self.fall, self.run) = (rise.max(1), fall.max(1), 0);
     }
@@ -146,16 +146,16 @@ impl Judge {
         if self.was_rejected { (interval + REPORT_DELAY).min(LONGEST_SPREAD) } else { Duration::ZERO }
     }
 
-    pub(super) fn verdict(&self) -> Health {
+    pub(super) fn assessment(&self) -> Health {
         match (&self.mute, &self.condition) {
-            (Some(verdict), _) => verdict.clone(),
+            (Some(assessment), _) => assessment.clone(),
             (None, Condition::Unjudged) => Health::Unknown(NOT_YET.to_owned()),
             (None, Condition::Up) => Health::Healthy,
             (None, Condition::Down(why)) => Health::Unhealthy(why.clone()),
         }
     }
 
-    /// Returns true if the verdict is unhealthy because the process is known to have died.
+    /// Returns true if the assessment is unhealthy because the process is known to have died.
     pub(super) fn is_dead(&self) -> bool {
         self.is_dead && self.mute.is_none() && matches!(self.condition, Condition::Down(_))
     }
@@ -204,17 +204,17 @@ impl Judge {
     }
 }
 
-/// The verdict of one check, and whether it is weak or strong evidence.
+/// The assessment of one check, and whether it is weak or strong evidence.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Verdict {
+pub(super) struct Assessment {
     pub health: Health,
-    /// True if the verdict is only weak evidence. An unresponsive runtime socket is weak evidence of a failure, and is
+    /// True if the assessment is only weak evidence. An unresponsive runtime socket is weak evidence of a failure, and is
     /// ignored if another check gives strong evidence of health. A successful TCP check is weak evidence of health,
     /// because the kernel accepts connections even for a frozen process.
     pub is_weak: bool,
 }
 
-impl Verdict {
+impl Assessment {
     /// Returns the reason why this check has run, and cannot tell whether HAProxy works.
     pub(super) fn blindness(&self) -> Option<&str> {
         self.doubt().filter(|_| !self.health.is_unhealthy())
@@ -230,16 +230,17 @@ impl Verdict {
     }
 }
 
-/// Combines the verdicts of all checks. The result is unhealthy if any check is unhealthy. Otherwise it is healthy if
+/// Combines the assessments of all checks. The result is unhealthy if any check is unhealthy. Otherwise it is healthy if
 /// any check is healthy. Failing that, it is absent or unknown.
-pub(super) fn combine(verdicts: &[Verdict]) -> Health {
+pub(super) fn combine(assessments: &[Assessment]) -> Health {
     let mut sick = Vec::new();
     let mut unknown = Vec::new();
-    let healthy = verdicts.iter().any(|verdict| verdict.health == Health::Healthy);
-    let is_proven = verdicts.iter().any(|verdict| verdict.health == Health::Healthy && !verdict.is_weak);
-    for verdict in verdicts {
-        match &verdict.health {
-            Health::Unhealthy(why) if verdict.is_weak && is_proven => unknown.push(why.as_str()),
+    let healthy = assessments.iter().any(|assessment| assessment.health == Health::Healthy);
+    let is_proven =
+        assessments.iter().any(|assessment| assessment.health == Health::Healthy && !assessment.is_weak);
+    for assessment in assessments {
+        match &assessment.health {
+            Health::Unhealthy(why) if assessment.is_weak && is_proven => unknown.push(why.as_str()),
             Health::Unhealthy(why) => sick.push(why.as_str()),
             Health::Unknown(why) | Health::Absent(why) => unknown.push(why.as_str()),
             Health::Healthy | Health::NotChecked => {}
@@ -250,7 +251,7 @@ pub(super) fn combine(verdicts: &[Verdict]) -> Health {
         Health::Unhealthy(sick.join("; "))
     } else if healthy {
         Health::Healthy
-    } else if verdicts.iter().any(|verdict| matches!(verdict.health, Health::Absent(_))) {
+    } else if assessments.iter().any(|assessment| matches!(assessment.health, Health::Absent(_))) {
         Health::Absent(unknown.join("; "))
     } else if !unknown.is_empty() {
         Health::Unknown(unknown.join("; "))

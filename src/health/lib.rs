@@ -8,14 +8,14 @@
 //! URL. If HAProxy stops listening on the socket, it always counts as unhealthy.
 //!
 //! ```text
-//!   RuntimeSocket --Probe--> Judge --Verdict--+
-//!   HttpCheck ------Probe--> Judge --Verdict--+--> Board --> watch<Checkup> --> driver
-//!   TcpCheck -------Probe--> Judge --Verdict--+
+//!   RuntimeSocket --Probe--> Judge --Assessment--+
+//!   HttpCheck ------Probe--> Judge --Assessment--+--> Board --> watch<Checkup> --> driver
+//!   TcpCheck -------Probe--> Judge --Assessment--+
 //!   proxies::Reader -----------------Reading--+
 //! ```
 //!
 //! Each check sends one probe at a time, with a deadline. The check's `Judge` counts the results and produces the
-//! verdict, without a clock or IO. Each check runs in its own task, so a hung check does not delay the others. If an
+//! assessment, without a clock or IO. Each check runs in its own task, so a hung check does not delay the others. If an
 //! HTTP or TCP probe times out while HAProxy is busy, the probe counts as passed. A failover would not help, because
 //! the same clients would overload the next HAProxy. [`external`] adds the checks that run outside vipd.
 
@@ -48,7 +48,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::board::{Board, Entry};
 use self::http::HttpCheck;
 pub use self::http::{Target, UrlError};
-use self::judge::{Judge, Probe, Verdict};
+use self::judge::{Assessment, Judge, Probe};
 use self::liveness::Liveness;
 use self::load::Load;
 use self::proxies::Reader;
@@ -62,7 +62,7 @@ use vipd_runtime::{clock, fault};
 
 /// Starts the checks in `config`. Must be called inside a tokio runtime. The checks stop when the last receiver is
 /// dropped. If no check is configured, the result stays `NotChecked`. Otherwise it is `Unknown` until the first
-/// verdict. Each failure reason names the check that produced it.
+/// assessment. Each failure reason names the check that produced it.
 pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     let mut checks = Vec::new();
     if let Some(path) = &config.haproxy_socket {
@@ -83,7 +83,7 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
         return rx;
     }
     let judge = Judge::new(config.rise, config.fall);
-    let unjudged = |_| Verdict { health: judge.verdict(), is_weak: false };
+    let unjudged = |_| Assessment { health: judge.assessment(), is_weak: false };
     let board = Board::new(tx, checks.iter().map(unjudged).collect(), config.haproxy_serving);
     let reading_due = Arc::new(Notify::new());
     if let Some(path) = &config.haproxy_socket {
@@ -109,28 +109,28 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     rx
 }
 
-/// Like [`spawn`], but restarts the checks when their configuration changes. The old verdict stays in effect for up to
-/// 5 s while the new checks reach their first verdict. This keeps the reload itself from moving the VIP.
+/// Like [`spawn`], but restarts the checks when their configuration changes. The old assessment stays in effect for up to
+/// 5 s while the new checks reach their first assessment. This keeps the reload itself from moving the VIP.
 pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> {
     let mut wanted = config.borrow_and_update().config.health.clone();
-    let mut verdicts = spawn(&wanted);
-    let (tx, rx) = watch::channel(verdicts.borrow_and_update().clone());
+    let mut assessments = spawn(&wanted);
+    let (tx, rx) = watch::channel(assessments.borrow_and_update().clone());
     tokio::spawn(async move {
         loop {
             tokio::select! {
                 () = tx.closed() => return,
-                Ok(()) = verdicts.changed() => {
-                    let verdict = verdicts.borrow_and_update().clone();
-                    tx.send_if_modified(|shown| std::mem::replace(shown, verdict.clone()) != verdict);
+                Ok(()) = assessments.changed() => {
+                    let assessment = assessments.borrow_and_update().clone();
+                    tx.send_if_modified(|shown| std::mem::replace(shown, assessment.clone()) != assessment);
                 }
                 Ok(()) = config.changed() => {
                     let newer = config.borrow_and_update().config.health.clone();
                     if newer != wanted {
                         wanted = newer;
-                        verdicts = spawn(&wanted);
-                        let judged = verdicts.wait_for(|checkup| !checkup.health.is_unknown());
-                        let _ = tokio::time::timeout(FIRST_VERDICT_WAIT, judged).await;
-                        verdicts.mark_changed();
+                        assessments = spawn(&wanted);
+                        let judged = assessments.wait_for(|checkup| !checkup.health.is_unknown());
+                        let _ = tokio::time::timeout(FIRST_ASSESSMENT_WAIT, judged).await;
+                        assessments.mark_changed();
                     }
                 }
             }
@@ -139,9 +139,9 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> 
     rx
 }
 
-/// How long a configuration reload waits for the first verdict of the new checks. This is three times what a verdict
+/// How long a configuration reload waits for the first assessment of the new checks. This is three times what an assessment
 /// needs with the slowest defaults (`interval + timeout x fall`).
-const FIRST_VERDICT_WAIT: Duration = Duration::from_secs(5);
+const FIRST_ASSESSMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// The delays between connection attempts. Retries are needed because nothing may be listening for a moment while
 /// HAProxy reloads. There are only three attempts within 7 ms, because every millisecond prolongs the outage if HAProxy
@@ -191,16 +191,16 @@ impl Check {
         }
     }
 
-    /// `failing` is how long the check's verdict has been unhealthy.
-    fn verdict(&self, judge: &Judge, failing: Duration) -> Verdict {
-        let health = judge.verdict();
+    /// `failing` is how long the check's assessment has been unhealthy.
+    fn assessment(&self, judge: &Judge, failing: Duration) -> Assessment {
+        let health = judge.assessment();
         let is_weak = match self {
             Check::Socket(_) => !judge.is_dead() && failing < BUSY_MAX,
             Check::Http(_) => false,
             // A pass is weak evidence, because the kernel accepts connections even for a frozen process.
             Check::Tcp(_) => !health.is_unhealthy(),
         };
-        Verdict { health, is_weak }
+        Assessment { health, is_weak }
     }
 }
 
@@ -229,17 +229,19 @@ impl Runner {
             let liveness = Liveness::of(&self.check, &probe);
             let keeps_stalling = self.keeps_stalling(&probe, liveness);
             self.judge.note(probe);
-            failing_since = self.judge.verdict().is_unhealthy().then(|| failing_since.unwrap_or(started));
+            failing_since = self.judge.assessment().is_unhealthy().then(|| failing_since.unwrap_or(started));
             let failing = failing_since.map(|since| since.elapsed()).unwrap_or_default();
-            let (verdict, spread) =
-                (self.check.verdict(&self.judge, failing), self.judge.spread(self.interval));
+            let (assessment, spread) =
+                (self.check.assessment(&self.judge, failing), self.judge.spread(self.interval));
             let has_lost_socket = matches!(self.check, Check::Socket(_)) && self.judge.is_dead();
-            self.board
-                .show(self.place, Entry { verdict, spread, busy, liveness, has_lost_socket, keeps_stalling });
+            self.board.show(
+                self.place,
+                Entry { assessment, spread, busy, liveness, has_lost_socket, keeps_stalling },
+            );
             if let Check::Socket(socket) = &self.check {
                 self.board.show_checked_process(socket.process());
             }
-            // While counting failures towards `fall`, start the probes at most `timeout` apart. This yields a verdict
+            // While counting failures towards `fall`, start the probes at most `timeout` apart. This yields an assessment
             // within `interval + timeout x fall` (FAULTS 80).
             let pause = if self.judge.is_falling() { self.interval.min(self.timeout) } else { self.interval };
             tokio::select! {
@@ -255,14 +257,14 @@ impl Runner {
     /// See [`Entry::keeps_stalling`].
     fn keeps_stalling(&mut self, probe: &Probe, liveness: Liveness) -> Option<bool> {
         let timeouts = self.timeouts.as_mut().filter(|_| !matches!(probe, Probe::Mute(_)))?;
-        if liveness.is_frozen() && !self.judge.verdict().is_unhealthy() {
+        if liveness.is_frozen() && !self.judge.assessment().is_unhealthy() {
             timeouts.note(clock::now());
         }
         Some(timeouts.add_up(clock::now()))
     }
 
     /// Runs one probe. If half the timeout passes without a response, HAProxy's load is read concurrently, so that the
-    /// verdict does not have to wait for that reading.
+    /// assessment does not have to wait for that reading.
     async fn probe(&mut self) -> Probe {
         let mut probing = pin!(self.check.probe());
         let probe = tokio::select! {
@@ -272,7 +274,7 @@ impl Runner {
                 probing.await
             }
         };
-        if matches!(probe, Probe::Rejected(_)) && !self.judge.verdict().is_unhealthy() {
+        if matches!(probe, Probe::Rejected(_)) && !self.judge.assessment().is_unhealthy() {
             // Request a reading now, to learn whether a backend has just lost its servers.
             self.reading_due.notify_one();
         }

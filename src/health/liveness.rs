@@ -117,9 +117,9 @@ mod tests {
         let mut external = BTreeMap::new();
         for &(check, probe) in probes {
             if let Some(check) = check {
-                let verdict = check.verdict(&judge(probe), BUSY_MAX);
+                let assessment = check.assessment(&judge(probe), BUSY_MAX);
                 entries.push(Entry {
-                    verdict,
+                    assessment,
                     spread: Duration::ZERO,
                     busy: None,
                     liveness: Liveness::of(check, probe),
@@ -127,12 +127,12 @@ mod tests {
                     keeps_stalling: None,
                 });
             } else {
-                external.insert("disk".to_owned(), Checkup::from(judge(probe).verdict()));
+                external.insert("disk".to_owned(), Checkup::from(judge(probe).assessment()));
             }
         }
         let (tx, rx) = watch::channel(Checkup::default());
         let board =
-            Board::new(Arc::new(tx), entries.iter().map(|entry| entry.verdict.clone()).collect(), false);
+            Board::new(Arc::new(tx), entries.iter().map(|entry| entry.assessment.clone()).collect(), false);
         for (place, entry) in entries.into_iter().enumerate() {
             board.show(place, entry);
         }

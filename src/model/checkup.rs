@@ -14,7 +14,7 @@ pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
 /// missing if HAProxy's configuration does not tell.
 pub type CheckIntervals = Arc<BTreeMap<String, Duration>>;
 
-/// The verdict of the health checks, and what else is known about HAProxy.
+/// The assessment of the health checks, and what else is known about HAProxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Checkup {
     pub health: Health,

@@ -39,7 +39,7 @@ fn contradicts(theirs: LogId, applied: &Applied) -> bool {
 fn checksum(Applied { ledger, .. }: &Applied) -> u32 {
     let claim = ledger.claim.as_ref().map(|claim| (claim.epoch, claim.at));
     let moves: Vec<_> = ledger.moves.iter().map(|moved| (moved.epoch, moved.at)).collect();
-    let servers: Vec<_> = ledger.assignment.servers.values().collect();
+    let servers: Vec<_> = ledger.assignment.assignees.values().collect();
     let text =
         serde_json::to_vec(&(claim, moves, servers, &ledger.drained, ledger.paused)).unwrap_or_default();
     crc32fast::hash(&text)

@@ -17,7 +17,7 @@ use super::types::{Raft, Snapshot, TypeConfig, Vote};
 use super::{Delegated, Shared, Who, takeover};
 use vipd_api::proto;
 use vipd_api::proto::peer_server::Peer;
-use vipd_engine::decide::{Abstention, AppendVerdict, Ballot};
+use vipd_engine::decide::{Abstention, Ballot, Hearing};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{GroupId, Incarnation, Name, Term};
 use vipd_runtime as runtime;
@@ -227,9 +227,9 @@ impl PeerService {
         let term = Term(vote.leader_id.term);
         let hearing = self.0.promise().hear(term, clock::now());
         match hearing {
-            AppendVerdict::Heard => Ok(()),
-            AppendVerdict::Ended => Err(Status::unavailable(format!("the leader of term {term} has ended"))),
-            AppendVerdict::Lives => {
+            Hearing::Heard => Ok(()),
+            Hearing::Ended => Err(Status::unavailable(format!("the leader of term {term} has ended"))),
+            Hearing::Lives => {
                 self.0.was_wrong(term);
                 Ok(())
             }

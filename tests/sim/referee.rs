@@ -644,7 +644,7 @@ impl Referee {
             None => Duration::from_nanos(1),
         };
         let (me, (assignment, assigned_since)): (Name, _) = (name.parse().expect("a name"), &book.assignment);
-        let served_until = |resource: Resource| match assignment.servers.get(&resource) {
+        let served_until = |resource: Resource| match assignment.assignees.get(&resource) {
             Some(server) if *server == me => now,
             _ => book.unassigned.get(&(me.clone(), resource)).map_or(owned_until, |at| owned_until.max(*at)),
         };
@@ -652,7 +652,7 @@ impl Referee {
             let is_here = route.vip() == Some(vip) && target.as_str() == eni(seat);
             table_of(route).filter(|_| is_here && *since < served_until(route.resource())).cloned()
         };
-        let is_server = applied.ledger.assignment.version == assignment.version
+        let is_assignee = applied.ledger.assignment.version == assignment.version
             && assignment.is_zonal
             && assignment.has_server(&me)
             && life.view.removed.is_none();
@@ -661,7 +661,7 @@ impl Referee {
             name: &name,
             vip,
             how,
-            owned_for: owns.then(|| now - book.owned_since).max(is_server.then(|| now - *assigned_since)),
+            owned_for: owns.then(|| now - book.owned_since).max(is_assignee.then(|| now - *assigned_since)),
             runs_for: life.applied.as_ref().map_or(Duration::ZERO, |_| now - life.applies_since),
             is_frozen: life.host.is_frozen(),
             is_removed: life.view.removed.is_some(),

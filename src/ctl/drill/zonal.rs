@@ -71,34 +71,34 @@ async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>
     let routes = routes(drill, status);
     // Do not use a member that an operator has drained, because the drill's undrain would cancel that drain.
     let is_drained = |name: &&str| member_of(status, name).is_some_and(|member| member.drained);
-    let mut servers = members(routes.iter());
-    servers.retain(|name| !is_drained(name));
+    let mut assignees = members(routes.iter());
+    assignees.retain(|name| !is_drained(name));
     let holder = holder_of_own_connection(drill).await;
     if let Some((from, holder)) = from.as_ref().zip(holder.as_ref())
         && from != holder
-        && servers.contains(from.as_str())
+        && assignees.contains(from.as_str())
     {
         let cause =
             format!("{holder} serves this host, so a drain of {from} would not move the drill's connections");
         return Err(Error::new(Kind::Usage, cause, "leave --from out"));
     }
-    if holder.is_none() && servers.len() > 1 {
+    if holder.is_none() && assignees.len() > 1 {
         drill.tell(
             "no member finds this host's connection, so the drill cannot verify that its connections move",
         );
     }
     let cause = match from.or(holder) {
-        Some(name) if servers.contains(name.as_str()) => return Ok(name),
+        Some(name) if assignees.contains(name.as_str()) => return Ok(name),
         Some(name) => format!("{name} serves no client of {}", drill.frontend.address.ip()),
         None => {
-            if servers.len() > 1 {
+            if assignees.len() > 1 {
                 let clients = Clients::start(&drill.frontend);
                 sleep(LEAD_OUT).await;
                 let busy = status::look(drill.client, &mut None).await?.status;
                 clients.finish().await;
-                servers.retain(|name| has_traffic(&busy, name));
+                assignees.retain(|name| has_traffic(&busy, name));
             }
-            if let [name] = Vec::from_iter(servers)[..] {
+            if let [name] = Vec::from_iter(assignees)[..] {
                 return Ok(name.to_owned());
             }
             "vipctl cannot tell which member serves this host".to_owned()
@@ -177,7 +177,7 @@ impl Drain<'_> {
         };
         let ec2_ms = Some(began.elapsed().as_secs_f64() * 1e3);
         let resources = self.own_routes(self.before);
-        let to = self.servers_of(&resources, &after);
+        let to = self.assignees_of(&resources, &after);
         let moved = reassignment(self.member.to_owned(), to, resources);
         // Discard the route lag that the member reports, because it may be from an earlier move. Only a former owner
         // measures the route lag, and the drained member may not have been the owner.
@@ -222,7 +222,7 @@ impl Drain<'_> {
             ));
             return Ok(None);
         }
-        let moved = reassignment(self.servers_of(&resources, drained), member.to_owned(), resources);
+        let moved = reassignment(self.assignees_of(&resources, drained), member.to_owned(), resources);
         // Detect the move by waiting for packets to arrive at `member`. We cannot wait for the substitute to go idle,
         // because it has clients of its own.
         let until_routed = async {
@@ -252,7 +252,7 @@ impl Drain<'_> {
         own.map(|route| route.route_table.clone()).collect()
     }
 
-    fn servers_of(&self, resources: &[String], status: &Status) -> String {
+    fn assignees_of(&self, resources: &[String], status: &Status) -> String {
         let meant = routes(self.drill, status).iter().filter(|route| resources.contains(&route.route_table));
         Vec::from_iter(members(meant)).join(",")
     }

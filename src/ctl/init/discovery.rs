@@ -159,14 +159,14 @@ pub(super) fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc
     let exists = |host: &Sought| interfaces.iter().any(|one| one.has_primary(host.address));
     // If no host exists, the region or the account is probably wrong.
     let is_gone = |host: &Sought| host.may_be_gone && !exists(host) && !interfaces.is_empty();
-    let servers: Vec<Ipv4Addr> =
+    let proxies: Vec<Ipv4Addr> =
         hosts.iter().filter(|host| !host.is_witness && !is_gone(host)).map(|host| host.address).collect();
-    let id = common_vpc(&servers, &interfaces)?.to_owned();
+    let id = common_vpc(&proxies, &interfaces)?.to_owned();
     let tables: Vec<Table> =
         describe(cli, "route-tables", &[format!("Name=vpc-id,Values={id}")], "RouteTables")?;
 
     let interfaces: Vec<Interface> = interfaces.into_iter().filter(|one| one.vpc_id == id).collect();
-    let of_server = interfaces.iter().find(|one| servers.iter().any(|server| one.has_primary(*server)));
+    let of_proxy = interfaces.iter().find(|one| proxies.iter().any(|proxy| one.has_primary(*proxy)));
     let zones: BTreeMap<_, _> = interfaces
         .iter()
         .filter_map(|one| Some((one.private_ip_address?, one.availability_zone.clone())))
@@ -184,7 +184,7 @@ pub(super) fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc
         region: cli.region.clone(),
         cli,
         account: tables.iter().find_map(|table| table.owner_id.clone()),
-        host_account: of_server.and_then(|interface| interface.owner_id.clone()),
+        host_account: of_proxy.and_then(|interface| interface.owner_id.clone()),
         route_tables: tables.iter().filter(is_used).map(|table| table.route_table_id.clone()).collect(),
         cidrs: Vec::from_iter(local.filter_map(Route::destination).collect::<BTreeSet<_>>()),
         routed: routes().filter_map(Route::destination).filter(|net| net.prefix_len() > 1).collect(),

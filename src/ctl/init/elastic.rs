@@ -35,8 +35,8 @@ pub(super) fn check(group: &Group, vpc: &Vpc) -> Result<Vec<String>, Error> {
 fn out_of_reach(ip: &ElasticIp, group: &Group, vpc: &Vpc) -> Option<String> {
     let border = ip.network_border_group.as_deref()?;
     let is_inside = |zone: &str| zone.strip_prefix(border).is_some_and(|letter| letter.len() <= 1);
-    let mut servers = group.hosts.iter().filter(|host| !host.is_witness);
-    let host = servers.find(|host| vpc.zones.get(&host.address).is_some_and(|zone| !is_inside(zone)))?;
+    let mut proxies = group.hosts.iter().filter(|host| !host.is_witness);
+    let host = proxies.find(|host| vpc.zones.get(&host.address).is_some_and(|zone| !is_inside(zone)))?;
     Some(format!(
         "{} cannot move to {}, whose zone is outside the network border group {border}: take hosts inside it",
         ip.allocation_id, host.name

@@ -47,7 +47,7 @@ pub(super) struct Offer {
 }
 
 /// A host with HAProxy, and its security groups.
-struct Server<'a> {
+struct Proxy<'a> {
     name: &'a Name,
     address: Ipv4Addr,
     interface: &'a Interface,
@@ -59,15 +59,15 @@ struct Server<'a> {
 pub(super) fn review(setup: &Setup, vpc: Result<&Vpc, String>, init: &str) -> Review {
     let read = vpc.and_then(|vpc| {
         let groups = vpc.security_groups().map_err(|error| error.to_string())?;
-        let servers = servers(setup, vpc, &groups)?;
+        let proxies = proxies(setup, vpc, &groups)?;
         let exposure = Exposure::read(setup, vpc).map_err(|error| error.to_string())?;
-        Ok(judge(setup, &servers, &exposure, init))
+        Ok(judge(setup, &proxies, &exposure, init))
     });
     read.unwrap_or_else(|why| without_rules(setup, &why, init))
 }
 
-fn servers<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Result<Vec<Server<'a>>, String> {
-    let mut servers = Vec::new();
+fn proxies<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Result<Vec<Proxy<'a>>, String> {
+    let mut proxies = Vec::new();
     for host in setup.group.hosts.iter().filter(|host| !host.is_witness) {
         let unknown = || format!("EC2 does not show those of {}", host.name);
         let interface =
@@ -75,24 +75,24 @@ fn servers<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Resu
         let groups =
             interface.groups.iter().map(|own| all.iter().find(|group| group.group_id == own.group_id));
         let groups = groups.collect::<Option<_>>().ok_or_else(unknown)?;
-        servers.push(Server { name: &host.name, address: host.address, interface, groups });
+        proxies.push(Proxy { name: &host.name, address: host.address, interface, groups });
     }
-    Ok(servers)
+    Ok(proxies)
 }
 
-fn judge(setup: &Setup, servers: &[Server<'_>], exposure: &Exposure, init: &str) -> Review {
+fn judge(setup: &Setup, proxies: &[Proxy<'_>], exposure: &Exposure, init: &str) -> Review {
     let mut warnings = Vec::new();
     let (mut tracking, mut closed_inbound, mut closed_outbound) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for everywhere in setup.everywhere() {
-        for server in servers {
-            if !server.admits_everywhere(setup, everywhere) {
-                tracking.insert(server.name);
+        for proxy in proxies {
+            if !proxy.admits_everywhere(setup, everywhere) {
+                tracking.insert(proxy.name);
                 closed_inbound.insert(everywhere);
             }
-            if !server.outbound(Protocol::Tcp, ALL_PORTS).names(everywhere) {
-                tracking.insert(server.name);
-                closed_outbound.extend(server.groups.first().map(|group| (&group.group_id, everywhere)));
+            if !proxy.outbound(Protocol::Tcp, ALL_PORTS).names(everywhere) {
+                tracking.insert(proxy.name);
+                closed_outbound.extend(proxy.groups.first().map(|group| (&group.group_id, everywhere)));
             }
         }
     }
@@ -121,7 +121,7 @@ fn judge(setup: &Setup, servers: &[Server<'_>], exposure: &Exposure, init: &str)
             warnings.push(format!("ending the tracking would let the internet in: {}", exposed.join("; ")));
         }
     }
-    let obstacles = forwarding_obstacles(setup, servers);
+    let obstacles = forwarding_obstacles(setup, proxies);
     let allows_forwarding = Some(obstacles.is_empty());
     warnings.extend(obstacles);
     Review { tracks_clients, allows_forwarding, offer, warnings }
@@ -141,21 +141,21 @@ fn without_rules(setup: &Setup, why: &str, init: &str) -> Review {
 }
 
 /// Returns a warning for each kind of forwarded traffic that is blocked by the outbound rules.
-fn forwarding_obstacles(setup: &Setup, servers: &[Server<'_>]) -> Vec<String> {
+fn forwarding_obstacles(setup: &Setup, proxies: &[Proxy<'_>]) -> Vec<String> {
     let families = setup.everywhere();
     let clients = setup.clients.iter().map(|cidr| cidr.0);
     let clients: Vec<IpNet> = clients.filter(|net| families.iter().any(|all| all.contains(net))).collect();
     let (mut silent, mut unanswered, mut without_tunnel) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for server in servers {
-        let responses = server.outbound(Protocol::Tcp, CLIENT_PORTS);
+    for proxy in proxies {
+        let responses = proxy.outbound(Protocol::Tcp, CLIENT_PORTS);
         for client in clients.iter().filter(|client| !responses.covers(**client)) {
-            silent.insert(server.name);
+            silent.insert(proxy.name);
             unanswered.insert(client);
         }
-        let mut others = servers.iter().filter(|other| other.name != server.name);
-        if !others.all(|other| server.has_tunnel_to(other, setup.group.peer_port())) {
-            without_tunnel.insert(server.name);
+        let mut others = proxies.iter().filter(|other| other.name != proxy.name);
+        if !others.all(|other| proxy.has_tunnel_to(other, setup.group.peer_port())) {
+            without_tunnel.insert(proxy.name);
         }
     }
     let mut warnings = Vec::new();
@@ -178,7 +178,7 @@ fn forwarding_obstacles(setup: &Setup, servers: &[Server<'_>]) -> Vec<String> {
     warnings
 }
 
-impl Server<'_> {
+impl Proxy<'_> {
     /// Returns true if all service ports will be open to `everywhere`, which is `0.0.0.0/0` or `::/0`. Considers both
     /// the existing rules and the rules that `aws.sh` adds.
     fn admits_everywhere(&self, setup: &Setup, everywhere: IpNet) -> bool {

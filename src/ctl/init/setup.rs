@@ -307,10 +307,10 @@ impl Setup {
     /// Updates the addresses of existing members from `arguments`. Returns the hosts in `arguments` that are not
     /// members yet.
     fn take_hosts(&mut self, arguments: &Arguments) -> Result<Vec<NewHost>, Error> {
-        let servers = arguments.hosts.iter().map(|host| (host, false));
+        let proxies = arguments.hosts.iter().map(|host| (host, false));
         let mut new = Vec::new();
         for (HostArgument { name, place }, is_witness) in
-            servers.chain(arguments.witnesses.iter().map(|host| (host, true)))
+            proxies.chain(arguments.witnesses.iter().map(|host| (host, true)))
         {
             let address = match place {
                 Place::Address(address) => *address,

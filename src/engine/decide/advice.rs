@@ -60,11 +60,12 @@ impl Engine {
     pub fn hold(&self, resource: &Resource) -> Option<Hold> {
         let (assignment, is_paused) = (&self.ledger.assignment, self.ledger.paused.is_some());
         let of_vip = self.is_owner().then(|| self.facts().hold_of_vip())?;
-        let (hold, stays_in_pause) = match assignment.servers.get(resource) {
+        let (hold, stays_in_pause) = match assignment.assignees.get(resource) {
             None => (of_vip, true),
-            Some(server) => {
+            Some(assignee) => {
                 let own = self.assignment_after(resume)?.holds.remove(resource);
-                let stays_in_pause = self.standings.get(server).is_some_and(|record| record.stays_in_pause());
+                let stays_in_pause =
+                    self.standings.get(assignee).is_some_and(|record| record.stays_in_pause());
                 // With single routing, an Elastic IP reaches another member by following the VIP.
                 let needs_vip = own == Some(Hold::NoTarget) && self.follows_vip(resource) && of_vip.is_some();
                 if needs_vip { (of_vip, true) } else { (own, stays_in_pause) }
@@ -87,18 +88,24 @@ impl Engine {
             .collect()
     }
 
-    /// Finds the cheapest command that takes the clients of `resource` from `server` to one of `refuges`. Returns `None` unless
-    /// this member is the owner, and wants the clients on `server`.
-    pub fn way_out(&self, now: Time, resource: &Resource, server: &str, refuges: &[Name]) -> Option<WayOut> {
-        let server =
-            self.ledger.server_of(resource).filter(|name| self.is_owner() && name.as_str() == server)?;
-        let others = refuges.iter().filter(|name| *name != server);
+    /// Finds the cheapest command that takes the clients of `resource` from `assignee` to one of `refuges`. Returns `None` unless
+    /// this member is the owner, and wants the clients on `assignee`.
+    pub fn way_out(
+        &self,
+        now: Time,
+        resource: &Resource,
+        assignee: &str,
+        refuges: &[Name],
+    ) -> Option<WayOut> {
+        let assignee =
+            self.ledger.assignee_of(resource).filter(|name| self.is_owner() && name.as_str() == assignee)?;
+        let others = refuges.iter().filter(|name| *name != assignee);
         let (drained, undrained): (Vec<&Name>, Vec<&Name>) =
             others.partition(|name| self.ledger.drained.contains(*name));
         let adviser = |undrained| Adviser { engine: self, now, undrained };
         Some(match drained.first() {
-            Some(&name) if undrained.is_empty() => adviser(Some(name)).way_out(resource, server, &[name]),
-            _ => adviser(None).way_out(resource, server, &undrained),
+            Some(&name) if undrained.is_empty() => adviser(Some(name)).way_out(resource, assignee, &[name]),
+            _ => adviser(None).way_out(resource, assignee, &undrained),
         })
     }
 
@@ -119,7 +126,7 @@ impl Engine {
 
     /// Returns true if a requested move of the VIP takes `resource` along.
     fn follows_vip(&self, resource: &Resource) -> bool {
-        !self.ledger.assignment.is_zonal || !self.ledger.assignment.servers.contains_key(resource)
+        !self.ledger.assignment.is_zonal || !self.ledger.assignment.assignees.contains_key(resource)
     }
 
     fn can_follow_vip(&self, resource: &Resource, to: &Name) -> bool {
@@ -136,13 +143,13 @@ struct Adviser<'a> {
 }
 
 impl Adviser<'_> {
-    fn way_out(&self, resource: &Resource, server: &Name, refuges: &[&Name]) -> WayOut {
+    fn way_out(&self, resource: &Resource, assignee: &Name, refuges: &[&Name]) -> WayOut {
         let Some(&target) = refuges.first() else { return WayOut::Nowhere };
         // A zone's table returns to its member by itself.
         if self.undrained.is_some() && self.assigned_after(&[], resource).as_ref() == Some(target) {
             return WayOut::Command(self.advice([], Force::NotNeeded));
         }
-        let drains = self.drains_off(resource, server, refuges);
+        let drains = self.drains_off(resource, assignee, refuges);
         let transfers = refuges.iter().filter(|to| self.engine.can_follow_vip(resource, to));
         // The drain wins a tie, because it leaves the target to the choice.
         let accepted = drains.clone().into_iter().chain(transfers.filter_map(|to| self.transfer(to)));
@@ -162,10 +169,10 @@ impl Adviser<'_> {
         Some(self.advice([Step::TransferTo(to.clone())], force))
     }
 
-    /// The drains that take `resource` from `server` to one of `refuges`, or else why there are none. No command names the
+    /// The drains that take `resource` from `assignee` to one of `refuges`, or else why there are none. No command names the
     /// target of a zone's table, so each other member that would get the table has to be drained too.
-    fn drains_off(&self, resource: &Resource, server: &Name, refuges: &[&Name]) -> Result<Advice, String> {
-        let (mut drained, mut force, mut next) = (Vec::new(), Force::NotNeeded, server.clone());
+    fn drains_off(&self, resource: &Resource, assignee: &Name, refuges: &[&Name]) -> Result<Advice, String> {
+        let (mut drained, mut force, mut next) = (Vec::new(), Force::NotNeeded, assignee.clone());
         while !refuges.contains(&&next) {
             if !drained.is_empty() && self.engine.follows_vip(resource) {
                 return Err(format!("a drain would take them to {next}, which does not serve them either"));
@@ -174,19 +181,19 @@ impl Adviser<'_> {
                 .map_err(|refusal| refusal.without_quote())?;
             force = std::cmp::max_by_key(needed, force, Force::severity);
             drained.push(next);
-            next = (self.server_after_drains(&drained, &force, resource))
+            next = (self.assignee_after_drains(&drained, &force, resource))
                 .ok_or("a drain would leave them where they are")?;
         }
-        Ok(self.advice(drained.into_iter().map(Step::Drain), self.engine.priced(force, server, &next)))
+        Ok(self.advice(drained.into_iter().map(Step::Drain), self.engine.priced(force, assignee, &next)))
     }
 
     /// The member that would serve `resource` after these drains. `None` if it would stay on a drained member.
-    fn server_after_drains(&self, drained: &[Name], force: &Force, resource: &Resource) -> Option<Name> {
+    fn assignee_after_drains(&self, drained: &[Name], force: &Force, resource: &Resource) -> Option<Name> {
         if self.engine.follows_vip(resource) && drained.contains(&self.engine.settings.me) {
             let next_owner = self.successor(None, force).ok()?;
             return self.engine.can_follow_vip(resource, &next_owner).then_some(next_owner);
         }
-        self.assigned_after(drained, resource).filter(|server| !drained.contains(server))
+        self.assigned_after(drained, resource).filter(|assignee| !drained.contains(assignee))
     }
 
     fn assigned_after(&self, drained: &[Name], resource: &Resource) -> Option<Name> {
@@ -194,7 +201,7 @@ impl Adviser<'_> {
             self.undrain(ledger);
             ledger.drained.extend(drained.iter().cloned());
         };
-        self.engine.assignment_after(orders)?.servers.remove(resource)
+        self.engine.assignment_after(orders)?.assignees.remove(resource)
     }
 
     fn successor(&self, to: Option<&Name>, force: &Force) -> Result<Name, Refusal> {

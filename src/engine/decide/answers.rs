@@ -181,7 +181,7 @@ pub enum WithoutServers {
 
 impl Engine {
     pub(super) fn has_kept_connections(&self) -> bool {
-        self.relay_status(self.now, &self.settings.me).remaining.is_some() && !self.is_server()
+        self.relay_status(self.now, &self.settings.me).remaining.is_some() && !self.is_assignee()
     }
 
     /// Returns true if most HTTP requests keep failing on the connections that this member has kept as a former owner.

@@ -1,4 +1,4 @@
-//! The owner keeps the ledger's assignment up to date (`choice/place/servers.rs`). It also switches between single and zonal
+//! The owner keeps the ledger's assignment up to date (`choice/place/assignees.rs`). It also switches between single and zonal
 //! routing once all members are configured for the new mode. Routes change only after an assignment is committed, never
 //! while it is only proposed.
 
@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::Facts;
 use super::choice::evidence::standing::{Standing, Standings};
-use super::choice::place::assignment::{Pool, Returns, Servers};
-use super::choice::place::next_servers::NextServers;
+use super::choice::place::assignees::{PossibleAssignees, ResourceState, Resources};
+use super::choice::place::assignment::{Assignees, Pool, Returns};
+use super::choice::place::next_assignees::NextAssignees;
 use super::choice::place::reasons::Staying;
-use super::choice::place::servers::{PossibleServers, ResourceState, Resources};
 use super::owning::Owning;
 use super::proposal::Proposal;
 use super::swaps::record::Progress;
@@ -30,12 +30,12 @@ pub(super) struct Assigner {
     /// When the claim was applied. If this owner has to propose `AllUpgraded` first, `since` is reset at that point.
     since: Time,
     is_first: bool,
-    /// Why the Elastic IPs have to leave working servers. Set from the request until EC2 accepts the new associations.
+    /// Why the Elastic IPs have to leave working assignees. Set from the request until EC2 accepts the new associations.
     order: Option<String>,
-    /// The version and the servers of the last adopted assignment. The owner points the routes at these servers.
-    followed: (u64, Servers),
+    /// The version and the assignees of the last adopted assignment. The owner points the routes at these assignees.
+    followed: (u64, Assignees),
     /// The time of the last review of the assignment, and the state of the members at that time.
-    reviewed: Option<(Time, PossibleServers)>,
+    reviewed: Option<(Time, PossibleAssignees)>,
     /// Whether the last review found the ledger's assignment outdated.
     is_outdated: bool,
     /// The resources that the last review left in place, although they have a motive to move.
@@ -67,7 +67,7 @@ impl Assigner {
             since: now,
             is_first: claim.kind == Kind::First,
             order: moved.filter(|_| is_ordered && !assignment.is_zonal).map(|moved| moved.reason.clone()),
-            followed: (assignment.version, assignment.servers.clone()),
+            followed: (assignment.version, assignment.assignees.clone()),
             reviewed: None,
             is_outdated: false,
             staying: Vec::new(),
@@ -102,7 +102,7 @@ impl Assigner {
         }
     }
 
-    /// Adopts the ledger's assignment. Returns the resources whose server has changed, or `None` if the assignment's
+    /// Adopts the ledger's assignment. Returns the resources whose assignee has changed, or `None` if the assignment's
     /// version is unchanged.
     pub(super) fn follow(
         &mut self,
@@ -114,11 +114,12 @@ impl Assigner {
         if newer.version == self.followed.0 {
             return None;
         }
-        let (version, before) = std::mem::replace(&mut self.followed, (newer.version, newer.servers.clone()));
+        let (version, before) =
+            std::mem::replace(&mut self.followed, (newer.version, newer.assignees.clone()));
         (self.reviewed, self.assign, self.confirm) = (None, Proposal::new(now), Proposal::new(now));
         let is_in_history = newer.history.back().is_some_and(|entry| entry.version > version);
         let mut moves: BTreeMap<(&Name, &Name), Vec<Resource>> = BTreeMap::new();
-        for Change { resource, from, to } in changes(&before, &newer.servers, me) {
+        for Change { resource, from, to } in changes(&before, &newer.assignees, me) {
             moves.entry((from, to)).or_default().push(resource.clone());
         }
         let (proposed, changed) =
@@ -151,11 +152,15 @@ struct Change<'a> {
 }
 
 /// Compares two assignments. A resource that is not assigned follows the owner.
-fn changes<'a>(before: &'a Servers, after: &'a Servers, owner: &'a Name) -> impl Iterator<Item = Change<'a>> {
+fn changes<'a>(
+    before: &'a Assignees,
+    after: &'a Assignees,
+    owner: &'a Name,
+) -> impl Iterator<Item = Change<'a>> {
     let resources: BTreeSet<&Resource> = before.keys().chain(after.keys()).collect();
-    let server = move |servers: &'a Servers, resource| servers.get(resource).unwrap_or(owner);
+    let assignee = move |assignees: &'a Assignees, resource| assignees.get(resource).unwrap_or(owner);
     let change =
-        move |resource| Change { resource, from: server(before, resource), to: server(after, resource) };
+        move |resource| Change { resource, from: assignee(before, resource), to: assignee(after, resource) };
     resources.into_iter().map(change).filter(|change| change.from != change.to)
 }
 
@@ -173,7 +178,7 @@ fn merge<'a>(rationales: impl Iterator<Item = &'a Rationale>) -> Rationale {
 pub(super) struct Review {
     routing: Routing,
     zones: BTreeMap<RouteTableId, Name>,
-    pub(super) next: NextServers,
+    pub(super) next: NextAssignees,
 }
 
 impl Engine {
@@ -199,8 +204,8 @@ impl Engine {
             }
             return;
         }
-        let members = facts.possible_servers(&self.standings);
-        let is_reviewed = |(at, seen): &(Time, PossibleServers)| {
+        let members = facts.possible_assignees(&self.standings);
+        let is_reviewed = |(at, seen): &(Time, PossibleAssignees)| {
             *seen == members && now.time.since(*at) < ASSIGNMENT_REVIEW_INTERVAL
         };
         let must_propose_again = assigner.is_outdated && assigner.assign.is_due(now.time);
@@ -212,8 +217,8 @@ impl Engine {
             .any(|(route, record)| route.is_elastic() && record.progress() == Some(Progress::NotAccepted));
         let (assigner, current) = (owning.assigner_mut(), &self.ledger.assignment);
         assigner.reviewed = Some((now.time, members));
-        assigner.is_outdated = (review.routing, &review.zones, &review.next.servers)
-            != (self.routing(), &current.zones, &current.servers);
+        assigner.is_outdated = (review.routing, &review.zones, &review.next.assignees)
+            != (self.routing(), &current.zones, &current.assignees);
         assigner.staying = std::mem::take(&mut review.next.staying);
         if !assigner.is_outdated && !is_moving {
             assigner.order = None;
@@ -229,19 +234,19 @@ impl Engine {
         facts: &Facts<'_>,
         standings: &Standings,
         owning: &Owning,
-        members: &PossibleServers,
+        members: &PossibleAssignees,
     ) -> Review {
         let routing = self.next_routing(facts, owning.assigner());
         let zones = if routing == Routing::Zonal { self.table_zones() } else { BTreeMap::new() };
         let mut next =
-            facts.next_servers(routing, standings, members, &self.resources(routing, &zones, owning));
+            facts.next_assignees(routing, standings, members, &self.resources(routing, &zones, owning));
         let adopted =
-            if routing == Routing::Zonal { self.adopted_elastic_ips(owning) } else { Servers::new() };
-        for (address, server) in adopted {
-            let from = self.ledger.server_of(&address).unwrap_or(&self.settings.me);
+            if routing == Routing::Zonal { self.adopted_elastic_ips(owning) } else { Assignees::new() };
+        for (address, assignee) in adopted {
+            let from = self.ledger.assignee_of(&address).unwrap_or(&self.settings.me);
             let reason = format!("somebody has moved an Elastic IP from {from} to another serving member");
             next.moves.insert(address.clone(), Rationale::without_choice(reason));
-            next.servers.insert(address, server);
+            next.assignees.insert(address, assignee);
         }
         Review { routing, zones, next }
     }
@@ -250,7 +255,7 @@ impl Engine {
     fn propose_assignment(&self, now: Now, assigner: &mut Assigner, review: &Review) -> Effect {
         let (Review { routing, zones, next }, current) = (review, &self.ledger.assignment);
         let mut losses: BTreeMap<&Name, Vec<Rationale>> = BTreeMap::new();
-        for Change { resource, from, to } in changes(&current.servers, &next.servers, &self.settings.me) {
+        for Change { resource, from, to } in changes(&current.assignees, &next.assignees, &self.settings.me) {
             let dropped = || Rationale::without_choice(self.describe_change(resource, *routing));
             let why = next.moves.get(resource).cloned().unwrap_or_else(dropped);
             assigner.proposed.insert((resource.clone(), to.clone()), why.clone());
@@ -262,8 +267,8 @@ impl Engine {
             version: current.version,
             at: now.wall,
             reasons: losses.iter().map(|(from, all)| ((*from).clone(), reason(all))).collect(),
-            layout: (*routing == Routing::Zonal).then(|| Layout::new(zones, &next.servers)),
-            elastic_ips: if *routing == Routing::Single { next.servers.clone() } else { Servers::new() },
+            layout: (*routing == Routing::Zonal).then(|| Layout::new(zones, &next.assignees)),
+            elastic_ips: if *routing == Routing::Single { next.assignees.clone() } else { Assignees::new() },
         };
         assigner.assign.propose(now.time, command)
     }
@@ -336,7 +341,7 @@ impl Engine {
                     let change = if has_new_zone {
                         Some(self.describe_change(resource, routing))
                     } else {
-                        (!current.servers.contains_key(resource))
+                        (!current.assignees.contains_key(resource))
                             .then(|| "no member has been assigned yet".to_owned())
                     };
                     ResourceState { change, ..self.resource_state(&route, owning) }
@@ -361,11 +366,11 @@ impl Engine {
         let is_current = self.routes.observed_from(owning.since()).is_some() || self.read_error().is_some();
         let is_former =
             |name: &&Name| assignment.unconfirmed.get(&resource).is_some_and(|former| former.contains(*name));
-        let server = assignment.servers.get(&resource).or(first.filter(|_| route.is_elastic()));
+        let assignee = assignment.assignees.get(&resource).or(first.filter(|_| route.is_elastic()));
         let blocked =
-            server.filter(|server| self.is_read(route, owning) && self.is_undeliverable(route, server));
+            assignee.filter(|assignee| self.is_read(route, owning) && self.is_undeliverable(route, assignee));
         let is_waiting = owning.swaps().is_waiting_for_ec2(&resource) || blocked.is_some();
-        // A distrusted read may show the former server although the route has left it. A move that is cancelled for such a
+        // A distrusted read may show the former assignee although the route has left it. A move that is cancelled for such a
         // read needs a call too, and the next read would cancel that one.
         let is_trusted =
             !owning.swaps().distrusts_read_of(route, self.now) || mutant::on(Mutant::CancelOnTrustedRead);
@@ -377,7 +382,7 @@ impl Engine {
         let mut refused = owning.refused().of(self.now, &resource);
         refused.retain(|name| Some(name) != stays_at);
         ResourceState {
-            server: server.cloned(),
+            assignee: assignee.cloned(),
             still_at: shown.filter(is_former).filter(|_| is_open).cloned(),
             refused: refused.into_iter().chain(blocked.cloned()).collect(),
             barred: members
@@ -394,7 +399,7 @@ impl Engine {
     /// is active, because redistributing the Elastic IPs later would reset connections.
     fn can_assign(&self, route: &RouteKey, routing: Routing, owning: &Owning) -> bool {
         let is_early = routing == Routing::Single && self.needs_first_assignment(owning.assigner());
-        let is_known = self.ledger.assignment.servers.contains_key(&route.resource());
+        let is_known = self.ledger.assignment.assignees.contains_key(&route.resource());
         is_known || (self.is_read(route, owning) && !is_early)
     }
 
@@ -411,7 +416,7 @@ impl Engine {
                 .iter()
                 .any(|(name, record)| record.standing.takes() && self.can_receive(route, name));
         route.is_elastic()
-            && !self.ledger.assignment.servers.contains_key(&route.resource())
+            && !self.ledger.assignment.assignees.contains_key(&route.resource())
             && self.is_read(route, owning)
             && has_taker
     }
@@ -437,10 +442,10 @@ impl Engine {
 /// Read access for `status` and the driver.
 impl Engine {
     /// Whether routes are assigned to this member.
-    pub fn is_server(&self) -> bool {
+    pub fn is_assignee(&self) -> bool {
         let tables = self.tables_with_repeats().filter(|_| !self.settings.vips.is_empty());
         let elastic_ips = self.elastic_ips().iter().cloned().map(Resource::ElasticIp);
         let mut resources = tables.cloned().map(Resource::Table).chain(elastic_ips);
-        resources.any(|resource| self.ledger.server_of(&resource) == Some(&self.settings.me))
+        resources.any(|resource| self.ledger.assignee_of(&resource) == Some(&self.settings.me))
     }
 }

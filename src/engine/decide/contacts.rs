@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::choice::evidence::reachability::PortVerdict;
+use super::choice::evidence::reachability::PortFinding;
 use super::choice::evidence::service::Service;
 use super::timing::{ROUTE_LAG_MAX, STALL_MEMORY, UNATTENDED_LIMIT};
 use super::{Effect, Engine, Peer};
@@ -295,9 +295,9 @@ impl Engine {
         }
     }
 
-    /// Returns the local service port that no other member can reach, if any, with the verdict on that port.
-    pub fn closed_port(&self) -> Option<(u16, PortVerdict)> {
-        self.reachability.verdict()
+    /// Returns the local service port that no other member can reach, if any, with the finding on that port.
+    pub fn closed_port(&self) -> Option<(u16, PortFinding)> {
+        self.reachability.finding()
     }
 
     /// Returns true if HAProxy's socket is gone although the probes still reach all its ports. The member stays unhealthy, because
@@ -309,10 +309,10 @@ impl Engine {
             && probed.any(|contact| contact.ports.is_any_open() && contact.ports.closed.is_empty())
     }
 
-    /// Returns why clients cannot reach this member. Returns `None` unless the verdict is `Unreachable`, which moves
+    /// Returns why clients cannot reach this member. Returns `None` unless the finding is `Unreachable`, which moves
     /// the clients to another member.
     pub(super) fn why_unreachable(&self) -> Option<String> {
-        let (port, _) = self.closed_port().filter(|(_, verdict)| *verdict == PortVerdict::Unreachable)?;
+        let (port, _) = self.closed_port().filter(|(_, finding)| *finding == PortFinding::Unreachable)?;
         Some(format!("no other member can connect to its port {port}"))
     }
 }

@@ -54,19 +54,19 @@ impl Engine {
             .is_some_and(|to| self.observed().is_none_or(|observed| is_free(observed, &to)))
     }
 
-    /// Returns true if an Elastic IP needs to move to `server` but cannot. This happens if a foreign Elastic IP
-    /// occupies the server's secondary address. It also happens if the server has not reported that address yet, unless
+    /// Returns true if an Elastic IP needs to move to `assignee` but cannot. This happens if a foreign Elastic IP
+    /// occupies the assignee's secondary address. It also happens if the assignee has not reported that address yet, unless
     /// the Elastic IP is still on a serving member and can wait.
-    pub(super) fn is_undeliverable(&self, route: &RouteKey, server: &Name) -> bool {
-        if !route.is_elastic() || self.can_receive(route, server) {
+    pub(super) fn is_undeliverable(&self, route: &RouteKey, assignee: &Name) -> bool {
+        if !route.is_elastic() || self.can_receive(route, assignee) {
             return false;
         }
         let shown = self.observed().and_then(|observed| observed.routes.get(route));
-        let is_occupied = self.destination(route, server).is_some();
+        let is_occupied = self.destination(route, assignee).is_some();
         let is_elsewhere = match shown {
-            // An interface that we do not recognize may belong to `server`, if `server` has not reported yet.
+            // An interface that we do not recognize may belong to `assignee`, if `assignee` has not reported yet.
             Some(Observed::Active(Some(eni))) => {
-                self.member_behind(eni).map_or(is_occupied, |at| at != server)
+                self.member_behind(eni).map_or(is_occupied, |at| at != assignee)
             }
             shown => shown.is_some(),
         };
@@ -76,7 +76,7 @@ impl Engine {
     /// Returns the member to which somebody else has moved the Elastic IP `route`, if the address may stay there. Moving
     /// it back would reset its connections a second time. Single routing and failback prescribe where an Elastic IP
     /// belongs, so it does not stay with either.
-    pub(super) fn substitute_server(&self, route: &RouteKey, owning: &Owning) -> Option<&Name> {
+    pub(super) fn substitute_assignee(&self, route: &RouteKey, owning: &Owning) -> Option<&Name> {
         let (assignment, record) = (&self.ledger.assignment, owning.swaps().record(route));
         let may_stay = route.is_elastic() && assignment.is_zonal && !self.settings.tunable.failback;
         if !may_stay || record.progress().is_some() || record.is_in_flight() {
@@ -87,7 +87,7 @@ impl Engine {
         let has_address =
             |name: &&Name| self.destination(route, name).is_some_and(|to| observed.leads_to(route, &to));
         let found = self.standings.iter().map(|(name, _)| name).find(has_address)?;
-        // A new owner may have cancelled a move that had already happened. The member then keeps the address as any server
+        // A new owner may have cancelled a move that had already happened. The member then keeps the address as any assignee
         // would, also while its vipd is away.
         let resource = route.resource();
         let keeps_inherited = || {
@@ -99,7 +99,7 @@ impl Engine {
         };
         let may_keep =
             || self.may_keep_elastic_ip(found) || (keeps_inherited() && !mutant::on(Mutant::KeepInherited));
-        (found != assignment.servers.get(&resource)? && may_keep()).then_some(found)
+        (found != assignment.assignees.get(&resource)? && may_keep()).then_some(found)
     }
 
     /// Returns true if `name` is fit to keep an Elastic IP that is assigned to another member.
@@ -113,12 +113,12 @@ impl Engine {
     }
 
     /// Returns the member to which this owner is about to assign the Elastic IP `route`, because it is already there.
-    pub fn pending_server(&self, route: &RouteKey) -> Option<&Name> {
+    pub fn pending_assignee(&self, route: &RouteKey) -> Option<&Name> {
         let Stage::Owning(owning) = &self.stage else { return None };
-        self.substitute_server(route, owning)
+        self.substitute_assignee(route, owning)
     }
 
-    /// Returns the Elastic IPs to assign to their [substitute servers](Self::substitute_server). An address is left out
+    /// Returns the Elastic IPs to assign to their [substitute assignees](Self::substitute_assignee). An address is left out
     /// while the read may lag behind our last call, or behind a call of the previous owner.
     pub(super) fn adopted_elastic_ips(&self, owning: &Owning) -> BTreeMap<Resource, Name> {
         let is_read_current = |route: &RouteKey| {
@@ -128,18 +128,18 @@ impl Engine {
         let routes =
             self.elastic_ips().iter().map(|allocation| RouteKey::Elastic { allocation: allocation.clone() });
         let adopted =
-            |route: RouteKey| Some((route.resource(), self.substitute_server(&route, owning)?.clone()));
+            |route: RouteKey| Some((route.resource(), self.substitute_assignee(&route, owning)?.clone()));
         routes.filter(is_read_current).filter_map(adopted).collect()
     }
 
-    /// Infers the secondary addresses of `server` when we do not know its network interface. Looks up each Elastic IP
-    /// assigned to `server`, and returns the associated private IP from the last read of EC2.
-    pub(super) fn presumed_private_ips(&self, server: &Name) -> impl Iterator<Item = Ipv4Addr> {
+    /// Infers the secondary addresses of `assignee` when we do not know its network interface. Looks up each Elastic IP
+    /// assigned to `assignee`, and returns the associated private IP from the last read of EC2.
+    pub(super) fn presumed_private_ips(&self, assignee: &Name) -> impl Iterator<Item = Ipv4Addr> {
         let all = self.observed().into_iter().flat_map(|observed| &observed.elastic_ips);
         all.filter_map(move |(allocation, ip)| {
-            let assigned = self.ledger.assignment.servers.get(&Resource::ElasticIp(allocation.clone()));
+            let assigned = self.ledger.assignment.assignees.get(&Resource::ElasticIp(allocation.clone()));
             let at = ip.association.as_ref().filter(|at| self.member_behind(&at.eni).is_none())?;
-            at.private_ip.filter(|_| assigned == Some(server))
+            at.private_ip.filter(|_| assigned == Some(assignee))
         })
     }
 

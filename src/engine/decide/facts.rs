@@ -102,7 +102,7 @@ impl Engine {
                 .collect(),
             disk: self.disk.problem(),
             is_stopping: self.is_stopping(),
-            port_verdict: self.closed_port().map(|(_, verdict)| verdict),
+            port_finding: self.closed_port().map(|(_, finding)| finding),
             is_host_stopping: self.is_host_stopping(),
             notice: self.host_notice(),
             failure_spread: self.failure_spread(),
@@ -164,13 +164,13 @@ impl Engine {
             return Vec::new();
         }
         let state = |route: RouteKey| RouteState {
-            server: self.server_of(&route),
+            assignee: self.assignee_of(&route),
             target: self.target_of(&route, facts, owning),
             may_be_right: owning.swaps().record(&route).progress() == Some(Progress::Contradicted),
             needs_read: owning.swaps().record(&route).is_weakly_contradicted()
                 && self.read_error_of(&route).is_some()
                 && self.reported_target(&route, owning).is_none(),
-            follows_owner: !self.ledger.assignment.servers.contains_key(&route.resource()),
+            follows_owner: !self.ledger.assignment.assignees.contains_key(&route.resource()),
             is_new: self.routes.is_new(&route),
             is_throttled: owning.swaps().record(&route).is_throttled(),
             is_address_here: route.vip().is_none_or(|vip| self.addresses().contains(&vip)),
@@ -186,33 +186,35 @@ impl Engine {
         !observed.is_absent(route) && (!is_missing(observed, route) || self.settings.tunable.create_missing)
     }
 
-    /// Returns where `route` leads, which we normally assume to be its assigned server. That assumption fails if EC2
+    /// Returns where `route` leads, which we normally assume to be its assigned assignee. That assumption fails if EC2
     /// has not accepted the route's swap yet, or if a read contradicts an accepted swap. In both cases we use the
     /// latest read made since our claim. While our own reads fail, we also believe the reads of the other members.
     fn target_of(&self, route: &RouteKey, facts: &Facts<'_>, owning: &Owning) -> Target<'_> {
         if matches!(owning.swaps().record(route).progress(), None | Some(Progress::Accepted)) {
-            return self.reported_target(route, owning).unwrap_or(Target::Member(self.server_of(route)));
+            return self.reported_target(route, owning).unwrap_or(Target::Member(self.assignee_of(route)));
         }
         let observed =
             self.routes.observed_since(owning.since()).filter(|observed| observed.error_of(route).is_none());
         match observed.map(|observed| observed.routes.get(route)) {
             Some(Some(Observed::Active(Some(eni)))) => {
-                // An unknown interface presumably belongs to a server that has never reported to us. If nobody hears
-                // that server, a wrong guess ends with `UNATTENDED_LIMIT`. If another member hears it, do not guess:
+                // An unknown interface presumably belongs to an assignee that has never reported to us. If nobody hears
+                // that assignee, a wrong guess ends with `UNATTENDED_LIMIT`. If another member hears it, do not guess:
                 // that member knows the interface, and should get a turn.
-                let server = self.server_of(route);
-                let is_silent = self.interface_of(server).is_none() && !facts.members.is_still_heard(server);
-                let presumed = (route.is_elastic() && is_silent).then_some(server);
+                let assignee = self.assignee_of(route);
+                let is_silent =
+                    self.interface_of(assignee).is_none() && !facts.members.is_still_heard(assignee);
+                let presumed = (route.is_elastic() && is_silent).then_some(assignee);
                 self.member_behind(eni).or(presumed).map_or(Target::Outside, Target::Member)
             }
             Some(_) => Target::Outside,
-            None => Target::OneOf(self.earlier_servers(route).collect()),
+            None => Target::OneOf(self.earlier_assignees(route).collect()),
         }
     }
 
     fn is_any_reported_wrong(&self, owning: &Owning) -> bool {
         let is_wrong = |route: &RouteKey| {
-            self.reported_target(route, owning).is_some_and(|to| to != Target::Member(self.server_of(route)))
+            self.reported_target(route, owning)
+                .is_some_and(|to| to != Target::Member(self.assignee_of(route)))
         };
         self.peers.values().flat_map(|peer| peer.wrong_routes.keys()).any(is_wrong)
     }
@@ -243,10 +245,10 @@ impl Engine {
         behind.max_by_key(|(_, peer)| peer.reachable).map(|(name, _)| name)
     }
 
-    /// Returns the former servers of `route`. Until the route has been read, it may lead to any of them.
-    fn earlier_servers(&self, route: &RouteKey) -> impl Iterator<Item = &Name> + use<'_> {
+    /// Returns the former assignees of `route`. Until the route has been read, it may lead to any of them.
+    fn earlier_assignees(&self, route: &RouteKey) -> impl Iterator<Item = &Name> + use<'_> {
         let (assignment, resource) = (&self.ledger.assignment, route.resource());
-        let follows_owner = !assignment.servers.contains_key(&resource);
+        let follows_owner = !assignment.assignees.contains_key(&resource);
         let owners = self.ledger.possibly_routed().filter(move |_| follows_owner);
         owners.chain(assignment.unconfirmed.get(&resource).into_iter().flatten())
     }
@@ -276,7 +278,9 @@ impl Engine {
 
     /// If every route is assigned, no client depends on who the owner is.
     pub(super) fn do_clients_follow_owner(&self) -> bool {
-        self.managed_resources().iter().any(|resource| !self.ledger.assignment.servers.contains_key(resource))
+        self.managed_resources()
+            .iter()
+            .any(|resource| !self.ledger.assignment.assignees.contains_key(resource))
     }
 
     /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if
@@ -289,7 +293,7 @@ impl Engine {
 
     /// Returns why `name` could not take over immediately if the owner stopped serving, or `None` if it could.
     pub fn unfit(&self, name: &Name) -> Option<String> {
-        self.facts().refusal(name, &TargetFilter::Server).map(|why| why.to_string())
+        self.facts().refusal(name, &TargetFilter::Assignee).map(|why| why.to_string())
     }
 
     /// The other members that report to this one, are healthy, and may own the VIP.

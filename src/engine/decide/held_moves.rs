@@ -45,7 +45,7 @@ impl Engine {
             |resource: &Resource| listed.iter().any(|clients| clients.resources.contains(resource));
         let mut all: BTreeMap<&Name, Staying> = BTreeMap::new();
         for (resource, motive) in moving.chain(waiting).filter(|(resource, _)| !is_listed(resource)) {
-            let Some(on) = self.ledger.assignment.servers.get(resource) else { continue };
+            let Some(on) = self.ledger.assignment.assignees.get(resource) else { continue };
             let clients = all.entry(on).or_insert_with(|| held(on, motive.clone(), PAUSED));
             clients.resources.push(resource.clone());
         }

@@ -30,7 +30,7 @@ impl InheritedMoves {
                 resource.clone(),
                 Move {
                     from: from.clone(),
-                    to: assignment.servers.get(resource)?.clone(),
+                    to: assignment.assignees.get(resource)?.clone(),
                     is_reopened: false,
                 },
             ))
@@ -44,9 +44,9 @@ impl InheritedMoves {
             && self.moves.get(resource).is_some_and(|moved| moved.to == *member)
     }
 
-    /// Returns the resources that are assigned to a former server again, and that should leave every other member that
+    /// Returns the resources that are assigned to a former assignee again, and that should leave every other member that
     /// might have them. Each resource is returned only once. `should_leave` gets the resource, that other member, and
-    /// the assigned server.
+    /// the assigned assignee.
     pub(super) fn take_doubtful(
         &mut self,
         now: Time,
@@ -58,12 +58,13 @@ impl InheritedMoves {
             return doubtful;
         }
         for (resource, Move { from, to, is_reopened }) in &mut self.moves {
-            let Some(server) = assignment.servers.get(resource).filter(|server| from.contains(*server))
+            let Some(assignee) =
+                assignment.assignees.get(resource).filter(|assignee| from.contains(*assignee))
             else {
                 continue;
             };
-            let mut others = from.iter().chain([&*to]).filter(|name| *name != server);
-            if !*is_reopened && others.all(|name| should_leave(resource, name, server)) {
+            let mut others = from.iter().chain([&*to]).filter(|name| *name != assignee);
+            if !*is_reopened && others.all(|name| should_leave(resource, name, assignee)) {
                 *is_reopened = true;
                 doubtful.insert(resource.clone());
             }

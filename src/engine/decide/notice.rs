@@ -100,8 +100,8 @@ pub enum Notice {
     AddressLost {
         vip: Vip,
     },
-    /// The verdict on an unreachable local service port has changed. `None` means that no port has a verdict any more.
-    PortClosed(Option<(u16, super::PortVerdict)>),
+    /// The finding on an unreachable local service port has changed. `None` means that no port has a finding any more.
+    PortClosed(Option<(u16, super::PortFinding)>),
     /// Another member has begun to report a release that is too old.
     TooOld(Name, Release),
     /// AWS's most urgent notice for this host has changed.

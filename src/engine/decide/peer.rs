@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use super::{Contact, PortVerdict, RelayReport};
+use super::{Contact, PortFinding, RelayReport};
 use vipd_model::{
     AllocationId, Declared, DiskProblem, EniId, Health, HostNotice, Incarnation, Member, Name, Release,
     Resource, RouteKey, Routing, Time, Vip,
@@ -90,8 +90,8 @@ pub struct Peer {
     pub contacts: BTreeMap<Name, Contact>,
     /// The addresses at which the peer can be probed.
     pub service_ports: Vec<SocketAddr>,
-    /// The verdict on the peer's service port, if no other member can connect to that port.
-    pub port_verdict: Option<PortVerdict>,
+    /// The finding on the peer's service port, if no other member can connect to that port.
+    pub port_finding: Option<PortFinding>,
     /// The most urgent AWS notice for the peer's host.
     pub notice: Option<HostNotice>,
 }
@@ -109,7 +109,7 @@ impl Peer {
 
     /// Returns true if the peer is unhealthy because no other member can connect to its service port.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.port_verdict == Some(PortVerdict::Unreachable)
+        self.port_finding == Some(PortFinding::Unreachable)
     }
 
     /// Returns true if the peer serves clients. VIPs that its kernel rejects are ignored.

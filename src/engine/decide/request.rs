@@ -31,7 +31,7 @@ pub enum Requested {
     /// An order to store in the ledger. It stays in force across leader changes until an operator revokes it.
     Order(Directive),
     Members(MemberChange),
-    /// Move the Elastic IPs to their preferred servers, even if their current servers are healthy.
+    /// Move the Elastic IPs to their preferred assignees, even if their current assignees are healthy.
     Rebalance,
 }
 

@@ -305,9 +305,9 @@ impl Engine {
         resources
     }
 
-    /// Returns the member that `route` should point at: its assigned server, or else this member, the owner.
-    pub(super) fn server_of(&self, route: &RouteKey) -> &Name {
-        self.ledger.assignment.servers.get(&route.resource()).unwrap_or(&self.settings.me)
+    /// Returns the member that `route` should point at: its assigned assignee, or else this member, the owner.
+    pub(super) fn assignee_of(&self, route: &RouteKey) -> &Name {
+        self.ledger.assignment.assignees.get(&route.resource()).unwrap_or(&self.settings.me)
     }
 
     /// Returns the destination that `route` needs in order to reach `member`, or `None` if the member's interface or
@@ -343,18 +343,18 @@ impl Engine {
     /// Returns the action that each managed route needs, according to `observed`. Only the owner acts on the result. The
     /// other members compare the routes with the ledger, and report the wrong ones.
     pub(super) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, Fix)> {
-        // A new table is normally left alone until it is assigned a server. Skip that wait if there are more than
+        // A new table is normally left alone until it is assigned an assignee. Skip that wait if there are more than
         // `ROUTES_MAX` routes, because the excess tables are never assigned one.
         let all_fit =
             observed.tables.len() * self.settings.vips.len() + self.elastic_ips().len() <= ROUTES_MAX;
         let destination = |route: &RouteKey| {
             let Stage::Owning(o) = &self.stage else {
-                return self.destination(route, self.ledger.server_of(&route.resource())?);
+                return self.destination(route, self.ledger.assignee_of(&route.resource())?);
             };
             let is_undecided = self.needs_first_assignment(o.assigner())
                 || self.is_new_elastic_ip(route, o)
                 || (all_fit && self.is_new_table(route));
-            self.destination(route, self.server_of(route)).filter(|_| !is_undecided)
+            self.destination(route, self.assignee_of(route)).filter(|_| !is_undecided)
         };
         plan(
             observed,

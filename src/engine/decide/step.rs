@@ -151,8 +151,8 @@ impl Engine {
         if is_report || self.reachability.is_suspecting() {
             let next =
                 self.reachability.next(&self.facts(), self.contacts.view(), self.checkup.busy.is_some());
-            if next.verdict() != self.reachability.verdict() {
-                out.push(Effect::Report(Notice::PortClosed(next.verdict())));
+            if next.finding() != self.reachability.finding() {
+                out.push(Effect::Report(Notice::PortClosed(next.finding())));
             }
             self.reachability = next;
         }

@@ -2,6 +2,7 @@
 
 mod address;
 mod advice;
+mod assignees;
 mod assignment;
 mod call_outcomes;
 mod choose;
@@ -33,7 +34,6 @@ mod reception;
 mod reload;
 mod repairs;
 mod rest;
-mod servers;
 mod shared_failure;
 mod silence;
 mod standing;

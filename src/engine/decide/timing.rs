@@ -23,7 +23,7 @@ pub const REPORT_DEADLINE: Duration = Duration::from_millis(500);
 /// A member that has not reported for this long counts as unreachable.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// When a server's report is this old, the leader asks the other members about that server. On a lossy link, appends may
+/// When an assignee's report is this old, the leader asks the other members about that member. On a lossy link, appends may
 /// get through while reports do not.
 pub(super) const REPORT_EXPIRING: Duration = REPORT_TIMEOUT.saturating_sub(REPORT_DEADLINE);
 

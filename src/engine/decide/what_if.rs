@@ -1,7 +1,7 @@
 //! Asks the choice what it would do after an operator's order, without giving that order.
 
 use super::choice::Facts;
-use super::choice::place::next_servers::NextServers;
+use super::choice::place::next_assignees::NextAssignees;
 use super::owning::Owning;
 use super::{Engine, Stage};
 use crate::ledger::Ledger;
@@ -27,10 +27,10 @@ impl Engine {
         Some(ask(&facts, owning))
     }
 
-    pub(super) fn assignment_after(&self, order: impl FnOnce(&mut Ledger)) -> Option<NextServers> {
+    pub(super) fn assignment_after(&self, order: impl FnOnce(&mut Ledger)) -> Option<NextAssignees> {
         self.after_order(order, |facts, owning| {
             let standings = self.standings.next(facts, self.lease_deadline());
-            self.review(facts, &standings, owning, &facts.possible_servers(&standings)).next
+            self.review(facts, &standings, owning, &facts.possible_assignees(&standings)).next
         })
     }
 }

@@ -70,11 +70,12 @@ impl Engine {
             && self.tables_needing_subnets().any(|table| !self.zones.asked.contains(&table))
     }
 
-    /// Returns true if the table of `route` is about to be assigned a server. The owner leaves the route alone until
-    /// then, because it may already point at that server.
+    /// Returns true if the table of `route` is about to be assigned an assignee. The owner leaves the route alone until
+    /// then, because it may already point at that assignee.
     pub(super) fn is_new_table(&self, route: &RouteKey) -> bool {
         let RouteKey::Overlay { table, .. } = route else { return false };
-        if self.routing() == Routing::Single || self.ledger.assignment.servers.contains_key(&route.resource())
+        if self.routing() == Routing::Single
+            || self.ledger.assignment.assignees.contains_key(&route.resource())
         {
             return false;
         }
@@ -137,11 +138,11 @@ impl Engine {
     /// Explains why traffic from the clients of `table` crosses zones despite zonal routing. Returns `None` if it does
     /// not.
     pub fn why_crossing(&self, table: &RouteTableId) -> Option<String> {
-        let server = self.ledger.server_of(&Resource::Table(table.clone()))?;
+        let assignee = self.ledger.assignee_of(&Resource::Table(table.clone()))?;
         match self.ledger.assignment.zones.get(table) {
             _ if self.routing() == Routing::Single => None,
-            Some(zone) if self.is_in_zone(server, zone) => None,
-            Some(zone) => Some(self.why_not_served_in(zone, server)),
+            Some(zone) if self.is_in_zone(assignee, zone) => None,
+            Some(zone) => Some(self.why_not_served_in(zone, assignee)),
             None => self.why_without_zone(table),
         }
     }
@@ -162,9 +163,9 @@ impl Engine {
         }
     }
 
-    fn why_not_served_in(&self, zone: &Name, server: &Name) -> String {
+    fn why_not_served_in(&self, zone: &Name, assignee: &Name) -> String {
         match self.standings.iter().find(|(name, _)| self.is_in_zone(name, zone)) {
-            Some((home, _)) => self.facts().why_no_return(&self.standings, server, home),
+            Some((home, _)) => self.facts().why_no_return(&self.standings, assignee, home),
             None => format!("no member runs in {zone}"),
         }
     }

@@ -21,9 +21,10 @@ pub struct Assignment {
     /// Maps route tables to their zones. A table is listed only if it belongs to exactly one zone. The ledger stores
     /// the zones so that a failover does not have to read them from EC2.
     pub zones: BTreeMap<RouteTableId, Name>,
-    pub servers: BTreeMap<Resource, Name>,
+    #[serde(rename = "servers")]
+    pub assignees: BTreeMap<Resource, Name>,
     /// The resources whose reassignment has not been confirmed by a read-back yet. Each value lists the resource's
-    /// previous servers, because the resource may still point to one of them.
+    /// previous assignees, because the resource may still point to one of them.
     pub unconfirmed: BTreeMap<Resource, BTreeSet<Name>>,
     /// The term and time at which zonal routing was turned off. Set only if the latest change turned it off.
     pub ended: Option<(Term, WallMs)>,
@@ -31,12 +32,13 @@ pub struct Assignment {
     pub history: VecDeque<Reassignment>,
 }
 
-/// The compact form of an assignment's `zones` and `servers`, for use in a log entry. Grouping the resources by zone
+/// The compact form of an assignment's `zones` and `assignees`, for use in a log entry. Grouping the resources by zone
 /// and by member saves enough space to fit the maximum number of routes into one entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Layout {
     zones: BTreeMap<Name, Vec<RouteTableId>>,
-    servers: BTreeMap<Name, Vec<Resource>>,
+    #[serde(rename = "servers")]
+    assignees: BTreeMap<Name, Vec<Resource>>,
 }
 
 /// Resources that went from one member to another.
@@ -55,8 +57,8 @@ pub struct Reassignment {
 }
 
 impl Layout {
-    pub fn new(zones: &BTreeMap<RouteTableId, Name>, servers: &BTreeMap<Resource, Name>) -> Self {
-        Self { zones: group(zones), servers: group(servers) }
+    pub fn new(zones: &BTreeMap<RouteTableId, Name>, assignees: &BTreeMap<Resource, Name>) -> Self {
+        Self { zones: group(zones), assignees: group(assignees) }
     }
 }
 
@@ -66,11 +68,13 @@ impl Assignment {
     }
 
     pub fn has_server(&self, name: &Name) -> bool {
-        self.servers.values().any(|server| server == name)
+        self.assignees.values().any(|assignee| assignee == name)
     }
 
     pub fn has_table(&self, name: &Name) -> bool {
-        self.servers.iter().any(|(resource, server)| server == name && matches!(resource, Resource::Table(_)))
+        self.assignees
+            .iter()
+            .any(|(resource, assignee)| assignee == name && matches!(resource, Resource::Table(_)))
     }
 
     /// Returns true if any resource may point to the member `name`. That includes resources that were taken from
@@ -90,15 +94,18 @@ impl Assignment {
     }
 
     fn possible_resources(&self, name: &Name) -> impl Iterator<Item = &Resource> {
-        let assigned =
-            self.servers.iter().filter(move |(_, server)| *server == name).map(|(resource, _)| resource);
+        let assigned = self
+            .assignees
+            .iter()
+            .filter(move |(_, assignee)| *assignee == name)
+            .map(|(resource, _)| resource);
         assigned.chain(
             self.unconfirmed.iter().filter(|(_, former)| former.contains(name)).map(|(resource, _)| resource),
         )
     }
 
     pub fn has_elastic_ips(&self) -> bool {
-        self.servers.keys().any(|resource| matches!(resource, Resource::ElasticIp(_)))
+        self.assignees.keys().any(|resource| matches!(resource, Resource::ElasticIp(_)))
     }
 
     pub(super) fn replace(
@@ -110,16 +117,16 @@ impl Assignment {
         elastic_ips: &BTreeMap<Resource, Name>,
         reasons: &BTreeMap<Name, String>,
     ) {
-        let servers = layout.map_or_else(|| elastic_ips.clone(), |layout| ungroup(&layout.servers));
-        let before = std::mem::replace(&mut self.servers, servers);
+        let assignees = layout.map_or_else(|| elastic_ips.clone(), |layout| ungroup(&layout.assignees));
+        let before = std::mem::replace(&mut self.assignees, assignees);
         self.version = version;
         let was_zonal = std::mem::replace(&mut self.is_zonal, layout.is_some());
         self.zones = layout.map(|layout| ungroup(&layout.zones)).unwrap_or_default();
         self.ended = (was_zonal && !self.is_zonal).then_some((claim.term, at));
         let mut moved: BTreeMap<(&Name, &Name), Vec<Resource>> = BTreeMap::new();
-        for resource in before.keys().chain(self.servers.keys()).collect::<BTreeSet<_>>() {
+        for resource in before.keys().chain(self.assignees.keys()).collect::<BTreeSet<_>>() {
             let from = before.get(resource).unwrap_or(&claim.member);
-            let to = self.servers.get(resource).unwrap_or(&claim.member);
+            let to = self.assignees.get(resource).unwrap_or(&claim.member);
             if from != to {
                 self.unconfirmed.entry(resource.clone()).or_default().insert(from.clone());
                 moved.entry((from, to)).or_default().push(resource.clone());

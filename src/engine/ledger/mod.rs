@@ -124,7 +124,7 @@ pub enum Command {
         /// The reasons for the reassignments, keyed by the member that loses resources.
         reasons: BTreeMap<Name, String>,
     },
-    /// A read-back has confirmed that `resources` point to their assigned servers. `version` identifies the assignment.
+    /// A read-back has confirmed that `resources` point to their assigned assignees. `version` identifies the assignment.
     Confirm {
         version: u64,
         resources: Vec<Resource>,
@@ -294,9 +294,9 @@ impl Ledger {
         self.claim.as_ref().map(|c| &c.member)
     }
 
-    /// Returns the member that `resource` should point to: its assigned server, or else the owner.
-    pub fn server_of(&self, resource: &Resource) -> Option<&Name> {
-        self.assignment.servers.get(resource).or(self.owner())
+    /// Returns the member that `resource` should point to: its assigned assignee, or else the owner.
+    pub fn assignee_of(&self, resource: &Resource) -> Option<&Name> {
+        self.assignment.assignees.get(resource).or(self.owner())
     }
 
     /// Returns true if a read-back has confirmed that every route points to the owner.

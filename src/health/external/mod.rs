@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use tokio::sync::{mpsc, watch};
 
 use self::listener::Checker;
-use self::monitor::{MonitorHandle, Verdicts};
+use self::monitor::{Assessments, MonitorHandle};
 use super::judge::combine_spreads;
 use vipd_config::{ExternalCheck, InForce, MAX_CHECKS};
 use vipd_model::{Checkup, Health};
@@ -37,10 +37,10 @@ pub fn serve(
     let Some(path) = config.borrow().config.check_socket() else { return Ok(own) };
     let (admitted, mut checkers) = mpsc::channel(MAX_CHECKS);
     let listener = tokio::spawn(listener::run(listen_for_everybody(&path)?, config.clone(), admitted));
-    let (verdicts_tx, mut verdicts) = watch::channel(Verdicts::new());
-    let mut monitors = Monitors { handles: BTreeMap::new(), verdicts: verdicts_tx, own: own.clone() };
+    let (assessments_tx, mut assessments) = watch::channel(Assessments::new());
+    let mut monitors = Monitors { handles: BTreeMap::new(), assessments: assessments_tx, own: own.clone() };
     monitors.configure(&config.borrow_and_update().config.health.checks);
-    let (tx, rx) = watch::channel(together(&own.borrow_and_update(), &verdicts.borrow_and_update()));
+    let (tx, rx) = watch::channel(together(&own.borrow_and_update(), &assessments.borrow_and_update()));
     tokio::spawn(async move {
         loop {
             tokio::select! {
@@ -49,18 +49,18 @@ pub fn serve(
                 biased;
                 () = tx.closed() => return listener.abort(),
                 Ok(()) = own.changed() => {}
-                Ok(()) = verdicts.changed() => {}
+                Ok(()) = assessments.changed() => {}
                 Ok(()) = config.changed() => monitors.configure(&config.borrow_and_update().config.health.checks),
                 Some(checker) = checkers.recv() => monitors.attach(checker),
             }
-            let health = together(&own.borrow_and_update(), &verdicts.borrow_and_update());
+            let health = together(&own.borrow_and_update(), &assessments.borrow_and_update());
             tx.send_if_modified(|shown| std::mem::replace(shown, health.clone()) != health);
         }
     });
     Ok(rx)
 }
 
-pub(super) fn together(own: &Checkup, external: &Verdicts) -> Checkup {
+pub(super) fn together(own: &Checkup, external: &Assessments) -> Checkup {
     let failing = std::iter::once(own).chain(external.values()).filter(|check| check.health.is_unhealthy());
     let spread = combine_spreads(failing.map(|check| check.spread), own.proxies_down.as_ref());
     let is_external_failing = external.values().any(|check| check.health.is_unhealthy());
@@ -74,7 +74,7 @@ pub(super) fn together(own: &Checkup, external: &Verdicts) -> Checkup {
 
 /// Combines the results of all checks. The member is unhealthy if any check has failed, and healthy only if every
 /// external check has passed.
-fn worst(own: &Health, external: &Verdicts) -> Health {
+fn worst(own: &Health, external: &Assessments) -> Health {
     let all = || std::iter::once(own).chain(external.values().map(|check| &check.health));
     let failures: Vec<&str> = all()
         .filter_map(|health| if let Health::Unhealthy(why) = health { Some(&**why) } else { None })
@@ -89,23 +89,23 @@ fn worst(own: &Health, external: &Verdicts) -> Health {
     }
 }
 
-/// The monitors of the configured checks. Monitors survive a reload, so each check keeps its verdict and its checker.
+/// The monitors of the configured checks. Monitors survive a reload, so each check keeps its assessment and its checker.
 struct Monitors {
     handles: BTreeMap<String, MonitorHandle>,
-    verdicts: watch::Sender<Verdicts>,
+    assessments: watch::Sender<Assessments>,
     own: watch::Receiver<Checkup>,
 }
 
 impl Monitors {
     fn configure(&mut self, checks: &[ExternalCheck]) {
         self.handles.retain(|name, _| checks.iter().any(|check| check.name == *name));
-        self.verdicts.send_modify(|all| all.retain(|name, _| self.handles.contains_key(name)));
+        self.assessments.send_modify(|all| all.retain(|name, _| self.handles.contains_key(name)));
         for check in checks {
             self.handles
                 .entry(check.name.clone())
                 .and_modify(|monitor| monitor.configure(check))
                 .or_insert_with(|| {
-                    MonitorHandle::spawn(check.clone(), self.verdicts.clone(), self.own.clone())
+                    MonitorHandle::spawn(check.clone(), self.assessments.clone(), self.own.clone())
                 });
         }
     }

@@ -1,4 +1,4 @@
-//! Monitors one external check: requests a run from the checker once per interval, and derives a verdict from the
+//! Monitors one external check: requests a run from the checker once per interval, and derives an assessment from the
 //! outcomes.
 
 use std::collections::BTreeMap;
@@ -30,8 +30,8 @@ const ARRIVALS_MAX: usize = 4;
 /// A command that fails after running this long has probably hit its own timeout, as with `curl -m 1`.
 const LATE_FAILURE_LIMIT: Duration = Duration::from_millis(900);
 
-/// The verdict of each check, by its name.
-pub(super) type Verdicts = BTreeMap<String, Checkup>;
+/// The assessment of each check, by its name.
+pub(super) type Assessments = BTreeMap<String, Checkup>;
 
 /// A running monitor. Dropping the handle stops the monitor and disconnects its checker.
 pub(super) struct MonitorHandle {
@@ -41,18 +41,24 @@ pub(super) struct MonitorHandle {
 }
 
 impl MonitorHandle {
-    /// Starts a monitor for `check`. Its entry in `verdicts` is unknown until the first result arrives.
+    /// Starts a monitor for `check`. Its entry in `assessments` is unknown until the first result arrives.
     pub(super) fn spawn(
         check: ExternalCheck,
-        verdicts: watch::Sender<Verdicts>,
+        assessments: watch::Sender<Assessments>,
         own: watch::Receiver<Checkup>,
     ) -> Self {
         let unknown = Health::Unknown(reason(&check, "no result yet"));
-        verdicts.send_modify(|all| drop(all.insert(check.name.clone(), unknown.into())));
+        assessments.send_modify(|all| drop(all.insert(check.name.clone(), unknown.into())));
         let (check_tx, check_rx) = watch::channel(check.clone());
         let (arrivals, arrivals_rx) = mpsc::channel(ARRIVALS_MAX);
-        let monitor =
-            Monitor { check, verdicts, own, judge: None, session: None, missing_since: Some(Instant::now()) };
+        let monitor = Monitor {
+            check,
+            assessments,
+            own,
+            judge: None,
+            session: None,
+            missing_since: Some(Instant::now()),
+        };
         Self { check: check_tx, arrivals, task: tokio::spawn(monitor.run(check_rx, arrivals_rx)) }
     }
 
@@ -73,7 +79,7 @@ impl Drop for MonitorHandle {
 
 struct Monitor {
     check: ExternalCheck,
-    verdicts: watch::Sender<Verdicts>,
+    assessments: watch::Sender<Assessments>,
     /// The result of vipd's own checks, which says whether HAProxy is busy.
     own: watch::Receiver<Checkup>,
     /// `None` until the first result.
@@ -183,7 +189,7 @@ impl Monitor {
         }
     }
 
-    /// Applies the check's new settings. Keeps the verdict, so that a reload by itself does not move the VIP.
+    /// Applies the check's new settings. Keeps the assessment, so that a reload by itself does not move the VIP.
     fn on_reload(&mut self, check: ExternalCheck) {
         let old = std::mem::replace(&mut self.check, check);
         if old.user != self.check.user {
@@ -213,7 +219,7 @@ impl Monitor {
         self.missing_since.get_or_insert_with(Instant::now);
     }
 
-    /// Records a result. The first one sets the verdict at once, as in keepalived. Otherwise a restart of vipd would
+    /// Records a result. The first one sets the assessment at once, as in keepalived. Otherwise a restart of vipd would
     /// hide a failing check for `fall` intervals.
     fn note(&mut self, probe: Probe) {
         match &mut self.judge {
@@ -232,10 +238,10 @@ impl Monitor {
 
     fn publish(&self) {
         let Some(judge) = &self.judge else { return };
-        let verdict = Checkup { spread: judge.spread(self.check.interval), ..judge.verdict().into() };
-        self.verdicts.send_if_modified(|all| {
+        let assessment = Checkup { spread: judge.spread(self.check.interval), ..judge.assessment().into() };
+        self.assessments.send_if_modified(|all| {
             all.get_mut(&self.check.name)
-                .is_some_and(|shown| std::mem::replace(shown, verdict.clone()) != verdict)
+                .is_some_and(|shown| std::mem::replace(shown, assessment.clone()) != assessment)
         });
     }
 }

@@ -23,29 +23,29 @@ fn letter(health: &Health) -> char {
     }
 }
 
-/// Returns the verdict after each probe, one letter for each.
+/// Returns the assessment after each probe, one letter for each.
 fn verdicts_for(rise: u32, fall: u32, probes: &str) -> String {
     let mut judge = Judge::new(rise, fall);
     let each = |letter_of_probe| {
         judge.note(probe(letter_of_probe));
-        letter(&judge.verdict())
+        letter(&judge.assessment())
     };
     probes.chars().map(each).collect()
 }
 
 #[test]
 fn probes_yield_the_expected_verdicts() {
-    for (rise, fall, probes, verdicts) in [
-        // The first pass yields a verdict at once, but the first failure does not.
+    for (rise, fall, probes, assessments) in [
+        // The first pass yields an assessment at once, but the first failure does not.
         (2, 2, "p", "H"),
         (2, 2, "f", "?"),
         (2, 2, "ff", "?U"),
         (2, 2, "fp", "?H"),
-        // The verdict turns unhealthy after `fall` failures in a row. A pass in between resets the count.
+        // The assessment turns unhealthy after `fall` failures in a row. A pass in between resets the count.
         (2, 3, "pffpffpfff", "HHHHHHHHHU"),
-        // The verdict turns healthy after `rise` passes in a row. A failure in between resets the count.
+        // The assessment turns healthy after `rise` passes in a row. A failure in between resets the count.
         (3, 1, "pfppfpppp", "HUUUUUUHH"),
-        // `Absent` proves that the process has died only if it was seen alive earlier. Otherwise the verdict stays
+        // `Absent` proves that the process has died only if it was seen alive earlier. Otherwise the assessment stays
         // unknown.
         (2, 2, "aaaaaa", "??????"),
         (2, 9, "pa", "HU"),
@@ -55,7 +55,7 @@ fn probes_yield_the_expected_verdicts() {
         // `Busy` counts as a pass, unless the check is unhealthy because of a `Rejected` probe.
         (2, 2, "bffbb", "HHUUH"),
         (2, 2, "pnnbbbpp", "HHUUUUUH"),
-        // `Mute` makes the verdict unknown until the next probe, and leaves the state unchanged.
+        // `Mute` makes the assessment unknown until the next probe, and leaves the state unchanged.
         (2, 2, "mmm", "???"),
         (2, 2, "pmp", "H?H"),
         (2, 2, "pfmff", "HH?HU"),
@@ -65,7 +65,7 @@ fn probes_yield_the_expected_verdicts() {
         (2, 3, "rrr", "??U"),
         (2, 3, "frf", "??U"),
         (2, 9, "pr", "HU"),
-        // `Silent` makes the verdict unknown, but shows that the process is alive. So a later `Absent` proves its
+        // `Silent` makes the assessment unknown, but shows that the process is alive. So a later `Absent` proves its
         // death.
         (2, 2, "sss", "???"),
         (2, 2, "psf", "H?H"),
@@ -73,7 +73,7 @@ fn probes_yield_the_expected_verdicts() {
         // A `rise` or `fall` of 0 counts as 1.
         (0, 0, "fp", "UH"),
     ] {
-        assert_eq!(verdicts_for(rise, fall, probes), verdicts, "rise {rise}, fall {fall}, {probes}");
+        assert_eq!(verdicts_for(rise, fall, probes), assessments, "rise {rise}, fall {fall}, {probes}");
     }
 }
 
@@ -86,19 +86,19 @@ fn every_short_sequence_follows_the_rules() {
             sequences =
                 sequences.iter().flat_map(|s| "pfamrs".chars().map(move |c| format!("{s}{c}"))).collect();
             for probes in &sequences {
-                let verdicts = verdicts_for(rise, fall, probes);
-                let expected = expected_verdict(rise as usize, fall as usize, probes, &verdicts);
+                let assessments = verdicts_for(rise, fall, probes);
+                let expected = expected_verdict(rise as usize, fall as usize, probes, &assessments);
                 assert!(
-                    verdicts.ends_with(expected),
-                    "rise {rise}, fall {fall}, {probes} -> {verdicts}, not {expected}"
+                    assessments.ends_with(expected),
+                    "rise {rise}, fall {fall}, {probes} -> {assessments}, not {expected}"
                 );
             }
         }
     }
 }
 
-/// Computes the last verdict from the history of probes and verdicts, without the counters that `Judge` uses.
-fn expected_verdict(rise: usize, fall: usize, probes: &str, verdicts: &str) -> char {
+/// Computes the last assessment from the history of probes and assessments, without the counters that `Judge` uses.
+fn expected_verdict(rise: usize, fall: usize, probes: &str, assessments: &str) -> char {
     // Replace each refusal with `Absent` if the process was seen alive earlier, and with `Failed` otherwise.
     let lived = |until: usize| probes[..until].contains(['p', 's']);
     let counts_as = |(at, probe)| match probe {
@@ -108,7 +108,7 @@ fn expected_verdict(rise: usize, fall: usize, probes: &str, verdicts: &str) -> c
     };
     let probes: String = probes.char_indices().map(counts_as).collect();
     let (earlier, last) = probes.split_at(probes.len() - 1);
-    let shown = &verdicts[..verdicts.len() - 1];
+    let shown = &assessments[..assessments.len() - 1];
     let known = shown.chars().rev().find(|v| *v != '?');
     let in_a_row = |c: char| probes.chars().rev().take_while(|p| *p == c).count();
     match last {
@@ -139,7 +139,7 @@ fn falling_lasts_from_first_failure_to_verdict() {
 fn the_worst_known_verdict_wins() {
     let sick = |why: &str| Health::Unhealthy(why.to_owned());
     let unknown = |why: &str| Health::Unknown(why.to_owned());
-    let strong = |health: &Health| Verdict { health: health.clone(), is_weak: false };
+    let strong = |health: &Health| Assessment { health: health.clone(), is_weak: false };
     for (a, b, both) in [
         (Health::Healthy, Health::Healthy, Health::Healthy),
         (Health::Healthy, unknown("x"), Health::Healthy),
@@ -161,7 +161,7 @@ fn the_worst_known_verdict_wins() {
     }
     assert_eq!(combine(&[]), Health::NotChecked);
     // A weak failure, such as an unresponsive runtime socket, counts only if no other check passes.
-    let silence = Verdict { health: sick("x"), is_weak: true };
+    let silence = Assessment { health: sick("x"), is_weak: true };
     for (other, both) in [
         (Health::Healthy, Health::Healthy),
         (sick("y"), sick("x; y")),
@@ -176,9 +176,9 @@ fn the_worst_known_verdict_wins() {
 fn a_passing_check_overrides_an_absent_socket() {
     let mut judge = Judge::new(1, 1);
     judge.note(Probe::Absent("no such file".into()));
-    let absent = Verdict { health: judge.verdict(), is_weak: false };
+    let absent = Assessment { health: judge.assessment(), is_weak: false };
     assert_eq!(combine(std::slice::from_ref(&absent)), Health::Absent("no such file".into()));
-    assert_eq!(combine(&[absent, Verdict { health: Health::Healthy, is_weak: false }]), Health::Healthy);
+    assert_eq!(combine(&[absent, Assessment { health: Health::Healthy, is_weak: false }]), Health::Healthy);
     judge.note(Probe::Mute("permission denied".into()));
-    assert_eq!(judge.verdict(), Health::Unknown("permission denied".into()));
+    assert_eq!(judge.assessment(), Health::Unknown("permission denied".into()));
 }

@@ -54,7 +54,7 @@ const ROWS: &[Row] = &[
     Row {
         name: "vipd_is_server",
         help: "1 on a member to which a route table or an Elastic IP is assigned",
-        read: Always(|s| s.engine().is_server().into()),
+        read: Always(|s| s.engine().is_assignee().into()),
     },
     Row {
         name: "vipd_zonal_routing",
@@ -263,7 +263,7 @@ const ROWS: &[Row] = &[
     Row {
         name: "vipd_route_server",
         help: "1 for the member to which a route table or an Elastic IP is assigned, by the owner",
-        read: ByLabels(&["route_table", "zone", "server"], route_servers),
+        read: ByLabels(&["route_table", "zone", "server"], route_assignees),
     },
     Row {
         name: "vipd_served_from_other_zone",
@@ -355,9 +355,9 @@ fn routes_in_sync(snapshot: &Snapshot<'_>) -> Vec<Sample> {
     routes.map(|(vip, route)| sample([&vip.address, &route.route_table], route.in_sync.into())).collect()
 }
 
-fn route_servers(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+fn route_assignees(snapshot: &Snapshot<'_>) -> Vec<Sample> {
     let routes = snapshot.assigned_routes();
-    routes.map(|(route, server)| sample([&route.route_table, route.zone(), server], 1.0)).collect()
+    routes.map(|(route, assignee)| sample([&route.route_table, route.zone(), assignee], 1.0)).collect()
 }
 
 fn served_from_other_zones(snapshot: &Snapshot<'_>) -> Vec<Sample> {

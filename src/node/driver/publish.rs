@@ -19,7 +19,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let readiness = Readiness {
             ready: self.view().has_quorum(),
             owner: self.engine.owns(clock::now()),
-            server: self.engine.is_server(),
+            assignee: self.engine.is_assignee(),
             not_in_service: self.view().not_in_service(),
         };
         // An operator's gate waits for this change. An election is no such change, and has no time for a round of reports.

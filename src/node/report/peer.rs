@@ -68,7 +68,7 @@ pub(super) fn read_peer(member: &proto::Member, at: Time, reachable: bool) -> Pe
             .filter_map(|port| port.parse().ok())
             .take(ADDRESSES_MAX)
             .collect(),
-        port_verdict: member.closed_port_verdict.parse().ok(),
+        port_finding: member.closed_port_verdict.parse().ok(),
         notice: read_notice(member),
     }
 }

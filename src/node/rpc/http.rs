@@ -80,7 +80,7 @@ pub struct Readiness {
     pub ready: bool,
     pub owner: bool,
     /// A route table or an Elastic IP is assigned to this member.
-    pub server: bool,
+    pub assignee: bool,
     /// Why this member is not in service, or `None` if it is in service. A rolling upgrade or replacement waits for
     /// `None` before it proceeds to the next host.
     pub not_in_service: Option<String>,
@@ -92,7 +92,7 @@ impl Default for Readiness {
         Self {
             ready: false,
             owner: false,
-            server: false,
+            assignee: false,
             not_in_service: Some("it belongs to no cluster yet".to_owned()),
         }
     }
@@ -108,7 +108,7 @@ impl Default for Readiness {
 ///
 /// OPTIONS is handled like GET, because HAProxy's `option httpchk /leader` sends OPTIONS requests.
 pub fn router(metrics: Metrics, member: AdminHandler, readiness: watch::Receiver<Readiness>) -> Router {
-    let (ready, server, in_service) = (readiness.clone(), readiness.clone(), readiness.clone());
+    let (ready, assignee, in_service) = (readiness.clone(), readiness.clone(), readiness.clone());
     let check =
         |ok: bool| if ok { (StatusCode::OK, "ok\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "no\n") };
     let asked = MethodFilter::GET.or(MethodFilter::OPTIONS);
@@ -118,7 +118,7 @@ pub fn router(metrics: Metrics, member: AdminHandler, readiness: watch::Receiver
         .route("/livez", on(asked, || async { "ok\n" }))
         .route("/readyz", on(asked, move || async move { check(ready.borrow().ready) }))
         .route("/leader", on(asked, move || async move { check(readiness.borrow().owner) }))
-        .route("/server", on(asked, move || async move { check(server.borrow().server) }))
+        .route("/server", on(asked, move || async move { check(assignee.borrow().assignee) }))
         .route("/in-service", on(asked, move || async move { say_why(&in_service.borrow()) }))
 }
 
@@ -168,7 +168,7 @@ mod tests {
     async fn options_and_head_are_answered_as_get() {
         for (owner, wanted) in [(true, StatusCode::OK), (false, StatusCode::SERVICE_UNAVAILABLE)] {
             let (_readiness, seen) =
-                watch::channel(Readiness { ready: true, owner, server: false, not_in_service: None });
+                watch::channel(Readiness { ready: true, owner, assignee: false, not_in_service: None });
             let routes = routes_with(seen);
             for method in [Method::GET, Method::HEAD, Method::OPTIONS] {
                 let request = Request::builder().method(&method).uri("/leader").body(Body::empty()).unwrap();
@@ -196,7 +196,12 @@ mod tests {
         };
         let no = "no: it belongs to no cluster yet\n".to_owned();
         assert_eq!(ask().await, (StatusCode::SERVICE_UNAVAILABLE, no));
-        readiness.send_replace(Readiness { ready: true, owner: false, server: false, not_in_service: None });
+        readiness.send_replace(Readiness {
+            ready: true,
+            owner: false,
+            assignee: false,
+            not_in_service: None,
+        });
         assert_eq!(ask().await, (StatusCode::OK, "ok\n".to_owned()));
     }
 }

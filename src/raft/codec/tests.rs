@@ -249,7 +249,7 @@ fn largest_assignment() -> vipd_engine::ledger::Assignment {
         version: MAX_NUMBER,
         is_zonal: true,
         zones: tables().map(|i| (table(i), name(i))).collect(),
-        servers: tables().map(|i| (Resource::Table(table(i)), name(i))).collect(),
+        assignees: tables().map(|i| (Resource::Table(table(i)), name(i))).collect(),
         unconfirmed: tables().map(|i| (Resource::Table(table(i)), (0..6).map(name).collect())).collect(),
         ended: None,
         history: (0..128).map(reassignment).collect(),
@@ -264,8 +264,8 @@ fn the_largest_assignment_fits_into_an_entry() {
         epoch: vipd_model::Epoch(MAX_NUMBER),
         version: MAX_NUMBER,
         at: WallMs(u64::MAX),
-        reasons: full.servers.values().map(|name| (name.clone(), "x".repeat(200))).collect(),
-        layout: Some(vipd_engine::ledger::Layout::new(&full.zones, &full.servers)),
+        reasons: full.assignees.values().map(|name| (name.clone(), "x".repeat(200))).collect(),
+        layout: Some(vipd_engine::ledger::Layout::new(&full.zones, &full.assignees)),
     };
     assert!(serde_json::to_vec(&command).unwrap().len() <= MAX_COMMAND_BYTES);
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use vipd_config::Timing;
-use vipd_engine::decide::{AppendVerdict, Ballot, Gate, Leader, Lease, Permit, Promise, Voter};
+use vipd_engine::decide::{Ballot, Gate, Hearing, Leader, Lease, Permit, Promise, Voter};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Incarnation, Term, Time};
 use vipd_runtime::clock::{Clock, KernelClock};
@@ -315,9 +315,9 @@ impl World {
         match message {
             Message::Heartbeat { term, sent, .. } => {
                 match member.promise.hear(term, now) {
-                    AppendVerdict::Heard => {}
-                    AppendVerdict::Ended => return None,
-                    AppendVerdict::Lives => member.quarantined_until = now + TIMING.quarantine(),
+                    Hearing::Heard => {}
+                    Hearing::Ended => return None,
+                    Hearing::Lives => member.quarantined_until = now + TIMING.quarantine(),
                 }
                 (member.term, member.role) = (term, Role::Follower);
                 if member.promise.acknowledge(term, now + LEASE)

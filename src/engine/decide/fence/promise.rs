@@ -27,9 +27,9 @@ pub struct Promise {
     wrong: Term,
 }
 
-/// The verdict on an append.
+/// What a member makes of an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AppendVerdict {
+pub enum Hearing {
     Heard,
     /// Ignore the append: its leader is dead, as far as this member knows.
     Ended,
@@ -39,15 +39,15 @@ pub enum AppendVerdict {
 
 impl Promise {
     /// Decides whether an append of `term` may be accepted at `now`.
-    pub fn hear(&mut self, term: Term, now: Time) -> AppendVerdict {
+    pub fn hear(&mut self, term: Term, now: Time) -> Hearing {
         match self.ended {
-            Some((ended, _)) if ended != term || mutant::on(Mutant::DeafToTheDead) => AppendVerdict::Heard,
-            Some((_, at)) if now.since(at) < DEAD_LEADER_PERIOD => AppendVerdict::Ended,
+            Some((ended, _)) if ended != term || mutant::on(Mutant::DeafToTheDead) => Hearing::Heard,
+            Some((_, at)) if now.since(at) < DEAD_LEADER_PERIOD => Hearing::Ended,
             Some((ended, _)) => {
                 (self.ended, self.wrong) = (None, ended);
-                AppendVerdict::Lives
+                Hearing::Lives
             }
-            None => AppendVerdict::Heard,
+            None => Hearing::Heard,
         }
     }
 
@@ -181,11 +181,11 @@ mod tests {
     fn a_dead_leader_is_ignored_for_a_second() {
         let mut p = bound();
         p.see_end(T, ms(100));
-        assert_eq!(p.hear(T, ms(1099)), AppendVerdict::Ended);
+        assert_eq!(p.hear(T, ms(1099)), Hearing::Ended);
         assert!(!p.acknowledge(T, ms(300)), "an append in progress is not acknowledged");
-        assert_eq!(p.hear(Term(5), ms(1099)), AppendVerdict::Heard, "another leader is heard");
-        assert_eq!(p.hear(T, ms(1100)), AppendVerdict::Lives);
-        assert_eq!(p.hear(T, ms(1101)), AppendVerdict::Heard);
+        assert_eq!(p.hear(Term(5), ms(1099)), Hearing::Heard, "another leader is heard");
+        assert_eq!(p.hear(T, ms(1100)), Hearing::Lives);
+        assert_eq!(p.hear(T, ms(1101)), Hearing::Heard);
         assert!(p.acknowledge(T, ms(1300)));
         assert!(!p.may_vote(ms(1299), T), "the promise binds again, although Raft's own lease stays off");
         assert!(!p.see_end(T, ms(1200)), "after one mistake, signs of that leader's death are ignored");

@@ -29,7 +29,7 @@ impl Engine {
         o.swaps.reclaim(|route, shown| self.read_error_of(route).is_some() && !may_stay(shown));
         let due = o.swaps.overdue(now.time, |route| self.read_error_of(route).is_some());
         let due = due.filter(|route| !self.is_new_elastic_ip(route, o));
-        let swaps = due.filter_map(|route| self.swap_to_server(route));
+        let swaps = due.filter_map(|route| self.swap_to_assignee(route));
         let swaps = swaps.filter(|swap| o.swaps.may_propose(swap, now.time)).take(ROUTES_MAX).collect();
         self.propose_swaps(now, o, swaps, out);
     }
@@ -64,8 +64,8 @@ impl Engine {
         if matches!(outcome, Outcome::Done { .. } | Outcome::Unknown(_)) {
             self.routes.on_swap_ended(now.time);
         }
-        let is_for_server =
-            self.destination(&swap.route, self.server_of(&swap.route)).is_none_or(|to| to.eni == swap.eni);
+        let is_for_assignee =
+            self.destination(&swap.route, self.assignee_of(&swap.route)).is_none_or(|to| to.eni == swap.eni);
         let is_for_me = self.settings.eni.as_ref() == Some(&swap.eni);
         let target = self.member_behind(&swap.eni).cloned();
         let shown = self.observed().and_then(|observed| observed.routes.get(&swap.route)).cloned();
@@ -79,7 +79,7 @@ impl Engine {
         }
         let Swap { route, eni, .. } = swap;
         let resource = route.resource();
-        o.swaps.on_ended(now.time, &route, EndedCall { eni: eni.clone(), is_for_server, shown }, &outcome);
+        o.swaps.on_ended(now.time, &route, EndedCall { eni: eni.clone(), is_for_assignee, shown }, &outcome);
         o.assigner.review_again();
         match (&outcome, target) {
             (Outcome::Done { .. }, Some(target)) => o.refused.clear(resource.clone(), target),

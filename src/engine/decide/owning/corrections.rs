@@ -56,7 +56,7 @@ impl Engine {
                     self.routes.clear_error(&route);
                     o.swaps.record_mut(&route).on_read_right();
                     if !o.refused.is_empty() {
-                        o.refused.clear(route.resource(), self.server_of(&route).clone());
+                        o.refused.clear(route.resource(), self.assignee_of(&route).clone());
                     }
                 }
                 Fix::Missing => {
@@ -67,7 +67,7 @@ impl Engine {
                     }
                 }
                 // The assignment follows the Elastic IP instead.
-                Fix::Swap(_) if self.substitute_server(&route, o).is_some() => {}
+                Fix::Swap(_) if self.substitute_assignee(&route, o).is_some() => {}
                 Fix::Swap(swap) if may_repair && !o.swaps.record(&route).outdates_read(asked) => {
                     o.swaps.record_mut(&route).on_read_wrong(asked);
                     if self.may_be_associated(now.time, &swap, o.swaps.record(&route)) {
@@ -122,7 +122,8 @@ impl Engine {
 
     /// Returns instructions for the operator to fix a route that vipd cannot correct.
     fn how_to_correct(&self, route: &RouteKey) -> Explanation {
-        let (server, destination) = (self.server_of(route), self.destination(route, self.server_of(route)));
+        let (assignee, destination) =
+            (self.assignee_of(route), self.destination(route, self.assignee_of(route)));
         let RouteKey::Overlay { table, vip } = route else {
             return match self
                 .observed()
@@ -130,7 +131,7 @@ impl Engine {
                 .and_then(|(observed, to)| observed.foreign_ip_on(&to))
             {
                 Some(foreign) => Explanation::new(
-                    format!("it would displace {foreign} on {server}"),
+                    format!("it would displace {foreign} on {assignee}"),
                     "assign another secondary address there",
                 ),
                 None => Explanation::new(

@@ -174,12 +174,12 @@ impl Engine {
         for route in self.managed_routes() {
             let resource = route.resource();
             let follows_owner =
-                !ledger.assignment.servers.contains_key(&resource) || mutant::on(Mutant::SwapRightRoutes);
+                !ledger.assignment.assignees.contains_key(&resource) || mutant::on(Mutant::SwapRightRoutes);
             let is_unconfirmed = (follows_owner && ledger.is_out_of_sync())
                 || ledger.assignment.unconfirmed.contains_key(&resource);
             if has_moved && follows_owner && !route.is_elastic() {
                 if intended.remove(&route) {
-                    swaps.enqueue(self.swap_to_server(&route));
+                    swaps.enqueue(self.swap_to_assignee(&route));
                 }
             } else if is_unconfirmed {
                 // No read has confirmed this route since it last moved, so swap it even if all reads fail.
@@ -192,8 +192,8 @@ impl Engine {
         swaps
     }
 
-    fn swap_to_server(&self, route: &RouteKey) -> Option<Swap> {
-        self.swap_to(route, self.server_of(route))
+    fn swap_to_assignee(&self, route: &RouteKey) -> Option<Swap> {
+        self.swap_to(route, self.assignee_of(route))
     }
 
     pub(super) fn own(&mut self, now: Now, mut o: Box<Owning>, out: &mut Vec<Effect>) -> Stage {
@@ -228,14 +228,14 @@ impl Engine {
         facts.due_handover(&Self::owner_state(o, routes))
     }
 
-    /// Resets the swap state of each route whose assigned server has changed in the ledger.
+    /// Resets the swap state of each route whose assigned assignee has changed in the ledger.
     fn follow_assignment(&mut self, now: Time, o: &mut Owning, out: &mut Vec<Effect>) {
         let Some(changed) = o.assigner.follow(now, &self.ledger.assignment, &self.settings.me, out) else {
             return;
         };
         o.swaps.cancel(&changed);
         for route in self.managed_routes().into_iter().filter(|route| changed.contains(&route.resource())) {
-            let destination = self.destination(&route, self.server_of(&route));
+            let destination = self.destination(&route, self.assignee_of(&route));
             o.swaps.record_mut(&route).on_reassigned(now, destination.as_ref().map(|to| &to.eni));
             // If the route may already be correct, wait for a read before swapping it. This also applies if its table
             // was added after the last read.
@@ -258,12 +258,12 @@ impl Engine {
     /// Schedules a swap for the routes that the previous owner may have left on a member that fails or departs.
     fn reopen_inherited_moves(&self, facts: &Facts<'_>, o: &mut Owning) {
         // A swap can reset connections, so it waits for the reads wherever the choice would leave the clients alone.
-        let should_leave = |resource: &Resource, holder: &Name, server: &Name| {
+        let should_leave = |resource: &Resource, holder: &Name, assignee: &Name| {
             let is_kept = self.standings.get(holder).is_some_and(|record| {
                 (facts.is_paused() && record.stays_in_pause())
                     || (matches!(resource, Resource::ElasticIp(_)) && facts.keeps_elastic_ips(holder, record))
             });
-            !is_kept && self.standings.gives_way(holder, server)
+            !is_kept && self.standings.gives_way(holder, assignee)
         };
         let doubtful = o.inherited.take_doubtful(facts.now, &self.ledger.assignment, should_leave);
         if doubtful.is_empty() {

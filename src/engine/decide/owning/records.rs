@@ -56,7 +56,7 @@ impl Engine {
         }
     }
 
-    /// Records in the ledger which reassignments a read has confirmed. A former server that is shutting down waits for
+    /// Records in the ledger which reassignments a read has confirmed. A former assignee that is shutting down waits for
     /// this record.
     fn record_reassigned(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         let unconfirmed = &self.ledger.assignment.unconfirmed;

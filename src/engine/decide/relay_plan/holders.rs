@@ -72,8 +72,8 @@ impl Relay {
     pub(super) fn note_routes(&mut self, s: &Situation<'_>) {
         self.last_routed.retain(|name, _| s.raft.member(name).is_some());
         let members = s.raft.members().map(|(_, member)| &member.name);
-        let servers = members.filter(|name| s.ledger.assignment.may_have_table(name));
-        for name in servers.chain(s.owner).chain(self.substitutes.values()) {
+        let assignees = members.filter(|name| s.ledger.assignment.may_have_table(name));
+        for name in assignees.chain(s.owner).chain(self.substitutes.values()) {
             self.last_routed.insert(name.clone(), s.now);
         }
     }

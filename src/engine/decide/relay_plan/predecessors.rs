@@ -30,9 +30,9 @@ impl Predecessors {
         for moved in assignment.history.iter().rev().take_while(|moved| moved.version > noted) {
             self.note(&moved.to, &moved.from, now);
         }
-        for (resource, former_servers) in &assignment.unconfirmed {
-            let Some(server) = ledger.server_of(resource) else { continue };
-            former_servers.iter().for_each(|former| self.note(server, former, now));
+        for (resource, former_assignees) in &assignment.unconfirmed {
+            let Some(assignee) = ledger.assignee_of(resource) else { continue };
+            former_assignees.iter().for_each(|former| self.note(assignee, former, now));
         }
     }
 

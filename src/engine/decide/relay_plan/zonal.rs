@@ -126,7 +126,7 @@ impl Relay {
             |name: &&Name| (*name == s.me || self.reaches(s.peers, name)) && are_linked(s, host, name);
         let inherits = |name: &Name| {
             let mut resources = assignment.unconfirmed.iter().filter(|(_, former)| former.contains(host));
-            resources.any(|(resource, _)| s.ledger.server_of(resource) == Some(name))
+            resources.any(|(resource, _)| s.ledger.assignee_of(resource) == Some(name))
         };
         // Among members with the same `Standing`, prefer the one that has taken over the routes of `host`, then any
         // member with routes. A member without routes comes last, because it may have lost them through a failure that

@@ -1,7 +1,7 @@
 //! Tracks the swaps that an owner makes during one claim (FENCING.md, F-c).
 //!
 //! ```text
-//!   a read, or a new server --> intent proposed -- applied --> queue -- permit and budget --> in flight --> ended
+//!   a read, or a new assignee --> intent proposed -- applied --> queue -- permit and budget --> in flight --> ended
 //! ```
 //!
 //! Only one intent is proposed at a time. The state of each route is kept in [`record`].
@@ -143,7 +143,7 @@ impl Swaps {
 
     pub(super) fn on_ended(&mut self, now: Time, route: &RouteKey, call: EndedCall, outcome: &Outcome) {
         match outcome {
-            Outcome::Done { .. } if call.is_for_server && !self.queue.is_empty() => {
+            Outcome::Done { .. } if call.is_for_assignee && !self.queue.is_empty() => {
                 self.advanced_at = Some(now)
             }
             Outcome::Refused(error) if error.is_wrong_verb() => self.rewrites.refused_as_outdated(route),
@@ -272,7 +272,7 @@ impl Swaps {
 
     /// Returns true if a read may be stale even though it shows the correct target for `route`. Shortly after a move, a
     /// read can still show the target from before that move. We therefore distrust it until EC2 has accepted our own
-    /// swap. Otherwise the former server could remove its address while the route still points at it.
+    /// swap. Otherwise the former assignee could remove its address while the route still points at it.
     pub(super) fn distrusts_read_of(&self, route: &RouteKey, now: Time) -> bool {
         let record = self.record(route);
         let last_move = self.follows_recent_move.max(record.written_for_previous());

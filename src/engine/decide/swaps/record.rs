@@ -41,7 +41,7 @@ pub(crate) struct RouteRecord {
     reads: Reads,
     /// The latest call that EC2 accepted or whose outcome is unknown.
     written: Option<Written>,
-    /// When a call last pointed the route at one of its previous servers.
+    /// When a call last pointed the route at one of its previous assignees.
     written_for_previous: Option<Time>,
     /// Whether EC2 has throttled the last call.
     is_throttled: bool,
@@ -89,7 +89,7 @@ enum Outcomes {
     Unknown,
 }
 
-/// What reads have shown since the route was assigned to its current server.
+/// What reads have shown since the route was assigned to its current assignee.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Reads {
     NeverRight,
@@ -110,9 +110,9 @@ struct Written {
 /// The details of a finished call. Its outcome is passed separately.
 pub(crate) struct EndedCall {
     pub eni: EniId,
-    /// True if `eni` is the interface of the route's current server. The route may have been reassigned during the
+    /// True if `eni` is the interface of the route's current assignee. The route may have been reassigned during the
     /// call.
-    pub is_for_server: bool,
+    pub is_for_assignee: bool,
     /// The route's target according to the latest read.
     pub shown: Option<Observed>,
 }
@@ -148,7 +148,7 @@ impl RouteRecord {
         }
     }
 
-    /// Called when the route is assigned to a new server, whose interface is `to`. The route normally needs a new swap.
+    /// Called when the route is assigned to a new assignee, whose interface is `to`. The route normally needs a new swap.
     /// But if the last call has just pointed the route at `to`, only a confirming read is needed.
     pub(crate) fn on_reassigned(&mut self, now: Time, to: Option<&EniId>) {
         (self.reads, self.misplaced_at) = (Reads::NeverRight, None);
@@ -201,12 +201,12 @@ impl RouteRecord {
         if was_accepted || is_unknown {
             self.written = Some(Written { at: now, eni: call.eni, was_accepted, before: call.shown });
         }
-        if !call.is_for_server {
+        if !call.is_for_assignee {
             self.written_for_previous = Some(now);
         }
         self.needs_swap();
         // `Progress::Contradicted` is left unchanged, even if EC2 accepts another swap. Only a read clears that state.
-        if was_accepted && call.is_for_server {
+        if was_accepted && call.is_for_assignee {
             self.advance(Progress::NotAccepted, Progress::Accepted);
         }
     }
@@ -317,7 +317,7 @@ impl RouteRecord {
         self.is_throttled
     }
 
-    /// Returns true if a read has shown the route pointing at its current server. Any later swap counts as a repair.
+    /// Returns true if a read has shown the route pointing at its current assignee. Any later swap counts as a repair.
     pub(crate) fn was_right(&self) -> bool {
         self.reads != Reads::NeverRight
     }

@@ -1,6 +1,6 @@
 //! The owner advises only a command that it accepts, and that takes the clients to a member which serves them.
 
-use super::servers::{group, reports};
+use super::assignees::{group, reports};
 use super::world::*;
 use super::zonal::dead;
 use crate::decide::*;

@@ -5,23 +5,23 @@ use crate::decide::choice::evidence::drawbacks::Drawbacks;
 use crate::decide::choice::evidence::members::Departure;
 use crate::decide::choice::evidence::service::Service;
 use crate::decide::choice::evidence::standing::Standing::{self, *};
-use crate::decide::choice::place::assignment::{Candidates, Pool, Returns, Servers, assign};
+use crate::decide::choice::place::assignment::{Assignees, Candidates, Pool, Returns, assign};
 use crate::decide::choice::place::choose::{Keep, Obstacle};
-use crate::decide::choice::place::possible_server::PossibleServer;
+use crate::decide::choice::place::possible_assignee::PossibleAssignee;
 
 const SERVING: Standing = Standing::SERVING;
 const UNKNOWN: Standing = Takes(Service::Unknown);
 const PARTIAL: Standing = Takes(Service::Partial);
 const ABSENT: Standing = Takes(Service::Absent);
 
-/// Runs `assign` for the members a, b, c and so on, and returns the server of each table as one letter.
+/// Runs `assign` for the members a, b, c and so on, and returns the assignee of each table as one letter.
 ///
 /// - `settled` has a small letter for a member to which tables may return, and a capital for one that has just failed.
 /// - Each of `pools` is a number of tables and the letters of their local members.
-/// - `before` has the letter of each table's current server, or a dash for none.
+/// - `before` has the letter of each table's current assignee, or a dash for none.
 fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], before: &str) -> String {
     let letters = |text: &str| text.chars().map(|letter| name(&letter.to_string())).collect::<Vec<_>>();
-    let candidate = |(name, standing): (vipd_model::Name, &Standing)| PossibleServer {
+    let candidate = |(name, standing): (vipd_model::Name, &Standing)| PossibleAssignee {
         standing: *standing,
         service: match standing {
             Takes(service) => *service,
@@ -37,7 +37,7 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
         has_stalled: false,
         name,
     };
-    let members: Vec<PossibleServer> = letters("abcde").into_iter().zip(standings).map(candidate).collect();
+    let members: Vec<PossibleAssignee> = letters("abcde").into_iter().zip(standings).map(candidate).collect();
     let mut tables = (0..).map(|n| table(&format!("rtb-{n:02}")));
     let pool = |(count, locals): &(usize, &str)| Pool {
         resources: tables.by_ref().take(*count).collect(),
@@ -47,9 +47,9 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
     let pools: Vec<Pool> = pools.iter().map(pool).collect();
     let resources = || pools.iter().flat_map(|pool| pool.resources.iter().cloned());
     let known = resources().zip(before.chars()).filter(|(_, letter)| *letter != '-');
-    let before: Servers = known.map(|(resource, letter)| (resource, name(&letter.to_string()))).collect();
+    let before: Assignees = known.map(|(resource, letter)| (resource, name(&letter.to_string()))).collect();
     let (obstacle, owner) = (|_: &_, _: &_| Obstacle::None, name("a"));
-    let next = |before: &Servers| {
+    let next = |before: &Assignees| {
         assign(
             &pools,
             &Candidates {
@@ -60,7 +60,7 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
                 before,
             },
         )
-        .servers
+        .assignees
     };
     let after = next(&before);
     assert_eq!(next(&after), after, "a second round moves nothing");

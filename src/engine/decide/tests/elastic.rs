@@ -372,20 +372,20 @@ fn only_a_trusted_read_cancels_a_move() {
         w.hands.look = false;
         b_reports(&mut w, |peer| peer.health = Health::Unhealthy("connection refused".into()));
         w.run(ms(100));
-        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own_allocation())), Some(&name("a")));
+        assert_eq!(w.ledger.assignee_of(&Resource::ElasticIp(own_allocation())), Some(&name("a")));
         b_reports(&mut w, |peer| peer.quarantined = true);
         w.run(ms(100));
         w.hands.look = true;
         w.run(secs(5));
-        let server = name(if follows_move { "a" } else { "b" });
-        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own_allocation())), Some(&server));
+        let assignee = name(if follows_move { "a" } else { "b" });
+        assert_eq!(w.ledger.assignee_of(&Resource::ElasticIp(own_allocation())), Some(&assignee));
         assert_eq!(w.associations(), usize::from(follows_move));
     }
 }
 
 /// Returns this member before its election. The owner is c, which has `health`. It has assigned the Elastic IP to
-/// `servers` in turn, and no read has confirmed that. The reads show the address on b.
-fn assigned_by_c(servers: &[&str], health: &Health) -> World {
+/// `assignees` in turn, and no read has confirmed that. The reads show the address on b.
+fn assigned_by_c(assignees: &[&str], health: &Health) -> World {
     let mut w = World::with(|setup| {
         (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
     });
@@ -394,7 +394,7 @@ fn assigned_by_c(servers: &[&str], health: &Health) -> World {
     w.claimed_long_ago_by("c", 1);
     w.now = w.now + secs(60);
     w.apply(Term(1), &Command::AllUpgraded);
-    servers.iter().for_each(|who| assign_to(&mut w, who));
+    assignees.iter().for_each(|who| assign_to(&mut w, who));
     b_reports(&mut w, |peer| peer.quarantined = true);
     w.peer("c", |peer| (peer.eni, peer.health) = (Some(eni("eni-c")), health.clone()));
     w
@@ -403,19 +403,19 @@ fn assigned_by_c(servers: &[&str], health: &Health) -> World {
 #[test]
 fn a_new_owner_distrusts_only_a_return_from_a_failed_member() {
     let down = Health::Unhealthy("down".into());
-    for (servers, health, associations) in [
+    for (assignees, health, associations) in [
         (&["b", "c"][..], &down, 1),
         (&["b", "c", "b"], &down, 1),
         (&["b", "c", "b"], &Health::Healthy, 0),
         (&["b"], &down, 0),
     ] {
-        let mut w = assigned_by_c(servers, health);
+        let mut w = assigned_by_c(assignees, health);
         w.lead(2);
         w.acknowledge();
         w.apply_next();
         assign_to(&mut w, "b");
         w.run(secs(2));
-        assert_eq!(w.associations(), associations, "{servers:?}, and c is {health:?}");
+        assert_eq!(w.associations(), associations, "{assignees:?}, and c is {health:?}");
     }
 }
 
@@ -616,14 +616,14 @@ fn refusals_do_not_reassign_a_served_elastic_ip() {
         w.until(|w| !w.air.is_empty());
         assert_eq!(w.air[0].0.eni, eni("eni-b"));
         w.run(ms(1_500));
-        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own_allocation())), Some(&name("b")));
+        assert_eq!(w.ledger.assignee_of(&Resource::ElasticIp(own_allocation())), Some(&name("b")));
         w.finish(&Outcome::Refused(refusal.clone()));
     }
 }
 
 #[test]
 fn the_leadership_returns_to_the_elastic_ips_server() {
-    let mut w = served_by_b(|peer| peer.port_verdict = Some(PortVerdict::Unconfirmed));
+    let mut w = served_by_b(|peer| peer.port_finding = Some(PortFinding::Unconfirmed));
     w.run(w.engine.settings.tunable.min_hold - secs(1));
     assert_eq!(w.transfers(), []);
     w.run(secs(2));
@@ -735,7 +735,7 @@ fn zonal_at_b(failback: bool) -> World {
     zonal_b_reports(&mut w, |_| {});
     w.lead(1);
     w.settle();
-    assert_eq!(server_and_target(&w), ("b", at("eni-b")));
+    assert_eq!(assignee_and_target(&w), ("b", at("eni-b")));
     w
 }
 
@@ -745,13 +745,13 @@ fn zonal_after_b(failback: bool) -> World {
     zonal_b_reports(&mut w, |peer| peer.health = Health::Unhealthy("down".into()));
     w.run(secs(1));
     zonal_b_reports(&mut w, |_| {});
-    assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+    assert_eq!(assignee_and_target(&w), ("a", at("eni-a")));
     w
 }
 
-fn server_and_target(w: &World) -> (&str, Observed) {
-    let server = w.ledger.server_of(&Resource::ElasticIp(own_allocation())).expect("a server");
-    (server.as_str(), w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }].clone())
+fn assignee_and_target(w: &World) -> (&str, Observed) {
+    let assignee = w.ledger.assignee_of(&Resource::ElasticIp(own_allocation())).expect("a server");
+    (assignee.as_str(), w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }].clone())
 }
 
 /// Associates the Elastic IP with `address` on b, as an operator might. Returns true if it stays there.
@@ -760,11 +760,11 @@ fn stays_at_b(mut w: World, address: Ipv4Addr, report: impl FnOnce(&mut Peer)) -
     w.run(secs(16));
     w.associate(own_allocation(), "eni-b", address);
     w.run(secs(11));
-    let (server, target) = server_and_target(&w);
-    assert_eq!(target, at(&format!("eni-{server}")));
+    let (assignee, target) = assignee_and_target(&w);
+    assert_eq!(target, at(&format!("eni-{assignee}")));
     let reason = &w.ledger.assignment.history.iter().last().expect("a reassignment").reason;
-    assert_eq!(reason.contains("somebody has moved"), server == "b", "{reason}");
-    server == "b"
+    assert_eq!(reason.contains("somebody has moved"), assignee == "b", "{reason}");
+    assignee == "b"
 }
 
 #[test]
@@ -784,14 +784,14 @@ fn a_moved_elastic_ip_leaves_a_failed_member() {
         w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.run(secs(11));
         assert_eq!(
-            w.engine.pending_server(&RouteKey::Elastic { allocation: own_allocation() }),
+            w.engine.pending_assignee(&RouteKey::Elastic { allocation: own_allocation() }),
             Some(&name("b"))
         );
         w.looks_fail(secs(8), &unreachable());
-        assert_eq!(server_and_target(&w), ("a", at("eni-b")));
+        assert_eq!(assignee_and_target(&w), ("a", at("eni-b")));
         zonal_b_reports(&mut w, fault);
         w.looks_fail(ms(100), &unreachable());
-        assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+        assert_eq!(assignee_and_target(&w), ("a", at("eni-a")));
     }
 }
 
@@ -817,16 +817,16 @@ fn a_lagging_read_reassigns_no_elastic_ip() {
         }
         w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.run(secs(13));
-        assert_eq!(server_and_target(&w), ("a", at("eni-b")));
+        assert_eq!(assignee_and_target(&w), ("a", at("eni-b")));
         w.run(secs(4));
-        assert_eq!(server_and_target(&w), ("b", at("eni-b")));
+        assert_eq!(assignee_and_target(&w), ("b", at("eni-b")));
     }
 }
 
 /// The first read of the new owner is out of date, so it cancels a move that EC2 has carried out.
 #[test]
 fn an_inherited_move_stays_on_a_host_that_has_paused() {
-    for (is_inherited, server) in [(true, "b"), (false, "a")] {
+    for (is_inherited, assignee) in [(true, "b"), (false, "a")] {
         let mut w = zonal_after_b(false);
         w.settle();
         w.follow(2, Some(B));
@@ -844,10 +844,10 @@ fn an_inherited_move_stays_on_a_host_that_has_paused() {
         zonal_b_reports(&mut w, |_| {});
         b_answers(&mut w, true);
         w.run(secs(1));
-        assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+        assert_eq!(assignee_and_target(&w), ("a", at("eni-a")));
         w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.run(secs(20));
-        assert_eq!(server_and_target(&w), (server, at(&format!("eni-{server}"))));
+        assert_eq!(assignee_and_target(&w), (assignee, at(&format!("eni-{assignee}"))));
     }
 }
 
@@ -873,12 +873,12 @@ fn an_inherited_move_stays_on_a_member_whose_vipd_restarts() {
         w.forget();
         w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.run(secs(20));
-        assert_eq!(server_and_target(&w).1, at(target));
+        assert_eq!(assignee_and_target(&w).1, at(target));
         assert_eq!(w.told(is_association).len(), usize::from(!is_inherited));
     }
 }
 
-/// The former server has recovered meanwhile, but does not get the Elastic IP back.
+/// The former assignee has recovered meanwhile, but does not get the Elastic IP back.
 #[test]
 fn an_ineffective_association_is_repeated() {
     let mut w = zonal_at_b(false);
@@ -888,5 +888,5 @@ fn an_ineffective_association_is_repeated() {
     zonal_b_reports(&mut w, |_| {});
     w.hands.fresh_reads = true;
     w.run(secs(17));
-    assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+    assert_eq!(assignee_and_target(&w), ("a", at("eni-a")));
 }

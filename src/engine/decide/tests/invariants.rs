@@ -15,8 +15,8 @@ impl World {
                 Effect::ReadRoutes => self.asked.push(self.now),
                 Effect::Swap(swap, permit) => {
                     self.assert_may_take(permit);
-                    let server = self.ledger.server_of(&swap.route.resource()).expect("an owner");
-                    assert_eq!(swap.eni, eni(&format!("eni-{server}")));
+                    let assignee = self.ledger.assignee_of(&swap.route.resource()).expect("an owner");
+                    assert_eq!(swap.eni, eni(&format!("eni-{assignee}")));
                     assert!(
                         self.ledger.unsettled.contains_key(&swap.route),
                         "a swap of {:?} without a committed intent",

@@ -1,8 +1,8 @@
 //! A move carries the reason that has decided it, and says why each other member was passed over.
 
+use super::assignees::{group, group_with, reports, servers};
 use super::declared::{UNBOUND, expected};
 use super::host_notices::notice;
-use super::servers::{group, group_with, reports, servers};
 use super::world::*;
 use super::zonal::dead;
 use crate::decide::*;

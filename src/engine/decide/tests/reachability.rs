@@ -38,7 +38,7 @@ impl World {
         }));
     }
 
-    fn verdict_after_the_limit(&mut self) -> Option<PortVerdict> {
+    fn verdict_after_the_limit(&mut self) -> Option<PortFinding> {
         self.run(ms(2_600));
         self.engine.closed_port().map(|(_, verdict)| verdict)
     }
@@ -52,7 +52,7 @@ impl World {
 
 #[test]
 fn the_verdict_follows_probes_and_handshakes() {
-    use PortVerdict::*;
+    use PortFinding::*;
     // Each case has the ports that are closed here, those closed on the other members, and those with handshakes here.
     let cases: [([&[u16]; 3], _); 8] = [
         ([&[], BOTH, &[]], None),
@@ -78,7 +78,7 @@ fn one_open_port_serves_some_clients() {
     for (closed, serves_some) in [(&[443][..], true), (BOTH, false)] {
         let mut w = World::with_ports(|_| {});
         w.both_observe(closed, &[]);
-        assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
+        assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
         assert_eq!(w.engine.serves_some(), serves_some);
     }
 }
@@ -86,7 +86,7 @@ fn one_open_port_serves_some_clients() {
 #[test]
 fn one_observer_moves_nothing() {
     // The other observer reaches the port, or sends no probes.
-    for (other, expected) in [(with_closed(&[]), None), (Contact::default(), Some(PortVerdict::Unconfirmed))]
+    for (other, expected) in [(with_closed(&[]), None), (Contact::default(), Some(PortFinding::Unconfirmed))]
     {
         let mut w = World::with_ports(|_| {});
         w.observes("b", with_closed(BOTH), with_closed(&[]));
@@ -100,11 +100,11 @@ fn maxconn_or_the_policy_keeps_the_clients() {
     let mut w = World::with_ports(|_| {});
     w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unconfirmed));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unconfirmed));
 
     let mut w = World::with_ports(|setup| setup.tunable.on_unreachable = OnUnreachable::Report);
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Reported));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Reported));
     assert!(!w.engine.fitness().is_unhealthy());
 }
 
@@ -120,11 +120,11 @@ fn probes_can_be_switched_off() {
 fn the_verdict_outlasts_restarted_observers() {
     let mut w = World::with_ports(|_| {});
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
     for observer in ["b", "c"] {
         w.observes(observer, Contact::default(), with_closed(&[]));
     }
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
     w.observes("b", with_closed(&[]), with_closed(&[]));
     assert_eq!(w.engine.closed_port(), None);
 }
@@ -136,7 +136,7 @@ fn a_port_opening_host_by_host_moves_nothing() {
     w.run(secs(10));
     w.both_observe(BOTH, &[]);
     w.run(secs(2));
-    assert_eq!(w.engine.closed_port(), Some((80, PortVerdict::Unconfirmed)));
+    assert_eq!(w.engine.closed_port(), Some((80, PortFinding::Unconfirmed)));
 }
 
 #[test]
@@ -149,12 +149,12 @@ fn a_port_unanswered_elsewhere_confirms_nothing() {
             peer.service_ports = BOTH.iter().map(|port| ([10, 0, 2, 10], *port).into()).collect();
         });
     }
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unconfirmed));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unconfirmed));
 }
 
 #[test]
 fn a_witness_is_the_second_observer() {
-    for (closed_at_b, expected) in [(&[][..], PortVerdict::Unreachable), (BOTH, PortVerdict::Unconfirmed)] {
+    for (closed_at_b, expected) in [(&[][..], PortFinding::Unreachable), (BOTH, PortFinding::Unconfirmed)] {
         let mut w = World::with_ports(|setup| setup.members[2].witness = true);
         w.observes("b", with_closed(BOTH), Contact::default());
         w.observes("c", with_closed(BOTH), with_closed(closed_at_b));
@@ -169,7 +169,7 @@ fn a_port_unanswered_only_here_is_unreachable() {
     for observer in ["b", "c"] {
         w.observes(observer, never, with_closed(&[]));
     }
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn observers_that_reach_nobody_prove_nothing() {
     let ports = ["b", "c"].map(|other| (name(other), with_closed(&[]).ports)).into();
     w.event(Event::Probed(ProbeView { ports, ..w.engine.contacts.view().clone() }));
     w.both_observe(BOTH, BOTH);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unconfirmed));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unconfirmed));
 }
 
 #[test]
@@ -204,10 +204,10 @@ fn the_verdict_outlasts_a_lost_observer() {
     let ports = [(name("b"), with_closed(&[]).ports)].into();
     w.event(Event::Probed(ProbeView { ports, ..w.engine.contacts.view().clone() }));
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
     w.observes("b", with_closed(BOTH), with_closed(BOTH));
     w.peer("c", |peer| peer.reachable = false);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn a_port_unanswered_everywhere_only_warns() {
         let contact = Contact { ports, ..Contact::default() };
         w.observes(observer, contact, contact);
     }
-    assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unanswered));
+    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unanswered));
     assert!(w.engine.probe_plan().suspected_ports.is_empty(), "no sockets are listed for it");
 }
 
@@ -248,10 +248,10 @@ fn a_repeatedly_unreachable_member_backs_off() {
         w.run_by(steady_for, ms(100));
         observe(&mut w, BOTH);
         if backs_off {
-            assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::BackingOff));
+            assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::BackingOff));
             w.run_by(secs(35), ms(100));
         }
-        assert_eq!(w.verdict_after_the_limit(), Some(PortVerdict::Unreachable), "{steady_for:?}");
+        assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable), "{steady_for:?}");
         // b has been down since it lost the VIP, long ago. That must not count as a failure with clients.
         w.there_and_back_for(Some(return_cause), "c");
     }

@@ -10,11 +10,11 @@ fn a_verdict_follows_the_report() {
     type Change = fn(&mut Peer);
     let cases: [(Change, Reception); 12] = [
         (|_| {}, Reception::Served),
-        (|p| p.port_verdict = Some(PortVerdict::Vetoed), Reception::Served),
-        (|p| p.port_verdict = Some(PortVerdict::Unanswered), Reception::Served),
-        (|p| p.port_verdict = Some(PortVerdict::BackingOff), Reception::PortClosed),
-        (|p| p.port_verdict = Some(PortVerdict::Unconfirmed), Reception::PortInDoubt),
-        (|p| p.port_verdict = Some(PortVerdict::Reported), Reception::PortClosed),
+        (|p| p.port_finding = Some(PortFinding::Vetoed), Reception::Served),
+        (|p| p.port_finding = Some(PortFinding::Unanswered), Reception::Served),
+        (|p| p.port_finding = Some(PortFinding::BackingOff), Reception::PortClosed),
+        (|p| p.port_finding = Some(PortFinding::Unconfirmed), Reception::PortInDoubt),
+        (|p| p.port_finding = Some(PortFinding::Reported), Reception::PortClosed),
         (|p| p.health = Health::Unhealthy("down".into()), Reception::Unhealthy),
         (|p| p.health = Health::Absent("no socket".into()), Reception::NoSocket),
         (|p| p.health = Health::Unknown("no access".into()), Reception::Unknown),

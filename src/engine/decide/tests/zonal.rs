@@ -69,7 +69,7 @@ impl World {
         let target = self.cloud.routes.remove(&route("rtb-2")).expect("a route");
         self.manage_tables(&["rtb-1", "rtb-3"]);
         self.run(secs(1));
-        assert_eq!(self.ledger.assignment.servers.len(), 2);
+        assert_eq!(self.ledger.assignment.assignees.len(), 2);
         self.forget();
         target
     }
@@ -492,7 +492,7 @@ fn an_added_table_waits_for_its_first_read() {
         w.hands.look = false;
         w.manage_tables(&["rtb-1", "rtb-2", "rtb-3"]);
         w.run(ms(400));
-        assert_eq!(w.ledger.assignment.servers.len(), 3, "the assignment comes before the read");
+        assert_eq!(w.ledger.assignment.assignees.len(), 3, "the assignment comes before the read");
         w.hands.look = true;
         w.run(secs(3));
         assert_eq!(w.targets(), "abc");
@@ -537,7 +537,7 @@ fn a_reverted_assignment_causes_no_swap() {
         w.until(|w| w.log.iter().any(|(_, command)| matches!(command, Command::Assign { .. })));
         w.log.retain(|(_, command)| matches!(command, Command::Assign { .. }));
         w.apply_next();
-        w.ledger.server_of(&route("rtb-2").resource()).cloned()
+        w.ledger.assignee_of(&route("rtb-2").resource()).cloned()
     };
     w.reports("b", dead);
     assert_eq!(commit_assignment(&mut w), Some(name("a")));
@@ -875,8 +875,8 @@ fn mere_warnings_delay_no_return() {
     w.run(secs(1));
     assert!(!w.targets().contains('b'));
     w.reports("b", |peer| {
-        (peer.port_verdict, peer.notice) =
-            (Some(PortVerdict::Unconfirmed), Some(notice(NoticeKind::ScheduledEvent)));
+        (peer.port_finding, peer.notice) =
+            (Some(PortFinding::Unconfirmed), Some(notice(NoticeKind::ScheduledEvent)));
     });
     w.run(secs(15));
     assert_eq!(w.targets(), "abc");

@@ -36,19 +36,21 @@ impl View<'_> {
         judged: &JudgedRoute<'_>,
     ) -> Refuges {
         let (could_serve, mut refuges) = (self.engine.refuges(), Refuges::default());
-        let server = match &judged.target {
-            Target::Member(server, _) | Target::Presumed(server, _) | Target::Harmed(server, _) => {
-                Some(*server)
+        let assignee = match &judged.target {
+            Target::Member(assignee, _) | Target::Presumed(assignee, _) | Target::Harmed(assignee, _) => {
+                Some(*assignee)
             }
             _ => None,
         };
         // Backends that are all down do not rule a member out if the clients do without them already.
-        let needs_no_backend = server.is_some_and(lives_without_backends);
-        for member in members.iter().filter(|member| server.is_none_or(|server| server.name != member.name)) {
+        let needs_no_backend = assignee.is_some_and(lives_without_backends);
+        for member in
+            members.iter().filter(|member| assignee.is_none_or(|assignee| assignee.name != member.name))
+        {
             let name = member.agreed.name.clone();
             let recurs = match &judged.target {
                 _ if harm::worst(problems, member, judged.vip).is_some() => Recurs::Yes,
-                Target::Harmed(server, harm) => harm.recurs(server, member),
+                Target::Harmed(assignee, harm) => harm.recurs(assignee, member),
                 _ => Recurs::No,
             };
             match (recurs, could_serve.contains(&name)) {
@@ -69,10 +71,10 @@ impl View<'_> {
     pub(super) fn way_out(
         &self,
         judged: &JudgedRoute<'_>,
-        server: &Seen<'_>,
+        assignee: &Seen<'_>,
         refuges: &[Name],
     ) -> Option<WayOut> {
-        self.engine.way_out(self.now, &key(judged.vip, judged.route)?.resource(), &server.name, refuges)
+        self.engine.way_out(self.now, &key(judged.vip, judged.route)?.resource(), &assignee.name, refuges)
     }
 
     /// The command that makes a waiting move to `to` now. Empty if the owner would refuse every command.

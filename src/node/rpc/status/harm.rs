@@ -25,18 +25,18 @@ pub(super) enum Recurs {
 }
 
 impl Harm {
-    /// Judges whether the clients of `server` would meet this harm on `other` too, although `other` does not show it. A member
+    /// Judges whether the clients of `assignee` would meet this harm on `other` too, although `other` does not show it. A member
     /// without clients turns none away, even if the same backend is down there.
-    pub(super) fn recurs(&self, server: &Seen<'_>, other: &Seen<'_>) -> Recurs {
+    pub(super) fn recurs(&self, assignee: &Seen<'_>, other: &Seen<'_>) -> Recurs {
         if self.verdict != Verdict::PartlyServed || self.problem.kind() != Kind::ProxiesDown {
             return Recurs::No;
         }
-        let failing = &server.requests.turning_away;
+        let failing = &assignee.requests.turning_away;
         let there = &other.requests;
         let fails_there = |name: &String| there.broken.contains(name) || there.turning_away.contains(name);
         if !failing.is_empty() && failing.iter().all(fails_there) {
             Recurs::Yes
-        } else if other.peer.proxies_down.is_none() || other.peer.proxies_down >= server.peer.proxies_down {
+        } else if other.peer.proxies_down.is_none() || other.peer.proxies_down >= assignee.peer.proxies_down {
             Recurs::Perhaps
         } else {
             Recurs::No

@@ -216,14 +216,14 @@ impl View<'_> {
         &self,
         outage: Problem,
         judged: &JudgedRoute<'_>,
-        server: &Seen<'_>,
+        assignee: &Seen<'_>,
         refuges: &Refuges,
     ) -> Problem {
         let is_trial = refuges.sure.is_empty();
         let targets = if is_trial { &refuges.possible } else { &refuges.sure };
         let is_backend =
             matches!(&judged.target, Target::Harmed(_, harm) if harm.problem.kind() == Kind::ProxiesDown);
-        match self.way_out(judged, server, targets) {
+        match self.way_out(judged, assignee, targets) {
             Some(WayOut::Command(advice)) => {
                 // vipd moves clients by itself for a required backend. Any other one may matter less than what the move costs.
                 let comes_last = is_backend && matches!(advice.force, Force::Costs(_));
@@ -231,7 +231,7 @@ impl View<'_> {
                 if !is_trial {
                     return add(outage, &command(&advice, ""));
                 }
-                let [step, doubt] = trial(&advice, self.has_elastic_ip(server));
+                let [step, doubt] = trial(&advice, self.has_elastic_ip(assignee));
                 add(outage, &step).with_remark(doubt)
             }
             Some(WayOut::Refused { target, why }) => {
@@ -246,9 +246,9 @@ impl View<'_> {
     }
 
     fn has_elastic_ip(&self, member: &Seen<'_>) -> bool {
-        let mut servers = self.engine.ledger().assignment.servers.iter();
-        servers.any(|(resource, server)| {
-            matches!(resource, Resource::ElasticIp(_)) && server.as_str() == member.name
+        let mut assignees = self.engine.ledger().assignment.assignees.iter();
+        assignees.any(|(resource, assignee)| {
+            matches!(resource, Resource::ElasticIp(_)) && assignee.as_str() == member.name
         })
     }
 
@@ -299,8 +299,8 @@ impl View<'_> {
             // The error already has the command that creates the route.
             return if self.config.is_set_up_by_init { outage.first(CREATE_BY_SCRIPT) } else { outage };
         }
-        let server = members.iter().find(|m| Some(&m.name) == judged.route.member.as_ref());
-        if !server.is_some_and(|m| m.is_reachable && rescue::can_serve(&self.entry(m))) {
+        let assignee = members.iter().find(|m| Some(&m.name) == judged.route.member.as_ref());
+        if !assignee.is_some_and(|m| m.is_reachable && rescue::can_serve(&self.entry(m))) {
             outage
         } else if error.is_throttling() {
             outage.then(rescue::WHILE_THROTTLED)

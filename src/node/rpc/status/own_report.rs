@@ -177,7 +177,7 @@ impl View<'_> {
     fn has_vip(&self) -> bool {
         let vips = &self.config.vip.addresses;
         if vips.is_empty() {
-            self.engine.is_server()
+            self.engine.is_assignee()
         } else {
             vips.iter().all(|vip| self.engine.addresses().contains(vip))
         }

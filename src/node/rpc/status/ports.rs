@@ -3,7 +3,7 @@
 use super::members::Seen;
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::Problem;
-use vipd_engine::decide::PortVerdict;
+use vipd_engine::decide::PortFinding;
 
 const CHECK_FILTERS: &str = "check its firewall, its security group, rate limits that count the members' probes, and \
      whether its connection tracking table is full";
@@ -32,22 +32,22 @@ fn failed_probes(member: &Seen<'_>, who: &Names) -> Option<Problem> {
                 CHECK_FILTERS
             })
     };
-    Some(match member.peer.port_verdict? {
-        PortVerdict::Unreachable => closed(""),
-        PortVerdict::Reported => closed(", and policy.on_unreachable is \"report\""),
-        PortVerdict::BackingOff => {
+    Some(match member.peer.port_finding? {
+        PortFinding::Unreachable => closed(""),
+        PortFinding::Reported => closed(", and policy.on_unreachable is \"report\""),
+        PortFinding::BackingOff => {
             closed(", and it failed in the same way lately, so its clients move only after a backoff")
         }
-        PortVerdict::Unanswered => {
+        PortFinding::Unanswered => {
             Problem::new(Kind::ProbesFail, format!("{who} cannot be probed on a service port"))
                 .because(&format!("{cause}, and no member has reached that port on any host"))
                 .with_remedy("allow the port between the members, and exempt the members from rate limits")
                 .with_remark("if HAProxy does not use the port, take it out of health.service_ports")
         }
-        PortVerdict::Unconfirmed => Problem::new(Kind::ProbesFail, format!("{who} may not accept clients"))
+        PortFinding::Unconfirmed => Problem::new(Kind::ProbesFail, format!("{who} may not accept clients"))
             .because(&cause)
             .with_remedy(format!("if a client cannot connect either, {CHECK_FILTERS}")),
-        PortVerdict::Vetoed => {
+        PortFinding::Vetoed => {
             Problem::new(Kind::ProbesFail, format!("{who} cannot be probed, but clients are served"))
                 .because(&cause)
                 .with_remedy(

@@ -15,7 +15,7 @@ use vipd_api::proto::{self, Problem};
 use vipd_api::report::health;
 use vipd_api::{relay, routes};
 use vipd_config::OnQuorumLoss;
-use vipd_engine::decide::{PortVerdict, Staying};
+use vipd_engine::decide::{PortFinding, Staying};
 use vipd_model::{DiskProblem, Health, Name, truncate};
 use vipd_raft::DataLoss;
 use vipd_runtime::clock;
@@ -218,7 +218,7 @@ impl View<'_> {
         // If the service port is unreachable, `ports::closed_port` reports that, so do not also report bad health.
         if !matches!(m.health, Health::Healthy | Health::NotChecked)
             && !m.agreed.witness
-            && m.peer.port_verdict != Some(PortVerdict::Unreachable)
+            && m.peer.port_finding != Some(PortFinding::Unreachable)
         {
             return Some(not_healthy(m, who));
         }

@@ -49,8 +49,8 @@ impl View<'_> {
             None if is_absent => (RouteState::Missing, None),
             None => (RouteState::Unknown, None),
         };
-        let server = ledger.server_of(&key.resource());
-        let wanted = server.and_then(|server| self.destination(key, server));
+        let assignee = ledger.assignee_of(&key.resource());
+        let wanted = assignee.and_then(|assignee| self.destination(key, assignee));
         let was_in_sync =
             observed.zip(wanted).is_some_and(|(observed, wanted)| observed.leads_to(key, &wanted));
         // Our data is stale if reads are failing, and none has succeeded since the latest move. Show the route as unknown
@@ -71,7 +71,7 @@ impl View<'_> {
             in_sync,
             error: errors::text(error.as_ref()),
             error_parts: errors::parts(error.as_ref()),
-            member: server.map(ToString::to_string),
+            member: assignee.map(ToString::to_string),
             zone: table.and_then(|table| ledger.assignment.zones.get(table)).map(ToString::to_string),
             crosses_zones: table.and_then(|table| self.engine.why_crossing(table)),
             private_ip: None,
@@ -86,7 +86,7 @@ impl View<'_> {
         if let Some(error) = self.engine.route_error(key).or(self.engine.read_error_of(key)) {
             return Some(error.clone());
         }
-        if let Some(member) = self.engine.pending_server(key) {
+        if let Some(member) = self.engine.pending_assignee(key) {
             return Some(Explanation::of_text(format!(
                 "{member} serves the address, so vipd assigns it to {member} once a later read confirms that"
             )));

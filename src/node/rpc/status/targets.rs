@@ -69,22 +69,22 @@ impl View<'_> {
             None => member.forwarding.forwards_to.as_ref().map(Name::as_str),
             Some(_) => None,
         };
-        let former_server = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
-        let is_assigned = ledger.assignment.servers.contains_key(&resource);
-        // Check whether the route's previous target is forwarding packets. If it is, clients reach the same server
+        let former_assignee = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
+        let is_assigned = ledger.assignment.assignees.contains_key(&resource);
+        // Check whether the route's previous target is forwarding packets. If it is, clients reach the same assignee
         // whether or not the swap has succeeded.
         let forwarder =
-            named(former_server.or(ledger.last_routed())).filter(|entry| forwards_to(entry).is_some());
+            named(former_assignee.or(ledger.last_routed())).filter(|entry| forwards_to(entry).is_some());
         let member = if is_read && may_be_swapped {
             forwarder
         } else if is_read && route.state() != RouteState::Active {
             return Target::Nothing;
         } else if is_read {
             named(route.target.as_deref().and_then(|eni| self.engine.member_behind(&eni.parse().ok()?)))
-        } else if former_server.is_some() {
-            named(former_server.filter(|_| has_swap_failed)).or(forwarder)
+        } else if former_assignee.is_some() {
+            named(former_assignee.filter(|_| has_swap_failed)).or(forwarder)
         } else if is_assigned || ledger.is_in_sync() {
-            named(ledger.server_of(&resource))
+            named(ledger.assignee_of(&resource))
         } else if has_swap_failed {
             let move_before = ledger.moves.iter().rev().nth(1);
             named(move_before.filter(|before| before.in_sync).map(|before| &before.to)).or(forwarder)
@@ -131,14 +131,14 @@ impl View<'_> {
     }
 
     /// Returns the member to which a route probably still leads, if no read shows a member there. The route stays with
-    /// its last confirmed server until somebody changes it.
+    /// its last confirmed assignee until somebody changes it.
     fn last_confirmed(&self, members: &[Seen<'_>], key: &RouteKey, is_read: bool) -> Option<&Name> {
         let (engine, resource) = (self.engine, key.resource());
         let assignment = &engine.ledger().assignment;
         let former = assignment.unconfirmed.get(&resource).and_then(|former| former.first());
-        let last = former.or(assignment.servers.get(&resource)).or(engine.ledger().last_routed())?;
+        let last = former.or(assignment.assignees.get(&resource)).or(engine.ledger().last_routed())?;
         if is_read {
-            // The read shows an unknown interface. That is expected if the server has never reported its own.
+            // The read shows an unknown interface. That is expected if the assignee has never reported its own.
             return self.eni_of(last).is_none().then_some(last);
         }
         // A follower does not see the leader's swaps, and nobody sees those of an operator.

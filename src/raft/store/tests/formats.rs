@@ -86,7 +86,7 @@ async fn every_format_opens_and_accepts_appends() {
 
 /// Describes `assignment` as `resource=server` pairs.
 fn servers(assignment: &Assignment) -> String {
-    let pairs = assignment.servers.iter().map(|(resource, server)| format!("{resource}={server}"));
+    let pairs = assignment.assignees.iter().map(|(resource, server)| format!("{resource}={server}"));
     pairs.collect::<Vec<_>>().join(" ")
 }
 
@@ -114,7 +114,7 @@ async fn zonal_directories_of_each_release_open() {
         let ledger = machine.applied().borrow().ledger.clone();
         assert_eq!(ledger.drained.iter().collect::<Vec<_>>(), [&name("az-b")], "{version}");
         assert!(ledger.paused.is_some() && !ledger.assignment.has_server(&name("az-b")), "{version}");
-        assert_eq!(ledger.assignment.servers.len(), 6, "{version}");
+        assert_eq!(ledger.assignment.assignees.len(), 6, "{version}");
         let drain = ledger.assignment.history.iter().find(|moved| moved.reason == "az-b is drained");
         assert_eq!(drain.map(|moved| moved.from.as_str()), Some("az-b"), "{version}");
     }

@@ -15,8 +15,8 @@ pub(crate) const LAG_ALLOWED: u64 = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TargetFilter {
     /// It is to change the routes and to serve the clients.
-    Server,
-    /// Like `Server`, but an operator has named the member.
+    Assignee,
+    /// Like `Assignee`, but an operator has named the member.
     Named,
     /// It gets a turn. That is worth trying even if it seems unable to change a route, because EC2 may reject a member's
     /// reads and still accept its changes.
@@ -70,9 +70,9 @@ impl Facts<'_> {
             .collect()
     }
 
-    /// Returns the most serious reason against `member` as the server of a route table or an Elastic IP. A server need not
+    /// Returns the most serious reason against `member` as the assignee of a route table or an Elastic IP. An assignee need not
     /// be elected, and makes no calls.
-    pub(crate) fn why_no_server(&self, member: &MemberState<'_>) -> Option<Refusal> {
+    pub(crate) fn why_no_assignee(&self, member: &MemberState<'_>) -> Option<Refusal> {
         why_no_owner(member).or_else(|| why_unhealthy(member))
     }
 
@@ -88,13 +88,13 @@ impl Facts<'_> {
 
     /// Whether `filter` accepts `member` in spite of this objection.
     fn tolerates(&self, filter: TargetFilter, member: &MemberState<'_>, objection: &Refusal) -> bool {
-        use TargetFilter::{Any, Caller, Named, Owner, Server, Turn};
+        use TargetFilter::{Any, Assignee, Caller, Named, Owner, Turn};
         // Clients that get nothing lose nothing. The member's calls may work although its reads fail, and forwarding may
         // reach it without any call.
-        let needs_no_access = !matches!(filter, Server | Named) || self.serves_nobody();
+        let needs_no_access = !matches!(filter, Assignee | Named) || self.serves_nobody();
         match (objection, filter) {
             (Refusal::Unhealthy(..), Any | Caller) => true,
-            (Refusal::Unhealthy(..), Server | Named | Turn) => member.service() == Service::Partial,
+            (Refusal::Unhealthy(..), Assignee | Named | Turn) => member.service() == Service::Partial,
             (Refusal::Unhealthy(..), Owner) => {
                 member.service() == Service::Partial && self.service() >= Service::Partial
             }

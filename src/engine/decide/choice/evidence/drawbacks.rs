@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::{MemberState, Members};
-use super::reachability::PortVerdict;
+use super::reachability::PortFinding;
 use super::service::Service;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Declared, Health, PORTS_MAX, Part, PortSet};
@@ -39,7 +39,7 @@ pub struct Drawbacks {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Drawback {
     None,
-    /// That is no loss, but no proof of a gain either: the target may have forgotten that a server is in maintenance.
+    /// That is no loss, but no proof of a gain either: the target may have forgotten that an assignee is in maintenance.
     FewerProxiesDown,
     MoreProxiesDown(u32),
     /// This many required backends would serve the clients from backup servers, such as a read-only replica. The second number
@@ -243,11 +243,11 @@ impl Members<'_> {
         listed.chain(closed).map(|part| (part.clone(), self.is_expected(&part))).collect()
     }
 
-    /// Reads the probes themselves. The member's own verdict on its ports comes seconds later, is lost when its vipd restarts,
+    /// Reads the probes themselves. The member's own finding on its ports comes seconds later, is lost when its vipd restarts,
     /// and depends on `policy.on_unreachable`.
     fn missing_ports(&self, member: &MemberState<'_>) -> PortSet {
         let Some(report) =
-            member.last_report().filter(|report| report.port_verdict != Some(PortVerdict::Vetoed))
+            member.last_report().filter(|report| report.port_finding != Some(PortFinding::Vetoed))
         else {
             return PortSet::default();
         };

@@ -1,7 +1,7 @@
 //! Remembers the declared parts that clients have lost by a move that no operator asked for, so that they can return to
 //! their former member (rule 5 of CHOICE-RULES.md).
 //!
-//! Only a part that the new server has lacked ever since the move counts. A part that the server loses later moves nobody.
+//! Only a part that the new assignee has lacked ever since the move counts. A part that the assignee loses later moves nobody.
 //! Every member keeps these records, so the next owner has them too, unless its vipd has started after the move.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ struct Loss {
     /// The member on which the clients had `parts`.
     former: Name,
     /// The member that lacks them.
-    server: Name,
+    assignee: Name,
     parts: Vec<Part>,
     /// Since when `former` has been able to give the clients one of the parts back.
     ready_since: Option<Time>,
@@ -42,12 +42,12 @@ impl Losses {
         resources: Vec<Resource>,
     ) -> Self {
         let loss_of = |resource: &Resource| {
-            let (from, to) = facts.ledger.server_of(resource).zip(newer.server_of(resource))?;
+            let (from, to) = facts.ledger.assignee_of(resource).zip(newer.assignee_of(resource))?;
             let earlier = self.0.get(resource);
             if from == to || earlier.is_some_and(|loss| loss.former == *to) {
                 return earlier.cloned();
             }
-            let is_assigned = newer.assignment.servers.contains_key(resource);
+            let is_assigned = newer.assignment.assignees.contains_key(resource);
             let is_unasked = if is_assigned {
                 facts.has_to_give_way(standings, from)
             } else {
@@ -56,7 +56,8 @@ impl Losses {
             if !is_unasked || newer.drained.contains(from) {
                 return None;
             }
-            let lasting = earlier.and_then(|loss| facts.rest_of(Loss { server: to.clone(), ..loss.clone() }));
+            let lasting =
+                earlier.and_then(|loss| facts.rest_of(Loss { assignee: to.clone(), ..loss.clone() }));
             lasting.or_else(|| facts.cost_of_move(from, to))
         };
         Self(
@@ -71,7 +72,7 @@ impl Losses {
     pub(crate) fn next(&self, facts: &Facts<'_>) -> Self {
         // The assignment would cancel a return that has lost its motive before EC2 has accepted it.
         let has_returned = |resource: &Resource, loss: &Loss| {
-            facts.ledger.server_of(resource) == Some(&loss.former)
+            facts.ledger.assignee_of(resource) == Some(&loss.former)
                 && !facts.ledger.assignment.unconfirmed.contains_key(resource)
         };
         let open = self.0.iter().filter(|(resource, loss)| !has_returned(resource, loss));
@@ -100,12 +101,12 @@ impl Facts<'_> {
     pub(crate) fn regain_with_vip(&self, name: &Name) -> Option<(Duration, &Part)> {
         let assignment = &self.ledger.assignment;
         let follows_vip =
-            |resource: &Resource| !assignment.is_zonal || !assignment.servers.contains_key(resource);
+            |resource: &Resource| !assignment.is_zonal || !assignment.assignees.contains_key(resource);
         let here = self
             .losses
             .0
             .iter()
-            .filter(|(resource, loss)| loss.server == *self.me() && follows_vip(resource));
+            .filter(|(resource, loss)| loss.assignee == *self.me() && follows_vip(resource));
         let regain = |resource| Some((self.regain_wait(resource, name)?, self.lost_part(resource)?.0));
         here.filter_map(|(resource, _)| regain(resource)).min()
     }
@@ -119,7 +120,7 @@ impl Facts<'_> {
     }
 
     fn would_regain(&self, loss: &Loss, part: &Part) -> bool {
-        let lists = self.list_of(&loss.former).zip(self.list_of(&loss.server));
+        let lists = self.list_of(&loss.former).zip(self.list_of(&loss.assignee));
         lists.is_some_and(|(there, here)| here.state(part).is_lacking() && there.state(part).works())
     }
 
@@ -136,12 +137,12 @@ impl Facts<'_> {
             entry.state.works() || (entry.is_expected && (has_failed || entry.state == PartState::Unknown))
         });
         let parts = had.map(|entry| entry.part.clone()).collect();
-        self.rest_of(Loss { former: from.clone(), server: to.clone(), parts, ready_since: None })
+        self.rest_of(Loss { former: from.clone(), assignee: to.clone(), parts, ready_since: None })
     }
 
-    /// Returns `loss` without the parts that its server has gained, or that the operator has retired.
+    /// Returns `loss` without the parts that its assignee has gained, or that the operator has retired.
     fn rest_of(&self, mut loss: Loss) -> Option<Loss> {
-        let (_, here) = self.list_of(&loss.former).zip(self.list_of(&loss.server))?;
+        let (_, here) = self.list_of(&loss.former).zip(self.list_of(&loss.assignee))?;
         loss.parts.retain(|part| here.get(part).is_some_and(|entry| !entry.state.works()));
         let is_fit = |member: &MemberState<'_>| {
             member.is_reporting() && !member.is_stopping() && member.service() == Service::Healthy

@@ -36,7 +36,7 @@ impl PoorLinks {
     }
 
     /// Returns true if it is too early to declare `silent` lost.
-    pub(super) fn delay_verdict(
+    pub(super) fn delays_judgement(
         &self,
         facts: &Facts<'_>,
         silent: &MemberState<'_>,

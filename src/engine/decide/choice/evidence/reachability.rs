@@ -17,11 +17,11 @@ use crate::decide::choice::Facts;
 use crate::decide::timing::UNREACHABLE_LIMIT;
 use vipd_model::{OnUnreachable, PortSet, Time};
 
-/// The verdict on a service port that the other members cannot reach. The variants are ordered from worst to best.
+/// The finding on a service port that the other members cannot reach. The variants are ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::IntoStaticStr, strum::EnumString)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum PortVerdict {
-    /// The member counts as unhealthy. No other verdict changes a decision.
+pub enum PortFinding {
+    /// The member counts as unhealthy. No other finding changes a decision.
     Unreachable,
     /// The member would count as unhealthy, but `policy.on_unreachable` is `report`.
     Reported,
@@ -35,7 +35,7 @@ pub enum PortVerdict {
     Unanswered,
 }
 
-impl PortVerdict {
+impl PortFinding {
     /// Returns true if clients may be unable to connect.
     pub fn is_risk(self) -> bool {
         self < Self::Vetoed
@@ -50,7 +50,7 @@ struct Suspicion {
     confirmed: Option<Time>,
     /// Whether the port is known to have answered, here or on another member.
     has_answered: bool,
-    verdict: Option<PortVerdict>,
+    finding: Option<PortFinding>,
 }
 
 #[derive(Debug, Default)]
@@ -65,14 +65,14 @@ impl Reachability {
         !self.suspected.is_empty()
     }
 
-    /// The ports whose verdict depends on the clients' handshakes.
+    /// The ports whose finding depends on the clients' handshakes.
     pub(crate) fn suspected_ports(&self) -> PortSet {
         self.suspected.iter().filter(|(_, suspicion)| suspicion.has_answered).map(|(port, _)| *port).collect()
     }
 
     /// A port that the others have just begun to miss, or have not reached since HAProxy or vipd started.
     pub(crate) fn unjudged_port(&self) -> Option<u16> {
-        let is_unjudged = |suspicion: &Suspicion| suspicion.has_answered && suspicion.verdict.is_none();
+        let is_unjudged = |suspicion: &Suspicion| suspicion.has_answered && suspicion.finding.is_none();
         self.suspected.iter().find(|(_, suspicion)| is_unjudged(suspicion)).map(|(port, _)| *port)
     }
 
@@ -80,21 +80,21 @@ impl Reachability {
         self.has_open_port
     }
 
-    /// The worst verdict, and its port.
-    pub(crate) fn verdict(&self) -> Option<(u16, PortVerdict)> {
-        let verdicts =
-            self.suspected.iter().filter_map(|(port, suspicion)| Some((*port, suspicion.verdict?)));
-        verdicts.min_by_key(|(_, verdict)| *verdict)
+    /// The worst finding, and its port.
+    pub(crate) fn finding(&self) -> Option<(u16, PortFinding)> {
+        let findings =
+            self.suspected.iter().filter_map(|(port, suspicion)| Some((*port, suspicion.finding?)));
+        findings.min_by_key(|(_, finding)| *finding)
     }
 
     /// Returns true if `port` is known to be closed. A port that `was_closed` stays so when an observer is lost.
     pub(crate) fn is_closed(&self, port: u16, was_closed: bool) -> bool {
-        let verdict = self.suspected.get(&port).and_then(|suspicion| suspicion.verdict);
-        verdict.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed || (was_closed && verdict.is_risk()))
+        let finding = self.suspected.get(&port).and_then(|suspicion| suspicion.finding);
+        finding.is_some_and(|finding| finding < PortFinding::Unconfirmed || (was_closed && finding.is_risk()))
     }
 
     fn has_failed(&self) -> bool {
-        self.verdict().is_some_and(|(_, verdict)| verdict == PortVerdict::Unreachable)
+        self.finding().is_some_and(|(_, finding)| finding == PortFinding::Unreachable)
     }
 
     /// Computes the next state. `is_busy` is true if HAProxy is at capacity.
@@ -106,13 +106,13 @@ impl Reachability {
         let judge = |port: u16| {
             let mut suspicion = self.next_suspicion(facts, port)?;
             if facts.now.since(suspicion.since) >= UNREACHABLE_LIMIT {
-                suspicion.verdict = match view.handshakes {
-                    _ if !suspicion.has_answered => Some(PortVerdict::Unanswered),
+                suspicion.finding = match view.handshakes {
+                    _ if !suspicion.has_answered => Some(PortFinding::Unanswered),
                     Some(handshakes) => {
                         Some(self.judge(facts, suspicion, handshakes.contains(port), is_busy))
                     }
                     // The sockets have yet to be sampled.
-                    None => suspicion.verdict,
+                    None => suspicion.finding,
                 };
             }
             Some((port, suspicion))
@@ -130,10 +130,10 @@ impl Reachability {
         if views().any(|ports| ports.open.contains(port)) || (observers == 0 && before.is_none()) {
             return None;
         }
-        let new = Suspicion { since: facts.now, confirmed: None, has_answered: false, verdict: None };
+        let new = Suspicion { since: facts.now, confirmed: None, has_answered: false, finding: None };
         let suspicion = before.unwrap_or(new);
-        let is_confirmed = if suspicion.verdict == Some(PortVerdict::Unreachable) {
-            // The verdict outlasts the loss of an observer, as long as some other member has the port open.
+        let is_confirmed = if suspicion.finding == Some(PortFinding::Unreachable) {
+            // The finding outlasts the loss of an observer, as long as some other member has the port open.
             facts.members.is_open_elsewhere(port)
         } else {
             observers >= 2 && facts.do_others_reach(port)
@@ -153,18 +153,18 @@ impl Reachability {
         suspicion: Suspicion,
         has_handshakes: bool,
         is_busy: bool,
-    ) -> PortVerdict {
+    ) -> PortFinding {
         let has_lasted = |time| suspicion.confirmed.is_some_and(|since| facts.now.since(since) >= time);
         if has_handshakes {
-            PortVerdict::Vetoed
+            PortFinding::Vetoed
         } else if !has_lasted(UNREACHABLE_LIMIT) || is_busy {
-            PortVerdict::Unconfirmed
+            PortFinding::Unconfirmed
         } else if facts.settings.tunable.on_unreachable != OnUnreachable::Move {
-            PortVerdict::Reported
+            PortFinding::Reported
         } else if self.has_failed() || has_lasted(facts.closed_port_wait()) {
-            PortVerdict::Unreachable
+            PortFinding::Unreachable
         } else {
-            PortVerdict::BackingOff
+            PortFinding::BackingOff
         }
     }
 }

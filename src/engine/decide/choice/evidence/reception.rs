@@ -4,7 +4,7 @@
 //! that a silent or ineligible member serves nobody. A reception claims only what is known, and names the doubt otherwise.
 
 use super::members::{Access, MemberState, Members};
-use super::reachability::PortVerdict;
+use super::reachability::PortFinding;
 use super::service::Service;
 use vipd_model::{Name, Vip};
 
@@ -53,7 +53,7 @@ impl Members<'_> {
                 Reception::Silent
             };
         };
-        if report.port_verdict.is_some_and(|verdict| verdict < PortVerdict::Unconfirmed) {
+        if report.port_finding.is_some_and(|finding| finding < PortFinding::Unconfirmed) {
             return Reception::PortClosed;
         }
         if report.has_socket_moved && (vip.is_none() || report.has_addresses) {
@@ -66,7 +66,7 @@ impl Members<'_> {
         match member.serves(vip) {
             Service::Down if vip.is_some() && !report.has_addresses => Reception::NoAddress,
             Service::Down if !is_reached => Reception::Ineligible,
-            _ if report.port_verdict == Some(PortVerdict::Unconfirmed) => Reception::PortInDoubt,
+            _ if report.port_finding == Some(PortFinding::Unconfirmed) => Reception::PortInDoubt,
             Service::Healthy | Service::Partial | Service::Down => Reception::Served,
             Service::Absent => Reception::NoSocket,
             Service::Unknown => Reception::Unknown,

@@ -249,9 +249,9 @@ impl Facts<'_> {
         let presence = match self.presence(&record, member, watched) {
             Presence::Lost => match self.heard_by_others(member) {
                 Some(serves) => Presence::Heard(serves),
-                // A link that turns poor later does not revoke the verdict.
+                // A link that turns poor later does not revoke the judgement.
                 None if record.lost_since.is_some() => Presence::Lost,
-                None if poor_links.delay_verdict(self, member, watched) => Presence::InDoubt,
+                None if poor_links.delays_judgement(self, member, watched) => Presence::InDoubt,
                 None => Presence::Lost,
             },
             presence => presence,
@@ -404,7 +404,7 @@ impl Facts<'_> {
 
     /// Returns true if `member` has been silent for so long that we should ask the others whether they can reach it.
     /// The leader asks before it would declare the member lost, so that the responses arrive in time: when half of
-    /// `timeout` has elapsed, or when the report of a server is about to expire.
+    /// `timeout` has elapsed, or when the report of an assignee is about to expire.
     fn is_missed(&self, member: &MemberState<'_>, watched: Duration) -> bool {
         let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
         let Some(report) = member.current_report() else { return !member.is_me };

@@ -110,8 +110,8 @@ impl Strikes {
         if before.version == after.version {
             return;
         }
-        for (resource, to) in &after.servers {
-            let from = before.servers.get(resource);
+        for (resource, to) in &after.assignees {
+            let from = before.assignees.get(resource);
             if from == Some(to) {
                 continue;
             }

@@ -17,8 +17,8 @@
 //! | | the VIP | a route table or an Elastic IP |
 //! |---|---|---|
 //! | ties (rule 3) | priority, in `vip.rs` | zone and load, in `assignment.rs` |
-//! | who stays on a silent member (rule 4) | `elected.rs` | `possible_server.rs` |
-//! | who is a [`Home`] (rule 5) | `owner.rs` | `servers.rs` |
+//! | who stays on a silent member (rule 4) | `elected.rs` | `possible_assignee.rs` |
+//! | who is a [`Home`] (rule 5) | `owner.rs` | `assignees.rs` |
 //!
 //! `evidence/losses.rs` says for both where clients would regain a declared part (rule 5).
 
@@ -325,7 +325,7 @@ pub(crate) enum Keep {
     /// The member might not have failed, or all members might have.
     InDoubt,
     /// Rule 4: the member's HAProxy probably still serves an Elastic IP, whose move would reset every connection.
-    /// `Facts::keeps_elastic_ips` in `possible_server.rs` limits the time.
+    /// `Facts::keeps_elastic_ips` in `possible_assignee.rs` limits the time.
     ElasticIp,
     /// The owner has got its turn only to move routes between other members, and has not finished.
     Calling,

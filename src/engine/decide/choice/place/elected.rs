@@ -96,7 +96,7 @@ impl Facts<'_> {
     /// Returns the member to which the clients would go on at once, because the local one fails. Only an owner that has been
     /// elected again waits for a member that has just failed. Any other leader is in the middle of a failover.
     fn better_member(&self) -> Option<Pick> {
-        let filter = TargetFilter::Server;
+        let filter = TargetFilter::Assignee;
         let decision = self.choose_owner(&Source::serving(self.service()), &self.offers(&filter));
         let waits = matches!(decision, Decision::Wait { .. }) && self.is_owner();
         self.pick_among_all(&decision, &filter).ok().filter(|_| !waits)
@@ -113,7 +113,7 @@ impl Facts<'_> {
             return Vec::new();
         };
         let why_not = |member: &MemberState<'_>| {
-            let (name, refusal) = (member.name(), self.refusal_of(member, &TargetFilter::Server));
+            let (name, refusal) = (member.name(), self.refusal_of(member, &TargetFilter::Assignee));
             match refusal.map(|refusal| refusal.to_string()) {
                 Some(refusal) => refusal,
                 None if name == owner => format!("{name} has lost the leadership"),
@@ -131,7 +131,7 @@ impl Facts<'_> {
     /// the VIP if every other HAProxy is dead.
     pub(crate) fn owner_instead(&self) -> Result<Pick, String> {
         let (filter, departure) = if self.is_owner() && !self.serves_nobody() {
-            (TargetFilter::Server, Departure::Planned)
+            (TargetFilter::Assignee, Departure::Planned)
         } else {
             (TargetFilter::Any, Departure::Forced)
         };
@@ -151,14 +151,14 @@ impl Facts<'_> {
             member.name() != owner.name() && self.why_unfit(member, owner).is_none()
         };
         let fitter = self.members.others.iter().filter(is_fitter);
-        let offers: Vec<_> = fitter.map(|member| self.offer(member, &TargetFilter::Server)).collect();
+        let offers: Vec<_> = fitter.map(|member| self.offer(member, &TargetFilter::Assignee)).collect();
         let left_out = |member: &MemberState<'_>| {
             self.why_unfit(member, owner)
                 .unwrap_or_else(|| format!("{} has lost the leadership", member.name()))
         };
         let decision = self.give_up_vip(Departure::Planned, &offers);
         decision.moves_to()?;
-        Some((why, self.pick(&decision, &TargetFilter::Server, left_out).ok()?))
+        Some((why, self.pick(&decision, &TargetFilter::Assignee, left_out).ok()?))
     }
 
     /// If this leader lacks an expected part, returns what that is, and a member that lacks none, whatever else differs there.
@@ -180,7 +180,7 @@ impl Facts<'_> {
         };
         let why =
             format!("{} would serve the clients worse: {}", self.me(), self.members.describe(ours, local));
-        Some((why, self.best_by(&TargetFilter::Server, completeness)?))
+        Some((why, self.best_by(&TargetFilter::Assignee, completeness)?))
     }
 
     /// Explains why `member` would be a worse owner than `owner` was.
@@ -264,7 +264,7 @@ impl Facts<'_> {
     /// over. The previous owner does not need access to EC2, because the routes already lead to it.
     fn owner_serves_alone(&self) -> Option<Name> {
         let has_no_target = || {
-            let decision = self.give_up_vip(Departure::Planned, &self.offers(&TargetFilter::Server));
+            let decision = self.give_up_vip(Departure::Planned, &self.offers(&TargetFilter::Assignee));
             !decision.target().is_ok_and(|to| to.obstacle == Obstacle::None)
         };
         let nobody_else = (self.serves_nobody() || self.local.ineligible.is_some()) && has_no_target();

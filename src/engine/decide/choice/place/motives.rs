@@ -1,7 +1,7 @@
 //! Puts the [`Motive`] of a move into the words that the ledger stores and the journal shows.
 
+use super::assignees::Resources;
 use super::choose::{Decision, Motive};
-use super::servers::Resources;
 use crate::decide::choice::Facts;
 use crate::decide::choice::evidence::standing::Standings;
 use crate::ledger::{Cause, Reason};

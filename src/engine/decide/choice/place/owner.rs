@@ -72,7 +72,7 @@ impl Facts<'_> {
         let turn = if can_wait { self.next_turn(state) } else { None };
         // A planned departure would be called off for a mere difference.
         let departure = if motive == Motive::Loss { Departure::Forced } else { Departure::Planned };
-        let filter = TargetFilter::Server;
+        let filter = TargetFilter::Assignee;
         let Pick { name, passed_over } = self.pick_among_all(&decision, &filter).ok()?;
         let reason = self.why_vip_leaves(motive, &name);
         turn.or(Some(HandoverPlan { target: Successor { name, filter, departure, passed_over }, reason }))
@@ -86,7 +86,7 @@ impl Facts<'_> {
 
     pub(crate) fn decide_as_owner(&self, state: &OwnerState<'_>) -> Decision<'_> {
         let source = Source { keep: self.why_owner_keeps(state), ..self.local_source() };
-        let mut offers = self.offers(&TargetFilter::Server);
+        let mut offers = self.offers(&TargetFilter::Assignee);
         for offer in offers.iter_mut().filter(|offer| self.may_return_to(offer)) {
             offer.home = self.home(offer, state);
             offer.regain_wait = self.regain_with_vip(offer.name).map(|(wait, _)| wait);
@@ -149,7 +149,7 @@ impl Facts<'_> {
             return false;
         }
         let home = Some(Home { priority: 0, wait: Duration::ZERO });
-        let offer = Offer { home, ..self.offer(member, &TargetFilter::Server) };
+        let offer = Offer { home, ..self.offer(member, &TargetFilter::Assignee) };
         member.is_drained
             || self.choose_owner(&Source::serving(Service::Healthy), &[offer]).moves_to().is_some()
     }

@@ -1,9 +1,9 @@
 //! Puts the results of [`choose`](super::choose::choose) into words, for a refused command, `status` and the journal.
 
+use super::assignees::Hindrance;
 use super::choose::{Decision, Keep, Motive, Objection, Obstacle, Offer, Stay, choose};
 use super::owner::OwnerState;
-use super::possible_server::PossibleServer;
-use super::servers::Hindrance;
+use super::possible_assignee::PossibleAssignee;
 use crate::decide::Refusal;
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
@@ -61,7 +61,9 @@ impl Facts<'_> {
 
     /// Like [`Self::hold_in`], for the clients that go where the VIP goes.
     pub(crate) fn hold_of_vip(&self) -> Option<Hold> {
-        self.hold_in(&self.choose_owner(&self.local_source(), &self.offers(&TargetFilter::Server)), |_| false)
+        self.hold_in(&self.choose_owner(&self.local_source(), &self.offers(&TargetFilter::Assignee)), |_| {
+            false
+        })
     }
 
     /// Explains why the owner keeps the VIP, if the VIP has a motive to move.
@@ -69,7 +71,7 @@ impl Facts<'_> {
         let decision = self.decide_as_owner(state);
         let Decision::Stay(stay) = &decision else { return None };
         let explain = |offer: &Offer<'_>, objection| {
-            self.explain_for_vip(offer, objection, &TargetFilter::Server).without_quote()
+            self.explain_for_vip(offer, objection, &TargetFilter::Assignee).without_quote()
         };
         Some(Staying {
             on: self.me().clone(),
@@ -80,20 +82,21 @@ impl Facts<'_> {
         })
     }
 
-    /// Explains why a route table on `server` has not returned to `home`, the member in the table's zone.
-    pub(crate) fn why_no_return(&self, standings: &Standings, server: &Name, home: &Name) -> String {
+    /// Explains why a route table on `assignee` has not returned to `home`, the member in the table's zone.
+    pub(crate) fn why_no_return(&self, standings: &Standings, assignee: &Name, home: &Name) -> String {
         if let Some(why) = standings.why_not_serving(self, home) {
             return why;
         }
         if self.is_paused() {
             return PAUSED.to_owned();
         }
-        let possible = |name| Some(self.possible_server(name, standings.get(name)?));
-        let (server, home_server) = (possible(server), possible(home));
-        let Some(offer) = home_server.as_ref().and_then(|home| home.return_offer_to(server.as_ref())) else {
+        let possible = |name| Some(self.possible_assignee(name, standings.get(name)?));
+        let (assignee, home_assignee) = (possible(assignee), possible(home));
+        let Some(offer) = home_assignee.as_ref().and_then(|home| home.return_offer_to(assignee.as_ref()))
+        else {
             return format!("{home} does not serve yet");
         };
-        match choose(&PossibleServer::source(server.as_ref()), &[offer], |_| ()) {
+        match choose(&PossibleAssignee::source(assignee.as_ref()), &[offer], |_| ()) {
             Decision::Move { .. } => format!("{home} serves, but has not been given the table"),
             Decision::Wait { left, .. } => format!("it returns to {home} in {} s", left.as_secs()),
             Decision::Stay(stay) => self.why_no_substitute(&stay, standings),
@@ -134,7 +137,7 @@ impl Facts<'_> {
         let hindered = hindrance.map(|(_, words)| Refusal::NoTarget(offer.name.clone(), words));
         self.explain(offer, objection, |member| match offer.obstacle {
             Obstacle::Refused => hindered.clone(),
-            _ => self.why_no_server(member).or(hindered.clone()),
+            _ => self.why_no_assignee(member).or(hindered.clone()),
         })
     }
 
@@ -166,7 +169,7 @@ impl Facts<'_> {
     }
 }
 
-/// Explains why a route table or an Elastic IP stays on its server, if it has a motive to move.
+/// Explains why a route table or an Elastic IP stays on its assignee, if it has a motive to move.
 pub(super) fn why_resource_stays(
     decision: &Decision<'_>,
     explain: impl Fn(&Offer<'_>, Objection) -> String,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::choose::{Decision, Objection, Offer, Stay, choose};
 use super::owner::Successor;
 use super::passed_over::Pick;
-use super::possible_server::PossibleServer;
+use super::possible_assignee::PossibleAssignee;
 use crate::decide::Refusal;
 use crate::decide::choice::Facts;
 use crate::decide::choice::eligible::objections::TargetFilter;
@@ -27,7 +27,7 @@ impl Facts<'_> {
             let named = Successor { name, filter: TargetFilter::Named, departure, passed_over };
             return self.check_successor(&named).map(|()| named);
         }
-        let filter = TargetFilter::Server;
+        let filter = TargetFilter::Assignee;
         let mut offers = self.offers(&filter);
         // A requested move takes the Elastic IPs along. So their member comes first even if its vipd has just restarted.
         for offer in offers.iter_mut().filter(|offer| self.has_elastic_ips(offer.name)) {
@@ -61,12 +61,12 @@ impl Facts<'_> {
         name: &Name,
         departure: Departure,
     ) -> Result<(), Refusal> {
-        let servers: Vec<_> =
-            standings.iter().map(|(name, record)| PossibleServer::of(name, record)).collect();
-        let server = servers.iter().find(|server| server.name == *name);
-        let others = servers.iter().filter(|other| other.name != *name);
-        let offers: Vec<_> = others.map(|other| other.offer_to(server)).collect();
-        let decision = choose(&PossibleServer::source(server).leaving(departure), &offers, |_| ());
+        let assignees: Vec<_> =
+            standings.iter().map(|(name, record)| PossibleAssignee::of(name, record)).collect();
+        let assignee = assignees.iter().find(|assignee| assignee.name == *name);
+        let others = assignees.iter().filter(|other| other.name != *name);
+        let offers: Vec<_> = others.map(|other| other.offer_to(assignee)).collect();
+        let decision = choose(&PossibleAssignee::source(assignee).leaving(departure), &offers, |_| ());
         decision.target().map(drop).map_err(|stay| nobody(stay, self.why_no_substitute(stay, standings)))
     }
 }

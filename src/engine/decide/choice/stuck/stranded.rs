@@ -11,9 +11,9 @@ use vipd_model::{Name, RouteKey, Vip};
 pub(crate) struct RouteState<'a> {
     pub route: RouteKey,
     /// The member that the route should lead to.
-    pub server: &'a Name,
+    pub assignee: &'a Name,
     pub target: Target<'a>,
-    /// True if the route has no assigned server, and so should lead to whichever member is the owner.
+    /// True if the route has no assigned assignee, and so should lead to whichever member is the owner.
     pub follows_owner: bool,
     /// True if the route has never been seen to exist, so that no client has depended on it yet.
     pub is_new: bool,
@@ -37,14 +37,14 @@ pub(crate) enum Target<'a> {
     Member(&'a Name),
     /// The route does not lead to a member. It points at a foreign interface, is a black hole, or does not exist.
     Outside,
-    /// The route has not been read since this owner's claim, so it may lead to any of these former servers.
+    /// The route has not been read since this owner's claim, so it may lead to any of these former assignees.
     OneOf(Vec<&'a Name>),
 }
 
 impl RouteState<'_> {
-    /// Returns true if the route already leads to `server`, in which case a swap would not help.
-    pub(crate) fn is_at_server(&self) -> bool {
-        self.target == Target::Member(self.server)
+    /// Returns true if the route already leads to `assignee`, in which case a swap would not help.
+    pub(crate) fn is_at_assignee(&self) -> bool {
+        self.target == Target::Member(self.assignee)
     }
 
     /// Returns true if the route would need no swap if `member` became the owner.
@@ -56,21 +56,23 @@ impl RouteState<'_> {
 impl Facts<'_> {
     /// Returns true if the route does not lead to a serving member.
     pub(super) fn is_stranded(&self, state: &RouteState<'_>) -> bool {
-        let is_left_to_assignment = self.is_with_other_server(state) && !self.lacks_replacement(state.server);
+        let is_left_to_assignment =
+            self.is_with_other_assignee(state) && !self.lacks_replacement(state.assignee);
         !is_left_to_assignment && !self.service_behind(state).is_up()
     }
 
     /// Returns true if the route is assigned to another member and already leads there. Detecting a failure of that
     /// member is left to the assignment logic, which has more evidence than the member's own report.
-    pub(super) fn is_with_other_server(&self, state: &RouteState<'_>) -> bool {
-        state.is_at_server() && state.server != self.me()
+    pub(super) fn is_with_other_assignee(&self, state: &RouteState<'_>) -> bool {
+        state.is_at_assignee() && state.assignee != self.me()
     }
 
-    /// Returns true if we can reach `server`, but cannot reach any member that could replace it. The only remedy is to
+    /// Returns true if we can reach `assignee`, but cannot reach any member that could replace it. The only remedy is to
     /// hand over to a leader that can reach more members (see `detour` in `turns.rs`).
-    fn lacks_replacement(&self, server: &Name) -> bool {
+    fn lacks_replacement(&self, assignee: &Name) -> bool {
         let could_serve = |member: &MemberState<'_>| member.may_get_clients() && member.service().is_up();
-        self.members.get(server).is_some_and(MemberState::is_present) && !self.members.iter().any(could_serve)
+        self.members.get(assignee).is_some_and(MemberState::is_present)
+            && !self.members.iter().any(could_serve)
     }
 
     pub(super) fn service_behind(&self, state: &RouteState<'_>) -> Service {
@@ -109,7 +111,7 @@ impl Facts<'_> {
             // The route has not been read yet and may lead to any of these members, so require all of them to be
             // forwarding.
             Target::OneOf(names) => {
-                let mut others = names.iter().filter(|name| **name != state.server).peekable();
+                let mut others = names.iter().filter(|name| **name != state.assignee).peekable();
                 others.peek().is_some() && others.all(|name| forwards(name))
             }
             Target::Outside => false,

@@ -64,7 +64,7 @@ impl StrandedTimers {
     pub(crate) fn follow(&mut self, facts: &Facts<'_>, routes: &[RouteState<'_>], is_advancing: bool) {
         let running = std::mem::take(&mut self.0);
         let stranded = facts.outage(routes).stranded.into_iter();
-        for RouteState { route, .. } in stranded.filter(|state| !is_advancing || state.is_at_server()) {
+        for RouteState { route, .. } in stranded.filter(|state| !is_advancing || state.is_at_assignee()) {
             self.0.insert(route.clone(), running.get(route).copied().unwrap_or(facts.now));
         }
     }
@@ -100,12 +100,12 @@ impl Facts<'_> {
         // A member that is beyond our reach cannot have proved anything.
         let is_worth_a_detour =
             !outage.is_partial() || outage.stranded.iter().any(|state| !self.needs_proof(state));
-        // Skip routes that already lead to their assigned server on another host, because a turn would not move them.
+        // Skip routes that already lead to their assigned assignee on another host, because a turn would not move them.
         // Only `detour` below can help those routes.
-        outage.stranded.retain(|state| !self.is_with_other_server(state));
+        outage.stranded.retain(|state| !self.is_with_other_assignee(state));
         if let Some((first, to)) = outage.stranded.first().zip(self.next_in_turn(&outage)) {
             let leads_there = outage.stranded.iter().find(|state| state.is_right_for_owner(&to.name));
-            let needs_swap = outage.stranded.iter().find(|state| !state.is_at_server());
+            let needs_swap = outage.stranded.iter().find(|state| !state.is_at_assignee());
             let reason = self.why_stranded(leads_there.or(needs_swap).unwrap_or(first), &to.name);
             return Some(turn(to, outage.filter(), reason));
         }
@@ -126,7 +126,7 @@ impl Facts<'_> {
         let mut stranded: Vec<_> = routes.iter().filter(|state| needs_turn(*state)).collect();
         if self.is_paused() {
             let is_half_done = self.ledger.is_out_of_sync() || !self.ledger.assignment.unconfirmed.is_empty();
-            stranded.retain(|state| is_half_done && !state.is_at_server());
+            stranded.retain(|state| is_half_done && !state.is_at_assignee());
         }
         let works = |state: &&RouteState<'_>| !self.is_stranded(state) || self.is_forwarded(state);
         let working = routes.iter().filter(works).filter(|state| state.follows_owner).collect();
@@ -140,7 +140,7 @@ impl Facts<'_> {
     /// Returns true if the route needs a change that we cannot make, and EC2's answers to `member` show that it can. That is
     /// worth a turn even while the route's clients are served, because their member may be about to go.
     fn is_abler(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> bool {
-        !state.is_at_server() && self.has_proof(member, state) && !self.is_denied_more(member)
+        !state.is_at_assignee() && self.has_proof(member, state) && !self.is_denied_more(member)
     }
 
     /// Returns true if `member` has succeeded between two of our failures. Otherwise the trouble may be one that all members
@@ -163,7 +163,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
-    /// That is the case if the routing is zonal and every route has an assigned server.
+    /// That is the case if the routing is zonal and every route has an assigned assignee.
     pub(crate) fn only_calls(&self, routes: &[RouteState<'_>]) -> bool {
         self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
     }
@@ -213,7 +213,7 @@ impl Facts<'_> {
             !state.route.is_elastic() || self.ledger.assignment.is_zonal || member.can_receive_elastic_ips;
         let may_swap = can_receive && !member.is_denied(&state.route.resource());
         if only_calls {
-            return may_swap && !state.is_at_server();
+            return may_swap && !state.is_at_assignee();
         }
         let is_refused = state.route.vip().is_some_and(|vip| member.refuses(vip));
         // A member to which the route already leads only lacks the address, for example after a reboot.
@@ -245,7 +245,7 @@ impl Facts<'_> {
     /// a swap, the cause must be `Unserved`, because that tells the target to claim even if others look better.
     fn why_stranded(&self, state: &RouteState<'_>, to: &Name) -> Reason {
         let (me, table) = (self.me(), &state.route.resource());
-        if state.is_at_server() {
+        if state.is_at_assignee() {
             return self.why_not_serving();
         }
         let route = if state.route.is_elastic() {

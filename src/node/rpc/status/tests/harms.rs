@@ -2,7 +2,7 @@
 
 use super::clients::{active, standby};
 use super::*;
-use vipd_engine::decide::{PortVerdict, ProbeView};
+use vipd_engine::decide::{PortFinding, ProbeView};
 use vipd_model::{Backends, Checkup, Counters, NoSlot, ProxiesDown};
 
 impl Scene {
@@ -96,7 +96,7 @@ fn a_known_limit_comes_before_the_firewall() {
     scene.renew_lease();
     let closed = proto::Member {
         closed_port: Some(80),
-        closed_port_verdict: PortVerdict::Unconfirmed.into_str().to_owned(),
+        closed_port_verdict: PortFinding::Unconfirmed.into_str().to_owned(),
         vip_local: true,
         ..standby("az-b")
     };

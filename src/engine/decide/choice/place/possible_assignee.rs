@@ -1,4 +1,4 @@
-//! Describes the members to [`choose`] as servers of route tables and Elastic IPs.
+//! Describes the members to [`choose`] as assignees of route tables and Elastic IPs.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use vipd_model::{Name, NoticeUrgency};
 /// The facts about a member that affect the assignment. The waits are rounded up to whole seconds, because the owner
 /// reviews the assignment whenever one of these facts changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct PossibleServer {
+pub(crate) struct PossibleAssignee {
     pub name: Name,
     pub standing: Standing,
     /// What its own clients get.
@@ -32,7 +32,7 @@ pub(crate) struct PossibleServer {
     pub has_stalled: bool,
 }
 
-impl PossibleServer {
+impl PossibleAssignee {
     /// The member as `record` alone shows it: without a notice, a wait or a pause.
     pub(crate) fn of(name: &Name, record: &StandingRecord) -> Self {
         Self {
@@ -49,18 +49,18 @@ impl PossibleServer {
         }
     }
 
-    /// Describes `server` as the member that has the clients. Without a server, they get nothing.
-    pub(crate) fn source(server: Option<&Self>) -> Source {
-        let Some(&Self { service, departure, notice, keep, .. }) = server else {
+    /// Describes `assignee` as the member that has the clients. Without an assignee, they get nothing.
+    pub(crate) fn source(assignee: Option<&Self>) -> Source {
+        let Some(&Self { service, departure, notice, keep, .. }) = assignee else {
             return Source::serving(Service::Down);
         };
         Source { departure, notice, keep, obstacle: obstacle_of(service), service }
     }
 
-    /// What the clients of `server` would get from this member.
-    pub(crate) fn offer_to(&self, server: Option<&Self>) -> Offer<'_> {
+    /// What the clients of `assignee` would get from this member.
+    pub(crate) fn offer_to(&self, assignee: Option<&Self>) -> Offer<'_> {
         let drawback =
-            server.map_or(Drawback::None, |server| self.drawbacks.compared_with(&server.drawbacks));
+            assignee.map_or(Drawback::None, |assignee| self.drawbacks.compared_with(&assignee.drawbacks));
         Offer {
             name: &self.name,
             obstacle: if self.standing.takes() { obstacle_of(self.service) } else { Obstacle::Barred },
@@ -75,8 +75,8 @@ impl PossibleServer {
     }
 
     /// Like [`Self::offer_to`], for clients that belong on this member.
-    pub(crate) fn return_offer_to(&self, server: Option<&Self>) -> Option<Offer<'_>> {
-        Some(Offer { home: Some(Home { priority: 0, wait: self.return_wait? }), ..self.offer_to(server) })
+    pub(crate) fn return_offer_to(&self, assignee: Option<&Self>) -> Option<Offer<'_>> {
+        Some(Offer { home: Some(Home { priority: 0, wait: self.return_wait? }), ..self.offer_to(assignee) })
     }
 }
 
@@ -86,29 +86,29 @@ fn obstacle_of(service: Service) -> Obstacle {
 }
 
 impl Standings {
-    /// Returns true if `target` is a better place than `server` for new connections, because `server` fails or departs.
-    pub(crate) fn gives_way(&self, server: &Name, target: &Name) -> bool {
-        let possible = |name| Some(PossibleServer::of(name, self.get(name)?));
-        let (server, Some(target)) = (possible(server), possible(target)) else { return false };
-        let source = PossibleServer::source(server.as_ref());
-        choose(&source, &[target.offer_to(server.as_ref())], |_| ()).moves_to().is_some()
+    /// Returns true if `target` is a better place than `assignee` for new connections, because `assignee` fails or departs.
+    pub(crate) fn gives_way(&self, assignee: &Name, target: &Name) -> bool {
+        let possible = |name| Some(PossibleAssignee::of(name, self.get(name)?));
+        let (assignee, Some(target)) = (possible(assignee), possible(target)) else { return false };
+        let source = PossibleAssignee::source(assignee.as_ref());
+        choose(&source, &[target.offer_to(assignee.as_ref())], |_| ()).moves_to().is_some()
     }
 }
 
 impl Facts<'_> {
-    pub(super) fn possible_server(&self, name: &Name, record: &StandingRecord) -> PossibleServer {
+    pub(super) fn possible_assignee(&self, name: &Name, record: &StandingRecord) -> PossibleAssignee {
         let whole_seconds =
             |wait: Duration| Duration::from_secs(wait.as_secs() + u64::from(wait.subsec_nanos() > 0));
         let wait = self.wait_left(name, record).map(whole_seconds);
-        let server = PossibleServer::of(name, record);
+        let assignee = PossibleAssignee::of(name, record);
         let is_paused = self.is_paused() && record.stays_in_pause();
-        PossibleServer {
+        PossibleAssignee {
             notice: self.members.get(name).map(MemberState::notice_urgency).unwrap_or_default(),
-            keep: is_paused.then_some(Keep::Paused).or(server.keep),
+            keep: is_paused.then_some(Keep::Paused).or(assignee.keep),
             hold: if record.has_failed { wait.unwrap_or(self.return_wait(name)) } else { Duration::ZERO },
             return_wait: wait.filter(|_| !self.is_paused()),
             has_stalled: record.has_stalled(self.now, self.settings.tunable.min_hold),
-            ..server
+            ..assignee
         }
     }
 

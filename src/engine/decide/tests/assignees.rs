@@ -27,7 +27,7 @@ pub(super) fn reports(w: &mut World, who: &str, change: impl FnOnce(&mut Peer)) 
 }
 
 /// Returns one letter for each associated Elastic IP: the member at which EC2 shows it.
-pub(super) fn servers(w: &World) -> String {
+pub(super) fn assignees(w: &World) -> String {
     let enis = w.cloud.elastic_ips.values().filter_map(|ip| Some(&ip.association.as_ref()?.eni));
     enis.map(|eni| eni.as_str().trim_start_matches("eni-")).collect()
 }
@@ -47,7 +47,7 @@ pub(super) fn group_with(routing: Routing) -> World {
     });
     w.event(Event::PrivateIps(Ok(private_ips("a").into())));
     let associated = [("b", 0), ("c", 1)].map(|(who, index)| {
-        // With single routing, the leadership would return to a healthy server.
+        // With single routing, the leadership would return to a healthy assignee.
         reports(&mut w, who, if routing == Routing::Single { unknown } else { |_: &mut Peer| {} });
         let to = Destination { eni: eni(&format!("eni-{who}")), private_ip: Some(private_ips(who)[index]) };
         ElasticIp { public_ip: Ipv4Addr::new(203, 0, 113, index as u8), association: Some(to) }
@@ -55,7 +55,7 @@ pub(super) fn group_with(routing: Routing) -> World {
     w.cloud.set_elastic_ips(&allocations(), allocations().into_iter().zip(associated).collect());
     w.lead(1);
     w.settle();
-    assert_eq!(servers(&w), "bc");
+    assert_eq!(assignees(&w), "bc");
     w
 }
 
@@ -64,7 +64,7 @@ fn a_missing_address_affects_only_its_elastic_ip() {
     let mut w = group();
     reports(&mut w, "b", |peer| drop(peer.private_ips.pop_last()));
     w.run(secs(5));
-    assert_eq!(servers(&w), "bc");
+    assert_eq!(assignees(&w), "bc");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_displaced_elastic_ip_leaves_its_server() {
     all.insert(table("eipalloc-f"), foreign);
     w.cloud.set_elastic_ips(&allocations(), all);
     w.run_by(secs(12), ms(50));
-    assert_eq!(servers(&w), "acb");
+    assert_eq!(assignees(&w), "acb");
 }
 
 /// A foreign Elastic IP occupies the address that b newly reports for this one.
@@ -91,7 +91,7 @@ fn an_elastic_ip_may_use_another_address() {
     w.run_by(secs(12), ms(50));
     reports(&mut w, "b", |peer| peer.private_ips.extend([(table("eipalloc-1"), lowest)]));
     w.run_by(secs(12), ms(50));
-    assert_eq!(servers(&w), "bcb");
+    assert_eq!(assignees(&w), "bcb");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn an_unassociated_elastic_ip_needs_a_known_address() {
     all.get_mut(&allocations()[0]).unwrap().association = None;
     w.cloud.set_elastic_ips(&allocations(), all);
     w.run_by(secs(12), ms(50));
-    assert_eq!(servers(&w), "ac");
+    assert_eq!(assignees(&w), "ac");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_missing_haproxy_ranks_below_a_denial() {
     });
     reports(&mut w, "b", dead);
     w.run(secs(1));
-    assert_eq!(servers(&w), "cc");
+    assert_eq!(assignees(&w), "cc");
 }
 
 #[test]
@@ -125,12 +125,12 @@ fn a_rebalance_ends_despite_a_stuck_table() {
     w.run(secs(1));
     w.request(1, Requested::Rebalance, WhilePaused::Refuse);
     w.run(secs(2));
-    assert_eq!((servers(&w), &w.answers[..]), ("ba".into(), &[(RequestId(1), Ok(Answer::Kept))][..]));
+    assert_eq!((assignees(&w), &w.answers[..]), ("ba".into(), &[(RequestId(1), Ok(Answer::Kept))][..]));
     reports(&mut w, "b", dead);
     w.run(secs(2));
     reports(&mut w, "b", |_| {});
     w.run(secs(2));
-    assert_eq!(servers(&w), "aa", "a return would reset the clients again");
+    assert_eq!(assignees(&w), "aa", "a return would reset the clients again");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_failure_behind_a_cut_moves_the_elastic_ip() {
         let contact = Contact { serves: Some(false), has_failed, ports, ..Contact::default() };
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         w.run_with(&[C], ms(400));
-        assert_eq!(servers(&w) != "bc", has_failed);
+        assert_eq!(assignees(&w) != "bc", has_failed);
     }
 }
 
@@ -155,12 +155,12 @@ fn a_rebalance_ends_without_a_read() {
     w.hands.look = false;
     w.request(1, Requested::Rebalance, WhilePaused::Refuse);
     w.run(secs(3));
-    assert!(servers(&w).contains('c'));
+    assert!(assignees(&w).contains('c'));
     reports(&mut w, "c", dead);
     w.run(secs(4));
     reports(&mut w, "c", |_| {});
     w.run(secs(4));
-    assert_eq!(servers(&w), "aa");
+    assert_eq!(assignees(&w), "aa");
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn a_follower_takes_what_the_owner_cannot_receive() {
     w.event(Event::PrivateIps(Err("none is free".into())));
     reports(&mut w, "b", dead);
     w.run(secs(2));
-    assert_eq!((servers(&w), w.transfers()), ("cc".into(), vec![]));
+    assert_eq!((assignees(&w), w.transfers()), ("cc".into(), vec![]));
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn a_shared_backend_failure_moves_no_elastic_ip() {
             has_down(peer, down_on_b);
         });
         w.run(secs(5));
-        assert_eq!(servers(&w), expected);
+        assert_eq!(assignees(&w), expected);
     }
 }
 
@@ -219,7 +219,7 @@ fn a_detour_reaches_a_member_behind_a_cut() {
         reports(&mut w, "c", |peer| peer.quarantined = true);
         w.unhealthy();
         w.run(secs(2));
-        assert_eq!((servers(&w), w.transfers()), ("cc".into(), vec![]));
+        assert_eq!((assignees(&w), w.transfers()), ("cc".into(), vec![]));
         reports(&mut w, "b", |peer| peer.reachable = false);
         reports(&mut w, "c", |peer| {
             dead(peer);
@@ -253,7 +253,7 @@ fn an_unreported_server_starts_a_turn_if_heard() {
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         w.lead(2);
         w.run_with(&[C], secs(8));
-        assert_eq!(servers(&w), if is_open { "bc" } else { "ac" });
+        assert_eq!(assignees(&w), if is_open { "bc" } else { "ac" });
         assert_eq!(w.transfers().first(), is_heard.then_some(&C));
     }
 }
@@ -271,7 +271,7 @@ fn an_exited_vipd_is_no_stalled_host() {
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         reports(&mut w, "b", end);
         w.run_with(&[C], secs(3));
-        assert_eq!(servers(&w) == "bc", stays);
+        assert_eq!(assignees(&w) == "bc", stays);
         assert!(
             !stays || !w.engine.probe_plan().unattended.contains(&name("b")),
             "nobody has to ask its HAProxy"
@@ -292,9 +292,9 @@ fn an_elastic_ip_returns_for_a_lost_part() {
     w.run(secs(2));
     reports(&mut w, "b", |peer| peer.declared = shop(PartState::Served));
     w.run(secs(9));
-    assert_eq!(servers(&w), "ac");
+    assert_eq!(assignees(&w), "ac");
     w.run(secs(3));
-    assert_eq!(servers(&w), "bc");
+    assert_eq!(assignees(&w), "bc");
 }
 
 #[test]
@@ -303,6 +303,6 @@ fn a_drain_takes_only_its_members_elastic_ips() {
         let mut w = group_with(Routing::Single);
         w.there_and_back_for(Some(crate::ledger::Cause::Drain), drained);
         w.settle();
-        assert_eq!(servers(&w), expected, "{drained}");
+        assert_eq!(assignees(&w), expected, "{drained}");
     }
 }

@@ -10,7 +10,7 @@
 //!
 //! `UNATTENDED_LIMIT` is 35 s, which covers a restart of vipd. Tables without a zone follow the owner.
 //!
-//! Moving a table is free only if the clients in its zone can reach the new server. So there is one exception: a table
+//! Moving a table is free only if the clients in its zone can reach the new assignee. So there is one exception: a table
 //! does not leave a listening HAProxy for a member that is known to be cut off from that zone.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use super::assignment::{Candidates, Pool, Returns, assign};
 use super::choose::{Keep, Obstacle};
-use super::next_servers::{Grounds, NextServers};
-use super::possible_server::PossibleServer;
+use super::next_assignees::{Grounds, NextAssignees};
+use super::possible_assignee::PossibleAssignee;
 use crate::decide::choice::Facts;
 use crate::decide::choice::evidence::service::Service;
 use crate::decide::choice::evidence::standing::{Standing, Standings};
@@ -30,38 +30,38 @@ use vipd_model::{Name, Resource, Routing};
 pub(crate) struct ResourceState {
     /// The member to which the resource is assigned. If an Elastic IP is unassigned, this is the member that it is
     /// currently associated with in EC2.
-    pub server: Option<Name>,
-    /// The former server. Set only until EC2 accepts the move to the new server.
+    pub assignee: Option<Name>,
+    /// The former assignee. Set only until EC2 accepts the move to the new assignee.
     pub still_at: Option<Name>,
     /// The members that EC2 has rejected as this resource's target at least twice in a row. A member stays in the set
     /// for `TARGET_RETRY` (30 s) after the last rejection. Errors are counted only if the target may have caused them
-    /// (`swaps/refusals.rs`). For an Elastic IP, the set also includes the assigned server if vipd cannot even attempt
+    /// (`swaps/refusals.rs`). For an Elastic IP, the set also includes the assigned assignee if vipd cannot even attempt
     /// the association.
     pub refused: BTreeSet<Name>,
     /// The members that have no free secondary address for this Elastic IP.
     pub barred: BTreeSet<Name>,
-    /// True if `refused` has the assigned server because vipd cannot attempt the association.
+    /// True if `refused` has the assigned assignee because vipd cannot attempt the association.
     pub is_undeliverable: bool,
     /// Describes the change if the resource is new to the assignment, or has another zone.
     pub change: Option<String>,
 }
 
-/// The resources that need a server.
+/// The resources that need an assignee.
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
     pub states: BTreeMap<Resource, ResourceState>,
     /// The tables, by zone.
     pub zones: Vec<Pool>,
-    /// The reason, if the Elastic IPs have to leave working servers. Single routing moves them to the owner. Zonal routing
+    /// The reason, if the Elastic IPs have to leave working assignees. Single routing moves them to the owner. Zonal routing
     /// spreads them over the members.
     pub order: Option<String>,
 }
 
-/// The candidate servers, listed separately for route tables and for Elastic IPs.
+/// The candidate assignees, listed separately for route tables and for Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct PossibleServers {
-    for_tables: Vec<PossibleServer>,
-    for_elastic_ips: Vec<PossibleServer>,
+pub(crate) struct PossibleAssignees {
+    for_tables: Vec<PossibleAssignee>,
+    for_elastic_ips: Vec<PossibleAssignee>,
     /// The undrained members whose HAProxy probably works, even if their vipd is silent.
     listening: Vec<Name>,
 }
@@ -76,30 +76,30 @@ fn obstacle_of(hindrance: Hindrance) -> Obstacle {
 }
 
 impl Facts<'_> {
-    pub(crate) fn possible_servers(&self, standings: &Standings) -> PossibleServers {
+    pub(crate) fn possible_assignees(&self, standings: &Standings) -> PossibleAssignees {
         let (mut for_tables, mut for_elastic_ips) = (Vec::new(), Vec::new());
         for (name, record) in standings.iter() {
-            let server = self.possible_server(name, record);
+            let assignee = self.possible_assignee(name, record);
             let keep = self.keeps_elastic_ips(name, record).then_some(Keep::ElasticIp);
-            for_elastic_ips.push(PossibleServer { keep: server.keep.or(keep), ..server.clone() });
-            for_tables.push(server);
+            for_elastic_ips.push(PossibleAssignee { keep: assignee.keep.or(keep), ..assignee.clone() });
+            for_tables.push(assignee);
         }
         let listening = self.members.iter().filter(|member| {
             let has_failed = self.is_known_to_fail(member) || member.service() == Service::Down;
             !has_failed && !member.is_drained && self.is_reached_by_probes(member.name())
         });
         let listening = listening.map(|member| member.name().clone()).collect();
-        PossibleServers { for_tables, for_elastic_ips, listening }
+        PossibleAssignees { for_tables, for_elastic_ips, listening }
     }
 
     /// Computes which member should serve each resource in the given `routing` mode.
-    pub(crate) fn next_servers(
+    pub(crate) fn next_assignees(
         &self,
         routing: Routing,
         standings: &Standings,
-        members: &PossibleServers,
+        members: &PossibleAssignees,
         resources: &Resources,
-    ) -> NextServers {
+    ) -> NextAssignees {
         let tables = self.assign_tables(standings, &members.for_tables, &members.listening, resources);
         tables.and(self.assign_elastic_ips(routing, standings, &members.for_elastic_ips, resources))
     }
@@ -107,27 +107,30 @@ impl Facts<'_> {
     fn assign_tables(
         &self,
         standings: &Standings,
-        members: &[PossibleServer],
+        members: &[PossibleAssignee],
         listening: &[Name],
         resources: &Resources,
-    ) -> NextServers {
+    ) -> NextAssignees {
         let zones: BTreeMap<&Resource, &Pool> = resources
             .zones
             .iter()
             .flat_map(|pool| pool.resources.iter().map(move |table| (table, pool)))
             .collect();
         // If a table is moving back to a member in its own zone, keep that assignment until EC2 accepts the move. The
-        // former server serves the table's clients meanwhile.
+        // former assignee serves the table's clients meanwhile.
         let is_returning = |table: &Resource, state: &ResourceState| {
             let is_local = |name: &Name| zones.get(table).is_some_and(|pool| pool.locals.contains(name));
             let at = state.still_at.as_ref().filter(|at| serves(members, at) && !is_local(at));
             at.is_some()
-                && state.server.as_ref().is_some_and(|server| is_local(server) && serves(members, server))
+                && state
+                    .assignee
+                    .as_ref()
+                    .is_some_and(|assignee| is_local(assignee) && serves(members, assignee))
         };
         let locals =
             |table: &Resource| zones.get(table).map(|pool| pool.locals.as_slice()).unwrap_or_default();
         let would_lose_clients = |table: &Resource, state: &ResourceState, name: &Name| {
-            let current = state.still_at.as_ref().or(state.server.as_ref());
+            let current = state.still_at.as_ref().or(state.assignee.as_ref());
             current.is_some_and(|current| current != name && listening.contains(current))
                 && self.is_out_of_reach(name, locals(table))
         };
@@ -144,7 +147,7 @@ impl Facts<'_> {
         let obstacle = &|table: &Resource, name: &Name| obstacle_of(hindrance(table, name));
         let before = resources.states.iter().filter_map(|(table, state)| {
             let start =
-                if is_returning(table, state) { state.server.as_ref() } else { start(members, state) };
+                if is_returning(table, state) { state.assignee.as_ref() } else { start(members, state) };
             Some((table.clone(), start?.clone()))
         });
         let before = &before.collect();
@@ -187,14 +190,14 @@ impl Facts<'_> {
         &self,
         routing: Routing,
         standings: &Standings,
-        members: &[PossibleServer],
+        members: &[PossibleAssignee],
         resources: &Resources,
-    ) -> NextServers {
+    ) -> NextAssignees {
         let states =
             || resources.states.iter().filter(|(resource, _)| matches!(resource, Resource::ElasticIp(_)));
         let is_single = routing == Routing::Single;
         let hindrance = &|address: &Resource, name: &Name| match resources.states.get(address) {
-            Some(state) if state.refused.contains(name) && state.server.as_ref() == Some(name) => REFUSED,
+            Some(state) if state.refused.contains(name) && state.assignee.as_ref() == Some(name) => REFUSED,
             Some(state) if is_single && name != self.me() && !state.barred.contains(self.me()) => {
                 Some((Obstacle::Barred, "with single routing, an Elastic IP goes to the owner"))
             }
@@ -209,12 +212,12 @@ impl Facts<'_> {
         };
         let obstacle = &|address: &Resource, name: &Name| obstacle_of(hindrance(address, name));
         let is_ordered = resources.order.is_some();
-        let settled = |member: &PossibleServer| PossibleServer {
+        let settled = |member: &PossibleAssignee| PossibleAssignee {
             hold: Duration::ZERO,
             return_wait: Some(Duration::ZERO),
             ..member.clone()
         };
-        let all_settled: Vec<PossibleServer> = members.iter().map(settled).collect();
+        let all_settled: Vec<PossibleAssignee> = members.iter().map(settled).collect();
         let members = if is_ordered { &all_settled } else { members };
         let pool = Pool {
             resources: states().map(|(address, _)| address.clone()).collect(),
@@ -240,18 +243,18 @@ impl Facts<'_> {
         let pools = [pool];
         let mut assigned = assign(&pools, &candidates);
         if is_single {
-            // Fall back to the owner if the server is lost. Do so even if the owner fails its health checks, because
+            // Fall back to the owner if the assignee is lost. Do so even if the owner fails its health checks, because
             // the checks may be wrong.
             for (address, _) in states() {
-                let server = assigned
-                    .servers
+                let assignee = assigned
+                    .assignees
                     .get(address)
                     .and_then(|name| members.iter().find(|member| member.name == *name));
-                let is_lost = |member: &PossibleServer| {
+                let is_lost = |member: &PossibleAssignee| {
                     member.keep.is_none() && self.is_silent(&member.name) && member.standing == Standing::Out
                 };
-                if server.is_none_or(is_lost) {
-                    assigned.servers.insert(address.clone(), self.me().clone());
+                if assignee.is_none_or(is_lost) {
+                    assigned.assignees.insert(address.clone(), self.me().clone());
                 }
             }
         }
@@ -263,15 +266,15 @@ impl Facts<'_> {
     }
 }
 
-/// Returns the member that `assign` should treat as the resource's current server. This is normally the assigned
-/// server. If the former server recovers before EC2 accepts the move, returns the former server instead. This cancels
+/// Returns the member that `assign` should treat as the resource's current assignee. This is normally the assigned
+/// assignee. If the former assignee recovers before EC2 accepts the move, returns the former assignee instead. This cancels
 /// the move. A host that has just stalled has not recovered yet.
-fn start<'a>(members: &[PossibleServer], state: &'a ResourceState) -> Option<&'a Name> {
+fn start<'a>(members: &[PossibleAssignee], state: &'a ResourceState) -> Option<&'a Name> {
     let has_stalled = |name: &Name| members.iter().any(|member| member.name == *name && member.has_stalled);
     let has_recovered = |at: &&Name| serves(members, at) && !has_stalled(at);
-    state.still_at.as_ref().filter(has_recovered).or(state.server.as_ref())
+    state.still_at.as_ref().filter(has_recovered).or(state.assignee.as_ref())
 }
 
-fn serves(members: &[PossibleServer], name: &Name) -> bool {
+fn serves(members: &[PossibleAssignee], name: &Name) -> bool {
     members.iter().any(|member| member.name == *name && member.standing == Standing::SERVING)
 }

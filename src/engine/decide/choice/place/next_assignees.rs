@@ -2,31 +2,31 @@
 
 use std::collections::BTreeMap;
 
-use super::assignment::{Assigned, Pool, Servers};
+use super::assignees::{Hindrance, ResourceState, Resources};
+use super::assignment::{Assigned, Assignees, Pool};
 use super::choose::{Decision, Motive, Objection, Obstacle, Offer};
 use super::motives::Rationale;
 use super::passed_over::Demerit;
 use super::reasons::{Hold, Staying, why_resource_stays};
-use super::servers::{Hindrance, ResourceState, Resources};
 use crate::decide::Refusal;
 use crate::decide::choice::Facts;
 use crate::decide::choice::evidence::standing::Standings;
 use vipd_model::{Name, Resource};
 
 #[derive(Default)]
-pub(crate) struct NextServers {
-    pub servers: Servers,
-    /// The resources whose server differs from the one in the ledger.
+pub(crate) struct NextAssignees {
+    pub assignees: Assignees,
+    /// The resources whose assignee differs from the one in the ledger.
     pub moves: BTreeMap<Resource, Rationale>,
-    /// The resources that stay although they have a motive to leave their server.
+    /// The resources that stay although they have a motive to leave their assignee.
     pub staying: Vec<Staying>,
     /// What an operator's order could hold on a member that fails (see [`Facts::hold_in`]).
     pub holds: BTreeMap<Resource, Hold>,
 }
 
-impl NextServers {
+impl NextAssignees {
     pub(super) fn and(mut self, other: Self) -> Self {
-        self.servers.extend(other.servers);
+        self.assignees.extend(other.assignees);
         self.moves.extend(other.moves);
         self.staying.extend(other.staying);
         self.holds.extend(other.holds);
@@ -47,8 +47,8 @@ pub(super) struct Grounds<'a> {
     pub facts: &'a Facts<'a>,
     pub standings: &'a Standings,
     pub resources: &'a Resources,
-    /// The server with which each resource has entered the assignment.
-    pub before: &'a Servers,
+    /// The assignee with which each resource has entered the assignment.
+    pub before: &'a Assignees,
     pub hindrance: &'a dyn Fn(&Resource, &Name) -> Hindrance,
 }
 
@@ -56,12 +56,12 @@ impl Grounds<'_> {
     pub(super) fn explain(
         &self,
         pools: &[Pool],
-        Assigned { servers, decisions }: Assigned<'_>,
-    ) -> NextServers {
-        let (mut next, facts) = (NextServers::default(), self.facts);
+        Assigned { assignees, decisions }: Assigned<'_>,
+    ) -> NextAssignees {
+        let (mut next, facts) = (NextAssignees::default(), self.facts);
         for resource in pools.iter().flat_map(|pool| &pool.resources) {
-            let (to, decision) = (servers.get(resource), decisions.get(resource));
-            if to != facts.ledger.assignment.servers.get(resource) {
+            let (to, decision) = (assignees.get(resource), decisions.get(resource));
+            if to != facts.ledger.assignment.assignees.get(resource) {
                 next.moves.insert(resource.clone(), self.rationale(resource, to, decision));
             }
             let Some(decision) = decision else { continue };
@@ -74,7 +74,7 @@ impl Grounds<'_> {
             }
         }
         next.staying.sort_by(|one, other| (&one.on, &one.why).cmp(&(&other.on, &other.why)));
-        NextServers { servers, ..next }
+        NextAssignees { assignees, ..next }
     }
 
     fn rationale(
@@ -90,7 +90,7 @@ impl Grounds<'_> {
             (Some(from), Some(Decision::Move { motive, .. })) => {
                 self.motive_in_words(resource, from, *motive)
             }
-            // The server is lost, and no member is fit. The resource then follows the owner.
+            // The assignee is lost, and no member is fit. The resource then follows the owner.
             (Some(from), _) => self.motive_in_words(resource, from, Motive::Failure),
         };
         let passed_over = match decision {

@@ -84,12 +84,12 @@ pub fn bundle(data: &[u8]) {
         assert!(
             read.write().is_ok_and(|text| Bundle::read(text.as_bytes()).is_ok_and(|again| again == read))
         );
-        let Bundle { group, member, .. } = &read;
+        let Bundle { blueprint, member, .. } = &read;
         let has_more_keys =
-            !group.settings.is_empty() || group.hosts.iter().any(|host| !host.only.is_empty());
-        assert!(group.check(member).is_ok_and(|config| {
+            !blueprint.settings.is_empty() || blueprint.hosts.iter().any(|host| !host.only.is_empty());
+        assert!(blueprint.check(member).is_ok_and(|config| {
             let values = (config.member, config.members.len(), config.vip.addresses.len());
-            values == (member.clone(), group.hosts.len(), group.vips.len())
+            values == (member.clone(), blueprint.hosts.len(), blueprint.vips.len())
                 && (has_more_keys || config.health.checks.is_empty())
         }));
     }

@@ -1,7 +1,7 @@
 //! The problems and remedies that `status` and `doctor` both show.
 
 use super::problem::{Kind, Names, per_member};
-use super::words::GroupState;
+use super::words::ClusterState;
 use crate::proto::{self, Problem};
 use vipd_model::{DiskProblem, Release, UPGRADE_ADVICE};
 
@@ -19,7 +19,7 @@ pub const TRIAL: &str = "as a trial: ";
 pub const READ_ROWS: &str = "compare `ls /proc/PID/fd | wc -l` of HAProxy with its limit in /proc/PID/limits, and raise \
                              that; `ss -xp` shows who holds connections to the socket";
 
-/// The note below the advice of `status` and `doctor` in a group that `vipctl init` has set up.
+/// The note below the advice of `status` and `doctor` in a cluster that `vipctl init` has set up.
 pub const CHANGES_GO_THROUGH_INIT: &str =
     "change settings and members in group.toml, and run vipctl init; do not edit vipd.toml on the hosts";
 
@@ -79,7 +79,7 @@ pub fn two_haproxys([older, newer]: [u32; 2], who: &Names) -> Problem {
     Problem::new(Kind::SecondHaproxy, summary).with_remedy(remedy)
 }
 
-/// Reports the members whose version does not work in a group with this one.
+/// Reports the members whose version does not work in a cluster with this one.
 pub fn too_old(members: &[proto::Member]) -> Vec<Problem> {
     per_member(members, |m, who| {
         let summary = format!(
@@ -111,8 +111,8 @@ pub fn without_declared_parts(members: &[proto::Member]) -> Vec<Problem> {
 pub fn add_older_members(status: &mut proto::Status) {
     for problem in too_old(&status.members) {
         status.add_problem(problem);
-        if status.state() == GroupState::Steady {
-            status.state = GroupState::Degraded.into();
+        if status.state() == ClusterState::Steady {
+            status.state = ClusterState::Degraded.into();
         }
     }
 }

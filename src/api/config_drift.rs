@@ -104,7 +104,7 @@ pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
     all
 }
 
-/// Returns the differences in `[health]`. They may be intentional, so they do not affect the group's state.
+/// Returns the differences in `[health]`. They may be intentional, so they do not affect the cluster's state.
 pub fn health_differences(members: &[proto::Member]) -> Vec<Difference> {
     let reported: Vec<_> =
         members.iter().filter(|m| !m.witness && !m.settings_cut && !m.configured_health.is_empty()).collect();

@@ -76,7 +76,7 @@ words! {
 }
 
 words! {
-    /// An error makes the group `degraded`, but a notice does not. Errors and notices are both listed in `problems`,
+    /// An error makes the cluster `degraded`, but a notice does not. Errors and notices are both listed in `problems`,
     /// and are printed with a leading `!`.
     Severity { Error, Warning, #[default] Notice }
 }

@@ -84,7 +84,7 @@ pub fn problems(status: &proto::Status) -> Vec<Problem> {
 }
 
 /// Reports a member if a planned move to it would reset the open connections. Reports nothing if the relay is disabled,
-/// because resets are then expected and the group still serves its clients.
+/// because resets are then expected and the cluster still serves its clients.
 fn lost_connections(members: &[proto::Member], owner: Option<&str>) -> Vec<Problem> {
     let targets = targets(members).filter(|(_, why)| !why.is_empty() && has_relay(members, owner));
     per_member(targets.map(|(member, _)| member), |member, who| {

@@ -4,15 +4,15 @@
 use crate::proto::{Member, Status};
 use crate::words::HealthState;
 
-/// The advice for a group that has a majority, but cannot change a route.
+/// The advice for a cluster that has a majority, but cannot change a route.
 pub const WITH_MAJORITY: &str =
     "run vipctl rescue on any member: it prints the commands that change the routes from your own machine";
 
-/// The remark for a group that cannot change a route because EC2 throttles the account.
+/// The remark for a cluster that cannot change a route because EC2 throttles the account.
 pub const WHILE_THROTTLED: &str =
     "vipctl rescue prints commands for your own machine, but they count against the same limit";
 
-/// The advice for a group without a majority.
+/// The advice for a cluster without a majority.
 pub fn without_majority(survivor: &str) -> String {
     format!("run vipctl rescue on {survivor}: it prints the commands that let {survivor} serve the clients")
 }

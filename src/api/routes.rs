@@ -67,7 +67,7 @@ fn leftover_tables(status: &proto::Status) -> Option<Problem> {
     })
 }
 
-/// The advice for a missing route in a group that `vipctl init` has set up.
+/// The advice for a missing route in a cluster that `vipctl init` has set up.
 pub const CREATE_BY_SCRIPT: &str =
     "run aws.sh in the directory of vipctl init, which creates the routes of all listed tables";
 

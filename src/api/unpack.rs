@@ -94,7 +94,7 @@ pub fn check<T: 'static>(bytes: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// Returns true if `kind` is a response that only `vipctl` decodes, such as the group's status or the history of moves.
+/// Returns true if `kind` is a response that only `vipctl` decodes, such as the cluster's status or the history of moves.
 /// Requests from operators are limited separately, in `rpc/admin.rs`.
 fn is_told_to_persons(kind: TypeId) -> bool {
     [

@@ -28,7 +28,7 @@ macro_rules! words {
 pub(super) use words;
 
 words! {
-    GroupState { NoQuorum, Moving, Paused, Steady, #[default] Degraded }
+    ClusterState { NoQuorum, Moving, Paused, Steady, #[default] Degraded }
 }
 
 words! {
@@ -55,12 +55,12 @@ words! {
 pub const REASSIGNMENT: &str = "reassignment";
 
 impl proto::Status {
-    pub fn state(&self) -> GroupState {
-        GroupState::of(&self.state)
+    pub fn state(&self) -> ClusterState {
+        ClusterState::of(&self.state)
     }
 
     pub fn has_quorum(&self) -> bool {
-        self.state() != GroupState::NoQuorum
+        self.state() != ClusterState::NoQuorum
     }
 }
 

@@ -40,7 +40,7 @@ pub trait Inspect: Send + Sync {
     /// harmless, because vipd is configured to disable the check anyway.
     async fn dry_run_fix(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError>;
 
-    /// Reads the group's Elastic IPs, plus any unrelated Elastic IPs on `interfaces`. The unrelated ones show which
+    /// Reads the cluster's Elastic IPs, plus any unrelated Elastic IPs on `interfaces`. The unrelated ones show which
     /// private addresses are already in use. If `interfaces` is empty, reads the Elastic IPs of the whole region, which
     /// is slow in a large account.
     async fn read_elastic_ips(

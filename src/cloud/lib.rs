@@ -18,7 +18,7 @@ use vipd_model::route::{CloudError, ObservedRoutes, Outcome, Stamp, SubnetZones,
 
 /// The interface to the cloud.
 pub trait Cloud: Send + Sync + 'static {
-    /// Reads the current state of every managed route table and of the Elastic IPs. The result includes the group's
+    /// Reads the current state of every managed route table and of the Elastic IPs. The result includes the cluster's
     /// Elastic IPs and any others on `interfaces`. If `interfaces` is empty, it includes every Elastic IP in the
     /// region. The caller decides whether to retry after an error.
     fn read_routes(

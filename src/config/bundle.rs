@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   vipd bundle 1 crc32=1c291ca3
-//!   { "member": "az-a", "group": { ... }, "ca": "-----BEGIN ...", ... }
+//!   { "member": "az-a", "cluster": { ... }, "ca": "-----BEGIN ...", ... }
 //! ```
 //!
 //! A bundle is installed as root, so for safety it holds only data values, never commands or raw configuration text.
@@ -43,11 +43,12 @@ const FORMAT: &str = "1";
 #[serde(deny_unknown_fields)]
 pub struct Bundle {
     pub member: Name,
-    pub group: Group,
-    /// The previous version of `group`. `vipctl install` uses it to detect local edits if the host has no record of its
+    #[serde(rename = "group")]
+    pub blueprint: Blueprint,
+    /// The previous version of `blueprint`. `vipctl install` uses it to detect local edits if the host has no record of its
     /// last installation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub earlier: Option<Group>,
+    pub earlier: Option<Blueprint>,
     /// The revisions of `group` that the directory of `vipctl init` knows, the current one last. `vipctl install` refuses
     /// to undo a revision that is missing here. Empty before version 0.5.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -66,7 +67,7 @@ pub struct Bundle {
 /// The settings that all members share.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Group {
+pub struct Blueprint {
     pub cluster: Name,
     pub hosts: Vec<Host>,
     pub vips: Vec<Vip>,
@@ -117,7 +118,7 @@ pub enum BundleError {
     #[error("it has an invalid value in line {line}")]
     Invalid { line: usize },
     #[error("it describes no valid cluster: {0}")]
-    Group(Box<ConfigError>),
+    Blueprint(Box<ConfigError>),
 }
 
 impl Bundle {
@@ -142,7 +143,7 @@ impl Bundle {
         }
         let bundle: Self =
             serde_json::from_str(body).map_err(|error| BundleError::Invalid { line: error.line() + 1 })?;
-        bundle.group.check(&bundle.member).map_err(|error| BundleError::Group(Box::new(error)))?;
+        bundle.blueprint.check(&bundle.member).map_err(|error| BundleError::Blueprint(Box::new(error)))?;
         Ok(bundle)
     }
 }
@@ -152,7 +153,7 @@ pub fn seal(body: &str) -> String {
     format!("{MAGIC}{FORMAT} crc32={:08x}\n{body}\n", crc32fast::hash(body.as_bytes()))
 }
 
-impl Group {
+impl Blueprint {
     pub fn host(&self, name: &Name) -> Option<&Host> {
         self.hosts.iter().find(|host| host.name == *name)
     }
@@ -166,7 +167,7 @@ impl Group {
         self.peer_port.unwrap_or(PEER_PORT)
     }
 
-    /// Renders `vipd.toml` for `member`. `haproxy_socket` is used only if the group's settings do not specify a socket.
+    /// Renders `vipd.toml` for `member`. `haproxy_socket` is used only if the cluster's settings do not specify a socket.
     pub fn configuration(&self, member: &Name, haproxy_socket: Option<&str>) -> String {
         format!("{HEADER}\n{}", self.document(member, haproxy_socket))
     }
@@ -289,7 +290,7 @@ mod tests {
             r#""settings": {"member": "az-b", "members": [], "log": {"filter": "info"}}, "is_zonal""#;
         let bundle =
             Bundle::read(seal(&BODY.replace("\"is_zonal\"", settings)).as_bytes()).expect("a bundle");
-        let config = bundle.group.check(&bundle.member).expect("a configuration");
+        let config = bundle.blueprint.check(&bundle.member).expect("a configuration");
         assert_eq!(
             (config.member.as_str(), config.members.len(), config.log.as_deref()),
             ("az-a", 3, Some("info"))

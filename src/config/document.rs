@@ -90,7 +90,7 @@ impl Document {
     pub fn edits_lost(&self, edited: &Self, replacement: &Self) -> Vec<KeyChange> {
         let values = replacement.values();
         let mut edits = self.changes_to(edited);
-        // The group itself knows its members, so nothing is lost if the file lists one of them again.
+        // The cluster itself knows its members, so nothing is lost if the file lists one of them again.
         let removes_member = |edit: &KeyChange| edit.key.starts_with("members.") && edit.new.is_none();
         let is_listed = |edit: &KeyChange| edited.values().contains_key(&peer_key(&edit.key));
         edits.retain(|edit| {

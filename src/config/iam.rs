@@ -25,7 +25,7 @@ pub struct Whereabouts {
     pub enis: Vec<EniId>,
 }
 
-/// The policies of one group.
+/// The policies of one cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Policies {
     /// The policy for the members' instance role.
@@ -73,7 +73,7 @@ impl Config {
         let is_zonal = self.vip.routing == Routing::Zonal && !self.vip.addresses.is_empty();
         let interfaces = (checks || is_elastic).then_some("ec2:DescribeNetworkInterfaces");
         let addresses = is_elastic.then_some("ec2:DescribeAddresses");
-        // Even a group with only Elastic IPs reads the route tables, because doctor looks for the route to the internet
+        // Even a cluster with only Elastic IPs reads the route tables, because doctor looks for the route to the internet
         // gateway.
         let tables =
             || ["ec2:DescribeRouteTables"].into_iter().chain(is_zonal.then_some("ec2:DescribeSubnets"));

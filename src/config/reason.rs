@@ -135,7 +135,7 @@ pub enum Reason {
     ))]
     TooManyBackends { max: usize },
 
-    // Errors in the group's members and their addresses.
+    // Errors in the cluster's members and their addresses.
     #[error("this member, \"{member}\", is not among [[members]]: {names}")]
     #[diagnostic(help(
         "set member (or VIPD_MEMBER) to one of these names, or add a [[members]] entry on every member"

@@ -86,7 +86,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     kept("tls.insecure", insecure == old.tls.insecure);
     kept("metrics.listen", metrics_listen == old.metrics_listen);
     let config = Config {
-        // The running group has its own record of the members, so the file's entries for other members matter only at
+        // The running cluster has its own record of the members, so the file's entries for other members matter only at
         // the next start.
         members: if is_own_same { members } else { displayed(&old.members, &members) },
         vip: VipConfig { routing, ..old.vip.clone() },

@@ -31,7 +31,7 @@ use crate::{DEFAULT_ENDPOINT, Global};
 // local status within a second, including the TLS handshake.
 const LONGEST_TRY: Duration = Duration::from_secs(2);
 
-// The maximum number of endpoints, which exceeds the size of any group. Without a limit, each endpoint's share of the
+// The maximum number of endpoints, which exceeds the size of any cluster. Without a limit, each endpoint's share of the
 // timeout could become too short.
 const MOST_ENDPOINTS: usize = 64;
 
@@ -173,7 +173,7 @@ impl Session {
         self.is_watching = true;
     }
 
-    /// The status of the group.
+    /// The status of the cluster.
     pub(crate) async fn status(&mut self, deadline: Instant) -> Result<Status, Error> {
         let call = self.admin.get_status(StatusRequest { local: false, shared: self.is_watching });
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
@@ -241,7 +241,7 @@ impl Session {
 }
 
 impl Session {
-    /// The members of the group.
+    /// The members of the cluster.
     pub(crate) async fn members(
         &mut self,
         request: MembersRequest,

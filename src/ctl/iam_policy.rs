@@ -140,7 +140,7 @@ fn file_of(dir: &Path, cluster: &str) -> Option<(PathBuf, Config)> {
     })
 }
 
-/// Looks for the group's `vipd.toml` under `dir`, and derives the IAM policies from it. Returns the file's path if
+/// Looks for the cluster's `vipd.toml` under `dir`, and derives the IAM policies from it. Returns the file's path if
 /// those policies differ from `in_force`.
 fn file_with_another_policy(dir: &Path, cluster: &str, in_force: &IamPolicies) -> Option<PathBuf> {
     let (file, config) = file_of(dir, cluster)?;

@@ -111,7 +111,7 @@ pub(crate) async fn own_view(session: &mut Session, deadline: Instant) -> Result
         return Ok(status);
     }
     session.status(deadline).await.map_err(|error| match error.kind {
-        // Here `NoQuorum` means that the member has not joined a group yet.
+        // Here `NoQuorum` means that the member has not joined a cluster yet.
         Kind::NoQuorum => Error { kind: Kind::Refused, cause: format!("not in service: {error}"), ..error },
         _ => error,
     })

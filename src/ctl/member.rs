@@ -215,7 +215,7 @@ async fn change(client: &Client, request: MembersRequest, wait: Duration) -> Res
     Ok(members)
 }
 
-/// Returns true if the group has a member `name`.
+/// Returns true if the cluster has a member `name`.
 pub(crate) async fn is_present(client: &Client, name: &str) -> Result<bool, Error> {
     let deadline = client.deadline();
     let status = client.connect(deadline).await?.status(deadline).await?;
@@ -234,7 +234,7 @@ pub(crate) async fn nothing_to_do(client: &Client, output: Output, name: &str) -
 }
 
 /// Returns a warning if removing `member` would reset open connections. They are reset because members do not forward
-/// packets to a host that has left the group.
+/// packets to a host that has left the cluster.
 fn resets(status: &Status, member: &str) -> Option<String> {
     let serves = |m: &Member| m.name == member && m.relay.as_ref().is_some_and(|relay| relay.connections > 0);
     let mut routes = status.vips.iter().flat_map(|vip| &vip.routes);

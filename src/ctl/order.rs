@@ -11,7 +11,7 @@ use crate::client::{Client, Session};
 use crate::error::Error;
 use crate::render::{self, Tone, tone};
 
-/// Sends an order, such as drain or pause, to the group and prints the result.
+/// Sends an order, such as drain or pause, to the cluster and prints the result.
 pub(crate) async fn give(
     client: &Client,
     output: Output,
@@ -23,7 +23,7 @@ pub(crate) async fn give(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sends an order, such as drain or pause, to the group. `wait` is added to `--timeout`.
+/// Sends an order, such as drain or pause, to the cluster. `wait` is added to `--timeout`.
 pub(crate) async fn ask(
     client: &Client,
     request: OrderRequest,

@@ -50,7 +50,7 @@ impl<'a> Page<'a> {
 
 pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let deadline = client.deadline();
-    // `connect` prefers a member that has a quorum, because the group's plan counts for more than one member's.
+    // `connect` prefers a member that has a quorum, because the cluster's plan counts for more than one member's.
     let mut session = client.connect(deadline).await?;
     let mut status = session.own_status(deadline).await?;
     if status.has_quorum() {
@@ -91,7 +91,7 @@ fn for_the_owner(status: &Status) -> Result<Page<'_>, Error> {
     Ok(page)
 }
 
-/// Returns the member that the group has chosen for `route`. If that one cannot serve, any other one will do, except for
+/// Returns the member that the cluster has chosen for `route`. If that one cannot serve, any other one will do, except for
 /// a route that follows the owner: only the owner has its address.
 fn assignee_of<'a>(
     status: &'a Status,

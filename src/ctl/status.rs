@@ -11,7 +11,7 @@ use vipd_api::proto::{Member, Move, Problem, Route, Status, VipRoutes};
 use vipd_api::relay::forwarding;
 use vipd_api::routes::is_zonal;
 use vipd_api::verdict::Verdict;
-use vipd_api::words::{GroupState, HealthState, MemberRole, RouteState};
+use vipd_api::words::{ClusterState, HealthState, MemberRole, RouteState};
 use vipd_model::cut;
 
 use crate::client::{Client, Session};
@@ -56,7 +56,7 @@ pub(crate) struct Arguments {
 /// The result of a status query, which may be incomplete.
 pub(crate) struct View {
     pub status: Status,
-    /// The error that prevented fetching the group's status. If it is set, `status` is only one member's view.
+    /// The error that prevented fetching the cluster's status. If it is set, `status` is only one member's view.
     pub short: Option<Error>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) 
     Ok(view.finish(output))
 }
 
-/// Fetches the group's status. If the leader does not respond, falls back to the local view of the connected member. An
+/// Fetches the cluster's status. If the leader does not respond, falls back to the local view of the connected member. An
 /// existing `session` is tried first, and dropped if it fails.
 pub(crate) async fn look(client: &Client, session: &mut Option<Session>) -> Result<View, Error> {
     if let Some(mut kept) = session.take()
@@ -277,12 +277,12 @@ fn headline(status: &Status, width: Width) -> String {
     parts.join("   ")
 }
 
-/// Returns the group's `state`, coloured by severity.
+/// Returns the cluster's `state`, coloured by severity.
 pub(crate) fn state(state: &str) -> String {
-    let colour = match GroupState::of(state) {
-        GroupState::Steady => Tone::Good,
-        GroupState::NoQuorum => Tone::Bad,
-        GroupState::Moving | GroupState::Paused | GroupState::Degraded => Tone::Warn,
+    let colour = match ClusterState::of(state) {
+        ClusterState::Steady => Tone::Good,
+        ClusterState::NoQuorum => Tone::Bad,
+        ClusterState::Moving | ClusterState::Paused | ClusterState::Degraded => Tone::Warn,
     };
     tone(colour, state)
 }

@@ -6,7 +6,7 @@ use vipd_api::proto;
 use vipd_api::report::read_disk;
 use vipd_model::DiskProblem;
 
-/// Returns `None` if there are no measurements, which is the case until the member joins a group.
+/// Returns `None` if there are no measurements, which is the case until the member joins a cluster.
 pub fn judge(me: &proto::Member) -> Option<Finding> {
     let check = "disk";
     let disk = read_disk(me)?;

@@ -1,4 +1,4 @@
-//! Checks the group as a whole: whether another member can take over, and whether the members' settings agree.
+//! Checks the cluster as a whole: whether another member can take over, and whether the members' settings agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,13 @@ use vipd_api::routes::{crossing, is_zonal, no_routes, out_of_sync};
 use vipd_api::verdict::Verdict;
 use vipd_model::cut;
 
-/// Returns all findings about the group. `answered` lists the members that have returned their own findings.
+/// Returns all findings about the cluster. `answered` lists the members that have returned their own findings.
 pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding> {
     if voters(status).is_empty() {
         return vec![outside()];
     }
     let mut all = Vec::new();
-    all.extend(state_of_group(status));
+    all.extend(state_of_cluster(status));
     all.push(majority(status));
     all.push(targets(status));
     all.extend(learners(status));
@@ -113,7 +113,7 @@ fn relay(status: &proto::Status) -> Option<Finding> {
     ))
 }
 
-/// The finding for a member that belongs to no group yet.
+/// The finding for a member that belongs to no cluster yet.
 pub fn none(waits: &str) -> Finding {
     Finding::new(
         Level::Fail,
@@ -126,7 +126,7 @@ pub fn none(waits: &str) -> Finding {
     )
 }
 
-/// The finding for a running host that is not a member of any group.
+/// The finding for a running host that is not a member of any cluster.
 fn outside() -> Finding {
     Finding::new(
         Level::Fail,
@@ -155,7 +155,7 @@ fn voters(status: &proto::Status) -> Vec<&proto::Member> {
     status.members.iter().filter(|m| m.voter).collect()
 }
 
-/// Checks that the group would still have a quorum if the owner failed.
+/// Checks that the cluster would still have a quorum if the owner failed.
 fn majority(status: &proto::Status) -> Finding {
     let check = "quorum";
     let voters = voters(status);
@@ -286,7 +286,7 @@ fn zones(status: &proto::Status) -> Option<Finding> {
     for m in voters.iter().filter(|m| !m.zone.is_empty()) {
         *zones.entry(m.zone.as_str()).or_default() += 1;
     }
-    // Skip this check with fewer than three voters, because the `quorum` check already fails for such a group.
+    // Skip this check with fewer than three voters, because the `quorum` check already fails for such a cluster.
     if voters.len() < 3 || zones.is_empty() {
         return None;
     }
@@ -305,7 +305,7 @@ fn zones(status: &proto::Status) -> Option<Finding> {
     })
 }
 
-fn state_of_group(status: &proto::Status) -> Vec<Finding> {
+fn state_of_cluster(status: &proto::Status) -> Vec<Finding> {
     let check = "state";
     // `summary` is the fallback for a status that has no problem of this kind.
     let reported = |kind: Kind, summary: &str| {

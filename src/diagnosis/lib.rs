@@ -1,4 +1,4 @@
-//! The checks of `vipctl doctor` that need no EC2: those of a host, and those of a group's status. The daemon runs them,
+//! The checks of `vipctl doctor` that need no EC2: those of a host, and those of a cluster's status. The daemon runs them,
 //! and so does vipctl if the daemon does not answer.
 //!
 //! Invariant: a check changes nothing. It reads files below a root directory, which tests can replace.
@@ -28,7 +28,7 @@ use self::finding::{Finding, Level};
 use self::host::Root;
 use vipd_api::proto;
 use vipd_api::routes;
-use vipd_api::words::GroupState;
+use vipd_api::words::ClusterState;
 use vipd_config::Config;
 use vipd_model::{Routing, Vip};
 use vipd_net::survey::Network;
@@ -90,7 +90,7 @@ fn host_prerequisites(
 
 /// Checks that the VIP is on the member's interface exactly if it should be.
 pub fn address(status: &proto::Status, me: &proto::Member) -> Option<Finding> {
-    let owns = status.owner.as_ref() == Some(&me.name) && status.state() != GroupState::Moving;
+    let owns = status.owner.as_ref() == Some(&me.name) && status.state() != ClusterState::Moving;
     let check = "address";
     let is_zonal = routes::is_zonal(status) || me.routing.as_deref() == Some(Routing::Zonal.into_str());
     match (owns, me.vip_local) {
@@ -116,7 +116,7 @@ pub fn address(status: &proto::Status, me: &proto::Member) -> Option<Finding> {
         (false, true) if me.relay.as_ref().is_some_and(|relay| relay.connections > 0) => {
             Some(Finding::ok(check, "this member keeps the address for connections from before a move"))
         }
-        (false, true) if status.state() != GroupState::Moving && status.has_quorum() => Some(Finding::new(
+        (false, true) if status.state() != ClusterState::Moving && status.has_quorum() => Some(Finding::new(
             Level::Warn,
             check,
             "this member does not own the VIP, and has the address",

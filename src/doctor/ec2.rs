@@ -45,7 +45,7 @@ pub struct Seen {
 /// All findings except those about permissions.
 pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
     let mut all = Vec::new();
-    // Skip most checks if the group has only Elastic IPs. They need no route table, and the source/dest check does not
+    // Skip most checks if the cluster has only Elastic IPs. They need no route table, and the source/dest check does not
     // affect them.
     if config.vip.addresses.is_empty() {
         return ways(config, seen).into_iter().chain([clock(seen)]).collect();

@@ -1,5 +1,5 @@
 //! Checks the prerequisites for Elastic IPs: the allocations, an internet gateway and secondary addresses. Also checks
-//! that the member can reach EC2 without the group's Elastic IPs.
+//! that the member can reach EC2 without the cluster's Elastic IPs.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -175,7 +175,7 @@ fn secondary_source(interface: &InterfaceAddresses, source: Option<IpAddr>) -> O
     ))
 }
 
-/// Checks that access to EC2 does not depend on one of the group's Elastic IPs. It is enough to check the primary
+/// Checks that access to EC2 does not depend on one of the cluster's Elastic IPs. It is enough to check the primary
 /// address, because vipd has just called EC2 successfully from that address.
 fn ec2_path(
     config: &Config,

@@ -5,7 +5,7 @@
 //!   vipctl doctor --> AdminHandler --Examiner--> Doctor --> host, agents, haproxy   files below a root directory
 //!                          |                            --> ec2                     Inspect, with DryRuns
 //!                          |                            --> elastic                 Inspect
-//!                          |                            --> group                   the status of the whole group
+//!                          |                            --> cluster                   the status of the whole cluster
 //!                          |                            --> service_ports           the probes, from that status
 //!                          '--Forward--> every other member examines itself
 //!   vipctl doctor --> stopped, if vipd does not answer
@@ -34,7 +34,7 @@ use self::blockers::Checks;
 use vipd_api::problem::Kind;
 use vipd_api::proto;
 use vipd_api::report;
-use vipd_api::words::GroupState;
+use vipd_api::words::ClusterState;
 use vipd_cloud::inspect::Inspect;
 use vipd_config::iam::{Policies, Whereabouts};
 use vipd_config::{Config, InForce, SourceDestCheck};
@@ -71,7 +71,7 @@ pub struct Doctor {
     /// Set once this member has learned its region and network interface, normally from IMDS.
     pub place: OnceLock<Place>,
     pub health: watch::Receiver<Checkup>,
-    /// Describes what this member is waiting for before it can join a group.
+    /// Describes what this member is waiting for before it can join a cluster.
     pub waits: watch::Receiver<String>,
     pub root: Root,
     /// The current term and claim epoch, which are attached to EC2 requests.
@@ -99,7 +99,7 @@ pub struct Place {
     pub eni: Option<EniId>,
 }
 
-/// The value of `Status::state` while this member belongs to no group.
+/// The value of `Status::state` while this member belongs to no cluster.
 const ALONE: &str = "alone";
 
 /// The results of the DryRuns that only `vipctl doctor` sends. The engine does not check these permissions.
@@ -135,7 +135,7 @@ impl Doctor {
             }
             None => Vec::new(),
         };
-        // Any table's account will do, because all of a group's tables belong to the same VPC.
+        // Any table's account will do, because all of a cluster's tables belong to the same VPC.
         let account = tables.into_iter().map(|t| t.owner).find(|owner| !owner.is_empty());
         let host_account = self.host_account().await;
         // Restrict the policy to the members' interfaces only if all of them are known. An incomplete list would make
@@ -286,7 +286,7 @@ impl Doctor {
                 me.rights.retain(|old| old.route_table != table.as_str());
                 me.rights.push(right);
             }
-            // Pass the result to the engine only if this member is in a group. Otherwise the event would stay queued
+            // Pass the result to the engine only if this member is in a cluster. Otherwise the event would stay queued
             // until the member joins, and would be stale by then.
             if status.state != ALONE {
                 let _ = self.events.send(Event::DryRunEnded { swap, result }).await;
@@ -304,7 +304,7 @@ impl Doctor {
         if claimed.is_some_and(|at| clock::wall().0.saturating_sub(at) < quiet) {
             return false;
         }
-        if status.state() == GroupState::Moving || !status.has_quorum() {
+        if status.state() == ClusterState::Moving || !status.has_quorum() {
             return false;
         }
         let now = clock::now();
@@ -390,7 +390,7 @@ impl Doctor {
         }
     }
 
-    /// The status of a member that belongs to no group yet.
+    /// The status of a member that belongs to no cluster yet.
     fn alone(&self) -> proto::Status {
         let config = self.config();
         let (health, health_reason) = {

@@ -7,7 +7,7 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ineligible {
     Witness,
-    LeavesGroup,
+    LeavesCluster,
     /// Neither the configuration nor the instance metadata names the member's network interface.
     UnknownInterface,
     /// Clients' packets would not reach the host, or its responses would be dropped. The text says why.
@@ -19,7 +19,7 @@ impl fmt::Display for Ineligible {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Witness => "it is a witness",
-            Self::LeavesGroup => "it leaves the group",
+            Self::LeavesCluster => "it leaves the group",
             Self::UnknownInterface => "its network interface is not known",
             Self::Host(why) => why,
             Self::Drained => "it is drained",

@@ -131,7 +131,7 @@ pub struct Epoch(pub u64);
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
-/// The random id of a group, generated when the group first starts.
+/// The random id of a cluster, generated when the cluster first starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GroupId(pub u128);

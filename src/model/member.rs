@@ -1,4 +1,4 @@
-//! A member as the group knows it. The record starts as an entry of `[[members]]` in the configuration file, and is
+//! A member as the cluster knows it. The record starts as an entry of `[[members]]` in the configuration file, and is
 //! then kept in the Raft membership.
 
 use super::Name;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum MoveKind {
-    /// The group's first claim.
+    /// The cluster's first claim.
     First,
     /// Unplanned.
     Failover,

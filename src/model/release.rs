@@ -1,4 +1,4 @@
-//! Which versions of vipd work in one group.
+//! Which versions of vipd work in one cluster.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ pub struct Release {
 }
 
 impl Release {
-    /// The oldest release that works in a group with this one.
+    /// The oldest release that works in a cluster with this one.
     pub const PREVIOUS: Self = Self { major: 0, minor: 9 };
 
     /// Returns the release of `version` if it is older than [`Self::PREVIOUS`]. A version that cannot be parsed, such as

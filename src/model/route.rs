@@ -11,12 +11,12 @@ mod explanation;
 pub use denial::NEEDS_LOGIN;
 pub use explanation::Explanation;
 
-/// The maximum number of routes (route tables times VIPs, plus Elastic IPs) that one group manages. A claim lists all
+/// The maximum number of routes (route tables times VIPs, plus Elastic IPs) that one cluster manages. A claim lists all
 /// the routes that it will change, and has to fit into one log entry of 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The
 /// longest route takes 92 bytes: an IPv6 VIP in a table whose id has 17 digits.
 pub const ROUTES_MAX: usize = 350;
 
-/// The maximum number of Elastic IPs in a group. The limit is ample, because each Elastic IP needs a secondary private
+/// The maximum number of Elastic IPs in a cluster. The limit is ample, because each Elastic IP needs a secondary private
 /// address on every member, and a large network interface supports only 15 addresses.
 pub const ELASTIC_IPS_MAX: usize = 16;
 
@@ -43,7 +43,7 @@ pub const ASSOCIATION_LAG: Duration = Duration::from_secs(8);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObservedRoutes {
     /// The state of each managed route. There is one entry per VIP and route table, and one per Elastic IP of the
-    /// group. Tables and Elastic IPs that were not found have no entries.
+    /// cluster. Tables and Elastic IPs that were not found have no entries.
     pub routes: RouteMap,
     /// The route tables in update order: first those listed in the configuration, then those found by tag.
     pub tables: Vec<RouteTableId>,
@@ -53,9 +53,9 @@ pub struct ObservedRoutes {
     /// source, such as `vgw-0a1b, a virtual private gateway`. These routes count as missing, because EC2 cannot replace
     /// them. A route made with CreateRoute takes precedence over an advertised one.
     pub advertised: BTreeMap<RouteKey, String>,
-    /// All Elastic IPs in the region, including those that the group does not manage. Empty if the group manages none.
+    /// All Elastic IPs in the region, including those that the cluster does not manage. Empty if the cluster manages none.
     pub elastic_ips: BTreeMap<AllocationId, ElasticIp>,
-    /// The group's Elastic IPs. Empty if they have never been read.
+    /// The cluster's Elastic IPs. Empty if they have never been read.
     pub own_elastic_ips: Vec<AllocationId>,
     /// The error, if the route tables could be read but the Elastic IPs could not. In that case `elastic_ips` may hold
     /// data from an earlier read.
@@ -111,8 +111,8 @@ impl ObservedRoutes {
         }
     }
 
-    /// Returns the Elastic IP that is associated with `destination`, unless the group manages it. Associating one of
-    /// the group's Elastic IPs with `destination` would displace this foreign one.
+    /// Returns the Elastic IP that is associated with `destination`, unless the cluster manages it. Associating one of
+    /// the cluster's Elastic IPs with `destination` would displace this foreign one.
     pub fn foreign_ip_on(&self, destination: &Destination) -> Option<&AllocationId> {
         let (allocation, _) =
             self.elastic_ips.iter().find(|(_, ip)| ip.association.as_ref() == Some(destination))?;

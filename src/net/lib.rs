@@ -1,6 +1,6 @@
 //! Reads and changes this host's network settings, through netlink.
 //!
-//! Invariant: it knows nothing of the group, so vipctl can use it too. Each request has its own socket and timeout.
+//! Invariant: it knows nothing of the cluster, so vipctl can use it too. Each request has its own socket and timeout.
 
 #![warn(unreachable_pub)]
 

@@ -59,7 +59,7 @@ use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::{CloudError, Fenced, Outcome, Stamp, Swap, UnmanagedRoute};
 use vipd_model::{Incarnation, Member, Name, Vip};
 use vipd_net::NetError;
-use vipd_raft::{Group, Heard};
+use vipd_raft::{Consensus, Heard};
 use vipd_runtime as runtime;
 use vipd_runtime::change_log::ChangeLog;
 use vipd_runtime::clock;
@@ -79,7 +79,7 @@ pub const QUERIES_MAX: usize = 64;
 pub struct Adapters<C, N> {
     pub config: InForce,
     pub local_host: LocalHost,
-    pub group: Group,
+    pub consensus: Consensus,
     pub gate: Arc<Gate>,
     pub cloud: Arc<C>,
     pub addresses: N,
@@ -250,7 +250,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let present = inputs.present.borrow_and_update().clone();
         self.step(Event::Addresses(present));
         self.show();
-        let mut updates = inputs.updates(&self.adapters.group);
+        let mut updates = inputs.updates(&self.adapters.consensus);
         let mut wake = self.engine.wake(clock::now());
         loop {
             self.adapters.pulse.turn();
@@ -329,7 +329,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Returns true if this member may not vote yet after its start (the quarantine), or if its relay is still
     /// starting. Other members do not hand over to it during that time.
     fn has_just_started(&self) -> bool {
-        self.adapters.group.in_quarantine() || self.engine.is_relay_starting(clock::now())
+        self.adapters.consensus.in_quarantine() || self.engine.is_relay_starting(clock::now())
     }
 
     fn show(&mut self) {
@@ -389,11 +389,11 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             heard: &self.heard,
             reports: &self.last_reports,
             exits: &self.exits,
-            leader_heard: self.adapters.group.heard(),
+            leader_heard: self.adapters.consensus.heard(),
             quarantined: self.has_just_started(),
-            not_taken_in: self.adapters.group.refused(),
-            strays: self.adapters.group.strays(),
-            lost_data: self.adapters.group.lost_data(),
+            not_taken_in: self.adapters.consensus.refused(),
+            strays: self.adapters.consensus.strays(),
+            lost_data: self.adapters.consensus.lost_data(),
             unresolved: dns::failures(),
             now: clock::now(),
             credentials: self.adapters.credentials.as_deref(),
@@ -408,11 +408,11 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 self.adapters.gate.set(permit);
             }
             Effect::Propose(command) => {
-                let (group, events) = (self.adapters.group.clone(), self.adapters.events.clone());
+                let (consensus, events) = (self.adapters.consensus.clone(), self.adapters.events.clone());
                 let deadline = self.engine.commit_wait();
                 runtime::spawn(async move {
                     tracing::debug!(%command, "propose");
-                    if let Err(error) = group.propose(command.clone(), deadline).await {
+                    if let Err(error) = consensus.propose(command.clone(), deadline).await {
                         tracing::debug!(%error, "proposal failed");
                         let _ = events.send(Event::ProposalFailed(command)).await;
                     }
@@ -440,17 +440,17 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             // Nothing to do here: the effect makes `step` return true, and the caller then publishes a new report.
             Effect::Announce => {}
             Effect::Transfer(to) => {
-                let group = self.adapters.group.clone();
+                let consensus = self.adapters.consensus.clone();
                 runtime::spawn(async move {
-                    if let Err(error) = group.transfer(to).await {
+                    if let Err(error) = consensus.transfer(to).await {
                         tracing::error!(%error, "the transfer was not triggered");
                     }
                 });
             }
-            Effect::FallSilent { term, until } => self.adapters.group.fall_silent(term, until),
+            Effect::FallSilent { term, until } => self.adapters.consensus.fall_silent(term, until),
             Effect::Campaign { term, after } => {
-                let group = self.adapters.group.clone();
-                runtime::spawn(async move { group.campaign(term, after).await });
+                let consensus = self.adapters.consensus.clone();
+                runtime::spawn(async move { consensus.campaign(term, after).await });
             }
             Effect::Change(change) => self.change(change),
             Effect::Answer(id, answer) => self.answer(id, answer),
@@ -486,12 +486,12 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     }
 
     fn change(&self, change: Change) {
-        let (group, events) = (self.adapters.group.clone(), self.adapters.events.clone());
+        let (consensus, events) = (self.adapters.consensus.clone(), self.adapters.events.clone());
         runtime::spawn(async move {
-            let outcome = group.change(change).await;
+            let outcome = consensus.change(change).await;
             // Send the new membership before the outcome, so that `status` already shows it when the operator gets the
             // response.
-            let _ = events.send(Event::Raft(group.view())).await;
+            let _ = events.send(Event::Raft(consensus.view())).await;
             let _ = events.send(Event::MembersChanged(outcome)).await;
         });
     }
@@ -628,7 +628,7 @@ async fn lease_ends(gate: &Gate, permit: Permit) {
     }
     let mut until = permit.deadline();
     loop {
-        // Cap the sleep. In a group with a single voter the lease never expires, and its deadline would overflow the
+        // Cap the sleep. In a cluster with a single voter the lease never expires, and its deadline would overflow the
         // timer.
         let nap = until.since(clock::now()).min(Duration::from_secs(60));
         runtime::sleep(nap).await;

@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use vipd_api::proto::{self, ListVersion};
 use vipd_engine::decide::timing::{REPORT_INTERVAL, REPORT_TIMEOUT};
 use vipd_model::{Name, Time};
-use vipd_raft::{Answer, Group, Heard, Verb, Who};
+use vipd_raft::{Answer, Consensus, Heard, Verb, Who};
 use vipd_runtime::clock;
 use vipd_runtime::lasting_fault::LastingFault;
 use vipd_runtime::log_limit::Refusals;
@@ -43,8 +43,8 @@ pub(crate) fn missing<'a>(
 }
 
 /// Fetches each newer list that another member reports, until the process exits.
-pub async fn fetch(group: Group, credentials: Arc<Credentials>) {
-    let mut heard = group.reports().heard();
+pub async fn fetch(consensus: Consensus, credentials: Arc<Credentials>) {
+    let mut heard = consensus.reports().heard();
     let refusals = Refusals::default();
     loop {
         let wanted: Vec<(Name, ListVersion)> =
@@ -52,7 +52,7 @@ pub async fn fetch(group: Group, credentials: Arc<Credentials>) {
                 .map(|(member, version)| (member.clone(), version.clone()))
                 .collect();
         for (member, version) in &wanted {
-            match fetch_one(&group, &credentials, member, version).await {
+            match fetch_one(&consensus, &credentials, member, version).await {
                 Some(Ok(())) => {
                     tracing::info!(from = %member, "took a newer revocation list from another member")
                 }
@@ -71,7 +71,7 @@ pub async fn fetch(group: Group, credentials: Arc<Credentials>) {
 
 /// Returns `None` if `member` has not responded.
 async fn fetch_one(
-    group: &Group,
+    consensus: &Consensus,
     credentials: &Arc<Credentials>,
     member: &Name,
     version: &ListVersion,
@@ -79,7 +79,7 @@ async fn fetch_one(
     // Another member may have provided the list meanwhile.
     credentials.missing_list(member, std::slice::from_ref(version))?;
     let request = Verb::RevocationList(proto::RevocationListRequest { id: version.id.clone() });
-    let answer = group.ask(member, request, &Who::default(), FETCH_TIMEOUT).await.ok()?;
+    let answer = consensus.ask(member, request, &Who::default(), FETCH_TIMEOUT).await.ok()?;
     let Answer::RevocationList(list) = answer else { return None };
     let (credentials, member, version) = (Arc::clone(credentials), member.clone(), version.clone());
     // Verifying the list and every open connection must not delay the heartbeats.

@@ -123,14 +123,14 @@ async fn add_voter(shared: &Shared, new: Incarnation, members: Members) -> Resul
     write_once_known(shared, new, members).await
 }
 
-/// Writes a membership change to the log. The caller must hold the `changing` lock. A removed voter leaves the group
+/// Writes a membership change to the log. The caller must hold the `changing` lock. A removed voter leaves the cluster
 /// entirely, rather than becoming a learner.
 pub(super) async fn write(shared: &Shared, members: Members) -> Result<(), Refusal> {
     write_if(shared, members, None).await
 }
 
 /// Like `write`, for a change that promotes the learner `new`. It first waits until `new` has replicated the log entry
-/// that added it to the group.
+/// that added it to the cluster.
 ///
 /// Without the wait, openraft could promote a learner that has not yet received that entry. If the learner was removed
 /// earlier, it would still consider itself removed and refuse to vote. If the leader then died before replicating the

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Only the clone itself can conclude that it is a clone. The others cannot tell a clone's message from a late message
-//! of a process that has exited. A process stops considering itself a clone once it receives a request from the group,
+//! of a process that has exited. A process stops considering itself a clone once it receives a request from the cluster,
 //! for example after `vipctl member replace`.
 //!
 //! A clone that was elected while the original was down never learns that it is a clone. Detection needs an answer from
@@ -186,7 +186,7 @@ impl Clones {
         recent.map(|(_, stray)| stray.clone()).collect()
     }
 
-    /// Forgets the members that have left the group.
+    /// Forgets the members that have left the cluster.
     pub(super) fn keep_only(&self, members: &[(Incarnation, Node)]) {
         let is_member = |known: &Incarnation| members.iter().any(|(id, _)| id == known);
         let mut hosts = self.hosts();
@@ -266,7 +266,7 @@ impl Shared {
         }
     }
 
-    /// Clears the clone flag when a request arrives from the group. The request proves that this process is at the
+    /// Clears the clone flag when a request arrives from the cluster. The request proves that this process is at the
     /// member's address.
     pub(super) fn on_called(&self) {
         if self.clones.set_clone(false) {

@@ -14,7 +14,7 @@ use vipd_api::proto;
 pub use vipd_api::unpack::MAX_ENTRIES;
 use vipd_engine::ledger::{Command, Ledger, MOVES_KEPT, REMOVED_KEPT, REQUEST_IDS_KEPT};
 
-/// The maximum number of nodes in a membership. A group has a handful of members, plus their old incarnations during
+/// The maximum number of nodes in a membership. A cluster has a handful of members, plus their old incarnations during
 /// replacements.
 pub const MAX_NODES: usize = 64;
 /// The maximum number of voter sets in a joint configuration. openraft uses two. The rest is headroom.
@@ -35,7 +35,7 @@ const MAX_COMMAND_VALUES: usize = 256 * 1024;
 pub const MAX_TEXT_BYTES: usize = 260;
 /// The maximum length of a zone name, which may be as long as a member name.
 pub const MAX_ZONE_BYTES: usize = 64;
-/// The maximum term or log index. Even at one new term per millisecond, a group would need 8900 years to reach this
+/// The maximum term or log index. Even at one new term per millisecond, a cluster would need 8900 years to reach this
 /// limit, so a larger number must be forged or corrupt. It must not reach openraft, which increments these numbers
 /// without checking for overflow.
 pub const MAX_NUMBER: u64 = 1 << 48;
@@ -43,7 +43,7 @@ pub const MAX_NUMBER: u64 = 1 << 48;
 /// How far a received term may be ahead of the member's own. Even an election every 100 ms for a whole day stays within
 /// this limit.
 ///
-/// Without this limit, one message could raise the whole group's term to [`MAX_NUMBER`], after which no election would
+/// Without this limit, one message could raise the whole cluster's term to [`MAX_NUMBER`], after which no election would
 /// be possible. With the limit, reaching that term takes 2^28 messages, and each of them costs a write to disk.
 pub const TERMS_AHEAD_MAX: u64 = 1 << 20;
 
@@ -252,7 +252,7 @@ impl Wire for Entry {
             }
             Payload::Membership(membership) => {
                 let membership = Membership::from_proto(membership)?;
-                // Refuse a membership that has no voter sets at all, because any group of nodes would then count as a
+                // Refuse a membership that has no voter sets at all, because any cluster of nodes would then count as a
                 // quorum. That is even more dangerous than an empty voter set.
                 if membership.get_joint_config().is_empty() {
                     return Err(CodecError::NoVoters);

@@ -1,8 +1,8 @@
-//! Founds or discovers the group on the first start (FENCING.md, hole 9). A group is founded only if every listed
-//! member answers, has an empty directory and has the same member list. A member that finds a group asks to join.
+//! Founds or discovers the cluster on the first start (FENCING.md, hole 9). A cluster is founded only if every listed
+//! member answers, has an empty directory and has the same member list. A member that finds a cluster asks to join.
 //!
 //! ```text
-//!   hello to all --- a group answers -----------------------------------> keep its id, join
+//!   hello to all --- a cluster answers -----------------------------------> keep its id, join
 //!        |   '------ all are empty, same list, this member is the first --> Form to all --> initialize
 //!        '---------- all are empty, same list, another one is the first --> wait for Form
 //! ```
@@ -22,12 +22,12 @@ use vipd_model::{GroupId, Incarnation, Name, truncate};
 use vipd_runtime as runtime;
 use vipd_runtime::fault;
 
-/// The interval at which the other members are polled while this member has no group.
+/// The interval at which the other members are polled while this member has no cluster.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
 const FORMATION_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Recovery advice for a directory that was emptied while the group was being founded. The advice must not lead an
-/// operator to wipe a running group.
+/// Recovery advice for a directory that was emptied while the cluster was being founded. The advice must not lead an
+/// operator to wipe a running cluster.
 const START_OVER: &str = "if that does not end, run vipctl status on every member: where a cluster runs, empty only the data_dir of \
                           members outside it; if none runs, stop every member, empty every data_dir and start them again";
 
@@ -50,8 +50,8 @@ pub(crate) enum FormError {
     Store(#[from] StoreError),
 }
 
-/// The record that the founder stores before it founds a group. If the founder crashes before writing the first log
-/// entry, it uses this record to resume founding the same group.
+/// The record that the founder stores before it founds a cluster. If the founder crashes before writing the first log
+/// entry, it uses this record to resume founding the same cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Founding {
     group: GroupId,
@@ -64,7 +64,7 @@ pub(super) fn list(members: &[Member]) -> Vec<String> {
 }
 
 impl Shared {
-    /// Handles the founder's `Form` request. The group's id is durable before this returns.
+    /// Handles the founder's `Form` request. The cluster's id is durable before this returns.
     pub(super) async fn form(&self, request: &proto::FormRequest) -> Result<(), FormError> {
         let for_me = request.cluster == self.cluster.as_str()
             && request.to == self.name.as_str()
@@ -88,24 +88,24 @@ impl Shared {
     }
 }
 
-/// The result of the search for a group.
+/// The result of the search for a cluster.
 pub(super) enum Found {
-    /// This member founds the group, and initializes Raft with these nodes.
+    /// This member founds the cluster, and initializes Raft with these nodes.
     Founder(BTreeMap<u64, Node>),
-    /// There is a group. This member belongs to it, or will ask to join.
+    /// There is a cluster. This member belongs to it, or will ask to join.
     Member,
 }
 
-/// Waits until this member has discovered or founded a group. If the store has a founding record but the log is empty,
-/// this member crashed while founding the group. It then founds the same group again.
-pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Found, StoreError> {
+/// Waits until this member has discovered or founded a cluster. If the store has a founding record but the log is empty,
+/// this member crashed while founding the cluster. It then founds the same cluster again.
+pub(super) async fn find_cluster(shared: &Shared, log_is_empty: bool) -> Result<Found, StoreError> {
     let founding = read_founding(shared);
     if let Some(founding) = founding.filter(|_| log_is_empty) {
         return found(shared, founding).await;
     }
     while shared.store.group().is_none() {
         match ask_all(shared).await {
-            Search::Group(group) => {
+            Search::Consensus(group) => {
                 tracing::info!(%group, "a cluster answers: this member asks to join");
                 shared.store.set_group(group).await?;
             }
@@ -125,7 +125,7 @@ pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Fo
     Ok(Found::Member)
 }
 
-/// Logs `words` as the reason why there is no group yet, unless the reason is unchanged.
+/// Logs `words` as the reason why there is no cluster yet, unless the reason is unchanged.
 fn log_once(shared: &Shared, words: &str) {
     let is_new = shared.waits.send_if_modified(|last| {
         let is_new = last != words;
@@ -147,7 +147,7 @@ fn random_u128() -> u128 {
 }
 
 enum Search {
-    Group(GroupId),
+    Consensus(GroupId),
     AllEmpty(BTreeMap<Incarnation, Name>),
     Wait(String),
 }
@@ -162,7 +162,7 @@ async fn ask_all(shared: &Shared) -> Search {
                 wait.push(format!("{} is listed at {}, but {} answers there", member.name, member.peer, truncate(&answer.member)));
             }
             Ok(answer) => match GroupId::from_bytes(&answer.group) {
-                Some(group) if answer.founded => return Search::Group(group),
+                Some(group) if answer.founded => return Search::Consensus(group),
                 Some(_) => wait.push(format!("{} knows a cluster, but has none of its log yet; {START_OVER}", member.name)),
                 None if answer.members != list(&shared.members) => wait.push(format!(
                     "the member lists differ: here [{}], {} has [{}]; make [[members]] the same in every file",
@@ -192,7 +192,7 @@ pub(super) async fn hello(shared: &Shared, member: &Member) -> Result<proto::Hel
         .await
 }
 
-/// Founds the group by asking every member to store the group id. Retries until all members have stored it.
+/// Founds the cluster by asking every member to store the cluster id. Retries until all members have stored it.
 async fn found(shared: &Shared, founding: Founding) -> Result<Found, StoreError> {
     loop {
         let mut missing = Vec::new();

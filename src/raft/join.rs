@@ -1,5 +1,5 @@
 //! Lets a member with a new data directory replace its old incarnation, first as a learner and then as a voter
-//! (FENCING.md, hole 9). A name that the group does not know has to be added by an operator (`change.rs`).
+//! (FENCING.md, hole 9). A name that the cluster does not know has to be added by an operator (`change.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -84,7 +84,7 @@ fn not_there(name: String, peer: String, from: Option<IpAddr>) -> JoinError {
     }
 }
 
-/// Handles a join request by adding the newcomer to the group. This member must be the leader, and the newcomer must
+/// Handles a join request by adding the newcomer to the cluster. This member must be the leader, and the newcomer must
 /// answer at the address recorded in the membership. `from` is the source address of the request.
 pub(super) async fn admit(
     shared: &Arc<Shared>,

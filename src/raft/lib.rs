@@ -3,14 +3,14 @@
 //! Invariant: a member acknowledges only what is on its disk, and does not vote while it has promised not to.
 //!
 //! ```text
-//!   driver        --propose, transfer, change--> Group       --> openraft
+//!   driver        --propose, transfer, change--> Consensus       --> openraft
 //!   openraft      --append, vote, snapshot-----> Network     --gRPC--> other members
 //!   other members --gRPC-----------------------> PeerService --> openraft
 //!   other members --lifelines------------------> Lifelines
 //!   openraft      --log, vote, snapshot--------> Store (sled and fdatasync)
 //!
 //!   driver <-- Event::Acknowledged   Network: an append was acknowledged
-//!          <-- Event::Raft           Group::watch: role, term, leader or membership have changed
+//!          <-- Event::Raft           Consensus::watch: role, term, leader or membership have changed
 //!          <-- Event::LeaderDied     lifeline::keep: this member's lifeline to the leader has ended
 //!          <-- Applied               LedgerStateMachine: the ledger after each batch of entries
 //! ```
@@ -87,7 +87,7 @@ use vipd_runtime::log_limit::Refusals;
 /// The number of log entries between two snapshots. The ledger is small, and a move writes about five entries.
 const SNAPSHOT_EVERY: u64 = 500;
 
-/// Why the group could not be started.
+/// Why the cluster could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -136,7 +136,7 @@ pub struct Shared {
     quarantine: Quarantine,
     inclusion: removed::Inclusion,
     applied: watch::Receiver<Applied>,
-    /// Wakes [`Group::watch`] when the `RaftView` changes for a reason outside openraft, such as news of this member's
+    /// Wakes [`Consensus::watch`] when the `RaftView` changes for a reason outside openraft, such as news of this member's
     /// removal.
     review: Notify,
     copies: reverted::Copies,
@@ -145,7 +145,7 @@ pub struct Shared {
     changing: tokio::sync::Mutex<()>,
     delegation_handler: OnceLock<DelegationHandler>,
     refusals: Refusals,
-    /// A human-readable reason why this member is still waiting to find or join a group.
+    /// A human-readable reason why this member is still waiting to find or join a cluster.
     waits: Arc<watch::Sender<String>>,
 }
 
@@ -168,7 +168,7 @@ impl Shared {
             incarnation: self.me.0,
             group: self.store.group().map(|g| g.to_bytes()).unwrap_or_default(),
             members: form::list(&self.members),
-            // Members exchange `Hello` before Raft has started, so only the stored log can show that a group exists.
+            // Members exchange `Hello` before Raft has started, so only the stored log can show that a cluster exists.
             founded: !self.store.log_is_empty(),
         }
     }
@@ -222,13 +222,13 @@ impl Shared {
 
 /// This member's handle to the running Raft group.
 #[derive(Clone)]
-pub struct Group {
+pub struct Consensus {
     shared: Arc<Shared>,
     raft: Raft,
     applied: watch::Receiver<Applied>,
 }
 
-/// A member that has not found its group yet. It serves the peer port, so that the members find each other.
+/// A member that has not found its cluster yet. It serves the peer port, so that the members find each other.
 pub struct Starting<S> {
     log: S,
     snapshot_every: u64,
@@ -328,15 +328,15 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         Lifelines(Arc::clone(&self.shared))
     }
 
-    /// Returns the watch channel that explains why this member has no group yet. The caller may publish its own
+    /// Returns the watch channel that explains why this member has no cluster yet. The caller may publish its own
     /// explanation there.
     pub fn waits(&self) -> Arc<watch::Sender<String>> {
         Arc::clone(&self.shared.waits)
     }
 
-    /// Discovers an existing group or founds a new one, then starts Raft. While there is no group, it waits and logs
+    /// Discovers an existing cluster or founds a new one, then starts Raft. While there is no cluster, it waits and logs
     /// the reason.
-    pub async fn start(self) -> Result<Group, StartError> {
+    pub async fn start(self) -> Result<Consensus, StartError> {
         let (shared, mut log) = (self.shared, self.log);
         let fresh = shared.store.is_fresh();
         // Persist the longest lease duration before granting any lease, because it determines the length of the
@@ -349,7 +349,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         let until = self.began + quarantine;
         shared.quarantine.set(until);
 
-        let found = form::find_group(&shared, shared.store.log_is_empty()).await?;
+        let found = form::find_cluster(&shared, shared.store.log_is_empty()).await?;
         shared.waits.send_replace(String::new());
         let settings = Arc::new(settings(&shared, &self.timing, self.snapshot_every)?);
         let factory = network::Factory(Arc::clone(&shared));
@@ -371,7 +371,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         runtime::spawn(reports::run(Arc::clone(&shared)));
         runtime::spawn(store::monitor_disk(Arc::clone(&shared.store), shared.events.clone()));
         runtime::spawn(lifeline::keep(Arc::clone(&shared)));
-        Ok(Group { shared, raft, applied: self.applied })
+        Ok(Consensus { shared, raft, applied: self.applied })
     }
 }
 
@@ -399,7 +399,7 @@ fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<ope
     settings.validate().map_err(|e| StartError::Settings(e.to_string()))
 }
 
-impl Group {
+impl Consensus {
     pub fn incarnation(&self) -> Incarnation {
         self.shared.me
     }
@@ -533,7 +533,7 @@ impl Group {
         change::make(&self.shared, change).await
     }
 
-    /// Returns the reason why this member has not been added to the group yet, or an empty string once it has joined.
+    /// Returns the reason why this member has not been added to the cluster yet, or an empty string once it has joined.
     pub fn refused(&self) -> String {
         if self.shared.clones.is_clone() {
             return self.shared.clone_reason();

@@ -4,7 +4,7 @@
 //!   follower: keep() --preface, envelope, term--> leader: Lifelines::hold()   duplicates the descriptor, leaks it
 //!                    <--one byte-----------------
 //!                    <--...silence...------------ nothing but the end of the process closes it: FIN
-//!   FIN --> Promise::see_end, openraft's lease off --> Event::LeaderDied --> decide --> Group::campaign
+//!   FIN --> Promise::see_end, openraft's lease off --> Event::LeaderDied --> decide --> Consensus::campaign
 //! ```
 //!
 //! Only a FIN counts as evidence that the process has exited. A reset, an error or a message proves nothing. A running
@@ -146,7 +146,7 @@ impl Lifelines {
         members.chain(listed.map(|m| m.peer.clone())).collect()
     }
 
-    /// Validates a lifeline greeting and returns its sender. The sender must be another member of this group, and this
+    /// Validates a lifeline greeting and returns its sender. The sender must be another member of this cluster, and this
     /// member must be the leader of the term in the greeting.
     pub fn admit(&self, principal: &Principal, greeting: &[u8]) -> Result<Incarnation, Unheld> {
         let greeting = proto::LifelineGreeting::decode(greeting)?;

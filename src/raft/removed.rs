@@ -1,4 +1,4 @@
-//! Tracks whether this member has been removed from the group, and which member names it should still accept.
+//! Tracks whether this member has been removed from the cluster, and which member names it should still accept.
 //!
 //! The leader stops replicating to a voter when it removes that voter, so the voter may never receive the log entry of
 //! its own removal. It finds out through its reports instead, which it still sends once a second. Each report
@@ -8,7 +8,7 @@
 //! The ledger lists the names of removed members. Their messages are refused even if a configuration file still lists
 //! them (docs/internals/decisions/0041). However, an operator may add a removed member again. A member whose log lags behind
 //! would keep refusing the re-added member, which may even be the leader by then. To prevent this, each response to a
-//! report also lists the current members of the group.
+//! report also lists the current members of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,10 +31,10 @@ pub(super) fn position(membership: &StoredMembership) -> u64 {
 }
 
 /// How long this member trusts the ledger's list of removed names without hearing from a leader. The limit applies only
-/// while this member is itself outside the group (see `may_admit`). It is long enough for several elections.
+/// while this member is itself outside the cluster (see `may_admit`). It is long enough for several elections.
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 
-/// Tracks whether this member still belongs to the group, and stores the member lists that the others report.
+/// Tracks whether this member still belongs to the cluster, and stores the member lists that the others report.
 #[derive(Default)]
 pub(super) struct Inclusion {
     /// The position of the newest membership that includes this member; 0 if none does.
@@ -88,7 +88,7 @@ impl Inclusion {
     }
 
     /// Records that the membership at position `at` includes this member. Returns true if this member had been removed
-    /// and is now back in the group.
+    /// and is now back in the cluster.
     fn include(&self, at: u64) -> bool {
         self.included_at.fetch_max(at, Ordering::Relaxed);
         let is_back = self.removed_at().is_some_and(|removed| removed < at);
@@ -114,7 +114,7 @@ impl Inclusion {
 }
 
 impl Shared {
-    /// Updates whether this member belongs to the group, based on openraft's memberships. An addition counts as soon as
+    /// Updates whether this member belongs to the cluster, based on openraft's memberships. An addition counts as soon as
     /// it is in the log, but a removal counts only once it is committed.
     pub(super) fn update_inclusion(&self) {
         let Some(raft) = self.raft.get() else { return };
@@ -197,9 +197,9 @@ impl Shared {
     /// - the configuration file lists it, and the ledger does not list it as removed;
     /// - another member reports a newer membership that includes it.
     ///
-    /// The ledger's list of removed names is ignored if we are outside the group ourselves and have not heard from
+    /// The ledger's list of removed names is ignored if we are outside the cluster ourselves and have not heard from
     /// another leader recently. Our copy of the ledger may then be stale, and still list a member that has since been
-    /// added again. Ignoring the list is safe, because we cannot vote while we are outside the group.
+    /// added again. Ignoring the list is safe, because we cannot vote while we are outside the cluster.
     pub(super) fn may_admit(&self, name: &Name, sender: Incarnation) -> bool {
         let listed = self.members.iter().any(|m| m.name == *name);
         let Some(raft) = self.raft.get() else { return listed };
@@ -223,7 +223,7 @@ impl Shared {
     }
 
     /// Stores the member list reported by the member `from`. Drops any lists reported by members that have since left
-    /// the group.
+    /// the cluster.
     pub(super) fn keep_roster(&self, from: Incarnation, position: u64, names: &[String]) {
         let members = self.nodes().into_keys().collect();
         let mut rosters = self.inclusion.rosters();

@@ -191,7 +191,7 @@ impl Reports {
         self.keep_where(|member| member.as_str() != name);
     }
 
-    /// Drops the reports of members that have left the group.
+    /// Drops the reports of members that have left the cluster.
     fn keep_only(&self, members: &[(Incarnation, Node)]) {
         self.keep_where(|name| members.iter().any(|(_, node)| node.name == name.as_str()));
     }
@@ -218,7 +218,7 @@ fn millis(took: Duration) -> f64 {
     (took.as_secs_f64() * 1_000_000.0).round() / 1000.0
 }
 
-/// Reports to every other member of the group until the process exits. An unresponsive member does not delay the
+/// Reports to every other member of the cluster until the process exits. An unresponsive member does not delay the
 /// reports to the others.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut calls = FuturesUnordered::new();

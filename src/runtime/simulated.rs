@@ -1,4 +1,4 @@
-//! Virtual members. Their tasks run on one thread for the whole group, in virtual time. Each member's clock drifts at
+//! Virtual members. Their tasks run on one thread for the whole cluster, in virtual time. Each member's clock drifts at
 //! its own rate from the simulation's clock, which is called true time. A member can be frozen, and killed between any
 //! two polls.
 //!

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use vipd_raft::Group;
+use vipd_raft::Consensus;
 
 /// Waits until one of them leads and each has its end of the other's lifeline; whether it is `a` that leads.
-pub async fn first_leads(a: &Group, b: &Group, bound: Duration) -> bool {
+pub async fn first_leads(a: &Consensus, b: &Consensus, bound: Duration) -> bool {
     let led = async {
         loop {
             let held = a.lifelines() == 1 && b.lifelines() == 1;

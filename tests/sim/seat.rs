@@ -498,7 +498,7 @@ struct Daemon {
     host: Host,
     handler: AdminHandler,
     metrics: Metrics,
-    group: watch::Sender<Option<vipd_raft::Group>>,
+    group: watch::Sender<Option<vipd_raft::Consensus>>,
     queries: mpsc::Receiver<vipd_node::rpc::admin_handler::Query>,
     health: watch::Receiver<Checkup>,
     stop: watch::Receiver<Option<Stop>>,

@@ -16,7 +16,7 @@ use vipd_engine::decide::{Event, Gate};
 use vipd_node::rpc::listen::serve_peers_until;
 use vipd_raft::lifeline::{End, Held, PREFACE, grasp};
 use vipd_raft::store::Store;
-use vipd_raft::{Group, GrpcDialer, Lifelines, Renewal, Starting};
+use vipd_raft::{Consensus, GrpcDialer, Lifelines, Renewal, Starting};
 use vipd_transport::conn::caller::Age;
 use vipd_transport::tls::{Credentials, ExpectedPeer, Port, Transport, Wire};
 
@@ -106,7 +106,7 @@ fn config(dir: &std::path::Path, me: &str, peers: &[SocketAddr]) -> Config {
 }
 
 pub struct Running {
-    pub group: Group,
+    pub group: Consensus,
     events: mpsc::Receiver<Event>,
     pub mine: Arc<Credentials>,
     pub lifelines: Lifelines,

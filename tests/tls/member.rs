@@ -10,7 +10,7 @@ use vipd_model::{GroupId, Incarnation, Name};
 use vipd_node::rpc::admin_handler::{AdminHandler, Query};
 use vipd_node::rpc::listen::serve_peers;
 use vipd_raft::store::{DurableState as _, Store};
-use vipd_raft::{Group, GrpcDialer, Starting};
+use vipd_raft::{Consensus, GrpcDialer, Starting};
 use vipd_transport::tls::Transport;
 
 pub const GROUP: GroupId = GroupId(7);
@@ -102,13 +102,13 @@ impl Member {
 
 pub struct Running {
     pub me: Incarnation,
-    pub group: Group,
+    pub group: Consensus,
     _events: mpsc::Receiver<Event>,
     _dir: tempfile::TempDir,
 }
 
 /// It answers every question by saying that it belongs to no group.
-pub fn handler() -> (AdminHandler, (mpsc::Receiver<Query>, watch::Sender<Option<Group>>)) {
+pub fn handler() -> (AdminHandler, (mpsc::Receiver<Query>, watch::Sender<Option<Consensus>>)) {
     let (queries, asked) = mpsc::channel(8);
     let (group, known) = watch::channel(None);
     (AdminHandler::new(queries, known), (asked, group))

@@ -11,7 +11,7 @@ use vipd_api::proto::peer_client::PeerClient;
 use vipd_api::proto::{self, AppendRequest, Envelope, HelloRequest, RaftVote};
 use vipd_engine::decide::{Change, Refusal, Role};
 use vipd_model::{Incarnation, Member};
-use vipd_raft::Group;
+use vipd_raft::Consensus;
 use vipd_runtime::clock;
 use vipd_transport::tls::Credentials;
 
@@ -58,7 +58,7 @@ impl Process {
         tokio::task::spawn_blocking(move || runtime.shutdown_timeout(BOUND)).await.unwrap();
     }
 
-    fn group(&self) -> &Group {
+    fn group(&self) -> &Consensus {
         &self.running.group
     }
 

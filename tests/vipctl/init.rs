@@ -104,7 +104,7 @@ impl Machine {
 
     fn configuration(&self, member: &str) -> vipd_config::Config {
         let bundle = self.bundle(member);
-        bundle.group.check(&bundle.member).unwrap()
+        bundle.blueprint.check(&bundle.member).unwrap()
     }
 
     fn script(&self) -> String {
@@ -165,7 +165,7 @@ async fn init_proposes_a_free_vip() {
         page["warnings"],
         json!(["the loss of eu-west-1a would leave the cluster without a majority"])
     );
-    assert_eq!(machine.bundle("az-a-2").group.hosts[1].address.to_string(), HOSTS[1]);
+    assert_eq!(machine.bundle("az-a-2").blueprint.hosts[1].address.to_string(), HOSTS[1]);
 }
 
 #[tokio::test]
@@ -180,14 +180,14 @@ async fn a_rerun_renews_certificates_or_adds_members() {
     let install = "ssh 10.0.1.10 sudo vipctl install --replace-all --wait 2m - < edge/host-1.bundle";
     assert_eq!(page["next"][0], install);
     let renewed = machine.bundle("host-1");
-    assert!(renewed.key != first.key && (&renewed.ca, &renewed.group) == (&first.ca, &first.group));
+    assert!(renewed.key != first.key && (&renewed.ca, &renewed.blueprint) == (&first.ca, &first.blueprint));
 
     let (_, page) = machine.init(&[&["lb-4=10.0.4.10", "--offline"]]).await;
     assert!(
         page["next"][2].to_string().contains("vipctl member add lb-4 --peer 10.0.4.10:7400 && "),
         "{page}"
     );
-    assert_eq!(machine.bundle("lb-4").group.hosts.len(), 4);
+    assert_eq!(machine.bundle("lb-4").blueprint.hosts.len(), 4);
     assert_eq!(std::fs::read_dir(machine.0.path().join("edge/issued")).unwrap().count(), 3 + 3 + 4);
     let (_, page) = machine.init(&[&["--operators", "10.0.9.0/24"]]).await;
     assert_eq!(page["next"][2], install);

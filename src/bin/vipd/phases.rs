@@ -1,4 +1,4 @@
-//! The daemon's lifecycle: it opens the store, starts its listeners, finds its group, and serves until it is stopped.
+//! The daemon's lifecycle: it opens the store, starts its listeners, finds its cluster, and serves until it is stopped.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ use vipd_node::rpc::listen;
 use vipd_node::rpc::status::LocalHost;
 use vipd_node::systemd::{Pulse, Systemd};
 use vipd_raft::store::Store;
-use vipd_raft::{Group, GrpcDialer, Starting};
+use vipd_raft::{Consensus, GrpcDialer, Starting};
 use vipd_runtime::clock;
 use vipd_transport::tls::Transport;
 use vipd_vpc::ec2::Ec2;
@@ -82,8 +82,11 @@ pub async fn run(
     daemon.report_ready().await;
 
     let mut is_reload_pending = false;
-    let finding =
-        daemon.defer_reloads(daemon.find_group(starting, &host.doctor), &mut hangup, &mut is_reload_pending);
+    let finding = daemon.defer_reloads(
+        daemon.find_cluster(starting, &host.doctor),
+        &mut hangup,
+        &mut is_reload_pending,
+    );
     let found = match stop.unless_stopped(finding).await.transpose() {
         Ok(Some(found)) => found,
         Err(error) if !error.is::<InsideTheVpc>() => return Err(error),
@@ -94,7 +97,7 @@ pub async fn run(
             return ended.map(drop);
         }
     };
-    daemon.group.send_replace(Some(found.group.clone()));
+    daemon.consensus.send_replace(Some(found.consensus.clone()));
     let unmanaged = daemon.watch_ec2(&found, Arc::clone(&host.doctor)).await;
     tokio::spawn(daemon.watch_files(path, log, &found).run(
         hangup,
@@ -187,7 +190,7 @@ struct Daemon {
     metrics: Metrics,
     handler: AdminHandler,
     events: mpsc::Sender<Event>,
-    group: watch::Sender<Option<Group>>,
+    consensus: watch::Sender<Option<Consensus>>,
     readiness: watch::Sender<Readiness>,
     stamp: watch::Sender<Stamp>,
     log_queue: log::Queue,
@@ -199,7 +202,7 @@ struct Queues {
     queries: mpsc::Receiver<Query>,
 }
 
-/// The local components that start before this member has found its group.
+/// The local components that start before this member has found its cluster.
 struct Host {
     addresses: Addresses,
     present: watch::Receiver<BTreeSet<Vip>>,
@@ -210,7 +213,7 @@ struct Host {
 struct Found {
     local_host: LocalHost,
     cloud: Arc<Ec2>,
-    group: Group,
+    consensus: Consensus,
 }
 
 impl Daemon {
@@ -223,13 +226,13 @@ impl Daemon {
         let config = Arc::new(config);
         let (events_tx, events) = mpsc::channel(EVENTS_MAX);
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
-        let group = watch::Sender::new(None);
+        let consensus = watch::Sender::new(None);
         let metrics = Metrics::new()?;
         log_queue.count_in(metrics.clone());
         let daemon = Self {
             in_force: watch::Sender::new(InForce::new(Arc::clone(&config))),
             gate: Arc::new(Gate::new(config.timing.margin())),
-            handler: AdminHandler::new(queries_tx, group.subscribe())
+            handler: AdminHandler::new(queries_tx, consensus.subscribe())
                 .with_credentials(transport.credentials().cloned()),
             pulse: Pulse::default(),
             events: events_tx,
@@ -240,7 +243,7 @@ impl Daemon {
             transport,
             systemd,
             metrics,
-            group,
+            consensus,
         };
         Ok((daemon, Queues { events, queries }))
     }
@@ -259,8 +262,8 @@ impl Daemon {
         .await?)
     }
 
-    /// Starts the components that do not depend on the group. This lets `vipctl doctor` examine a member that cannot
-    /// find its group.
+    /// Starts the components that do not depend on the cluster. This lets `vipctl doctor` examine a member that cannot
+    /// find its cluster.
     async fn prepare_host(
         &self,
         starting: &Starting<Store>,
@@ -296,7 +299,7 @@ impl Daemon {
         Ok(Host { addresses, present, loops, doctor })
     }
 
-    /// Notifies systemd that vipd is ready. vipd does not wait for the group first, because the other members may start
+    /// Notifies systemd that vipd is ready. vipd does not wait for the cluster first, because the other members may start
     /// later.
     async fn report_ready(&self) {
         self.systemd.status("starting: asks IMDS, waits for the other members").await;
@@ -305,21 +308,21 @@ impl Daemon {
         tokio::spawn(show(self.systemd.clone(), self.readiness.subscribe()));
     }
 
-    async fn find_group(&self, starting: Starting<Store>, doctor: &Doctor) -> anyhow::Result<Found> {
+    async fn find_cluster(&self, starting: Starting<Store>, doctor: &Doctor) -> anyhow::Result<Found> {
         let (config, waits) = (&self.config, starting.waits());
         let local_host = wait::for_imds(&waits, || place::who_am_i(config)).await?;
         let cloud = Arc::new(wait::for_imds(&waits, || place::connect(config, self.metrics.clone())).await?);
         // This cannot fail, because nothing else sets `place`.
         let _ = doctor.place.set(Place { cloud: cloud.clone(), eni: local_host.eni.clone() });
         // Start Raft and check the VIPs concurrently, so that a slow EC2 does not prevent this member from voting.
-        let (group, ()) =
+        let (consensus, ()) =
             tokio::try_join!(async { Ok(starting.start().await?) }, place::vips_are_outside(config, &cloud))?;
         let handler = self.handler.clone();
-        group.set_delegation_handler(Box::new(move |passed| {
+        consensus.set_delegation_handler(Box::new(move |passed| {
             let handler = handler.clone();
             Box::pin(async move { handler.answer(passed).await })
         }));
-        Ok(Found { local_host, cloud, group })
+        Ok(Found { local_host, cloud, consensus })
     }
 
     /// Runs `phase`, and sets `is_pending` if a SIGHUP requests a reload in the meantime.
@@ -382,7 +385,7 @@ impl Daemon {
         if let Some(credentials) = &credentials {
             tokio::spawn(Arc::clone(credentials).warn_as_it_ages());
             tokio::spawn(revocations::keep(Arc::clone(credentials), self.config.data_dir.clone()));
-            tokio::spawn(revocations::fetch(found.group.clone(), Arc::clone(credentials)));
+            tokio::spawn(revocations::fetch(found.consensus.clone(), Arc::clone(credentials)));
         }
         reload::Reloader {
             path,
@@ -398,19 +401,19 @@ impl Daemon {
         self,
         Queues { events, queries }: Queues,
         Host { addresses, present, loops, doctor }: Host,
-        Found { local_host, cloud, group }: Found,
+        Found { local_host, cloud, consensus }: Found,
         unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
         signals: &mut StopSignals,
     ) -> anyhow::Result<()> {
-        let (raft_ended, abandoned) = (tokio::spawn(group.watch()), group.abandoned());
+        let (raft_ended, abandoned) = (tokio::spawn(consensus.watch()), consensus.abandoned());
         let now = Now { time: clock::now(), wall: clock::wall() };
-        let engine = Engine::new(settings(&self.config, group.incarnation(), &local_host), now);
+        let engine = Engine::new(settings(&self.config, consensus.incarnation(), &local_host), now);
         tokio::spawn(watch_ipv6(
             self.config.vip.interface.clone(),
             self.config.vip.addresses.clone(),
             self.events.clone(),
         ));
-        let relay::Started { plan, view, rest: relay } = relay::start(&self.config, &group, &self.gate)?;
+        let relay::Started { plan, view, rest: relay } = relay::start(&self.config, &consensus, &self.gate)?;
         let (probe_plan, probes) = start_probes(&self.config)?;
         let (stop_tx, stop) = watch::channel(None);
         let (health, interface) = (doctor.health.clone(), addresses.watch_interface());
@@ -438,7 +441,7 @@ impl Daemon {
             relay: plan,
             probes: probe_plan,
             local_host,
-            group,
+            consensus,
             cloud,
             addresses,
             unmanaged,

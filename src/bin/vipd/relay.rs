@@ -1,4 +1,4 @@
-//! Starts the relay once this member has a group. At shutdown, removes it from the kernel unless clients still need it.
+//! Starts the relay once this member has a cluster. At shutdown, removes it from the kernel unless clients still need it.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use vipd_diagnosis::host::Root;
 use vipd_engine::decide::{Gate, RelayPlan, RelayView};
 use vipd_model::Secret;
 use vipd_node::relay_task::{self, SecretFile, Task};
-use vipd_raft::Group;
+use vipd_raft::Consensus;
 
 /// How long vipd waits at exit for the relay to be removed from the kernel.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,11 +37,11 @@ pub struct Rest {
 }
 
 /// Starts the relay's task, unless this member is a witness or the relay is disabled.
-pub fn start(config: &Config, group: &Group, gate: &Arc<Gate>) -> anyhow::Result<Started> {
+pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow::Result<Started> {
     let (plan, planned) = watch::channel(RelayPlan::default());
     let (found, view) = watch::channel(RelayView::default());
     let rest = Rest { kernel: Arc::default(), plan: planned.clone() };
-    let (own, secret) = (config.own(), load_secrets(config, group)?);
+    let (own, secret) = (config.own(), load_secrets(config, consensus)?);
     let mut host = Host {
         cluster: config.cluster.clone(),
         member: own.name.clone(),
@@ -54,27 +54,29 @@ pub fn start(config: &Config, group: &Group, gate: &Arc<Gate>) -> anyhow::Result
     if own.witness || config.relay_limit.is_zero() {
         // Publish a tunnel secret even though this member runs no relay. The other members start checking secrets only
         // after every member has published one.
-        group.reports().publish_secret(secret);
+        consensus.reports().publish_secret(secret);
         let kernel = rest.kernel.get_or_init(|| KernelRelay::new(host)).clone();
         tokio::spawn(async move { remove(kernel.close()).await });
         return Ok(Started { plan, view, rest });
     }
-    let (group, gate, made) = (group.clone(), Arc::clone(gate), Arc::clone(&rest.kernel));
+    let (consensus, gate, made) = (consensus.clone(), Arc::clone(gate), Arc::clone(&rest.kernel));
     tokio::spawn(async move {
         if host.address.ip().is_unspecified() {
             host.address = own_address(&own.peer, &found).await;
         }
         let (address, kernel) = (host.address, made.get_or_init(|| KernelRelay::new(host)).clone());
-        Task { me: own.name, address, secret, group, gate, kernel, plan: planned, view: found }.run().await;
+        Task { me: own.name, address, secret, consensus, gate, kernel, plan: planned, view: found }
+            .run()
+            .await;
     });
     Ok(Started { plan, view, rest })
 }
 
 /// Loads the tunnel secrets from the data directory, and starts a task that saves later changes. Returns this member's
 /// own secret.
-fn load_secrets(config: &Config, group: &Group) -> anyhow::Result<Secret> {
+fn load_secrets(config: &Config, consensus: &Consensus) -> anyhow::Result<Secret> {
     let file = SecretFile::open(&config.data_dir, &config.member).context("drawing the tunnel's secret")?;
-    let (own, secrets) = (file.own, &group.reports().secrets);
+    let (own, secrets) = (file.own, &consensus.reports().secrets);
     secrets.restore(file.others.clone());
     tokio::spawn(file.keep(secrets.watch()));
     Ok(own)

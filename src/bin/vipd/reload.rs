@@ -78,7 +78,7 @@ impl Reloader {
     }
 }
 
-/// Handles a SIGHUP that arrives before this member has joined a group, by logging that the reload is deferred. Always
+/// Handles a SIGHUP that arrives before this member has joined a cluster, by logging that the reload is deferred. Always
 /// returns `true`, meaning that a reload is pending.
 pub async fn too_early(systemd: &Systemd) -> bool {
     systemd.reloading().await;

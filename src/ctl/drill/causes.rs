@@ -45,7 +45,7 @@ const SERVICE: Cause = Cause {
 pub(super) struct Circumstances {
     /// Whether new connections still got no response after traffic had switched to the new routes.
     pub is_unreachable: bool,
-    /// The group has reported that forwarding does not work for one of the move's members.
+    /// The cluster has reported that forwarding does not work for one of the move's members.
     pub lacks_forwarding: bool,
 }
 

@@ -20,7 +20,7 @@ use vipd_api::proto::Problem;
 use vipd_api::proto::{Move, Status, TransferLeaderRequest, TransferLeaderResponse, VipRoutes};
 use vipd_api::relay::targets;
 use vipd_api::routes::{elastic_ips_move, is_zonal};
-use vipd_api::words::GroupState;
+use vipd_api::words::ClusterState;
 use vipd_model::Vip;
 
 use self::causes::{Cause, Circumstances};
@@ -119,7 +119,7 @@ struct Drill<'a> {
     output: Output,
     frontend: Frontend,
     is_elastic_ip: bool,
-    /// The members whose forwarding does not work, according to the group's status.
+    /// The members whose forwarding does not work, according to the cluster's status.
     without_forwarding: Vec<String>,
     wait: Duration,
     force: bool,
@@ -178,7 +178,7 @@ fn vip(status: &Status, arguments: &Arguments) -> Result<(IpAddr, bool), Error> 
     })
 }
 
-/// Returns the IP address of `vip`. Returns `None` for an Elastic IP that the group has not yet looked up in EC2.
+/// Returns the IP address of `vip`. Returns `None` for an Elastic IP that the cluster has not yet looked up in EC2.
 fn address_of(vip: &VipRoutes) -> Option<IpAddr> {
     vip.address.parse::<Vip>().ok().map(|vip| vip.ip())
 }
@@ -213,7 +213,7 @@ async fn check_host(status: &Status) -> Result<(), Error> {
 }
 
 fn steady_owner(status: &Status) -> Result<String, Error> {
-    status.owner.clone().filter(|_| status.state() == GroupState::Steady).ok_or_else(|| {
+    status.owner.clone().filter(|_| status.state() == ClusterState::Steady).ok_or_else(|| {
         let cause = format!("the cluster is {}, not steady", status.state);
         Error::new(Kind::Refused, cause, "vipctl status says why")
     })
@@ -353,7 +353,7 @@ impl Drill<'_> {
             if status.owner.as_deref() != Some(to) || status.problem_details.iter().any(is_denied) {
                 return None;
             }
-            if status.state() == GroupState::Steady {
+            if status.state() == ClusterState::Steady {
                 return status.last_move;
             }
             sleep(RETRY_INTERVAL).await;

@@ -1,5 +1,5 @@
 //! `vipctl drill --watch`: runs the drill's clients without moving anything, and shows on one timeline what they saw and
-//! what the group did.
+//! what the cluster did.
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -137,7 +137,7 @@ impl Drain<'_> {
         Ok(())
     }
 
-    /// Drains the member. Returns once the group has accepted the drain, although the routes may still be moving.
+    /// Drains the member. Returns once the cluster has accepted the drain, although the routes may still be moving.
     async fn drain(&self) -> Result<(), Error> {
         let client = self.drill.client;
         let Err(error) = order::ask(client, self.request(Order::Drain), Some(DRAIN_WAIT)).await else {
@@ -168,7 +168,7 @@ impl Drain<'_> {
         OrderRequest { order: order.into(), member: self.member.to_owned(), ..OrderRequest::default() }
     }
 
-    /// Waits for the routes to leave the drained member. Returns the move's results and the group's status afterwards.
+    /// Waits for the routes to leave the drained member. Returns the move's results and the cluster's status afterwards.
     async fn away(&self, clients: Clients, began: Instant) -> Result<(Leg, Status), Error> {
         let drill = self.drill;
         let has_left = |status: &Status| self.own_routes(status).is_empty() && self.is_in_sync(status);
@@ -189,7 +189,7 @@ impl Drain<'_> {
     }
 
     /// Undrains the member, and waits for its routes to move back. Returns `None` if no route moves back in time, as
-    /// happens when the group has no reason to move them again.
+    /// happens when the cluster has no reason to move them again.
     async fn back(&self, drained: &Status) -> Result<Option<Leg>, Error> {
         let (drill, member) = (self.drill, self.member);
         let clients = Clients::start(&drill.frontend);

@@ -146,7 +146,7 @@ impl Follower<'_> {
             let changes = match self.look(&mut session, &states).await {
                 // If the epoch has gone backwards, assume that the member has just restarted and has not read its log
                 // yet. Ignore such responses for up to `SILENCE_LIMIT`. If they persist, the member has lost its data
-                // or belongs to another group.
+                // or belongs to another cluster.
                 Ok(seen) if states.are_newer(seen.observation) && heard.elapsed() < SILENCE_LIMIT => {
                     Vec::new()
                 }

@@ -60,7 +60,7 @@ impl States {
     }
 
     /// Returns the states that the member has entered since the last report, oldest first. On the first call, or
-    /// without a base epoch, only the current state is considered. `moves` are the group's past moves, in any order.
+    /// without a base epoch, only the current state is considered. `moves` are the cluster's past moves, in any order.
     pub(super) fn changes(&mut self, now: Observation, moves: &[Passed]) -> Vec<State> {
         let base = self.base().filter(|epoch| *epoch <= now.epoch);
         self.has_base = base.is_some() || (now.is_current && now.epoch > 0);
@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(states.changes(current(Backup, 8), &meanwhile), [Master, Backup]);
         // The member has never answered.
         assert_eq!(States::default().silent(), Some(Fault));
-        // The member has joined another group, whose epochs are lower.
+        // The member has joined another cluster, whose epochs are lower.
         assert_eq!(
             started_with(current(Backup, 500)).changes(current(Master, 1), &moves(&[(1, true)])),
             [Master]

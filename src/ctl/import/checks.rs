@@ -1,4 +1,4 @@
-//! Converts the scripts, processes and files that a group tracks into health checks.
+//! Converts the scripts, processes and files that a cluster tracks into health checks.
 //!
 //! A command is converted to a built-in check only if [`probe`] recognizes it as equivalent. Everything else becomes an
 //! external check, with a script that the user installs.
@@ -40,7 +40,7 @@ const SOCKET: &str = "health.haproxy_socket takes its place. It also notices an 
                       them to get vipd's fast defaults";
 const UNPRINTABLE: &str = "it has characters that vipctl cannot print: remove them, and import again";
 
-/// The settings for a group's `[health]` table, except `haproxy_socket`.
+/// The settings for a cluster's `[health]` table, except `haproxy_socket`.
 #[derive(Default)]
 pub(super) struct Health {
     pub http: Option<String>,
@@ -82,7 +82,7 @@ const KINDS: [(Kind, &str, &[&str]); 3] = [
     (Kind::File, "track_file", &["track_file", "vrrp_track_file"]),
 ];
 
-/// A script, process or file that the group tracks, with its `weight` and `reverse` settings.
+/// A script, process or file that the cluster tracks, with its `weight` and `reverse` settings.
 #[derive(Clone, Copy)]
 struct Tracked<'a> {
     block: &'a Statement,
@@ -100,7 +100,7 @@ struct Converter<'a> {
     health: Health,
 }
 
-/// Converts everything that the group tracks. The names of its external checks begin with `prefix`.
+/// Converts everything that the cluster tracks. The names of its external checks begin with `prefix`.
 pub(super) fn health(context: &Context<'_>, prefix: &str, account: &mut Account) -> Health {
     let mut converter = Converter { context, prefix, account, health: Health::default() };
     // Cache the conversions, because several instances of a sync group often track the same block.

@@ -1,4 +1,4 @@
-//! Finds the Elastic IPs that a group's notify scripts associate, for `vip.elastic_ips`.
+//! Finds the Elastic IPs that a cluster's notify scripts associate, for `vip.elastic_ips`.
 //!
 //! The search resolves shell variables without executing the script. If a variable is assigned in several places, all
 //! of its values are considered.
@@ -16,7 +16,7 @@ use super::effects::{Scripts, addresses_in, words_of};
 /// Elastic IP, it is not the service's address.
 const KEYWORDS: [&str; 2] = ["notify", "notify_master"];
 
-/// The maximum number of `AssociateAddress` calls to analyse per command. A group has far fewer Elastic IPs.
+/// The maximum number of `AssociateAddress` calls to analyse per command. A cluster has far fewer Elastic IPs.
 const CALLS_MAX: usize = 64;
 
 /// How a script identifies an Elastic IP.
@@ -28,7 +28,7 @@ pub(super) enum ElasticIp {
     Unknown,
 }
 
-/// What a group's notify scripts do with Elastic IPs.
+/// What a cluster's notify scripts do with Elastic IPs.
 #[derive(Default)]
 pub(super) struct Elastic {
     pub ips: Vec<ElasticIp>,
@@ -68,7 +68,7 @@ impl Elastic {
     }
 
     /// Returns true if `address` is a dummy VIP, configured only because VRRP requires one. This applies only to groups
-    /// whose scripts move an Elastic IP. In such a group, no packet reaches `address` unless a script also changes
+    /// whose scripts move an Elastic IP. In such a cluster, no packet reaches `address` unless a script also changes
     /// routes.
     pub(super) fn is_placeholder(&self, address: IpAddr) -> bool {
         let is_public_ip = |ip: &ElasticIp| matches!(ip, ElasticIp::Public(ip) if IpAddr::V4(*ip) == address);

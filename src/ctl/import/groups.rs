@@ -23,7 +23,7 @@ pub(super) const GROUPS_MAX: usize = 200;
 const NAME_MAX: usize = 21;
 
 /// A vipd group, with the settings that could be derived from keepalived's configuration.
-pub(super) struct Group {
+pub(super) struct Cluster {
     pub name: String,
     /// The keepalived block that this group was converted from, such as `vrrp_instance VI_1`.
     pub was: String,
@@ -128,8 +128,8 @@ fn synchronized<'a>(
     instances
 }
 
-pub(super) fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) -> Vec<Group> {
-    let mut groups: Vec<Group> = Vec::new();
+pub(super) fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) -> Vec<Cluster> {
+    let mut groups: Vec<Cluster> = Vec::new();
     for (Part { instances, head }, port) in parts.iter().zip((PORT..).step_by(PORTS_EACH)) {
         let name = unique(head.word(1), &groups);
         let hosts = instances::hosts(instances, account);
@@ -145,7 +145,7 @@ pub(super) fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Acco
             1 => ("/etc/vipd".to_owned(), String::new()),
             _ => (format!("/etc/vipd/{name}"), format!("{name}_")),
         };
-        groups.push(Group {
+        groups.push(Cluster {
             was: format!("{} {}", head.keyword(), head.word(1)),
             at: instances.first().unwrap_or(head).at.clone(),
             priority: instances::priority(instances, &hosts, account),
@@ -165,7 +165,7 @@ pub(super) fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Acco
 
 /// Marks an Elastic IP as unknown if it was found for several groups. Otherwise the groups would compete for it. Such
 /// duplicates occur when several instances share a script that selects the address by instance name.
-fn forget_shared_allocations(groups: &mut [Group]) {
+fn forget_shared_allocations(groups: &mut [Cluster]) {
     let all: Vec<ElasticIp> = groups.iter().flat_map(|group| group.elastic_ips.clone()).collect();
     for ip in groups.iter_mut().flat_map(|group| &mut group.elastic_ips) {
         if all.iter().filter(|other| **other == *ip).count() > 1 {
@@ -176,7 +176,7 @@ fn forget_shared_allocations(groups: &mut [Group]) {
 }
 
 /// Makes a name that vipd accepts: lower case letters, digits and hyphens.
-fn unique(title: &str, groups: &[Group]) -> String {
+fn unique(title: &str, groups: &[Cluster]) -> String {
     let plain: String =
         title.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' }).collect();
     let plain = plain.trim_matches('-');

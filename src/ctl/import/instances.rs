@@ -1,4 +1,4 @@
-//! Converts the hosts, VIPs, priority and preemption settings of a group's VRRP instances.
+//! Converts the hosts, VIPs, priority and preemption settings of a cluster's VRRP instances.
 
 use std::net::IpAddr;
 
@@ -23,14 +23,14 @@ const SECOND_INTERFACE: &str = "the VIP is on lo, and vipd points routes and Ela
 /// The usual names of an EC2 instance's primary network interface. Any other name but `lo` may be a second interface.
 const PRIMARY_INTERFACES: [&str; 6] = ["eth0", "ens3", "ens5", "ens34", "enX0", "enp39s0"];
 
-/// The hosts of a group. Empty if keepalived uses multicast, because its configuration then lists no hosts.
+/// The hosts of a cluster. Empty if keepalived uses multicast, because its configuration then lists no hosts.
 #[derive(Default)]
 pub(super) struct Hosts {
     /// This host's address, from `unicast_src_ip`.
     pub own: Option<IpAddr>,
     /// `own` and its peers. They are sorted, because every host has to list the members in the same order.
     pub all: Vec<IpAddr>,
-    /// The host addresses from all instances of the group, including addresses that are not in `all`.
+    /// The host addresses from all instances of the cluster, including addresses that are not in `all`.
     pub seen: Vec<IpAddr>,
 }
 

@@ -33,7 +33,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use self::account::{Account, LeftOut};
-use self::groups::{GROUPS_MAX, Group};
+use self::groups::{Cluster, GROUPS_MAX};
 use self::report::Report;
 use crate::Output;
 use crate::error::{Error, Kind};
@@ -67,23 +67,23 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let (groups, left_out) = read(arguments)?;
-    let path_of = |group: &Group| match groups.len() {
+    let path_of = |cluster: &Cluster| match groups.len() {
         1 => arguments.dir.join("vipd.toml"),
-        _ => arguments.dir.join(&group.name).join("vipd.toml"),
+        _ => arguments.dir.join(&cluster.name).join("vipd.toml"),
     };
     // Check for existing files first, so that either all files are written or none.
     if let Some(path) = groups.iter().map(path_of).find(|path| path.symlink_metadata().is_ok()) {
         return Err(exists(&path));
     }
     let mut report = Report::new(left_out);
-    for (written, group) in groups.iter().enumerate() {
-        let (path, text) = (path_of(group), page::page(group));
+    for (written, cluster) in groups.iter().enumerate() {
+        let (path, text) = (path_of(cluster), page::page(cluster));
         make_dir_of(&path).and_then(|()| create(&path, &text, 0o666)).inspect_err(|_| {
             for earlier in groups.iter().take(written) {
                 let _ = std::fs::remove_file(path_of(earlier));
             }
         })?;
-        report.add(group, &path, &text);
+        report.add(cluster, &path, &text);
     }
     match output {
         Output::Table => render::print(&report.in_words())?,
@@ -92,7 +92,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     Ok(ExitCode::SUCCESS)
 }
 
-fn read(arguments: &Arguments) -> Result<(Vec<Group>, Vec<LeftOut>), Error> {
+fn read(arguments: &Arguments) -> Result<(Vec<Cluster>, Vec<LeftOut>), Error> {
     let wrong = |cause: String| Error::new(Kind::Usage, cause, "name keepalived's main configuration file");
     let config_id = arguments.config_id.clone().unwrap_or_else(host_name);
     let mut account = Account::default();

@@ -13,7 +13,7 @@ const KEYWORDS: [&str; 4] = ["notify", "notify_master", "notify_backup", "notify
 const REPLACED: &str =
     "vip.elastic_ips replaces its calls for the Elastic IP, so take them out. If the script does more,";
 
-/// The route tables mentioned in a group's notify scripts.
+/// The route tables mentioned in a cluster's notify scripts.
 #[derive(Default)]
 pub(super) struct RouteTables {
     pub ids: Vec<String>,
@@ -21,8 +21,8 @@ pub(super) struct RouteTables {
     pub origin: String,
 }
 
-/// Adds advice on each of the group's notify scripts to the report. Returns the route tables that the scripts mention.
-/// `folder` is the directory of the group's `notify.conf`.
+/// Adds advice on each of the cluster's notify scripts to the report. Returns the route tables that the scripts mention.
+/// `folder` is the directory of the cluster's `notify.conf`.
 pub(super) fn advise(
     context: &Context<'_>,
     elastic: &Elastic,
@@ -118,7 +118,7 @@ fn follow(
     let command = if program.starts_with('/') { text.to_owned() } else { format!("/usr/bin/env {text}") };
     let mut settings = format!("{variable}={}", command::in_environment_file(&command));
     if line.keyword() == "notify" {
-        // Preserve the instance or group name, because the script receives it as an argument and may depend on it.
+        // Preserve the instance or cluster name, because the script receives it as an argument and may depend on it.
         let kind = if block.keyword() == "vrrp_instance" { "INSTANCE" } else { "GROUP" };
         settings.push_str(&format!(" and VIPCTL_NOTIFY_{kind}={}", command::in_environment_file(name)));
     }
@@ -131,7 +131,7 @@ fn follow(
 }
 
 /// Warns about words that follow the command. Users often intend them as arguments, but keepalived reads them as a user
-/// and a group.
+/// and a cluster.
 fn remark_on_user(line: &Statement, account: &mut Account) {
     let words = line.words_from(2);
     if !words.is_empty() {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::checks::Timings;
 use super::elastic::ElasticIp;
-use super::groups::Group;
+use super::groups::Cluster;
 
 /// The placeholder for a missing value. `vipd --check` rejects it.
 pub(super) const MARK: &str = "FILL IN";
@@ -12,19 +12,19 @@ pub(super) const MARK: &str = "FILL IN";
 /// A key, its value and a trailing comment.
 struct Entry(&'static str, String, String);
 
-pub(super) fn page(group: &Group) -> String {
-    let home = &group.home;
+pub(super) fn page(cluster: &Cluster) -> String {
+    let home = &cluster.home;
     let mut page = format!(
         "# From {} ({}). Fill in what is marked {MARK}, and check the file with vipd --check --config FILE.\n",
-        one_line(&group.was),
-        one_line(&group.at.to_string()),
+        one_line(&cluster.was),
+        one_line(&cluster.at.to_string()),
     );
     table(
         &mut page,
         "",
         vec![
-            entry("cluster", &group.name, "the same on every host"),
-            match group.hosts.own {
+            entry("cluster", &cluster.name, "the same on every host"),
+            match cluster.hosts.own {
                 Some(own) => entry("member", &host_name(own), "this host's name in the list below"),
                 None => entry(
                     "member",
@@ -37,7 +37,7 @@ pub(super) fn page(group: &Group) -> String {
     table(
         &mut page,
         "[peer]",
-        vec![match group.hosts.own {
+        vec![match cluster.hosts.own {
             Some(own) => entry("listen", &address(own, home.port), ""),
             None => entry(
                 "listen",
@@ -46,22 +46,22 @@ pub(super) fn page(group: &Group) -> String {
             ),
         }],
     );
-    members(&mut page, group);
-    let has_overlay = !group.vips.is_empty() || group.elastic_ips.is_empty();
-    let addresses = has_overlay.then(|| vips(group)).into_iter().chain(elastic_ips(group));
+    members(&mut page, cluster);
+    let has_overlay = !cluster.vips.is_empty() || cluster.elastic_ips.is_empty();
+    let addresses = has_overlay.then(|| vips(cluster)).into_iter().chain(elastic_ips(cluster));
     table(&mut page, "[vip]", addresses.collect());
     if has_overlay {
-        table(&mut page, "[aws]", vec![route_tables(group)]);
+        table(&mut page, "[aws]", vec![route_tables(cluster)]);
     }
-    table(&mut page, "[health]", health(group));
-    for check in &group.health.external {
+    table(&mut page, "[health]", health(cluster));
+    for check in &cluster.health.external {
         let mut entries = timings(check.timings);
         if let Some(obstacle) = &check.obstacle {
             entries.push(entry("user", MARK, &format!("FILL IN: {obstacle} Then delete this line")));
         }
         table(&mut page, &format!("[health.checks.{}]", check.name), entries);
     }
-    table(&mut page, "[policy]", policy(group));
+    table(&mut page, "[policy]", policy(cluster));
     let file = |name: &str| format!("{}/{name}", home.folder);
     table(
         &mut page,
@@ -75,12 +75,13 @@ pub(super) fn page(group: &Group) -> String {
     page
 }
 
-fn members(page: &mut String, group: &Group) {
-    let (hosts, port) = (&group.hosts, group.home.port);
-    let own_priority = || group.priority.map(|n| Entry("priority", n.to_string(), "this host's".to_owned()));
+fn members(page: &mut String, cluster: &Cluster) {
+    let (hosts, port) = (&cluster.hosts, cluster.home.port);
+    let own_priority =
+        || cluster.priority.map(|n| Entry("priority", n.to_string(), "this host's".to_owned()));
     // Make the user fill in the other hosts' priorities. With the default of 100, the hosts could rank differently than
     // in keepalived.
-    let priority_to_fill = |comment: &str| group.priority.map(|_| entry("priority", MARK, comment));
+    let priority_to_fill = |comment: &str| cluster.priority.map(|_| entry("priority", MARK, comment));
     let other_priority = || priority_to_fill("FILL IN: the number in that host's keepalived.conf");
     let missing = |what: &str, priority: Option<Entry>| {
         let address = format!("FILL IN: its address and port, as 10.0.3.10:{port}");
@@ -99,7 +100,7 @@ fn members(page: &mut String, group: &Group) {
     if members.len() < 2 {
         members.push(missing("another host", other_priority()));
     }
-    // Add a third member, because a group of two loses its majority if either member fails.
+    // Add a third member, because a cluster of two loses its majority if either member fails.
     if members.len() < 3 && hosts.may_include_own() {
         let priority = priority_to_fill("FILL IN: the number in its keepalived.conf, or 0 for a new host");
         members.push(missing("this host or, if it is listed above, a third host", priority));
@@ -115,18 +116,18 @@ fn members(page: &mut String, group: &Group) {
     }
 }
 
-fn vips(group: &Group) -> Entry {
-    if group.vips.is_empty() {
+fn vips(cluster: &Cluster) -> Entry {
+    if cluster.vips.is_empty() {
         let comment = "FILL IN: as 192.168.77.10/32, outside every CIDR of the VPC";
         return Entry("addresses", list([MARK.to_owned()]), comment.to_owned());
     }
-    let vips = group.vips.iter().map(|ip| format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }));
+    let vips = cluster.vips.iter().map(|ip| format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }));
     Entry("addresses", list(vips), "they have to be outside every CIDR of the VPC".to_owned())
 }
 
-fn elastic_ips(group: &Group) -> Option<Entry> {
+fn elastic_ips(cluster: &Cluster) -> Option<Entry> {
     let (mut values, mut public_ips) = (Vec::new(), String::new());
-    for ip in &group.elastic_ips {
+    for ip in &cluster.elastic_ips {
         values.push(match ip {
             ElasticIp::Allocation(id) => id.to_string(),
             ElasticIp::Public(_) | ElasticIp::Unknown => MARK.to_owned(),
@@ -137,7 +138,7 @@ fn elastic_ips(group: &Group) -> Option<Entry> {
     }
     let comment = if !public_ips.is_empty() {
         format!("FILL IN: the allocation ids, from aws ec2 describe-addresses --public-ips{public_ips}")
-    } else if group.elastic_ips.contains(&ElasticIp::Unknown) {
+    } else if cluster.elastic_ips.contains(&ElasticIp::Unknown) {
         "FILL IN: this cluster's allocation ids, as eipalloc-0a1b2c3d; aws ec2 describe-addresses lists them"
             .to_owned()
     } else {
@@ -146,21 +147,21 @@ fn elastic_ips(group: &Group) -> Option<Entry> {
     (!values.is_empty()).then(|| Entry("elastic_ips", list(values), comment))
 }
 
-fn route_tables(group: &Group) -> Entry {
-    if group.tables.ids.is_empty() {
+fn route_tables(cluster: &Cluster) -> Entry {
+    if cluster.tables.ids.is_empty() {
         let comment = "FILL IN: the VPC's route tables, as rtb-0a1b2c3d";
         return Entry("route_tables", list([MARK.to_owned()]), comment.to_owned());
     }
-    let origin = one_line(&group.tables.origin);
+    let origin = one_line(&cluster.tables.origin);
     let comment =
         format!("from {origin}: add missing tables, and remove those that it uses only for other routes");
-    Entry("route_tables", list(group.tables.ids.iter().cloned()), comment)
+    Entry("route_tables", list(cluster.tables.ids.iter().cloned()), comment)
 }
 
-fn health(group: &Group) -> Vec<Entry> {
+fn health(cluster: &Cluster) -> Vec<Entry> {
     let comment = "FILL IN: the path of stats socket in haproxy.cfg, as /run/haproxy/admin.sock";
     let mut entries = vec![entry("haproxy_socket", MARK, comment)];
-    let health = &group.health;
+    let health = &cluster.health;
     entries.extend(health.http.iter().map(|url| entry("http", url, "")));
     if !health.tcp.is_empty() {
         entries.push(Entry("tcp", list(health.tcp.iter().cloned()), String::new()));
@@ -179,13 +180,13 @@ fn timings(Timings { interval_ms, timeout_ms, fall, rise }: Timings) -> Vec<Entr
     numbers.into_iter().map(|(key, value)| Entry(key, value.to_string(), String::new())).collect()
 }
 
-fn policy(group: &Group) -> Vec<Entry> {
-    let meaning = if group.failback {
+fn policy(cluster: &Cluster) -> Vec<Entry> {
+    let meaning = if cluster.failback {
         "as keepalived without nopreempt: the VIP returns to the preferred host"
     } else {
         "as nopreempt"
     };
-    vec![Entry("failback", group.failback.to_string(), format!("{meaning}; the same on every host"))]
+    vec![Entry("failback", cluster.failback.to_string(), format!("{meaning}; the same on every host"))]
 }
 
 fn table(page: &mut String, title: &str, entries: Vec<Entry>) {

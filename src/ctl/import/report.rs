@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::account::LeftOut;
 use super::checks::External;
-use super::groups::Group;
+use super::groups::Cluster;
 use super::page::MARK;
 use crate::render::{Tone, clean, tone};
 
@@ -26,7 +26,7 @@ struct Written {
     from: String,
     /// The numbers of the lines where the user has to fill in a value.
     fill_in: Vec<usize>,
-    /// What the user still has to do before the group can use its Elastic IPs.
+    /// What the user still has to do before the cluster can use its Elastic IPs.
     needs: Vec<String>,
 }
 
@@ -64,7 +64,7 @@ impl Report {
     }
 
     /// Adds `group` to the report. `path` and `text` are the location and contents of its `vipd.toml`.
-    pub(super) fn add(&mut self, group: &Group, path: &Path, text: &str) {
+    pub(super) fn add(&mut self, group: &Cluster, path: &Path, text: &str) {
         let marked = (1..).zip(text.lines()).skip(1).filter(|(_, line)| line.contains(MARK));
         self.files.push(Written {
             path: path.display().to_string(),
@@ -135,7 +135,7 @@ impl Report {
     }
 }
 
-fn needs(group: &Group) -> Vec<String> {
+fn needs(group: &Cluster) -> Vec<String> {
     let count = group.elastic_ips.len();
     if count == 0 {
         return Vec::new();

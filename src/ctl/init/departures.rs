@@ -8,7 +8,7 @@
 
 use std::path::Path;
 
-use vipd_config::bundle::{Group, Host};
+use vipd_config::bundle::{Blueprint, Host};
 use vipd_model::Name;
 
 use super::history::Run;
@@ -37,10 +37,15 @@ impl Departure {
 
 /// Revokes the certificates of each host that the `last` run had and `group` lacks. Call this before the run issues any
 /// certificate, because a successor may have the same name.
-pub(super) fn revoke(dir: &Path, ca: &Ca, last: &Run, group: &Group) -> Result<Vec<Departure>, Error> {
+pub(super) fn revoke(
+    dir: &Path,
+    ca: &Ca,
+    last: &Run,
+    blueprint: &Blueprint,
+) -> Result<Vec<Departure>, Error> {
     let mut departures = Vec::new();
-    for host in &last.setup.group.hosts {
-        if group.host(&host.name).is_some_and(|successor| last.has(successor)) {
+    for host in &last.setup.blueprint.hosts {
+        if blueprint.host(&host.name).is_some_and(|successor| last.has(successor)) {
             continue;
         }
         let certificates = revoke::member(ca, dir, &host.name)?;

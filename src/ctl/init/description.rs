@@ -73,9 +73,9 @@ impl Description {
         let is_typo = |mistake: &Mistake| {
             matches!(mistake.reason(), Reason::UnknownKey { .. } | Reason::WrongType { .. })
         };
-        for Host { name, .. } in &setup.group.hosts {
+        for Host { name, .. } in &setup.blueprint.hosts {
             if let Some(error) =
-                setup.group.check(name).err().filter(|error| error.mistakes().iter().any(is_typo))
+                setup.blueprint.check(name).err().filter(|error| error.mistakes().iter().any(is_typo))
             {
                 return Err(self.locate(Fault::of_configuration(name, &error)));
             }
@@ -116,17 +116,17 @@ pub(super) fn text(setup: &Setup) -> String {
 
 /// Converts `setup` to the keys and values of `group.toml`.
 pub(super) fn document(setup: &Setup) -> Document {
-    let group = &setup.group;
+    let blueprint = &setup.blueprint;
     let entry = |host: &Host| {
-        let mut entry = group.entry(host);
+        let mut entry = blueprint.entry(host);
         if !host.only.is_empty() {
             entry.set("only", host.only.0.clone());
         }
         entry.0
     };
-    let mut document = group.shared();
-    document.set("cluster", group.cluster.as_str());
-    document.set("members", group.hosts.iter().map(entry).collect::<Vec<_>>());
+    let mut document = blueprint.shared();
+    document.set("cluster", blueprint.cluster.as_str());
+    document.set("members", blueprint.hosts.iter().map(entry).collect::<Vec<_>>());
     if !setup.ports.is_empty() {
         document.set("setup.ports", setup.ports.clone());
     }
@@ -150,9 +150,10 @@ pub(super) fn document(setup: &Setup) -> Document {
 
 fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
     let (mut rest, mut setup) = (Keys { document, prefix: String::new() }, known.clone());
-    let group = &mut setup.group;
-    if rest.take::<Option<Name>>("cluster", r#""edge""#)?.is_some_and(|cluster| cluster != group.cluster) {
-        let why = format!("cluster has to be \"{}\", as in the certificates", group.cluster);
+    let blueprint = &mut setup.blueprint;
+    if rest.take::<Option<Name>>("cluster", r#""edge""#)?.is_some_and(|cluster| cluster != blueprint.cluster)
+    {
+        let why = format!("cluster has to be \"{}\", as in the certificates", blueprint.cluster);
         return Err(Fault::new(
             "cluster",
             why,
@@ -173,16 +174,17 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
         let key = format!("members.{index}.peer");
         return Err(Fault::new(&key, "every peer needs the same port", "write the port of the first member"));
     }
-    (group.hosts, group.peer_port) = (hosts, ports.first().copied().filter(|port| *port != PEER_PORT));
+    (blueprint.hosts, blueprint.peer_port) =
+        (hosts, ports.first().copied().filter(|port| *port != PEER_PORT));
     let example = r#"["192.168.77.10/32"]"#;
     let vips = rest.take::<Vec<String>>("vip.addresses", example)?;
     let vips = vips
         .iter()
         .map(|vip| super::arguments::vip(vip).map_err(|why| rest.fault("vip.addresses", &why, example)));
-    group.vips = vips.collect::<Result<_, _>>()?;
-    group.elastic_ips = rest.take("vip.elastic_ips", r#"["eipalloc-0a1b2c3d"]"#)?;
-    group.route_tables = rest.take("aws.route_tables", r#"["rtb-0a1b2c3d"]"#)?;
-    group.is_zonal =
+    blueprint.vips = vips.collect::<Result<_, _>>()?;
+    blueprint.elastic_ips = rest.take("vip.elastic_ips", r#"["eipalloc-0a1b2c3d"]"#)?;
+    blueprint.route_tables = rest.take("aws.route_tables", r#"["rtb-0a1b2c3d"]"#)?;
+    blueprint.is_zonal =
         rest.checked("vip.routing", r#""zonal""#, super::arguments::routing)? == Some(Routing::Zonal);
     let ports: Vec<NonZeroU16> = rest.take("setup.ports", "[80, 443]")?;
     setup.ports = ports.into_iter().map(NonZeroU16::get).collect();
@@ -190,8 +192,8 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
     setup.untracked = rest.take("setup.untracked", "true")?;
     setup.accept_sharing = rest.take("setup.accept_sharing", "true")?;
     setup.operators = rest.take("setup.operators", r#"["10.0.9.0/24"]"#)?;
-    setup.group.has_admin_port = !setup.operators.is_empty();
-    setup.group.service_ports.clone_from(&setup.ports);
+    setup.blueprint.has_admin_port = !setup.operators.is_empty();
+    setup.blueprint.service_ports.clone_from(&setup.ports);
     setup.vpc = rest.checked("setup.vpc", r#""vpc-0a1b2c3d""#, super::arguments::vpc)?;
     setup.region = rest.checked("setup.region", r#""eu-west-1""#, crate::iam_policy::region)?;
     setup.profile = rest.take("setup.profile", r#""default""#)?;
@@ -207,7 +209,7 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
         );
         return Err(Fault::new(&key, format!("unknown key {key}"), next));
     }
-    setup.group.settings = rest.document;
+    setup.blueprint.settings = rest.document;
     Ok(setup)
 }
 

@@ -1,22 +1,22 @@
-//! Checks the Elastic IPs in a group's configuration.
+//! Checks the Elastic IPs in a cluster's configuration.
 
 use std::net::IpAddr;
 
-use vipd_config::bundle::Group;
+use vipd_config::bundle::Blueprint;
 
 use super::discovery::{ElasticIp, Vpc};
 use super::setup::{Cidr, Setup};
 use crate::error::{Error, Kind};
 
-/// Checks the group's Elastic IPs, and fails if one does not exist. Returns warnings if moving an Elastic IP would
+/// Checks the cluster's Elastic IPs, and fails if one does not exist. Returns warnings if moving an Elastic IP would
 /// disrupt its current use, or if it cannot move to one of the hosts.
-pub(super) fn check(group: &Group, vpc: &Vpc) -> Result<Vec<String>, Error> {
-    if group.elastic_ips.is_empty() {
+pub(super) fn check(blueprint: &Blueprint, vpc: &Vpc) -> Result<Vec<String>, Error> {
+    if blueprint.elastic_ips.is_empty() {
         return Ok(Vec::new());
     }
-    let found = vpc.elastic_ips(&group.elastic_ips)?;
+    let found = vpc.elastic_ips(&blueprint.elastic_ips)?;
     let mut warnings = Vec::new();
-    for id in &group.elastic_ips {
+    for id in &blueprint.elastic_ips {
         let Some(ip) = found.iter().find(|ip| ip.allocation_id == *id) else {
             return Err(Error::new(
                 Kind::Usage,
@@ -25,17 +25,17 @@ pub(super) fn check(group: &Group, vpc: &Vpc) -> Result<Vec<String>, Error> {
             ));
         };
         warnings.extend(in_use(ip, vpc));
-        warnings.extend(out_of_reach(ip, group, vpc));
+        warnings.extend(out_of_reach(ip, blueprint, vpc));
     }
     Ok(warnings)
 }
 
 /// Returns a warning if an HAProxy host is outside the Elastic IP's network border group. An Elastic IP can move only
 /// within its border group, which is either a region's Availability Zones or a set of Local Zones.
-fn out_of_reach(ip: &ElasticIp, group: &Group, vpc: &Vpc) -> Option<String> {
+fn out_of_reach(ip: &ElasticIp, blueprint: &Blueprint, vpc: &Vpc) -> Option<String> {
     let border = ip.network_border_group.as_deref()?;
     let is_inside = |zone: &str| zone.strip_prefix(border).is_some_and(|letter| letter.len() <= 1);
-    let mut proxies = group.hosts.iter().filter(|host| !host.is_witness);
+    let mut proxies = blueprint.hosts.iter().filter(|host| !host.is_witness);
     let host = proxies.find(|host| vpc.zones.get(&host.address).is_some_and(|zone| !is_inside(zone)))?;
     Some(format!(
         "{} cannot move to {}, whose zone is outside the network border group {border}: take hosts inside it",
@@ -62,7 +62,7 @@ fn in_use(ip: &ElasticIp, vpc: &Vpc) -> Option<String> {
 /// connect from public addresses.
 pub(super) fn closed_ports(setup: &Setup) -> Option<String> {
     let is_public = |cidr: &Cidr| matches!(cidr.0.addr(), IpAddr::V4(ip) if !ip.is_private());
-    let needs_rules = !setup.group.elastic_ips.is_empty() && !setup.ports.is_empty();
+    let needs_rules = !setup.blueprint.elastic_ips.is_empty() && !setup.ports.is_empty();
     (needs_rules && !setup.clients.iter().any(is_public)).then(|| {
         "the script opens no port for clients of the Elastic IPs. To allow the internet, add --clients 0.0.0.0/0".to_owned()
     })

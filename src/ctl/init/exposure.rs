@@ -21,7 +21,7 @@ pub(super) struct Exposure {
 impl Exposure {
     /// Reads all interfaces in the security groups that `aws.sh` changes: the first group of each host.
     pub(super) fn read(setup: &Setup, vpc: &Vpc) -> Result<Self, Error> {
-        let hosts = setup.group.hosts.iter().filter_map(|host| vpc.interface(host.address));
+        let hosts = setup.blueprint.hosts.iter().filter_map(|host| vpc.interface(host.address));
         let changed: BTreeSet<&str> =
             hosts.filter_map(|host| Some(host.groups.first()?.group_id.as_str())).collect();
         let interfaces = vpc.interfaces_in(&changed)?;
@@ -30,7 +30,7 @@ impl Exposure {
             Err(error) => (Vec::new(), Some(error)),
         };
         let name = |interface: &Interface| {
-            let host = setup.group.hosts.iter().find(|host| interface.has_primary(host.address));
+            let host = setup.blueprint.hosts.iter().find(|host| interface.has_primary(host.address));
             host.map_or_else(|| interface.network_interface_id.clone(), |host| host.name.to_string())
         };
         let reasons = |kind: &str, has: fn(&Interface) -> bool, assigns: fn(&Subnet) -> bool| {
@@ -48,7 +48,7 @@ impl Exposure {
         };
         let mut ipv4 =
             reasons("a public address", Interface::has_public_ipv4, |subnet| subnet.map_public_ip_on_launch);
-        if !setup.group.elastic_ips.is_empty() {
+        if !setup.blueprint.elastic_ips.is_empty() {
             ipv4.push("the members get Elastic IPs".to_owned());
         }
         let ipv6 =

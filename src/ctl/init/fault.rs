@@ -1,4 +1,4 @@
-//! A mistake in the description of a group, before it is known where the operator has made it.
+//! A mistake in the description of a cluster, before it is known where the operator has made it.
 
 use vipd_config::ConfigError;
 use vipd_model::Name;

@@ -1,4 +1,4 @@
-//! Writes the files in a group's directory.
+//! Writes the files in a cluster's directory.
 //!
 //! | file | made |
 //! |---|---|
@@ -29,7 +29,7 @@ use crate::new_file::replace;
 const OPERATOR_CERT: &str = "operator.pem";
 const OPERATOR_KEY: &str = "operator.key";
 
-/// Returns the group's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
+/// Returns the cluster's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
 pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
     if has_ca(dir) {
         return Ca::read(dir)?.cluster_of(dir, asked);
@@ -63,7 +63,7 @@ pub(super) fn ca(dir: &Path, cluster: &Name) -> Result<Ca, Error> {
     Ok(ca)
 }
 
-/// Writes the group's files, except for the run history, which `History::write` saves. `description` is the text of
+/// Writes the cluster's files, except for the run history, which `History::write` saves. `description` is the text of
 /// `group.toml`.
 pub(super) fn write(
     dir: &Path,
@@ -74,13 +74,13 @@ pub(super) fn write(
     history: &History,
     owner: Option<&Name>,
 ) -> Result<(), Error> {
-    let group = &setup.group;
+    let blueprint = &setup.blueprint;
     let text_of =
         |file| issue::read(&dir.join(file)).map(|bytes| vipd_config::file::decode(&bytes).into_owned());
     let joining_crl = revoke::list_without_members(ca, dir)?;
     let put = |file: &str, text: &str, mode| replace(&dir.join(file), text.as_bytes(), mode, None);
     let issue = |role: Role, name: &Name| -> Result<Pair, Error> {
-        let identity = Identity { cluster: group.cluster.clone(), role, name: name.clone() };
+        let identity = Identity { cluster: blueprint.cluster.clone(), role, name: name.clone() };
         let pair = ca.issue(&identity, None)?;
         issue::keep_copy(dir, &identity, &pair).map(|()| pair)
     };
@@ -91,15 +91,15 @@ pub(super) fn write(
         replace(&path, description.as_bytes(), 0o644, None)?;
     }
     let earlier = history.earlier();
-    let first = history.first.as_ref().filter(|first| *first != group);
-    let revisions = revisions::update(dir, history.last.as_ref().map(|run| &run.setup.group), group)?;
-    for host in &group.hosts {
+    let first = history.first.as_ref().filter(|first| *first != blueprint);
+    let revisions = revisions::update(dir, history.last.as_ref().map(|run| &run.setup.blueprint), blueprint)?;
+    for host in &blueprint.hosts {
         let Pair { cert, key, .. } = issue(Role::Member, &host.name)?;
         let earlier = first.filter(|first| first.host(&host.name).is_some()).cloned();
-        let (member, group, revisions) = (host.name.clone(), group.clone(), revisions.clone());
+        let (member, blueprint, revisions) = (host.name.clone(), blueprint.clone(), revisions.clone());
         let bundle = Bundle {
             member,
-            group,
+            blueprint,
             earlier,
             revisions,
             ca: text_of(CA_CERT)?,
@@ -110,13 +110,15 @@ pub(super) fn write(
         };
         put(&format!("{}.bundle", host.name), &bundle.write().map_err(|error| bug(&error))?, 0o600)?;
     }
-    for host in
-        earlier.iter().flat_map(|setup| &setup.group.hosts).filter(|host| group.host(&host.name).is_none())
+    for host in earlier
+        .iter()
+        .flat_map(|setup| &setup.blueprint.hosts)
+        .filter(|host| blueprint.host(&host.name).is_none())
     {
         // Ignore errors, because an earlier run may already have deleted the bundle.
         let _ = std::fs::remove_file(dir.join(format!("{}.bundle", host.name)));
     }
-    if group.has_admin_port && !has_fresh_operator(dir) {
+    if blueprint.has_admin_port && !has_fresh_operator(dir) {
         let pair = issue(Role::Operator, &name("admin")?)?;
         put(OPERATOR_KEY, &pair.key, 0o600)?;
         put(OPERATOR_CERT, &pair.cert, 0o644)?;
@@ -143,7 +145,7 @@ fn ignore_secrets(dir: &Path) -> Result<(), Error> {
 }
 
 /// Returns true if the operator's certificate is from the present CA, is not revoked, and has over half of its lifetime
-/// left. Each new one would be one more key that opens the group.
+/// left. Each new one would be one more key that opens the cluster.
 fn has_fresh_operator(dir: &Path) -> bool {
     let read = |file: &str| vipd_config::file::read(dir.join(file)).unwrap_or_default();
     let first = |file: &str| describe(&read(file)).ok()?.into_iter().next();

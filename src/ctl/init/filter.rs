@@ -48,7 +48,7 @@ impl Filter {
             ));
             Vec::new()
         });
-        let listed = groups_within(&own_networks(setup), group_ids(setup.group.hosts.iter(), vpc), vpc);
+        let listed = groups_within(&own_networks(setup), group_ids(setup.blueprint.hosts.iter(), vpc), vpc);
         let added = vipd_config::file::read_to_string(dir.join("aws.added")).unwrap_or_default();
         let mut ports_by_sources = BTreeMap::<BTreeSet<Source>, Vec<u16>>::new();
         for port in &setup.ports {
@@ -118,7 +118,7 @@ fn groups_within(networks: &[IpNet], mut ids: BTreeSet<&str>, vpc: &Vpc) -> BTre
 
 /// The security groups of the hosts with HAProxy.
 fn server_groups(setup: &Setup, vpc: &Vpc) -> Result<Vec<SecurityGroup>, String> {
-    let ids = group_ids(setup.group.hosts.iter().filter(|host| !host.is_witness), vpc);
+    let ids = group_ids(setup.blueprint.hosts.iter().filter(|host| !host.is_witness), vpc);
     let mut groups = vpc.security_groups().map_err(|error| error.to_string())?;
     groups.retain(|group| ids.contains(group.group_id.as_str()));
     Ok(groups)
@@ -132,8 +132,8 @@ fn group_ids<'a>(hosts: impl Iterator<Item = &'a Host>, vpc: &'a Vpc) -> BTreeSe
 /// The declared clients, the members, which probe each other, and the host itself. A host's connection to a VIP that it
 /// holds comes from that VIP.
 fn own_networks(setup: &Setup) -> Vec<IpNet> {
-    let members = setup.group.hosts.iter().map(|host| IpAddr::V4(host.address));
-    let hosts = members.chain(setup.group.vips.iter().map(|vip| vip.ip())).map(IpNet::from);
+    let members = setup.blueprint.hosts.iter().map(|host| IpAddr::V4(host.address));
+    let hosts = members.chain(setup.blueprint.vips.iter().map(|vip| vip.ip())).map(IpNet::from);
     setup.clients.iter().map(|cidr| cidr.0).chain(hosts).chain(LOOPBACK).collect()
 }
 

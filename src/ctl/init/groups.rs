@@ -68,7 +68,7 @@ pub(super) fn review(setup: &Setup, vpc: Result<&Vpc, String>, init: &str) -> Re
 
 fn proxies<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Result<Vec<Proxy<'a>>, String> {
     let mut proxies = Vec::new();
-    for host in setup.group.hosts.iter().filter(|host| !host.is_witness) {
+    for host in setup.blueprint.hosts.iter().filter(|host| !host.is_witness) {
         let unknown = || format!("EC2 does not show those of {}", host.name);
         let interface =
             vpc.interface(host.address).filter(|found| !found.groups.is_empty()).ok_or_else(unknown)?;
@@ -154,7 +154,7 @@ fn forwarding_obstacles(setup: &Setup, proxies: &[Proxy<'_>]) -> Vec<String> {
             unanswered.insert(client);
         }
         let mut others = proxies.iter().filter(|other| other.name != proxy.name);
-        if !others.all(|other| proxy.has_tunnel_to(other, setup.group.peer_port())) {
+        if !others.all(|other| proxy.has_tunnel_to(other, setup.blueprint.peer_port())) {
             without_tunnel.insert(proxy.name);
         }
     }
@@ -172,7 +172,7 @@ fn forwarding_obstacles(setup: &Setup, proxies: &[Proxy<'_>]) -> Vec<String> {
         warnings.push(format!(
             "{} cannot forward, so moves reset open connections: add an outbound rule for UDP {} to the other members",
             list(&without_tunnel),
-            setup.group.peer_port()
+            setup.blueprint.peer_port()
         ));
     }
     warnings

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use vipd_config::bundle::{Bundle, Group, Host};
+use vipd_config::bundle::{Blueprint, Bundle, Host};
 use vipd_model::{Name, WallMs};
 
 use super::setup::{Setup, add};
@@ -53,7 +53,7 @@ impl Run {
 
     /// Returns true if `host` is one of this run's hosts, and not a newcomer or a successor.
     pub(super) fn has(&self, host: &Host) -> bool {
-        let known = self.setup.group.host(&host.name);
+        let known = self.setup.blueprint.host(&host.name);
         known.is_some_and(|known| known.address == host.address) && !self.lost.contains(&host.name)
     }
 
@@ -63,9 +63,9 @@ impl Run {
 }
 
 pub(super) struct History {
-    /// The group's oldest known configuration. `vipctl install` uses it as the baseline for detecting local edits if a
+    /// The cluster's oldest known configuration. `vipctl install` uses it as the baseline for detecting local edits if a
     /// host has no `vipd.toml.installed`. Version 0.3 does not write that file.
-    pub first: Option<Group>,
+    pub first: Option<Blueprint>,
     pub last: Option<Run>,
     /// The latest run that the operator appears to have started rolling out.
     pub done: Option<Run>,
@@ -74,7 +74,7 @@ pub(super) struct History {
     /// True if `aws.added` exists, which shows that `aws.sh` has run. Runs of the version 0.3 script are not detected,
     /// because it does not write that file.
     pub has_run_script: bool,
-    /// Whether `init` is adopting a running group. This is assumed if the first run finds an existing CA from
+    /// Whether `init` is adopting a running cluster. This is assumed if the first run finds an existing CA from
     /// `vipctl certs`.
     pub is_adopted: bool,
 }
@@ -87,7 +87,7 @@ impl History {
             None => read(&dir.join(SETUP), "correct the file")?.map(|setup| from_bundles(dir, &setup)),
         };
         let mut done: Option<Run> = read(&dir.join(PENDING), next)?.unwrap_or_else(|| last.clone());
-        let first = read(&dir.join(FIRST), next)?.or_else(|| Some(done.as_ref()?.setup.group.clone()));
+        let first = read(&dir.join(FIRST), next)?.or_else(|| Some(done.as_ref()?.setup.blueprint.clone()));
         let unpruned: Vec<Setup> = read(&dir.join(UNPRUNED), next)?.unwrap_or_default();
         // Pruning is the last step, so if it has run, all steps are complete.
         if let Some(done) =
@@ -100,10 +100,12 @@ impl History {
         Ok(Self { first, last, done, unpruned, has_run_script, is_adopted })
     }
 
-    /// Takes `listed` for the running group, if no earlier run is recorded and the arguments add a host to it. Without a
+    /// Takes `listed` for the running cluster, if no earlier run is recorded and the arguments add a host to it. Without a
     /// record, `init` would otherwise assume that the new host is a member already.
     pub(super) fn adopt_if_it_grows(&mut self, dir: &Path, listed: Option<&Setup>, now: &Setup) {
-        let grows = |listed: &&Setup| !listed.group.hosts.is_empty() && listed.group.hosts != now.group.hosts;
+        let grows = |listed: &&Setup| {
+            !listed.blueprint.hosts.is_empty() && listed.blueprint.hosts != now.blueprint.hosts
+        };
         if let Some(listed) = listed.filter(grows).filter(|_| self.is_adopted) {
             self.last = Some(Run::new(dir, listed.clone()));
             self.done.clone_from(&self.last);
@@ -111,8 +113,8 @@ impl History {
     }
 
     /// Notes the members that the operator has deleted from `group.toml` and named again, as after the loss of a
-    /// majority. `listed` is the group in that file.
-    pub(super) fn note_lost(&mut self, listed: &Group, now: &Group) {
+    /// majority. `listed` is the cluster in that file.
+    pub(super) fn note_lost(&mut self, listed: &Blueprint, now: &Blueprint) {
         let named_again = now.hosts.iter().filter(|host| listed.host(&host.name).is_none());
         let names: Vec<Name> = named_again.map(|host| host.name.clone()).collect();
         for run in self.last.iter_mut().chain(&mut self.done) {
@@ -156,16 +158,16 @@ pub(crate) fn has_run_in(dir: &Path) -> bool {
     [LAST, SETUP].iter().any(|file| dir.join(file).exists())
 }
 
-/// Reconstructs the record of the last run, for a directory written by version 0.3. The group is read from a bundle,
+/// Reconstructs the record of the last run, for a directory written by version 0.3. The cluster is read from a bundle,
 /// because the operator may have edited `setup.json` since that run.
 fn from_bundles(dir: &Path, setup: &Setup) -> Run {
     let bundle = |host: &Host| {
         Bundle::read(&vipd_config::file::read(dir.join(format!("{}.bundle", host.name))).ok()?).ok()
     };
-    match setup.group.hosts.iter().find_map(bundle) {
-        Some(Bundle { group, crl, .. }) => Run {
+    match setup.blueprint.hosts.iter().find_map(bundle) {
+        Some(Bundle { blueprint, crl, .. }) => Run {
             revocations: BTreeMap::new(),
-            setup: Setup { group, ..setup.clone() },
+            setup: Setup { blueprint, ..setup.clone() },
             crl: crc32fast::hash(crl.as_bytes()),
             steps: Vec::new(),
             lost: Vec::new(),

@@ -1,4 +1,4 @@
-//! `vipctl init` generates all the files that a group needs. It runs on the operator's machine.
+//! `vipctl init` generates all the files that a cluster needs. It runs on the operator's machine.
 //!
 //! ```text
 //!   group.toml, arguments, EC2 --setup--> Setup --files--> CA, bundles, aws.sh
@@ -56,11 +56,11 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         describe(dir, &history, arguments)?;
     history.adopt_if_it_grows(dir, listed.as_ref(), &setup);
     if let Some(listed) = &listed {
-        history.note_lost(&listed.group, &setup.group);
+        history.note_lost(&listed.blueprint, &setup.blueprint);
     }
     let (last, done) = (history.last.as_ref(), history.done.as_ref());
     if let Some(done) = done {
-        steps::check(&done.setup.group, &setup.group)?;
+        steps::check(&done.setup.blueprint, &setup.blueprint)?;
     }
     let vpc = read_vpc(&setup, vpc, arguments);
     untracked::check(&setup, last.map(|run| &run.setup), vpc.as_ref().map_err(String::as_str), dir_word)?;
@@ -70,8 +70,8 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     warnings.extend(filter.warnings);
     warnings.extend(script::warnings(&setup));
 
-    let ca = files::ca(dir, &setup.group.cluster)?;
-    let departures = last.map(|last| departures::revoke(dir, &ca, last, &setup.group)).transpose()?;
+    let ca = files::ca(dir, &setup.blueprint.cluster)?;
+    let departures = last.map(|last| departures::revoke(dir, &ca, last, &setup.blueprint)).transpose()?;
     let (revoked, unknown): (Vec<_>, Vec<_>) =
         departures.into_iter().flatten().partition(|departure| departure.certificates > 0);
     warnings.extend(unknown.iter().map(|departure| departure.warning(dir_word)));
@@ -81,7 +81,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     let (next, next_if_done) = (planner.between(done, &run), planner.between(last, &run));
     let unfinished = history.reminders(&next);
     if let Some(done) = done {
-        warnings.extend(planner.warnings(&done.setup.group, &run.setup.group, &next));
+        warnings.extend(planner.warnings(&done.setup.blueprint, &run.setup.blueprint, &next));
     }
     let joining = departures::joining(&next, &unfinished);
     files::write(dir, &ca, &joining, &run.setup, &text, &history, owner.as_ref())?;
@@ -114,11 +114,11 @@ struct Described {
     completed: Completed,
     /// The new text of `group.toml`.
     text: String,
-    /// The group as the files have described it, without the arguments. `None` if there is no `group.toml`.
+    /// The cluster as the files have described it, without the arguments. `None` if there is no `group.toml`.
     listed: Option<Setup>,
 }
 
-/// Builds the group's configuration from the files in `dir`, the arguments and EC2.
+/// Builds the cluster's configuration from the files in `dir`, the arguments and EC2.
 fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Described, Error> {
     let file = Description::read(dir)?;
     let named =
@@ -143,18 +143,18 @@ fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Desc
     Ok(Described { completed, text, listed })
 }
 
-/// Returns the group's directory: `--dir`, or by default a directory named after the group. If the default directory is
-/// missing, falls back to the current directory, provided that it contains a group. `--cluster` disables this fallback.
+/// Returns the cluster's directory: `--dir`, or by default a directory named after the cluster. If the default directory is
+/// missing, falls back to the current directory, provided that it contains a cluster. `--cluster` disables this fallback.
 fn directory(arguments: &Arguments) -> PathBuf {
     let usual = PathBuf::from(arguments.cluster.as_ref().map_or(DEFAULT_CLUSTER, Name::as_str));
     let here = Path::new(".");
-    let holds_group = files::has_ca(here) && has_run_in(here);
-    let is_here = holds_group && arguments.cluster.is_none() && !usual.exists();
+    let holds_cluster = files::has_ca(here) && has_run_in(here);
+    let is_here = holds_cluster && arguments.cluster.is_none() && !usual.exists();
     arguments.dir.clone().unwrap_or(if is_here { here.to_owned() } else { usual })
 }
 
 /// Checks that the arguments specify the routes or Elastic IPs explicitly. This is required when `init` adopts a
-/// running group, because guessed routes would not match that group's configuration.
+/// running cluster, because guessed routes would not match that cluster's configuration.
 fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
     let names_addresses = match (arguments.vips.is_empty(), arguments.route_tables.is_empty()) {
         (false, false) => true,

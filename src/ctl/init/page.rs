@@ -46,20 +46,20 @@ impl Page<'_> {
 
 fn summary(page: &Page<'_>) -> String {
     let Page { dir, setup, security_groups, haproxy_filter, changes, revoked, warnings, .. } = page;
-    let group = &setup.group;
+    let blueprint = &setup.blueprint;
     let facts = [
-        ("group", group.cluster.to_string()),
-        ("VIP", words(&group.vips)),
-        ("Elastic IPs", words(&group.elastic_ips)),
-        ("route tables", words(&group.route_tables)),
-        ("routing", if group.is_zonal { Routing::Zonal.into_str() } else { "" }.to_owned()),
+        ("cluster", blueprint.cluster.to_string()),
+        ("VIP", words(&blueprint.vips)),
+        ("Elastic IPs", words(&blueprint.elastic_ips)),
+        ("route tables", words(&blueprint.route_tables)),
+        ("routing", if blueprint.is_zonal { Routing::Zonal.into_str() } else { "" }.to_owned()),
     ];
     let facts = facts.into_iter().filter(|(_, value)| !value.is_empty());
     let mut lines: Vec<String> = facts.map(|(label, value)| format!("{label:14}{value}")).collect();
     for (table, zonal::Home { zone, member }) in &setup.homes {
         lines.push(format!("{:14}{table} is in {}, with {member}", "", render::clean(zone)));
     }
-    for host in &group.hosts {
+    for host in &blueprint.hosts {
         let role = if host.is_witness { "witness" } else { "member" };
         lines.push(format!("{role:14}{} at {}", host.name, host.address));
     }

@@ -1,4 +1,4 @@
-//! Generates `aws.sh` and `aws-undo.sh`. Each consists of the group's variables, followed by fixed scripts from this
+//! Generates `aws.sh` and `aws-undo.sh`. Each consists of the cluster's variables, followed by fixed scripts from this
 //! source directory.
 
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use vipd_config::Config;
-use vipd_config::bundle::{ADMIN_PORT, Group, Host};
+use vipd_config::bundle::{ADMIN_PORT, Blueprint, Host};
 use vipd_config::iam::{Policies, Whereabouts};
 use vipd_model::{Name, Vip};
 
@@ -22,17 +22,17 @@ const INLINE_POLICY_MAX: usize = 10_240;
 /// The longest prefix that leaves room for a VPC's id in the 64 characters of a role's name.
 const NAME_MAX: usize = 42;
 
-/// Returns the name of what belongs to the group in AWS. `aws.sh` appends the VPC's id, because IAM is global, and another
-/// VPC may have a group of the same name.
-pub(super) fn name(group: &Group) -> String {
-    format!("vipd-{}", group.cluster).chars().take(NAME_MAX).collect()
+/// Returns the name of what belongs to the cluster in AWS. `aws.sh` appends the VPC's id, because IAM is global, and another
+/// VPC may have a cluster of the same name.
+pub(super) fn name(blueprint: &Blueprint) -> String {
+    format!("vipd-{}", blueprint.cluster).chars().take(NAME_MAX).collect()
 }
 
 /// Returns the text of `aws.sh`. The script's IAM policy also covers the `earlier` configurations, until the script is
 /// run with `--prune`. New routes initially point to `owner`.
 pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Result<String, Error> {
-    let group = &setup.group;
-    let mut hosts: Vec<&Host> = group.hosts.iter().collect();
+    let blueprint = &setup.blueprint;
+    let mut hosts: Vec<&Host> = blueprint.hosts.iter().collect();
     hosts.sort_by_key(|host| Some(&host.name) != owner);
     let addresses = |are_witnesses: bool| {
         let meant = hosts.iter().filter(|host| host.is_witness == are_witnesses);
@@ -41,35 +41,36 @@ pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -
     let homes = setup
         .homes
         .iter()
-        .filter_map(|(table, home)| Some(format!("{table}={}", group.host(&home.member)?.address)));
+        .filter_map(|(table, home)| Some(format!("{table}={}", blueprint.host(&home.member)?.address)));
     let config = configuration(setup)?;
     let exact = Permissions::of(setup, &config)?;
     let mut wider = Permissions::of(setup, &widened(&config, earlier))?;
     if wider.policy == exact.policy {
         wider = Permissions::default();
     }
-    let named_interfaces = group.hosts.iter().filter_map(|host| group.check(&host.name).ok()?.aws.eni);
+    let named_interfaces =
+        blueprint.hosts.iter().filter_map(|host| blueprint.check(&host.name).ok()?.aws.eni);
     let variables = [
-        ("name", name(group)),
+        ("name", name(blueprint)),
         ("vpc", setup.vpc.clone().unwrap_or_default()),
         ("hosts", addresses(false)),
         ("witnesses", addresses(true)),
-        ("former_hosts", words(&former_hosts(group, earlier, false))),
-        ("former_witnesses", words(&former_hosts(group, earlier, true))),
+        ("former_hosts", words(&former_hosts(blueprint, earlier, false))),
+        ("former_witnesses", words(&former_hosts(blueprint, earlier, true))),
         ("named_interfaces", words(&named_interfaces.collect::<Vec<_>>())),
         ("accept_sharing", if setup.accept_sharing { "yes" } else { "" }.to_owned()),
-        ("vips", words(&group.vips)),
-        ("former_vips", words(&former_vips(group, earlier))),
+        ("vips", words(&blueprint.vips)),
+        ("former_vips", words(&former_vips(blueprint, earlier))),
         ("creating_tag", creating_tag(&config)),
-        ("tables", words(&group.route_tables)),
+        ("tables", words(&blueprint.route_tables)),
         ("has_tag", if config.aws.route_table_tag.is_some() { "yes" } else { "" }.to_owned()),
         ("homes", words(&homes.collect::<Vec<_>>())),
-        ("elastic_ips", words(&group.elastic_ips)),
+        ("elastic_ips", words(&blueprint.elastic_ips)),
         ("ports", words(&setup.ports)),
         ("clients", words(&setup.clients)),
         ("untracked", words(&Vec::from_iter(setup.opened()))),
         ("operators", words(&setup.operators)),
-        ("peer_port", group.peer_port().to_string()),
+        ("peer_port", blueprint.peer_port().to_string()),
         ("admin_port", admin_port(&config).to_string()),
         ("grants_until_pruned", wider.grants),
         ("policy_until_pruned", wider.policy),
@@ -86,7 +87,7 @@ pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -
 /// Returns the text of `aws-undo.sh`.
 pub(super) fn undo(setup: &Setup, earlier: &[&Setup]) -> Result<String, Error> {
     let variables = [
-        ("vips", words(&[setup.group.vips.clone(), former_vips(&setup.group, earlier)].concat())),
+        ("vips", words(&[setup.blueprint.vips.clone(), former_vips(&setup.blueprint, earlier)].concat())),
         ("creating_tag", creating_tag(&configuration(setup)?)),
     ];
     let purpose = "# Usage: sh aws-undo.sh [--yes | --dry-run]\n\
@@ -107,19 +108,20 @@ fn head(setup: &Setup, purpose: &str, variables: &[(&str, String)]) -> String {
 }
 
 /// Returns the addresses of the hosts, or of the witnesses, that only the `earlier` configurations have.
-fn former_hosts(group: &Group, earlier: &[&Setup], are_witnesses: bool) -> Vec<Ipv4Addr> {
+fn former_hosts(blueprint: &Blueprint, earlier: &[&Setup], are_witnesses: bool) -> Vec<Ipv4Addr> {
     let mut addresses = BTreeSet::new();
-    for old in earlier.iter().flat_map(|setup| &setup.group.hosts) {
-        if old.is_witness == are_witnesses && !group.hosts.iter().any(|host| host.address == old.address) {
+    for old in earlier.iter().flat_map(|setup| &setup.blueprint.hosts) {
+        if old.is_witness == are_witnesses && !blueprint.hosts.iter().any(|host| host.address == old.address)
+        {
             addresses.insert(old.address);
         }
     }
     Vec::from_iter(addresses)
 }
 
-fn former_vips(group: &Group, earlier: &[&Setup]) -> Vec<Vip> {
-    let all: BTreeSet<Vip> = earlier.iter().flat_map(|setup| &setup.group.vips).copied().collect();
-    all.into_iter().filter(|vip| !group.vips.contains(vip)).collect()
+fn former_vips(blueprint: &Blueprint, earlier: &[&Setup]) -> Vec<Vip> {
+    let all: BTreeSet<Vip> = earlier.iter().flat_map(|setup| &setup.blueprint.vips).copied().collect();
+    all.into_iter().filter(|vip| !blueprint.vips.contains(vip)).collect()
 }
 
 /// Returns the tag of the tables in which vipd creates the routes by itself, as `KEY=VALUE`. Empty if there are none.
@@ -151,9 +153,10 @@ impl Permissions {
 /// Returns the configuration of the first member that is not a witness. Any such member will do, because they all need
 /// the same IAM policy.
 fn configuration(setup: &Setup) -> Result<Config, Error> {
-    let group = &setup.group;
-    let first = group.hosts.iter().find(|host| !host.is_witness).map_or(&group.cluster, |host| &host.name);
-    group.check(first).map_err(|error| bug(&error))
+    let blueprint = &setup.blueprint;
+    let first =
+        blueprint.hosts.iter().find(|host| !host.is_witness).map_or(&blueprint.cluster, |host| &host.name);
+    blueprint.check(first).map_err(|error| bug(&error))
 }
 
 fn admin_port(config: &Config) -> u16 {
@@ -202,10 +205,10 @@ pub(super) fn covers(one: &Setup, other: &Setup) -> bool {
 }
 
 fn needs(setup: &Setup) -> BTreeSet<Need> {
-    let group = &setup.group;
+    let blueprint = &setup.blueprint;
     let host = |host: &Host| Need::Host { address: host.address, is_witness: host.is_witness };
-    let mut needs: BTreeSet<Need> = group.hosts.iter().map(host).collect();
-    needs.extend(group.vips.iter().copied().map(Need::Vip));
+    let mut needs: BTreeSet<Need> = blueprint.hosts.iter().map(host).collect();
+    needs.extend(blueprint.vips.iter().copied().map(Need::Vip));
     needs.extend(setup.ports.iter().copied().map(Need::Port));
     needs.extend(setup.admitted().into_iter().map(Need::Clients));
     if let Ok(config) = configuration(setup) {
@@ -216,7 +219,7 @@ fn needs(setup: &Setup) -> BTreeSet<Need> {
     needs
 }
 
-/// Returns a warning for each thing that `aws.sh` cannot set up for this group.
+/// Returns a warning for each thing that `aws.sh` cannot set up for this cluster.
 pub(super) fn warnings(setup: &Setup) -> Vec<String> {
     let Ok(config) = configuration(setup) else { return Vec::new() };
     let mut warnings = Vec::new();

@@ -1,4 +1,4 @@
-//! Builds the group's configuration from `group.toml`, the command-line arguments and the VPC.
+//! Builds the cluster's configuration from `group.toml`, the command-line arguments and the VPC.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
-use vipd_config::bundle::{Group, Host};
+use vipd_config::bundle::{Blueprint, Host};
 use vipd_config::iam::Whereabouts;
 use vipd_config::{Config, Document, toml_value};
 use vipd_model::{Name, RouteTableId, Routing, Vip};
@@ -23,11 +23,12 @@ use crate::error::{Error, Kind};
 /// comes first.
 const PROPOSALS: [&str; 4] = ["192.168.77.10/32", "172.29.77.10/32", "100.77.77.10/32", "10.77.77.10/32"];
 
-/// A group's configuration, including the values that were discovered in AWS.
+/// A cluster's configuration, including the values that were discovered in AWS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Setup {
-    pub group: Group,
+    #[serde(rename = "group")]
+    pub blueprint: Blueprint,
     pub region: Option<String>,
     /// The profile of the AWS CLI.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -69,7 +70,7 @@ enum Place {
     Instance(String),
 }
 
-/// A host from the command line that is not yet in the group.
+/// A host from the command line that is not yet in the cluster.
 struct NewHost {
     name: Option<Name>,
     address: Ipv4Addr,
@@ -98,7 +99,7 @@ impl Setup {
         };
         self.take_options(arguments);
         let new = self.take_hosts(arguments)?;
-        check_size(self.group.hosts.len() + new.len()).map_err(locate)?;
+        check_size(self.blueprint.hosts.len() + new.len()).map_err(locate)?;
         self.forget_stale_homes();
         let is_complete =
             new.is_empty() && !self.has_news_for_aws(last, arguments) && self.missing().is_none();
@@ -107,12 +108,12 @@ impl Setup {
         for NewHost { name, address, is_witness } in new {
             let name = name.map_or_else(|| self.free_name(vpc.as_ref(), address), Ok)?;
             let (entry, only) = Default::default();
-            self.group.hosts.push(Host { name, address, is_witness, entry, only });
+            self.blueprint.hosts.push(Host { name, address, is_witness, entry, only });
         }
         if let Some(vpc) = &vpc {
             self.take_from(vpc, last)?;
             warnings.extend(self.warnings_about(vpc, last));
-            warnings.extend(elastic::check(&self.group, vpc)?);
+            warnings.extend(elastic::check(&self.blueprint, vpc)?);
             warnings.extend(zonal::find_homes(&mut self, vpc));
         }
         self.check().map_err(locate)?;
@@ -124,7 +125,7 @@ impl Setup {
                 vip.ip()
             )
         }));
-        let peer_port = self.group.peer_port();
+        let peer_port = self.blueprint.peer_port();
         if self.ports.contains(&peer_port) {
             warnings.push(format!(
                 "{peer_port} is vipd's own peer port, which clients must not reach. Name the ports of HAProxy instead"
@@ -143,15 +144,15 @@ impl Setup {
     /// the role of an existing cluster may lack.
     pub(super) fn add_defaults_of_new_cluster(&mut self) {
         const KEY: &str = "aws.create_missing";
-        if self.has_overlay() && self.group.settings.get(KEY).is_none() {
-            self.group.settings.set(KEY, true);
+        if self.has_overlay() && self.blueprint.settings.get(KEY).is_none() {
+            self.blueprint.settings.set(KEY, true);
         }
     }
 
     /// Returns `0.0.0.0/0` if the cluster has an IPv4 VIP, and `::/0` if it has an IPv6 VIP.
     pub(super) fn everywhere(&self) -> BTreeSet<IpNet> {
         let all = [IpNet::from(Ipv4Net::default()), IpNet::from(Ipv6Net::default())];
-        all.into_iter().filter(|all| self.group.vips.iter().any(|vip| all.contains(&vip.ip()))).collect()
+        all.into_iter().filter(|all| self.blueprint.vips.iter().any(|vip| all.contains(&vip.ip()))).collect()
     }
 
     /// The networks to which `aws.sh` opens the ports only in order to end the tracking.
@@ -169,44 +170,47 @@ impl Setup {
         Cli { region: self.region.clone(), profile: self.profile.clone() }
     }
 
-    /// Reads the VPC of the group's hosts.
+    /// Reads the VPC of the cluster's hosts.
     pub(super) fn find_vpc(&self) -> Result<Vpc, Error> {
         self.find_vpc_with(&[], Some(self))
     }
 
     fn find_vpc_with(&self, new: &[NewHost], last: Option<&Self>) -> Result<Vpc, Error> {
-        let known = self.group.hosts.iter().map(|host| (host.address, host.is_witness));
+        let known = self.blueprint.hosts.iter().map(|host| (host.address, host.is_witness));
         let all = known.chain(new.iter().map(|host| (host.address, host.is_witness)));
         let sought = |(address, is_witness)| {
             let is_member =
-                last.is_some_and(|last| last.group.hosts.iter().any(|host| host.address == address));
+                last.is_some_and(|last| last.blueprint.hosts.iter().any(|host| host.address == address));
             Sought { address, is_witness, may_be_gone: is_member }
         };
         let mut vpc =
             discovery::find(&all.map(sought).collect::<Vec<_>>(), self.vpc.as_deref(), &self.cli())?;
-        let own = format!("{}-{}", script::name(&self.group), vpc.id);
+        let own = format!("{}-{}", script::name(&self.blueprint), vpc.id);
         for interface in &mut vpc.interfaces {
-            interface.groups.sort_by_key(|group| group.group_name.as_ref() != Some(&own));
+            interface.groups.sort_by_key(|blueprint| blueprint.group_name.as_ref() != Some(&own));
         }
         Ok(vpc)
     }
 
-    /// Returns the member that most of the group's routes point to. If no route points to a member, the Elastic IPs are
+    /// Returns the member that most of the cluster's routes point to. If no route points to a member, the Elastic IPs are
     /// counted instead. Returns `None` if no member has either, or if the routing is zonal, which hides the owner.
     pub(super) fn owner(&self, vpc: &Vpc) -> Option<Name> {
-        let group = Some(&self.group).filter(|group| !group.is_zonal)?;
-        let mut targets: Vec<Ipv4Addr> =
-            vpc.routes_to_hosts().filter(|(vip, _)| group.vips.contains(vip)).map(|(_, host)| host).collect();
-        if targets.is_empty() && !group.elastic_ips.is_empty() {
-            let found = vpc.elastic_ips(&group.elastic_ips).unwrap_or_default();
+        let blueprint = Some(&self.blueprint).filter(|blueprint| !blueprint.is_zonal)?;
+        let mut targets: Vec<Ipv4Addr> = vpc
+            .routes_to_hosts()
+            .filter(|(vip, _)| blueprint.vips.contains(vip))
+            .map(|(_, host)| host)
+            .collect();
+        if targets.is_empty() && !blueprint.elastic_ips.is_empty() {
+            let found = vpc.elastic_ips(&blueprint.elastic_ips).unwrap_or_default();
             targets.extend(found.iter().filter_map(|ip| vpc.host_with(ip.network_interface_id.as_ref()?)));
         }
         let share = |host: &&Host| targets.iter().filter(|target| **target == host.address).count();
-        group.hosts.iter().filter(|host| share(host) > 0).max_by_key(share).map(|host| host.name.clone())
+        blueprint.hosts.iter().filter(|host| share(host) > 0).max_by_key(share).map(|host| host.name.clone())
     }
 
     pub(super) fn empty(cluster: Name) -> Self {
-        let group = Group {
+        let blueprint = Blueprint {
             cluster,
             hosts: vec![],
             vips: vec![],
@@ -219,7 +223,7 @@ impl Setup {
             settings: Document::default(),
         };
         Self {
-            group,
+            blueprint,
             region: None,
             profile: None,
             vpc: None,
@@ -235,56 +239,58 @@ impl Setup {
     }
 
     fn take_options(&mut self, arguments: &Arguments) {
-        add(&mut self.group.vips, &arguments.vips);
-        add(&mut self.group.elastic_ips, &arguments.elastic_ips);
-        add(&mut self.group.route_tables, &arguments.route_tables);
+        add(&mut self.blueprint.vips, &arguments.vips);
+        add(&mut self.blueprint.elastic_ips, &arguments.elastic_ips);
+        add(&mut self.blueprint.route_tables, &arguments.route_tables);
         add(&mut self.ports, &arguments.ports);
         self.require_backends(&arguments.required_backends);
         add(&mut self.clients, &arguments.clients);
         self.untracked |= arguments.untracked;
         self.accept_sharing |= arguments.accept_sharing;
         add(&mut self.operators, &arguments.operators);
-        self.group.has_admin_port = !self.operators.is_empty();
-        self.group.service_ports.clone_from(&self.ports);
+        self.blueprint.has_admin_port = !self.operators.is_empty();
+        self.blueprint.service_ports.clone_from(&self.ports);
         self.vpc = arguments.vpc.clone().or(self.vpc.take());
         self.region = arguments.region.clone().or(self.region.take());
         self.profile = arguments.profile.clone().or(self.profile.take());
         if let Some(routing) = arguments.routing {
-            self.group.is_zonal = routing == Routing::Zonal;
+            self.blueprint.is_zonal = routing == Routing::Zonal;
         }
     }
 
     /// Adds `names` to `health.required_backends`. Without any, an absent key stays absent, and an empty list stays empty.
     fn require_backends(&mut self, names: &[String]) {
         const KEY: &str = "health.required_backends";
-        let listed = self.group.settings.get(KEY).cloned();
+        let listed = self.blueprint.settings.get(KEY).cloned();
         let mut all: Vec<String> =
             listed.and_then(|list| serde_json::from_value(list).ok()).unwrap_or_default();
         add(&mut all, names);
-        self.group.settings.set_list(KEY, &all);
+        self.blueprint.settings.set_list(KEY, &all);
     }
 
     /// Drops the entries of `homes` that no longer apply, for instance because the user deleted a member or a table.
     fn forget_stale_homes(&mut self) {
-        let group = &self.group;
+        let blueprint = &self.blueprint;
         self.homes.retain(|table, home| {
-            group.is_zonal && group.route_tables.contains(table) && group.host(&home.member).is_some()
+            blueprint.is_zonal
+                && blueprint.route_tables.contains(table)
+                && blueprint.host(&home.member).is_some()
         });
     }
 
     /// Returns true if the configuration or `arguments` contain a value that has to be looked up in AWS.
     fn has_news_for_aws(&self, last: Option<&Self>, arguments: &Arguments) -> bool {
-        let Some(Self { group: old, vpc, region, .. }) = last else { return true };
-        let group = &self.group;
+        let Some(Self { blueprint: old, vpc, region, .. }) = last else { return true };
+        let blueprint = &self.blueprint;
         let is_known = |host: &Host| {
             old.hosts.iter().any(|old| (old.address, old.is_witness) == (host.address, host.is_witness))
         };
-        let are_all_known = group.hosts.iter().all(is_known)
-            && group.vips.iter().all(|vip| old.vips.contains(vip))
-            && group.route_tables.iter().all(|table| old.route_tables.contains(table))
-            && group.elastic_ips.iter().all(|ip| old.elastic_ips.contains(ip))
+        let are_all_known = blueprint.hosts.iter().all(is_known)
+            && blueprint.vips.iter().all(|vip| old.vips.contains(vip))
+            && blueprint.route_tables.iter().all(|table| old.route_tables.contains(table))
+            && blueprint.elastic_ips.iter().all(|ip| old.elastic_ips.contains(ip))
             && (vpc, region) == (&self.vpc, &self.region);
-        let needs_zones = group.is_zonal && (!old.is_zonal || arguments.routing.is_some());
+        let needs_zones = blueprint.is_zonal && (!old.is_zonal || arguments.routing.is_some());
         let is_asked_again = !arguments.vips.is_empty()
             || !arguments.route_tables.is_empty()
             || !arguments.elastic_ips.is_empty();
@@ -292,16 +298,20 @@ impl Setup {
     }
 
     fn new_vips<'a>(&'a self, last: Option<&'a Self>) -> impl Iterator<Item = &'a Vip> {
-        self.group.vips.iter().filter(move |vip| last.is_none_or(|last| !last.group.vips.contains(vip)))
+        self.blueprint
+            .vips
+            .iter()
+            .filter(move |vip| last.is_none_or(|last| !last.blueprint.vips.contains(vip)))
     }
 
-    /// Returns true unless the group uses only Elastic IPs.
+    /// Returns true unless the cluster uses only Elastic IPs.
     fn has_overlay(&self) -> bool {
-        self.group.elastic_ips.is_empty() || !self.group.vips.is_empty() || self.has_tables()
+        self.blueprint.elastic_ips.is_empty() || !self.blueprint.vips.is_empty() || self.has_tables()
     }
 
     fn has_tables(&self) -> bool {
-        !self.group.route_tables.is_empty() || self.group.settings.get("aws.route_table_tag").is_some()
+        !self.blueprint.route_tables.is_empty()
+            || self.blueprint.settings.get("aws.route_table_tag").is_some()
     }
 
     /// Updates the addresses of existing members from `arguments`. Returns the hosts in `arguments` that are not
@@ -320,7 +330,7 @@ impl Setup {
                 }
                 Place::Instance(id) => discovery::address_of(id, &self.cli())?,
             };
-            let hosts = &mut self.group.hosts;
+            let hosts = &mut self.blueprint.hosts;
             let at = hosts.iter().position(|known| known.address == address);
             let at = at.or_else(|| hosts.iter().position(|known| Some(&known.name) == name.as_ref()));
             let Some(known) = at.and_then(|at| hosts.get_mut(at)) else {
@@ -343,13 +353,13 @@ impl Setup {
     /// zone is unknown, the names are `host-1`, `host-2` and so on.
     fn free_name(&self, vpc: Option<&Vpc>, address: Ipv4Addr) -> Result<Name, Error> {
         let letter = vpc.and_then(|vpc| vpc.zones.get(&address)?.chars().last());
-        let candidates = (1..=self.group.hosts.len() + 1).map(|number| match (letter, number) {
+        let candidates = (1..=self.blueprint.hosts.len() + 1).map(|number| match (letter, number) {
             (Some(letter), 1) => format!("az-{letter}"),
             (Some(letter), _) => format!("az-{letter}-{number}"),
             (None, _) => format!("host-{number}"),
         });
         let free =
-            candidates.filter_map(|name| name.parse().ok()).find(|name| self.group.host(name).is_none());
+            candidates.filter_map(|name| name.parse().ok()).find(|name| self.blueprint.host(name).is_none());
         free.ok_or_else(|| {
             Error::new(Kind::Usage, format!("{address} has no name"), format!("write NAME={address}"))
         })
@@ -362,7 +372,7 @@ impl Setup {
         if !self.has_overlay() {
             return Ok(());
         }
-        if let Some(table) = self.group.route_tables.iter().find(|table| !vpc.has_table(table)) {
+        if let Some(table) = self.blueprint.route_tables.iter().find(|table| !vpc.has_table(table)) {
             let cause = format!("the hosts' VPC {} has no route table {table}", vpc.id);
             let next = format!(
                 "correct the option, or group.toml. The tables in use are {}",
@@ -373,18 +383,19 @@ impl Setup {
         // Propose tables and a VIP only the first time, so that a list stays empty if the user has emptied it.
         let is_first = last.is_none_or(|last| !last.has_overlay());
         if is_first && !self.has_tables() {
-            self.group.route_tables.clone_from(&vpc.route_tables);
+            self.blueprint.route_tables.clone_from(&vpc.route_tables);
         }
-        if is_first && self.group.vips.is_empty() {
+        if is_first && self.blueprint.vips.is_empty() {
             let is_free = |vip: &Vip| !vpc.routed.iter().any(|net| net.contains(&vip.ip()));
-            self.group.vips.extend(PROPOSALS.iter().filter_map(|vip| vip.parse().ok()).find(is_free));
+            self.blueprint.vips.extend(PROPOSALS.iter().filter_map(|vip| vip.parse().ok()).find(is_free));
         }
         if self.clients.is_empty() {
-            let has_vip =
-                |net: &&IpNet| self.group.vips.iter().any(|vip| vip.ip().is_ipv4() == net.addr().is_ipv4());
+            let has_vip = |net: &&IpNet| {
+                self.blueprint.vips.iter().any(|vip| vip.ip().is_ipv4() == net.addr().is_ipv4())
+            };
             self.clients = vpc.cidrs.iter().filter(has_vip).copied().map(Cidr).collect();
         }
-        for vip in &self.group.vips {
+        for vip in &self.blueprint.vips {
             if let Some(cidr) = vpc.cidrs.iter().find(|cidr| cidr.contains(&vip.ip())) {
                 let cause = format!(
                     "the VIP {} is inside the VPC's {cidr}, where EC2 allows no route for it",
@@ -409,7 +420,7 @@ impl Setup {
         let others = vpc
             .routes_to_hosts()
             .map(|(vip, _)| vip)
-            .filter(|vip| last.is_none() && !self.group.vips.contains(vip));
+            .filter(|vip| last.is_none() && !self.blueprint.vips.contains(vip));
         warnings.extend(others.collect::<BTreeSet<_>>().into_iter().map(|vip| {
             format!(
                 "{} already points to these hosts. If it is meant to be the VIP, write {vip} into group.toml",
@@ -418,7 +429,7 @@ impl Setup {
         }));
         let zones: BTreeSet<_> = vpc.zones.values().collect();
         let in_zone = |zone: &String| vpc.zones.values().filter(|other| *other == zone).count();
-        let crowded = zones.into_iter().filter(|zone| 2 * in_zone(zone) >= self.group.hosts.len());
+        let crowded = zones.into_iter().filter(|zone| 2 * in_zone(zone) >= self.blueprint.hosts.len());
         warnings.extend(
             crowded.map(|zone| format!("the loss of {zone} would leave the cluster without a majority")),
         );
@@ -428,7 +439,7 @@ impl Setup {
     /// Returns the first required value that is still missing, as its key and its command-line option.
     fn missing(&self) -> Option<(&'static str, &'static str)> {
         let needs = [
-            (self.has_overlay() && self.group.vips.is_empty(), ("vip.addresses", "--vip ADDRESS")),
+            (self.has_overlay() && self.blueprint.vips.is_empty(), ("vip.addresses", "--vip ADDRESS")),
             (self.has_overlay() && !self.has_tables(), ("aws.route_tables", "--route-table ID")),
             (self.clients.is_empty() && !self.ports.is_empty(), ("setup.clients", "--clients CIDR")),
         ];
@@ -450,21 +461,22 @@ impl Setup {
             };
             return Err(Fault::new(key, format!("{key} is empty, and {option} is missing"), next));
         }
-        if self.untracked && (self.group.vips.is_empty() || self.ports.is_empty()) {
+        if self.untracked && (self.blueprint.vips.is_empty() || self.ports.is_empty()) {
             return Err(Fault::new(
                 "setup.untracked",
                 "setup.untracked opens the ports of a VIP, and the cluster has no VIP or no port",
                 "add --vip and --port, or do without untracked",
             ));
         }
-        let configs = self.group.hosts.iter().map(|host| self.configuration(host));
+        let configs = self.blueprint.hosts.iter().map(|host| self.configuration(host));
         let configs = configs.collect::<Result<Vec<_>, _>>()?;
         let essence = |config: &Config| {
             let vip = &config.vip;
             (vip.addresses.clone(), vip.routing, config.iam_policies(&Whereabouts::default()))
         };
         if configs.windows(2).any(|pair| pair.first().map(essence) != pair.last().map(essence)) {
-            let index = self.group.hosts.iter().position(|host| !host.only.is_empty()).unwrap_or_default();
+            let index =
+                self.blueprint.hosts.iter().position(|host| !host.only.is_empty()).unwrap_or_default();
             return Err(Fault::new(
                 &format!("members.{index}.only"),
                 "the members would differ in their VIPs, routing, route tables or permissions",
@@ -477,9 +489,9 @@ impl Setup {
     /// Returns the configuration of `host`. Fails if vipd could not start on that host with this configuration.
     fn configuration(&self, host: &Host) -> Result<Config, Fault> {
         let name = &host.name;
-        let config = self.group.check(name).map_err(|error| Fault::of_configuration(name, &error))?;
+        let config = self.blueprint.check(name).map_err(|error| Fault::of_configuration(name, &error))?;
         let is_others =
-            |ip: IpAddr| self.group.hosts.iter().any(|other| other.name != *name && other.address == ip);
+            |ip: IpAddr| self.blueprint.hosts.iter().any(|other| other.name != *name && other.address == ip);
         let listeners = [
             ("peer.listen", Some(config.peer_listen)),
             ("admin.listen", config.admin_listen),
@@ -497,7 +509,7 @@ impl Setup {
 
     /// Warns of settings that every member gets, although they can be right for only one host.
     fn settings_of_one_host(&self) -> Vec<String> {
-        let Group { hosts, settings, .. } = &self.group;
+        let Blueprint { hosts, settings, .. } = &self.blueprint;
         let names_host = |key: &&str| {
             let value = settings.get(key).map(toml_value).unwrap_or_default();
             let mut addresses =

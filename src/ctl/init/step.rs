@@ -8,7 +8,7 @@ use vipd_model::Name;
 
 /// One step of a rollout. A `via` field holds the address of the member on which `vipctl` is run.
 ///
-/// `init` cannot ask the group for its members. So a step also works if the old member has left the group already, as
+/// `init` cannot ask the cluster for its members. So a step also works if the old member has left the cluster already, as
 /// it has after a recovery or an interrupted rollout.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Step {
@@ -76,7 +76,7 @@ impl Step {
         matches!(self, Self::Remove { old, .. } | Self::Join { old: Some(old), .. } if old.name == member.name)
     }
 
-    /// Returns the shell command for this step. `dir` is the group's directory, quoted for a shell.
+    /// Returns the shell command for this step. `dir` is the cluster's directory, quoted for a shell.
     pub(super) fn command(&self, dir: &str) -> String {
         let install = |host: &Host, options: &str| {
             format!("{} install{options} - < {dir}/{}.bundle", vipctl(host.address), host.name)

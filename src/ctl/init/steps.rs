@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vipd_config::InForce;
-use vipd_config::bundle::{Group, Host};
+use vipd_config::bundle::{Blueprint, Host};
 use vipd_model::Name;
 
 use super::history::{History, Run};
@@ -26,20 +26,20 @@ pub(super) struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Returns the steps that migrate the group from `before` to `now`. If nothing has changed, the steps reinstall
+    /// Returns the steps that migrate the cluster from `before` to `now`. If nothing has changed, the steps reinstall
     /// every host to renew its certificate.
     pub(super) fn between(&self, before: Option<&Run>, now: &Run) -> Vec<Step> {
-        let group = &now.setup.group;
-        let Some(before) = before else { return self.first_steps(group) };
-        let (old, staying) = (&before.setup.group, self.staying(before, now));
+        let blueprint = &now.setup.blueprint;
+        let Some(before) = before else { return self.first_steps(blueprint) };
+        let (old, staying) = (&before.setup.blueprint, self.staying(before, now));
         // A host that joins is a new instance, even at an address that `aws.sh` has prepared before.
-        let grows = group.hosts.iter().any(|host| !before.has(host));
+        let grows = blueprint.hosts.iter().any(|host| !before.has(host));
         let prepares = grows || !script::covers(&before.setup, &now.setup);
         let mut steps = Vec::from_iter(prepares.then_some(Step::Prepare));
-        steps.extend(members(before, group, staying.first()));
+        steps.extend(members(before, blueprint, staying.first()));
 
-        let is_renewal = steps.is_empty() && script::covers(&now.setup, &before.setup) && old == group;
-        let differs = |host: &Host| old.document(&host.name, None) != group.document(&host.name, None);
+        let is_renewal = steps.is_empty() && script::covers(&now.setup, &before.setup) && old == blueprint;
+        let differs = |host: &Host| old.document(&host.name, None) != blueprint.document(&host.name, None);
         // After a recovery the survivor's file lacks the members that join again, although `old` has them.
         let are_all_outdated = is_renewal || grows || before.crl != now.crl;
         let outdated = staying.iter().filter(|host| are_all_outdated || differs(host));
@@ -58,19 +58,19 @@ impl Planner<'_> {
         steps
     }
 
-    fn first_steps(&self, group: &Group) -> Vec<Step> {
-        let installs = |replace| group.hosts.iter().map(move |host| Step::Install(host.clone(), replace));
+    fn first_steps(&self, blueprint: &Blueprint) -> Vec<Step> {
+        let installs = |replace| blueprint.hosts.iter().map(move |host| Step::Install(host.clone(), replace));
         if self.history.is_adopted {
             return installs(Replace::Certificate).collect();
         }
-        let wait = group.hosts.first().map(|host| Step::AwaitGroup { via: host.address });
+        let wait = blueprint.hosts.first().map(|host| Step::AwaitGroup { via: host.address });
         [Step::Prepare].into_iter().chain(installs(Replace::Nothing)).chain(wait).collect()
     }
 
     /// Returns the hosts that are members in both `before` and `now`, in installation order. A member with a revoked
     /// certificate comes first, because the revocation list has to wait for its new certificate.
     fn staying(&self, before: &Run, now: &Run) -> Vec<Host> {
-        let mut hosts = now.setup.group.hosts.clone();
+        let mut hosts = now.setup.blueprint.hosts.clone();
         hosts.retain(|host| before.has(host) && !self.gone.contains(&host.name));
         hosts.sort_by_key(|host| {
             let revoked = now.revocations.get(&host.name);
@@ -81,7 +81,7 @@ impl Planner<'_> {
     }
 
     /// Returns warnings for the operator about the `steps` from `old` to `new`.
-    pub(super) fn warnings(&self, old: &Group, new: &Group, steps: &[Step]) -> Vec<String> {
+    pub(super) fn warnings(&self, old: &Blueprint, new: &Blueprint, steps: &[Step]) -> Vec<String> {
         let mut warnings = Vec::new();
         let keys = Vec::from_iter(restart_keys(old, new)).join(", ");
         if !keys.is_empty() && !old.elastic_ips.is_empty() {
@@ -112,8 +112,8 @@ impl Planner<'_> {
 
 /// Returns the steps that add, replace and remove members. The requests are sent to `asked`, a member of both `earlier`
 /// and `new`.
-fn members(earlier: &Run, new: &Group, asked: Option<&Host>) -> Vec<Step> {
-    let old = &earlier.setup.group;
+fn members(earlier: &Run, new: &Blueprint, asked: Option<&Host>) -> Vec<Step> {
+    let old = &earlier.setup.blueprint;
     let (Some(before), Some(after)) = (asked.or(old.hosts.first()), asked.or(new.hosts.first())) else {
         return Vec::new();
     };
@@ -141,12 +141,12 @@ fn members(earlier: &Run, new: &Group, asked: Option<&Host>) -> Vec<Step> {
 }
 
 /// Returns true if `host` is a member of `old`, with the same name and address.
-fn stays(host: &Host, old: &Group) -> bool {
+fn stays(host: &Host, old: &Blueprint) -> bool {
     old.host(&host.name).is_some_and(|known| known.address == host.address)
 }
 
-/// Returns an error if a running group cannot be migrated from `old` to `new`.
-pub(super) fn check(old: &Group, new: &Group) -> Result<(), Error> {
+/// Returns an error if a running cluster cannot be migrated from `old` to `new`.
+pub(super) fn check(old: &Blueprint, new: &Blueprint) -> Result<(), Error> {
     let refuse = |cause: String, next: String| {
         let otherwise =
             "If the hosts already run as group.toml says, delete state/ and any setup.json beside it";
@@ -176,7 +176,7 @@ pub(super) fn check(old: &Group, new: &Group) -> Result<(), Error> {
 }
 
 /// Returns the changed configuration keys that require restarting an existing member.
-fn restart_keys(old: &Group, new: &Group) -> BTreeSet<&'static str> {
+fn restart_keys(old: &Blueprint, new: &Blueprint) -> BTreeSet<&'static str> {
     let of = |host: &Host| {
         let in_force = InForce::new(Arc::new(old.check(&host.name).ok()?));
         Some(in_force.reload(new.check(&host.name).ok()?).restart)

@@ -8,10 +8,10 @@ use super::groups::{self, Review};
 use super::setup::Setup;
 use super::{Arguments, script};
 
-/// What the VPC shows of the group.
+/// What the VPC shows of the cluster.
 pub(super) struct Survey {
     pub review: Option<Review>,
-    /// The member that the routes of a running group point to.
+    /// The member that the routes of a running cluster point to.
     pub owner: Option<Name>,
     /// The members whose instance no longer exists.
     pub gone: Vec<Name>,
@@ -40,14 +40,14 @@ pub(super) fn survey(
     let is_gone = |host: &&Host| {
         !host.is_witness && vpc.as_ref().is_some_and(|vpc| vpc.interface(host.address).is_none())
     };
-    let gone = setup.group.hosts.iter().filter(is_gone).map(|host| host.name.clone()).collect();
+    let gone = setup.blueprint.hosts.iter().filter(is_gone).map(|host| host.name.clone()).collect();
     Survey { review, owner: vpc.and_then(|vpc| setup.owner(&vpc)), gone }
 }
 
-/// Returns true if this run should review the security groups. A group without VIPs needs no review, because only VIP
+/// Returns true if this run should review the security groups. A cluster without VIPs needs no review, because only VIP
 /// traffic is forwarded.
 fn needs_review(setup: &Setup, last: Option<&Setup>, arguments: &Arguments) -> bool {
     let is_asked = !arguments.ports.is_empty() || !arguments.clients.is_empty() || arguments.untracked;
     let has_news = last.is_none_or(|last| !script::covers(last, setup));
-    (is_asked || has_news) && !setup.group.vips.is_empty()
+    (is_asked || has_news) && !setup.blueprint.vips.is_empty()
 }

@@ -18,8 +18,8 @@ pub(super) struct Home {
 
 /// Fills `setup.homes`. Returns a warning for each table whose clients will cross zones.
 pub(super) fn find_homes(setup: &mut Setup, vpc: &Vpc) -> Vec<String> {
-    let group = &setup.group;
-    if !group.is_zonal || group.route_tables.is_empty() {
+    let blueprint = &setup.blueprint;
+    if !blueprint.is_zonal || blueprint.route_tables.is_empty() {
         return Vec::new();
     }
     let zones = match vpc.table_zones() {
@@ -32,14 +32,14 @@ pub(super) fn find_homes(setup: &mut Setup, vpc: &Vpc) -> Vec<String> {
     };
     setup.homes.clear();
     let mut warnings = Vec::new();
-    for table in &group.route_tables {
+    for table in &blueprint.route_tables {
         let zones: Vec<&str> = zones.get(table).into_iter().flatten().map(String::as_str).collect();
         match zones[..] {
             // A table without subnets has no clients.
             [] => {}
             [zone] => {
                 let is_local = |host: &&Host| !host.is_witness && vpc.zones.get(&host.address).is_some_and(|own| own == zone);
-                match group.hosts.iter().find(is_local) {
+                match blueprint.hosts.iter().find(is_local) {
                     Some(host) => {
                         setup.homes.insert(table.clone(), Home { zone: zone.to_owned(), member: host.name.clone() });
                     }

@@ -30,12 +30,12 @@ pub(super) async fn check(bundle: &Bundle) -> Result<Network, Error> {
         )
     })?;
     let is_here = |host: &&vipd_config::bundle::Host| network.addresses.contains(&host.address.into());
-    if let Some(host) = bundle.group.host(&bundle.member).filter(|host| !is_here(host)) {
+    if let Some(host) = bundle.blueprint.host(&bundle.member).filter(|host| !is_here(host)) {
         let cause = format!(
             "the bundle is for {} at {}, and this host does not have that address",
             host.name, host.address
         );
-        let next = match bundle.group.hosts.iter().find(is_here) {
+        let next = match bundle.blueprint.hosts.iter().find(is_here) {
             Some(here) => format!("take {}.bundle", here.name),
             None => format!("run this on {}", host.address),
         };
@@ -87,7 +87,7 @@ pub(super) fn missing_wildcard(network: &Network) -> Option<String> {
 /// Returns a warning if the operator still has to set `health.required_backends`. Only the first member with HAProxy warns,
 /// so that a rollout shows the warning once.
 pub(super) async fn undeclared_backends(bundle: &Bundle, config: &HealthConfig) -> Option<String> {
-    if bundle.group.hosts.iter().find(|host| !host.is_witness)?.name != bundle.member {
+    if bundle.blueprint.hosts.iter().find(|host| !host.is_witness)?.name != bundle.member {
         return None;
     }
     let found = health::undeclared_backends(&vipd_health::propose_backends(config).await?);

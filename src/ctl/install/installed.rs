@@ -57,7 +57,7 @@ impl Installed {
         if installed.original.is_none() {
             let earlier = bundle.earlier.as_ref();
             installed.original =
-                earlier.map(|group| group.document(&bundle.member, installed.haproxy_socket()));
+                earlier.map(|blueprint| blueprint.document(&bundle.member, installed.haproxy_socket()));
         }
         Ok(Some(installed))
     }
@@ -72,7 +72,7 @@ impl Installed {
 
     /// Returns true if the bundle would change no key.
     pub(super) fn has_settings_of(&self, bundle: &Bundle) -> bool {
-        self.changes_to(&bundle.group.document(&bundle.member, self.haproxy_socket())).is_empty()
+        self.changes_to(&bundle.blueprint.document(&bundle.member, self.haproxy_socket())).is_empty()
     }
 
     /// Returns how `wanted` differs from the last installed bundle, apart from any local edits.
@@ -128,7 +128,7 @@ impl Installed {
 }
 
 fn same_member(config: Config, bundle: &Bundle) -> Result<Config, Error> {
-    let (cluster, member) = (&bundle.group.cluster, &bundle.member);
+    let (cluster, member) = (&bundle.blueprint.cluster, &bundle.member);
     if (&config.cluster, &config.member) == (cluster, member) {
         return Ok(config);
     }

@@ -110,7 +110,7 @@ pub(crate) async fn run(arguments: &Arguments, output: Output) -> Result<ExitCod
         _ => {
             let plan =
                 write_configuration(&bundle, installed.as_ref(), arguments, &network, &mut page).await?;
-            // vipd defers reloads until it has joined a group. Until then, only a restart applies changed files.
+            // vipd defers reloads until it has joined a cluster. Until then, only a restart applies changed files.
             let is_stale = running.as_ref().map_or(!plan.files.is_empty(), Running::awaits_restart);
             Plan { needs_restart: plan.needs_restart || is_stale, ..plan }
         }
@@ -166,7 +166,7 @@ fn keep_configuration(
     let mut files = tls_files(bundle, config, true, &mut page.warnings)?;
     files.retain(|change| !change.is_done());
     refuse_overwriting(&files, arguments)?;
-    let wanted = bundle.group.document(&bundle.member, installed.haproxy_socket());
+    let wanted = bundle.blueprint.document(&bundle.member, installed.haproxy_socket());
     let keys: Vec<String> = installed.changes_to(&wanted).into_iter().map(|change| change.key).collect();
     if keys.is_empty() {
         files.extend(Some(Change::public(RECORD, &text_of(&wanted))).filter(|record| !record.is_done()));
@@ -299,9 +299,9 @@ async fn document_for_this_host(
     network: &Network,
     warnings: &mut Vec<String>,
 ) -> Result<Document, Error> {
-    let Bundle { group, member, .. } = bundle;
-    let config = group.check(member).map_err(|error| unusable(error.to_string()))?;
-    let mut document = group.document(member, installed.and_then(Installed::haproxy_socket));
+    let Bundle { blueprint, member, .. } = bundle;
+    let config = blueprint.check(member).map_err(|error| unusable(error.to_string()))?;
+    let mut document = blueprint.document(member, installed.and_then(Installed::haproxy_socket));
     if config.is_witness() {
         return Ok(document);
     }
@@ -318,7 +318,7 @@ async fn document_for_this_host(
 }
 
 /// Returns the TLS files to write, after checking that they are consistent with each other. A member that keeps its
-/// configuration also keeps its CA, because a different CA would cut the member off from its group.
+/// configuration also keeps its CA, because a different CA would cut the member off from its cluster.
 fn tls_files(
     bundle: &Bundle,
     config: &Config,

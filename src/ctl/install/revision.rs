@@ -1,4 +1,4 @@
-//! Keeps a bundle from an outdated copy of the group's directory from undoing a later rollout.
+//! Keeps a bundle from an outdated copy of the cluster's directory from undoing a later rollout.
 
 use vipd_config::KeyChange;
 use vipd_config::bundle::Bundle;

@@ -17,7 +17,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// `systemctl reload` returns before new health checks have a result.
 const PROOF_PERIOD: Duration = Duration::from_secs(3);
 
-/// A handle to the local vipd. It exists only if vipd is running and has joined a group.
+/// A handle to the local vipd. It exists only if vipd is running and has joined a cluster.
 pub(super) struct Running {
     client: Client,
     status: Status,

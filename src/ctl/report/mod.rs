@@ -32,7 +32,7 @@ const PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of bytes to read from the metrics endpoint or the configuration file.
 const READ_MAX_BYTES: u64 = 4 << 20;
 
-/// The vipctl commands that query the group, as (output file, arguments).
+/// The vipctl commands that query the cluster, as (output file, arguments).
 const QUESTIONS: [(&str, &[&str]); 5] = [
     ("status.txt", &["status"]),
     ("status.json", &["status", "-o", "json"]),
@@ -171,7 +171,7 @@ fn connection(global: &Global) -> Vec<OsString> {
 }
 
 /// Runs `command` and returns its standard output. A non-zero exit code is ignored if the command printed its normal
-/// output, because `status` and `doctor` exit non-zero when the group is unhealthy.
+/// output, because `status` and `doctor` exit non-zero when the cluster is unhealthy.
 async fn output_of(mut command: Command) -> Result<String, String> {
     let program = command.as_std().get_program().display().to_string();
     let running = command.stdin(Stdio::null()).kill_on_drop(true).output();

@@ -1,4 +1,4 @@
-//! The kernel side of the relay. The route table determines which host receives a packet, and the group decides which
+//! The kernel side of the relay. The route table determines which host receives a packet, and the cluster decides which
 //! member serves it. A host forwards the packets that it cannot serve, and the member that has the socket responds
 //! directly to the client.
 //!

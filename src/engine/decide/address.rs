@@ -80,7 +80,7 @@ pub(super) struct Release {
     /// When this member learned that no route leads here any more. `None` as long as a route may still lead here.
     unrouted: Option<Time>,
     had_address: bool,
-    /// When this member first suspected that the routes had been pointed here from outside the group. From then on it
+    /// When this member first suspected that the routes had been pointed here from outside the cluster. From then on it
     /// relies on its own reads instead of the ledger. This lasts until the address is removed, even if the owner
     /// changes.
     distrust: Option<Time>,
@@ -591,7 +591,7 @@ impl Engine {
         Some(Release { epoch, since, unrouted, had_address, distrust })
     }
 
-    /// Returns true if the routes seem to have been pointed here from outside the group, for example by an operator
+    /// Returns true if the routes seem to have been pointed here from outside the cluster, for example by an operator
     /// after a loss of quorum. The ledger does not record such changes.
     fn seems_rescued(&self, release: &Release) -> bool {
         let is_owner_silent = !self.hears_owner();

@@ -395,7 +395,7 @@ impl Engine {
     }
 
     /// Returns true if the Elastic IP `route` can be assigned under `routing`. Its first assignment waits for a read
-    /// that shows where it is associated. A new group that is configured for zonal routing also waits until that mode
+    /// that shows where it is associated. A new cluster that is configured for zonal routing also waits until that mode
     /// is active, because redistributing the Elastic IPs later would reset connections.
     fn can_assign(&self, route: &RouteKey, routing: Routing, owning: &Owning) -> bool {
         let is_early = routing == Routing::Single && self.needs_first_assignment(owning.assigner());
@@ -421,7 +421,7 @@ impl Engine {
             && has_taker
     }
 
-    /// Returns true if the owner of a new group should delay route changes until the first assignment is made.
+    /// Returns true if the owner of a new cluster should delay route changes until the first assignment is made.
     pub(super) fn needs_first_assignment(&self, assigner: &Assigner) -> bool {
         let is_expected = assigner.is_first && self.settings.tunable.routing != self.routing();
         is_expected && self.now.since(assigner.since) < FIRST_ASSIGNMENT_WAIT

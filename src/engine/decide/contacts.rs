@@ -274,7 +274,7 @@ impl Engine {
     }
 
     /// Guesses where to probe `member` if it serves Elastic IPs but has not sent us a report yet. We assume that its
-    /// HAProxy uses the same ports as ours. This matters after a restart of the whole group: without probes, the last
+    /// HAProxy uses the same ports as ours. This matters after a restart of the whole cluster: without probes, the last
     /// member to come back would lose its Elastic IPs.
     fn presumed_ports(&self, member: &Member) -> Option<Vec<SocketAddr>> {
         if !self.ledger.assignment.may_have_elastic_ip(&member.name) {

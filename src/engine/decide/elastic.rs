@@ -31,7 +31,7 @@ impl PrivateIps {
 }
 
 impl Engine {
-    /// Returns the Elastic IPs that the group manages. The list is empty until `AllUpgraded` is applied, as on a
+    /// Returns the Elastic IPs that the cluster manages. The list is empty until `AllUpgraded` is applied, as on a
     /// member of 0.9. Delete that condition in 0.11.
     pub(super) fn elastic_ips(&self) -> &[AllocationId] {
         if self.ledger.all_upgraded { &self.settings.elastic_ips } else { &[] }
@@ -47,7 +47,7 @@ impl Engine {
     }
 
     /// Returns true if this Elastic IP could be associated with `member`. The member's secondary address must not be
-    /// occupied by a foreign Elastic IP, meaning one that the group does not manage. We check this against our own read
+    /// occupied by a foreign Elastic IP, meaning one that the cluster does not manage. We check this against our own read
     /// of EC2, because `member` may be unable to see the foreign IP.
     pub(super) fn can_receive(&self, route: &RouteKey, member: &Name) -> bool {
         self.destination(route, member)

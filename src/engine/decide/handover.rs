@@ -84,7 +84,7 @@ impl Transfers {
         self.asked.remove(&id);
     }
 
-    /// Forgets members that have left the group.
+    /// Forgets members that have left the cluster.
     pub(super) fn forget_removed(&mut self, view: &RaftView) {
         self.asked.retain(|id| view.nodes.contains_key(id));
     }

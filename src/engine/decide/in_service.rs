@@ -1,6 +1,6 @@
 //! Whether this member is in service: it votes, has caught up with the leader, and can serve everything declared.
 //!
-//! A rolling upgrade or replacement waits for this state before it moves on to the next host. Until then the group
+//! A rolling upgrade or replacement waits for this state before it moves on to the next host. Until then the cluster
 //! cannot afford to lose another member.
 
 use super::{Engine, Role};
@@ -20,7 +20,7 @@ impl Engine {
         if self.raft.removed.is_some() {
             Some("the cluster has removed it".to_owned())
         } else if self.raft.configs.is_empty() || !self.raft.configs.iter().all(votes) {
-            // The incarnation has to match, not only the name: the group may still have a voter of this name
+            // The incarnation has to match, not only the name: the cluster may still have a voter of this name
             // whose data directory is gone.
             Some("it does not vote yet".to_owned())
         } else if !hears_quorum {

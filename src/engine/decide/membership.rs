@@ -296,13 +296,13 @@ impl Engine {
         if !self.raft.is_joint() {
             return self.outdated_description().map(|(id, member)| Change::Describe(id, member));
         }
-        // Do not finish a change that removes this leader from the voters, because it would then lead a group that it
+        // Do not finish a change that removes this leader from the voters, because it would then lead a cluster that it
         // does not belong to. The leader hands over instead.
-        (!self.is_leaving_group() && now.since(self.changing.since) >= JOINT_MEMBERSHIP_LIMIT)
+        (!self.is_leaving_cluster() && now.since(self.changing.since) >= JOINT_MEMBERSHIP_LIMIT)
             .then_some(Change::Finish)
     }
 
-    /// Returns a command to undrain a member that has left the group. Otherwise a new member with the same name would
+    /// Returns a command to undrain a member that has left the cluster. Otherwise a new member with the same name would
     /// inherit the drain.
     pub(super) fn due_undrain(&self) -> Option<Command> {
         let gone = self.ledger.drained.iter().find(|name| self.raft.member(name).is_none())?;
@@ -324,15 +324,15 @@ impl Engine {
     }
 
     /// Returns true if this member is the leader, and the current membership change removes it from the voters.
-    pub(super) fn is_leaving_group(&self) -> bool {
+    pub(super) fn is_leaving_cluster(&self) -> bool {
         let me = self.settings.my_incarnation;
         self.raft.role == Role::Leader && self.raft.configs.last().is_some_and(|voters| !voters.contains(&me))
     }
 
-    /// If this leader is leaving the group, picks any responsive voter as the next leader. This is the fallback when no
+    /// If this leader is leaving the cluster, picks any responsive voter as the next leader. This is the fallback when no
     /// other member may own the VIP.
     pub(super) fn successor(&self) -> Option<Name> {
-        if !self.is_leaving_group() {
+        if !self.is_leaving_cluster() {
             return None;
         }
         let voters = self.raft.voters();
@@ -358,7 +358,7 @@ impl Engine {
         (!learners.is_empty()).then_some((age, learners))
     }
 
-    /// A warning for a group that works, but is too small (FAULTS 57).
+    /// A warning for a cluster that works, but is too small (FAULTS 57).
     pub fn size_warning(&self) -> Option<&'static str> {
         match self.raft.voters().len() {
             1 => Some("one voter only: nobody is there to fail over to; three survive the loss of one"),

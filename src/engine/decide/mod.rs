@@ -422,15 +422,15 @@ impl Engine {
         if self.is_witness(&self.settings.me) {
             return Some(Ineligible::Witness);
         }
-        if self.is_leaving_group() {
-            return Some(Ineligible::LeavesGroup);
+        if self.is_leaving_cluster() {
+            return Some(Ineligible::LeavesCluster);
         }
         if self.settings.eni.is_none() {
             return Some(Ineligible::UnknownInterface);
         }
         let in_ec2 = self.eni_problem.as_ref().map(|problem| problem.reason.clone());
         let here = in_ec2.or_else(|| self.without_interface.clone());
-        // A problem with the Elastic IPs makes the member ineligible only if the group has no overlay VIPs. Otherwise
+        // A problem with the Elastic IPs makes the member ineligible only if the cluster has no overlay VIPs. Otherwise
         // the problem just lowers the member's rank (see `shortfall`).
         let serves_nothing = || self.private_ip_problem().filter(|_| self.settings.vips.is_empty());
         here.or_else(|| self.ec2_access.no_interface().map(str::to_owned))
@@ -451,7 +451,7 @@ impl Engine {
     fn may_claim(&self) -> bool {
         let me = &self.settings.me;
         let is_drained = self.ledger.drained.contains(me);
-        self.settings.eni.is_some() && !is_drained && !self.is_witness(me) && !self.is_leaving_group()
+        self.settings.eni.is_some() && !is_drained && !self.is_witness(me) && !self.is_leaving_cluster()
     }
 
     fn is_witness(&self, name: &Name) -> bool {

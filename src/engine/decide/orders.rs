@@ -161,7 +161,7 @@ impl Engine {
                     facts.check_substitutes(standings, name, request.departure())
                 }
             },
-            // Allow undraining a member that has left the group, if the ledger still lists it as drained.
+            // Allow undraining a member that has left the cluster, if the ledger still lists it as drained.
             Directive::Undrain(name) if !known(name) && !self.ledger.drained.contains(name) => {
                 Err(Refusal::Unknown(name.clone()))
             }

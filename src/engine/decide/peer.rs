@@ -65,7 +65,7 @@ pub struct Peer {
     pub allowed: BTreeMap<Resource, Time>,
     /// How the peer describes itself: its incarnation, and the `Member` settings in its local configuration file.
     pub says: Option<(Incarnation, Member)>,
-    /// The peer's release, if it is too old to work in a group with this one.
+    /// The peer's release, if it is too old to work in a cluster with this one.
     pub too_old: Option<Release>,
     /// The member's relay state; `None` if its relay is switched off, or if its version is too old.
     pub relay: Option<RelayReport>,

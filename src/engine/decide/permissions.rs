@@ -189,7 +189,7 @@ impl Permissions {
         Effect::DryRun(dry_run.swap)
     }
 
-    /// Forgets what EC2 said about tables that the group no longer manages.
+    /// Forgets what EC2 said about tables that the cluster no longer manages.
     pub(super) fn retain(&mut self, managed: &[Resource]) {
         self.known.retain(|table, _| managed.contains(table));
         self.not_found.retain(|table, _| managed.contains(table));

@@ -18,7 +18,7 @@ pub struct RaftView {
     pub nodes: BTreeMap<Incarnation, Member>,
     /// The version of the membership. It never decreases.
     pub membership: u64,
-    /// The index of the log entry that removed this member from the group.
+    /// The index of the log entry that removed this member from the cluster.
     pub removed: Option<u64>,
     pub last_index: u64,
     /// When an append from another member last arrived.

@@ -10,7 +10,7 @@ use vipd_model::{Epoch, Name, Time};
 pub struct Request {
     pub id: RequestId,
     pub what: Requested,
-    /// What to do if the request needs a move while the group is paused.
+    /// What to do if the request needs a move while the cluster is paused.
     pub while_paused: WhilePaused,
     /// Whether the clients may go to a member that would serve them worse.
     pub is_forced: bool,
@@ -66,7 +66,7 @@ pub enum Directive {
     Resume,
 }
 
-/// How to treat a request for a move while the group is paused.
+/// How to treat a request for a move while the cluster is paused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WhilePaused {
     Refuse,

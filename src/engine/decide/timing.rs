@@ -56,7 +56,7 @@ pub const DEAD_LEADER_PERIOD: Duration = Duration::from_secs(1);
 /// fault has cleared.
 pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The maximum time to wait for the target of a leadership transfer to take over. The group has no leader meanwhile.
+/// The maximum time to wait for the target of a leadership transfer to take over. The cluster has no leader meanwhile.
 pub const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
 
 /// How long a leader may go without a lease before it pauses its appends (`silence.rs`). This is longer than a few slow
@@ -66,7 +66,7 @@ pub(super) const LEASELESS_LIMIT: Duration = Duration::from_secs(3);
 /// After this many election timeouts without an append, a follower reports that it has no quorum.
 pub(super) const LEADER_SILENCE_TIMEOUTS: u32 = 2;
 
-/// After the whole group has restarted, the new leader waits this long for a report from the owner. Meanwhile the
+/// After the whole cluster has restarted, the new leader waits this long for a report from the owner. Meanwhile the
 /// routes stay where they are.
 pub(super) const OWNER_WAIT: Duration = Duration::from_secs(2);
 
@@ -174,7 +174,7 @@ const _: () = {
 
 // Zonal routing
 
-/// If zonal routing is configured, the group's first owner waits up to this long for the first assignment before it
+/// If zonal routing is configured, the cluster's first owner waits up to this long for the first assignment before it
 /// changes any route. Waiting avoids changing routes that are already correct. To compute the assignment, the owner
 /// needs the members' reports and must read the routes and subnets.
 pub(super) const FIRST_ASSIGNMENT_WAIT: Duration = OWNER_WAIT.saturating_add(Duration::from_secs(1));

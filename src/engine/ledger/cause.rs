@@ -31,7 +31,7 @@ pub enum Cause {
     Permission,
     /// For several seconds, some routes have led to no member that can serve clients. The owner could not repair them.
     Unserved,
-    /// The owner is leaving the group.
+    /// The owner is leaving the cluster.
     Membership,
     /// An operator requested the move.
     Operator,
@@ -61,12 +61,12 @@ impl Reason {
     }
 
     /// Returns the reason for a move away from an ineligible owner. The cause is `Drain` for a drained owner, and
-    /// `Membership` for an owner that is leaving the group. This holds even if the move had to wait until another
+    /// `Membership` for an owner that is leaving the cluster. This holds even if the move had to wait until another
     /// member could take over.
     pub fn ineligible(owner: &Name, why: &Ineligible) -> Self {
         let cause = match why {
             Ineligible::Drained => Cause::Drain,
-            Ineligible::LeavesGroup => Cause::Membership,
+            Ineligible::LeavesCluster => Cause::Membership,
             Ineligible::Witness | Ineligible::UnknownInterface | Ineligible::Host(_) => Cause::Ineligible,
         };
         Self { cause, text: Cause::Ineligible.words(owner, &why.to_string()) }
@@ -107,7 +107,7 @@ impl Cause {
             Cause::Drain.reason(owner, ""),
             Cause::Membership.reason(owner, ""),
             Reason::ineligible(owner, &Ineligible::Drained),
-            Reason::ineligible(owner, &Ineligible::LeavesGroup),
+            Reason::ineligible(owner, &Ineligible::LeavesCluster),
         ];
         if let Some(reason) = exact.iter().find(|reason| reason.text == sentence) {
             return reason.cause;

@@ -1,4 +1,4 @@
-//! PURE: what the group has agreed on. The Raft log holds [`Command`]s. Every member applies them in order to a
+//! PURE: what the cluster has agreed on. The Raft log holds [`Command`]s. Every member applies them in order to a
 //! [`Ledger`], so members with the same applied index have the same ledger.
 //!
 //! ```text
@@ -178,7 +178,7 @@ pub struct Ledger {
     /// The members that operators have drained. Snapshots of older versions lack this field.
     #[serde(default)]
     pub drained: BTreeSet<Name>,
-    /// When operators paused the group.
+    /// When operators paused the cluster.
     #[serde(default)]
     pub paused: Option<WallMs>,
     /// The names of the members in the latest Raft membership.
@@ -392,7 +392,7 @@ impl Ledger {
             Command::Undrain { member } => {
                 self.drained.remove(member);
             }
-            // If the group is already paused, keep the original timestamp.
+            // If the cluster is already paused, keep the original timestamp.
             Command::Pause { at } => {
                 self.paused.get_or_insert(*at);
             }

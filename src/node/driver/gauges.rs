@@ -30,7 +30,7 @@ struct Row {
 }
 
 enum Read {
-    /// The gauge is 0 until the member belongs to a group.
+    /// The gauge is 0 until the member belongs to a cluster.
     Always(fn(&Snapshot<'_>) -> f64),
     /// The gauge is absent while its value is unknown, so that no alert fires for a member that is still starting.
     IfKnown(fn(&Snapshot<'_>) -> Option<f64>),
@@ -272,7 +272,7 @@ const ROWS: &[Row] = &[
     },
 ];
 
-/// The gauges of a member that does not belong to a group yet.
+/// The gauges of a member that does not belong to a cluster yet.
 pub fn at_start() -> impl Iterator<Item = Gauge> {
     let rows = ROWS.iter().filter(|row| matches!(row.read, Always(_)));
     rows.map(|&Row { name, help, .. }| Gauge { name, help, labels: &[], samples: vec![sample([], 0.0)] })

@@ -10,7 +10,7 @@ use vipd_config::InForce;
 use vipd_engine::decide::{Event, ProbeView, RelayView, Stop};
 use vipd_model::{Checkup, Vip};
 use vipd_raft::store::Applied;
-use vipd_raft::{Group, Heard};
+use vipd_raft::{Consensus, Heard};
 
 /// The sources of events.
 pub struct Inputs {
@@ -49,9 +49,9 @@ impl Inputs {
     /// Merges the watched sources into one stream, in the order in which they change. The stream polls only the sources
     /// that have changed, so the driver does not poll them all again after every heartbeat response. The first items
     /// are the current values of the ledger, the interface and the health.
-    pub(super) fn updates(&self, group: &Group) -> Updates {
+    pub(super) fn updates(&self, consensus: &Consensus) -> Updates {
         stream::select_all([
-            values(group.applied(), Update::Applied),
+            values(consensus.applied(), Update::Applied),
             changes(self.present.clone(), Update::Present),
             values(self.interface.clone(), Update::Interface),
             changes(self.config.clone(), Update::Config),
@@ -59,7 +59,7 @@ impl Inputs {
             values(self.health.clone(), |checkup| Update::Health(Box::new(checkup))),
             changes(self.probes.clone(), Update::Probes),
             changes(self.stop.clone(), Update::Stop),
-            changes(group.reports().heard(), Update::Heard),
+            changes(consensus.reports().heard(), Update::Heard),
         ])
     }
 }

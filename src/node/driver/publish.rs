@@ -15,7 +15,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Updates the report to the other members, and the answers to health checks.
     pub(super) fn publish(&mut self) {
         let choices = self.choices.recent(clock::now());
-        self.adapters.group.reports().set(proto::Member { choices, ..self.view().me() });
+        self.adapters.consensus.reports().set(proto::Member { choices, ..self.view().me() });
         let readiness = Readiness {
             ready: self.view().has_quorum(),
             owner: self.engine.owns(clock::now()),
@@ -25,7 +25,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         // An operator's gate waits for this change. An election is no such change, and has no time for a round of reports.
         let is_in_service = readiness.not_in_service.is_none();
         if readiness.ready && std::mem::replace(&mut self.was_in_service, is_in_service) != is_in_service {
-            self.adapters.group.reports().send_now();
+            self.adapters.consensus.reports().send_now();
         }
         self.readiness.send_if_modified(|old| {
             let is_new = *old != readiness;
@@ -55,7 +55,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     pub(super) fn gauges(&self) -> Vec<Gauge> {
         let snapshot = Snapshot {
             view: self.view(),
-            lifelines: self.adapters.group.lifelines(),
+            lifelines: self.adapters.consensus.lifelines(),
             lease_lowest: self.lease_low.lowest().unwrap_or_default(),
             status: self.view().status(),
         };

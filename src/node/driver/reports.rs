@@ -18,7 +18,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let mut changed = Vec::new();
         let gone = |name: &&Name| !self.heard.contains_key(*name);
         for name in self.last_reports.keys().filter(gone).cloned().collect::<Vec<_>>() {
-            // The member has exited or left the group. Forget its report, because another member may join under the
+            // The member has exited or left the cluster. Forget its report, because another member may join under the
             // same name.
             self.exits.insert(name.clone(), now);
             if let Some(last) = self.last_reports.remove(&name) {

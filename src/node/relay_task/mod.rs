@@ -27,7 +27,7 @@ use vipd_engine::decide::timing::PROBE_INTERVAL;
 use vipd_engine::decide::{Gate, Permit, Probed, RelayPlan, RelayView, Sockets};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Secret, Time};
-use vipd_raft::Group;
+use vipd_raft::Consensus;
 use vipd_runtime::clock;
 use vipd_runtime::lasting_fault::LastingFault;
 use vipd_runtime::{sleep, until};
@@ -62,7 +62,7 @@ pub struct Task<R> {
     /// This member's own peer address.
     pub address: SocketAddr,
     pub secret: Secret,
-    pub group: Group,
+    pub consensus: Consensus,
     pub gate: Arc<Gate>,
     pub kernel: R,
     pub plan: watch::Receiver<RelayPlan>,
@@ -172,13 +172,13 @@ impl<R: Relay> Task<R> {
 
     /// Sets up the relay at startup, and again whenever the members, their addresses or their secrets change.
     async fn prepare(&self) {
-        let (mut addresses, mut secrets) = (Addresses::default(), self.group.reports().secrets.watch());
+        let (mut addresses, mut secrets) = (Addresses::default(), self.consensus.reports().secrets.watch());
         let (mut resolved, mut resolve_at) = (None, clock::now());
         let mut prepared = None;
         loop {
-            // With an empty data directory, the members are unknown until we have joined the group. Leave the kernel's
+            // With an empty data directory, the members are unknown until we have joined the cluster. Leave the kernel's
             // rules unchanged until then, because the previous process's rules may still be serving clients.
-            let Some(members) = self.group.peer_addresses() else {
+            let Some(members) = self.consensus.peer_addresses() else {
                 sleep(QUICK_INTERVAL).await;
                 continue;
             };
@@ -207,7 +207,7 @@ impl<R: Relay> Task<R> {
     /// Installs the kernel rules for `peers`. Returns true on success.
     async fn install(&self, peers: &BTreeSet<Peer>) -> bool {
         let problem = self.kernel.prepare(peers.clone()).await.err().map(|error| error.to_string());
-        self.group.reports().publish_secret(self.secret);
+        self.consensus.reports().publish_secret(self.secret);
         if self.view.borrow().problem != problem {
             match &problem {
                 Some(problem) => {

@@ -23,7 +23,7 @@ use vipd_engine::decide::{
 };
 use vipd_engine::ledger::Reason;
 use vipd_model::{Epoch, Member, Name, USUAL_PRIORITY, truncate};
-use vipd_raft::{self as raft, Group, Unanswered, Who};
+use vipd_raft::{self as raft, Consensus, Unanswered, Who};
 use vipd_runtime as runtime;
 use vipd_runtime::log_limit::Refusals;
 use vipd_transport::tls::{Credentials, Principal};
@@ -51,7 +51,7 @@ impl Failure {
         Self(proto::Failure { kind: kind.into(), cause: cause.into(), next: next.into() })
     }
 
-    /// The failure returned while this member is not in a running group yet. `waits` describes what it is waiting for.
+    /// The failure returned while this member is not in a running cluster yet. `waits` describes what it is waiting for.
     fn starting(waits: Option<String>) -> Self {
         let Some(waits) = waits.filter(|waits| !waits.is_empty()) else {
             let cause = "vipd is still starting, so this member belongs to no running cluster yet";
@@ -109,7 +109,7 @@ impl From<Failure> for tonic::Status {
     }
 }
 
-/// How long to wait for the leader's view of the group, before this member answers with its own view.
+/// How long to wait for the leader's view of the cluster, before this member answers with its own view.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// How long to wait for the next leader, if the last one may be handing over.
@@ -169,16 +169,16 @@ pub trait Examiner: Send + Sync + 'static {
     /// Checks for problems that would break a failover to this member. `status` is this member's own view.
     fn examine(&self, status: proto::Status) -> BoxFuture<'_, Vec<proto::Finding>>;
 
-    /// Describes what this member is waiting for, if it is not in a group yet.
+    /// Describes what this member is waiting for, if it is not in a cluster yet.
     fn waits(&self) -> String;
 
-    /// Examines this member when it is not in a group. The diagnosis includes what the member is waiting for.
+    /// Examines this member when it is not in a cluster. The diagnosis includes what the member is waiting for.
     fn examine_alone(&self) -> BoxFuture<'_, proto::Diagnosis>;
 
     /// Lists the ports on which this member would answer clients.
     fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts>;
 
-    /// Builds the diagnosis from the status of the whole group and from the members' examinations, which are keyed by
+    /// Builds the diagnosis from the status of the whole cluster and from the members' examinations, which are keyed by
     /// name.
     fn diagnose(
         &self,
@@ -257,7 +257,7 @@ fn resets(status: &proto::Status, to: &str) -> Option<String> {
 #[derive(Clone)]
 pub struct AdminHandler {
     queries: mpsc::Sender<Query>,
-    group: tokio::sync::watch::Receiver<Option<Group>>,
+    consensus: tokio::sync::watch::Receiver<Option<Consensus>>,
     examiner: Arc<OnceLock<Arc<dyn Examiner>>>,
     /// Why vipd cannot open one of its ports yet. There is no `examiner` meanwhile.
     port_wait: tokio::sync::watch::Sender<Option<String>>,
@@ -271,10 +271,13 @@ pub struct AdminHandler {
 }
 
 impl AdminHandler {
-    pub fn new(queries: mpsc::Sender<Query>, group: tokio::sync::watch::Receiver<Option<Group>>) -> Self {
+    pub fn new(
+        queries: mpsc::Sender<Query>,
+        consensus: tokio::sync::watch::Receiver<Option<Consensus>>,
+    ) -> Self {
         Self {
             queries,
-            group,
+            consensus,
             examiner: Arc::default(),
             port_wait: tokio::sync::watch::Sender::default(),
             credentials: None,
@@ -314,16 +317,16 @@ impl AdminHandler {
         Failure::starting(self.examiner.get().map(|examiner| examiner.waits()))
     }
 
-    /// Asks every member to examine itself, and then checks the group as a whole. Without a group, this member examines
+    /// Asks every member to examine itself, and then checks the cluster as a whole. Without a cluster, this member examines
     /// only itself.
     pub async fn doctor(&self) -> Result<proto::Diagnosis, Failure> {
-        let group = self.group.borrow().clone();
-        let Some(group) = group else { return Ok(self.examiner()?.examine_alone().await) };
-        let others = group.others().into_iter().map(|name| {
-            let group = group.clone();
+        let consensus = self.consensus.borrow().clone();
+        let Some(consensus) = consensus else { return Ok(self.examiner()?.examine_alone().await) };
+        let others = consensus.others().into_iter().map(|name| {
+            let consensus = consensus.clone();
             async move {
                 let verb = raft::Verb::Examine(proto::ExamineRequest {});
-                match group.ask(&name, verb, &self.who, EXAMINATION_TIMEOUT).await {
+                match consensus.ask(&name, verb, &self.who, EXAMINATION_TIMEOUT).await {
                     Ok(raft::Answer::Findings(answer)) => Some(answer),
                     Ok(_) | Err(_) => None,
                 }
@@ -351,7 +354,7 @@ impl AdminHandler {
     }
 
     async fn ask<T>(&self, query: impl FnOnce(oneshot::Sender<T>) -> Query) -> Result<T, Failure> {
-        if self.group.borrow().is_none() {
+        if self.consensus.borrow().is_none() {
             return Err(self.starting());
         }
         let (tx, rx) = oneshot::channel();
@@ -359,12 +362,12 @@ impl AdminHandler {
         rx.await.map_err(|_| Failure::stopping())
     }
 
-    /// Reads this member's gauges. Returns those of a member without a group while it starts or stops.
+    /// Reads this member's gauges. Returns those of a member without a cluster while it starts or stops.
     pub async fn gauges(&self) -> Vec<Gauge> {
         self.ask(Query::Gauges).await.unwrap_or_else(|_| crate::driver::gauges::at_start().collect())
     }
 
-    /// Sends a request to this member's engine. With `force`, the VIP may move even if the group is paused, and
+    /// Sends a request to this member's engine. With `force`, the VIP may move even if the cluster is paused, and
     /// even to a member that would serve the clients worse.
     async fn request(
         &self,
@@ -378,8 +381,8 @@ impl AdminHandler {
 
     /// Delegates a request to the leader, and returns its answer.
     async fn delegate(&self, verb: raft::Verb, deadline: Duration) -> Result<raft::Answer, Failure> {
-        let group = self.group.borrow().clone().ok_or_else(|| self.starting())?;
-        match group.delegate(verb, &self.who, deadline).await {
+        let consensus = self.consensus.borrow().clone().ok_or_else(|| self.starting())?;
+        match consensus.delegate(verb, &self.who, deadline).await {
             Ok(raft::Answer::Failure(failure)) => Err(Failure(failure)),
             Ok(answer) => Ok(answer),
             Err(Unanswered::NotSent) => Err(Failure::no_leader()),
@@ -387,7 +390,7 @@ impl AdminHandler {
         }
     }
 
-    /// Returns the leader's view of the group. Returns this member's own view instead if `local` is true, or if the
+    /// Returns the leader's view of the cluster. Returns this member's own view instead if `local` is true, or if the
     /// leader does not respond.
     pub async fn status(&self, local: bool) -> Result<proto::Status, Failure> {
         let mut status = self.view(local).await?;

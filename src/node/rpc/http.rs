@@ -76,7 +76,7 @@ pub(super) async fn serve(listener: TcpListener, routes: Router) {
 /// The member state exposed by the HTTP health check endpoints.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Readiness {
-    /// True if this member is the leader or a follower in a group.
+    /// True if this member is the leader or a follower in a cluster.
     pub ready: bool,
     pub owner: bool,
     /// A route table or an Elastic IP is assigned to this member.
@@ -101,7 +101,7 @@ impl Default for Readiness {
 /// Builds the HTTP router. `/livez` always returns 200. The other health checks return 200 if their condition holds,
 /// and 503 otherwise:
 ///
-/// - `/readyz`: this member is in a group that has a leader.
+/// - `/readyz`: this member is in a cluster that has a leader.
 /// - `/leader`: this member is the owner.
 /// - `/server`: routes are assigned to this member.
 /// - `/in-service`: this member is a voter, has caught up and can serve.

@@ -1,4 +1,4 @@
-//! The state of the group as operators see it.
+//! The state of the cluster as operators see it.
 
 mod advice;
 mod certificates;
@@ -30,7 +30,7 @@ use crate::revocations;
 use vipd_api::problem::{Kind, Severity};
 use vipd_api::proto;
 use vipd_api::verdict::Verdict;
-use vipd_api::words::GroupState;
+use vipd_api::words::ClusterState;
 use vipd_config::Config;
 use vipd_engine::decide::{Engine, Role, Waits};
 use vipd_model::route::UnmanagedRoute;
@@ -66,7 +66,7 @@ pub struct View<'a> {
     /// When this member last received an append from another leader.
     pub leader_heard: Option<Time>,
     pub quarantined: bool,
-    /// Why the group has not admitted this member yet. Empty once the member is admitted.
+    /// Why the cluster has not admitted this member yet. Empty once the member is admitted.
     pub not_taken_in: String,
     /// The hosts that use a member's name but do not connect from that member's address.
     pub strays: Vec<Stray>,
@@ -90,7 +90,7 @@ struct Judgement {
 }
 
 impl View<'_> {
-    /// The status of the whole group, as this member sees it.
+    /// The status of the whole cluster, as this member sees it.
     pub fn status(&self) -> proto::Status {
         let d = self.engine;
         let members = self.members();
@@ -123,8 +123,8 @@ impl View<'_> {
         let mut problems = self.problems(&status, &members, outage, of_members);
         let is_degraded = problems.iter().any(|problem| problem.severity() == Severity::Error);
         status.state = self.state(is_degraded).into();
-        // Suggest `vipctl doctor` if the first problem has no remedy. Skip this if the host is outside the group,
-        // because the group's rejection message already includes the command to run.
+        // Suggest `vipctl doctor` if the first problem has no remedy. Skip this if the host is outside the cluster,
+        // because the cluster's rejection message already includes the command to run.
         if is_degraded
             && !self.is_outside()
             && let Some(first) = problems.first_mut().filter(|first| first.remedy.is_empty())
@@ -160,7 +160,7 @@ impl View<'_> {
         vips: &[proto::VipRoutes],
         problems: &[proto::Problem],
     ) -> Judgement {
-        // A host outside the group receives no reports, so it cannot tell whether clients are served.
+        // A host outside the cluster receives no reports, so it cannot tell whether clients are served.
         if self.is_outside() {
             return Judgement { verdict: Verdict::Unknown, outage: None };
         }
@@ -185,21 +185,21 @@ impl View<'_> {
         Judgement { verdict, outage: self.outage(members, &routes, problems, may_be_outdated) }
     }
 
-    fn state(&self, is_degraded: bool) -> GroupState {
+    fn state(&self, is_degraded: bool) -> ClusterState {
         let d = self.engine;
         let is_moving = d.is_handing_over()
             || d.ledger().claim.as_ref().is_some_and(|claim| !claim.done)
             || (d.raft().role == Role::Leader && !d.is_owner() && d.nobody_may_own().is_none());
         if !self.has_quorum() {
-            GroupState::NoQuorum
+            ClusterState::NoQuorum
         } else if is_moving {
-            GroupState::Moving
+            ClusterState::Moving
         } else if d.ledger().paused.is_some() {
-            GroupState::Paused
+            ClusterState::Paused
         } else if is_degraded {
-            GroupState::Degraded
+            ClusterState::Degraded
         } else {
-            GroupState::Steady
+            ClusterState::Steady
         }
     }
 
@@ -215,7 +215,7 @@ impl View<'_> {
         is_heard || name == self.config.member.as_str()
     }
 
-    /// Returns true if this host has not been added to the group yet, or has been removed. Members send no reports to a
+    /// Returns true if this host has not been added to the cluster yet, or has been removed. Members send no reports to a
     /// non-member, so their silence does not mean that they are down.
     fn is_outside(&self) -> bool {
         let raft = self.engine.raft();

@@ -1,4 +1,4 @@
-//! Stores the two large values (blobs): the snapshot, and the record of the group's founding. A new value is written
+//! Stores the two large values (blobs): the snapshot, and the record of the cluster's founding. A new value is written
 //! beside the old one. Then the head is pointed at the new value, and finally the old value is removed. So the head
 //! never refers to a half-written value (FAULTS 19).
 
@@ -94,7 +94,7 @@ impl Core {
         Ok(Some(Snapshot { meta: push.meta, snapshot: push.data }))
     }
 
-    /// Stores `bytes` as the record of the group's founding. Passing an empty slice removes the record.
+    /// Stores `bytes` as the record of the cluster's founding. Passing an empty slice removes the record.
     pub(super) fn put_forming(&self, bytes: &[u8]) -> Result<(), StoreError> {
         if bytes.len() > MAX_FORMING_BYTES {
             let (what, found) = ("the formation's record", bytes.len());

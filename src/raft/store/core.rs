@@ -241,7 +241,7 @@ impl Core {
 }
 
 /// Opens sled with periodic flushing disabled, so only [`save`](super::flush::Saver::save) makes data durable. The
-/// cache is large enough for all of a group's data.
+/// cache is large enough for all of a cluster's data.
 fn open_sled(dir: &Path) -> Result<sled::Db, StoreError> {
     let config = sled::Config::new()
         .path(dir::db(dir))

@@ -36,7 +36,7 @@ pub enum StoreError {
         #[source]
         damage: Damage,
     },
-    /// The group id cannot be changed, because the log already holds entries from the group `other`.
+    /// The cluster id cannot be changed, because the log already holds entries from the cluster `other`.
     #[error("this data directory belongs to another cluster (id {other})")]
     OtherGroup { other: GroupId },
     /// The appended entry does not directly follow the last entry in the log. openraft never sends such an entry.
@@ -126,7 +126,7 @@ pub enum Damage {
     Forming,
 }
 
-/// Formats the instructions for rejoining the group when the data directory is unusable.
+/// Formats the instructions for rejoining the cluster when the data directory is unusable.
 struct Rejoin<'a>(&'a Path);
 
 impl std::fmt::Display for Rejoin<'_> {

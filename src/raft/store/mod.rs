@@ -5,7 +5,7 @@
 //!  DIR/mark   the change up to which this member has reported its data as saved (`mark.rs`)
 //!  DIR/db/    sled: tree `meta`   one record, the head: identity, vote, ends of the log, snapshot
 //!                   tree `log`    the entries, each linked to the one before it (`record.rs`)
-//!                   tree `blobs`  the snapshot, and the record of the group's founding (`blob.rs`)
+//!                   tree `blobs`  the snapshot, and the record of the cluster's founding (`blob.rs`)
 //!  DIR/revocation-lists.pem, DIR/tunnel-secrets   not part of the store; the other members can provide them again
 //!  DIR/addresses, DIR/elastic-ips   not part of the store; the addresses that vipd has added to this host
 //!  DIR/reserve    no data: disk space that is released when the disk is full (`space.rs`)

@@ -1,4 +1,4 @@
-//! Probes the disk every few seconds. An idle group writes nothing, so a failing disk would otherwise go unnoticed
+//! Probes the disk every few seconds. An idle cluster writes nothing, so a failing disk would otherwise go unnoticed
 //! until a failover needs to write to it.
 
 use std::sync::Arc;

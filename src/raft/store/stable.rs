@@ -1,4 +1,4 @@
-//! The interface to the data directory, for everything that the group needs other than openraft's log and vote.
+//! The interface to the data directory, for everything that the cluster needs other than openraft's log and vote.
 
 use std::time::Duration;
 
@@ -76,16 +76,16 @@ pub trait DurableState: Send + Sync + 'static {
     /// Marks the store as failed because a save has hung. This terminates the process.
     fn give_up(&self, _waited: Duration) {}
 
-    /// The group that this incarnation belongs to.
+    /// The cluster that this incarnation belongs to.
     fn group(&self) -> Option<GroupId>;
 
-    /// Records that this incarnation belongs to `group`. Fails if the log already has entries from a different group.
+    /// Records that this incarnation belongs to `group`. Fails if the log already has entries from a different cluster.
     fn set_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Returns the founding record stored by [`set_forming`](Self::set_forming).
     fn forming(&self) -> Option<Vec<u8>>;
 
-    /// Stores the record of the group's founding (at most 64 KiB). Passing an empty slice removes the record.
+    /// Stores the record of the cluster's founding (at most 64 KiB). Passing an empty slice removes the record.
     fn set_forming<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), StoreError>>;
 
     /// The longest lease that this incarnation ever granted, in milliseconds.

@@ -1,4 +1,4 @@
-//! TLS for connections to servers outside the group. Their certificates are verified against their DNS name and the
+//! TLS for connections to servers outside the cluster. Their certificates are verified against their DNS name and the
 //! host's trusted CAs.
 
 use std::sync::{Arc, LazyLock};

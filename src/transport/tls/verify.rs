@@ -73,7 +73,7 @@ pub(super) struct Issued {
 impl Issued {
     /// Creates a verifier that accepts certificates issued by `roots`, unless they are revoked in `lists`. Certificates
     /// from a CA that has no revocation list are accepted, which matters during a CA rotation. A list stays in use
-    /// after its `nextUpdate` time. Otherwise, forgetting to renew the list would take the group down.
+    /// after its `nextUpdate` time. Otherwise, forgetting to renew the list would take the cluster down.
     pub(super) fn new(roots: Arc<RootCertStore>, lists: &Lists) -> Result<Self, Error> {
         let lists = lists.iter().map(|list| list.der.clone());
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());

@@ -185,7 +185,7 @@ async fn aws_is_extended_first_and_pruned_last() {
     let page = machine.edit_and_init("80, ", "").await;
     assert_eq!(short_steps(&page["next"]), [&INSTALLS[..], &["aws.sh --prune"]].concat());
     let bundle = vipd_config::bundle::Bundle::read(machine.read("edge/az-a.bundle").as_bytes()).unwrap();
-    assert_eq!(bundle.group.check(&bundle.member).unwrap().health.service_ports, [443].into());
+    assert_eq!(bundle.blueprint.check(&bundle.member).unwrap().health.service_ports, [443].into());
 }
 
 #[tokio::test]
@@ -352,7 +352,7 @@ async fn a_version_0_3_directory_still_works() {
 #[tokio::test]
 async fn old_hosts_get_a_dry_run_first() {
     let machine = Machine::with_group().await;
-    let installed = machine.bundle("az-a").group;
+    let installed = machine.bundle("az-a").blueprint;
     machine.revert_to_0_3();
     machine.init_without_steps(&[]).await;
     let steps = short_steps(&machine.plan("rtb-0a", "rtb-0c").await["next"]);

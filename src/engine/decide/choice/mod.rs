@@ -74,7 +74,7 @@ impl Facts<'_> {
         self.service() == Service::Down
     }
 
-    /// Returns true if the group uses single routing and `name` serves an Elastic IP.
+    /// Returns true if the cluster uses single routing and `name` serves an Elastic IP.
     fn has_elastic_ips(&self, name: &Name) -> bool {
         !self.ledger.assignment.is_zonal && self.ledger.assignment.has_server(name)
     }

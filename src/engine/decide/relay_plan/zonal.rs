@@ -163,7 +163,7 @@ impl Relay {
 /// Returns true if `host` should forward new connections to `substitute`. If `host` is the local host and cannot serve,
 /// any substitute is good enough.
 fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
-    // While the group is paused, a host with routes keeps serving new connections even if its health checks fail.
+    // While the cluster is paused, a host with routes keeps serving new connections even if its health checks fail.
     let has_routes = s.owner == Some(host) || s.ledger.assignment.has_server(host);
     if s.ledger.paused.is_some()
         && has_routes

@@ -1,6 +1,6 @@
 //! A move carries the reason that has decided it, and says why each other member was passed over.
 
-use super::assignees::{group, group_with, reports, servers};
+use super::assignees::{assignees, group, group_with, reports};
 use super::declared::{UNBOUND, expected};
 use super::host_notices::notice;
 use super::world::*;
@@ -114,10 +114,10 @@ fn an_elastic_ip_names_the_part_for_which_it_returns() {
         b.declared = expected(Served);
     });
     w.run(secs(2));
-    assert_eq!(servers(&w), "ac");
+    assert_eq!(assignees(&w), "ac");
     reports(&mut w, "b", |b| b.declared = expected(Served));
     w.run(secs(12));
-    assert_eq!(servers(&w), "bc");
+    assert_eq!(assignees(&w), "bc");
     assert_eq!(last_reason(&w), "return: a lacks port 8080, which the clients had on b");
 }
 
@@ -145,7 +145,7 @@ fn an_elastic_ip_that_follows_the_vip_has_the_reason_of_that_move() {
     );
     w.lead(3);
     w.settle();
-    assert_eq!(servers(&w), "aa");
+    assert_eq!(assignees(&w), "aa");
     let words = format!("a | {} | c is not where", reason.text);
     assert!(journal(&w).iter().any(|line| line.starts_with(&words)), "{:#?}", journal(&w));
 }

@@ -8,21 +8,29 @@ use super::{AdminHandler, EXAMINATION_TIMEOUT, Failure, Query};
 use vipd_api::proto::{Connection, ConnectionHolder};
 use vipd_api::words::FailureKind;
 use vipd_model::{Name, truncate};
-use vipd_raft::{Answer, Group, Verb};
+use vipd_raft::{Answer, Consensus, Verb};
 
 impl AdminHandler {
     /// Asks every member.
     pub async fn find_connection(&self, connection: Connection) -> Result<ConnectionHolder, Failure> {
         let own = self.find_own_connection(&connection).await?;
-        let group = self.group.borrow().clone();
-        let (None, Some(group)) = (&own.member, group) else { return Ok(own) };
-        let others = group.others();
-        let answers = join_all(others.iter().map(|name| self.ask_member(&group, name, &connection))).await;
+        let consensus = self.consensus.borrow().clone();
+        let (None, Some(consensus)) = (&own.member, consensus) else { return Ok(own) };
+        let others = consensus.others();
+        let answers =
+            join_all(others.iter().map(|name| self.ask_member(&consensus, name, &connection))).await;
         Ok(ConnectionHolder { member: answers.into_iter().flatten().next() })
     }
 
-    async fn ask_member(&self, group: &Group, name: &Name, connection: &Connection) -> Option<String> {
-        match group.ask(name, Verb::FindConnection(connection.clone()), &self.who, EXAMINATION_TIMEOUT).await
+    async fn ask_member(
+        &self,
+        consensus: &Consensus,
+        name: &Name,
+        connection: &Connection,
+    ) -> Option<String> {
+        match consensus
+            .ask(name, Verb::FindConnection(connection.clone()), &self.who, EXAMINATION_TIMEOUT)
+            .await
         {
             Ok(Answer::ConnectionHolder(holder)) => holder.member,
             Ok(_) | Err(_) => None,

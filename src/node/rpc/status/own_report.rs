@@ -172,7 +172,7 @@ impl View<'_> {
         }
     }
 
-    /// Returns true if every overlay address is on the interface. If the group has only Elastic IPs, returns true if
+    /// Returns true if every overlay address is on the interface. If the cluster has only Elastic IPs, returns true if
     /// one of them is assigned to this member.
     fn has_vip(&self) -> bool {
         let vips = &self.config.vip.addresses;

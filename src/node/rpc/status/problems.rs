@@ -1,4 +1,4 @@
-//! Detects problems with the group and its members, and suggests remedies. Functions that need only a `proto::Status`
+//! Detects problems with the cluster and its members, and suggests remedies. Functions that need only a `proto::Status`
 //! are shared with `doctor`.
 
 use super::certificates::{expired_certificates, expiry};
@@ -33,8 +33,8 @@ impl View<'_> {
         outage: Option<Problem>,
         of_members: Vec<Problem>,
     ) -> Vec<Problem> {
-        let mut all: Vec<Problem> = outage.into_iter().chain(self.why_outside_group(members)).collect();
-        // A host outside the group does not know where the routes should lead.
+        let mut all: Vec<Problem> = outage.into_iter().chain(self.why_outside_cluster(members)).collect();
+        // A host outside the cluster does not know where the routes should lead.
         if !self.is_outside() {
             all.extend(self.routing_problems(status));
             all.extend(routes::out_of_sync(status));
@@ -100,7 +100,7 @@ impl View<'_> {
     }
 
     /// Returns a problem if this member has been removed, has not been added yet, or has no quorum.
-    fn why_outside_group(&self, members: &[Seen<'_>]) -> Option<Problem> {
+    fn why_outside_cluster(&self, members: &[Seen<'_>]) -> Option<Problem> {
         let me = &self.config.member;
         if let Some(at) = self.engine.raft().removed {
             let summary =

@@ -22,7 +22,7 @@ use vipd_model::{Incarnation, Term};
 use vipd_node::rpc::listen::serve_peers;
 use vipd_raft::lifeline::PREFACE;
 use vipd_raft::store::{DurableState as _, Store};
-use vipd_raft::{Group, GrpcDialer, Renewal, Starting};
+use vipd_raft::{Consensus, GrpcDialer, Renewal, Starting};
 use vipd_transport::tls::Transport;
 
 use super::GROUP;
@@ -65,7 +65,7 @@ insecure = true
 }
 
 pub struct Member {
-    pub group: Group,
+    pub group: Consensus,
     events: mpsc::Receiver<Event>,
     _dir: tempfile::TempDir,
 }

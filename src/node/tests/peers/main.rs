@@ -31,7 +31,7 @@ use vipd_model::{Epoch, GroupId, Incarnation, Term, Time};
 use vipd_node::rpc::listen::serve_peers;
 use vipd_raft::codec::TERMS_AHEAD_MAX;
 use vipd_raft::store::{DurableState as _, Store};
-use vipd_raft::{Group, GrpcDialer, PeerService, Starting};
+use vipd_raft::{Consensus, GrpcDialer, PeerService, Starting};
 use vipd_runtime::clock;
 use vipd_transport::conn::accept::UNKNOWN_MAX;
 use vipd_transport::tls::{Principal, Transport};
@@ -47,7 +47,7 @@ struct Member {
     me: Incarnation,
     gate: Arc<Gate>,
     started: Time,
-    group: Group,
+    group: Consensus,
     _dir: tempfile::TempDir,
 }
 

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use vipd_engine::decide::{Change, Role};
 use vipd_engine::ledger::Command;
 use vipd_model::Member;
-use vipd_raft::Group;
+use vipd_raft::Consensus;
 use vipd_runtime::clock;
 
 use super::lifeline::{self, BOUND, start_member};
@@ -62,7 +62,7 @@ async fn copy_delayed(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> std::io:
 }
 
 /// Waits for an election. Returns true if `a` has won it.
-async fn first_is_elected(a: &Group, b: &Group) -> bool {
+async fn first_is_elected(a: &Consensus, b: &Consensus) -> bool {
     let elected = async {
         loop {
             match [a, b].map(|group| group.view().role == Role::Leader) {

@@ -54,7 +54,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if `member` is expected to campaign. A member that cannot reach EC2 or lacks a permission still
-    /// campaigns, though with a worse rank, because the group needs a leader even if EC2 rejects all members. A member
+    /// campaigns, though with a worse rank, because the cluster needs a leader even if EC2 rejects all members. A member
     /// whose log lags also campaigns, in the usual order, because it is unaware of the lag. So does one that is too old.
     fn will_campaign(&self, member: &MemberState<'_>) -> bool {
         self.objections(member).iter().all(|objection| match objection {

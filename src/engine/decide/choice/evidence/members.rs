@@ -230,7 +230,7 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.quarantined)
     }
 
-    /// The member's release, if that is too old for this group.
+    /// The member's release, if that is too old for this cluster.
     pub fn too_old(&self) -> Option<Release> {
         self.last_report()?.too_old
     }
@@ -250,7 +250,7 @@ impl<'a> MemberState<'a> {
     }
 }
 
-/// All members of the group, including learners and witnesses.
+/// All members of the cluster, including learners and witnesses.
 pub struct Members<'a> {
     pub local: MemberState<'a>,
     pub others: Vec<MemberState<'a>>,

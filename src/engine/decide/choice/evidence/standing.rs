@@ -124,7 +124,7 @@ impl StandingRecord {
         has_failed: false,
     };
 
-    /// Returns true if the member keeps its routes and new connections while the group is paused. As with single
+    /// Returns true if the member keeps its routes and new connections while the cluster is paused. As with single
     /// routing, a silent, drained or stopping member loses them despite the pause.
     pub(crate) fn stays_in_pause(&self) -> bool {
         self.lost_since.is_none() && self.departure.is_none()
@@ -457,7 +457,7 @@ impl Facts<'_> {
         // Until the member acknowledges its first append, a new leader can judge it only by its reports.
         let is_unasked = member.acknowledged.is_none();
         let is_replaced_owner = is_unasked && self.has_failed_as_owner(member.name());
-        // Allow extra time for the member's first report, because the whole group may have just started.
+        // Allow extra time for the member's first report, because the whole cluster may have just started.
         let is_starting = member.report.is_none() && (is_heard || watched < OWNER_WAIT);
         let is_overdue = watched >= timeout && !is_starting;
         if is_heard && reports {

@@ -164,7 +164,7 @@ impl Strikes {
         failed.for_each(|record| record.last = Failure::Other);
     }
 
-    /// Forgets the members that have left the group.
+    /// Forgets the members that have left the cluster.
     pub(crate) fn forget_removed(&mut self, view: &RaftView) {
         self.0.retain(|name, _| view.member(name).is_some());
     }

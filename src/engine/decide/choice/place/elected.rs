@@ -16,11 +16,11 @@ pub(crate) struct Election {
     /// True if this member has applied every entry that was committed before the election.
     pub has_applied_log: bool,
     /// True if this process has neither followed a leader nor passed the leadership on since it started. This is the
-    /// case after a restart of the whole group.
+    /// case after a restart of the whole cluster.
     pub is_first_since_start: bool,
     /// Set when this member returns the leadership to an owner whose handover failed. Holds the term of that handover.
     pub gave_back: Option<Term>,
-    /// False if this member is drained, is a witness, is leaving the group, or does not know its ENI.
+    /// False if this member is drained, is a witness, is leaving the cluster, or does not know its ENI.
     pub may_claim: bool,
     /// True if this leader has already left the routes with the previous owner ([`Elected::AwaitOwner`]).
     pub has_awaited_owner: bool,
@@ -57,12 +57,12 @@ impl Facts<'_> {
     /// Returns the reason why this leader should not claim the VIP, and the member that should own it instead, if there is
     /// one. Returns `None` if this leader should claim.
     fn reason_not_to_claim(&self, election: &Election) -> Option<(String, Option<Pick>)> {
-        // While the group is paused, the owner keeps the VIP even if it is unhealthy.
+        // While the cluster is paused, the owner keeps the VIP even if it is unhealthy.
         if self.is_owner() && self.ledger.paused.is_some() && election.may_claim {
             return None;
         }
         let ineligible = self.local.ineligible.as_ref().map(ToString::to_string);
-        // After a restart of the whole group the VIP stays where it is, if its owner is running.
+        // After a restart of the whole cluster the VIP stays where it is, if its owner is running.
         if election.is_first_since_start
             && let Some(owner) = self.ledger.owner().filter(|owner| self.can_own_soon(owner))
         {

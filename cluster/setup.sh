@@ -5,6 +5,7 @@
 #
 # Names are Debian packages, except for these, which go to ${XDG_CACHE_HOME:-~/.cache}/vipd and touch nothing else:
 #   moto       a virtual environment with moto's EC2, against which the lab's own is checked
+#   linters    ruff and mypy, which check the Python files, each in a virtual environment
 #   awscli     another one with the AWS CLI, for the commands of docs/AWS.md; keepalived calls it in the failover benchmark
 #   promtool   Prometheus, its checks and its blackbox exporter, unpacked from Debian's packages, whose services must
 #              not run here
@@ -20,6 +21,8 @@ set -euo pipefail
 
 MOTO_VERSION=5.2.5
 AWSCLI_VERSION=1.45.11
+RUFF_VERSION=0.17.8
+MYPY_VERSION=2.5.0
 CARGO_DENY_VERSION=0.20.2
 CARGO_FUZZ_VERSION=0.13.2
 MDBOOK_VERSION=0.5.2
@@ -96,6 +99,11 @@ setup_moto() {
 
 setup_awscli() {
     setup_venv awscli aws "$AWSCLI_VERSION" "awscli==$AWSCLI_VERSION"
+}
+
+setup_linters() {
+    setup_venv ruff ruff "$RUFF_VERSION" "ruff==$RUFF_VERSION"
+    setup_venv mypy mypy "$MYPY_VERSION" "mypy==$MYPY_VERSION"
 }
 
 # The programs are then in "$(setup_tools_dir)/bin".
@@ -307,7 +315,7 @@ setup() {
     local packages=() own=() name
     for name in "$@"; do
         case "$name" in
-        moto | awscli | promtool | firewalls | cargo-deny | cargo-fuzz | mdbook | debian-13 | newest-haproxy | released) own+=("$name") ;;
+        moto | awscli | linters | promtool | firewalls | cargo-deny | cargo-fuzz | mdbook | debian-13 | newest-haproxy | released) own+=("$name") ;;
         *) packages+=("$name") ;;
         esac
     done

@@ -42,7 +42,7 @@ step_format() { cargo fmt --all -- --check; }
 step_build() { cargo build --bins --tests; }
 
 step_lints() {
-    if ((!is_quick)); then setup shellcheck; fi
+    if ((!is_quick)); then setup shellcheck linters; fi
     ./cluster/scripts/lint.sh
 }
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# ShellCheck, and Clippy with the tests included. A warning fails, except in the test files that cluster/scripts/unlinted
-# lists: they are older than this rule. No newer file joins that list.
-#   ./cluster/scripts/lint.sh [shell] [crates] [lab] [sim]    these passes, or all of them
+# ShellCheck, ruff, mypy and Clippy. All but mypy check the tests too. A warning fails, except in the test files that
+# cluster/scripts/unlinted lists: they are older than these checks. No newer file joins that list.
+#   ./cluster/scripts/lint.sh [shell] [python] [crates] [lab] [sim]    these passes, or all of them
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=cluster/scripts/targets.sh
@@ -15,6 +15,18 @@ lint_shell() {
     git ls-files -z '*.sh' .ci/run 'cluster/packaging/deb/p*' ':!src/ctl/init' | xargs -0 shellcheck
     # vipctl init puts the first line and the variables before these. They keep lists in words.
     shellcheck --shell=sh --exclude=SC2086,SC2154 src/ctl/init/*.sh
+}
+
+lint_python() {
+    local cache="${XDG_CACHE_HOME:-$HOME/.cache}/vipd" files sources
+    if [[ ! -x "$cache/ruff/bin/ruff" || ! -x "$cache/mypy/bin/mypy" ]]; then
+        echo "warning: Python is not checked, because ruff or mypy is missing: ./cluster/setup.sh linters" >&2
+        return 0
+    fi
+    mapfile -t files < <(git ls-files '*.py' | grep -vxFf cluster/scripts/unlinted)
+    mapfile -t sources < <(printf '%s\n' "${files[@]}" | grep -vE '^$|(^|/)tests/')
+    if ((${#files[@]})); then "$cache/ruff/bin/ruff" check --no-cache --select E,F,W,B,I,UP --line-length 120 "${files[@]}"; fi
+    if ((${#sources[@]})); then "$cache/mypy/bin/mypy" --strict --cache-dir /dev/null "${sources[@]}"; fi
 }
 
 # clippy WRAPPER OPTION...
@@ -31,10 +43,11 @@ clippy() {
 
 # `--all-targets` leaves out the targets with `test = false`, and the code behind a feature or `vipd_sim`.
 passes=("$@") has_warnings=0
-if ((!$#)); then passes=(shell crates lab sim); fi
+if ((!$#)); then passes=(shell python crates lab sim); fi
 for pass in "${passes[@]}"; do
     case "$pass" in
     shell) lint_shell ;;
+    python) lint_python ;;
     crates) clippy clippy.sh --all-targets ;;
     lab)
         mapfile -t targets < <(lab_targets)
@@ -43,7 +56,7 @@ for pass in "${passes[@]}"; do
     sim) clippy sim-clippy.sh --test sim --test fence ;;
     *)
         echo "error: there is no pass \"$pass\"" >&2
-        echo "next: ./cluster/scripts/lint.sh [shell] [crates] [lab] [sim]" >&2
+        echo "next: ./cluster/scripts/lint.sh [shell] [python] [crates] [lab] [sim]" >&2
         exit 2
         ;;
     esac

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   vipd bundle 1 crc32=1c291ca3
-//!   { "member": "az-a", "cluster": { ... }, "ca": "-----BEGIN ...", ... }
+//!   { "member": "az-a", "group": { ... }, "ca": "-----BEGIN ...", ... }
 //! ```
 //!
 //! A bundle is installed as root, so for safety it holds only data values, never commands or raw configuration text.

@@ -534,7 +534,6 @@ pub(crate) mod tests {
         assert_eq!(lines(&status), expected);
     }
 
-    /// Older members send their problems and warnings only as text.
     /// Returns a zonal cluster of eight members. `target` gives the member to which the route of a VIP in a table
     /// points. The table's own member is `table % 8`.
     pub(crate) fn cluster(vips: usize, tables: usize, target: fn(usize, usize) -> usize) -> Status {

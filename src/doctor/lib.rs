@@ -5,7 +5,7 @@
 //!   vipctl doctor --> AdminHandler --Examiner--> Doctor --> host, agents, haproxy   files below a root directory
 //!                          |                            --> ec2                     Inspect, with DryRuns
 //!                          |                            --> elastic                 Inspect
-//!                          |                            --> cluster                   the status of the whole cluster
+//!                          |                            --> group                   the status of the whole cluster
 //!                          |                            --> service_ports           the probes, from that status
 //!                          '--Forward--> every other member examines itself
 //!   vipctl doctor --> stopped, if vipd does not answer

@@ -252,7 +252,7 @@ impl Wire for Entry {
             }
             Payload::Membership(membership) => {
                 let membership = Membership::from_proto(membership)?;
-                // Refuse a membership that has no voter sets at all, because any cluster of nodes would then count as a
+                // Refuse a membership that has no voter sets at all, because any set of nodes would then count as a
                 // quorum. That is even more dangerous than an empty voter set.
                 if membership.get_joint_config().is_empty() {
                     return Err(CodecError::NoVoters);

@@ -105,7 +105,7 @@ pub(super) async fn find_cluster(shared: &Shared, log_is_empty: bool) -> Result<
     }
     while shared.store.group().is_none() {
         match ask_all(shared).await {
-            Search::Consensus(group) => {
+            Search::Cluster(group) => {
                 tracing::info!(%group, "a cluster answers: this member asks to join");
                 shared.store.set_group(group).await?;
             }
@@ -147,7 +147,7 @@ fn random_u128() -> u128 {
 }
 
 enum Search {
-    Consensus(GroupId),
+    Cluster(GroupId),
     AllEmpty(BTreeMap<Incarnation, Name>),
     Wait(String),
 }
@@ -162,7 +162,7 @@ async fn ask_all(shared: &Shared) -> Search {
                 wait.push(format!("{} is listed at {}, but {} answers there", member.name, member.peer, truncate(&answer.member)));
             }
             Ok(answer) => match GroupId::from_bytes(&answer.group) {
-                Some(group) if answer.founded => return Search::Consensus(group),
+                Some(group) if answer.founded => return Search::Cluster(group),
                 Some(_) => wait.push(format!("{} knows a cluster, but has none of its log yet; {START_OVER}", member.name)),
                 None if answer.members != list(&shared.members) => wait.push(format!(
                     "the member lists differ: here [{}], {} has [{}]; make [[members]] the same in every file",

@@ -117,7 +117,7 @@ impl Shared {
         }
     }
 
-    /// Checks that the message is meant for this cluster, cluster and incarnation. Returns the sender's incarnation.
+    /// Checks that the message is meant for this cluster name, cluster id and incarnation. Returns the sender's incarnation.
     fn is_meant(&self, envelope: Option<&proto::Envelope>) -> Result<Incarnation, Status> {
         let envelope = envelope.ok_or_else(|| refused("the message has no envelope"))?;
         let s = self;

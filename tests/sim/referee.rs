@@ -733,12 +733,12 @@ impl Book {
         }
         let (before, _) = std::mem::replace(&mut self.assignment, (newer.clone(), true_now()));
         self.unassigned
-            .extend(before.servers.into_iter().map(|(resource, server)| ((server, resource), true_now())));
+            .extend(before.assignees.into_iter().map(|(resource, server)| ((server, resource), true_now())));
         if !newer.is_zonal {
             self.zonal_ended = Some(true_now());
         }
         let servers: Vec<String> =
-            newer.servers.iter().map(|(resource, server)| format!("{resource} {server}")).collect();
+            newer.assignees.iter().map(|(resource, server)| format!("{resource} {server}")).collect();
         let news = newer.history.iter().filter(|entry| entry.version == newer.version);
         let reasons: Vec<&str> = news.map(|entry| entry.reason.as_str()).collect();
         self.log(&format!("assignment {}, zonal {}: {servers:?} {reasons:?}", newer.version, newer.is_zonal));

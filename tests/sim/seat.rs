@@ -577,7 +577,9 @@ impl Daemon {
             let (group, kernel, plan) = (group.clone(), kernel.clone(), plan.clone());
             // The simulated kernel ignores the secret.
             let secret = vipd_model::Secret::new([0; 16]);
-            runtime::spawn(relay_task::Task { me, address, secret, group, gate, kernel, plan, view }.run());
+            runtime::spawn(
+                relay_task::Task { me, address, secret, consensus: group, gate, kernel, plan, view }.run(),
+            );
         }
         let ((probe_plan, planned), (found, probed)) =
             (watch::channel(ProbePlan::default()), watch::channel(ProbeView::default()));
@@ -588,7 +590,7 @@ impl Daemon {
         let adapters = Adapters {
             config: InForce::new(config),
             local_host,
-            group: group.clone(),
+            consensus: group.clone(),
             gate,
             cloud: Arc::new(cloud),
             addresses: self.interface.clone(),

@@ -530,7 +530,7 @@ impl World {
         let owner = self.permit_holder().and_then(|owner| self.env.referee.member(owner));
         let (applied, _) = owner.ok_or("nobody owns")?;
         for (route, seen) in self.env.ec2.routes().into_iter().filter(|(route, _)| route.is_elastic()) {
-            let server = applied.ledger.server_of(&route.resource());
+            let server = applied.ledger.assignee_of(&route.resource());
             if seat_behind(&seen) != server.and_then(|name| self.seat_of(name.as_str())) {
                 return Err(format!("{route} is {seen:?}, its server is {server:?}"));
             }

@@ -118,7 +118,7 @@ fn follow(
     let command = if program.starts_with('/') { text.to_owned() } else { format!("/usr/bin/env {text}") };
     let mut settings = format!("{variable}={}", command::in_environment_file(&command));
     if line.keyword() == "notify" {
-        // Preserve the instance or cluster name, because the script receives it as an argument and may depend on it.
+        // Preserve the instance or sync group name, because the script receives it as an argument and may depend on it.
         let kind = if block.keyword() == "vrrp_instance" { "INSTANCE" } else { "GROUP" };
         settings.push_str(&format!(" and VIPCTL_NOTIFY_{kind}={}", command::in_environment_file(name)));
     }
@@ -131,7 +131,7 @@ fn follow(
 }
 
 /// Warns about words that follow the command. Users often intend them as arguments, but keepalived reads them as a user
-/// and a cluster.
+/// and a group.
 fn remark_on_user(line: &Statement, account: &mut Account) {
     let words = line.words_from(2);
     if !words.is_empty() {

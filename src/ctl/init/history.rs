@@ -149,7 +149,9 @@ impl History {
         write(&dir.join(FIRST), self.first.as_ref())?;
         write(&dir.join(UNPRUNED), (!unpruned.is_empty()).then_some(unpruned))?;
         write(&dir.join(PENDING), next.iter().any(Step::runs_script).then_some(&self.done))?;
-        write(&dir.join(LAST), Some(Run { steps, ..run.clone() }))
+        write(&dir.join(LAST), Some(Run { steps, ..run.clone() }))?;
+        // 0.9 would take an outdated copy for an edit, and undo this run.
+        write(&dir.join(SETUP), None::<Setup>)
     }
 }
 

@@ -187,7 +187,7 @@ impl Setup {
             discovery::find(&all.map(sought).collect::<Vec<_>>(), self.vpc.as_deref(), &self.cli())?;
         let own = format!("{}-{}", script::name(&self.blueprint), vpc.id);
         for interface in &mut vpc.interfaces {
-            interface.groups.sort_by_key(|blueprint| blueprint.group_name.as_ref() != Some(&own));
+            interface.groups.sort_by_key(|group| group.group_name.as_ref() != Some(&own));
         }
         Ok(vpc)
     }

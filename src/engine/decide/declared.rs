@@ -81,7 +81,7 @@ impl Engine {
             peer.declared.get(&backend.part).is_some_and(|there| there.has_servers == Some(true))
         };
         backend.has_servers == Some(false)
-            && self.other_assignees().flatten().any(|peer| self.may_vouch(peer) && has_servers(peer))
+            && self.other_proxies().flatten().any(|peer| self.may_vouch(peer) && has_servers(peer))
     }
 
     /// Returns true if `report` still shows what that member's HAProxy has. A member whose HAProxy is down repeats its last
@@ -93,7 +93,7 @@ impl Engine {
 
     /// Returns true if another member offers the port to clients.
     fn is_offered_elsewhere(&self, port: &Part) -> bool {
-        self.other_assignees().flatten().any(|peer| peer.declared.state(port) == PartState::Served)
+        self.other_proxies().flatten().any(|peer| peer.declared.state(port) == PartState::Served)
     }
 
     fn is_told_to_expect(&self, part: &Part) -> bool {
@@ -105,11 +105,11 @@ impl Engine {
         let serves = |peer: &Peer| peer.declared.state(&own.part) == PartState::Served;
         own.state == PartState::Served
             && self.raft.is_voter(&self.settings.me)
-            && self.other_assignees().all(|peer| peer.is_some_and(serves))
+            && self.other_proxies().all(|peer| peer.is_some_and(serves))
     }
 
     /// The last report of each other voter that is no witness.
-    fn other_assignees(&self) -> impl Iterator<Item = Option<&Peer>> {
+    fn other_proxies(&self) -> impl Iterator<Item = Option<&Peer>> {
         let proxies = self.raft.members().map(|(_, member)| member).filter(|member| !member.witness);
         let others =
             proxies.filter(|member| member.name != self.settings.me && self.raft.is_voter(&member.name));

@@ -190,8 +190,8 @@ impl Engine {
         }
         let others =
             self.raft.members().map(|(_, member)| member).filter(|member| member.name != self.settings.me);
-        let mut assignees = others.filter(|member| !member.witness);
-        assignees.all(|member| self.peers.get(&member.name).is_some_and(|peer| peer.is_host_stopping))
+        let mut proxies = others.filter(|member| !member.witness);
+        proxies.all(|member| self.peers.get(&member.name).is_some_and(|peer| peer.is_host_stopping))
     }
 
     fn may_have_elastic_ip(&self) -> bool {

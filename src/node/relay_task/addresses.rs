@@ -38,7 +38,7 @@ impl Addresses {
 }
 
 /// Keeps only the addresses of the given IP version, if there are any. Sorts the result, so that the order does not
-/// depend on the name assignee.
+/// depend on the name server.
 fn prefer(found: &mut Vec<SocketAddr>, ipv4: bool) {
     if found.iter().any(|address| address.is_ipv4() == ipv4) {
         found.retain(|address| address.is_ipv4() == ipv4);

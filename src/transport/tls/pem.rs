@@ -40,7 +40,9 @@ pub(super) fn read<T: PemObject>(bytes: &[u8], wanted: Wanted) -> Result<Vec<T>,
     let mut found = Vec::new();
     for block in blocks {
         let kind = match block.tag() {
-            "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => Ok(SectionKind::Certificate),
+            "X509 CERTIFICATE" => Ok(SectionKind::Certificate),
+            // These hold certificates too, which would be lost in silence.
+            "TRUSTED CERTIFICATE" | "PKCS7" | "CMS" if wanted == Wanted::Certificate => return Err(damaged),
             tag => SectionKind::try_from(tag.as_bytes()),
         };
         found.extend(kind.ok().and_then(|kind| T::from_pem(kind, block.into_contents())));
@@ -55,4 +57,20 @@ pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErr
 /// Returns the first private key in a file.
 pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     Ok(read(bytes, Wanted::Key)?.swap_remove(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_certificate_is_dropped_in_silence() {
+        let block = |tag: &str| format!("-----BEGIN {tag}-----\nAAAA\n-----END {tag}-----\n");
+        let beside = |tag: &str| certificates((block("CERTIFICATE") + &block(tag)).as_bytes());
+        assert_eq!(beside("CERTIFICATE").unwrap().len(), 2);
+        assert_eq!(beside("PRIVATE KEY").unwrap().len(), 1);
+        for tag in ["PKCS7", "CMS", "TRUSTED CERTIFICATE"] {
+            assert!(beside(tag).is_err(), "{tag}");
+        }
+    }
 }

@@ -53,7 +53,7 @@ pub fn healed(
         return Err("the group does not move its Elastic IPs yet".to_owned());
     }
     for (route, seen) in routes {
-        let name = ledger.server_of(&route.resource()).unwrap_or(&claim.member);
+        let name = ledger.assignee_of(&route.resource()).unwrap_or(&claim.member);
         let server = members.iter().find(|m| m.name == name.as_str());
         let right = matches!((seen, server), (Observed::Active(Some(eni)), Some(m)) if eni.as_str() == m.eni);
         if !right {

@@ -346,6 +346,7 @@ async fn a_version_0_3_directory_still_works() {
     let (_, page) = machine.init(&[&["az-c=10.0.3.11", "--offline"]]).await;
     assert!(page["next"].to_string().contains("member replace az-c --peer 10.0.3.11"), "{page}");
     assert!(machine.read("edge/group.toml").contains("10.0.2.10"));
+    machine.shell("test ! -e edge/setup.json");
 }
 
 /// Hosts that version 0.3 installed are compared with their own `group.toml` before the IAM policy changes.

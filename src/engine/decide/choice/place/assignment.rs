@@ -19,7 +19,7 @@ use vipd_model::{Name, Resource};
 
 pub(crate) type Assignees = BTreeMap<Resource, Name>;
 
-/// A cluster of resources that share the same local members, such as the route tables of one zone.
+/// A set of resources that share the same local members, such as the route tables of one zone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Pool {
     pub resources: Vec<Resource>,

@@ -69,7 +69,7 @@ fn other_traffic_raises_no_suspicion() {
 #[test]
 fn without_servers_the_frontends_decide() {
     let why = "backend certbot has no server that is up".to_owned();
-    let no_assignee =
+    let no_server =
         ProxiesDown { count: 1, is_total: true, are_all_servers_down: true, why, ..Default::default() };
     for (frontend, each, verdict) in [
         ("web", ANSWERED, "served"),
@@ -85,9 +85,9 @@ fn without_servers_the_frontends_decide() {
     ] {
         let mut scene = Scene::with_frontend();
         scene.serve(20, frontend, ANSWERED, &ProxiesDown::default());
-        scene.serve(8, frontend, each, &no_assignee);
+        scene.serve(8, frontend, each, &no_server);
         assert_eq!(scene.view().verdict().into_str(), verdict, "{frontend}: {each:?}");
-        scene.serve(15, frontend, NOBODY, &no_assignee);
+        scene.serve(15, frontend, NOBODY, &no_server);
         assert_eq!(scene.view().verdict().into_str(), "unknown", "{frontend}: {each:?}");
         assert!(scene.view().status().warnings[0].contains("vipd cannot tell whether HAProxy answers"));
     }

@@ -6,7 +6,7 @@
 # Names are Debian packages, except for these, which go to ${XDG_CACHE_HOME:-~/.cache}/vipd and touch nothing else:
 #   moto       a virtual environment with moto's EC2, against which the lab's own is checked
 #   linters    ruff and mypy, which check the Python files, each in a virtual environment
-#   awscli     another one with the AWS CLI, for the commands of docs/AWS.md; keepalived calls it in the failover benchmark
+#   awscli     another one with the AWS CLI, for the commands of docs/INSTALL.md; keepalived calls it in the failover benchmark
 #   promtool   Prometheus, its checks and its blackbox exporter, unpacked from Debian's packages, whose services must
 #              not run here
 #   firewalls  firewalld and ufw, unpacked from Debian's packages, because they must not filter this machine's packets;

@@ -254,7 +254,8 @@ fn docs_links_lead_to_pages_and_headings() {
 fn docs_named_in_the_source_exist() {
     let root = Path::new(ROOT);
     let is_text = |path: &PathBuf| {
-        let extensions = ["rs", "proto", "sh", "yml", "toml", "conf", "service", "tf", "tftpl"];
+        let extensions =
+            ["rs", "proto", "sh", "yml", "toml", "conf", "service", "tf", "tftpl", "json", "cfg"];
         path.extension().is_some_and(|found| extensions.iter().any(|known| found == *known))
     };
     let directories = ["src", "tests", "benches", "proto", "cluster"];

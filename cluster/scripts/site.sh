@@ -24,7 +24,5 @@ mv "$book/src/docs/book.toml" "$book"
     # The decisions are the last entry, and mdBook builds only the pages that are listed.
     for page in docs/internals/decisions/0*.md; do echo "  - [$(sed -n '1s/^# //p' "$page")]($page)"; done
 } >"$book/src/SUMMARY.md"
-# docs/SUMMARY.md is the navigation, and no page of the site.
-sed -i 's|\[\([^]]*\)\](docs/SUMMARY.md)|\1|' "$book/src/README.md"
 mdbook build "$book" --dest-dir "$out" >&2
 echo "$out/index.html"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tries vipd in an AWS account, and writes one page with what it measured (docs/PILOT.md).
+# Tries vipd in an AWS account, and writes one page with what it measured (docs/DRILL.md).
 #
 #   ./cluster/trial/run.sh --region REGION   creates a VPC with three members and a client, measures, and removes it all
 #   ./cluster/trial/run.sh --lab             the same steps against vip-lab, as root

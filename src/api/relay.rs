@@ -44,7 +44,7 @@ pub fn failing_handshakes(members: &[proto::Member]) -> impl Iterator<Item = Pro
         };
         let summary = format!("the clients that {} forwarded got no response; {result}", member.name);
         Problem::new(Kind::ForwardingFails, summary).of_members([&member.name]).with_remedy(
-            "allow the members' outbound packets to the clients (FORWARDING.md, \"Security groups\")",
+            "allow the members' outbound packets to the clients (REQUIREMENTS.md, \"Security groups\")",
         )
     })
 }

@@ -1,4 +1,4 @@
-//! The domain types. docs/GLOSSARY.md defines the terms.
+//! The domain types. docs/VIPCTL.md defines the terms.
 //!
 //! Invariant: all external input is parsed into these types, so the rest of the program never holds an invalid value.
 

@@ -1,4 +1,4 @@
-//! Runs the haproxy.cfg of docs/LOAD-BALANCER.md on every member of a cluster with zonal routing.
+//! Runs the haproxy.cfg of docs/MIGRATION.md on every member of a cluster with zonal routing.
 //!
 //! The test plays the VPC's resolver and the application's servers, both in the router's namespace.
 
@@ -12,7 +12,7 @@ use crate::haproxy::MasterWorker;
 use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::status::others;
 
-const PAGE: &str = include_str!("../../docs/LOAD-BALANCER.md");
+const PAGE: &str = include_str!("../../docs/MIGRATION.md");
 
 const RESOLVER: &str = "10.0.0.2";
 

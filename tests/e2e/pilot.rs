@@ -1,4 +1,4 @@
-//! Runs the AWS CLI commands of docs/INSTALL.md and docs/PILOT.md verbatim against the lab's EC2.
+//! Runs the AWS CLI commands of docs/INSTALL.md and docs/DRILL.md verbatim against the lab's EC2.
 
 use vipd_testkit::tool::tool;
 
@@ -6,7 +6,7 @@ use crate::calls::Call;
 use crate::lab::{Lab, MEMBERS, text};
 
 const INSTALL: &str = include_str!("../../docs/INSTALL.md");
-const PILOT: &str = include_str!("../../docs/PILOT.md");
+const PILOT: &str = include_str!("../../docs/DRILL.md");
 
 /// Returns the blocks of a page that call `aws ec2`, without their prompts.
 fn commands(page: &str) -> Vec<String> {

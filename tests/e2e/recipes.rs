@@ -1,4 +1,4 @@
-//! Runs the recipes of docs/HAPROXY.md, as the page has them, on the HAProxy of every member.
+//! Runs the recipes of docs/HAPROXY.md and docs/MAINTENANCE.md, as the pages have them, on the HAProxy of every member.
 //!
 //! The test plays the servers. Each member has its own on 127.0.0.1, so they can fail for one member alone.
 
@@ -18,12 +18,13 @@ use crate::haproxy::MasterWorker;
 use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
 use crate::status::others;
 
-const PAGE: &str = include_str!("../../docs/HAPROXY.md");
+const PAGE: &str =
+    concat!(include_str!("../../docs/HAPROXY.md"), "\n## ", include_str!("../../docs/MAINTENANCE.md"));
 const EXAMPLE: &str = include_str!("../../cluster/deploy/haproxy/haproxy.cfg");
 
 const BASICS: &str = "What haproxy.cfg needs";
 const FAILED_SERVERS: &str = "When a member's servers fail";
-const RELOAD: &str = "Reload, restart or upgrade";
+const RELOAD: &str = "Roll out haproxy.cfg";
 const CHANGES: &str = "Add, rename or retire a port or a backend";
 
 /// No timeout may end a connection in place of a recipe. `fastinter` only shortens the tests.
@@ -671,7 +672,7 @@ fn clients_avoid_an_expired_certificate() {
         [recipe(FAILED_SERVERS), &bind].concat()
     };
     let script = lab.dir.join("certificate");
-    std::fs::write(&script, blocks("What vipd does not see", "sh")[0]).unwrap();
+    std::fs::write(&script, blocks("A standby's certificate", "sh")[0]).unwrap();
     std::fs::set_permissions(&script, Permissions::from_mode(0o755)).unwrap();
     lab.configure(&["health.checks.certificate={ timeout_ms = 5000 }"]);
     let _checkers = MEMBERS.map(|member| Checker::start(&lab, member, &script));

@@ -1,11 +1,11 @@
-//! The commands of docs/RECOVERY.md make the last healthy host serve without a majority.
+//! The commands of docs/RUNBOOK.md make the last healthy host serve without a majority.
 
 use std::os::unix::fs::PermissionsExt as _;
 
 use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, holds, text, until};
 use crate::status::others;
 
-const PAGE: &str = include_str!("../../docs/RECOVERY.md");
+const PAGE: &str = include_str!("../../docs/RUNBOOK.md");
 
 /// Runs the page's commands on the client's host. `ssh` connects to the survivor, whichever host the page names.
 pub fn run_recovery_commands(lab: &Lab, survivor: &str) {

@@ -135,7 +135,7 @@ fn a_restored_majority_catches_up() {
     fail_over(&lab);
 }
 
-/// Follows "A majority is lost for good" in RECOVERY.md, to which `status` points.
+/// Follows "A majority is lost for good" in RUNBOOK.md, to which `status` points.
 #[test]
 #[ignore = "release: it forms two clusters"]
 fn the_advice_after_an_emptied_majority_works() {

@@ -56,7 +56,7 @@ impl Lab {
         });
     }
 
-    /// Follows docs/UPGRADE.md: installs `vipd`, restarts the member, and waits until it is in service.
+    /// Follows docs/MAINTENANCE.md: installs `vipd`, restarts the member, and waits until it is in service.
     fn restart_with(&self, member: &str, vipd: &Path) {
         self.install_and_stop(member, vipd);
         self.start_and_wait(member);

@@ -82,7 +82,7 @@ fn tagged_tables_are_known_in_advance() {
     lab.assert_fenced();
 }
 
-/// One response holds all 25 tables, so the cluster reads twelve times a minute (docs/AWS.md, "What it costs"). The
+/// One response holds all 25 tables, so the cluster reads twelve times a minute (docs/REQUIREMENTS.md, "vipd's calls in CloudTrail"). The
 /// credentials are renewed minutes before they expire, so that no failover waits for them.
 #[test]
 #[ignore = "release: it waits for a minute"]

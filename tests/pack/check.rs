@@ -88,7 +88,7 @@ fn the_manuals_test_of_a_check_agrees_with_the_unit() {
     assert!(said.starts_with("no raw socket") && !said.ends_with("\n0\n"), "{said}");
 
     let lines = ["CapabilityBoundingSet=CAP_NET_RAW", "AmbientCapabilities=CAP_NET_RAW"];
-    assert!(lines.iter().all(|line| read("docs/LINUX.md").contains(&format!("`{line}`"))));
+    assert!(lines.iter().all(|line| read("docs/HAPROXY.md").contains(&format!("`{line}`"))));
     let drop_in = format!("[Service]\n{}\n", lines.join("\n"));
     booted.put("/etc/systemd/system/vipd-check@chk_db.service.d/test.conf", drop_in.as_bytes());
     booted.ok(&["sh", "-ec", "systemctl daemon-reload; systemctl restart vipd-check@chk_db"]);
@@ -111,7 +111,7 @@ fn the_documented_drop_ins_work() {
         "CapabilityBoundingSet=~",
         "Environment=VIPCTL_ENDPOINTS=unix:/run/vipd-blue/admin.sock",
     ];
-    assert!(lines.iter().all(|line| read("docs/LINUX.md").contains(&format!("`{line}`"))));
+    assert!(lines.iter().all(|line| read("docs/HAPROXY.md").contains(&format!("`{line}`"))));
     let drop_in = format!("[Service]\n{}\n", lines.join("\n"));
     booted.put("/etc/systemd/system/vipd-check@blue-app.service.d/test.conf", drop_in.as_bytes());
     booted.ok(&["systemctl", "start", "vipd-check@blue-app", "vipd@blue"]);

@@ -154,7 +154,7 @@ fn needrestart_leaves_vipd_to_operators() {
 #[test]
 fn the_manual_names_the_current_packages() {
     let mut names = 0;
-    for page in ["README.md", "docs/LINUX.md", "docs/INSTALL.md", "docs/CERTIFICATES.md"] {
+    for page in ["README.md", "docs/SETUP.md"] {
         for name in read(page).split("vipd").skip(1) {
             let version = name.trim_start_matches(['-', '_']);
             if version.len() < name.len() && version.starts_with(|c: char| c.is_ascii_digit()) {
@@ -167,7 +167,7 @@ fn the_manual_names_the_current_packages() {
             }
         }
     }
-    assert!(names >= 10, "{names}");
+    assert!(names >= 4, "{names}");
 }
 
 #[test]

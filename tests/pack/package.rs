@@ -160,7 +160,7 @@ fn packaged_docs_have_no_broken_links() {
     let pages = folders.iter().flat_map(|folder| std::fs::read_dir(folder).unwrap().flatten());
     let pages: Vec<_> =
         pages.map(|e| e.path()).filter(|p| p.extension().is_some_and(|e| e == "md")).collect();
-    assert!(pages.len() > 30 && pages.contains(&doc.join("README.md")), "{pages:?}");
+    assert!(pages.len() >= 20 && pages.contains(&doc.join("README.md")), "{pages:?}");
     let mut followed = 0;
     for page in pages {
         let words = std::fs::read_to_string(&page).unwrap();

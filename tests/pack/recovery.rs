@@ -1,4 +1,4 @@
-//! Follows RECOVERY.md from the only survivor of a cluster back to three members. `vipctl init` set the cluster up.
+//! Follows RUNBOOK.md from the only survivor of a cluster back to three members. `vipctl init` set the cluster up.
 
 use std::net::TcpListener;
 use std::sync::atomic::AtomicBool;
@@ -9,7 +9,7 @@ use crate::year::{
     RELAXED_TIMEOUTS, boot, documented_command, run_init_and_steps, wait_for_response, wait_until_steady,
 };
 
-const PAGE: &str = "docs/RECOVERY.md";
+const PAGE: &str = "docs/RUNBOOK.md";
 
 /// A sed script that deletes the lost members from a file.
 const DELETE_LOST: &str = "/^\\[\\[members/{N;/az-[bc]/{N;d}}";

@@ -1,4 +1,4 @@
-//! Sets up a working cluster by following only docs/INSTALL.md and docs/CERTIFICATES.md. The three hosts are booted
+//! Sets up a working cluster by following only docs/INSTALL.md. The three hosts are booted
 //! containers in the lab's VPC, with the package's own unit and example.
 //!
 //! The hosts differ from real ones in these ways:
@@ -227,7 +227,7 @@ pub fn install_haproxy(host: &Booted) {
     host.ok(&["systemctl", "enable", "--now", "haproxy.service"]);
 }
 
-/// Follows docs/INSTALL.md, and the member's steps in docs/CERTIFICATES.md.
+/// Follows docs/INSTALL.md.
 fn install(admin: &Admin<'_>, host: &Booted, member: &str) {
     host.put("/root/vipd.deb", &std::fs::read(package()).unwrap());
     host.ok(&["dpkg", "--install", "/root/vipd.deb"]);
@@ -284,7 +284,7 @@ fn assert_key_permissions(host: &Booted) {
     host.ok(&["chgrp", "vipd-tls", key]);
 }
 
-/// Renews a member's certificate as docs/CERTIFICATES.md describes. A reload picks up the new certificate and key.
+/// Renews a member's certificate as docs/INSTALL.md describes. A reload picks up the new certificate and key.
 fn renew(admin: &Admin<'_>, host: &Booted, member: &str) {
     admin.ok(&["certs", "issue", "member", member, "--dir", "pki", "--out", "pki/new"]);
     admin.copy(&format!("new/{member}.pem"), host, "/root/new.pem");

@@ -159,7 +159,7 @@ fn an_operator_is_revoked(operator: &Operator<'_>) {
     };
     operator.ok("cp edge/operator.pem old.pem; cp edge/operator.key old.key; vipctl init");
     assert!(ask("old"));
-    operator.ok(&documented_command("docs/CERTIFICATES.md", "vipctl certs revoke"));
+    operator.ok(&documented_command("docs/MAINTENANCE.md", "vipctl certs revoke operator"));
     run_init_and_steps(operator, "");
     until("the old certificate is refused", BOUND, || holds(!ask("old"), String::new));
     assert!(ask("edge/operator"));
@@ -216,7 +216,7 @@ fn assert_revoked(hosts: &[Booted], certificate: &str) {
 fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Booted>) {
     run_init_and_steps(
         operator,
-        documented_command("docs/MEMBERS.md", "vipctl init 10").trim_start_matches("vipctl init"),
+        documented_command("docs/MAINTENANCE.md", "vipctl init 10").trim_start_matches("vipctl init"),
     );
     wait_until_steady(&hosts[0], &ZONES);
     let removed = certificate(&hosts[2]);
@@ -255,8 +255,9 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     hosts.truncate(2);
     hosts.push(boot(vpc, "az-c"));
     operator.set_ssh_hosts(hosts);
-    operator.ok(&documented_command("docs/MEMBERS.md", "sh edge/aws.sh"));
-    operator.ok(&documented_command("docs/MEMBERS.md", "vipctl certs revoke").replace("az-c", "az-d"));
+    operator.ok(&documented_command("docs/MAINTENANCE.md", "sh edge/aws.sh"));
+    operator
+        .ok(&documented_command("docs/MAINTENANCE.md", "vipctl certs revoke member").replace("az-c", "az-d"));
     run_init_and_steps(operator, "");
     assert_revoked(hosts, &lost);
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
@@ -282,7 +283,7 @@ pub fn remove_cluster(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
         let kernel = host.ok(&["sh", "-ec", "ip address; ip rule; ip -6 rule; nft list ruleset"]);
         assert!(!kernel.contains("192.168.77.") && !kernel.contains("vipd"), "{kernel}");
     }
-    operator.ok(&format!("echo yes | {}", documented_command("docs/UPGRADE.md", "sh edge/aws-undo.sh")));
+    operator.ok(&format!("echo yes | {}", documented_command("docs/MAINTENANCE.md", "sh edge/aws-undo.sh")));
     let routes = vpc.json(&["routes"]);
     assert!(routes.as_array().unwrap().iter().all(|route| !route["target"].is_string()), "{routes}");
 }

@@ -16,7 +16,7 @@ use crate::world::World;
 
 const IN_TIME: &str = "one fault costs no more than the manual says";
 
-/// PERFORMANCE.md: new connections fail for tens of ms if a process dies. The meter's interval adds 20 ms, and a call
+/// COMPARISON.md: new connections fail for tens of ms if a process dies. The meter's interval adds 20 ms, and a call
 /// up to 50.
 const HANDOVER_TAKES: Duration = Duration::from_millis(150);
 
@@ -29,7 +29,7 @@ pub const THROTTLING_TAKES: Duration = Duration::from_secs(3);
 /// CHOICE-RULES.md: an Elastic IP waits a second for a read that is slow, fails, or misses its last move.
 pub const READ_TAKES: Duration = Duration::from_millis(1_100);
 
-/// CHOICE.md: an Elastic IP waits three seconds on a member whose vipd has never seen HAProxy.
+/// HOW-IT-WORKS.md: an Elastic IP waits three seconds on a member whose vipd has never seen HAProxy.
 pub const ABSENCE_TAKES: Duration = Duration::from_secs(3);
 
 /// CHOICE-RULES.md: the owner is slower to declare a member lost while its links to the other members lose packets or
@@ -108,7 +108,7 @@ impl World {
         !self.can_forward(route, entry) && (is_changed || is_refused)
     }
 
-    /// CHOICE.md: a pause keeps the clients on a member whose HAProxy has exited. Only with zonal routing does that
+    /// HOW-IT-WORKS.md: a pause keeps the clients on a member whose HAProxy has exited. Only with zonal routing does that
     /// host forward their new connections.
     fn waits_for_resume(&self, route: &RouteKey, seen: &Observed) -> bool {
         let entry = seat_behind(seen);
@@ -132,7 +132,7 @@ impl World {
         if waits_for_verdict {
             self.env.referee.count(LOST_AFTER_BAD_LINKS);
         }
-        // GLOSSARY.md: a member neither votes nor leads during its quarantine, which is shorter than two leases.
+        // VIPCTL.md: a member neither votes nor leads during its quarantine, which is shorter than two leases.
         let others = self.seats.iter().filter(|seat| seat.index != victim);
         let last_start = others.filter_map(|seat| Some(seat.process.as_ref()?.started)).max();
         let quarantine_ends = last_start.unwrap_or_default() + 2 * self.timing().0;

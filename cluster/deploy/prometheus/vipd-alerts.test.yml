@@ -101,7 +101,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'vipd-edge has no majority'
-              description: 'No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RECOVERY.md).'
+              description: 'No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RUNBOOK.md).'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
       - {eval_time: 2m, alertname: VipdNoOwner}
       - eval_time: 3m
@@ -737,7 +737,7 @@ tests:
             exp_labels: {job: 'vipd-edge', vip: '203.0.113.10/32', route_table: 'eipalloc-01', severity: 'critical'}
             exp_annotations:
               summary: 'The Elastic IP 203.0.113.10/32 (eipalloc-01) is not at the member to which it is assigned'
-              description: 'Clients on the internet reach another host, or none. vipctl routes shows where the address is, and the last error (ELASTIC-IPS.md).'
+              description: 'Clients on the internet reach another host, or none. vipctl routes shows where the address is, and the last error (ZONES.md).'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses'
       - {eval_time: 3m, alertname: VipdRouteOutOfSync}
       - {eval_time: 8m, alertname: VipdElasticIpOutOfSync}

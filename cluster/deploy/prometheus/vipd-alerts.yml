@@ -42,7 +42,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no majority"
-          description: "No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RECOVERY.md)."
+          description: "No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RUNBOOK.md)."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum"
       - alert: VipdNoOwner
         # Only the leader owns. If the leader cannot be scraped, nobody knows.
@@ -78,7 +78,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The Elastic IP {{ $labels.vip }} ({{ $labels.route_table }}) is not at the member to which it is assigned"
-          description: "Clients on the internet reach another host, or none. vipctl routes shows where the address is, and the last error (ELASTIC-IPS.md)."
+          description: "Clients on the internet reach another host, or none. vipctl routes shows where the address is, and the last error (ZONES.md)."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdHaproxyDownEverywhere
         expr: max by (job) (vipd_haproxy_healthy unless vipd_is_witness == 1) == 0

@@ -21,7 +21,7 @@ fi
 case "${1:-}" in
 "")
     ./root/usr/bin/vipd --version >/dev/null 2>&1 ||
-        stop "vipd does not start here: it needs a processor of this kind and glibc 2.34 or newer" "build it on this system (docs/LINUX.md)"
+        stop "vipd does not start here: it needs a processor of this kind and glibc 2.34 or newer" "build it on this system (docs/SETUP.md)"
     # A configuration that is there already stays.
     (cd root && find . -type f) | while read -r file; do
         case "$file" in

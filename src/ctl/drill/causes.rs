@@ -19,19 +19,19 @@ const UNREACHABLE: Cause = Cause {
 const TRACKING: Cause = Cause {
     name: "connection-tracking",
     explanation: "Open connections hung without a reset. Likely cause: the new member's security group tracks connections, \
-                  and drops the packets of those that began elsewhere. See docs/FORWARDING.md, \"Security groups\".",
+                  and drops the packets of those that began elsewhere. See docs/REQUIREMENTS.md, \"Security groups\".",
 };
 
 const RESPONSES_DROPPED: Cause = Cause {
     name: "responses-dropped",
     explanation: "New connections got no answer until the routes had changed. Likely cause: the outbound rules of the new \
-                  member's security group drop its responses to forwarded clients. See docs/FORWARDING.md, \"Security groups\".",
+                  member's security group drop its responses to forwarded clients. See docs/REQUIREMENTS.md, \"Security groups\".",
 };
 
 const NOT_FORWARDED: Cause = Cause {
     name: "not-forwarded",
     explanation: "Connections did not survive the move. Likely cause: the members do not forward them to each other; vipctl \
-                  doctor says why. See docs/FORWARDING.md, \"What it needs\".",
+                  doctor says why. See docs/REQUIREMENTS.md, \"Forwarding\".",
 };
 
 const SERVICE: Cause = Cause {

@@ -84,7 +84,7 @@ impl Effect {
 
     /// If the effect fails in the unit of a check, returns the reason and the next step.
     pub(super) fn obstacle(&self) -> Option<String> {
-        const ALLOW: &str = "Allow it (docs/LINUX.md#the-unit-for-health-checks), or rewrite the check.";
+        const ALLOW: &str = "Allow it (docs/HAPROXY.md#scripts), or rewrite the check.";
         let summary = self.summary();
         match self {
             Self::Signals => {

@@ -25,7 +25,7 @@ const ALL_PORTS: RangeInclusive<u16> = 0..=u16::MAX;
 const CLIENT_PORTS: RangeInclusive<u16> = 1024..=u16::MAX;
 
 const RISK: &str = "so open connections may hang when the VIP moves. Test a move with vipctl drill, and see \
-                    docs/FORWARDING.md, \"Security groups\"";
+                    docs/REQUIREMENTS.md, \"Security groups\"";
 
 #[derive(Serialize)]
 pub(super) struct Review {

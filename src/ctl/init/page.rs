@@ -96,7 +96,7 @@ fn summary(page: &Page<'_>) -> String {
         lines.extend(filter.lines().map(|line| format!("  {line}")));
         lines.push(
             "Behind an internet-facing Network Load Balancer, only the filter keeps the internet out.\n\
-             If the hosts run containers, adapt the filter: docs/FORWARDING.md, \"Security groups\"."
+             If the hosts run containers, adapt the filter: docs/REQUIREMENTS.md, \"Security groups\"."
                 .to_owned(),
         );
     }

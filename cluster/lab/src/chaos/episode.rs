@@ -268,7 +268,7 @@ impl Episode {
     }
 
     /// Returns true if another fault may keep vipd from detecting a closed port. Detection needs two observers that
-    /// reach the port on another member (docs/HEALTH.md).
+    /// reach the port on another member (docs/HAPROXY.md).
     fn hides_a_closed_port(&self) -> bool {
         self.keeps_a_port_closed()
             && self.faults.iter().filter(|fault| fault.kind.disqualifies_member()).count() > 1

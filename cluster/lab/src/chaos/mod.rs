@@ -36,9 +36,9 @@ use inject::Injection;
 use usage::Usage;
 
 /// After a member's port was closed, the member backs off for about this long before it gives up its clients again
-/// (docs/HEALTH.md).
+/// (docs/HAPROXY.md).
 const PORT_BACKOFF_PERIOD: Duration = Duration::from_secs(300);
-/// For this long, a host's silence shortens the time for which its Elastic IPs tolerate the next one (docs/CHOICE.md).
+/// For this long, a host's silence shortens the time for which its Elastic IPs tolerate the next one (docs/HOW-IT-WORKS.md).
 const GRACE_MEMORY: Duration = Duration::from_secs(60);
 /// How long the group may take to become steady again. This covers the backoff after a member's second failure.
 const STEADY_LIMIT: Duration = Duration::from_secs(120);

@@ -13,7 +13,7 @@ pub(super) fn expiry(member: &Seen<'_>, ca: Option<Lifetime>, is_set_up_by_init:
     lifetime.warning(now)?;
     let summary = format!("the certificate of {} {}", member.name, lifetime.ending(now));
     let remedy = if ca.is_some_and(|ca| ca.warning(now).is_some()) {
-        "replace the CA, because no certificate outlasts it (CERTIFICATES.md, \"Replace the CA\")".to_owned()
+        "replace the CA, because no certificate outlasts it (MAINTENANCE.md, \"Replace the CA\")".to_owned()
     } else if is_set_up_by_init {
         "run vipctl init, and the steps that it prints".to_owned()
     } else {
@@ -26,6 +26,6 @@ pub(super) fn expiry(member: &Seen<'_>, ca: Option<Lifetime>, is_set_up_by_init:
 pub(super) fn expired_certificates(result: &str, who: &Names) -> Problem {
     let (noun, verb) = (who.pick("certificate", "certificates"), who.pick("has", "have"));
     Problem::new(Kind::NoQuorum, format!("{result}; the {noun} of {who} {verb} expired"))
-        .with_remedy("replace the certificates (CERTIFICATES.md, \"All certificates have expired\")")
+        .with_remedy("replace the certificates (RUNBOOK.md, \"All certificates have expired\")")
         .with_remark("do not restart vipd, because it does not start with an expired certificate")
 }

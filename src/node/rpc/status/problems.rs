@@ -181,7 +181,7 @@ impl View<'_> {
             names.pick("its", "their")
         );
         let remedy = format!(
-            "if you still have the old data directories, put them back. Otherwise bootstrap a new cluster on {}: RECOVERY.md, \
+            "if you still have the old data directories, put them back. Otherwise bootstrap a new cluster on {}: RUNBOOK.md, \
              \"A majority is lost for good\"",
             self.config.member
         );

@@ -1,6 +1,6 @@
 //! Checks the verdict at the end of a cell: `status` has the word that RUNBOOK.md gives for what the clients get.
 //!
-//! [`Operator::is_invisible`] lists the exceptions, and so does RUNBOOK.md, "What vipd cannot see".
+//! [`Operator::is_invisible`] lists the exceptions, and so does LIMITS.md, "What vipd cannot see".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

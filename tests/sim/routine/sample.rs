@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::cells::{Action, Cell, Flaw, State};
 
-const NAMES: [&str; 37] = [
+const NAMES: [&str; 38] = [
     "single routing / no action / az-a has one more backend down",
     "a witness / pause and resume / az-a is at maxconn",
     "single routing / transfer to az-b / az-b has a closed port",
@@ -43,6 +43,7 @@ const NAMES: [&str; 37] = [
     "hiccups: an Elastic IP / HAProxy restarts on az-a / all is well",
     "hiccups: an Elastic IP / HAProxy keeps stalling on az-a / all is well",
     "backups: single routing / drain and undrain az-a / az-b runs on backup servers",
+    "rules: single routing / a reload loses the rules of az-a / all is well",
 ];
 
 pub fn cells() -> impl Iterator<Item = Cell> + Send {

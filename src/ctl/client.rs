@@ -154,7 +154,7 @@ impl Client {
              member: --endpoint https://HOST:7401"
         } else if all("https:") {
             "check that vipd runs there, that its [admin] listen is this address and port, and \
-             that --ca, --cert and --key are the ones for operators"
+             that --ca, --cert and --key are the ones for operators, and neither revoked nor expired"
         } else {
             "check that vipd runs there and that its [admin] listen is this address and port; one \
              with [tls] is reached by https:// and --ca, --cert, --key"

@@ -134,7 +134,7 @@ fn vipd_waits_for_a_late_address() {
     addresses("az-c", "delete", own);
     std::thread::scope(|scope| {
         scope.spawn(|| lab.run(&["start", "all", "--only", "vipd"]));
-        lab.wait_for_log("az-c", "this host does not have the address 10.0.3.10; correct peer.listen");
+        lab.wait_for_log("az-c", "this host does not have the address 10.0.3.10; correct admin.listen");
         let said = lab.vipctl_json("az-c", &["status"]).1.to_string();
         assert!(said.contains("vipd is starting, and waits for the address"), "{said}");
         addresses("az-c", "add", own);

@@ -346,7 +346,7 @@ fn removing_an_elastic_ip_leaves_the_other_alone() {
 #[ignore = "release: it waits for a slow association"]
 fn a_drain_waits_until_the_elastic_ips_clients_have_left() {
     let (lab, owner) = Lab::with_elastic_ip("eipidle", &LONG_CHECK_TIMEOUT);
-    lab.steady();
+    lab.ok(&["vipctl", &owner, "--", "in-service", "--all", "--wait", "30s"]);
     lab.ok(&["ec2", "lag", "14000", "--table", FIRST_ALLOCATION]);
     let ask = || lab.get("internet", &format!("{}:8080", ELASTIC_IPS[0]), "/").map(|(_, body)| body);
     let mut drain = lab.command(&["vipctl", &owner, "--", "drain", &owner, "--until-idle"]).spawn().unwrap();

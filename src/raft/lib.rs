@@ -548,7 +548,7 @@ impl Consensus {
 
     /// Returns the members that are running without their data, and have asked this member for help.
     pub fn lost_data(&self) -> BTreeMap<Name, DataLoss> {
-        self.shared.lost_data.recent(clock::now())
+        self.shared.lost_data.recent(clock::now(), &self.shared.nodes())
     }
 
     /// Returns the current state of Raft.

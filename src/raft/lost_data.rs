@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use vipd_model::{MEMBERS_MAX, Name, Time};
+use super::types::Node;
+use vipd_model::{Incarnation, MEMBERS_MAX, Name, Time};
 
 /// A member asks once a second, and each request may take three.
 const REQUEST_MEMORY: Duration = Duration::from_secs(8);
@@ -18,10 +19,11 @@ pub enum DataLoss {
 }
 
 #[derive(Default)]
-pub(super) struct LostData(Mutex<BTreeMap<Name, (DataLoss, Time)>>);
+pub(super) struct LostData(Mutex<BTreeMap<Incarnation, (DataLoss, Time)>>);
 
 impl LostData {
-    pub(super) fn note(&self, member: Name, loss: DataLoss, now: Time) {
+    /// `member` is the incarnation that the membership lists.
+    pub(super) fn note(&self, member: Incarnation, loss: DataLoss, now: Time) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, (_, at)| now.since(*at) < REQUEST_MEMORY);
         if all.len() < MEMBERS_MAX || all.contains_key(&member) {
@@ -29,9 +31,28 @@ impl LostData {
         }
     }
 
-    pub(super) fn recent(&self, now: Time) -> BTreeMap<Name, DataLoss> {
+    /// Returns the losses among `members`. A loss is over once a new incarnation has replaced the member.
+    pub(super) fn recent(
+        &self,
+        now: Time,
+        members: &BTreeMap<Incarnation, Node>,
+    ) -> BTreeMap<Name, DataLoss> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let recent = all.iter().filter(|(_, (_, at))| now.since(*at) < REQUEST_MEMORY);
-        recent.map(|(name, (loss, _))| (name.clone(), *loss)).collect()
+        recent.filter_map(|(id, (loss, _))| Some((members.get(id)?.name.parse().ok()?, *loss))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_ends_when_the_member_has_joined_again() {
+        let (lost, now) = (LostData::default(), Time::from_millis(0));
+        let listing = |id| [(Incarnation(id), Node { name: "az-b".into(), ..Node::default() })].into();
+        lost.note(Incarnation(1), DataLoss::Emptied, now);
+        assert_eq!(lost.recent(now, &listing(1)).len(), 1);
+        assert_eq!(lost.recent(now, &listing(2)).len(), 0);
     }
 }

@@ -182,14 +182,13 @@ impl Shared {
     /// Records that the sender of `request` has lost its data, if it uses a voter's name.
     pub(super) fn note_lost_data(&self, request: &proto::JoinRequest) {
         let (nodes, id) = (self.nodes(), Incarnation(request.incarnation));
-        let is_member = nodes.values().any(|node| node.name == request.member);
+        let listed = nodes.iter().find(|(_, node)| node.name == request.member);
         let loss = if request.reverted { DataLoss::Restored } else { DataLoss::Emptied };
-        if is_member
+        if let Some((listed, _)) = listed
             && nodes.contains_key(&id) == request.reverted
             && self.is_of_this_group(request).is_ok()
-            && let Ok(name) = request.member.parse()
         {
-            self.lost_data.note(name, loss, clock::now());
+            self.lost_data.note(if request.reverted { id } else { *listed }, loss, clock::now());
         }
     }
 }
@@ -201,7 +200,8 @@ pub(super) fn are_copies_needed(shared: &Shared, request: &proto::JoinRequest) -
         return false;
     }
     let now = clock::now();
-    let (lost, heard) = (shared.lost_data.recent(now), shared.reports.heard().borrow().clone());
+    let (lost, heard) =
+        (shared.lost_data.recent(now, &shared.nodes()), shared.reports.heard().borrow().clone());
     let voters = raft.server_metrics().borrow_watched().membership_config.get_joint_config().clone();
     let mut intact = BTreeSet::from([shared.me]);
     for (id, node) in

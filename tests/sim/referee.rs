@@ -202,7 +202,9 @@ impl Referee {
     }
 
     pub fn split_history(&self) {
-        self.lock().is_history_split = true;
+        let mut book = self.lock();
+        book.is_history_split = true;
+        book.invariants.forget_later_terms();
     }
 
     /// Applies all invariants again, as to a cluster without a past.

@@ -16,6 +16,10 @@ pub struct LeasedCall {
 }
 
 impl LeasedCall {
+    pub(super) fn forget_terms(&mut self) {
+        self.newest_term = Term::default();
+    }
+
     /// The last moment at which a majority of `voters` is still bound. The caller's promise to itself never ends.
     fn end(&self, call: &Call<'_>, voters: &BTreeSet<Incarnation>) -> Option<Time> {
         let known = self.promises.get(&(call.seat, call.permit.term()));

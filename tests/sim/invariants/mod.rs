@@ -290,6 +290,11 @@ impl Invariants {
         bounded_attempt::BoundedAttempt::PROPERTY,
     ];
 
+    /// A restored majority cannot know of the later terms that it has forgotten. Its calls still need a lease.
+    pub fn forget_later_terms(&mut self) {
+        self.leased_call.forget_terms();
+    }
+
     /// Forgets what the invariants know of the log and of past terms.
     pub fn forget_history(&mut self) {
         self.newest_epoch = 0;

@@ -293,6 +293,16 @@ impl Scene {
         self.spec.zones.iter().map(|zone| ns::within(&zone.ns, block).unwrap()).collect()
     }
 
+    /// Waits until every member has noticed that its queue is free again. A handover is called off if its source notices
+    /// that before its target does.
+    pub fn wait_for_free_queues(&self) {
+        until("no member reports maxconn", BOUND, || {
+            std::thread::sleep(VIPCTL_INTERVAL);
+            let status = self.lab.status("az-a")?;
+            holds(status.members.iter().all(|m| m.haproxy_busy.is_empty()), || format!("{status:?}"))
+        });
+    }
+
     /// Reads a kernel counter of a member or of a client's host, by its name in `nstat`.
     pub fn counter(&self, host: &str, name: &str) -> u64 {
         let counters: Value =

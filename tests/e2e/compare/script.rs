@@ -114,6 +114,7 @@ impl Script<'_> {
             let has_risen = scene.counter(host, name) > before;
             self.record.expect(phase, has_risen || !reaches_server, &format!("a rise of {name} on {host}"));
         }
+        scene.wait_for_free_queues();
     }
 
     /// Waits until the member drops a packet because an accept queue is full.

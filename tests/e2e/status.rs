@@ -58,6 +58,7 @@ pub struct Member {
     pub lag: u64,
     pub health: String,
     pub health_reason: String,
+    pub haproxy_busy: String,
     pub quarantined: bool,
     pub vip_local: bool,
     pub incarnation: String,

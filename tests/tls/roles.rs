@@ -348,6 +348,7 @@ fn of(role: Role, path: &str) -> Came {
         "/vipd.v1.Admin/TransferLeader"
         | "/vipd.v1.Admin/Order"
         | "/vipd.v1.Admin/ChangeMembers"
+        | "/vipd.v1.Admin/FindConnection"
         | "/vipd.v1.Admin/Diagnose" => (true, false),
         _ => (true, true),
     };

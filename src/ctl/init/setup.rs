@@ -374,10 +374,10 @@ impl Setup {
         }
         if let Some(table) = self.blueprint.route_tables.iter().find(|table| !vpc.has_table(table)) {
             let cause = format!("the hosts' VPC {} has no route table {table}", vpc.id);
-            let next = format!(
-                "correct the option, or group.toml. The tables in use are {}",
-                super::words(&vpc.route_tables)
-            );
+            let mut next = "correct the option, or group.toml".to_owned();
+            if !vpc.route_tables.is_empty() {
+                next += &format!(". The tables in use are {}", super::words(&vpc.route_tables));
+            }
             return Err(Error::new(Kind::Usage, cause, next));
         }
         // Propose tables and a VIP only the first time, so that a list stays empty if the user has emptied it.

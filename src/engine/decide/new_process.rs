@@ -23,7 +23,7 @@ struct Wait {
     reloads: u32,
 }
 
-/// So many reloads within one wait are not an operator's.
+/// An operator does not reload this often within one wait.
 const RELOADS_BY_HAND: u32 = 3;
 
 impl NewProcess {

@@ -80,7 +80,7 @@ fn fault_74_vipd_needs_cap_net_admin() {
         .output()
         .unwrap();
     let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(said.contains("CAP_NET_ADMIN is missing") && said.contains("AmbientCapabilities"), "{said}");
     assert!(!data.exists(), "nothing was begun");
 }

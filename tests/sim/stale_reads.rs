@@ -155,7 +155,14 @@ fn plan(story: Storyline, vips: usize, elastic_ips: usize) -> Plan {
     let mut conditions = Conditions::none(Plan::default().seats);
     (conditions.setup.vips, conditions.setup.elastic_ips) = (vips, elastic_ips);
     conditions.setup.routing = Routing::Zonal;
-    Plan { faults: none, story, conditions: Some(conditions), ..Plan::default() }
+    let plan = Plan { faults: none, story, conditions: Some(conditions), ..Plan::default() };
+    match story {
+        // The story starts vipd itself, so an automatic restart should rarely come first.
+        Storyline::SuccessorMissesAMove(TermEnd::VipdRestarts, _) => {
+            Plan { max_downtime: 10 * RESTART_TAKES, ..plan }
+        }
+        _ => plan,
+    }
 }
 
 pub fn slow_disks() -> Plan {

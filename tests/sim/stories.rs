@@ -229,7 +229,11 @@ impl World {
             Storyline::Needless(story) => self.needless(story).await.map(|()| None),
             Storyline::Routine(cell) => self.routine(cell).await.map(|()| None),
             Storyline::HarmlessRoutine(cell) => {
-                self.routine(cell).await?;
+                match self.routine(cell).await {
+                    // The cells are written for one seed. Another one may start with a different owner.
+                    Err((crate::routine::AS_PLANNED, _)) => return Ok(None),
+                    played => played?,
+                }
                 let harm = self.routine.iter().flat_map(|outcome| outcome.harms.values()).next();
                 harm.map_or(Ok(None), |words| Err((NO_HARM, words.clone())))
             }

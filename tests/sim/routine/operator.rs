@@ -28,7 +28,7 @@ use crate::seat::{Seat, seat_behind};
 use crate::stories::BrokenProperty;
 use crate::world::World;
 
-const AS_PLANNED: &str = "the cell is played as planned";
+pub const AS_PLANNED: &str = "the cell is played as planned";
 
 /// The backend that a rollout adds or removes.
 const REPORTS: &str = "reports";

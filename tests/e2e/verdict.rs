@@ -178,10 +178,15 @@ fn three_failures_at_a_quiet_backend_are_suspected() {
     let (lab, owner) = start("quiet", &DECLARED, SHOP);
     until("the shop answers", BOUND, || shop_answers(&lab));
     lab.ok(&["load", "--seconds", "2"]);
-    lab.haproxy_command(&owner, "set server shop/one addr 127.0.0.1 port 9");
+    let set_port = |port: u16| {
+        let response =
+            lab.haproxy_response(&owner, &format!("set server shop/one addr 127.0.0.1 port {port}"));
+        assert!(response.contains("port changed"), "{response}");
+    };
+    set_port(9);
     (0..3).for_each(|_| assert!(shop_answers(&lab).is_err()));
     await_idle_status(&lab, &owner, "unknown", "the last requests to backend shop");
-    lab.haproxy_command(&owner, "set server shop/one addr 127.0.0.1 port 8404");
+    set_port(8404);
     await_status(&lab, &owner, "served", "steady");
 }
 
@@ -206,7 +211,7 @@ fn clients_that_haproxy_answers_itself_are_served() {
 
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
-fn a_move_onto_backups_is_announced_and_explained() {
+fn a_move_onto_backups_needs_force_and_is_explained() {
     let (lab, owner) =
         start("ontobackups", &DECLARED, &format!("{SHOP} server spare 127.0.0.1:8404 backup\n"));
     let standbys = others(&owner);
@@ -217,6 +222,8 @@ fn a_move_onto_backups_is_announced_and_explained() {
     let warning = format!("on backup servers alone on {}, but not on {owner}", standbys[0]);
     for command in [&["transfer-leader", "--dry-run"][..], &["drain", &owner]] {
         let (code, page) = lab.vipctl_json(&owner, command);
+        assert!(code == 4 && page["error"]["cause"].to_string().contains("only backup servers"), "{page}");
+        let (code, page) = lab.vipctl_json(&owner, &[command, &["--force"]].concat());
         assert!(code == 0 && page["warnings"].to_string().contains(&warning), "{page}");
     }
     journals_say(&lab, &standbys, &["another member has chosen", standbys[1]]);

@@ -136,7 +136,8 @@ fn start_and_wait_for_vip(booted: &Booted) {
 /// does not belong to vipd.
 fn leave_a_relay(booted: &Booted) {
     booted.ok(&["ip", "link", "add", "vipd7410", "type", "vxlan", "id", "77", "dstport", "7410"]);
-    for table in ["netdev vipd_7410", "inet vipd_7410", "inet vipd_own"] {
+    booted.ok(&["ip", "link", "set", "vipd7410", "alias", "vipd of cluster other"]);
+    for table in ["ip vipd_7410", "ip6 vipd_7410", "ip vipd_own"] {
         booted.ok(&["sh", "-c", &format!("nft add table {table}")]);
     }
 }
@@ -149,5 +150,5 @@ fn assert_uninstalled(booted: &Booted) {
     }
     booted.ok(&["test", "-d", "/var/lib/private/vipd/data"]);
     assert_eq!(booted.ok(&["ip", "-brief", "link", "show", "type", "vxlan"]), "");
-    assert_eq!(booted.ok(&["nft", "list", "tables"]), "table inet vipd_own\n");
+    assert_eq!(booted.ok(&["nft", "list", "tables"]), "table ip vipd_own\n");
 }

@@ -370,8 +370,8 @@ fn a_setup_that_does_not_fit_the_host_does_not_loop() {
         until(words, BOUND, || holds(booted.journal().contains(words), || booted.journal()));
     };
     for (right, wrong, words) in [
-        ("[vip]\n", "[vip]\ninterface = \"typo0\"\n", "typo0"),
-        ("[admin]\n", "[admin]\ngroup = \"typo\"\n", "this host has no group typo"),
+        ("vip.addresses", "vip.interface = \"typo0\"\nvip.addresses", "typo0"),
+        ("admin.socket", "admin.group = \"typo\"\nadmin.socket", "this host has no group typo"),
         ("/run/vipd/admin", "/usr/vipd/admin", "the directory must exist and be writable"),
         ("/var/lib/vipd/data", "/usr/vipd/data", "the data directory /usr/vipd/data cannot be written"),
     ] {

@@ -175,7 +175,8 @@ fn a_denial_with_a_5xx_is_a_failure() {
 #[test]
 #[ignore = "release: a unit test proves the same decision, and this one HAProxy's counters"]
 fn three_failures_at_a_quiet_backend_are_suspected() {
-    let (lab, owner) = start("quiet", &DECLARED, SHOP);
+    // With retries, the client would give up before HAProxy does, which is no failure.
+    let (lab, owner) = start("quiet", &DECLARED, &format!("{SHOP} retries 0\n"));
     until("the shop answers", BOUND, || shop_answers(&lab));
     lab.ok(&["load", "--seconds", "2"]);
     let set_port = |port: u16| {
@@ -184,7 +185,7 @@ fn three_failures_at_a_quiet_backend_are_suspected() {
         assert!(response.contains("port changed"), "{response}");
     };
     set_port(9);
-    (0..3).for_each(|_| assert!(shop_answers(&lab).is_err()));
+    (0..3).for_each(|_| assert_eq!(shop_answers(&lab), Err("the status is 503".to_owned())));
     await_idle_status(&lab, &owner, "unknown", "the last requests to backend shop");
     set_port(8404);
     await_status(&lab, &owner, "served", "steady");

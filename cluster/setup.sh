@@ -28,7 +28,7 @@ CARGO_FUZZ_VERSION=0.13.2
 MDBOOK_VERSION=0.5.2
 # The previous release and its commit. No older version works in a group with this one.
 declare -gA RELEASED=(
-    [0.9]=84272755b1f09598ca236a1530ad4384819a5764
+    [0.10]=8c351372694338bb8411e7bb11496f04a190327a
 )
 
 # True if what the package is needed for exists, however it was installed.

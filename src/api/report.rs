@@ -43,8 +43,6 @@ pub fn backends(down: &ProxiesDown) -> proto::Backends {
         down: failed,
         missing,
         on_backups,
-        // Only 0.9 reads this copy: delete it in 0.11.
-        proxies_down: down.count,
         some_unknown: are_some_unknown,
         // A change of this field sends the report at once, and with it the reason why the member is not in service.
         required_unchecked: !down.backends.unchecked.is_empty(),

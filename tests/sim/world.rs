@@ -26,7 +26,6 @@ use crate::kernels::Kernels;
 use crate::losses::{Losses, Meter};
 use crate::members::Changes;
 use crate::ports::{Firewalls, SECOND_PORT, SERVICE_PORT, Source};
-use crate::previous_release;
 use crate::referee::{Referee, Transcript, Violation};
 use crate::routine::Outcome;
 use crate::seat::{Environment, KILLED, Profile, Seat, TABLES, eni, seat_behind};
@@ -294,13 +293,12 @@ impl World {
                     drawn => drawn,
                 };
                 let slew_ppm = if plan.clocks == Clocks::Slewed { fast_ppm.signum() * SLEW_PPM } else { 0 };
-                let clock = HostClock { base, fast_ppm, slew_ppm, measures_slewed: false };
+                let clock = HostClock { base, fast_ppm, slew_ppm };
                 let interface = SimInterface::new(index, referee.clone(), clients.clone(), setup.lifetime());
                 Seat::new(index, rng.random(), profile, clock, interface, setup.routing)
             })
             .collect();
         if let Some(seat) = plan.previous_release {
-            previous_release::adapt_clock(&mut seats[seat].clock);
             wires.set_previous_release(seat);
         }
         if setup.names_ports {

@@ -30,8 +30,6 @@ pub struct HostClock {
     pub fast_ppm: i64,
     /// Parts per million that the time service adds to the rate of the slewed clocks.
     pub slew_ppm: i64,
-    /// The member reads `CLOCK_BOOTTIME` instead of a [`Clock`].
-    pub measures_slewed: bool,
 }
 
 impl HostClock {
@@ -59,7 +57,7 @@ impl HostClock {
 
     /// How long a promise of this length has to last in true time.
     pub fn promise_in_true_time(&self, span: Duration) -> Duration {
-        self.in_true_time(if self.measures_slewed { KernelClock::Boottime } else { KernelClock::Raw }, span)
+        self.in_true_time(KernelClock::Raw, span)
     }
 
     /// Converts a span on `clock` to true time, rounded up. The span is capped at a day.
@@ -165,9 +163,6 @@ impl Host {
     #[inline]
     pub fn now(&self) -> Time {
         let kernel = self.clock();
-        if kernel.measures_slewed {
-            return kernel.slewed_now();
-        }
         self.0.clock.now(|id| kernel.read(id))
     }
 

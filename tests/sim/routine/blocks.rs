@@ -11,9 +11,9 @@ const ZONAL: Cluster = Cluster { name: "zonal routing", routing: Routing::Zonal,
 const ELASTIC_IP: Cluster = Cluster { name: "an Elastic IP", elastic_ips: 1, ..SINGLE };
 const WITNESS: Cluster = Cluster { name: "a witness", witnesses: 1, ..SINGLE };
 const ZONAL_ELASTIC_IPS: Cluster = Cluster { name: "zones and Elastic IPs", elastic_ips: 3, ..ZONAL };
-const MIXED: Cluster = Cluster { name: "az-c runs 0.9", older: Some(THIRD), ..SINGLE };
+const MIXED: Cluster = Cluster { name: "az-c runs 0.10", older: Some(THIRD), ..SINGLE };
 const ZONAL_MIXED: Cluster =
-    Cluster { name: "zones, and az-c runs 0.9", older: Some(THIRD), ..ZONAL_ELASTIC_IPS };
+    Cluster { name: "zones, and az-c runs 0.10", older: Some(THIRD), ..ZONAL_ELASTIC_IPS };
 
 const ORDERS: [Order; 2] = [Order::OwnerFirst, Order::OwnerLast];
 

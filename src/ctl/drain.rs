@@ -35,7 +35,7 @@ pub(crate) struct Arguments {
     force: bool,
     /// Then wait until the member serves no connection any more, and show how many are left
     ///
-    /// A drained member keeps serving its connections for up to relay.limit_s, and then resets any
+    /// After a planned move the former owner keeps serving its connections for up to relay.limit_s, and then resets any
     /// that remain. With zonal routing there is no time limit. The command also waits until client packets stop
     /// following the old routes to the member, which takes at least ten seconds for an Elastic IP.
     #[arg(long)]

@@ -93,7 +93,8 @@ fn a_transfer_resets_no_connection() {
     lab.move_to(to);
     lab.wait_for_relayed_connections(to, &first, CLIENTS);
     let status = lab.status(to).unwrap();
-    assert_eq!(status.member(&first).relay.as_ref().unwrap().ends_in_s, None);
+    let left = status.member(&first).relay.as_ref().unwrap().ends_in_s.unwrap();
+    assert!((580..=600).contains(&left), "{left}");
     assert!(status.state == "steady" && status.warnings.is_empty(), "{status:?}");
     lab.gauge_is(to, &format!("vipd_relayed_connections{{member=\"{first}\"}}"), Some("200"));
     assert!(lab.has_address(&first));
@@ -361,20 +362,18 @@ fn the_relay_limit_resets_connections() {
     assert!(!lab.has_address(&first));
 }
 
-/// The stop sets an expiry on the address, which the next process has to lift.
+/// The former owner is healthy and not drained.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
-fn connections_outlast_the_limit_after_a_restart() {
-    let lab = Lab::up_with("nolimit", &["--set", "relay.limit_s=6"]);
+#[ignore = "release: it waits for the limit"]
+fn the_relay_limit_runs_from_the_move() {
+    let lab = Lab::up_with("limitmove", &["--set", "relay.limit_s=6"]);
     let first = lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
-    lab.ok(&["stop", &first, "--only", "vipd"]);
-    lab.ok(&["start", &first, "--only", "vipd"]);
-    let second = lab.wait_for_takeover_from(&first);
-    std::thread::sleep(Duration::from_secs(14));
-    lab.wait_for_relayed_connections(&second, &first, CLIENTS);
-    end_later(clients).assert_none_broke("a restart of vipd");
+    let second = others(&first)[0];
+    lab.move_to(second);
+    lab.wait_for_relayed_connections(second, &first, CLIENTS);
     lab.wait_for_address_removal(&first);
+    end_later(clients).assert_all_were_closed("the limit has passed");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::Value;
 use vip_lab::control::Request;
@@ -149,6 +150,46 @@ fn a_rolling_upgrade_resets_no_connection() {
     lab.wait_for_effective_routes();
     assert_none_broke(held, "an upgrade");
     load.end(&lab, &owner).assert_none_failed("an upgrade", &owner);
+}
+
+/// A healthy former owner of the previous release keeps its connections beyond the limit. They must not hang afterwards.
+#[test]
+#[ignore = "release: it needs the previous release"]
+fn connections_beyond_the_limit_end_with_an_upgrade() {
+    let (old, new) = (released("vipd"), programs_dir().join("vipd"));
+    let limit = Duration::from_secs(4);
+    let options = [&["--set", "relay.limit_s=4"], &LONG_CHECK_TIMEOUT[..]].concat();
+    let lab = Lab::up_with_program("upgradelimit", &old, &options);
+    let keep_beyond_the_limit = |former: &str, owner: &str| {
+        if lab.relay_is_ready() != former {
+            lab.move_to(former);
+        }
+        let clients = lab.clients(CLIENTS);
+        lab.relay_is_ready();
+        lab.move_to(owner);
+        std::thread::sleep(limit * 2);
+        clients
+    };
+
+    // The former owner is upgraded under an older owner, and resets its connections itself.
+    let clients = keep_beyond_the_limit("az-a", "az-b");
+    lab.wait_for_relayed_connections("az-b", "az-a", CLIENTS);
+    let load = lab.load("az-b");
+    lab.restart_with("az-a", &new);
+    lab.wait_for_address_removal("az-a");
+    clients.end().unwrap().assert_all_were_closed("the former owner's upgrade");
+    load.end(&lab, "az-b").assert_none_failed("the former owner's upgrade", "az-b");
+
+    // An owner of this version stops forwarding to an older former owner.
+    let clients = keep_beyond_the_limit("az-b", "az-a");
+    clients.end().unwrap().assert_senders_were_reset("the owner's limit");
+    lab.client_reaches("az-a");
+
+    // A former owner of this version keeps to the limit under an older owner.
+    let clients = keep_beyond_the_limit("az-a", "az-c");
+    lab.wait_for_address_removal("az-a");
+    clients.end().unwrap().assert_all_were_closed("the former owner's limit");
+    lab.client_reaches("az-c");
 }
 
 /// Each restart moves a zone's table away and back. Connections that are opened meanwhile stay with the substitute,

@@ -98,9 +98,11 @@ impl World {
         members
     }
 
-    /// Returns true if `seat` is a former owner. A healed member is healthy, so its connections have no limit.
+    /// Returns true if `seat` lost the VIP within `relay.limit_s`, plus two seconds to remove the address.
     fn may_serve_former_clients(&self, seat: usize) -> bool {
-        !self.env.relay_limit.is_zero() && self.env.referee.lost_at(seat).is_some()
+        let limit = self.env.relay_limit + Duration::from_secs(2);
+        let lost = self.env.referee.lost_at(seat);
+        lost.is_some_and(|at| true_now() < at + limit)
     }
 
     /// Returns the owner's seat if the group has healed, and otherwise the reason why it has not.

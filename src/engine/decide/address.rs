@@ -126,10 +126,9 @@ enum AddressGoal {
     Keep,
     /// Like `Keep`, but also add the given addresses, because their routes point at this member. No permit is needed.
     Restore(BTreeSet<Vip>),
-    /// Like `Keep`, for connections that were opened before the VIP moved away. The addresses must not expire.
-    Serve,
-    /// Like `Serve`, but only until the given time.
-    ServeUntil(Time),
+    /// Like `Keep`, but only until the given time. The addresses are still needed for connections that were opened
+    /// before the VIP moved away.
+    Serve(Time),
     Remove,
 }
 
@@ -277,11 +276,7 @@ impl Addresses {
                 self.renew(now, s, settings, out);
                 self.restore(now, routed, out);
             }
-            AddressGoal::Serve => {
-                self.renew(now, s, settings, out);
-                self.lift_limits(out);
-            }
-            AddressGoal::ServeUntil(until) => {
+            AddressGoal::Serve(until) => {
                 // Set an expiry only if `vip.lifetime_s` is not configured. With that setting, the address already
                 // expires soon after vipd stops renewing it.
                 self.renew(now, s, settings, out);
@@ -497,7 +492,7 @@ impl Engine {
     fn address_goal(&self, now: Now) -> AddressGoal {
         if self.has_zonal_address() {
             return match self.stopping.map(|stopping| stopping.since).filter(|_| self.has_left_zone()) {
-                Some(since) => AddressGoal::ServeUntil(since + self.settings.relay_limit.max(ROUTE_LAG_MAX)),
+                Some(since) => AddressGoal::Serve(since + self.settings.relay_limit.max(ROUTE_LAG_MAX)),
                 None => AddressGoal::HaveZonal,
             };
         }
@@ -511,13 +506,10 @@ impl Engine {
             if keeps {
                 return AddressGoal::Keep;
             }
-            if !self.keeps_connections(now.time) {
-                return AddressGoal::Remove;
-            }
-            return self
-                .relay
-                .limit_end(&self.settings.me)
-                .map_or(AddressGoal::Serve, AddressGoal::ServeUntil);
+            return match self.relays_until(now.time) {
+                Some(until) => AddressGoal::Serve(until),
+                None => AddressGoal::Remove,
+            };
         }
         if let (Stage::Owning(_), Some(permit)) = (&self.stage, self.permit(now.time)) {
             return AddressGoal::Have(permit);

@@ -90,7 +90,7 @@ impl Engine {
         });
         self.losses =
             self.losses.after_moves(&self.facts(), &self.standings, &ledger, self.managed_resources());
-        self.relay.on_applied(now, &ledger);
+        self.relay.on_applied(now, &ledger, self.settings.relay_limit);
         let routing = self.routing();
         (self.ledger, self.applied) = (ledger, index);
         if self.routing() != routing && self.ledger.assignment.version > known_until {

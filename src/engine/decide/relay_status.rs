@@ -10,7 +10,7 @@ use vipd_model::{Name, Routing, Time};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayStatus {
     /// The number of connections that the member still serves as a former owner, and the deadline at which any that
-    /// remain are reset. There is no deadline with zonal routing, or while the member is healthy and not drained.
+    /// remain are reset. With zonal routing there is no deadline.
     pub remaining: Option<(u64, Option<Time>)>,
     /// Whether client packets arrive at the member's host.
     pub has_traffic: bool,
@@ -119,16 +119,16 @@ impl Engine {
             };
             return (connections > 0).then_some((connections, None));
         }
-        let connections = if *name == self.settings.me {
-            self.relay.connections(name).filter(|_| self.keeps_connections(now))? as u64
+        let (connections, until) = if *name == self.settings.me {
+            (self.relay.connections(name)? as u64, self.relays_until(now)?)
         } else {
-            let peer = self.peers.get(name).filter(|_| self.relay.may_keep_connections(now, name))?;
+            let (until, peer) = (self.relay.serves_until(now, name)?, self.peers.get(name)?);
             // If the member has stopped reporting, keep using its last connection count for as long as packets are
             // forwarded to its host.
             let is_visited = self.relay.asks(name);
-            peer.relay.as_ref().filter(|_| peer.reachable || is_visited)?.open
+            (peer.relay.as_ref().filter(|_| peer.reachable || is_visited)?.open, until)
         };
-        (connections > 0).then_some((connections, self.relay.limit_end(name)))
+        (connections > 0).then_some((connections, Some(until)))
     }
 }
 
@@ -140,13 +140,12 @@ impl Engine {
         !self.settings.relay_limit.is_zero() && self.relay.is_starting(now)
     }
 
-    /// Returns true if this member is a former owner that still serves open connections.
-    pub(super) fn keeps_connections(&self, now: Time) -> bool {
+    /// Returns the deadline until which this member serves its remaining connections as a former owner, or `None` if it
+    /// has none to serve.
+    pub(super) fn relays_until(&self, now: Time) -> Option<Time> {
         let (me, relay) = (&self.settings.me, &self.relay);
-        let Some(owner) = self.ledger.owner().filter(|owner| *owner != me) else { return false };
-        if self.settings.relay_limit.is_zero() || !relay.may_keep_connections(now, me) {
-            return false;
-        }
+        let owner = self.ledger.owner().filter(|owner| *owner != me)?;
+        let until = relay.serves_until(now, me)?;
         // If the owner has not reported yet, assume that its relay works. The report may be missing only because this
         // member has just started.
         let owner_takes_part = self.peers.get(owner).is_none_or(|peer| {
@@ -162,7 +161,7 @@ impl Engine {
             && !relay.has_haproxy_stayed_frozen(now)
             && self.ineligible_apart_from_drain().is_none();
         let takes_part = self.raft.removed.is_none() && owner_takes_part;
-        serves && takes_part && relay.connections(me) != Some(0)
+        (serves && takes_part && relay.connections(me) != Some(0)).then_some(until)
     }
 
     /// Returns true if this host still serves new connections itself after a move. That happens if packets still follow
@@ -180,7 +179,7 @@ impl Engine {
         }
         let is_counted = self.relay.connections(&self.settings.me).is_some();
         let is_unrouted = self.unrouted_since().is_some_and(|since| now >= since + ADDRESS_LINGER);
-        is_unrouted && is_counted && self.keeps_connections(now) && self.has_limited_addresses()
+        is_unrouted && is_counted && self.relays_until(now).is_some() && self.has_limited_addresses()
     }
 
     /// Returns the member to which `host` forwards new connections, as far as we know. If vipd on `host` is silent, we

@@ -245,8 +245,6 @@ impl Engine {
             has_address: !self.addresses.is_empty(),
             serves: !self.serves_nobody() && self.has_other_vips(),
             is_haproxy_frozen: self.checkup.is_frozen,
-            is_failing: self.fitness().is_unhealthy() || self.is_stopping(),
-            limit: self.settings.relay_limit,
             unrouted_since: self.unrouted_since(),
         };
         self.relay.follow(&situation, out);

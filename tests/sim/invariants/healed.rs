@@ -14,7 +14,7 @@ pub struct Member {
     pub leads: bool,
     pub is_witness: bool,
     pub addresses: BTreeSet<Vip>,
-    /// Whether the member is a former owner that may believe it still has connections.
+    /// Whether the member is a former owner within `relay.limit_s` that may believe it still has connections.
     pub serves_former_clients: bool,
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::decide::Now;
-use crate::ledger::{Kind, Ledger, MOVES_KEPT};
+use crate::ledger::{Kind, Ledger};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Name, Term, Time, WallMs};
 
@@ -14,14 +14,7 @@ pub(super) struct FormerOwner {
     pub(super) epoch: Epoch,
     pub(super) was_planned: bool,
     pub(super) since: Time,
-    /// When `relay.limit_s` ends. `None` while the member is healthy and not drained.
-    pub(super) limit_end: Option<Time>,
-}
-
-impl FormerOwner {
-    pub(super) fn is_within_limit(&self, now: Time) -> bool {
-        self.limit_end.is_none_or(|end| now < end)
-    }
+    pub(super) until: Time,
 }
 
 #[derive(Debug, Default)]
@@ -55,38 +48,27 @@ impl FormerOwners {
         self.first_term.get_or_insert(term);
     }
 
-    /// Starts or cancels each member's limit. `is_limited` says whether the limit runs for a member now.
-    pub(super) fn follow(&mut self, now: Time, limit: Duration, is_limited: impl Fn(&Name) -> bool) {
-        for (name, former) in &mut self.members {
-            former.limit_end = is_limited(name).then(|| former.limit_end.unwrap_or(now + limit));
-        }
-    }
-
-    /// Updates the former owners from the moves in the ledger. A move counts from when we apply it locally, because the
-    /// ledger's timestamp comes from another host's wall clock. That timestamp is used only for moves made before this
-    /// process started.
-    pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger) {
-        let local_time = |at: WallMs| now.time.before(Duration::from_millis(now.wall.0.saturating_sub(at.0)));
+    /// Updates the former owners from the moves in the ledger. A former owner's time limit starts when we apply the
+    /// move locally, because the ledger's timestamp comes from another host's wall clock. That timestamp is used only
+    /// for moves made before this process started.
+    pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
         let mut in_ledger = BTreeSet::new();
         for Loss { member, epoch, was_planned, earlier } in self.losses(ledger) {
             if !in_ledger.insert(member) || self.get(member).is_some_and(|known| known.epoch == epoch) {
                 continue;
             }
-            let since = earlier.map_or(now.time, local_time);
-            self.members.insert(member.clone(), FormerOwner { epoch, was_planned, since, limit_end: None });
+            let age = Duration::from_millis(earlier.map_or(0, |at| now.wall.0.saturating_sub(at.0)));
+            let former = FormerOwner {
+                epoch,
+                was_planned,
+                since: now.time.before(age),
+                until: (now.time + limit).before(age),
+            };
+            self.members.insert(member.clone(), former);
         }
-        // The ledger keeps only the last 256 moves, and a connection can outlive more. Any member may have one from before.
-        if let Some(oldest) = ledger.moves.front().filter(|_| ledger.moves.len() == MOVES_KEPT) {
-            for member in &ledger.members {
-                self.members.entry(member.clone()).or_insert_with(|| FormerOwner {
-                    epoch: Epoch(0),
-                    was_planned: true,
-                    since: local_time(oldest.at),
-                    limit_end: None,
-                });
-            }
-        }
-        self.members.retain(|name, _| in_ledger.contains(name) || ledger.members.contains(name));
+        // The ledger keeps only the last 256 moves. Keep a former owner until its time limit expires, even if its move
+        // has been dropped.
+        self.members.retain(|name, former| in_ledger.contains(name) || now.time < former.until);
         self.was_zonal = ledger.assignment.is_zonal;
     }
 

@@ -15,7 +15,7 @@ impl Relay {
     pub(super) fn may_hold(&self, s: &Situation<'_>, name: &Name) -> bool {
         let is_zonal = s.ledger.assignment.is_zonal;
         let former = self.former_owners.get(name).filter(|_| !is_zonal);
-        let is_within_limit = is_zonal || former.is_some_and(|former| former.is_within_limit(s.now));
+        let is_within_limit = is_zonal || former.is_some_and(|former| s.now < former.until);
         if !is_within_limit || s.raft.member(name).is_none_or(|member| member.witness) {
             return false;
         }

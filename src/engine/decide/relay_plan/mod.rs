@@ -2,8 +2,7 @@
 //! means that clients do not have to wait for EC2 to change the routes, unless a whole host is lost.
 //!
 //! - New connections go to the owner, wherever the routes lead.
-//! - A former owner keeps serving its existing connections until they close, or until it has been drained or unhealthy for
-//!   `relay.limit_s`.
+//! - A former owner keeps serving its existing connections until they close or `relay.limit_s` has passed.
 //!
 //! [`Relay::plan`] computes the forwarding directions for the kernels. The owner sends directions straight to every
 //! member's kernel, because a member's vipd may be dead or frozen. This requires a permit, because the directions take
@@ -124,27 +123,8 @@ pub(super) struct Situation<'a> {
     /// Whether this host would answer a new connection.
     pub(super) serves: bool,
     pub(super) is_haproxy_frozen: bool,
-    /// Whether this member is unhealthy, or its vipd is stopping.
-    pub(super) is_failing: bool,
-    /// `relay.limit_s`
-    pub(super) limit: Duration,
     /// When this member, a former owner, learned that no route leads here any more.
     pub(super) unrouted_since: Option<Time>,
-}
-
-impl Situation<'_> {
-    /// Returns true if `relay.limit_s` runs for the former owner `name`. A member without a running vipd has no health check.
-    fn is_limited(&self, name: &Name) -> bool {
-        if self.ledger.drained.contains(name) {
-            return true;
-        }
-        if name == self.me {
-            return self.is_failing;
-        }
-        self.peers
-            .get(name)
-            .is_none_or(|peer| !peer.reachable || peer.is_stopping || peer.health.is_unhealthy())
-    }
 }
 
 /// What this member knows of the relay.
@@ -172,8 +152,6 @@ pub(super) struct Relay {
     last_routed: BTreeMap<Name, Time>,
     /// When the plan switched to `Sockets::Count`.
     counting_since: Option<Time>,
-    /// When this host last had a VIP.
-    had_address: Option<Time>,
     /// When HAProxy was first seen to be frozen.
     frozen_since: Option<Time>,
     /// When the last client packet arrived here after a move, and how late it was. The delay is measured from the
@@ -299,10 +277,8 @@ impl Relay {
             return Sockets::Ignore;
         }
         let are_useless = !s.has_address || self.has_haproxy_stayed_frozen(s.now);
-        let has_owned_lately = self.former_owners.get(s.me).is_some_and(|me| {
-            let last_use = (me.since + s.limit).max(self.had_address.unwrap_or_default());
-            s.now < last_use + ROUTE_LAG_MAX
-        });
+        let has_owned_lately =
+            self.former_owners.get(s.me).is_some_and(|me| s.now < me.until + ROUTE_LAG_MAX);
         match self.connections(s.me) {
             _ if !are_useless => Sockets::Count,
             // We have not owned the VIP lately, so do not close these sockets. Another program may be managing the VIP,
@@ -343,10 +319,6 @@ impl Relay {
         if s.raft.heard.is_some() || s.raft.role == Role::Leader {
             self.former_owners.on_leader(s.raft.term);
         }
-        self.former_owners.follow(s.now, s.limit, |name| s.is_limited(name));
-        if s.has_address {
-            self.had_address = Some(s.now);
-        }
         self.frozen_since = s.is_haproxy_frozen.then(|| self.frozen_since.unwrap_or(s.now));
         self.measure_route_lag(s.me, s.unrouted_since);
         self.zonal_since = s.ledger.assignment.is_zonal.then(|| self.zonal_since.unwrap_or(s.now));
@@ -384,8 +356,8 @@ impl Relay {
         self.view = view;
     }
 
-    pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger) {
-        self.former_owners.on_applied(now, ledger);
+    pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
+        self.former_owners.on_applied(now, ledger, limit);
     }
 
     /// Returns true if this host forwards new connections to another member.
@@ -418,14 +390,10 @@ impl Relay {
         now.since(self.started) < RELAY_START_WAIT && !self.view.has_started && self.view.problem.is_none()
     }
 
-    /// Returns true if `member` is a former owner that may still serve its open connections.
-    pub(super) fn may_keep_connections(&self, now: Time, member: &Name) -> bool {
-        self.former_owners.get(member).is_some_and(|former| former.is_within_limit(now))
-    }
-
-    /// Returns when the connections of the former owner `member` are reset, if its limit runs.
-    pub(super) fn limit_end(&self, member: &Name) -> Option<Time> {
-        self.former_owners.get(member)?.limit_end
+    /// Returns the time until which `member`, a former owner, may serve its open connections. Returns `None` if that
+    /// time has passed.
+    pub(super) fn serves_until(&self, now: Time, member: &Name) -> Option<Time> {
+        self.former_owners.get(member).map(|former| former.until).filter(|until| now < *until)
     }
 
     /// Returns true if this host's kernel may forward a packet to `member` when the packet matches no local socket.

@@ -92,19 +92,12 @@ fn an_owner_that_cannot_serve_takes_no_connections() {
 }
 
 #[test]
-fn only_healthy_former_owners_outlast_the_limit() {
+fn former_owners_hold_connections_until_the_limit() {
     let mut w = third_owner();
     w.peer("b", |p| p.relay = Some(RelayReport { open: 3, ..RelayReport::default() }));
     assert_eq!(w.holders(), ["a", "b", "c"]);
     assert!(w.relay_plan().directions.is_searching(&name("a")));
     assert_eq!(w.engine.relay_status(w.now, &name("b")).remaining.map(|(open, _)| open), Some(3));
-    w.run_by(LIMIT + secs(1), ms(100));
-    assert_eq!(w.holders(), ["a", "b", "c"]);
-    w.drains("b");
-    w.peer("c", |p| {
-        has_relay(p);
-        p.reachable = false;
-    });
     w.run_by(LIMIT + secs(1), ms(100));
     assert_eq!(w.holders(), ["a"]);
     assert!(!w.relay_plan().directions.is_searching(&name("a")), "the owner is at rest");

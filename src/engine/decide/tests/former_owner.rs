@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Command, Kind, MOVES_KEPT};
+use crate::ledger::{Kind, MOVES_KEPT};
 use vipd_model::*;
 
 pub(super) const LIMIT: Duration = Duration::from_secs(600);
@@ -87,27 +87,8 @@ impl World {
         w
     }
 
-    /// Starts the limit of `who`.
-    pub(super) fn drains(&mut self, who: &str) {
-        self.apply(self.view.term, &Command::Drain { member: name(who) });
-    }
-
-    fn undrains(&mut self, who: &str) {
-        self.apply(self.view.term, &Command::Undrain { member: name(who) });
-    }
-
-    /// Like `former_owner`, but the limit has begun with the move.
-    fn drained_former_owner() -> World {
-        let mut w = owner();
-        w.moves_to_b();
-        w.drains("a");
-        w.run(secs(2));
-        w
-    }
-
     /// b hands the VIP back.
     fn b_hands_back(&mut self) {
-        self.undrains("a");
         let term = self.view.term.0;
         self.hand_over("b", "a", term);
         self.lead(term + 1);
@@ -177,7 +158,7 @@ fn a_move_predicts_connection_resets() {
 /// The kernel needs the address to send the resets at vipd's limit.
 #[test]
 fn fault_23_the_address_outlasts_the_limit_on_a_fast_clock() {
-    let w = World::drained_former_owner();
+    let w = World::former_owner();
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
     let lasts = limit.div_f64(1.083_333);
     assert!(lasts > LIMIT && lasts <= LIMIT + timing::CLOSE_WAIT + ms(1), "{limit:?}");
@@ -193,41 +174,6 @@ fn the_address_stays_until_connections_end() {
     w.run(ms(50));
     assert!(w.present.is_empty());
     assert_eq!((w.reported_connections(), w.relay_plan().sockets), (Some(0), Sockets::Ignore));
-}
-
-#[test]
-fn a_healthy_former_owner_has_no_limit() {
-    let mut w = World::former_owner();
-    w.run_by(LIMIT * 3, ms(100));
-    assert!(limits(&w).is_empty() && w.present.len() == 1);
-    assert_eq!(w.engine.relay_status(w.now, &name("a")).remaining, Some((5, None)));
-    w.haproxy_freezes();
-    w.run(secs(2));
-    assert_eq!(w.relay_plan().sockets, Sockets::Close, "however old the move is");
-}
-
-#[test]
-fn the_limit_runs_only_while_drained_or_unhealthy() {
-    type Change = fn(&mut World);
-    let cases: [(Change, Change); 2] = [
-        (|w| w.drains("a"), |w| w.undrains("a")),
-        (|w| drop(w.unhealthy()), |w| drop(w.event(Event::Health(Health::Healthy.into())))),
-    ];
-    for (begin, end) in cases {
-        let mut w = World::former_owner();
-        begin(&mut w);
-        w.run_by(LIMIT - secs(1), ms(100));
-        assert_eq!(limits(&w).len(), 1);
-        w.forget();
-        end(&mut w);
-        w.run_by(LIMIT, ms(100));
-        assert_eq!(w.told(|effect| matches!(effect, Effect::RenewAddress(_))).len(), 1);
-        begin(&mut w);
-        w.run_by(LIMIT - secs(1), ms(100));
-        assert_eq!(w.present.len(), 1);
-        w.run(secs(2));
-        assert!(w.present.is_empty());
-    }
 }
 
 #[test]
@@ -308,7 +254,7 @@ fn a_brief_freeze_keeps_the_address() {
 
 #[test]
 fn closing_connections_ends_after_the_limit() {
-    let mut w = World::drained_former_owner();
+    let mut w = World::former_owner();
     w.run(LIMIT);
     assert_eq!(w.relay_plan().sockets, Sockets::Close);
     w.run(secs(120));
@@ -360,7 +306,7 @@ fn route_lag_ends_with_the_last_packet() {
 
 #[test]
 fn the_limit_removes_the_address_despite_connections() {
-    let mut w = World::drained_former_owner();
+    let mut w = World::former_owner();
     w.run_by(LIMIT - secs(4), ms(100));
     assert_eq!(w.present.len(), 1);
     w.run_by(secs(4), ms(100));
@@ -372,7 +318,6 @@ fn the_limit_removes_the_address_despite_connections() {
 #[test]
 fn a_former_owner_outlasts_the_move_history() {
     let mut w = World::former_owner();
-    w.ledger.set_members(["a", "b", "c"].map(name).into());
     for n in 0..=MOVES_KEPT {
         let (from, to, id) = if n % 2 == 0 { ("b", "c", C) } else { ("c", "b", B) };
         let term = w.view.term.0;
@@ -382,17 +327,8 @@ fn a_former_owner_outlasts_the_move_history() {
         w.end_move(true);
     }
     assert!(w.ledger.moves.iter().all(|one| one.from != Some(name("a"))));
-    w.run_by(LIMIT * 2, ms(100));
+    w.run(secs(2));
     assert_eq!(w.present.len(), 1);
-
-    let mut restarted = World::restarted(|s| s.relay_limit = LIMIT);
-    restarted.peer("c", has_relay);
-    restarted.put_addresses();
-    restarted.routes_lead_to("eni-c");
-    restarted.ledger = w.ledger.clone();
-    restarted.undrains("a");
-    restarted.run_by(secs(30), ms(100));
-    assert_eq!(restarted.present.len(), 1);
 }
 
 /// The clients of that route cannot reach any other member.
@@ -403,7 +339,6 @@ fn a_routed_address_gets_no_limit() {
     w.apply_all();
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
-    w.drains("a");
     w.run_by(LIMIT * 2, secs(1));
     assert!(limits(&w).is_empty() && w.present.len() == 1);
     w.routes_lead_to("eni-b");
@@ -454,7 +389,7 @@ fn an_unfit_former_owner_releases_its_address() {
 /// Otherwise the kernel would remove the new owner's address when the old limit expires.
 #[test]
 fn a_returning_owner_lifts_the_limit_before_swapping() {
-    let mut w = World::drained_former_owner();
+    let mut w = World::former_owner();
     assert_eq!(limits(&w).len(), 1);
     w.hands.address = false;
     w.forget();
@@ -475,7 +410,6 @@ fn a_returning_owner_lifts_the_limit_before_swapping() {
 fn lifting_the_limit_waits_for_a_pending_one() {
     let mut w = owner();
     w.moves_to_b();
-    w.drains("a");
     w.hands.address = false;
     w.run(ms(1_100));
     assert!(matches!(w.address_changes[..], [Effect::LimitAddress(..)]), "{:?}", w.address_changes);
@@ -492,7 +426,6 @@ fn lifting_the_limit_waits_for_a_pending_one() {
 fn a_timed_out_limit_is_lifted_too() {
     let mut w = owner();
     w.moves_to_b();
-    w.drains("a");
     w.hands.address = false;
     w.run(ms(1_100));
     assert!(matches!(std::mem::take(&mut w.address_changes)[..], [Effect::LimitAddress(..)]));
@@ -507,17 +440,13 @@ fn a_timed_out_limit_is_lifted_too() {
 fn the_limit_is_lifted_despite_another_handover() {
     let mut w = owner();
     w.moves_to_b();
-    w.unhealthy();
     w.run(secs(2));
     w.forget();
     let term = w.view.term.0;
     w.hand_over("b", "a", term);
-    for other in ["b", "c"] {
-        w.peer(other, |peer| peer.health = Health::Unhealthy("down".into()));
-    }
     w.lead(term + 1);
     w.acknowledge();
-    w.peer("b", has_relay);
+    w.unhealthy();
     w.apply_all();
     assert!(w.told(is_add).is_empty(), "it hands over");
     assert_eq!(w.told(|effect| matches!(effect, Effect::RenewAddress(_))).len(), 1);
@@ -535,29 +464,25 @@ fn a_restarted_member_lifts_an_inherited_limit() {
     assert_eq!(w.told(is_add).len(), 1, "an earlier process may have limited it");
 }
 
-/// The previous process has set an expiry at its stop. The kernel never lengthens one for `LimitAddress`.
 #[test]
-fn a_restart_lifts_the_limit_unless_drained() {
-    for is_drained in [false, true] {
-        let mut w = World::restarted(|s| s.relay_limit = LIMIT);
-        w.peer("b", has_relay);
-        w.put_addresses();
-        w.routes_lead_to("eni-b");
-        w.claimed_by("a", 1, &[]);
-        w.hand_over("a", "b", 1);
-        let at = w.wall();
-        w.now = w.now + LIMIT * 2;
-        w.forget();
-        w.claimed_at("b", 2, &[], at);
-        if is_drained {
-            w.drains("a");
-        }
-        w.end_move(true);
-        w.run_by(secs(30), ms(100));
-        assert_eq!(w.present.len(), 1);
-        let renewals = w.told(|effect| matches!(effect, Effect::RenewAddress(_))).len();
-        assert_eq!((renewals, limits(&w).len()), (usize::from(!is_drained), usize::from(is_drained)));
-    }
+fn a_restart_does_not_extend_the_limit() {
+    let mut w = World::restarted(|s| s.relay_limit = LIMIT);
+    w.peer("b", has_relay);
+    w.put_addresses();
+    w.routes_lead_to("eni-b");
+    w.claimed_by("a", 1, &[]);
+    w.now = w.now + secs(100);
+    w.hand_over("a", "b", 1);
+    let at = w.wall();
+    w.now = w.now + secs(400);
+    w.claimed_at("b", 2, &[], at);
+    w.end_move(true);
+    w.run_by(secs(190), ms(100));
+    assert_eq!(w.present.len(), 1);
+    let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
+    assert!(limit <= timing::on_slewed_clock(secs(200) + timing::CLOSE_WAIT), "{limit:?}");
+    w.run_by(secs(15), ms(100));
+    assert!(w.present.is_empty());
 }
 
 /// The new owner's wall clock is more than a minute behind this member's.
@@ -573,7 +498,6 @@ fn the_limit_ignores_wall_clocks() {
     w.claimed_at("b", term, &[], WallMs(0));
     w.routes_lead_to("eni-b");
     w.end_move(true);
-    w.drains("a");
     w.run_by(limit - secs(1), ms(100));
     assert_eq!(w.present.len(), 1);
     w.run_by(secs(2), ms(100));
@@ -584,7 +508,6 @@ fn the_limit_ignores_wall_clocks() {
 fn vipd_may_exit_once_the_address_is_limited() {
     let mut w = owner();
     w.moves_to_b();
-    w.event(Event::Stopping(Stop::Daemon));
     w.run(ms(500));
     assert!(!w.engine.may_end_with_address(w.now), "packets may still be on their way here");
     w.run(ms(530));

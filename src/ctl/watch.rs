@@ -309,7 +309,6 @@ mod tests {
             trusted_cas: String::new(),
             revocation_lists: Vec::new(),
             certificate_serial: String::new(),
-            haproxy_exited: false,
             gets_elastic_ip_clients: false,
             round_trip_ms: u32::try_from(tick).ok().map(f64::from),
             failback: Some(false),

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::judge::{Assessment, combine, combine_spreads};
-use super::liveness::{Exit, Liveness};
+use super::liveness::Liveness;
 use super::load::Load;
 use super::proxies::{FIRST_CHECKS, Reading};
 use vipd_model::{Checkup, Health, NoSlot, ProxiesDown};
@@ -66,7 +66,6 @@ pub(super) struct Board {
 #[derive(Default)]
 struct State {
     entries: Vec<Entry>,
-    exit: Exit,
     /// When the latest reading arrived. `None` unless that reading showed HAProxy to be idle.
     idle_at: Option<Instant>,
     /// The newest load, and when it was read.
@@ -136,11 +135,9 @@ impl Board {
 
     pub(super) fn show(&self, place: usize, entry: Entry) {
         let mut state = self.lock();
-        let liveness = entry.liveness;
         if let Some(own) = state.entries.get_mut(place) {
             *own = entry;
         }
-        state.exit = if state.health() == Health::Healthy { Exit::No } else { state.exit.after(liveness) };
         self.publish(&mut state);
     }
 
@@ -284,7 +281,6 @@ impl State {
             blind_check: blind.filter(|_| !health.is_unknown()).map(str::to_owned),
             has_only_lost_socket: health.is_unhealthy()
                 && failing().map(|entry| entry.has_lost_socket).min() == Some(true),
-            has_exited: health.is_unhealthy() && self.exit.is_likely(),
             is_frozen: health.is_unhealthy() && liveness.is_some_and(Liveness::is_frozen),
             spread,
             busy,

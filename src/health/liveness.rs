@@ -1,5 +1,4 @@
-//! Tells a freeze and an exit of HAProxy from every other failure of a check. Only a freeze justifies closing connections, and
-//! only an exit is likely to end with a quick restart.
+//! Tells a frozen HAProxy from every other failure of a check, because only a freeze justifies closing connections.
 
 use super::Check;
 use super::judge::Probe;
@@ -9,8 +8,6 @@ use super::judge::Probe;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Liveness {
     Unknown,
-    PortRefuses,
-    SocketIsGone,
     HttpHangs,
     SocketResponds,
     SocketHangs,
@@ -22,8 +19,6 @@ impl Liveness {
             (Check::Socket(_), Probe::Stalled(_)) => Self::SocketHangs,
             (Check::Socket(_), Probe::Passed) => Self::SocketResponds,
             (Check::Http(_), Probe::TimedOut(_)) => Self::HttpHangs,
-            (Check::Socket(_), Probe::Absent(_)) => Self::SocketIsGone,
-            (Check::Http(_) | Check::Tcp(_), Probe::Refused(_)) => Self::PortRefuses,
             // A TCP check never reaches the process, because the kernel handles the handshake.
             (Check::Socket(_) | Check::Http(_) | Check::Tcp(_), _) => Self::Unknown,
         }
@@ -31,34 +26,6 @@ impl Liveness {
 
     pub(super) fn is_frozen(self) -> bool {
         matches!(self, Self::HttpHangs | Self::SocketHangs)
-    }
-}
-
-/// Whether HAProxy has exited since the checks last passed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Exit {
-    #[default]
-    No,
-    /// A port refuses connections, and the runtime socket has not been probed since. At an exit, either may close first.
-    Presumed,
-    Proven,
-    /// The process runs, and has only closed a port.
-    Refuted,
-}
-
-impl Exit {
-    /// Returns the state after a probe, while the member is not healthy.
-    pub(super) fn after(self, probe: Liveness) -> Self {
-        match (self, probe) {
-            (_, Liveness::SocketIsGone) => Self::Proven,
-            (Self::No, Liveness::PortRefuses) => Self::Presumed,
-            (Self::Presumed, Liveness::SocketResponds | Liveness::SocketHangs) => Self::Refuted,
-            (unchanged, _) => unchanged,
-        }
-    }
-
-    pub(super) fn is_likely(self) -> bool {
-        matches!(self, Self::Presumed | Self::Proven)
     }
 }
 
@@ -70,7 +37,7 @@ mod tests {
 
     use tokio::sync::watch;
 
-    use super::{Exit, Liveness};
+    use super::Liveness;
     use crate::board::{Board, Entry};
     use crate::external::together;
     use crate::http::HttpCheck;
@@ -137,20 +104,6 @@ mod tests {
             board.show(place, entry);
         }
         together(&rx.borrow(), &external)
-    }
-
-    #[test]
-    fn a_closed_port_is_an_exit_until_the_socket_responds() {
-        use Liveness::{HttpHangs, PortRefuses, SocketHangs, SocketIsGone, SocketResponds};
-        for (probes, is_exit) in [
-            (&[PortRefuses][..], true),
-            (&[PortRefuses, SocketResponds, PortRefuses], false),
-            (&[PortRefuses, SocketIsGone, SocketResponds], true),
-            (&[HttpHangs, SocketHangs], false),
-        ] {
-            let exit = probes.iter().fold(Exit::No, |exit, probe| exit.after(*probe));
-            assert_eq!(exit.is_likely(), is_exit, "{probes:?}");
-        }
     }
 
     #[test]

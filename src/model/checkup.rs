@@ -23,8 +23,6 @@ pub struct Checkup {
     /// True if HAProxy itself has stopped responding, so that its open connections hang. No other failure justifies
     /// closing them: a running HAProxy still serves them, and the kernel closes those of a dead one.
     pub is_frozen: bool,
-    /// True if the member is unhealthy because HAProxy's process has exited. It stays true until the checks pass again.
-    pub has_exited: bool,
     /// The extra time that other members may need to detect the same failure, if it affects them too. Zero for a dead
     /// or frozen HAProxy, because that failure is local to one host.
     pub spread: Duration,

@@ -164,8 +164,6 @@ mutants! {
     EarlyTimer,
     /// Clients leave for a required backend after three seconds, however rarely the other members check it.
     CheckInterval,
-    /// An Elastic IP leaves an HAProxy that has exited, before systemd can restart it.
-    ExitGrace,
     /// A required backend that runs on backup servers alone is no drawback.
     OnBackups,
     /// Stalls of HAProxy do not add up, so one that responds now and then keeps its clients.

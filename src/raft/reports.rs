@@ -38,14 +38,7 @@ fn has_connections(report: &proto::Member) -> bool {
 /// Whether the report has changed in a field that affects the other members' decisions.
 fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
     let fitness = |m: &proto::Member| {
-        (
-            m.haproxy_absent,
-            m.haproxy_exited,
-            m.socket_moved,
-            m.serves_some_vips,
-            m.proxies_down,
-            m.failure_spread_ms,
-        )
+        (m.haproxy_absent, m.socket_moved, m.serves_some_vips, m.proxies_down, m.failure_spread_ms)
     };
     let state = |m: &proto::Member| {
         (m.vip_local, m.has_other_vips, m.quarantined, m.stopping, m.host_stopping, has_connections(m))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use vipd_engine::decide::timing::{EXIT_GRACE, SILENCE_GRACE};
+use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::{Observed, RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
@@ -190,10 +190,6 @@ impl World {
             _ => self.failover_bound(elections.min(ELECTIONS_MAX)),
         };
         match last_fault {
-            // The owner notices the end of the grace with its next tick.
-            LastFault::Haproxy if route.is_elastic() => {
-                HANDOVER_TAKES + EXIT_GRACE + Duration::from_millis(100)
-            }
             LastFault::Haproxy => HANDOVER_TAKES,
             LastFault::Stall if route.is_elastic() => failover + STALL_DETECTION_TAKES + SILENCE_GRACE,
             LastFault::Power if route.is_elastic() => failover + PROBES_TAKE + SILENCE_GRACE,

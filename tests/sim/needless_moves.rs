@@ -7,7 +7,7 @@ use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use vipd_datapath::relay_datapath::NEW_TARGET_LIFETIME;
 use vipd_engine::decide::Stop;
-use vipd_engine::decide::timing::{EXIT_GRACE, SILENCE_GRACE};
+use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::{Health, RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
@@ -534,7 +534,7 @@ impl World {
                 self.env.ec2.set_read_trouble(ReadTrouble::WithoutAddresses);
                 self.wait(25).await;
                 self.act(Act::Sick { seat: victim });
-                self.has_lost_its_routes_after(victim, EXIT_GRACE + secs(2)).await?;
+                self.has_lost_its_routes_after(victim, secs(2)).await?;
                 Ok((1, 1))
             }
             Story::OnlyTheUnhealthyCalls => {

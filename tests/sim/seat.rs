@@ -432,7 +432,6 @@ impl Seat {
                 .filter(|_| self.interface.has_listener()),
             process: Some(self.haproxy_process),
             is_frozen: matches!(&self.health, Health::Unhealthy(why) if ![KILLED, REJECTS, STALLS].contains(&why.as_str())),
-            has_exited: self.health == Health::Unhealthy(KILLED.to_owned()),
             ..self.health.clone().into()
         }
     }

@@ -88,7 +88,6 @@ impl Engine {
         Peer {
             reachable: true,
             health: self.fitness(),
-            has_haproxy_exited: self.checkup.has_exited,
             applied: self.applied,
             ineligible: self.ineligible_apart_from_drain().map(|why| why.to_string()),
             has_addresses: self.has_other_vips(),

@@ -19,8 +19,6 @@ pub struct Peer {
     /// When the report arrived.
     pub heard: Time,
     pub health: Health,
-    /// See [`vipd_model::Checkup::has_exited`].
-    pub has_haproxy_exited: bool,
     pub applied: u64,
     /// True if the peer has just started and cannot become the leader yet.
     pub quarantined: bool,

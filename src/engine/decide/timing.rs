@@ -228,9 +228,6 @@ pub(super) const READING_DELAY: Duration = Duration::from_secs(1);
 pub(super) const LONGEST_SPREAD: Duration = Duration::from_secs(60);
 pub(super) const UNKNOWN_SPREAD: Duration = Duration::from_secs(5);
 
-/// How long an Elastic IP waits for an HAProxy that has exited. systemd restarts it after 100 ms.
-pub const EXIT_GRACE: Duration = Duration::from_secs(1);
-
 /// How long a host delays its shutdown after EC2 shows that its last route has moved away. The host waits even if no
 /// packets arrive.
 pub(super) const LAST_ROUTE_WAIT: Duration = Duration::from_secs(5);

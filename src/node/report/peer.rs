@@ -18,7 +18,6 @@ pub(super) fn read_peer(member: &proto::Member, at: Time, reachable: bool) -> Pe
         has_exited: member.peer_port_refuses,
         heard: at,
         health: read_health(member),
-        has_haproxy_exited: member.haproxy_exited,
         applied: member.applied,
         quarantined: member.quarantined,
         ineligible: text(&member.not_eligible),

@@ -254,8 +254,6 @@ fn eligible_seats(world: &World, cell: Cell) -> impl Iterator<Item = usize> {
 fn is_forced_off(cell: Cell, key: &RouteKey, server: usize) -> bool {
     match cell.action {
         Action::Fault(Fault::RequiredBackend | Fault::EmptyBackend | Fault::HaproxyStalls) => server == OWNER,
-        // An Elastic IP waits for the restart.
-        Action::Fault(Fault::ShortExit) => server == OWNER && !key.is_elastic(),
         // A silent owner looks like a lost host, and only an Elastic IP waits for the probes.
         Action::Fault(Fault::Stall) => server == OWNER && !key.is_elastic(),
         _ => cell.terminates_haproxy(server),
@@ -307,7 +305,7 @@ fn needed_moves(cell: Cell, key: &RouteKey, route: &Route, is_refused: bool) -> 
                 | Action::Kill(_)
                 | Action::RestartAll(_)
                 | Action::Rollout(..)
-                | Action::Fault(Fault::Stall | Fault::ShortExit)
+                | Action::Fault(Fault::Stall)
         );
     let is_away = away > 0 || (is_zonal && cell.state == State::Restarted);
     let has_home = !key.is_elastic() && (is_zonal || has_left_elastic_ip);

@@ -249,39 +249,6 @@ fn only_silence_waits_for_the_grace() {
     }
 }
 
-fn haproxy_of_b_fails(w: &mut World, has_exited: bool) {
-    b_reports(w, |peer| {
-        (peer.quarantined, peer.has_haproxy_exited) = (true, has_exited);
-        peer.health = Health::Unhealthy("down".into());
-    });
-}
-
-#[test]
-fn only_an_exit_of_haproxy_waits_a_second() {
-    for has_exited in [true, false] {
-        let mut w = served_by_b(|peer| peer.quarantined = true);
-        haproxy_of_b_fails(&mut w, has_exited);
-        w.run(ms(if has_exited { 950 } else { 50 }));
-        assert_eq!(w.associations(), usize::from(!has_exited));
-        w.run(ms(200));
-        assert_eq!(w.associations(), 1);
-    }
-}
-
-#[test]
-fn a_crash_loop_loses_its_elastic_ip() {
-    for (pause, associations) in [(secs(15), 0), (secs(5), 1)] {
-        let mut w = served_by_b(|peer| peer.quarantined = true);
-        for _ in 0..3 {
-            haproxy_of_b_fails(&mut w, true);
-            w.run(ms(500));
-            b_reports(&mut w, |peer| peer.quarantined = true);
-            w.run(pause);
-        }
-        assert_eq!(w.associations(), associations, "{pause:?}");
-    }
-}
-
 #[test]
 fn a_paused_host_keeps_its_elastic_ip() {
     let mut w = served_by_b(|peer| peer.quarantined = true);

@@ -414,28 +414,6 @@ async fn repeated_stalls_add_up_beside_elastic_ips() {
     healthy(&mut all[0]).await;
 }
 
-#[tokio::test]
-#[ignore = "test.sh: it needs HAProxy"]
-async fn only_an_exit_counts_as_one() {
-    let mut haproxy = Haproxy::start(&[]);
-    let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), Some(haproxy.url("/healthz"))));
-    let mut next = async |is_unhealthy: bool| {
-        let wanted = |checkup: &Checkup| {
-            if is_unhealthy { checkup.health.is_unhealthy() } else { checkup.health == Health::Healthy }
-        };
-        timeout(BOUND, checkups.wait_for(wanted)).await.unwrap().unwrap().has_exited
-    };
-    assert!(!next(false).await);
-    haproxy.signal(Signal::STOP);
-    assert!(!next(true).await);
-    haproxy.signal(Signal::CONT);
-    assert!(!next(false).await);
-    haproxy.kill();
-    assert!(next(true).await);
-    haproxy.run();
-    assert!(!next(false).await);
-}
-
 /// With the defaults, while two threads for each core compute for five seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "test.sh: it needs HAProxy"]

@@ -97,7 +97,6 @@ impl View<'_> {
             relay: self.relay(),
             resets_connections: None,
             unfit: None,
-            haproxy_exited: d.checkup().has_exited,
             gets_elastic_ip_clients: d.gets_elastic_ip_clients(),
             haproxy_absent: matches!(fitness, Health::Absent(_)),
             blind_check: d.checkup().blind_check.clone().unwrap_or_default(),

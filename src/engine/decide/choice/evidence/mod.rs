@@ -14,7 +14,6 @@
 //! | What does `status` say about its clients? | [`reception`] |
 
 pub(crate) mod drawbacks;
-mod exits;
 mod grace;
 pub(crate) mod losses;
 pub(crate) mod members;

@@ -18,7 +18,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::drawbacks::{Drawback, Drawbacks};
-use super::exits::ExitGrace;
 use super::grace::{Grace, Signs};
 use super::members::{Departure, MemberState};
 use super::poor_links::PoorLinks;
@@ -94,7 +93,6 @@ pub(crate) struct StandingRecord {
     /// When the member came back from its last two losses, the earlier one first.
     back_at: [Option<Time>; 2],
     pub grace: Grace,
-    pub exit_grace: ExitGrace,
     /// When its vipd and its HAProxy were last silent together.
     stalled_at: Option<Time>,
     /// Set if the member is drained or stopping, whatever its health.
@@ -117,7 +115,6 @@ impl StandingRecord {
         lost_since: None,
         back_at: [None; 2],
         grace: Grace::UNUSED,
-        exit_grace: ExitGrace::UNUSED,
         stalled_at: None,
         departure: None,
         serving_since: None,
@@ -265,9 +262,6 @@ impl Facts<'_> {
             record.stalled_at = Some(self.now);
         }
         record.grace.follow(self.now, self.signs_of(&record, member, watched));
-        record
-            .exit_grace
-            .follow(self.now, member.last_report().is_some_and(|report| report.has_haproxy_exited));
         let standing = match presence {
             Presence::Present => self.reported_standing(&record, member),
             Presence::InDoubt | Presence::Heard(true) => Standing::InDoubt,

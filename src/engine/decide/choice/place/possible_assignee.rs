@@ -114,17 +114,11 @@ impl Facts<'_> {
 
     /// Rule 4 of CHOICE-RULES.md: returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them
     /// while it is probably still serving their clients. The only immediate evidence of an outage is a failed health
-    /// check or a refused connection. Silence counts only after the host's grace (`evidence/grace.rs`), and an exit of HAProxy
-    /// only after its own (`evidence/exits.rs`).
+    /// check or a refused connection. Silence counts only after the host's grace (`evidence/grace.rs`).
     pub(crate) fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
         let Some(member) = self.members.get(name) else { return false };
-        if member.is_drained || mutant::on(Mutant::KeepElasticIp) {
+        if self.is_known_to_fail(member) || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
             return false;
-        }
-        if self.is_known_to_fail(member) {
-            return record.exit_grace.lasts(self.now)
-                && record.lost_since.is_none()
-                && !member.is_host_stopping();
         }
         let answers = self.members.answers_probes(name);
         // A host that swaps stalls too often to be taken for a paused one, however short each stall is.

@@ -326,9 +326,6 @@ pub struct HealthConfig {
     /// failure towards `fall`, instead of as proof that the service is dead.
     pub is_fall_given: bool,
     pub rise: u32,
-    /// Whether timeouts count although responses come between them. That makes up for the longer timeout of a cluster with
-    /// Elastic IPs.
-    pub adds_up_stalls: bool,
     /// Sorted by name.
     pub checks: Vec<ExternalCheck>,
 }

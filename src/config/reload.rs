@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{AwsConfig, Config, HealthConfig, Member, Tls, VipConfig};
+use super::{AwsConfig, Config, Member, Tls, VipConfig};
 
 /// The active configuration, and a record of any changes in the file that could not be applied.
 #[derive(Clone, Debug)]
@@ -91,8 +91,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
         members: if is_own_same { members } else { displayed(&old.members, &members) },
         vip: VipConfig { routing, ..old.vip.clone() },
         aws: merge_aws(&old.aws, aws, &mut kept),
-        // This follows from `vip.elastic_ips`.
-        health: HealthConfig { adds_up_stalls: old.health.adds_up_stalls, ..health },
+        health,
         policy,
         log,
         is_set_up_by_init,

@@ -35,9 +35,6 @@ const ROWS_UNREAD: &str = "HAProxy answers no new connection to its runtime sock
                            unknown; it may have run out of file descriptors, or others may hold all connections \
                            (`stats maxconn`)";
 
-const KEEPS_STALLING: &str =
-    "HAProxy keeps stalling: its health checks have timed out again and again within ten seconds";
-
 /// Two HAProxy processes are reported only after they have run side by side for this long. A brief overlap is normal
 /// during a reload.
 const OVERLAP_MAX: Duration = Duration::from_secs(3);
@@ -53,8 +50,6 @@ pub(super) struct Entry {
     pub liveness: Liveness,
     /// Nothing listens on the runtime socket any more.
     pub has_lost_socket: bool,
-    /// Whether this check's timeouts add up. `None` if they do not count, or if the check does not reach HAProxy's process.
-    pub keeps_stalling: Option<bool>,
 }
 
 #[derive(Clone)]
@@ -126,7 +121,6 @@ impl Board {
             busy: None,
             liveness: Liveness::Unknown,
             has_lost_socket: false,
-            keeps_stalling: None,
         });
         let state = State { entries: entries.collect(), counts_proxies, ..State::default() };
         tx.send_replace(state.checkup());
@@ -231,22 +225,10 @@ impl State {
         self.load.as_ref().filter(|(at, _)| at.elapsed() < LOAD_MEMORY).map(|(_, load)| load)
     }
 
-    /// Timeouts that add up fail the member only if every check has them. If one check passes all the time, HAProxy does not
-    /// stall.
-    fn health(&self) -> Health {
+    fn checkup(&self) -> Checkup {
         let assessments: Vec<Assessment> =
             self.entries.iter().map(|entry| entry.assessment.clone()).collect();
         let health = combine(&assessments);
-        let keeps_stalling = self.entries.iter().filter_map(|entry| entry.keeps_stalling).min() == Some(true);
-        if keeps_stalling && !health.is_unhealthy() {
-            Health::Unhealthy(KEEPS_STALLING.to_owned())
-        } else {
-            health
-        }
-    }
-
-    fn checkup(&self) -> Checkup {
-        let health = self.health();
         let count =
             self.proxies_down.as_ref().filter(|(at, _)| self.counts_proxies && at.elapsed() < COUNT_MEMORY);
         let proxies_down = count.map(|(_, down)| down.clone());
@@ -279,8 +261,7 @@ impl State {
             are_rows_unread,
             // An unknown health has that reason already.
             blind_check: blind.filter(|_| !health.is_unknown()).map(str::to_owned),
-            has_only_lost_socket: health.is_unhealthy()
-                && failing().map(|entry| entry.has_lost_socket).min() == Some(true),
+            has_only_lost_socket: health.is_unhealthy() && failing().all(|entry| entry.has_lost_socket),
             is_frozen: health.is_unhealthy() && liveness.is_some_and(Liveness::is_frozen),
             spread,
             busy,
@@ -323,17 +304,6 @@ mod tests {
         read(Some(3));
         board.show_checked_process(Some(2));
         assert!(!is_outdated(), "the check is on the older of two processes");
-    }
-
-    #[test]
-    fn stalls_add_up_only_in_all_checks() {
-        for (stalls, is_unhealthy) in [([Some(true), Some(false)], false), ([Some(true), None], true)] {
-            let assessments = vec![Assessment { health: Health::Healthy, is_weak: false }; 2];
-            let board = Board::new(Arc::default(), assessments, true);
-            let mut state = board.lock();
-            state.entries.iter_mut().zip(stalls).for_each(|(entry, stalls)| entry.keeps_stalling = stalls);
-            assert_eq!(state.health().is_unhealthy(), is_unhealthy, "{stalls:?}");
-        }
     }
 
     #[tokio::test(start_paused = true)]

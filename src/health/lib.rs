@@ -57,8 +57,8 @@ use self::socket::RuntimeSocket;
 use self::tcp::TcpCheck;
 use self::traffic::Meter;
 use vipd_config::{HealthConfig, InForce};
-use vipd_model::{Checkup, Timeouts};
-use vipd_runtime::{clock, fault};
+use vipd_model::Checkup;
+use vipd_runtime::fault;
 
 /// Starts the checks in `config`. Must be called inside a tokio runtime. The checks stop when the last receiver is
 /// dropped. If no check is configured, the result stays `NotChecked`. Otherwise it is `Unknown` until the first
@@ -93,9 +93,6 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     }
     for (place, check) in checks.into_iter().enumerate() {
         let runner = Runner {
-            // A TCP check never reaches the process, because the kernel handles the handshake.
-            timeouts: (config.adds_up_stalls && !matches!(check, Check::Tcp(_)))
-                .then(|| Timeouts::new(config.fall)),
             check,
             judge: judge.clone(),
             interval: config.interval,
@@ -208,7 +205,6 @@ impl Check {
 struct Runner {
     check: Check,
     judge: Judge,
-    timeouts: Option<Timeouts>,
     interval: Duration,
     timeout: Duration,
     board: Board,
@@ -227,17 +223,13 @@ impl Runner {
             let probe = self.probe().await;
             let busy = if let Probe::Busy(why) = &probe { Some(why.clone()) } else { None };
             let liveness = Liveness::of(&self.check, &probe);
-            let keeps_stalling = self.keeps_stalling(&probe, liveness);
             self.judge.note(probe);
             failing_since = self.judge.assessment().is_unhealthy().then(|| failing_since.unwrap_or(started));
             let failing = failing_since.map(|since| since.elapsed()).unwrap_or_default();
             let (assessment, spread) =
                 (self.check.assessment(&self.judge, failing), self.judge.spread(self.interval));
             let has_lost_socket = matches!(self.check, Check::Socket(_)) && self.judge.is_dead();
-            self.board.show(
-                self.place,
-                Entry { assessment, spread, busy, liveness, has_lost_socket, keeps_stalling },
-            );
+            self.board.show(self.place, Entry { assessment, spread, busy, liveness, has_lost_socket });
             if let Check::Socket(socket) = &self.check {
                 self.board.show_checked_process(socket.process());
             }
@@ -252,15 +244,6 @@ impl Runner {
                 }
             }
         }
-    }
-
-    /// See [`Entry::keeps_stalling`].
-    fn keeps_stalling(&mut self, probe: &Probe, liveness: Liveness) -> Option<bool> {
-        let timeouts = self.timeouts.as_mut().filter(|_| !matches!(probe, Probe::Mute(_)))?;
-        if liveness.is_frozen() && !self.judge.assessment().is_unhealthy() {
-            timeouts.note(clock::now());
-        }
-        Some(timeouts.add_up(clock::now()))
     }
 
     /// Runs one probe. If half the timeout passes without a response, HAProxy's load is read concurrently, so that the

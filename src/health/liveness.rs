@@ -91,7 +91,6 @@ mod tests {
                     busy: None,
                     liveness: Liveness::of(check, probe),
                     has_lost_socket: false,
-                    keeps_stalling: None,
                 });
             } else {
                 external.insert("disk".to_owned(), Checkup::from(judge(probe).assessment()));

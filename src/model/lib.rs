@@ -26,7 +26,6 @@ pub mod route;
 mod route_key;
 mod secret;
 mod shared_text;
-mod stalls;
 
 pub use checkup::{
     Backends, CheckIntervals, Checkup, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD,
@@ -43,7 +42,6 @@ pub use release::{Release, UPGRADE_ADVICE};
 pub use route_key::{Resource, RouteKey};
 pub use secret::Secret;
 use shared_text::SharedText;
-pub use stalls::{STALL_MEMORY, Timeouts};
 
 /// The delay between the campaigns of successive candidates, which start in order of preference. It covers two round
 /// trips within a region and an fsync, so a candidate can win before the next one starts. The engine applies the delay,

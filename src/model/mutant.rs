@@ -166,8 +166,6 @@ mutants! {
     CheckInterval,
     /// A required backend that runs on backup servers alone is no drawback.
     OnBackups,
-    /// Stalls of HAProxy do not add up, so one that responds now and then keeps its clients.
-    StallsAddUp,
     /// An Elastic IP leaves the member that the previous owner's move has just reached, if that member's vipd is away.
     KeepInherited,
 }

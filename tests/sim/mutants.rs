@@ -160,7 +160,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::KeepElasticIp | Mutant::MissedMove | Mutant::NextTarget | Mutant::LateAssociation => {
             unreachable!("{mutant:?} has a plan in `harm_case`")
         }
-        Mutant::CheckInterval | Mutant::OnBackups | Mutant::StallsAddUp => {
+        Mutant::CheckInterval | Mutant::OnBackups => {
             unreachable!("{mutant:?} has a cell in `routine_case`")
         }
         Mutant::OwnerKeepsLimit => {
@@ -230,7 +230,6 @@ fn routine_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::CheckInterval => {
             "slow checks: an Elastic IP / a required backend stops for all / the servers are checked every six seconds"
         }
-        Mutant::StallsAddUp => "hiccups: an Elastic IP / HAProxy keeps stalling on az-a / all is well",
         Mutant::OnBackups => "backups: single routing / drain and undrain az-a / az-b runs on backup servers",
         _ => return None,
     });

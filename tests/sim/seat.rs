@@ -55,9 +55,6 @@ pub const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];
 /// listeners.
 pub const KILLED: &str = "killed";
 
-/// The reason of an HAProxy that responds now and then.
-pub const STALLS: &str = "keeps stalling";
-
 /// The health reason of an HAProxy that fails its health check. Members notice such a failure up to [`SPREAD`] apart.
 pub const REJECTS: &str = "its database is down";
 const SPREAD: Duration = Duration::from_secs(2);
@@ -431,7 +428,7 @@ impl Seat {
                 .reading(&self.keys.required_backends)
                 .filter(|_| self.interface.has_listener()),
             process: Some(self.haproxy_process),
-            is_frozen: matches!(&self.health, Health::Unhealthy(why) if ![KILLED, REJECTS, STALLS].contains(&why.as_str())),
+            is_frozen: matches!(&self.health, Health::Unhealthy(why) if why != KILLED && why != REJECTS),
             ..self.health.clone().into()
         }
     }

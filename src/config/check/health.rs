@@ -69,7 +69,6 @@ pub(super) fn health(
         fall: count(c, "health.fall", given_fall),
         is_fall_given: given_fall.is_some(),
         rise: count(c, "health.rise", health.map_or(&None, |h| &h.rise)),
-        adds_up_stalls: has_elastic_ips,
         checks: health.map(|h| external_checks(c, h, has_socket)).unwrap_or_default(),
     }
 }

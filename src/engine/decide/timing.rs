@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::backoff::Backoff;
+pub(super) use vipd_model::CANDIDATE_STAGGER;
 use vipd_model::route::{ASSOCIATION_TIMEOUT, READ_DEADLINE};
-pub(super) use vipd_model::{CANDIDATE_STAGGER, STALL_MEMORY};
 
 /// The intervals at which the engine steps when no event arrives. `BUSY_TICK` applies while the engine is waiting for
 /// something, `REST_TICK` while nothing is wrong or under way, and `IDLE_TICK` otherwise.
@@ -271,6 +271,9 @@ pub(super) const UNREACHABLE_LIMIT: Duration = Duration::from_millis(2_500);
 /// How long an HAProxy that is asked may take to answer. The default health check allows the same time in a cluster without
 /// Elastic IPs. Their longer wait comes from [`SILENCE_GRACE`].
 pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(350);
+
+/// How long vipd remembers that a member's HAProxy has missed a probe, or that its host was silent.
+pub(super) const STALL_MEMORY: Duration = Duration::from_secs(10);
 
 const _: () = {
     assert!(

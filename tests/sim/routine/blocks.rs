@@ -250,7 +250,7 @@ fn slow_checks() -> Vec<Block> {
         .into()
 }
 
-/// An Elastic IP outlasts a quick restart of HAProxy, but leaves one that keeps stalling.
+/// An Elastic IP leaves an HAProxy that restarts, and stays on one whose stalls fail no check.
 fn hiccups() -> Vec<Block> {
     let actions = [Fault::ShortExit, Fault::HaproxyStalls].map(Action::Fault);
     [ELASTIC_IP, ZONAL_ELASTIC_IPS, ZONAL_MIXED]

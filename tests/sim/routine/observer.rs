@@ -28,9 +28,6 @@ const FAILOVER_TIME: Duration = Duration::from_secs(7);
 /// How long an empty backend may take to turn its first client away.
 const FIRST_REJECTION: Duration = Duration::from_secs(1);
 
-/// The third stall of HAProxy is noticed after 3.6 s, and a backend is compared for 3 s.
-const LATER_THAN_A_BACKEND: Duration = Duration::from_millis(600);
-
 /// Some requests need the backend `APP`, and others `API`, which is never declared. The server of `CANARY` passes its health
 /// check, but fails its requests.
 pub const APP: &str = "app";
@@ -158,9 +155,6 @@ impl Observer {
         if matches!(self.cell.action, Action::Fault(fault) if fault.needs_failover()) {
             self.failover_ends = true_now() + FAILOVER_TIME + self.cell.check_wait();
         }
-        if self.cell.action == Action::Fault(Fault::HaproxyStalls) {
-            self.failover_ends += LATER_THAN_A_BACKEND;
-        }
         if self.cell.action == Action::Fault(Fault::EmptyBackend) {
             self.failover_ends += FIRST_REJECTION + self.cell.template_wait();
         }
@@ -253,7 +247,7 @@ fn eligible_seats(world: &World, cell: Cell) -> impl Iterator<Item = usize> {
 /// Returns true if the action forces the route off `server`, even if all other members are worse.
 fn is_forced_off(cell: Cell, key: &RouteKey, server: usize) -> bool {
     match cell.action {
-        Action::Fault(Fault::RequiredBackend | Fault::EmptyBackend | Fault::HaproxyStalls) => server == OWNER,
+        Action::Fault(Fault::RequiredBackend | Fault::EmptyBackend) => server == OWNER,
         // A silent owner looks like a lost host, and only an Elastic IP waits for the probes.
         Action::Fault(Fault::Stall) => server == OWNER && !key.is_elastic(),
         _ => cell.terminates_haproxy(server),

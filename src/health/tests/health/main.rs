@@ -389,29 +389,25 @@ async fn fault_82_a_busy_haproxy_that_stalls_for_more_than_one_timeout_stays_hea
 /// Each stall costs one timeout, and a response follows it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "test.sh: it needs HAProxy"]
-async fn repeated_stalls_add_up_beside_elastic_ips() {
+async fn stalls_between_responses_fail_no_check() {
     let haproxy = Haproxy::start(&[]);
     let (socket, page) = (haproxy.socket(), haproxy.url("/healthz"));
     let checks =
         [config(Some(&socket), None), config(None, Some(page.clone())), config(Some(&socket), Some(page))];
     let timeout = Duration::from_secs(1);
-    let mut tolerant = spawn(&HealthConfig { timeout, ..checks[2].clone() });
-    let mut all = checks.map(|check| spawn(&HealthConfig { timeout, adds_up_stalls: true, ..check }));
-    for shown in all.iter_mut().chain([&mut tolerant]) {
+    let mut all = checks.map(|check| spawn(&HealthConfig { timeout, ..check }));
+    for shown in &mut all {
         healthy(shown).await;
     }
     for _ in 0..3 {
-        assert!(all.iter().all(|shown| !shown.has_changed().unwrap()));
         haproxy.signal(Signal::STOP);
         tokio::time::sleep(timeout * 3 / 2).await;
         haproxy.signal(Signal::CONT);
         tokio::time::sleep(timeout / 2).await;
     }
-    for shown in &mut all {
-        assert!(becomes(shown, "unhealthy", Health::is_unhealthy).await.contains("keeps stalling"));
+    for shown in &all {
+        assert!(!shown.has_changed().unwrap(), "{:?}", *shown.borrow());
     }
-    assert!(!tolerant.has_changed().unwrap(), "{:?}", *tolerant.borrow());
-    healthy(&mut all[0]).await;
 }
 
 /// With the defaults, while two threads for each core compute for five seconds.

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use vipd_model::{Health, NoticeKind, Timeouts};
+use vipd_model::{Health, NoticeKind};
 use vipd_node::rpc::admin_handler::AdminHandler;
-use vipd_runtime::clock;
 
 use super::{Operator, REBOOT, ensure, secs};
 use crate::chaos::Act;
@@ -12,7 +11,7 @@ use crate::haproxy::Backend;
 use crate::ports::Binding;
 use crate::routine::cells::{Fault, Flaw, Notice, OWNER};
 use crate::routine::observer::{API, APP, Benefit};
-use crate::seat::{KILLED, STALLS};
+use crate::seat::KILLED;
 use crate::stories::BrokenProperty;
 
 const STALL: Duration = secs(2);
@@ -68,20 +67,11 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Each stall costs the health check one timeout of 750 ms. The clients never get through in the short runs between.
+    /// The health check gets a response between the stalls, so it keeps passing. The clients never get through.
     async fn keep_stalling(&mut self) {
-        let mut timeouts = Timeouts::new(2);
         self.world.seats[OWNER].interface.set_stalled(true);
-        for _ in 0..10 {
-            self.wait(Duration::from_millis(750)).await;
-            timeouts.note(clock::now());
-            if timeouts.add_up(clock::now()) {
-                self.world.seats[OWNER].set_health(Health::Unhealthy(STALLS.to_owned()));
-            }
-            self.wait(Duration::from_millis(650)).await;
-        }
+        self.wait(secs(14)).await;
         self.world.seats[OWNER].interface.set_stalled(false);
-        self.world.act(Act::Well { seat: OWNER });
     }
 
     /// The members' checks are almost one interval apart.

@@ -34,7 +34,7 @@ pub fn read_health(member: &proto::Member) -> Health {
 }
 
 pub fn backends(down: &ProxiesDown) -> proto::Backends {
-    let Backends { has_server, up, down: failed, missing, on_backups, are_some_unknown, .. } =
+    let Backends { has_server, up, down: failed, missing, on_backups, others_down, are_some_unknown, .. } =
         down.backends.clone();
     let [up, failed, missing, on_backups] = [up, failed, missing, on_backups].map(Vec::from_iter);
     proto::Backends {
@@ -43,6 +43,7 @@ pub fn backends(down: &ProxiesDown) -> proto::Backends {
         down: failed,
         missing,
         on_backups,
+        others_down: Vec::from_iter(others_down),
         some_unknown: are_some_unknown,
         // A change of this field sends the report at once, and with it the reason why the member is not in service.
         required_unchecked: !down.backends.unchecked.is_empty(),

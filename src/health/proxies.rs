@@ -45,6 +45,9 @@ const NAMED_MAX: usize = 3;
 /// them.
 const COUNTERS_MAX: usize = 64;
 
+/// The maximum number of names in [`Backends::others_down`], because every report carries them.
+const OTHERS_DOWN_MAX: usize = 64;
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Reading {
     pub load: Option<Load>,
@@ -253,6 +256,7 @@ impl Table<'_> {
         let mut backends = Backends {
             has_server,
             are_some_unknown: !self.unknown.is_empty(),
+            others_down: self.others_down(),
             unchecked: self.watched_with(Evidence::None),
             restored: self.watched_with(Evidence::Restored),
             ..Backends::default()
@@ -284,6 +288,14 @@ impl Table<'_> {
             }
         }
         backends
+    }
+
+    /// Takes the first by name, so that the lists of two members can be compared even if they are cut.
+    fn others_down(&self) -> BTreeSet<String> {
+        let down = self.proxies.iter().filter(|proxy| !proxy.is_frontend && !proxy.works());
+        let names: BTreeSet<&str> =
+            down.map(|backend| backend.name).filter(|name| !self.required.contains(*name)).collect();
+        names.into_iter().take(OTHERS_DOWN_MAX).map(str::to_owned).collect()
     }
 
     /// Returns the required backends that have this evidence. If none is required, any one backend keeps the clients on this

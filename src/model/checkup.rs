@@ -10,9 +10,14 @@ use super::{Health, Lack, Part, PartState};
 /// recovered. HAProxy checks a server every two seconds by default, and vipd reads the result once a second.
 pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
 
-/// For each backend, the longest time by which one HAProxy may notice a change of a server later than another. A backend is
-/// missing if HAProxy's configuration does not tell.
-pub type CheckIntervals = Arc<BTreeMap<String, Duration>>;
+/// How often HAProxy checks the servers of each backend. A backend is missing if HAProxy's configuration does not tell.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CheckIntervals {
+    /// The longest time by which one HAProxy may notice the failure of the backend later than another.
+    pub failure: Arc<BTreeMap<String, Duration>>,
+    /// The longest interval of any check, whatever the role and the state of its server.
+    pub longest: Arc<BTreeMap<String, Duration>>,
+}
 
 /// The assessment of the health checks, and what else is known about HAProxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -164,6 +169,8 @@ pub struct Backends {
     pub up: BTreeSet<String>,
     pub down: BTreeSet<String>,
     pub missing: BTreeSet<String>,
+    /// The first few backends, by name, that are not required and do not work.
+    pub others_down: BTreeSet<String>,
     /// The required backends of a new process in which no server has passed a check yet. If none is required, this has one
     /// such backend for as long as no other has a server that has passed.
     pub unchecked: BTreeSet<String>,

@@ -110,6 +110,11 @@ impl Backends {
                 up: required_if(|backend| backend.is_some_and(|backend| backend != Backend::Down)),
                 down: required_if(|backend| backend == Some(Backend::Down)),
                 missing: required_if(|backend| backend.is_none()),
+                others_down: down
+                    .iter()
+                    .filter(|name| !required.contains(**name))
+                    .map(ToString::to_string)
+                    .collect(),
                 on_backups: required_if(|backend| backend == Some(Backend::OnBackups)),
                 has_servers: required.iter().filter_map(has_servers).collect(),
                 ..vipd_model::Backends::default()

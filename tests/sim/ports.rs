@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use vipd_model::Vip;
+use vipd_model::{CheckIntervals, Vip};
 use vipd_net::ports::{Clients, Prober};
 use vipd_net::service::{Bind, File, OwnPorts, Service, Wanted};
 use vipd_net::survey::{Listener, Network};
@@ -16,7 +16,7 @@ use vipd_runtime::simulated::true_now;
 use crate::haproxy::FRONTEND;
 use crate::interface::SimInterface;
 use crate::referee::Referee;
-use crate::routine::APP;
+use crate::routine::{API, APP};
 use crate::seat::VIPS;
 use crate::wires::Wires;
 
@@ -151,12 +151,13 @@ fn seat_at(address: SocketAddr) -> Option<usize> {
 
 impl Prober for SimProber {
     async fn file(&self) -> File {
-        let backends = [(APP.to_owned(), self.firewalls.check_interval())];
+        let intervals =
+            Arc::new([APP, API].map(|name| (name.to_owned(), self.firewalls.check_interval())).into());
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
         let ports = self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         File {
             binds: ports.map(|port| Bind { ip, ports: port..=port, frontend: FRONTEND.to_owned() }).collect(),
-            check_intervals: Arc::new(backends.into()),
+            check_intervals: CheckIntervals { failure: Arc::clone(&intervals), longest: intervals },
         }
     }
 

@@ -19,6 +19,9 @@ pub fn adapt_response(response: &mut Response) {
 
 fn adapt_report(report: &mut proto::Member) {
     VERSION.clone_into(&mut report.version);
+    if let Some(backends) = &mut report.backends {
+        backends.others_down.clear();
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! default-server options").
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use vipd_model::CheckIntervals;
@@ -13,11 +14,13 @@ const DEFAULT_FALL: u32 = 3;
 /// How many `track` options in a row are followed.
 const TRACKING_DEPTH: usize = 4;
 
-/// The options of a server, or of the `default-server` lines above it.
-#[derive(Clone, Default)]
+/// The options of a server, or of the `default-server` lines above it. A value is `None` if it cannot be read, for example
+/// because it is an unknown variable.
+#[derive(Clone)]
 struct Options {
     is_checked: bool,
     has_agent: bool,
+    is_backup: bool,
     observes: bool,
     inter: Option<Duration>,
     fastinter: Option<Duration>,
@@ -26,8 +29,23 @@ struct Options {
     fall: Option<u32>,
     /// The backend of the server whose state this one follows, if that is another backend.
     tracked: Option<String>,
-    /// A value cannot be read, for example because it is an unknown variable.
-    is_unknown: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            is_checked: false,
+            has_agent: false,
+            is_backup: false,
+            observes: false,
+            inter: Some(DEFAULT_INTERVAL),
+            fastinter: Some(Duration::ZERO),
+            downinter: Some(Duration::ZERO),
+            agent_inter: Some(DEFAULT_INTERVAL),
+            fall: Some(DEFAULT_FALL),
+            tracked: None,
+        }
+    }
 }
 
 impl Options {
@@ -37,38 +55,39 @@ impl Options {
             match word {
                 "check" | "no-check" => self.is_checked = word == "check",
                 "agent-check" | "no-agent-check" => self.has_agent = word == "agent-check",
+                "backup" | "no-backup" => self.is_backup = word == "backup",
                 "observe" => self.observes = words.next() != Some("none"),
-                "inter" => self.inter = self.known(words.next().and_then(time)),
-                "fastinter" => self.fastinter = self.known(words.next().and_then(time)),
-                "downinter" => self.downinter = self.known(words.next().and_then(time)),
-                "agent-inter" => self.agent_inter = self.known(words.next().and_then(time)),
-                "fall" => self.fall = self.known(words.next().and_then(|count| count.parse().ok())),
+                "inter" => self.inter = words.next().and_then(time),
+                "fastinter" => self.fastinter = words.next().and_then(time),
+                "downinter" => self.downinter = words.next().and_then(time),
+                "agent-inter" => self.agent_inter = words.next().and_then(time),
+                "fall" => self.fall = words.next().and_then(|count| count.parse().ok()),
                 "track" => self.tracked = words.next().and_then(tracked_backend),
                 _ => {}
             }
         }
     }
 
-    fn known<T>(&mut self, value: Option<T>) -> Option<T> {
-        self.is_unknown |= value.is_none();
-        value
+    /// The interval of the check that shows the failure of a working server.
+    fn failure_interval(&self) -> Option<Duration> {
+        if self.is_checked { self.with_observation(self.inter?) } else { self.agent_interval() }
     }
 
-    fn interval(&self) -> Duration {
-        let mut longest = Duration::ZERO;
-        if self.is_checked {
-            // `downinter` counts, because a member may be the last to notice that a server has recovered.
-            let others = [self.fastinter, self.downinter].into_iter().flatten();
-            longest = others.fold(self.inter.unwrap_or(DEFAULT_INTERVAL), Duration::max);
+    fn longest_interval(&self) -> Option<Duration> {
+        if !self.is_checked {
+            return self.agent_interval();
         }
-        if self.observes {
-            // The member with the clients notices a failure at once, and a standby only after all its checks.
-            longest = longest.saturating_mul(self.fall.unwrap_or(DEFAULT_FALL));
-        }
-        if self.has_agent {
-            longest = longest.max(self.agent_inter.unwrap_or(DEFAULT_INTERVAL));
-        }
-        longest
+        let longest = self.inter?.max(self.fastinter?).max(self.downinter?);
+        Some(self.with_observation(longest)?.max(self.agent_interval()?))
+    }
+
+    fn agent_interval(&self) -> Option<Duration> {
+        if self.has_agent { self.agent_inter } else { Some(Duration::ZERO) }
+    }
+
+    /// With `observe`, the member with the clients notices a failure at once, and a standby only after all its checks.
+    fn with_observation(&self, interval: Duration) -> Option<Duration> {
+        Some(interval.saturating_mul(if self.observes { self.fall? } else { 1 }))
     }
 }
 
@@ -99,12 +118,41 @@ enum Section {
     Other,
 }
 
-/// What the `server` lines of one backend add up to.
+/// What some `server` lines of one backend add up to.
 #[derive(Default)]
-struct Backend {
+struct Servers {
     longest: Duration,
     tracked: BTreeSet<String>,
     is_unknown: bool,
+}
+
+/// One kind of interval, by backend.
+#[derive(Default)]
+struct Intervals(BTreeMap<String, Servers>);
+
+impl Intervals {
+    fn add(&mut self, backend: &str, interval: Option<Duration>, tracked: Option<&String>) {
+        let servers = self.0.entry(backend.to_owned()).or_default();
+        servers.longest = servers.longest.max(interval.unwrap_or_default());
+        servers.is_unknown |= interval.is_none();
+        servers.tracked.extend(tracked.filter(|tracked| *tracked != backend).cloned());
+    }
+
+    fn known(&self) -> Arc<BTreeMap<String, Duration>> {
+        let known = self.0.keys().filter_map(|name| Some((name.clone(), self.of(name, TRACKING_DEPTH)?)));
+        Arc::new(known.collect())
+    }
+
+    fn of(&self, backend: &str, depth: usize) -> Option<Duration> {
+        let servers = self.0.get(backend).filter(|servers| !servers.is_unknown)?;
+        let mut longest = servers.longest;
+        if let Some(depth) = depth.checked_sub(1) {
+            for tracked in &servers.tracked {
+                longest = longest.max(self.of(tracked, depth)?);
+            }
+        }
+        Some(longest)
+    }
 }
 
 #[derive(Default)]
@@ -114,7 +162,9 @@ pub(super) struct Checks {
     options: Options,
     latest_defaults: Options,
     named_defaults: BTreeMap<String, Options>,
-    backends: BTreeMap<String, Backend>,
+    failure_of_active: Intervals,
+    failure_of_backups: Intervals,
+    longest: Intervals,
 }
 
 impl Checks {
@@ -159,26 +209,17 @@ impl Checks {
         let Section::Backend(name) = &self.section else { return };
         let mut options = self.options.clone();
         options.apply(words);
-        let backend = self.backends.entry(name.clone()).or_default();
-        backend.longest = backend.longest.max(options.interval());
-        backend.is_unknown |= options.is_unknown;
-        backend.tracked.extend(options.tracked.filter(|tracked| tracked != name));
+        let failure =
+            if options.is_backup { &mut self.failure_of_backups } else { &mut self.failure_of_active };
+        failure.add(name, options.failure_interval(), options.tracked.as_ref());
+        self.longest.add(name, options.longest_interval(), options.tracked.as_ref());
     }
 
     /// Leaves out a backend without a `server` line, because its servers may be added at run time.
-    pub(super) fn intervals(&self) -> CheckIntervals {
-        let known = |name: &String| Some((name.clone(), self.interval_of(name, TRACKING_DEPTH)?));
-        CheckIntervals::new(self.backends.keys().filter_map(known).collect())
-    }
-
-    fn interval_of(&self, name: &str, depth: usize) -> Option<Duration> {
-        let backend = self.backends.get(name).filter(|backend| !backend.is_unknown)?;
-        let mut longest = backend.longest;
-        if let Some(depth) = depth.checked_sub(1) {
-            for tracked in &backend.tracked {
-                longest = longest.max(self.interval_of(tracked, depth)?);
-            }
-        }
-        Some(longest)
+    pub(super) fn intervals(self) -> CheckIntervals {
+        // Backups count only in a backend without other servers.
+        let mut failure = self.failure_of_backups;
+        failure.0.extend(self.failure_of_active.0);
+        CheckIntervals { failure: failure.known(), longest: self.longest.known() }
     }
 }

@@ -1,15 +1,52 @@
 //! Tests the ways in which HAProxy's configuration sets the interval of a backend's checks.
 
+use std::time::Duration;
+
 use super::host::haproxy_host;
 use crate::haproxy;
 
+/// Returns the two intervals of the backend `app` in milliseconds.
+fn failure_and_longest(cfg: &str) -> [Option<u128>; 2] {
+    let intervals = haproxy::service_file(&haproxy_host(cfg, &[]).root()).check_intervals;
+    [intervals.failure, intervals.longest].map(|of| of.get("app").map(Duration::as_millis))
+}
+
 #[test]
-fn the_longest_interval_of_a_backend_counts() {
+fn only_the_check_that_shows_a_failure_counts_for_it() {
+    for (servers, failure, longest) in [
+        ("server a a:80 check inter 1s fastinter 3s downinter 7s", 1_000, Some(7_000)),
+        ("server a a:80 check inter 1s downinter 30s observe layer4", 3_000, Some(90_000)),
+        ("server a a:80 check downinter \"$EVERY\"", 2_000, None),
+        ("server a a:80 check agent-check agent-inter 30s", 2_000, Some(30_000)),
+        ("server a a:80 check\n server b b:80 agent-check agent-inter 8s", 8_000, Some(8_000)),
+        ("server a a:80 check\n server b b:80 check inter 30s backup", 2_000, Some(30_000)),
+        ("server b b:80 check inter 30s backup", 30_000, Some(30_000)),
+        (
+            "default-server check backup\n server a a:80 no-backup\n server b b:80 inter 9s",
+            2_000,
+            Some(9_000),
+        ),
+        (
+            "server a a:80 check\n server b b:80 backup track x/b\nbackend x\n server b b:80 check inter 9s",
+            2_000,
+            Some(9_000),
+        ),
+        ("server a a:80 track x/a\nbackend x\n server a a:80 check downinter 9s", 2_000, Some(9_000)),
+    ] {
+        assert_eq!(
+            failure_and_longest(&format!("backend app\n {servers}")),
+            [Some(failure), longest],
+            "{servers}"
+        );
+    }
+}
+
+#[test]
+fn the_slowest_server_of_a_backend_counts() {
     for (cfg, millis) in [
         ("backend app\n server a a:80 check", Some(2_000)),
         ("backend app\n server a a:80 inter 9s", Some(0)),
         ("listen app\n server a a:80 check inter 500\n server b b:80 inter 1m check", Some(60_000)),
-        ("backend app\n server a a:80 check inter 1s fastinter 200ms downinter 7s", Some(7_000)),
         ("backend app\n server a a:80 check inter 4s observe layer4", Some(12_000)),
         ("backend app\n default-server check observe layer7 fall 5\n server-template a 3 a:80", Some(10_000)),
         ("backend app\n server a a:80 agent-check agent-inter 8s", Some(8_000)),
@@ -29,7 +66,6 @@ fn the_longest_interval_of_a_backend_counts() {
         ("backend app\n server a a:80 track x/a", None),
         ("backend app\n default-server check", None),
     ] {
-        let intervals = haproxy::service_file(&haproxy_host(cfg, &[]).root()).check_intervals;
-        assert_eq!(intervals.get("app").map(std::time::Duration::as_millis), millis, "{cfg}");
+        assert_eq!(failure_and_longest(cfg), [millis; 2], "{cfg}");
     }
 }

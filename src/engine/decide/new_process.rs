@@ -77,7 +77,7 @@ impl Engine {
 
     /// HAProxy starts the first check of each server within one interval, and by default gives it another to complete.
     fn first_result_within(&self, backend: &str) -> Duration {
-        let interval = self.contacts.view().check_intervals.get(backend);
+        let interval = self.contacts.view().check_intervals.longest.get(backend);
         interval.copied().unwrap_or(UNKNOWN_SPREAD).saturating_mul(2)
     }
 }

@@ -36,6 +36,8 @@ pub struct Peer {
     pub has_unknown_backends: bool,
     /// The required backends that run on backup servers alone.
     pub on_backups: BTreeSet<String>,
+    /// See [`vipd_model::Backends::others_down`].
+    pub others_down: BTreeSet<String>,
     /// True if the peer's HAProxy has no open frontend or no backend server.
     pub are_all_proxies_down: bool,
     /// Whether any of the peer's backends has a working server. See [`vipd_model::Backends::has_server`].

@@ -44,12 +44,17 @@ struct Proxies<'a> {
     are_all_down: bool,
     has_server: Option<bool>,
     declared: &'a Declared,
+    others_down: &'a BTreeSet<String>,
 }
 
 impl<'a> Proxies<'a> {
     fn of_report(report: &'a Peer) -> Option<Self> {
-        let Peer { are_all_proxies_down: are_all_down, has_server, ref declared, .. } = *report;
-        report.proxies_down.map(|_| Self { are_all_down, has_server, declared })
+        report.proxies_down.map(|_| Self {
+            are_all_down: report.are_all_proxies_down,
+            has_server: report.has_server,
+            declared: &report.declared,
+            others_down: &report.others_down,
+        })
     }
 
     /// The required backends that are down here, and work on `other`.
@@ -124,7 +129,7 @@ impl Engine {
         {
             return vec![SERVER_SPREAD];
         }
-        let intervals = &self.contacts.view().check_intervals;
+        let intervals = &self.contacts.view().check_intervals.failure;
         let mut spreads = Vec::new();
         for lost in ours.backends_lost_to(other).filter(|lost| !lost.is_emptied()) {
             if let Part::Backend(name) = &lost.part {
@@ -132,11 +137,11 @@ impl Engine {
             }
         }
         if spreads.is_empty() {
-            // No backend works here. The only backend needs no name to count as required.
-            let is_only_one = intervals.len() <= 1;
-            spreads.push(if is_only_one { spread_of(intervals.values().next()) } else { SERVER_SPREAD });
+            // No backend works here, so the backends that are not required count too.
+            let lost = ours.others_down.difference(other.others_down);
+            spreads.extend(lost.map(|name| spread_of(intervals.get(name))));
         }
-        spreads
+        if spreads.is_empty() { vec![SERVER_SPREAD] } else { spreads }
     }
 
     /// Returns how much later the other members may notice what has failed this member's health check. A health page that
@@ -146,7 +151,7 @@ impl Engine {
         if spread.is_zero() || self.settings.elastic_ips.is_empty() {
             return spread;
         }
-        let intervals = &self.contacts.view().check_intervals;
+        let intervals = &self.contacts.view().check_intervals.failure;
         let down = self.checkup.proxies_down.iter().flat_map(|down| &down.backends.down);
         down.map(|name| spread_of(intervals.get(name))).fold(spread, Duration::max)
     }
@@ -199,6 +204,7 @@ impl Engine {
             are_all_down: down.is_total,
             has_server: down.backends.has_server,
             declared: &self.declared,
+            others_down: &down.backends.others_down,
         })
     }
 

@@ -68,6 +68,19 @@ fn proxies_that_are_down_are_counted() {
 }
 
 #[test]
+fn other_backends_that_are_down_are_named() {
+    let rows: Vec<String> = (100..200).rev().map(|n| format!("pool{n},BACKEND,DOWN,0,1,0,,0,0,0")).collect();
+    let mut rows: Vec<&str> = rows.iter().map(String::as_str).collect();
+    rows.extend([
+        "api,FRONTEND,PAUSED,0,9,0,0,,,",
+        "app,BACKEND,UP,0,1,0,,0,1,0",
+        "mail,BACKEND,DOWN,0,1,0,,0,0,0",
+    ]);
+    let first: BTreeSet<String> = (100..164).map(|n| format!("pool{n}")).collect();
+    assert_eq!(with_servers(&rows, &[]).backends.others_down, first);
+}
+
+#[test]
 fn only_a_used_up_limit_leaves_no_slot() {
     let no_slot = |info, row| Vec::from_iter(reading(info, &[row]).no_slot);
     let (open, full) = ("web,FRONTEND,OPEN,99,100,0,0,,,", "web,FRONTEND,OPEN,100,100,0,0,,,");

@@ -27,6 +27,7 @@ pub(super) fn read_peer(member: &proto::Member, at: Time, reachable: bool) -> Pe
         proxies_down: member.proxies_down,
         has_unknown_backends: member.backends.iter().any(|backends| backends.some_unknown),
         on_backups: member.backends.iter().flat_map(|backends| backends.on_backups.clone()).collect(),
+        others_down: member.backends.iter().flat_map(|backends| backends.others_down.clone()).collect(),
         has_server: member.backends.as_ref().and_then(|backends| backends.has_server),
         declared: read_declared(member),
         fails_clients: member.rejections.as_ref().is_some_and(|of| of.failing_backends > 0)

@@ -37,10 +37,9 @@ pub(super) fn check(report: &proto::Member) -> Result<(), TooLong> {
         &report.service_ports,
     ];
     let unreached = report.relay.as_ref().map_or(0, |relay| relay.unreached.len());
-    let backends = report
-        .backends
-        .as_ref()
-        .map_or(0, |of| of.up.len() + of.down.len() + of.missing.len() + of.on_backups.len());
+    let backends = report.backends.as_ref().map_or(0, |of| {
+        of.up.len() + of.down.len() + of.missing.len() + of.on_backups.len() + of.others_down.len()
+    });
     let rejections = (report.rejections.as_ref())
         .map_or(0, |of| of.failing_frontends.len() + of.turning_away.len() + of.broken.len());
     let parts = report.rights.len()
@@ -65,6 +64,7 @@ pub fn truncate_report(mut mine: proto::Member) -> proto::Member {
     let steps = [
         drop_explanations,
         drop_repeats,
+        drop_other_backends,
         drop_later_errors,
         cut_ports,
         cut_texts,
@@ -101,6 +101,13 @@ fn drop_repeats(mine: &mut proto::Member) {
     // The members read the same facts from `declared`.
     if let Some(backends) = &mut mine.backends {
         (backends.up, backends.down, backends.missing) = Default::default();
+    }
+}
+
+/// Without these names, another member may only wait for a quicker check than it should.
+fn drop_other_backends(mine: &mut proto::Member) {
+    if let Some(backends) = &mut mine.backends {
+        backends.others_down.clear();
     }
 }
 

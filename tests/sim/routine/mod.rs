@@ -14,7 +14,7 @@ use std::sync::Mutex;
 
 pub use cells::Cell;
 use observer::Harm;
-pub use observer::{APP, Outcome};
+pub use observer::{API, APP, Outcome};
 pub use operator::AS_PLANNED;
 use outcomes::Outcomes;
 

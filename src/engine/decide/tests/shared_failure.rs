@@ -1,5 +1,7 @@
 //! Only a failure of one member moves its clients. A failure that all members share, or a mere difference, moves nothing.
 
+use std::sync::Arc;
+
 use super::world::*;
 use crate::decide::*;
 use vipd_model::{Backends, CheckIntervals, Checkup, Health, ProxiesDown};
@@ -163,7 +165,8 @@ impl World {
     /// Gives each of these backends its check interval in seconds.
     pub(super) fn checks_every(&mut self, intervals: &[(&str, u64)]) {
         let intervals = intervals.iter().map(|(name, seconds)| ((*name).to_owned(), secs(*seconds)));
-        let check_intervals = CheckIntervals::new(intervals.collect());
+        let failure = Arc::new(intervals.collect());
+        let check_intervals = CheckIntervals { longest: Arc::clone(&failure), failure };
         self.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
     }
 
@@ -222,10 +225,21 @@ fn a_health_page_has_the_spread_of_the_backend() {
 }
 
 #[test]
-fn a_sole_backend_waits_without_being_required() {
-    for (intervals, seconds) in [(&[("shop", 9)][..], 10), (&[("shop", 2), ("reports", 60)], 3)] {
+fn without_required_backends_each_lost_one_has_its_wait() {
+    for (intervals, down_on_b, seconds) in [
+        (&[("shop", 9)][..], None, 10),
+        (&[("shop", 9), ("reports", 14)], None, 10),
+        (&[("shop", 2), ("reports", 50)], None, 3),
+        (&[("shop", 2), ("reports", 50)], Some("reports"), 3),
+        (&[("shop", 2), ("reports", 50)], Some("shop"), 51),
+    ] {
         let mut w = World::checking(1, intervals);
-        let backends = Backends { has_server: Some(false), ..Backends::default() };
+        w.peer("b", |peer| {
+            has_down(peer, "");
+            peer.others_down.extend(down_on_b.map(String::from));
+        });
+        let others_down = intervals.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let backends = Backends { has_server: Some(false), others_down, ..Backends::default() };
         let proxies_down = Some(ProxiesDown { backends, ..reading("all") });
         w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
         assert!(w.engine.not_in_service(true, false).is_some());

@@ -292,7 +292,7 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
     id
 }
 
-/// Identifies a member's certificate. A member of 0.9 reports no serial number.
+/// Identifies a member's certificate. A new CA may use a serial number again.
 fn certificate(report: &proto::Member) -> (String, Option<String>) {
     (report.certificate_serial.clone(), report.certificate_from.clone())
 }

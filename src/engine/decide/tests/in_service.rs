@@ -1,5 +1,7 @@
 //! When a member is in service, so that an operator may replace or upgrade the next host.
 
+use std::sync::Arc;
+
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::Command;
@@ -159,9 +161,11 @@ impl World {
 }
 
 #[test]
-fn a_restored_state_counts_after_two_intervals() {
+fn a_restored_state_counts_after_twice_the_longest_interval() {
     let mut w = World::follower_in_service();
-    w.checks_every(&[("app", 2)]);
+    let every = |millis| Arc::new([("app".to_owned(), ms(millis))].into());
+    let check_intervals = CheckIntervals { failure: every(500), longest: every(2_000) };
+    w.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
     let restored = || Backends { restored: ["app".to_owned()].into(), ..Backends::default() };
     assert!(!w.reads_process(1, restored()));
     w.run(ms(3_900));

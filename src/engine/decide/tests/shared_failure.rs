@@ -165,8 +165,8 @@ impl World {
     /// Gives each of these backends its check interval in seconds.
     pub(super) fn checks_every(&mut self, intervals: &[(&str, u64)]) {
         let intervals = intervals.iter().map(|(name, seconds)| ((*name).to_owned(), secs(*seconds)));
-        let failure = Arc::new(intervals.collect());
-        let check_intervals = CheckIntervals { longest: Arc::clone(&failure), failure };
+        let check_intervals =
+            CheckIntervals { failure: Arc::new(intervals.collect()), ..CheckIntervals::default() };
         self.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
     }
 

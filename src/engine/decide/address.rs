@@ -168,6 +168,13 @@ impl Addresses {
             && self.attempts.iter().any(|(vip, trying)| is_open(trying) && !self.present.contains(vip))
     }
 
+    /// Returns true while the removal of a VIP is under way. The VIP is still present, but is about to disappear.
+    pub(super) fn is_removing(&self, now: Time) -> bool {
+        self.attempts
+            .values()
+            .any(|trying| trying.attempt == Attempt::Remove && trying.refusals == 0 && now < trying.again)
+    }
+
     fn may_try(&self, now: Now, vip: Vip) -> bool {
         self.attempts.get(&vip).is_none_or(|trying| now.time >= trying.again)
     }

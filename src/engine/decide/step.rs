@@ -243,7 +243,7 @@ impl Engine {
             raft: &self.raft,
             peers: &self.peers,
             has_address: !self.addresses.is_empty(),
-            serves: !self.serves_nobody() && self.has_other_vips(),
+            serves: !self.serves_nobody() && self.has_other_vips() && !self.addresses.is_removing(now),
             is_haproxy_frozen: self.checkup.is_frozen,
             unrouted_since: self.unrouted_since(),
         };

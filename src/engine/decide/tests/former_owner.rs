@@ -164,6 +164,24 @@ fn fault_23_the_address_outlasts_the_limit_on_a_fast_clock() {
     assert!(lasts > LIMIT && lasts <= LIMIT + timing::CLOSE_WAIT + ms(1), "{limit:?}");
 }
 
+/// The member becomes the owner again while its address is being removed.
+#[test]
+fn a_returning_owner_takes_no_connection_during_a_removal() {
+    let mut w = World::former_owner();
+    w.hands.address = false;
+    w.relay_counts(0);
+    w.run(ms(50));
+    assert_eq!(w.address_changes, [Effect::RemoveAddress(vip())]);
+    w.b_hands_back();
+    w.run(ms(10));
+    assert!(w.open() && !w.present.is_empty());
+    assert_eq!(w.relay_plan().claim, None, "clients would be sent to an address that is being removed");
+    w.change_addresses();
+    assert_eq!(w.relay_plan().claim, None, "the address is gone");
+    w.change_addresses();
+    assert_eq!(w.relay_plan().directions.new, Some(name("a")));
+}
+
 #[test]
 fn the_address_stays_until_connections_end() {
     let mut w = World::former_owner();

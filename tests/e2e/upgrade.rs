@@ -108,7 +108,7 @@ fn members_upgrade_and_downgrade() {
     lab.assert_fenced();
 }
 
-/// az-c neither offers nor takes a revocation list.
+/// az-c stays on the previous release.
 #[test]
 #[ignore = "release: it needs the previous release"]
 fn a_revocation_spreads_beside_the_previous_release() {
@@ -119,6 +119,7 @@ fn a_revocation_spreads_beside_the_previous_release() {
     }
     lab.revoke_operator_at("az-a");
     until("az-b has the list", BOUND, || lab.refuses_operator("az-b"));
+    until("az-c has the list", BOUND, || lab.refuses_operator("az-c"));
     lab.wait_for_service();
     let owner = lab.steady();
     if owner != "az-c" {

@@ -93,13 +93,6 @@ fn fault_23_slewed_clocks_tolerate_slow_round_trips() {
 }
 
 #[test]
-#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
-fn fault_23_slewed_clocks_work_beside_the_previous_release() {
-    let plan = Plan { faults: chaos::calls_in_flight, clocks: Clocks::Slewed, ..Plan::default() };
-    assert_holds_with_effect(SEEDS, &Plan { previous_release: Some(2), ..plan }, |tally| tally.calls > 0);
-}
-
-#[test]
 fn fault_25_an_isolated_owner_stops_calling_ec2() {
     let plan = Plan { faults: chaos::calls_in_flight, ..Plan::default() };
     assert_holds_with_effect(SEEDS, &plan, |tally| {

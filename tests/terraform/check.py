@@ -274,7 +274,7 @@ def upgraded() -> None:
         may_change = address.split(".")[0] in NOT_STORED or address.startswith("aws_launch_template.member")
         assert change["actions"] == ["no-op"] or (may_change and change["actions"] == ["update"]), (address, change)
     template = changes['aws_launch_template.member["replaced"]']["after"]
-    assert not config_in(template["user_data"])["aws"]["create_missing"], template
+    assert config_in(template["user_data"])["aws"]["create_missing"], template
     assert template["block_device_mappings"][0]["ebs"][0]["encrypted"] == "true", template
     assert template["metadata_options"][0]["http_put_response_hop_limit"] == 1, template
     assert not changes['aws_autoscaling_group.member["replaced"]']["after"]["instance_refresh"]

@@ -194,7 +194,7 @@ impl Engine {
             return;
         }
         let assigner = owning.assigner_mut();
-        // 0.9 ignores the Elastic IPs until it has applied this entry. Delete the proposal in 0.11.
+        // 0.10 ignores the Elastic IPs until it has applied this entry.
         if !self.ledger.all_upgraded {
             if self.wants_assignment() {
                 assigner.since = now.time;

@@ -32,7 +32,7 @@ impl PrivateIps {
 
 impl Engine {
     /// Returns the Elastic IPs that the cluster manages. The list is empty until `AllUpgraded` is applied, as on a
-    /// member of 0.9. Delete that condition in 0.11.
+    /// member of 0.10.
     pub(super) fn elastic_ips(&self) -> &[AllocationId] {
         if self.ledger.all_upgraded { &self.settings.elastic_ips } else { &[] }
     }

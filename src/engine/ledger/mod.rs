@@ -10,7 +10,7 @@
 //!   Moved      the move of E has ended: its phases and request ids
 //!   Calm       no call of an earlier claim can take effect any more
 //!
-//!   AllUpgraded   precedes the next two commands and the Elastic IPs, because 0.9 waits for it
+//!   AllUpgraded   precedes the next two commands and the Elastic IPs, because 0.10 waits for it
 //!   Assign        the owner assigns route tables and Elastic IPs to members, or ends zonal routing
 //!   Confirm       a read shows that these lead to their new members
 //!

@@ -220,7 +220,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "vipd_relay_remaining_seconds",
-        help: "How long until those that are still open are reset; absent while they have no limit",
+        help: "How long until those that are still open are reset; absent with zonal routing, which has no limit",
         read: ByLabels(&["member"], |s| {
             s.relays(
                 |_, relay| if relay.connections == 0 { Some(0.0) } else { Some(relay.ends_in_s? as f64) },

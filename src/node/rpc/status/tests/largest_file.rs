@@ -23,7 +23,8 @@ fn scene(ports: u16, backends: usize, vips: usize, tables: usize) -> Scene {
     let mut scene = Scene::configured(&(file + &health), None);
     scene.step(Event::Configured(crate::driver::tunable(&scene.config, &scene.local_host)));
     let up = scene.config.health.required_backends.clone();
-    let backends = Backends { on_backups: up.clone(), up, ..Backends::default() };
+    let others_down = up.iter().map(|name| format!("other-{name}")).collect();
+    let backends = Backends { on_backups: up.clone(), up, others_down, ..Backends::default() };
     let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
     scene.step(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
     let state = |port: u16| {
@@ -53,6 +54,15 @@ fn many_ports_displace_nothing_else() {
     let parts = |report: &proto::Member| report.declared.clone().unwrap().parts;
     assert_eq!((parts(&sent), &sent.configured_tables), (parts(&own), &own.configured_tables));
     assert!(!sent.settings_cut);
+}
+
+#[test]
+fn another_member_learns_which_backends_are_down() {
+    let scene = scene(1, 2, 1, 1);
+    let sent = truncate_report(scene.view().me());
+    let received = crate::report::Report::parse(sent.into(), vipd_model::Time::default(), true);
+    let down = scene.engine.checkup().proxies_down.clone().unwrap().backends.others_down;
+    assert_eq!((down.len(), &received.peer.others_down), (2, &down));
 }
 
 #[test]

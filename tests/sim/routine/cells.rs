@@ -264,7 +264,12 @@ impl Fault {
     pub fn needs_failover(self) -> bool {
         !matches!(
             self,
-            Self::Stall | Self::UndeclaredBackend | Self::PortLoss | Self::SharedDeploy | Self::LostRule
+            Self::Stall
+                | Self::UndeclaredBackend
+                | Self::PortLoss
+                | Self::SharedDeploy
+                | Self::HaproxyStalls
+                | Self::LostRule
         )
     }
 }
@@ -368,6 +373,8 @@ impl Cell {
             Action::NewImage(None, _) => true,
             Action::NewImage(Some(_), order) => self.servers(order).next() == Some(seat),
             Action::Fault(Fault::HaproxyCrash | Fault::PowerLoss | Fault::ShortExit) => seat == OWNER,
+            // The clients give up their connections to an HAProxy that keeps stalling.
+            Action::Fault(Fault::HaproxyStalls) => seat == OWNER,
             Action::Notice(notice) => seat == OWNER && notice != Notice::DistantEvent,
             _ => false,
         }

@@ -248,6 +248,8 @@ fn eligible_seats(world: &World, cell: Cell) -> impl Iterator<Item = usize> {
 fn is_forced_off(cell: Cell, key: &RouteKey, server: usize) -> bool {
     match cell.action {
         Action::Fault(Fault::RequiredBackend | Fault::EmptyBackend) => server == OWNER,
+        // No health check fails.
+        Action::Fault(Fault::HaproxyStalls) => false,
         // A silent owner looks like a lost host, and only an Elastic IP waits for the probes.
         Action::Fault(Fault::Stall) => server == OWNER && !key.is_elastic(),
         _ => cell.terminates_haproxy(server),

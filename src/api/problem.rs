@@ -61,6 +61,8 @@ words! {
         BackupsOnly,
         TableAbsent,
         CasDiffer,
+        ListUnverified,
+        ListsTooLarge,
         SmallGroup,
         CrossesZones,
         LearnerLingers,
@@ -103,6 +105,8 @@ impl Kind {
             | Self::BackupsOnly
             | Self::TableAbsent
             | Self::CasDiffer
+            | Self::ListUnverified
+            | Self::ListsTooLarge
             | Self::SmallGroup
             | Self::CrossesZones
             | Self::LearnerLingers

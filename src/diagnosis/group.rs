@@ -58,6 +58,8 @@ fn finding(check: &'static str, problem: &Problem) -> Finding {
         Kind::CasDiffer => {
             (Level::Warn, "a member may accept a retired CA's certificates, or refuse those of a new CA")
         }
+        Kind::ListUnverified => (Level::Warn, "whoever has such a certificate can still use it there"),
+        Kind::ListsTooLarge => (Level::Warn, "the host may run short of memory"),
         Kind::LearnerLingers => {
             (Level::Warn, "it neither votes nor owns: an add or a replace was not finished")
         }

@@ -1,9 +1,9 @@
 //! Brings every revocation list to every member, and keeps it across restarts (docs/internals/decisions/0034).
 //!
 //! ```text
-//!   az-a  report: has list 1f3c, number 12 --> az-c  has number 11, so it is not in service
-//!         <-- request for list 1f3c ----------
-//!         -- the list -----------------------> az-c  verifies the CA's signature, ends the revoked connections, saves it
+//!   az-a  report: my lists are 1f3c --> az-c  has other lists, so it is not in service
+//!         <-- request for the lists ---
+//!         -- the lists ---------------> az-c  verifies the CA's signatures, ends the revoked connections, saves them
 //! ```
 
 use std::fs::File;
@@ -14,54 +14,49 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
-use vipd_api::proto::{self, ListVersion};
 use vipd_engine::decide::timing::{REPORT_INTERVAL, REPORT_TIMEOUT};
 use vipd_model::{Name, Time};
 use vipd_raft::{Answer, Consensus, Heard, Verb, Who};
 use vipd_runtime::clock;
 use vipd_runtime::lasting_fault::LastingFault;
 use vipd_runtime::log_limit::Refusals;
-use vipd_transport::tls::{Credentials, ListError, kept_lists};
+use vipd_transport::tls::{Credentials, Offer, Taken};
 
-/// The timeout for fetching a list. The largest list (1 MiB) takes a second on a slow network.
+/// The timeout for fetching lists. The largest response (1 MiB) takes a second on a slow network.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The delay before another attempt to save the lists, for example on a full disk.
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Returns the members that have a newer list, each with that list's version. Silent members do not count, because they
-/// cannot provide the list.
+/// Returns the members whose lists have yet to be fetched. Silent members do not count, because they cannot provide them.
 pub(crate) fn missing<'a>(
     credentials: &'a Credentials,
     heard: &'a Heard,
     now: Time,
-) -> impl Iterator<Item = (&'a Name, &'a ListVersion)> {
+) -> impl Iterator<Item = (&'a Name, Offer)> {
     let reporting = heard.iter().filter(move |(_, (at, _))| now.since(*at) < REPORT_TIMEOUT);
-    reporting.filter_map(|(name, (_, report))| {
-        Some((name, credentials.missing_list(name, &report.revocation_lists)?))
-    })
+    reporting.filter_map(|(name, (_, report))| Some((name, credentials.open_offer(name, report)?)))
 }
 
-/// Fetches each newer list that another member reports, until the process exits.
+/// Fetches the lists that the other members announce, until the process exits.
 pub async fn fetch(consensus: Consensus, credentials: Arc<Credentials>) {
     let mut heard = consensus.reports().heard();
     let refusals = Refusals::default();
     loop {
-        let wanted: Vec<(Name, ListVersion)> =
-            missing(&credentials, &heard.borrow_and_update(), clock::now())
-                .map(|(member, version)| (member.clone(), version.clone()))
-                .collect();
-        for (member, version) in &wanted {
-            match fetch_one(&consensus, &credentials, member, version).await {
-                Some(Ok(())) => {
-                    tracing::info!(from = %member, "took a newer revocation list from another member")
-                }
-                Some(Err(ListError::NotNewer)) | None => {}
-                Some(Err(why)) => refusals.log(member, format_args!("a revocation list is refused: {why}")),
+        let wanted: Vec<(Name, Offer)> = missing(&credentials, &heard.borrow_and_update(), clock::now())
+            .map(|(member, offer)| (member.clone(), offer))
+            .collect();
+        for (member, offer) in &wanted {
+            let Some(taken) = fetch_page(&consensus, &credentials, member, offer).await else { continue };
+            if taken.has_news {
+                tracing::info!(from = %member, "took a new revocation list from another member");
+            }
+            if let Some(why) = taken.refused {
+                refusals.log(member, format_args!("a revocation list is refused: {why}"));
             }
         }
         if !wanted.is_empty() {
-            // Limit the work that a member can cause by announcing ever new versions.
+            // Limit the work that a member can cause by announcing ever new lists.
             tokio::time::sleep(REPORT_INTERVAL).await;
         } else if heard.changed().await.is_err() {
             return;
@@ -69,21 +64,19 @@ pub async fn fetch(consensus: Consensus, credentials: Arc<Credentials>) {
     }
 }
 
-/// Returns `None` if `member` has not responded.
-async fn fetch_one(
+/// Returns `None` if `member` has not responded, or if another member has provided the same lists meanwhile.
+async fn fetch_page(
     consensus: &Consensus,
     credentials: &Arc<Credentials>,
     member: &Name,
-    version: &ListVersion,
-) -> Option<Result<(), ListError>> {
-    // Another member may have provided the list meanwhile.
-    credentials.missing_list(member, std::slice::from_ref(version))?;
-    let request = Verb::RevocationList(proto::RevocationListRequest { id: version.id.clone() });
+    offer: &Offer,
+) -> Option<Taken> {
+    let request = Verb::RevocationList(credentials.next_request(member, offer)?);
     let answer = consensus.ask(member, request, &Who::default(), FETCH_TIMEOUT).await.ok()?;
-    let Answer::RevocationList(list) = answer else { return None };
-    let (credentials, member, version) = (Arc::clone(credentials), member.clone(), version.clone());
-    // Verifying the list and every open connection must not delay the heartbeats.
-    spawn_blocking(move || credentials.take_list(&member, &version, list.der)).await.ok()
+    let Answer::RevocationList(lists) = answer else { return None };
+    let (credentials, member, offer) = (Arc::clone(credentials), member.clone(), offer.clone());
+    // Verifying the lists and every open connection must not delay the heartbeats.
+    spawn_blocking(move || credentials.take_lists(&member, &offer, lists)).await.ok()
 }
 
 /// Saves the lists in the data directory, now and after each change, until the process exits.
@@ -91,11 +84,11 @@ pub async fn keep(credentials: Arc<Credentials>, data_dir: PathBuf) {
     let mut changes = credentials.changes();
     let mut fault = LastingFault::default();
     loop {
-        let (text, directory) = (credentials.lists_to_keep(), data_dir.clone());
-        if let Ok(Err(error)) = spawn_blocking(move || save(&directory, &text)).await {
+        let (credentials, directory) = (Arc::clone(&credentials), data_dir.clone());
+        if let Ok(Err(error)) = spawn_blocking(move || save(&credentials, &directory)).await {
             if fault.failed(&error.kind().to_string()) {
-                let path = kept_lists(&data_dir);
-                tracing::warn!(%error, "{} cannot be written, so a restart would use older revocation lists at first", path.display());
+                let directory = data_dir.display();
+                tracing::warn!(%error, "the revocation lists cannot be saved in {directory}, so a restart would use older ones at first");
             }
             tokio::time::sleep(SAVE_RETRY_DELAY).await;
         } else if changes.changed().await.is_err() {
@@ -104,14 +97,16 @@ pub async fn keep(credentials: Arc<Credentials>, data_dir: PathBuf) {
     }
 }
 
-fn save(directory: &Path, text: &str) -> io::Result<()> {
-    let path = kept_lists(directory);
-    if std::fs::read(&path).unwrap_or_default() == text.as_bytes() {
-        return Ok(());
+fn save(credentials: &Credentials, directory: &Path) -> io::Result<()> {
+    for (path, text) in credentials.lists_to_keep(directory) {
+        if std::fs::read(&path).unwrap_or_default() == text.as_bytes() {
+            continue;
+        }
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        File::open(directory)?.sync_all()?;
     }
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    File::open(directory)?.sync_all()
+    Ok(())
 }

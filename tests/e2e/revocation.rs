@@ -1,11 +1,11 @@
 //! A revocation list reaches every member, whichever files that member has.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
-use crate::status::others;
+use crate::status::{Status, others};
 use crate::tls::vipctl_at;
 
 impl Lab {
@@ -52,6 +52,13 @@ impl Lab {
         self.reload(member);
     }
 
+    /// Writes a list with a higher number that revokes nobody, as a colleague with an old copy of the CA's directory would.
+    pub fn sign_list_in_outdated_copy(&self, to: &Path) {
+        fs::remove_dir_all(self.ca_copy()).unwrap();
+        self.certs(&["revoke"]);
+        fs::copy(self.ca_copy().join("crl.pem"), to).unwrap();
+    }
+
     pub fn refuses_operator(&self, member: &str) -> Result<(), String> {
         let (code, answer) = vipctl_at(self, member, "pki/operator-lab", &["status"]);
         holds(code == 5 && answer.to_string().contains("it is revoked"), || format!("{member}: {answer}"))
@@ -66,9 +73,11 @@ fn a_member_that_was_down_gets_the_list_and_keeps_it() {
     assert_eq!(vipctl_at(&lab, "az-c", "pki/operator-lab", &["status"]).0, 0);
     lab.ok(&["stop", "az-c", "--only", "vipd"]);
     lab.certs(&["revoke", "operator", "lab"]);
-    fs::copy(lab.ca_copy().join("crl.pem"), list).unwrap();
+    fs::copy(lab.ca_copy().join("crl.pem"), &list).unwrap();
     lab.reload("az-a");
     until("az-b has the list", BOUND, || lab.refuses_operator("az-b"));
+    lab.sign_list_in_outdated_copy(&list);
+    lab.reload("az-a");
 
     // az-c hears the others, but cannot ask them for the list.
     let block = "table inet test { chain out { type filter hook output priority 0; tcp dport 7400 drop; }; }";
@@ -76,7 +85,7 @@ fn a_member_that_was_down_gets_the_list_and_keeps_it() {
     lab.ok(&["start", "az-c", "--only", "vipd"]);
     until("az-c waits for the list", BOUND, || {
         let (code, said) = lab.vipctl_json("az-c", &["in-service"]);
-        holds(code == 4 && said.to_string().contains("newer revocation list"), || said.to_string())
+        holds(code == 4 && said.to_string().contains("not fetched the revocation lists"), || said.to_string())
     });
     lab.exec_in("az-c", &["nft", "delete table inet test"]);
     lab.wait_for_service();
@@ -86,6 +95,27 @@ fn a_member_that_was_down_gets_the_list_and_keeps_it() {
     lab.ok(&["stop", "all", "--only", "vipd"]);
     lab.ok(&["start", "az-c", "--only", "vipd"]);
     until("az-c refuses the operator without the others", BOUND, || lab.refuses_operator("az-c"));
+}
+
+/// No member has the certificate of the second CA, as if it were an issuing CA for people.
+#[test]
+#[ignore = "release: it needs a second CA"]
+fn a_member_that_cannot_verify_a_list_is_named() {
+    let lab = Lab::up("unverified");
+    lab.steady();
+    let list = lab.give_own_file("az-a", "crl.pem");
+    lab.certs(&["init", "--cluster", "people", "--dir", "people"]);
+    lab.certs(&["issue", "operator", "alice", "--dir", "people"]);
+    lab.certs(&["revoke", "operator", "alice", "--dir", "people"]);
+    fs::copy(lab.ca_copy().join("people/crl.pem"), &list).unwrap();
+    lab.reload("az-a");
+    let is_named =
+        |status: &Status| ["az-b", "az-c"].map(|member| status.has_problem("list-unverified", member));
+    lab.wait_for_status("az-a", "the warning", |status| is_named(status) == [true; 2]);
+    assert!(text(&lab.vipctl("az-a", &["doctor"]).stdout).contains("cannot verify a revocation list"));
+
+    fs::copy(list, lab.dir.join("pki/crl.pem")).unwrap();
+    lab.wait_for_status("az-a", "the warning's end", |status| is_named(status) == [false; 2]);
 }
 
 #[test]

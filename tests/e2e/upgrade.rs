@@ -108,24 +108,38 @@ fn members_upgrade_and_downgrade() {
     lab.assert_fenced();
 }
 
-/// az-c stays on the previous release.
+/// az-b runs this version, takes the list from the previous release, and keeps it through a downgrade.
 #[test]
 #[ignore = "release: it needs the previous release"]
-fn a_revocation_spreads_beside_the_previous_release() {
+fn a_revocation_comes_from_the_previous_release() {
     let lab = Lab::up_with_program("upgradelist", &released("vipd"), &[]);
     lab.steady();
-    for member in ["az-a", "az-b"] {
-        lab.restart_with(member, &programs_dir().join("vipd"));
-    }
+    lab.restart_with("az-b", &programs_dir().join("vipd"));
     lab.revoke_operator_at("az-a");
     until("az-b has the list", BOUND, || lab.refuses_operator("az-b"));
     until("az-c has the list", BOUND, || lab.refuses_operator("az-c"));
     lab.wait_for_service();
-    let owner = lab.steady();
-    if owner != "az-c" {
-        lab.assert_transfer(&owner, "az-c");
-    }
-    lab.assert_transfer("az-c", "az-b");
+    lab.ok(&["stop", "az-a", "--only", "vipd"]);
+    lab.install_and_stop("az-b", &released("vipd"));
+    lab.ok(&["stop", "az-c", "--only", "vipd"]);
+    lab.ok(&["start", "az-b", "--only", "vipd"]);
+    until("az-b refuses the operator after a downgrade", BOUND, || lab.refuses_operator("az-b"));
+}
+
+/// az-b runs this version, and passes its list on to the previous release. az-c keeps that list through its upgrade.
+#[test]
+#[ignore = "release: it needs the previous release"]
+fn a_revocation_reaches_the_previous_release() {
+    let lab = Lab::up_with_program("upgradegives", &released("vipd"), &[]);
+    lab.steady();
+    lab.restart_with("az-b", &programs_dir().join("vipd"));
+    lab.revoke_operator_at("az-b");
+    until("az-c has the list", BOUND, || lab.refuses_operator("az-c"));
+    lab.wait_for_service();
+    lab.ok(&["stop", "all", "--only", "vipd"]);
+    lab.ok(&["install", "az-c", programs_dir().join("vipd").to_str().unwrap()]);
+    lab.ok(&["start", "az-c", "--only", "vipd"]);
+    until("az-c refuses the operator after its upgrade", BOUND, || lab.refuses_operator("az-c"));
 }
 
 /// An earlier move has left connections on a former owner. The routes are late, so each version forwards to the other.

@@ -7,6 +7,7 @@ mod chains;
 mod doctor;
 mod forged;
 mod handshake;
+mod host;
 mod lifeline;
 mod local;
 mod material;

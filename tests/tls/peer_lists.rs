@@ -1,196 +1,306 @@
-//! Revocation lists that come from another member, or from the data directory.
+//! Revocations only add up, whether a list comes from `tls.crl`, from another member, or from the data directory.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::sync::Arc;
 
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
-use vipd_api::proto::ListVersion;
-use vipd_config::Config;
-use vipd_transport::tls::{Credentials, Files, ListError, LoadError, Port, Transport, kept_lists};
+use vipd_api::proto::{self, RevocationList};
+use vipd_testkit::random::Random;
+use vipd_transport::tls::{KEPT_MAX_MIB, ListError, describe_lists, kept_lists};
 
-use crate::handshake::{meet, member, member_a, name};
+use crate::handshake::name;
+use crate::host::{Host, OWN_SERIAL, operator};
 use crate::pki::Pki;
-use crate::revoked::{issue_with_serial, with_crl};
+use crate::revoked::issue_with_serial;
 
-const OWN_SERIAL: u64 = 10;
 const ALICE: u64 = 13;
+const BOB: u64 = 14;
 
-/// az-a, whose `tls.crl` has the number 5 and revokes nothing.
-struct Host {
-    pki: Pki,
-    config: Config,
-    credentials: Arc<Credentials>,
-    alice: Arc<Credentials>,
+fn der(list: &str) -> Vec<u8> {
+    CertificateRevocationListDer::from_pem_slice(list.as_bytes()).unwrap().to_vec()
 }
 
 impl Host {
-    fn new() -> Self {
-        let pki = Pki::new();
-        pki.write_list("crl.pem", 5, &[], 30);
-        let Files { ca, cert, key, crl } = with_crl(&pki, issue_with_serial(&pki, "member/az-a", OWN_SERIAL));
-        let mut config = crate::member::config(&pki.path(""), "");
-        (config.tls.ca, config.tls.cert, config.tls.key, config.tls.crl) =
-            (Some(ca), Some(cert), Some(key), crl);
-        fs::create_dir(&config.data_dir).unwrap();
-        let alice =
-            Arc::new(Credentials::of_person(issue_with_serial(&pki, "operator/alice", ALICE)).unwrap());
-        Self { credentials: start(&config).unwrap(), pki, config, alice }
+    /// Another member sends `der`, under a digest that it has not used before.
+    fn take(&self, member: &str, der: Vec<u8>) -> Option<ListError> {
+        let report =
+            proto::Member { revocation_digest: format!("{member} {der:?}"), ..proto::Member::default() };
+        let offer = self.credentials.open_offer(&name(member), &report).unwrap();
+        let answer = RevocationList { page: vec![der], ..RevocationList::default() };
+        self.credentials.take_lists(&name(member), &offer, answer).refused
     }
 
-    fn take(&self, der: Vec<u8>) -> Result<(), ListError> {
-        self.credentials.take_list(&name("az-b"), &self.version(1000), der)
-    }
-
-    fn version(&self, number: u64) -> ListVersion {
-        ListVersion { number: number.to_string(), ..self.credentials.list_versions().remove(0) }
-    }
-
-    fn restart(&mut self) -> Result<(), LoadError> {
-        self.credentials = start(&self.config)?;
-        Ok(())
-    }
-
-    fn save(&self) {
-        fs::write(kept_lists(&self.config.data_dir), self.credentials.lists_to_keep()).unwrap();
-    }
-
-    async fn admits_alice(&self) -> bool {
-        meet(&self.credentials, Port::Operators, Arc::clone(&self.alice), member_a()).await.1.is_ok()
+    /// The numbers of the lists in the two files of the data directory: all lists, and the newest ones.
+    fn kept_counts(&self) -> [usize; 2] {
+        let files = self.credentials.lists_to_keep(&self.config.data_dir);
+        files.map(|(_, text)| text.matches("BEGIN X509 CRL").count())
     }
 }
 
-fn start(config: &Config) -> Result<Arc<Credentials>, LoadError> {
-    Ok(Arc::clone(Transport::of_member(config)?.credentials().unwrap()))
-}
-
-fn list(pki: &Pki, number: u64, serials: &[u64]) -> Vec<u8> {
-    CertificateRevocationListDer::from_pem_file(pki.write_list("other.pem", number, serials, 30))
-        .unwrap()
-        .to_vec()
+/// Two CAs have the same name, and use the same serial numbers.
+#[tokio::test]
+async fn no_order_of_lists_and_restarts_undoes_a_revocation() {
+    const SERIALS: [u64; 4] = [21, 22, 23, 24];
+    let cas = [Pki::new(), Pki::new()];
+    let people: Vec<_> = (0..cas.len())
+        .flat_map(|ca| SERIALS.map(|serial| ((ca, serial), operator(&cas[ca], serial, &cas[0]))))
+        .collect();
+    for seed in 1..=8_u64 {
+        let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let mut hosts = [(); 3].map(|()| Host::new(&cas[0]));
+        hosts.iter().for_each(|host| host.trust(&[&cas[0], &cas[1]]));
+        let mut revoked: [BTreeSet<(usize, u64)>; 3] = Default::default();
+        for step in 0..24 {
+            let at = random.below(hosts.len());
+            match random.below(5) {
+                0 | 1 => {
+                    let ca = random.below(cas.len());
+                    let serials: Vec<u64> = SERIALS.into_iter().filter(|_| random.below(5) == 0).collect();
+                    let point = [None, Some("http://old.test"), Some("http://new.test")][random.below(3)];
+                    hosts[at].load(&cas[ca].list(random.below(12) as u64, &serials, point));
+                    revoked[at].extend(serials.iter().map(|serial| (ca, *serial)));
+                }
+                2 | 3 => {
+                    let from = random.below(hosts.len());
+                    assert_eq!(hosts[at].fetch(&hosts[from]), []);
+                    revoked[at] = &revoked[at] | &revoked[from];
+                }
+                _ => {
+                    hosts[at].save();
+                    hosts[at].restart().unwrap();
+                }
+            }
+            for (who, person) in &people {
+                let is_admitted = hosts[at].admits(person).await;
+                assert_eq!(is_admitted, !revoked[at].contains(who), "seed {seed}, step {step}: {who:?}");
+            }
+        }
+    }
 }
 
 #[tokio::test]
-async fn a_newer_list_outlasts_an_older_file_and_a_restart() {
-    let mut host = Host::new();
-    assert!(host.admits_alice().await);
-    // As text, 10 would sort before 5.
-    host.take(list(&host.pki, 10, &[ALICE])).unwrap();
-    assert!(!host.admits_alice().await);
-    assert_eq!(host.take(list(&host.pki, 9, &[])), Err(ListError::NotNewer));
-    host.credentials.reload().unwrap();
-    assert!(!host.admits_alice().await, "the file is older");
-    host.save();
-    host.restart().unwrap();
-    assert!(!host.admits_alice().await, "the data directory has the list");
-    host.config.tls.crl = None;
-    host.restart().unwrap();
-    assert!(!host.admits_alice().await, "a member without tls.crl uses the list too");
+async fn a_member_that_was_down_gets_a_replaced_list() {
+    let pki = Pki::new();
+    let [running, returning] = [(); 2].map(|()| Host::new(&pki));
+    running.load(&pki.list(6, &[ALICE], None));
+    running.load(&pki.list(7, &[BOB], None));
+    assert_eq!(returning.fetch(&running), []);
+    for (serial, is_admitted) in [(ALICE, false), (BOB, false), (BOB + 1, true)] {
+        assert_eq!(returning.admits(&operator(&pki, serial, &pki)).await, is_admitted, "{serial}");
+    }
 }
 
+/// Each day the CA revokes one certificate, and drops the entry of one that has expired after 90 days.
 #[tokio::test]
-async fn a_newer_file_replaces_a_kept_list() {
-    let mut host = Host::new();
-    host.take(list(&host.pki, 10, &[])).unwrap();
+async fn ten_years_of_daily_lists_take_little_room() {
+    let pki = Pki::new();
+    let [host, new_host] = [(); 2].map(|()| Host::new(&pki));
+    for day in 1_000..1_000 + 3_653 {
+        let list = pki.list(day, &Vec::from_iter(day - 89..=day), None);
+        // Each reload reads all files and takes some milliseconds, so another member provides most lists.
+        if day % 100 == 0 {
+            host.load(&list);
+        } else {
+            assert_eq!(host.take("az-c", der(&list)), None);
+        }
+    }
+    let [all, newest] = host.kept_counts();
+    assert!(all < 90 && newest == 1, "{all} and {newest}");
+    new_host.fetch(&host);
+    for serial in [911, 2_500, 4_652] {
+        assert!(!new_host.admits(&operator(&pki, serial, &pki)).await, "{serial}");
+    }
+}
+
+/// A long distribution point makes the lists large.
+#[tokio::test]
+async fn nothing_is_forgotten_past_the_limit() {
+    let pki = Pki::new();
+    let [mut host, new_host] = [(); 2].map(|()| Host::new(&pki));
+    let point = "x".repeat(1 << 19);
+    let serials = 100..100 + 2 * KEPT_MAX_MIB as u64;
+    for serial in serials.clone() {
+        assert!(!host.credentials.keeps_too_many_lists());
+        host.load(&pki.list(serial, &[serial], Some(&point)));
+    }
+    host.load(&pki.list(1, &[ALICE], None));
     host.save();
-    host.pki.write_list("crl.pem", 11, &[ALICE], 30);
     host.restart().unwrap();
-    assert!(!host.admits_alice().await);
+    assert_eq!(new_host.fetch(&host), []);
+    for host in [host, new_host] {
+        assert!(host.credentials.keeps_too_many_lists());
+        for serial in [serials.start, serials.end - 1, ALICE] {
+            assert!(!host.admits(&operator(&pki, serial, &pki)).await, "{serial}");
+        }
+    }
 }
 
 #[tokio::test]
 async fn a_forged_damaged_or_oversized_list_changes_nothing() {
-    let host = Host::new();
-    let before = host.credentials.list_versions();
-    let real = list(&host.pki, 10, &[ALICE]);
-    let same_name = list(&Pki::new(), 10, &[ALICE]);
-    let other_name = list(&Pki::named("another CA"), 10, &[ALICE]);
-    let oversized = list(&host.pki, 10, &Vec::from_iter(ALICE..60_000));
-    assert_eq!(host.take(same_name), Err(ListError::Untrusted));
-    assert_eq!(host.take(other_name), Err(ListError::Untrusted));
-    assert_eq!(host.take(oversized), Err(ListError::TooLong));
-    assert!(matches!(host.take([&real[..], b"x"].concat()), Err(ListError::Unusable(_))));
-    for at in 0..real.len() {
+    let pki = Pki::new();
+    let host = Host::new(&pki);
+    let before = host.report();
+    let real = der(&pki.list(10, &[ALICE], None));
+    for forger in [Pki::new(), Pki::named("another CA")] {
+        let refused = host.take("az-b", der(&forger.list(10, &[ALICE], None)));
+        assert!(matches!(refused, Some(ListError::Unverified(_))), "{refused:?}");
+    }
+    let oversized = der(&pki.list(10, &Vec::from_iter(ALICE..60_000), None));
+    assert_eq!(host.take("az-b", oversized), Some(ListError::TooLong));
+    assert!(matches!(host.take("az-b", [&real[..], b"x"].concat()), Some(ListError::Unusable(_))));
+    for at in 1..real.len() {
         let mut flipped = real.clone();
         flipped[at] ^= 1;
-        assert!(host.take(flipped).is_err(), "byte {at} is flipped");
-        assert_eq!(host.take(real[..at].to_vec()), Err(ListError::Garbled));
+        assert!(host.take("az-b", flipped).is_some(), "byte {at} is flipped");
+        assert_eq!(host.take("az-b", real[..at].to_vec()), Some(ListError::Garbled));
     }
-    assert_eq!(host.credentials.list_versions(), before);
-    assert!(host.admits_alice().await);
-    host.take(real).unwrap();
+    assert_eq!(host.report(), before);
+    let alice = operator(&pki, ALICE, &pki);
+    assert!(host.admits(&alice).await);
+    assert_eq!(host.take("az-b", real), None);
+    assert!(!host.admits(&alice).await);
 }
 
 #[test]
 fn one_members_false_list_does_not_hide_the_real_one() {
-    let host = Host::new();
-    let announced = [host.version(10)];
-    let is_missing = |member| host.credentials.missing_list(&name(member), &announced).is_some();
-    assert!(host.credentials.missing_list(&name("az-b"), &[host.version(4), host.version(5)]).is_none());
-    assert!(is_missing("az-b") && is_missing("az-c"));
-    host.credentials.take_list(&name("az-b"), &announced[0], b"garbage".to_vec()).unwrap_err();
-    assert!(!is_missing("az-b") && is_missing("az-c"));
+    let pki = Pki::new();
+    let [host, other] = [(); 2].map(|()| Host::new(&pki));
+    other.load(&pki.list(10, &[ALICE], None));
+    let offer = |member| host.credentials.open_offer(&name(member), &other.report());
+    let garbage = RevocationList { page: vec![b"garbage".to_vec()], ..RevocationList::default() };
+    host.credentials.take_lists(&name("az-b"), &offer("az-b").unwrap(), garbage);
+    assert!(offer("az-b").is_none() && offer("az-c").is_some());
 }
 
 #[tokio::test]
-async fn a_list_is_taken_once_its_ca_is_trusted() {
-    let (host, next) = (Host::new(), Pki::named("the next CA"));
-    next.revoke(&[ALICE], 30);
-    let b = member(&with_crl(&next, next.issue("member/az-b")), "az-b");
-    let announced = b.list_versions();
-    let take = || host.credentials.take_list(&name("az-b"), &announced[0], b.list(&announced[0].id).unwrap());
-    assert_eq!(take(), Err(ListError::Untrusted));
+async fn a_list_of_an_unknown_issuing_ca_is_named_until_it_applies() {
+    let root = Pki::new();
+    let people = root.issuing("people");
+    let alice = operator(&people, ALICE, &root);
+    let list = people.list(1, &[ALICE], None);
+    let remedies: [&dyn Fn(&Host); 2] = [&|host| host.load(&list), &|host| {
+        host.put("ca.pem", &(root.certificate() + &people.own_certificate())).unwrap();
+    }];
+    for remedy in remedies {
+        let [mut user, other] = [(); 2].map(|()| Host::new(&root));
+        user.load(&people.list(0, &[], None));
+        assert_eq!(other.fetch(&user), [], "an empty list admits nobody");
+        user.load(&list);
+        user.load(&people.list(2, &[], None));
+        user.save();
+        user.restart().unwrap();
+        assert!(!user.admits(&alice).await);
 
-    let own_ca = fs::read(host.pki.path("ca.pem")).unwrap();
-    let trust = |cas: &[u8]| {
-        fs::write(host.pki.path("ca.pem"), cas).unwrap();
-        host.credentials.reload().unwrap();
-    };
-    trust(&[own_ca.clone(), fs::read(next.path("ca.pem")).unwrap()].concat());
-    assert!(host.credentials.missing_list(&name("az-b"), &announced).is_some());
-    take().unwrap();
-    assert!(host.admits_alice().await, "the same serial number of another CA");
-    assert_eq!(host.credentials.list_versions().len(), 2);
-    trust(&own_ca);
-    assert_eq!(host.credentials.list_versions().len(), 1);
+        other.fetch(&user);
+        assert!(other.admits(&alice).await);
+        assert_eq!(other.unverified_of(&user).unwrap(), "CN=people");
+        remedy(&other);
+        assert_eq!(other.fetch(&user), []);
+        assert!(!other.admits(&alice).await && other.unverified_of(&user).is_none());
+    }
 }
 
-/// Some PKIs keep a CA's name when they replace its key. TLS would apply the old key's list to the new key's certificates.
 #[tokio::test]
-async fn a_kept_list_locks_out_no_ca_of_the_same_name() {
-    let (mut host, namesake) = (Host::new(), Pki::new());
+async fn a_revoked_issuing_ca_ends_all_its_certificates() {
+    let root = Pki::new();
+    let host = Host::new(&root);
+    let people = root.issuing("people");
+    let alice = operator(&people, ALICE, &root);
+    host.load(&root.list(6, &[ALICE], None));
+    assert!(host.admits(&alice).await, "the root's list does not apply to her own certificate");
+    host.load(&root.list(7, &[Pki::ISSUING_SERIAL], None));
+    assert!(!host.admits(&alice).await);
+}
+
+/// Some PKIs keep a CA's name when they replace its key.
+#[tokio::test]
+async fn a_renewed_issuing_ca_locks_nobody_out() {
+    let root = Pki::new();
+    let [first, second] = [(); 2].map(|()| root.issuing("issuing"));
+    let lists = first.list(1, &[ALICE], None) + &second.list(1, &[BOB], None);
+    for host in [&first, &second].map(Host::new) {
+        host.load(&lists);
+        for (pki, serial, is_admitted) in
+            [(&first, ALICE, false), (&first, BOB, true), (&second, ALICE, true), (&second, BOB, false)]
+        {
+            assert_eq!(host.admits(&operator(pki, serial, &root)).await, is_admitted, "{serial}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_replaced_ca_draws_no_warning_and_keeps_its_revocations() {
+    let (old, new) = (Pki::new(), Pki::named("the next CA"));
+    let host = Host::new(&old);
+    host.load(&old.list(6, &[ALICE], None));
+    host.trust(&[&old, &new]);
+    let files = issue_with_serial(&new, "member/az-a", OWN_SERIAL);
+    fs::copy(files.cert, host.config.tls.cert.as_ref().unwrap()).unwrap();
+    fs::copy(files.key, host.config.tls.key.as_ref().unwrap()).unwrap();
+    host.trust(&[&new]);
+    host.load(&new.list(1, &[], None));
+
+    let new_host = Host::new(&new);
+    assert_eq!(new_host.fetch(&host), []);
+    assert_eq!(new_host.unverified_of(&host), None);
+    host.trust(&[&old, &new]);
+    assert!(!host.admits(&operator(&old, ALICE, &new)).await);
+}
+
+/// 0.10 reports no digest, asks for the newest list by its id, and keeps only that list.
+#[tokio::test]
+async fn the_previous_release_gets_and_gives_its_newest_list() {
+    let pki = Pki::new();
+    let [mut host, other] = [(); 2].map(|()| Host::new(&pki));
+    host.load(&pki.list(10, &[ALICE], None));
+    other.load(&pki.list(9, &[BOB], None));
+    host.fetch_by(&proto::Member { revocation_digest: String::new(), ..other.report() }, &other);
+    let [alice, bob] = [ALICE, BOB].map(|serial| operator(&pki, serial, &pki));
+    assert!(!host.admits(&bob).await, "its list has a lower number");
+
+    // As text, 10 would sort before 9.
+    assert_eq!(host.report().revocation_lists.iter().map(|of| &of.number).collect::<Vec<_>>(), ["10"]);
     host.save();
+    let kept = kept_lists(&host.config.data_dir);
+    let newest = describe_lists(&fs::read(&kept).unwrap()).unwrap();
+    assert!(newest.len() == 1 && newest[0].serials == ["0d"], "{newest:?}");
+
+    // A downgrade and an upgrade lose neither release's lists.
+    fs::write(kept, pki.list(11, &[BOB + 1], None)).unwrap();
     host.config.tls.crl = None;
-    let both =
-        [host.pki.path("ca.pem"), namesake.path("ca.pem")].map(|path| fs::read(path).unwrap()).concat();
-    fs::write(host.pki.path("ca.pem"), &both).unwrap();
-    fs::write(namesake.path("ca.pem"), &both).unwrap();
     host.restart().unwrap();
-    host.alice = Arc::new(Credentials::of_person(namesake.issue("operator/alice")).unwrap());
-    assert!(host.admits_alice().await);
+    for person in [alice, bob, operator(&pki, BOB + 1, &pki)] {
+        assert!(!host.admits(&person).await);
+    }
 }
 
 #[test]
 fn a_certificate_that_a_kept_list_revokes_is_not_loaded() {
-    let mut host = Host::new();
-    host.take(list(&host.pki, 10, &[OWN_SERIAL])).unwrap();
+    let pki = Pki::new();
+    let mut host = Host::new(&pki);
+    host.take("az-b", der(&pki.list(10, &[OWN_SERIAL], None)));
     host.save();
     for error in [host.credentials.reload().unwrap_err(), host.restart().unwrap_err()] {
         assert!(error.to_string().ends_with("is refused by every member: it is revoked"), "{error}");
     }
-    issue_with_serial(&host.pki, "member/az-a", 11);
+    let files = issue_with_serial(&pki, "member/az-a", 11);
+    (host.config.tls.cert, host.config.tls.key) = (Some(files.cert), Some(files.key));
     host.restart().unwrap();
 }
 
 #[tokio::test]
-async fn a_damaged_file_in_the_data_directory_prevents_no_start() {
-    let mut host = Host::new();
-    let forged = fs::read(Pki::new().write_list("crl.pem", 10, &[ALICE], 30)).unwrap();
-    for content in [&b"\0\xff"[..], &forged[..forged.len() / 2], &forged] {
+async fn damage_in_the_data_directory_costs_only_the_damaged_list() {
+    let pki = Pki::new();
+    let mut host = Host::new(&pki);
+    let [alice, bob] = [ALICE, BOB].map(|serial| operator(&pki, serial, &pki));
+    let forged = Pki::new().list(10, &[ALICE], None);
+    for damage in ["\0\u{ff}", &forged[..forged.len() / 2], &forged.replace('A', "?"), &forged] {
+        let content = format!("{damage}\n{}", pki.list(9, &[BOB], None));
         fs::write(kept_lists(&host.config.data_dir), content).unwrap();
         host.restart().unwrap();
-        assert!(host.admits_alice().await);
+        assert!(host.admits(&alice).await && !host.admits(&bob).await, "{damage}");
     }
 }

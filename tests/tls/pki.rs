@@ -16,6 +16,8 @@ use vipd_transport::tls::Files;
 pub struct Pki {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
+    /// The certificate of an issuing CA, which follows each certificate that it issues. Empty for a root.
+    chain: String,
 }
 
 /// What else a certificate is like.
@@ -53,15 +55,44 @@ impl Pki {
         Self::named("a CA for tests")
     }
 
+    /// The serial number of every issuing CA.
+    pub const ISSUING_SERIAL: u64 = 2;
+
     pub fn named(name: &str) -> Self {
+        Self::below(None, name)
+    }
+
+    /// An issuing CA of this root. Its `ca.pem` has the root.
+    pub fn issuing(&self, name: &str) -> Self {
+        Self::below(Some(self), name)
+    }
+
+    fn below(root: Option<&Self>, name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().unwrap();
+        let (trusted, chain) = match root {
+            None => (params.self_signed(&key).unwrap().pem(), String::new()),
+            Some(root) => {
+                params.serial_number = Some(Self::ISSUING_SERIAL.into());
+                (root.certificate(), params.signed_by(&key, &root.issuer).unwrap().pem())
+            }
+        };
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Self { dir, issuer: Issuer::new(params, key) }
+        fs::write(dir.path().join("ca.pem"), trusted).unwrap();
+        Self { dir, issuer: Issuer::new(params, key), chain }
+    }
+
+    /// The root's certificate, in PEM.
+    pub fn certificate(&self) -> String {
+        fs::read_to_string(self.path("ca.pem")).unwrap()
+    }
+
+    /// An issuing CA's certificate, in PEM.
+    pub fn own_certificate(&self) -> String {
+        self.chain.clone()
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -94,7 +125,7 @@ impl Pki {
             key: self.path(&format!("{stem}.key")),
             crl: None,
         };
-        fs::write(&files.cert, certificate.pem()).unwrap();
+        fs::write(&files.cert, certificate.pem() + &self.chain).unwrap();
         fs::write(&files.key, key.serialize_pem()).unwrap();
         chmod(&files.key, 0o600);
         files
@@ -108,6 +139,17 @@ impl Pki {
     }
 
     pub fn write_list(&self, file: &str, number: u64, serials: &[u64], days: i64) -> PathBuf {
+        let path = self.path(file);
+        fs::write(&path, self.list_for(days, number, serials, None)).unwrap();
+        path
+    }
+
+    /// A list in PEM. `point` is its distribution point.
+    pub fn list(&self, number: u64, serials: &[u64], point: Option<&str>) -> String {
+        self.list_for(30, number, serials, point)
+    }
+
+    fn list_for(&self, days: i64, number: u64, serials: &[u64], point: Option<&str>) -> String {
         let now = OffsetDateTime::now_utc();
         let entry = |serial: &u64| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -119,13 +161,14 @@ impl Pki {
             this_update: now - Duration::days(30),
             next_update: now + Duration::days(days),
             crl_number: SerialNumber::from(number),
-            issuing_distribution_point: None,
+            issuing_distribution_point: point.map(|uri| rcgen::CrlIssuingDistributionPoint {
+                distribution_point: rcgen::CrlDistributionPoint { uris: vec![uri.to_owned()] },
+                scope: None,
+            }),
             revoked_certs: serials.iter().map(entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let path = self.path(file);
-        fs::write(&path, list.signed_by(&self.issuer).unwrap().pem().unwrap()).unwrap();
-        path
+        list.signed_by(&self.issuer).unwrap().pem().unwrap()
     }
 }
 

@@ -104,9 +104,13 @@ fn fault_63_an_invalid_list_is_refused() {
     let garbled = "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n";
     fs::write(&list, garbled).unwrap();
     refused("no revocation list that can be used");
-    // This list comes from another CA with the same name. Accepting it would lock everybody out.
-    fs::copy(Pki::new().revoke(&[12], 30), &list).unwrap();
-    refused("the list was not issued by the CA");
+    // The last line of a list in PEM belongs to its signature.
+    let mut damaged = good.clone();
+    let at = damaged.len() - "\n-----END X509 CRL-----\n".len() - 12;
+    let letter = damaged.iter_mut().skip(at).find(|letter| letter.is_ascii_alphanumeric()).unwrap();
+    *letter = if *letter == b'A' { b'B' } else { b'A' };
+    fs::write(&list, damaged).unwrap();
+    refused("its signature is not that of the CA");
     fs::remove_file(&list).unwrap();
     refused("cannot be read");
     // A member whose own certificate is revoked learns that when it loads its files.

@@ -71,6 +71,8 @@ pub struct Host {
     pub refused_file: Option<String>,
     pub restart_for: Vec<String>,
     pub certificate: Option<Lifetime>,
+    pub unverified_list: Option<proto::UnverifiedList>,
+    pub keeps_too_many_lists: bool,
     /// One sentence for each name that does not resolve.
     pub unresolved: Vec<String>,
     pub second_hosts: Vec<SecondHost>,
@@ -158,6 +160,8 @@ impl Host {
             refused_file: text(&wire.config_refused),
             restart_for: wire.restart_for.clone(),
             certificate: until.map(|until| Lifetime { from, until }),
+            unverified_list: wire.unverified_list.clone(),
+            keeps_too_many_lists: wire.too_many_lists,
             unresolved: wire.unresolved.clone(),
             second_hosts: wire.second_hosts.iter().map(second_host).collect(),
         }

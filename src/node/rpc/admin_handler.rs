@@ -610,8 +610,8 @@ impl AdminHandler {
                 Err(Failure(failure)) => raft::Answer::Failure(failure),
             },
             raft::Verb::RevocationList(request) => {
-                let der = self.credentials.as_ref().and_then(|credentials| credentials.list(&request.id));
-                raft::Answer::RevocationList(proto::RevocationList { der: der.unwrap_or_default() })
+                let answer = self.credentials.as_ref().map(|credentials| credentials.answer(&request));
+                raft::Answer::RevocationList(answer.unwrap_or_default())
             }
             raft::Verb::Transfer(request) => match self.transfer_here(&request).await {
                 Ok(response) => raft::Answer::Transfer(response),

@@ -14,6 +14,7 @@ mod own_report;
 mod ports;
 mod problems;
 mod relay;
+mod revocations;
 mod routes;
 mod targets;
 pub mod unmanaged;
@@ -26,7 +27,6 @@ use tokio::sync::watch;
 pub use self::history::a_move;
 use self::members::Seen;
 use crate::report::Report;
-use crate::revocations;
 use vipd_api::problem::{Kind, Severity};
 use vipd_api::proto;
 use vipd_api::verdict::Verdict;
@@ -233,8 +233,8 @@ impl View<'_> {
     }
 
     fn lacks_list(&self) -> Option<String> {
-        let (member, _) = revocations::missing(self.credentials?, self.heard, self.now).next()?;
-        Some(format!("it has not fetched the newer revocation list from {member} yet"))
+        let (member, _) = crate::revocations::missing(self.credentials?, self.heard, self.now).next()?;
+        Some(format!("it has not fetched the revocation lists from {member} yet"))
     }
 
     fn is_drained(&self, name: &Name) -> bool {

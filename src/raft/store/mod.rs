@@ -6,7 +6,7 @@
 //!  DIR/db/    sled: tree `meta`   one record, the head: identity, vote, ends of the log, snapshot
 //!                   tree `log`    the entries, each linked to the one before it (`record.rs`)
 //!                   tree `blobs`  the snapshot, and the record of the cluster's founding (`blob.rs`)
-//!  DIR/revocation-lists.pem, DIR/tunnel-secrets   not part of the store; the other members can provide them again
+//!  DIR/revocation-*.pem, DIR/tunnel-secrets   not part of the store; the other members can provide them again
 //!  DIR/addresses, DIR/elastic-ips   not part of the store; the addresses that vipd has added to this host
 //!  DIR/reserve    no data: disk space that is released when the disk is full (`space.rs`)
 //!  DIR/abandoned  the data is of no use any more: the next open moves it to `set-aside` and starts with none

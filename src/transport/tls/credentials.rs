@@ -1,6 +1,7 @@
 //! The local certificate and key, the trusted CAs and the revocation lists. A reload replaces them atomically.
 
 mod exchange;
+mod kept;
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,11 +21,13 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use self::exchange::Refused;
-pub use self::exchange::kept_lists;
+use self::exchange::Fetched;
+pub use self::exchange::{Offer, Taken};
+pub use self::kept::kept_lists;
 use super::error::{ConnectError, LoadError};
 use super::expiry::Lifetime;
 use super::identity::{Identity, Port, Principal, Role};
+use super::lists::List;
 use super::material::{Files, Material, Version};
 use super::sessions::{Session, Sessions};
 use super::verify::{Clients, ExpectedPeer, Server, provider};
@@ -60,7 +63,7 @@ pub struct Credentials {
     changing: Mutex<()>,
     changed: watch::Sender<()>,
     sessions: Sessions,
-    refused: Mutex<Refused>,
+    fetched: Mutex<Fetched>,
 }
 
 /// Whose certificate the file must contain.
@@ -77,6 +80,8 @@ struct Ready {
     /// The version of the files, taken just before they were read.
     version: Version,
     material: Material,
+    /// See [`Credentials::lists_digest`]. Every report needs it.
+    lists_digest: String,
     peer: Arc<ServerConfig>,
     operators: Arc<ServerConfig>,
 }
@@ -101,20 +106,31 @@ impl Credentials {
             changing: Mutex::default(),
             changed: watch::Sender::default(),
             sessions: Sessions::default(),
-            refused: Mutex::default(),
+            fetched: Mutex::default(),
         })
     }
 
     /// Reloads the files, and ends the connections that they no longer allow. If anything is wrong with the files, the old
-    /// credentials stay in use. A revocation list stays in use if it is newer than the one in the file.
+    /// credentials stay in use. The revocations of earlier lists stay in force.
     pub fn reload(&self) -> Result<(), LoadError> {
-        let (version, material) = read(&self.files, &self.wanted)?;
+        let (version, mut material) = read(&self.files, &self.wanted)?;
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let material = material.with_known_lists(&self.files, self.ready().material.lists.iter())?;
+        material.add_lists(self.ready().material.revocations().all().cloned());
+        material.refuse_own_revocation(&self.files)?;
         self.replace(Ready::new(version, material)?);
-        // A new CA may make a refused list acceptable.
-        *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = Refused::default();
+        self.fetched().on_reload();
         Ok(())
+    }
+
+    /// Returns true if one of `lists` was news.
+    fn add_lists(&self, lists: Vec<Arc<List>>) -> Result<bool, rustls::Error> {
+        let before = self.ready();
+        let mut material = before.material.clone();
+        let has_news = material.add_lists(lists);
+        if has_news {
+            self.replace(Ready::new(before.version.clone(), material)?);
+        }
+        Ok(has_news)
     }
 
     fn replace(&self, ready: Ready) {
@@ -153,9 +169,9 @@ impl Credentials {
         self.ready().material.ca
     }
 
-    /// Returns the earliest `nextUpdate` time of the revocation lists, or `None` if no list has that field.
+    /// Returns when the first CA should have issued its next revocation list, or `None` if no list says so.
     pub fn next_list(&self) -> Option<WallMs> {
-        self.ready().material.lists.iter().filter_map(|list| list.next_update).min()
+        self.ready().material.revocations().next_update()
     }
 
     /// Performs the handshake with a client on one of the ports, without a deadline. A refused client gets a TLS alert,
@@ -218,7 +234,7 @@ impl Ready {
     fn new(version: Version, material: Material) -> Result<Self, rustls::Error> {
         let peer = server(&material, Port::Peer)?;
         let operators = server(&material, Port::Operators)?;
-        Ok(Self { version, peer, operators, material })
+        Ok(Self { version, peer, operators, lists_digest: material.revocations().digest(), material })
     }
 }
 
@@ -325,7 +341,7 @@ impl Transport {
     pub fn of_member(config: &Config) -> Result<Self, LoadError> {
         let Some(files) = Files::of(&config.tls) else { return Ok(Transport::Insecure) };
         let credentials = Credentials::of_member(files, &config.cluster, &config.member)?;
-        credentials.restore_lists(&kept_lists(&config.data_dir))?;
+        credentials.restore_lists(&config.data_dir)?;
         Ok(Transport::Mutual(Arc::new(credentials)))
     }
 

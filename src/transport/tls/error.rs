@@ -8,6 +8,7 @@ use rustls::{AlertDescription, CertificateError};
 
 use super::chain::Flaw;
 use super::identity::IdentityError;
+use super::lists::ListError;
 use super::pem::PemError;
 use vipd_runtime::dns::Unresolved;
 
@@ -49,9 +50,7 @@ pub enum LoadError {
     #[error("tls.cert: {} is refused by every member: {why}", .path.display())]
     Refused { path: PathBuf, why: String },
     #[error("tls.crl: {}: no revocation list that can be used: {source}", .path.display())]
-    List { path: PathBuf, source: rustls::Error },
-    #[error("tls.crl: {}: the list was not issued by the CA in {}", .path.display(), .ca.display())]
-    ListOfAnother { path: PathBuf, ca: PathBuf },
+    List { path: PathBuf, source: ListError },
     #[error("TLS cannot be set up: {0}")]
     Rustls(#[from] rustls::Error),
 }
@@ -100,7 +99,7 @@ impl LoadError {
                 "issue a new certificate for this member, for client and server authentication: vipctl certs issue member \
                  NAME --dir PKI makes one, where PKI is the CA's directory"
             }
-            LoadError::List { .. } | LoadError::ListOfAnother { .. } => {
+            LoadError::List { .. } => {
                 "put the list there, in PEM, that the CA has signed: vipctl certs revoke writes one"
             }
             LoadError::Rustls(_) => "compare the three files: vipctl certs show",

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use rustls::{CertRevocationListError, CertificateError, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
@@ -17,8 +17,9 @@ use super::chain::{Flaw, flaw, own_key_flaw};
 use super::error::{LoadError, Refusal, refusal};
 use super::expiry::Lifetime;
 use super::identity::{Identity, IdentityError};
-use super::lists::{LISTS_MAX, List, ListError, Lists, fingerprint_of_cas};
+use super::lists::{Ca, List, ListError, fingerprint_of_cas};
 use super::pem::{self, Wanted};
+use super::revocations::Revocations;
 use super::verify::{Issued, provider};
 use vipd_config::{Tls, key_exposure};
 use vipd_model::WallMs;
@@ -72,9 +73,6 @@ pub struct Material {
     pub ca: Option<Lifetime>,
     /// Identifies the CAs in `tls.ca`.
     pub(super) trusted_cas: String,
-    /// The CAs whose lists another member may provide: those in `tls.ca`, and the intermediate ones in `tls.cert`.
-    list_signers: Vec<CertificateDer<'static>>,
-    pub(super) lists: Lists,
     pub(super) issued: Issued,
     pub(super) key: Arc<CertifiedKey>,
 }
@@ -110,65 +108,40 @@ impl Material {
             }
             Err(error) => return Err(error.into()),
         }
-        let lists = read_crls(files.crl.as_deref())?;
-        let issued = Issued::new(Arc::new(roots), &lists)
-            .map_err(|source| unfit_list(files.crl.as_deref(), source))?;
+        let intermediates = key.cert.iter().filter(|der| is_ca(der));
+        let signers: Vec<Ca> = cas.iter().chain(intermediates).filter_map(Ca::parse).collect();
+        let lists = match &files.crl {
+            Some(path) => read_lists(path, &signers)?,
+            None => Vec::new(),
+        };
+        let issued = Issued::new(Arc::new(roots), Revocations::new(signers, lists))?;
         issued
             .check(identity.role, &key.cert, now.max(from))
             .map_err(|error| unfit(files, &error, flaw(identity.role, &key.cert, &cas)))?;
         Ok(Self {
             ca: issuer_lifetime(&key.cert, &cas),
             trusted_cas: fingerprint_of_cas(&cas),
-            list_signers: cas.iter().chain(key.cert.iter().filter(|der| is_ca(der))).cloned().collect(),
             key: Arc::new(key),
             identity,
             serial,
             from,
             until,
-            lists,
             issued,
         })
     }
 
-    /// Returns this material with a list that does not come from `tls.crl`. The list may revoke the own certificate.
-    pub(super) fn with_list(&self, list: List) -> Result<Self, ListError> {
-        if !self.lists.lack(&list.version) {
-            return Err(ListError::NotNewer);
-        }
-        if !list.is_signed_by(&self.list_signers) {
-            return Err(ListError::Untrusted);
-        }
-        if self.lists.get(&list.version.id).is_none() && self.lists.iter().len() >= LISTS_MAX {
-            return Err(ListError::TooMany);
-        }
-        let mut material = self.clone();
-        material.lists.insert(list);
-        material.issued = self.issued.with_lists(&material.lists)?;
-        // TLS refuses all certificates of a CA whose list it cannot use, for example if the CA may not sign lists.
-        match material.verify_own_chain() {
-            Ok(()) | Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) => Ok(material),
-            Err(error) => Err(error.into()),
-        }
+    pub(super) fn revocations(&self) -> &Revocations {
+        &self.issued.revocations
     }
 
-    /// Adds those of the lists in `known` that are newer than `tls.crl`, and whose CA is still trusted. Fails if one of them
-    /// revokes the own certificate, because every other member would refuse that certificate.
-    pub(super) fn with_known_lists<'a>(
-        mut self,
-        files: &Files,
-        known: impl IntoIterator<Item = &'a List>,
-    ) -> Result<Self, LoadError> {
-        for list in known {
-            if let Ok(newer) = self.with_list(list.clone()) {
-                newer.verify_own_chain().map_err(|error| unfit(files, &error, None))?;
-                self = newer;
-            }
-        }
-        Ok(self)
+    /// Adds lists that do not come from `tls.crl`. Returns true if one of them was news. They may revoke the own certificate.
+    pub(super) fn add_lists(&mut self, lists: impl IntoIterator<Item = Arc<List>>) -> bool {
+        Arc::make_mut(&mut self.issued.revocations).add(lists)
     }
 
-    fn verify_own_chain(&self) -> Result<(), rustls::Error> {
-        self.issued.verify(&self.key.cert, self.until)
+    /// Fails if the own certificate is revoked, because every other member would refuse it.
+    pub(super) fn refuse_own_revocation(&self, files: &Files) -> Result<(), LoadError> {
+        self.issued.verify(&self.key.cert, self.until).map_err(|error| unfit(files, &error, None))
     }
 }
 
@@ -201,13 +174,15 @@ fn trust(cas: &[CertificateDer<'_>]) -> Result<RootCertStore, rustls::Error> {
     Ok(roots)
 }
 
-/// Reads the revocation lists from a PEM file. Returns no lists if no file is configured.
-fn read_crls(path: Option<&Path>) -> Result<Lists, LoadError> {
-    let mut lists = Lists::default();
-    let Some(path) = path else { return Ok(lists) };
+/// Reads the revocation lists in `tls.crl`. A list need not come from one of `cas`, because an operator's chain may have its CA.
+fn read_lists(path: &Path, cas: &[Ca]) -> Result<Vec<Arc<List>>, LoadError> {
+    let mut lists = Vec::new();
     for der in objects::<CertificateRevocationListDer<'static>>("tls.crl", path, Wanted::List)? {
-        let list = List::parse(der);
-        lists.insert(list.map_err(|_| unfit_list(Some(path), CertRevocationListError::ParseError.into()))?);
+        let list = List::parse(der).map_err(|source| LoadError::List { path: path.to_owned(), source })?;
+        if list.has_false_signature(cas) {
+            return Err(LoadError::List { path: path.to_owned(), source: ListError::FalseSignature });
+        }
+        lists.push(Arc::new(list));
     }
     Ok(lists)
 }
@@ -232,21 +207,7 @@ fn unfit(files: &Files, error: &rustls::Error, flaw: Option<Flaw>) -> LoadError 
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
             LoadError::NotOfTheCa { path, ca: files.ca.clone(), why }
         }
-        rustls::Error::InvalidCertRevocationList(fault) => {
-            let (path, ca) = (files.crl.clone().unwrap_or_default(), files.ca.clone());
-            match fault {
-                CertRevocationListError::BadSignature => LoadError::ListOfAnother { path, ca },
-                _ => LoadError::List { path, source: error.clone() },
-            }
-        }
         _ => LoadError::Refused { path, why },
-    }
-}
-
-fn unfit_list(path: Option<&Path>, source: rustls::Error) -> LoadError {
-    match path {
-        Some(path) => LoadError::List { path: path.to_owned(), source },
-        None => source.into(),
     }
 }
 

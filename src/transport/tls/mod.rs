@@ -6,7 +6,7 @@
 //!                                                         reload() replaces all of it, or nothing
 //!   Credentials --accept(Port)-----------> a stream and its Principal, whose role this port accepts
 //!               '-connect(ExpectedPeer)--> a stream to the expected member, or an error
-//!   a reload, or another member's newer list --> ends each open stream whose certificate is now refused
+//!   a reload, or another member's list --> ends each open stream whose certificate is now refused
 //! ```
 //!
 //! `conn/roles.rs` decides what a principal may do. Connections to EC2 do not use mutual TLS, and are configured in
@@ -21,13 +21,14 @@ mod lists;
 mod material;
 mod pem;
 mod public;
+mod revocations;
 mod sessions;
 mod shown;
 mod verify;
 mod wire;
 
 pub use chain::Flaw;
-pub use credentials::{Credentials, Transport, kept_lists};
+pub use credentials::{Credentials, Offer, Taken, Transport, kept_lists};
 pub use error::{ConnectError, LoadError, Refusal, refusal};
 pub use expiry::{Lifetime, Told, Worry, worries};
 pub use identity::{Identity, IdentityError, Port, Principal, Role};
@@ -35,6 +36,7 @@ pub use lists::ListError;
 pub use material::{Files, Material};
 pub use pem::{PemError, certificates, private_key};
 pub use public::{PublicClient, public_client};
+pub use revocations::KEPT_MAX_MIB;
 pub use sessions::Session;
 pub use shown::{
     Described, DescribedList, Revoked, ShowError, describe, describe_lists, next_update, revoked,

@@ -15,9 +15,10 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
     SignatureScheme,
 };
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use super::identity::{Identity, IdentityError, Port, Role};
-use super::lists::Lists;
+use super::revocations::Revocations;
 use vipd_model::{Name, WallMs};
 
 /// Returns the `ring` crypto provider. The process-wide default is not used, because the AWS SDK brings its own
@@ -67,29 +68,59 @@ impl From<Unwanted> for Error {
 #[derive(Clone, Debug)]
 pub(super) struct Issued {
     roots: Arc<RootCertStore>,
+    /// Knows no lists, because rustls would consult only one for each issuer's name.
     clients: Arc<dyn ClientCertVerifier>,
+    pub(super) revocations: Arc<Revocations>,
 }
 
 impl Issued {
-    /// Creates a verifier that accepts certificates issued by `roots`, unless they are revoked in `lists`. Certificates
+    /// Creates a verifier that accepts certificates issued by `roots`, unless they are revoked. Certificates
     /// from a CA that has no revocation list are accepted, which matters during a CA rotation. A list stays in use
     /// after its `nextUpdate` time. Otherwise, forgetting to renew the list would take the cluster down.
-    pub(super) fn new(roots: Arc<RootCertStore>, lists: &Lists) -> Result<Self, Error> {
-        let lists = lists.iter().map(|list| list.der.clone());
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
-        let clients = clients.with_crls(lists).allow_unknown_revocation_status().build();
-        Ok(Self { roots, clients: clients.map_err(|e| Error::General(e.to_string()))? })
-    }
-
-    /// Returns a verifier with the same CAs, and with other lists.
-    pub(super) fn with_lists(&self, lists: &Lists) -> Result<Self, Error> {
-        Self::new(Arc::clone(&self.roots), lists)
+    pub(super) fn new(roots: Arc<RootCertStore>, revocations: Revocations) -> Result<Self, Error> {
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
+        let clients = clients.map_err(|error| Error::General(error.to_string()))?;
+        Ok(Self { roots, clients, revocations: Arc::new(revocations) })
     }
 
     /// Verifies that `chain` is valid for a client.
     pub(super) fn verify(&self, chain: &[CertificateDer<'_>], at: WallMs) -> Result<(), Error> {
         let (leaf, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        self.clients.verify_client_cert(leaf, rest, unix_time(at)).map(drop)
+        self.is_client(leaf, rest, unix_time(at)).map(drop)
+    }
+
+    fn is_client(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        at: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = self.clients.verify_client_cert(leaf, rest, at)?;
+        if self.is_any_named(leaf, rest) && self.find_unrevoked_path(leaf, rest, at).is_err() {
+            return Err(CertificateError::Revoked.into());
+        }
+        Ok(verified)
+    }
+
+    /// Spares the usual handshake a second verification of the chain.
+    fn is_any_named(&self, leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>]) -> bool {
+        let mut parsed = [leaf].into_iter().chain(rest).flat_map(EndEntityCert::try_from);
+        parsed.any(|certificate| self.revocations.name(&certificate))
+    }
+
+    fn find_unrevoked_path(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        at: UnixTime,
+    ) -> Result<(), webpki::Error> {
+        let check = |path: &VerifiedPath<'_>| {
+            if self.revocations.revoke(path) { Err(webpki::Error::CertRevoked) } else { Ok(()) }
+        };
+        let algorithms = provider().signature_verification_algorithms.all;
+        let usage = KeyUsage::client_auth();
+        let leaf = EndEntityCert::try_from(leaf)?;
+        leaf.verify_for_usage(algorithms, &self.roots.roots, rest, at, usage, None, Some(&check)).map(drop)
     }
 
     /// Verifies that `chain` is valid for `role`. A member's certificate must be valid for both server and client use.
@@ -138,7 +169,7 @@ impl ClientCertVerifier for Clients {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         // Verify the chain first, so that we never parse the identity in an untrusted certificate.
-        let verified = self.issued.clients.verify_client_cert(leaf, rest, now)?;
+        let verified = self.issued.is_client(leaf, rest, now)?;
         let identity = Identity::of_certificate(leaf).map_err(Unwanted::from)?;
         if identity.cluster != self.cluster {
             return Err(Unwanted::Cluster(identity, self.cluster.clone()).into());
@@ -193,7 +224,7 @@ impl ServerCertVerifier for Server {
     ) -> Result<ServerCertVerified, Error> {
         // Run the client verifier too, because it is the one that checks the revocation lists. A member's certificate
         // is also valid as a client certificate.
-        self.issued.clients.verify_client_cert(leaf, rest, now)?;
+        self.issued.is_client(leaf, rest, now)?;
         self.issued.is_server(leaf, rest, now)?;
         let identity = Identity::of_certificate(leaf).map_err(Unwanted::from)?;
         if identity.cluster != self.cluster {

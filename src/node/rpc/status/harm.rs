@@ -113,6 +113,8 @@ fn harm(problem: &Problem, member: &Seen<'_>, vip: &proto::VipRoutes) -> Option<
         | Kind::SlowLink
         | Kind::CertificateExpires
         | Kind::CasDiffer
+        | Kind::ListUnverified
+        | Kind::ListsTooLarge
         | Kind::OwnViewOnly
         | Kind::ClientsStay
         | Kind::HostNotice

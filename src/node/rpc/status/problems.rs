@@ -44,6 +44,7 @@ impl View<'_> {
         all.extend(without_declared_parts(&status.members));
         all.extend(differing_settings(status));
         all.extend(self.host_problems(members));
+        all.extend(super::revocations::problems(members));
         all.extend(relay::problems(status));
         all.extend(too_old(&status.members));
         all.extend(held(status));

@@ -1,0 +1,48 @@
+//! Reports the members that admit a revoked certificate, or keep too many revocation lists.
+
+use super::View;
+use super::members::Seen;
+use vipd_api::problem::{Kind, Names, per_member};
+use vipd_api::proto::{self, Problem};
+use vipd_transport::tls::KEPT_MAX_MIB;
+
+impl View<'_> {
+    /// Returns a list that another member uses and the local member cannot verify, for the local member's report.
+    pub(super) fn unverified_list(&self) -> Option<proto::UnverifiedList> {
+        let credentials = self.credentials?;
+        self.heard.iter().find_map(|(member, (_, report))| {
+            let issuer = credentials.unverified_issuer(member, report)?;
+            Some(proto::UnverifiedList { member: member.to_string(), issuer })
+        })
+    }
+}
+
+pub(super) fn problems(members: &[Seen<'_>]) -> Vec<Problem> {
+    let mut all = per_member(members, unverified);
+    all.extend(per_member(members, over_limit));
+    all
+}
+
+fn unverified(member: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let proto::UnverifiedList { member: user, issuer } = member.host.unverified_list.as_ref()?;
+    let summary = format!(
+        "{who} still {} certificates that {user} refuses, because {} cannot verify a revocation list of the CA \"{issuer}\"",
+        who.pick("admits", "admit"),
+        who.pick("it", "they"),
+    );
+    let remedy = format!(
+        "add that CA's certificate to tls.ca on every member, or each of its lists to tls.crl on {who}"
+    );
+    Some(Problem::new(Kind::ListUnverified, summary).with_remedy(remedy))
+}
+
+fn over_limit(member: &Seen<'_>, who: &Names) -> Option<Problem> {
+    if !member.host.keeps_too_many_lists {
+        return None;
+    }
+    let summary = format!("the revocation lists on {who} exceed the limit of {KEPT_MAX_MIB} MiB");
+    let problem = Problem::new(Kind::ListsTooLarge, summary)
+        .with_remedy("give the cluster a CA with shorter lists (SECURITY.md, \"What a member keeps\")")
+        .with_remark("no revocation is forgotten, but vipd takes more and more memory");
+    Some(problem)
+}

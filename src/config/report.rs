@@ -223,8 +223,12 @@ pub(super) fn decode(bytes: &[u8], origin: &str) -> Result<Text, ConfigError> {
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > MAX_FILE_BYTES {
         return Err(ConfigError::TooLong { origin: origin.to_owned() });
     }
-    let text = Text(Arc::new(NamedSource::new(origin, crate::file::decode(bytes).into_owned())));
-    let Some(offset) = text.as_str().find(char::REPLACEMENT_CHARACTER) else { return Ok(text) };
+    let (decoded, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    let text = Text(Arc::new(NamedSource::new(origin, decoded.into_owned())));
+    if !has_errors {
+        return Ok(text);
+    }
+    let offset = text.as_str().find(char::REPLACEMENT_CHARACTER).unwrap_or_default();
     let place = (offset..offset + char::REPLACEMENT_CHARACTER.len_utf8(), "not UTF-8");
     Err(ConfigError::new(vec![Mistake::new(&text, Reason::NotUtf8, vec![place])]))
 }

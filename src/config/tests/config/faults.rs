@@ -105,6 +105,8 @@ fn fault_58_not_utf8_and_a_byte_order_mark() {
     text[at] = 0xe9;
     let error = refused(&text, (1, 14), &["is not UTF-8", "save the file as UTF-8"]);
     assert!(shown(&error).contains("cluster ="), "{}", shown(&error));
+    // An editor leaves this character when it garbles a comment in Latin-1.
+    assert!(parse(format!("# M\u{fffd}ller\n{LEAST}")).is_ok());
     // A mark says what the file is in, as Windows saves it.
     let utf16 = |unit: fn(u16) -> [u8; 2]| format!("\u{feff}{LEAST}").encode_utf16().flat_map(unit).collect();
     let marked: [Vec<u8>; 3] =

@@ -25,7 +25,7 @@ use vipd_runtime::dns::{self, Unresolved};
 use vipd_transport::tls::{Credentials, ExpectedPeer, Files};
 
 use crate::error::{Error, Kind};
-use crate::{DEFAULT_ENDPOINT, Global};
+use crate::{DEFAULT_ENDPOINT, Global, own_certificate};
 
 // The maximum time to wait for one endpoint before trying the next. Even a member on another continent returns its
 // local status within a second, including the TLS handshake.
@@ -354,7 +354,8 @@ fn tls(global: &Global) -> Result<Arc<Credentials>, Error> {
     let (Some(cert), Some(key)) = (global.cert.clone(), global.key.clone()) else {
         return Err(lacks("your certificate and its key"));
     };
-    Credentials::of_person(Files { ca, cert, key, crl: None }).map(Arc::new).map_err(|error| {
+    let files = Files { ca, cert, key, crl: None };
+    let credentials = Credentials::of_person(files.clone()).map_err(|error| {
         // The error names the keys of vipd.toml. Rewrite them as vipctl's options: `tls.ca` becomes `--ca`.
         let cause = error.to_string().replacen("tls.", "--", 1);
         Error::new(
@@ -362,7 +363,9 @@ fn tls(global: &Global) -> Result<Arc<Credentials>, Error> {
             cause,
             "name files in PEM that belong together; vipctl certs show tells what they are",
         )
-    })
+    })?;
+    own_certificate::warn_of_expiry(&credentials, &files.cert);
+    Ok(Arc::new(credentials))
 }
 
 fn target(name: &str, global: &Global, shared: &mut Option<Arc<Credentials>>) -> Result<Target, Error> {

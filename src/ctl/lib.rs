@@ -33,6 +33,7 @@ mod manual;
 mod member;
 mod new_file;
 mod order;
+mod own_certificate;
 mod pause;
 mod progress;
 mod reader;

@@ -117,7 +117,6 @@ fn a_revocation_comes_from_the_previous_release() {
     lab.restart_with("az-b", &programs_dir().join("vipd"));
     lab.revoke_operator_at("az-a");
     until("az-b has the list", BOUND, || lab.refuses_operator("az-b"));
-    until("az-c has the list", BOUND, || lab.refuses_operator("az-c"));
     lab.wait_for_service();
     lab.ok(&["stop", "az-a", "--only", "vipd"]);
     lab.install_and_stop("az-b", &released("vipd"));

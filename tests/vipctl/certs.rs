@@ -28,6 +28,32 @@ fn files(dir: &Path, stem: &str) -> Files {
     Files { ca: dir.join("ca.pem"), cert: file("pem"), key: file("key"), crl: None }
 }
 
+/// Nothing listens at the endpoint, so the warning also has to come before an error.
+#[tokio::test]
+async fn a_user_is_warned_in_the_last_14_days_of_their_certificate() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    made(dir, &["init", "--cluster", "edge"]).await;
+    for (role, days, is_warned) in [("operator", "15", false), ("viewer", "14", true)] {
+        made(dir, &["issue", role, "alice", "--days", days]).await;
+        let Files { ca, cert, key, .. } = files(dir, &format!("{role}-alice"));
+        let [ca, cert, key] = [&ca, &cert, &key].map(|path| path.to_str().unwrap());
+        let endpoint =
+            format!("https://{}", std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
+        let arguments =
+            ["--endpoint", &endpoint, "--ca", ca, "--cert", cert, "--key", key, "-o", "json", "status"];
+        let output = vipctl(&[], &arguments).await;
+        assert!(json(&output)["error"].is_object());
+        let said = text(&output.stderr);
+        assert_eq!(
+            said.matches("your certificate ends in 13 days").count(),
+            usize::from(is_warned),
+            "{said}"
+        );
+        assert_eq!(said.contains(&format!("vipctl certs issue {role} alice")), is_warned, "{said}");
+    }
+}
+
 #[tokio::test]
 async fn a_ca_and_certificates_that_vipd_takes() {
     let temp = tempfile::tempdir().unwrap();

@@ -15,6 +15,8 @@ pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
 pub struct CheckIntervals {
     /// The longest time by which one HAProxy may notice the failure of the backend later than another.
     pub failure: Arc<BTreeMap<String, Duration>>,
+    /// The same for an HAProxy on which the backend runs on backups alone.
+    pub failure_of_backups: Arc<BTreeMap<String, Duration>>,
     /// The longest interval of any check, whatever the role and the state of its server.
     pub longest: Arc<BTreeMap<String, Duration>>,
 }

@@ -157,7 +157,11 @@ impl Prober for SimProber {
         let ports = self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         File {
             binds: ports.map(|port| Bind { ip, ports: port..=port, frontend: FRONTEND.to_owned() }).collect(),
-            check_intervals: CheckIntervals { failure: Arc::clone(&intervals), longest: intervals },
+            check_intervals: CheckIntervals {
+                failure: Arc::clone(&intervals),
+                failure_of_backups: Arc::clone(&intervals),
+                longest: intervals,
+            },
         }
     }
 

@@ -27,7 +27,7 @@ struct Options {
     downinter: Option<Duration>,
     agent_inter: Option<Duration>,
     fall: Option<u32>,
-    /// The backend of the server whose state this one follows, if that is another backend.
+    /// The server whose state this one follows, as `BACKEND/SERVER`, or as `SERVER` in the same backend.
     tracked: Option<String>,
 }
 
@@ -62,7 +62,7 @@ impl Options {
                 "downinter" => self.downinter = words.next().and_then(time),
                 "agent-inter" => self.agent_inter = words.next().and_then(time),
                 "fall" => self.fall = words.next().and_then(|count| count.parse().ok()),
-                "track" => self.tracked = words.next().and_then(tracked_backend),
+                "track" => self.tracked = words.next().map(str::to_owned),
                 _ => {}
             }
         }
@@ -91,10 +91,6 @@ impl Options {
     }
 }
 
-fn tracked_backend(server: &str) -> Option<String> {
-    Some(server.split_once('/')?.0.to_owned())
-}
-
 /// Parses a time as HAProxy does. Without a unit, it is in milliseconds.
 fn time(text: &str) -> Option<Duration> {
     let number = text.trim_end_matches(char::is_alphabetic);
@@ -118,41 +114,28 @@ enum Section {
     Other,
 }
 
-/// What some `server` lines of one backend add up to.
-#[derive(Default)]
-struct Servers {
-    longest: Duration,
-    tracked: BTreeSet<String>,
-    is_unknown: bool,
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    Active,
+    Backup,
 }
 
-/// One kind of interval, by backend.
-#[derive(Default)]
-struct Intervals(BTreeMap<String, Servers>);
+/// What the `server` lines of one backend and one role add up to. An interval is `None` if it is unknown.
+struct Servers {
+    failure: Option<Duration>,
+    longest: Option<Duration>,
+    /// The backend and the name of each server that they track.
+    tracked: BTreeSet<(String, String)>,
+}
 
-impl Intervals {
-    fn add(&mut self, backend: &str, interval: Option<Duration>, tracked: Option<&String>) {
-        let servers = self.0.entry(backend.to_owned()).or_default();
-        servers.longest = servers.longest.max(interval.unwrap_or_default());
-        servers.is_unknown |= interval.is_none();
-        servers.tracked.extend(tracked.filter(|tracked| *tracked != backend).cloned());
+impl Default for Servers {
+    fn default() -> Self {
+        Self { failure: Some(Duration::ZERO), longest: Some(Duration::ZERO), tracked: BTreeSet::new() }
     }
+}
 
-    fn known(&self) -> Arc<BTreeMap<String, Duration>> {
-        let known = self.0.keys().filter_map(|name| Some((name.clone(), self.of(name, TRACKING_DEPTH)?)));
-        Arc::new(known.collect())
-    }
-
-    fn of(&self, backend: &str, depth: usize) -> Option<Duration> {
-        let servers = self.0.get(backend).filter(|servers| !servers.is_unknown)?;
-        let mut longest = servers.longest;
-        if let Some(depth) = depth.checked_sub(1) {
-            for tracked in &servers.tracked {
-                longest = longest.max(self.of(tracked, depth)?);
-            }
-        }
-        Some(longest)
-    }
+fn longer(one: Option<Duration>, other: Option<Duration>) -> Option<Duration> {
+    Some(one?.max(other?))
 }
 
 #[derive(Default)]
@@ -162,9 +145,9 @@ pub(super) struct Checks {
     options: Options,
     latest_defaults: Options,
     named_defaults: BTreeMap<String, Options>,
-    failure_of_active: Intervals,
-    failure_of_backups: Intervals,
-    longest: Intervals,
+    backends: BTreeMap<String, BTreeMap<Role, Servers>>,
+    /// The backend and the name of each backup server.
+    backups: BTreeSet<(String, String)>,
 }
 
 impl Checks {
@@ -186,8 +169,8 @@ impl Checks {
                 self.options.apply(&expanded(options));
                 self.note_defaults();
             }
-            ["server", _, _, options @ ..] | ["server-template", _, _, _, options @ ..] => {
-                self.note_server(&expanded(options));
+            ["server", name, _, options @ ..] | ["server-template", name, _, _, options @ ..] => {
+                self.note_server(expand(name), &expanded(options));
             }
             _ => {}
         }
@@ -205,21 +188,56 @@ impl Checks {
         }
     }
 
-    fn note_server(&mut self, words: &[String]) {
-        let Section::Backend(name) = &self.section else { return };
+    fn note_server(&mut self, name: String, words: &[String]) {
+        let Section::Backend(backend) = &self.section else { return };
         let mut options = self.options.clone();
         options.apply(words);
-        let failure =
-            if options.is_backup { &mut self.failure_of_backups } else { &mut self.failure_of_active };
-        failure.add(name, options.failure_interval(), options.tracked.as_ref());
-        self.longest.add(name, options.longest_interval(), options.tracked.as_ref());
+        let role = if options.is_backup { Role::Backup } else { Role::Active };
+        let servers = self.backends.entry(backend.clone()).or_default().entry(role).or_default();
+        servers.failure = longer(servers.failure, options.failure_interval());
+        servers.longest = longer(servers.longest, options.longest_interval());
+        if let Some(tracked) = &options.tracked {
+            let (its_backend, its_name) = tracked.split_once('/').unwrap_or((backend, tracked));
+            servers.tracked.insert((its_backend.to_owned(), its_name.to_owned()));
+        }
+        if options.is_backup {
+            self.backups.insert((backend.clone(), name));
+        }
     }
 
     /// Leaves out a backend without a `server` line, because its servers may be added at run time.
-    pub(super) fn intervals(self) -> CheckIntervals {
-        // Backups count only in a backend without other servers.
-        let mut failure = self.failure_of_backups;
-        failure.0.extend(self.failure_of_active.0);
-        CheckIntervals { failure: failure.known(), longest: self.longest.known() }
+    pub(super) fn intervals(&self) -> CheckIntervals {
+        CheckIntervals {
+            failure: self.known(|backend| self.failure(backend, Role::Active, TRACKING_DEPTH)),
+            failure_of_backups: self.known(|backend| self.failure(backend, Role::Backup, TRACKING_DEPTH)),
+            longest: self.known(|backend| self.longest(backend, TRACKING_DEPTH)),
+        }
+    }
+
+    fn known(&self, interval: impl Fn(&str) -> Option<Duration>) -> Arc<BTreeMap<String, Duration>> {
+        Arc::new(self.backends.keys().filter_map(|name| Some((name.clone(), interval(name)?))).collect())
+    }
+
+    /// A backend without active servers uses the interval of its backups.
+    fn failure(&self, backend: &str, role: Role, depth: usize) -> Option<Duration> {
+        let (_, servers) = self.backends.get(backend)?.range(role..).next()?;
+        let Some(depth) = depth.checked_sub(1) else { return servers.failure };
+        let tracked: BTreeSet<(&str, Role)> =
+            servers.tracked.iter().map(|server| (server.0.as_str(), self.role_of(server))).collect();
+        let intervals = tracked.into_iter().map(|(backend, role)| self.failure(backend, role, depth));
+        intervals.fold(servers.failure, longer)
+    }
+
+    fn role_of(&self, server: &(String, String)) -> Role {
+        if self.backups.contains(server) { Role::Backup } else { Role::Active }
+    }
+
+    fn longest(&self, backend: &str, depth: usize) -> Option<Duration> {
+        let all = self.backends.get(backend)?.values();
+        let own = all.clone().map(|servers| servers.longest).reduce(longer)?;
+        let Some(depth) = depth.checked_sub(1) else { return own };
+        let tracked: BTreeSet<&String> =
+            all.flat_map(|servers| &servers.tracked).map(|(backend, _)| backend).collect();
+        tracked.into_iter().map(|backend| self.longest(backend, depth)).fold(own, longer)
     }
 }

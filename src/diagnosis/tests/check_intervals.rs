@@ -42,6 +42,16 @@ fn only_the_check_that_shows_a_failure_counts_for_it() {
 }
 
 #[test]
+fn backups_have_an_interval_of_their_own() {
+    let cfg = "backend x\n server a a:80 check\n server b b:80 check inter 9s backup\nbackend app\n server b b:80 track x/b";
+    let intervals = haproxy::service_file(&haproxy_host(cfg, &[]).root()).check_intervals;
+    let seconds = |backend: &str| {
+        [&intervals.failure, &intervals.failure_of_backups].map(|of| of.get(backend).map(Duration::as_secs))
+    };
+    assert_eq!(["x", "app"].map(seconds), [[Some(2), Some(9)], [Some(9), None]]);
+}
+
+#[test]
 fn the_slowest_server_of_a_backend_counts() {
     for (cfg, millis) in [
         ("backend app\n server a a:80 check", Some(2_000)),

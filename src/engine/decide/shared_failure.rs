@@ -45,6 +45,7 @@ struct Proxies<'a> {
     has_server: Option<bool>,
     declared: &'a Declared,
     others_down: &'a BTreeSet<String>,
+    on_backups: &'a BTreeSet<String>,
 }
 
 impl<'a> Proxies<'a> {
@@ -54,6 +55,7 @@ impl<'a> Proxies<'a> {
             has_server: report.has_server,
             declared: &report.declared,
             others_down: &report.others_down,
+            on_backups: &report.on_backups,
         })
     }
 
@@ -92,13 +94,6 @@ impl<'a> Proxies<'a> {
     }
 }
 
-fn spread_of(check_interval: Option<&Duration>) -> Duration {
-    match check_interval {
-        Some(interval) => interval.saturating_add(READING_DELAY).clamp(SERVER_SPREAD, LONGEST_SPREAD),
-        None => UNKNOWN_SPREAD,
-    }
-}
-
 impl Engine {
     pub(super) fn next_outdone(&self, now: Time) -> Outdone {
         let Some(ours) = self.own_proxies() else { return Outdone::default() };
@@ -129,17 +124,16 @@ impl Engine {
         {
             return vec![SERVER_SPREAD];
         }
-        let intervals = &self.contacts.view().check_intervals.failure;
         let mut spreads = Vec::new();
         for lost in ours.backends_lost_to(other).filter(|lost| !lost.is_emptied()) {
             if let Part::Backend(name) = &lost.part {
-                spreads.push(spread_of(intervals.get(name)));
+                spreads.push(self.spread_of(name, other.on_backups.contains(name)));
             }
         }
         if spreads.is_empty() {
             // No backend works here, so the backends that are not required count too.
             let lost = ours.others_down.difference(other.others_down);
-            spreads.extend(lost.map(|name| spread_of(intervals.get(name))));
+            spreads.extend(lost.map(|name| self.spread_of(name, false)));
         }
         if spreads.is_empty() { vec![SERVER_SPREAD] } else { spreads }
     }
@@ -151,9 +145,23 @@ impl Engine {
         if spread.is_zero() || self.settings.elastic_ips.is_empty() {
             return spread;
         }
-        let intervals = &self.contacts.view().check_intervals.failure;
         let down = self.checkup.proxies_down.iter().flat_map(|down| &down.backends.down);
-        down.map(|name| spread_of(intervals.get(name))).fold(spread, Duration::max)
+        down.map(|name| self.spread_of(name, self.is_on_backups_elsewhere(name))).fold(spread, Duration::max)
+    }
+
+    fn is_on_backups_elsewhere(&self, backend: &str) -> bool {
+        self.peers.values().any(|peer| peer.reachable && peer.on_backups.contains(backend))
+    }
+
+    /// Returns how long another member may need to notice that `backend` has failed. If that member `is_on_backups`, only
+    /// their checks can show it.
+    fn spread_of(&self, backend: &str, is_on_backups: bool) -> Duration {
+        let intervals = &self.contacts.view().check_intervals;
+        let intervals = if is_on_backups { &intervals.failure_of_backups } else { &intervals.failure };
+        match intervals.get(backend) {
+            Some(interval) => interval.saturating_add(READING_DELAY).clamp(SERVER_SPREAD, LONGEST_SPREAD),
+            None => UNKNOWN_SPREAD,
+        }
     }
 
     /// Returns true if the wait of [`Outdone`] goes on against `peer`.
@@ -205,6 +213,7 @@ impl Engine {
             has_server: down.backends.has_server,
             declared: &self.declared,
             others_down: &down.backends.others_down,
+            on_backups: &down.backends.on_backups,
         })
     }
 

@@ -164,7 +164,8 @@ impl World {
 fn a_restored_state_counts_after_twice_the_longest_interval() {
     let mut w = World::follower_in_service();
     let every = |millis| Arc::new([("app".to_owned(), ms(millis))].into());
-    let check_intervals = CheckIntervals { failure: every(500), longest: every(2_000) };
+    let check_intervals =
+        CheckIntervals { failure: every(500), longest: every(2_000), ..CheckIntervals::default() };
     w.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
     let restored = || Backends { restored: ["app".to_owned()].into(), ..Backends::default() };
     assert!(!w.reads_process(1, restored()));

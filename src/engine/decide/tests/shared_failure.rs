@@ -206,6 +206,23 @@ fn an_elastic_ip_waits_for_the_standbys_next_check() {
 }
 
 #[test]
+fn the_checks_of_backups_count_while_the_other_member_runs_on_them() {
+    for (is_on_backups, seconds) in [(false, 3), (true, 11)] {
+        let mut w = World::checking(1, &[]);
+        let every = |seconds| Arc::new([("app".to_owned(), secs(seconds))].into());
+        let check_intervals =
+            CheckIntervals { failure: every(1), failure_of_backups: every(10), longest: every(30) };
+        w.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
+        w.peer("b", |peer| {
+            has_down(peer, "");
+            peer.on_backups.extend(is_on_backups.then(|| "app".to_owned()));
+        });
+        w.event(checkup("app"));
+        w.assert_unhealthy_after(seconds);
+    }
+}
+
+#[test]
 fn each_backend_has_its_own_wait() {
     let mut w = World::checking(1, &[("app", 50), ("db", 6)]);
     w.event(checkup("app"));

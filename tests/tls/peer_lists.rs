@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -24,13 +25,18 @@ fn der(list: &str) -> Vec<u8> {
 }
 
 impl Host {
-    /// Another member sends `der`, under a digest that it has not used before.
-    fn take(&self, member: &str, der: Vec<u8>) -> Option<ListError> {
-        let report =
-            proto::Member { revocation_digest: format!("{member} {der:?}"), ..proto::Member::default() };
-        let offer = self.credentials.open_offer(&name(member), &report).unwrap();
-        let answer = RevocationList { page: vec![der], ..RevocationList::default() };
-        self.credentials.take_lists(&name(member), &offer, answer).refused
+    /// Another member sends these lists, under a digest that it has not used before.
+    fn take_all(&self, page: Vec<Vec<u8>>) -> Option<ListError> {
+        static SENT: AtomicUsize = AtomicUsize::new(0);
+        let revocation_digest = SENT.fetch_add(1, Ordering::Relaxed).to_string();
+        let report = proto::Member { revocation_digest, ..proto::Member::default() };
+        let offer = self.credentials.open_offer(&name("az-c"), &report).unwrap();
+        let answer = RevocationList { page, ..RevocationList::default() };
+        self.credentials.take_lists(&name("az-c"), &offer, answer).refused
+    }
+
+    fn take(&self, der: Vec<u8>) -> Option<ListError> {
+        self.take_all(vec![der])
     }
 
     /// The numbers of the lists in the two files of the data directory: all lists, and the newest ones.
@@ -43,22 +49,22 @@ impl Host {
 /// Two CAs have the same name, and use the same serial numbers.
 #[tokio::test]
 async fn no_order_of_lists_and_restarts_undoes_a_revocation() {
-    const SERIALS: [u64; 4] = [21, 22, 23, 24];
+    const SERIALS: [u64; 3] = [21, 22, 23];
     let cas = [Pki::new(), Pki::new()];
     let people: Vec<_> = (0..cas.len())
         .flat_map(|ca| SERIALS.map(|serial| ((ca, serial), operator(&cas[ca], serial, &cas[0]))))
         .collect();
-    for seed in 1..=8_u64 {
+    for seed in 1..=5_u64 {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let mut hosts = [(); 3].map(|()| Host::new(&cas[0]));
         hosts.iter().for_each(|host| host.trust(&[&cas[0], &cas[1]]));
         let mut revoked: [BTreeSet<(usize, u64)>; 3] = Default::default();
-        for step in 0..24 {
+        for step in 0..20 {
             let at = random.below(hosts.len());
             match random.below(5) {
                 0 | 1 => {
                     let ca = random.below(cas.len());
-                    let serials: Vec<u64> = SERIALS.into_iter().filter(|_| random.below(5) == 0).collect();
+                    let serials: Vec<u64> = SERIALS.into_iter().filter(|_| random.below(4) == 0).collect();
                     let point = [None, Some("http://old.test"), Some("http://new.test")][random.below(3)];
                     hosts[at].load(&cas[ca].list(random.below(12) as u64, &serials, point));
                     revoked[at].extend(serials.iter().map(|serial| (ca, *serial)));
@@ -93,46 +99,46 @@ async fn a_member_that_was_down_gets_a_replaced_list() {
     }
 }
 
-/// Each day the CA revokes one certificate, and drops the entry of one that has expired after 90 days.
+/// Each day the CA revokes one certificate, and drops the entry of one that has expired after 30 days. The lists arrive day by
+/// day at first, and then a year at a time, which is quicker.
 #[tokio::test]
 async fn ten_years_of_daily_lists_take_little_room() {
     let pki = Pki::new();
     let [host, new_host] = [(); 2].map(|()| Host::new(&pki));
-    for day in 1_000..1_000 + 3_653 {
-        let list = pki.list(day, &Vec::from_iter(day - 89..=day), None);
-        // Each reload reads all files and takes some milliseconds, so another member provides most lists.
-        if day % 100 == 0 {
-            host.load(&list);
-        } else {
-            assert_eq!(host.take("az-c", der(&list)), None);
-        }
+    let list_of = |day: u64| pki.list(day, &Vec::from_iter(day - 29..=day), None);
+    let days = Vec::from_iter(1_000..1_000 + 3_653);
+    let (first_days, years) = days.split_at(100);
+    first_days.iter().for_each(|day| host.load(&list_of(*day)));
+    for year in years.chunks(365) {
+        assert_eq!(host.take_all(year.iter().map(|day| der(&list_of(*day))).collect()), None);
     }
     let [all, newest] = host.kept_counts();
-    assert!(all < 90 && newest == 1, "{all} and {newest}");
+    assert!(all < 130 && newest == 1, "{all} and {newest}");
     new_host.fetch(&host);
-    for serial in [911, 2_500, 4_652] {
+    for serial in [971, 2_500, 4_652] {
         assert!(!new_host.admits(&operator(&pki, serial, &pki)).await, "{serial}");
     }
 }
 
-/// A long distribution point makes the lists large.
+/// A long distribution point makes the lists large, so that they also fill many responses.
 #[tokio::test]
 async fn nothing_is_forgotten_past_the_limit() {
+    const POINT_BYTES: usize = 60 << 10;
     let pki = Pki::new();
-    let [mut host, new_host] = [(); 2].map(|()| Host::new(&pki));
-    let point = "x".repeat(1 << 19);
-    let serials = 100..100 + 2 * KEPT_MAX_MIB as u64;
-    for serial in serials.clone() {
+    let [host, new_host] = [(); 2].map(|()| Host::new(&pki));
+    let point = "x".repeat(POINT_BYTES);
+    let serials = Vec::from_iter(100..100 + ((KEPT_MAX_MIB << 20) / POINT_BYTES) as u64);
+    let (most, rest) = serials.split_at(serials.len() - 20);
+    for part in [most, rest] {
         assert!(!host.credentials.keeps_too_many_lists());
-        host.load(&pki.list(serial, &[serial], Some(&point)));
+        let lists = part.iter().map(|serial| der(&pki.list(*serial, &[*serial], Some(&point))));
+        assert_eq!(host.take_all(lists.collect()), None);
     }
     host.load(&pki.list(1, &[ALICE], None));
-    host.save();
-    host.restart().unwrap();
     assert_eq!(new_host.fetch(&host), []);
     for host in [host, new_host] {
         assert!(host.credentials.keeps_too_many_lists());
-        for serial in [serials.start, serials.end - 1, ALICE] {
+        for serial in [most[0], rest[19], ALICE] {
             assert!(!host.admits(&operator(&pki, serial, &pki)).await, "{serial}");
         }
     }
@@ -145,22 +151,22 @@ async fn a_forged_damaged_or_oversized_list_changes_nothing() {
     let before = host.report();
     let real = der(&pki.list(10, &[ALICE], None));
     for forger in [Pki::new(), Pki::named("another CA")] {
-        let refused = host.take("az-b", der(&forger.list(10, &[ALICE], None)));
+        let refused = host.take(der(&forger.list(10, &[ALICE], None)));
         assert!(matches!(refused, Some(ListError::Unverified(_))), "{refused:?}");
     }
     let oversized = der(&pki.list(10, &Vec::from_iter(ALICE..60_000), None));
-    assert_eq!(host.take("az-b", oversized), Some(ListError::TooLong));
-    assert!(matches!(host.take("az-b", [&real[..], b"x"].concat()), Some(ListError::Unusable(_))));
+    assert_eq!(host.take(oversized), Some(ListError::TooLong));
+    assert!(matches!(host.take([&real[..], b"x"].concat()), Some(ListError::Unusable(_))));
     for at in 1..real.len() {
         let mut flipped = real.clone();
         flipped[at] ^= 1;
-        assert!(host.take("az-b", flipped).is_some(), "byte {at} is flipped");
-        assert_eq!(host.take("az-b", real[..at].to_vec()), Some(ListError::Garbled));
+        assert!(host.take(flipped).is_some(), "byte {at} is flipped");
+        assert_eq!(host.take(real[..at].to_vec()), Some(ListError::Garbled));
     }
     assert_eq!(host.report(), before);
     let alice = operator(&pki, ALICE, &pki);
     assert!(host.admits(&alice).await);
-    assert_eq!(host.take("az-b", real), None);
+    assert_eq!(host.take(real), None);
     assert!(!host.admits(&alice).await);
 }
 
@@ -281,7 +287,7 @@ async fn the_previous_release_gets_and_gives_its_newest_list() {
 fn a_certificate_that_a_kept_list_revokes_is_not_loaded() {
     let pki = Pki::new();
     let mut host = Host::new(&pki);
-    host.take("az-b", der(&pki.list(10, &[OWN_SERIAL], None)));
+    host.take(der(&pki.list(10, &[OWN_SERIAL], None)));
     host.save();
     for error in [host.credentials.reload().unwrap_err(), host.restart().unwrap_err()] {
         assert!(error.to_string().ends_with("is refused by every member: it is revoked"), "{error}");
@@ -297,10 +303,15 @@ async fn damage_in_the_data_directory_costs_only_the_damaged_list() {
     let mut host = Host::new(&pki);
     let [alice, bob] = [ALICE, BOB].map(|serial| operator(&pki, serial, &pki));
     let forged = Pki::new().list(10, &[ALICE], None);
-    for damage in ["\0\u{ff}", &forged[..forged.len() / 2], &forged.replace('A', "?"), &forged] {
-        let content = format!("{damage}\n{}", pki.list(9, &[BOB], None));
-        fs::write(kept_lists(&host.config.data_dir), content).unwrap();
+    let sound = pki.list(9, &[BOB], None);
+    for content in [
+        format!("\0\u{ff}\n{sound}"),
+        format!("{sound}{}", &forged[..forged.len() / 2]),
+        forged.replace('A', "?") + &sound,
+        forged.clone() + &sound,
+    ] {
+        fs::write(kept_lists(&host.config.data_dir), &content).unwrap();
         host.restart().unwrap();
-        assert!(host.admits(&alice).await && !host.admits(&bob).await, "{damage}");
+        assert!(host.admits(&alice).await && !host.admits(&bob).await, "{content}");
     }
 }

@@ -72,7 +72,7 @@ impl Pki {
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let (trusted, chain) = match root {
             None => (params.self_signed(&key).unwrap().pem(), String::new()),
             Some(root) => {
@@ -116,7 +116,7 @@ impl Pki {
         params.not_before = now + Duration::days(kind.days.0);
         params.not_after = now + kind.ends_in_s.map_or(Duration::days(kind.days.1), Duration::seconds);
         params.serial_number = kind.serial.map(SerialNumber::from);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let stem = file.replace('/', "-");
         let files = Files {

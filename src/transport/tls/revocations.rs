@@ -55,6 +55,9 @@ impl Revocations {
 
     /// Returns one of `lists` that names a certificate which is not revoked yet.
     pub(super) fn find_stricter<'a>(&self, lists: &'a [Arc<List>]) -> Option<&'a List> {
+        if lists.is_empty() {
+            return None;
+        }
         let known: BTreeMap<&Signer, Counts<'_>> =
             self.by_signer.iter().map(|(signer, series)| (signer, Counts::of(&series.lists))).collect();
         let nothing = Counts::default();

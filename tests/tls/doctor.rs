@@ -45,6 +45,13 @@ fn a_certificate_before_its_time_and_a_list_after_it_are_findings() {
     let overdue = &in_days(&config, 31)[1];
     let list = pki.path("crl.pem").display().to_string();
     assert!(overdue.finding.contains(&list) && overdue.mend.contains("vipctl certs revoke"), "{overdue:?}");
+    let earlier = std::fs::read_to_string(&list).unwrap();
+    std::fs::write(
+        &list,
+        earlier + &std::fs::read_to_string(pki.write_list("next.pem", 2, &[], 60)).unwrap(),
+    )
+    .unwrap();
+    assert_eq!(at(31), [Level::Ok, Level::Ok], "the file has the next list too");
     std::fs::write(&list, "nothing").unwrap();
     assert_eq!(at(1), [Level::Ok, Level::Warn], "no list any more");
 }

@@ -15,7 +15,7 @@ use vipd_transport::tls::{KEPT_MAX_MIB, ListError, describe_lists, kept_lists};
 use crate::handshake::name;
 use crate::host::{Host, OWN_SERIAL, operator};
 use crate::pki::Pki;
-use crate::revoked::issue_with_serial;
+use crate::revoked::{issue_with_serial, with_damaged_signature};
 
 const ALICE: u64 = 13;
 const BOB: u64 = 14;
@@ -125,7 +125,7 @@ async fn ten_years_of_daily_lists_take_little_room() {
 async fn nothing_is_forgotten_past_the_limit() {
     const POINT_BYTES: usize = 60 << 10;
     let pki = Pki::new();
-    let [host, new_host] = [(); 2].map(|()| Host::new(&pki));
+    let [mut host, new_host] = [(); 2].map(|()| Host::new(&pki));
     let point = "x".repeat(POINT_BYTES);
     let serials = Vec::from_iter(100..100 + ((KEPT_MAX_MIB << 20) / POINT_BYTES) as u64);
     let (most, rest) = serials.split_at(serials.len() - 20);
@@ -135,6 +135,8 @@ async fn nothing_is_forgotten_past_the_limit() {
         assert_eq!(host.take_all(lists.collect()), None);
     }
     host.load(&pki.list(1, &[ALICE], None));
+    host.save();
+    host.restart().unwrap();
     assert_eq!(new_host.fetch(&host), []);
     for host in [host, new_host] {
         assert!(host.credentials.keeps_too_many_lists());
@@ -207,6 +209,29 @@ async fn a_list_of_an_unknown_issuing_ca_is_named_until_it_applies() {
         assert_eq!(other.fetch(&user), []);
         assert!(!other.admits(&alice).await && other.unverified_of(&user).is_none());
     }
+}
+
+/// The member cannot verify the second list when it loads it, and drops the first one in its favour.
+#[tokio::test]
+async fn a_damaged_signature_of_an_unknown_issuing_ca_admits_nobody() {
+    let root = Pki::new();
+    let people = root.issuing("people");
+    let host = Host::new(&root);
+    host.load(&people.list(1, &[ALICE], None));
+    host.load(&with_damaged_signature(&people.list(2, &[ALICE], None)));
+    assert!(!host.admits(&operator(&people, ALICE, &root)).await);
+}
+
+#[test]
+fn members_with_the_same_revocations_fetch_nothing() {
+    let pki = Pki::new();
+    let [host, other] = [(); 2].map(|()| Host::new(&pki));
+    host.load(&pki.list(6, &[ALICE], None));
+    other.fetch(&host);
+    assert!(
+        host.credentials.open_offer(&name("az-b"), &other.report()).is_none(),
+        "an older tls.crl is no news"
+    );
 }
 
 #[tokio::test]
@@ -298,7 +323,7 @@ fn a_certificate_that_a_kept_list_revokes_is_not_loaded() {
 }
 
 #[tokio::test]
-async fn damage_in_the_data_directory_costs_only_the_damaged_list() {
+async fn damage_in_the_data_directory_prevents_no_start() {
     let pki = Pki::new();
     let mut host = Host::new(&pki);
     let [alice, bob] = [ALICE, BOB].map(|serial| operator(&pki, serial, &pki));

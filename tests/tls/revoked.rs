@@ -104,12 +104,7 @@ fn fault_63_an_invalid_list_is_refused() {
     let garbled = "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n";
     fs::write(&list, garbled).unwrap();
     refused("no revocation list that can be used");
-    // The last line of a list in PEM belongs to its signature.
-    let mut damaged = good.clone();
-    let at = damaged.len() - "\n-----END X509 CRL-----\n".len() - 12;
-    let letter = damaged.iter_mut().skip(at).find(|letter| letter.is_ascii_alphanumeric()).unwrap();
-    *letter = if *letter == b'A' { b'B' } else { b'A' };
-    fs::write(&list, damaged).unwrap();
+    fs::write(&list, with_damaged_signature(str::from_utf8(&good).unwrap())).unwrap();
     refused("its signature is not that of the CA");
     fs::remove_file(&list).unwrap();
     refused("cannot be read");
@@ -119,4 +114,13 @@ fn fault_63_an_invalid_list_is_refused() {
     assert!(matches!(load(), Err(LoadError::Refused { .. })));
     fs::write(&list, good).unwrap();
     credentials.reload().unwrap();
+}
+
+/// Changes a letter near the end of a list in PEM, which belongs to the signature.
+pub fn with_damaged_signature(list: &str) -> String {
+    let (end, _) =
+        list.rmatch_indices(|c: char| c.is_ascii_alphanumeric()).nth("ENDX509CRL".len() + 8).unwrap();
+    let mut damaged = list.to_owned();
+    damaged.replace_range(end..=end, if list[end..].starts_with('A') { "B" } else { "A" });
+    damaged
 }

@@ -100,6 +100,17 @@ impl List {
         is_verified
     }
 
+    /// Returns true if the list comes from `issuer`, which a client has shown in its chain. The key's identifier is enough, because
+    /// only the operator can add a list without a verified signature, and a damaged signature must not admit anybody.
+    pub(super) fn is_of_intermediate(&self, issuer: &webpki::Cert<'_>) -> bool {
+        Ca::parse(&issuer.der()).is_some_and(|ca| self.names_key_of(&ca))
+            || self.is_signed_by(&issuer.subject_public_key_info())
+    }
+
+    fn names_key_of(&self, ca: &Ca) -> bool {
+        self.key_id.is_some() && ca.key_id == self.key_id && ca.name == self.issuer_name
+    }
+
     /// Finds out which of `cas` has signed the list.
     pub(super) fn signer(&self, cas: &[Ca]) -> Signer {
         let id = |key: &[u8]| fingerprint([&self.issuer_name[..], key]);
@@ -112,8 +123,7 @@ impl List {
 
     /// Returns true if the list names the key of one of `cas`, and that key has not signed it.
     pub(super) fn has_false_signature(&self, cas: &[Ca]) -> bool {
-        let is_named = |ca: &Ca| ca.name == self.issuer_name && ca.key_id == self.key_id;
-        self.key_id.is_some() && cas.iter().any(is_named) && !self.signer(cas).is_verified()
+        cas.iter().any(|ca| self.names_key_of(ca)) && !self.signer(cas).is_verified()
     }
 
     /// The CRL number orders a CA's lists (RFC 5280, section 5.2.3). It has up to 20 bytes, so it is compared as decimal text.

@@ -29,7 +29,8 @@ impl Revocations {
         let mut by_signer: BTreeMap<Signer, Series> = BTreeMap::new();
         for list in in_file {
             let series = by_signer.entry(list.signer(&cas)).or_default();
-            series.in_file.push(list.fingerprint.clone());
+            series.is_in_file = true;
+            series.file_due = series.file_due.max(list.next_update);
             series.lists.push(list);
         }
         by_signer.values_mut().for_each(Series::prune);
@@ -67,24 +68,25 @@ impl Revocations {
     }
 
     /// Returns true if any list names `certificate`, whichever key has signed that list.
-    pub(super) fn name(&self, certificate: &Cert<'_>) -> bool {
-        self.all().any(|list| list.names(certificate))
+    pub(super) fn has_entry_for(&self, certificate: &Cert<'_>) -> bool {
+        self.naming(certificate).next().is_some()
     }
 
     /// Returns true if a list revokes a certificate on `path`, whose signatures webpki has verified.
-    pub(super) fn revoke(&self, path: &webpki::VerifiedPath<'_>) -> bool {
+    pub(super) fn is_revoked(&self, path: &webpki::VerifiedPath<'_>) -> bool {
         let mut certificate: &Cert<'_> = path.end_entity();
         for issuer in path.intermediate_certificates() {
-            if self.is_revoked_by(certificate, &issuer.subject_public_key_info()) {
+            if self.naming(certificate).any(|list| list.is_of_intermediate(issuer)) {
                 return true;
             }
             certificate = issuer;
         }
-        self.is_revoked_by(certificate, &webpki::spki_for_anchor(path.anchor()))
+        let root_key = webpki::spki_for_anchor(path.anchor());
+        self.naming(certificate).any(|list| list.is_signed_by(&root_key))
     }
 
-    fn is_revoked_by(&self, certificate: &Cert<'_>, key: &[u8]) -> bool {
-        self.all().any(|list| list.names(certificate) && list.is_signed_by(key))
+    fn naming(&self, certificate: &Cert<'_>) -> impl Iterator<Item = &Arc<List>> {
+        self.all().filter(|list| list.names(certificate))
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<List>> {
@@ -98,10 +100,8 @@ impl Revocations {
     /// The lists of a CA that no TLS file mentions any more still apply here. But the member does not offer them to the others,
     /// because a new member could never verify them.
     fn current(&self) -> impl Iterator<Item = &Series> {
-        let current = self
-            .by_signer
-            .iter()
-            .filter(|(signer, series)| signer.is_verified() || !series.in_file.is_empty());
+        let current =
+            self.by_signer.iter().filter(|(signer, series)| signer.is_verified() || series.is_in_file);
         current.map(|(_, series)| series)
     }
 
@@ -125,9 +125,7 @@ impl Revocations {
 
     /// When the first CA should have issued its next list.
     pub(super) fn next_update(&self) -> Option<WallMs> {
-        self.current()
-            .filter_map(|series| series.lists.iter().filter_map(|list| list.next_update).max())
-            .min()
+        self.current().filter_map(Series::next_update).min()
     }
 }
 
@@ -136,8 +134,9 @@ impl Revocations {
 struct Series {
     /// The oldest comes first.
     lists: Vec<Arc<List>>,
-    /// The fingerprints of those in `tls.crl`.
-    in_file: Vec<String>,
+    /// Whether `tls.crl` has a list of this key, and when that list's successor is due. The list itself may have been dropped.
+    is_in_file: bool,
+    file_due: Option<WallMs>,
 }
 
 impl Series {
@@ -158,8 +157,8 @@ impl Series {
         true
     }
 
-    /// Drops each list whose certificates the remaining ones name too. The newest list and those in `tls.crl` stay, because they
-    /// tell when the next one is due.
+    /// Drops each list whose certificates the remaining ones name too. The newest list stays, because it tells when the next one
+    /// is due.
     fn prune(&mut self) {
         self.lists.sort_by(|a, b| (a.age_order(), &a.fingerprint).cmp(&(b.age_order(), &b.fingerprint)));
         self.lists.dedup_by(|a, b| a.der == b.der);
@@ -169,13 +168,17 @@ impl Series {
         for list in &self.lists {
             let is_newest =
                 newest.get(list.version.id.as_str()).is_some_and(|newest| Arc::ptr_eq(newest, list));
-            if is_newest || self.in_file.contains(&list.fingerprint) || counts.need(list) {
+            if is_newest || counts.need(list) {
                 kept.push(Arc::clone(list));
             } else {
                 counts.remove(list);
             }
         }
         self.lists = kept;
+    }
+
+    fn next_update(&self) -> Option<WallMs> {
+        self.lists.iter().filter_map(|list| list.next_update).chain(self.file_due).max()
     }
 
     /// The newest list for each [`vipd_api::proto::ListVersion::id`].

@@ -1,5 +1,7 @@
 //! Parses certificates and revocation lists for display and for `vipctl certs`. This module does not verify them.
 
+use std::collections::BTreeMap;
+
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
@@ -115,8 +117,13 @@ pub fn revoked(pem: &[u8]) -> Result<Vec<Revoked>, ShowError> {
     Ok(all)
 }
 
-/// Returns the earliest `nextUpdate` time of the revocation lists in a PEM file, or `None` if no list has that field.
+/// Returns when the first CA in a PEM file should have issued its next list, or `None` if no list says so. The file may also
+/// have earlier lists of a CA.
 pub fn next_update(pem: &[u8]) -> Result<Option<WallMs>, ShowError> {
-    let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, Wanted::List)?;
-    Ok(lists.iter().filter_map(|l| next_list(l)).min())
+    let mut by_issuer: BTreeMap<String, Option<WallMs>> = BTreeMap::new();
+    for list in describe_lists(pem)? {
+        let latest = by_issuer.entry(list.issuer).or_default();
+        *latest = list.until.max(*latest);
+    }
+    Ok(by_issuer.into_values().flatten().min())
 }

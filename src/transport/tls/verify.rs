@@ -105,7 +105,7 @@ impl Issued {
     /// Spares the usual handshake a second verification of the chain.
     fn is_any_named(&self, leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>]) -> bool {
         let mut parsed = [leaf].into_iter().chain(rest).flat_map(EndEntityCert::try_from);
-        parsed.any(|certificate| self.revocations.name(&certificate))
+        parsed.any(|certificate| self.revocations.has_entry_for(&certificate))
     }
 
     fn find_unrevoked_path(
@@ -115,7 +115,7 @@ impl Issued {
         at: UnixTime,
     ) -> Result<(), webpki::Error> {
         let check = |path: &VerifiedPath<'_>| {
-            if self.revocations.revoke(path) { Err(webpki::Error::CertRevoked) } else { Ok(()) }
+            if self.revocations.is_revoked(path) { Err(webpki::Error::CertRevoked) } else { Ok(()) }
         };
         let algorithms = provider().signature_verification_algorithms.all;
         let usage = KeyUsage::client_auth();

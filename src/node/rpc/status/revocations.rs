@@ -30,9 +30,8 @@ fn unverified(member: &Seen<'_>, who: &Names) -> Option<Problem> {
         who.pick("admits", "admit"),
         who.pick("it", "they"),
     );
-    let remedy = format!(
-        "add that CA's certificate to tls.ca on every member, or each of its lists to tls.crl on {who}"
-    );
+    let remedy =
+        format!("append that CA's lists to tls.crl on {who}, and give its future lists to every member");
     Some(Problem::new(Kind::ListUnverified, summary).with_remedy(remedy))
 }
 

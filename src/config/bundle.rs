@@ -8,6 +8,9 @@
 //! A bundle is installed as root, so for safety it holds only data values, never commands or raw configuration text.
 //! `vipd.toml` is generated from those values, and checked before it is written. The checksum detects damage. It does
 //! not prove who made the bundle.
+//!
+//! The first line has the lowest format that can hold the bundle, so that as many versions as possible can read it. A new
+//! field needs a new format for the bundles that have it, because an older `vipctl` can then say that it is too old.
 
 use std::net::Ipv4Addr;
 
@@ -37,7 +40,13 @@ const TLS_FILES: [(&str, &str); 4] =
     [("tls.ca", "ca.pem"), ("tls.crl", "crl.pem"), ("tls.cert", "member.pem"), ("tls.key", "member.key")];
 
 const MAGIC: &str = "vipd bundle ";
-const FORMAT: &str = "1";
+
+const FIRST_FORMAT: u32 = 1;
+
+/// The format of a bundle without a key, which versions before 0.11 cannot install.
+const KEYLESS_FORMAT: u32 = 2;
+
+const NEWEST_FORMAT: u32 = KEYLESS_FORMAT;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -60,8 +69,11 @@ pub struct Bundle {
     /// list revokes no member, and is older than any other, so it does not spread.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining_crl: Option<String>,
-    pub cert: String,
-    pub key: String,
+    /// The member's certificate and key. A bundle has both or neither. Without them, the host keeps its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cert: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
 }
 
 /// The settings that all members share.
@@ -110,20 +122,28 @@ pub enum BundleError {
     TooLong,
     #[error("it is not a bundle of vipctl init")]
     Foreign,
-    #[error("it has a format that this version of vipctl does not know")]
-    OtherFormat,
+    #[error(
+        "this vipctl is too old for it: the bundle has format {0}, and this version reads up to {NEWEST_FORMAT}"
+    )]
+    TooNew(u32),
     #[error("it is damaged or incomplete: its checksum is wrong")]
     Damaged,
     /// serde's message is omitted, because it could quote the private key.
     #[error("it has an invalid value in line {line}")]
     Invalid { line: usize },
+    #[error("it lacks the certificate or the key")]
+    Incomplete,
     #[error("it describes no valid cluster: {0}")]
     Blueprint(Box<ConfigError>),
 }
 
 impl Bundle {
     pub fn write(&self) -> Result<String, serde_json::Error> {
-        Ok(seal(&serde_json::to_string_pretty(self)?))
+        Ok(seal_as(self.format(), &serde_json::to_string_pretty(self)?))
+    }
+
+    fn format(&self) -> u32 {
+        if self.key.is_some() { FIRST_FORMAT } else { KEYLESS_FORMAT }
     }
 
     /// Parses a bundle. Tolerates what editors and terminals add: a byte order mark, UTF-16, CRLF, and surrounding blank lines.
@@ -135,22 +155,31 @@ impl Bundle {
         let text = text.trim();
         let (head, body) = text.split_once('\n').unwrap_or((text, ""));
         let head = head.strip_prefix(MAGIC).ok_or(BundleError::Foreign)?;
-        if head.split(' ').next() != Some(FORMAT) {
-            return Err(BundleError::OtherFormat);
+        let format = head.split(' ').next().and_then(|word| word.parse().ok()).ok_or(BundleError::Damaged)?;
+        if format > NEWEST_FORMAT {
+            return Err(BundleError::TooNew(format));
         }
-        if seal(body).trim_end() != text {
+        if format < FIRST_FORMAT || seal_as(format, body).trim_end() != text {
             return Err(BundleError::Damaged);
         }
         let bundle: Self =
             serde_json::from_str(body).map_err(|error| BundleError::Invalid { line: error.line() + 1 })?;
+        if bundle.cert.is_some() != bundle.key.is_some() || bundle.format() > format {
+            return Err(BundleError::Incomplete);
+        }
         bundle.blueprint.check(&bundle.member).map_err(|error| BundleError::Blueprint(Box::new(error)))?;
         Ok(bundle)
     }
 }
 
-/// Prepends the header line, which has the format version and the checksum of `body`.
+/// Prepends the header line of a bundle with a key.
 pub fn seal(body: &str) -> String {
-    format!("{MAGIC}{FORMAT} crc32={:08x}\n{body}\n", crc32fast::hash(body.as_bytes()))
+    seal_as(FIRST_FORMAT, body)
+}
+
+/// Prepends the header line, which has the format and the checksum of `body`.
+fn seal_as(format: u32, body: &str) -> String {
+    format!("{MAGIC}{format} crc32={:08x}\n{body}\n", crc32fast::hash(body.as_bytes()))
 }
 
 impl Blueprint {
@@ -270,8 +299,23 @@ mod tests {
     #[test]
     fn other_files_are_refused_with_their_cause() {
         assert!(refusal("").contains("not a bundle"));
-        assert!(refusal("vipd bundle 2 crc32=0\n{}").contains("format"));
+        assert!(refusal("vipd bundle 3 crc32=0\n{}").contains("this vipctl is too old"));
         assert!(refusal(&(seal(BODY) + &" ".repeat(1 << 20))).contains("larger"));
+    }
+
+    #[test]
+    fn only_a_bundle_without_a_key_has_format_2() {
+        let with_key = Bundle::read(seal(BODY).as_bytes()).expect("a bundle");
+        let joining = Bundle { joining_crl: Some(String::new()), ..with_key.clone() };
+        let keyless = Bundle { cert: None, key: None, ..with_key.clone() };
+        for (bundle, head) in [(&joining, "vipd bundle 1 "), (&keyless, "vipd bundle 2 ")] {
+            let text = bundle.write().expect("a text");
+            assert!(
+                text.starts_with(head) && Bundle::read(text.as_bytes()).is_ok_and(|read| read == *bundle)
+            );
+        }
+        let half = Bundle { key: None, ..with_key }.write().expect("a text");
+        assert!(refusal(&half).contains("lacks the certificate or the key"));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::lab::{Lab, text};
 use crate::moto::{ENDPOINT, Moto};
+use crate::upgrade::released;
 
 const HOSTS: [&str; 3] = ["10.0.1.10", "10.0.2.10", "10.0.3.10"];
 const INIT: [&str; 2] = [env!("CARGO_BIN_EXE_vipctl"), "init"];
@@ -208,4 +209,42 @@ fn a_neighbour_gains_nothing() {
     run_as_operator(&lab, &[&INIT[..], &["--elastic-ip", ids[1].as_str().unwrap()]].concat());
     let said = refusal();
     assert!(said.contains("The policy for") && !said.contains("The rules for"), "{said}");
+}
+
+#[test]
+#[ignore = "release: it needs the previous release"]
+fn the_previous_releases_directory_is_taken_over() {
+    let home = tempfile::tempdir().unwrap();
+    let run = |script: &str| {
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-ec", script]).env("OLD", released("vipctl")).env("NEW", INIT[0]);
+        let output = shell.current_dir(home.path()).output().unwrap();
+        assert!(output.status.success(), "{script}: {}", text(&output.stderr));
+        text(&output.stdout)
+    };
+    let init = |arguments: &str| -> Value {
+        serde_json::from_str(&run(&format!("\"$NEW\" -o json init --offline {arguments}"))).unwrap()
+    };
+    run(r#"
+        "$OLD" init --offline az-a=10.0.1.10 az-b=10.0.2.10 az-c=10.0.3.10 --vip 192.168.77.10 --route-table rtb-0a \
+            --operators 10.0.9.0/24
+        rm edge/state/pending.json
+        "$OLD" certs issue operator alice --dir edge --out people
+        "$OLD" certs revoke member az-b --dir edge
+        "$OLD" init --offline
+        mv edge/ca.key ."#);
+    let files = "cd edge; cat *.bundle ca.pem crl.pem operator.pem group.toml revisions";
+    let before = run(files);
+    let page = init("");
+    assert_eq!((&page["issued"], &page["keyless"]), (&json!([]), &json!([])), "{page}");
+    assert!(run(files) == before, "the previous release can still install these bundles");
+
+    run("mv ca.key edge; mv edge/issued .; rm edge/*.bundle");
+    assert!(run(r#""$NEW" certs revoke operator alice --dir edge"#).contains("revoked 1 of"));
+    assert_eq!(init("az-c=10.0.3.11")["revoked_certificates"].as_array().map(Vec::len), Some(2));
+
+    // A colleague who has not upgraded can still use the directory, and those keys are known afterwards.
+    run(r#""$OLD" init --offline"#);
+    let page = init("");
+    assert_eq!((&page["issued"], &page["keyless"]), (&json!([]), &json!([])), "{page}");
 }

@@ -21,7 +21,7 @@ const CLIENTS: usize = 50;
 const LAG_MS: &str = "1500";
 
 /// Returns the path at which `cluster/setup.sh released` has put `program` of the previous release.
-fn released(program: &str) -> PathBuf {
+pub fn released(program: &str) -> PathBuf {
     let path = tool("released").join(Release::PREVIOUS.to_string()).join(program);
     assert!(path.exists(), "{} is missing: ./cluster/setup.sh released", path.display());
     path

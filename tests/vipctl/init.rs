@@ -10,10 +10,13 @@ use vipd_config::bundle::Bundle;
 
 use super::*;
 
+mod apply;
 mod changes;
 mod departures;
 mod directory;
 mod filter;
+mod keys;
+mod record;
 mod sharing;
 mod undo;
 mod untracked;
@@ -169,7 +172,7 @@ async fn init_proposes_a_free_vip() {
 }
 
 #[tokio::test]
-async fn a_rerun_renews_certificates_or_adds_members() {
+async fn a_rerun_keeps_the_keys_or_adds_members() {
     let machine = Machine::new();
     assert_eq!(machine.init(&[&HOSTS[..2], &["--witness", HOSTS[2]], &OFFLINE]).await.0, 0);
     let first = machine.bundle("host-1");
@@ -179,8 +182,7 @@ async fn a_rerun_renews_certificates_or_adds_members() {
     let (_, page) = machine.init(&[]).await;
     let install = "ssh 10.0.1.10 sudo vipctl install --replace-all --wait 2m - < edge/host-1.bundle";
     assert_eq!(page["next"][0], install);
-    let renewed = machine.bundle("host-1");
-    assert!(renewed.key != first.key && (&renewed.ca, &renewed.blueprint) == (&first.ca, &first.blueprint));
+    assert!(first.key.is_some() && machine.bundle("host-1") == first);
 
     let (_, page) = machine.init(&[&["lb-4=10.0.4.10", "--offline"]]).await;
     assert!(
@@ -188,7 +190,7 @@ async fn a_rerun_renews_certificates_or_adds_members() {
         "{page}"
     );
     assert_eq!(machine.bundle("lb-4").blueprint.hosts.len(), 4);
-    assert_eq!(std::fs::read_dir(machine.0.path().join("edge/issued")).unwrap().count(), 3 + 3 + 4);
+    assert_eq!(std::fs::read_dir(machine.0.path().join("edge/issued")).unwrap().count(), 3 + 1);
     let (_, page) = machine.init(&[&["--operators", "10.0.9.0/24"]]).await;
     assert_eq!(page["next"][2], install);
     assert_eq!(machine.init(&[&["lb-5=10.0.4.10", "--offline"]]).await.0, 4);

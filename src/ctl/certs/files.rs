@@ -19,6 +19,9 @@ pub(crate) const CRL: &str = "crl.pem";
 /// The subdirectory of the CA's directory that holds a copy of each issued certificate.
 pub(crate) const ISSUED: &str = "issued";
 
+/// The file name of the record of the issued certificates, in the CA's directory.
+pub(crate) const RECORD: &str = "issued.list";
+
 /// Certificates are backdated by one hour, because a member's clock may be behind this host's.
 const BACKDATED_MS: u64 = 3_600_000;
 

@@ -7,12 +7,13 @@ use clap::{Args, ValueEnum};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose, SanType};
 use serde::Serialize;
 use vipd_model::{Name, WallMs};
-use vipd_transport::tls::{Identity, Role, certificates, describe, private_key};
+use vipd_transport::tls::{Identity, Lifetime, Role, certificates, describe, private_key};
 
-use super::files::{CA_CERT, CA_KEY, ISSUED, days_left, failed, make_dir, valid_for, write_pair};
+use super::files::{CA_CERT, CA_KEY, days_left, failed, make_dir, valid_for, write_pair};
+use super::record::Record;
 use crate::Output;
 use crate::error::{Error, Kind};
-use crate::{new_file, render};
+use crate::render;
 
 /// The default lifetime of an operator's or viewer's certificate. The lifetime is short because people leave the team,
 /// and because failovers do not depend on these certificates.
@@ -85,7 +86,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         Which::Viewer => Role::Viewer,
     };
     let ca = Ca::read(&arguments.dir)?;
-    let cluster = ca.cluster_of(&arguments.dir, arguments.cluster.as_ref())?;
+    let cluster = ca.certificate.cluster_of(&arguments.dir, arguments.cluster.as_ref())?;
     let identity = Identity { cluster, role, name: arguments.name.clone() };
     let pair = ca.issue(&identity, arguments.days)?;
 
@@ -97,7 +98,8 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     make_dir(out)?;
     let (cert, key_file) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
     write_pair((&key_file, &pair.key), (&cert, &pair.cert))?;
-    if let Err(error) = keep_copy(&arguments.dir, &identity, &pair) {
+    let record = Record::read(&arguments.dir, &ca.certificate);
+    if let Err(error) = record.and_then(|mut record| record.add(&identity, &pair.cert)) {
         let warning = format!("{error}. Keep {}: revoking this certificate needs the file", cert.display());
         render::complain(&format!("warning: {}\n", render::clean(&warning)));
     }
@@ -126,21 +128,19 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     Ok(ExitCode::SUCCESS)
 }
 
-/// Keeps a copy of a new certificate in the CA's directory, so that `certs revoke` can find it by the holder's name.
-pub(crate) fn keep_copy(dir: &Path, identity: &Identity, pair: &Pair) -> Result<(), Error> {
-    let name =
-        format!("{}.{}.{}.pem", identity.role.into_str(), identity.name, vipd_runtime::clock::wall().0);
-    make_dir(&dir.join(ISSUED))?;
-    new_file::replace(&dir.join(ISSUED).join(name), pair.cert.as_bytes(), 0o644, None)
-}
-
-/// A CA, loaded from its directory.
-pub(crate) struct Ca {
+/// A CA's certificate, which is all that a directory without `ca.key` has.
+pub(crate) struct CaCertificate {
     /// The cluster name in the CA's certificate. `certs init` includes this name, but other CAs may lack it.
     pub cluster: Option<Name>,
     pub subject: String,
+    pub lifetime: Lifetime,
+    pem: Vec<u8>,
+}
+
+/// A CA with its key, loaded from its directory.
+pub(crate) struct Ca {
+    pub certificate: CaCertificate,
     pub issuer: Issuer<'static, KeyPair>,
-    pub until: WallMs,
 }
 
 /// A certificate and its key, in PEM.
@@ -150,20 +150,12 @@ pub(crate) struct Pair {
     pub until: WallMs,
 }
 
-impl Ca {
+impl CaCertificate {
     pub(crate) fn read(dir: &Path) -> Result<Self, Error> {
-        let (cert_file, key_file) = (dir.join(CA_CERT), dir.join(CA_KEY));
-        let cert = read(&cert_file)?;
-        let unfit = |why: String| {
-            Error::new(
-                Kind::Usage,
-                format!("{}: {why}", cert_file.display()),
-                "name the CA's directory: --dir DIR",
-            )
-        };
-        let described = describe(&cert).map_err(|e| unfit(e.to_string()))?;
-        let described =
-            described.first().filter(|d| d.is_ca).ok_or_else(|| unfit("it is not a CA".to_owned()))?;
+        let cert_file = dir.join(CA_CERT);
+        let pem = read(&cert_file)?;
+        let described = describe(&pem).map_err(|e| unfit(dir, &e))?;
+        let described = described.first().filter(|d| d.is_ca).ok_or_else(|| unfit(dir, &"it is not a CA"))?;
         if days_left(described.until) < 0 {
             return Err(Error::new(
                 Kind::Refused,
@@ -173,42 +165,8 @@ impl Ca {
         }
         let cluster =
             described.uris.iter().find_map(|uri| uri.strip_prefix("spiffe://")?.parse::<Name>().ok());
-        let no_key = |why: String| {
-            let cause = format!("{} is not a usable key: {why}", key_file.display());
-            Error::new(Kind::Usage, cause, "put the key of ca.pem there")
-        };
-        if key_file.try_exists().is_ok_and(|exists| !exists) {
-            let cause = format!("{} is missing, so no certificate can be issued", key_file.display());
-            let next = "get ca.key from whoever made the CA, and put it there: it is kept out of git";
-            return Err(Error::new(Kind::Usage, cause, next));
-        }
-        let key = private_key(&read(&key_file)?).map_err(|e| no_key(format!("it {e}")))?;
-        let key = KeyPair::try_from(&key).map_err(|e| no_key(e.to_string()))?;
-        // Use the file's first certificate, which is the one that was checked above.
-        let cert = certificates(&cert).map_err(|e| unfit(e.to_string()))?.swap_remove(0);
-        let issuer = Issuer::from_ca_cert_der(&cert, key).map_err(|e| unfit(e.to_string()))?;
-        Ok(Self { cluster, subject: described.subject.clone(), issuer, until: described.until })
-    }
-
-    pub(crate) fn issue(&self, identity: &Identity, days: Option<u32>) -> Result<Pair, Error> {
-        let role = identity.role;
-        let days = days.unwrap_or(if role == Role::Member { u32::MAX } else { PERSON_DAYS });
-        let mut params = CertificateParams::default();
-        params.distinguished_name.remove(DnType::CommonName);
-        params.distinguished_name.push(DnType::CommonName, format!("{}/{}", role.into_str(), identity.name));
-        params.subject_alt_names =
-            vec![SanType::URI(identity.to_string().as_str().try_into().map_err(|e| failed(&e))?)];
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // Only members get ServerAuth. Otherwise an operator could impersonate a member to other operators.
-        params.extended_key_usages = match role {
-            Role::Member => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-            Role::Operator | Role::Viewer => vec![ExtendedKeyUsagePurpose::ClientAuth],
-        };
-        params.use_authority_key_identifier_extension = true;
-        let until = valid_for(&mut params, days, self.until);
-        let key = KeyPair::generate().map_err(|e| failed(&e))?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(|e| failed(&e))?;
-        Ok(Pair { cert: certificate.pem(), key: key.serialize_pem(), until })
+        let lifetime = Lifetime { from: described.from, until: described.until };
+        Ok(Self { cluster, subject: described.subject.clone(), lifetime, pem })
     }
 
     /// Returns the cluster name for new certificates, taken from the CA or from `asked`. Fails if the two conflict, or
@@ -226,6 +184,54 @@ impl Ca {
                 Err(Error::new(Kind::Usage, cause, "add --cluster NAME, as in vipd.toml"))
             }
         }
+    }
+}
+
+fn unfit(dir: &Path, why: &dyn std::fmt::Display) -> Error {
+    let cause = format!("{}: {why}", dir.join(CA_CERT).display());
+    Error::new(Kind::Usage, cause, "name the CA's directory: --dir DIR")
+}
+
+impl Ca {
+    pub(crate) fn read(dir: &Path) -> Result<Self, Error> {
+        let certificate = CaCertificate::read(dir)?;
+        let key_file = dir.join(CA_KEY);
+        let no_key = |why: String| {
+            let cause = format!("{} is not a usable key: {why}", key_file.display());
+            Error::new(Kind::Usage, cause, "put the key of ca.pem there")
+        };
+        if key_file.try_exists().is_ok_and(|exists| !exists) {
+            let cause = format!("{} is missing, so nothing can be signed", key_file.display());
+            let next = "get ca.key from whoever made the CA, and put it there: it is kept out of git";
+            return Err(Error::new(Kind::Usage, cause, next));
+        }
+        let key = private_key(&read(&key_file)?).map_err(|e| no_key(format!("it {e}")))?;
+        let key = KeyPair::try_from(&key).map_err(|e| no_key(e.to_string()))?;
+        // Use the file's first certificate, which is the one that was checked above.
+        let cert = certificates(&certificate.pem).map_err(|e| unfit(dir, &e))?.swap_remove(0);
+        let issuer = Issuer::from_ca_cert_der(&cert, key).map_err(|e| unfit(dir, &e))?;
+        Ok(Self { certificate, issuer })
+    }
+
+    pub(crate) fn issue(&self, identity: &Identity, days: Option<u32>) -> Result<Pair, Error> {
+        let role = identity.role;
+        let days = days.unwrap_or(if role == Role::Member { u32::MAX } else { PERSON_DAYS });
+        let mut params = CertificateParams::default();
+        params.distinguished_name.remove(DnType::CommonName);
+        params.distinguished_name.push(DnType::CommonName, format!("{}/{}", role.into_str(), identity.name));
+        params.subject_alt_names =
+            vec![SanType::URI(identity.to_string().as_str().try_into().map_err(|e| failed(&e))?)];
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // Only members get ServerAuth. Otherwise an operator could impersonate a member to other operators.
+        params.extended_key_usages = match role {
+            Role::Member => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+            Role::Operator | Role::Viewer => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        };
+        params.use_authority_key_identifier_extension = true;
+        let until = valid_for(&mut params, days, self.certificate.lifetime.until);
+        let key = KeyPair::generate().map_err(|e| failed(&e))?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(|e| failed(&e))?;
+        Ok(Pair { cert: certificate.pem(), key: key.serialize_pem(), until })
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod files;
 pub(crate) mod init;
 pub(crate) mod issue;
+pub(crate) mod record;
 pub(crate) mod revoke;
 mod show;
 

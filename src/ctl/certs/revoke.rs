@@ -8,12 +8,12 @@ use std::process::ExitCode;
 use clap::Args;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use serde::Serialize;
-use vipd_model::Name;
 use vipd_runtime::clock::wall;
-use vipd_transport::tls::{Described, Revoked, describe, describe_lists, revoked};
+use vipd_transport::tls::{Revoked, describe, describe_lists, revoked};
 
-use super::files::{CRL, ISSUED, days_left, failed, moment};
+use super::files::{CRL, days_left, failed, moment};
 use super::issue::Ca;
+use super::record::{Certificate, Record};
 use crate::Output;
 use crate::error::{Error, Kind};
 use crate::{new_file, render};
@@ -51,62 +51,46 @@ struct List {
 }
 
 pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
-    let ca = Ca::read(&arguments.dir)?;
-    let path = arguments.dir.join(CRL);
-    let mut all = already(&path)?;
-    let known = issued_by(&ca, &arguments.dir);
+    let dir = &arguments.dir;
+    let ca = Ca::read(dir)?;
+    let record = Record::read(dir, &ca.certificate)?;
     let leaves = match &arguments.files[..] {
         [role, name] if ROLES.iter().any(|known| role.as_os_str() == *known) && !role.is_file() => {
-            of_holder(&known, &format!("{} {}", role.display(), name.display()), &arguments.dir)?
+            of_holder(&record, &format!("{} {}", role.display(), name.display()), dir)?
         }
         files => files.iter().map(|file| of_file(&ca, file)).collect::<Result<_, _>>()?,
     };
-    add(&mut all, &leaves);
-    let is_overlooked = |one: &&Described| {
-        !is_listed(&all, one) && days_left(one.until) >= 0 && leaves.iter().any(|leaf| leaf.uris == one.uris)
+    let all = extend_list(&ca, dir, &leaves)?;
+    let is_overlooked = |one: &&Certificate| {
+        let is_valid = !one.is_among(&all) && days_left(one.lifetime.until) >= 0;
+        is_valid && leaves.iter().any(|leaf| leaf.identity == one.identity)
     };
-    let overlooked: BTreeSet<String> = known.iter().filter(is_overlooked).filter_map(holder).collect();
+    let overlooked: BTreeSet<String> =
+        record.certificates().iter().filter(is_overlooked).filter_map(Certificate::holder).collect();
     let warning =
         |holder| format!("{holder} has other certificates that stay valid: vipctl certs revoke {holder}");
     let list = List {
-        crl: path,
-        cluster: ca.cluster.as_ref().map(ToString::to_string),
-        revoked: leaves.iter().map(|leaf| leaf.uris.first().unwrap_or(&leaf.subject).clone()).collect(),
+        crl: dir.join(CRL),
+        cluster: ca.certificate.cluster.as_ref().map(ToString::to_string),
+        revoked: leaves.iter().map(|leaf| leaf.identity.clone()).collect(),
         certificates: all.len(),
         warnings: overlooked.iter().map(warning).collect(),
     };
-    write_list(&ca, &list.crl, all)?;
-    render::print(&if output == Output::Json {
-        render::json(&list)?
-    } else {
-        summary(&list, &arguments.dir)
-    })?;
+    render::print(&if output == Output::Json { render::json(&list)? } else { summary(&list, dir) })?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Revokes every certificate of the member `name` in `dir`, and returns how many there are.
-pub(crate) fn member(ca: &Ca, dir: &Path, name: &Name) -> Result<usize, Error> {
-    let mut leaves = issued_by(ca, dir);
-    leaves.retain(|leaf| holder(leaf) == Some(format!("member {name}")));
+/// Signs the list in `dir` again, with `leaves` added. Returns all its entries.
+pub(crate) fn extend_list(ca: &Ca, dir: &Path, leaves: &[Certificate]) -> Result<Vec<Revoked>, Error> {
     let path = dir.join(CRL);
-    let mut all = already(&path)?;
-    if leaves.iter().any(|leaf| !is_listed(&all, leaf)) {
-        add(&mut all, &leaves);
-        write_list(ca, &path, all)?;
-    }
-    Ok(leaves.len())
-}
-
-fn is_listed(all: &[Revoked], leaf: &Described) -> bool {
-    all.iter().any(|one| one.serial == leaf.serial_bytes)
-}
-
-fn add(all: &mut Vec<Revoked>, leaves: &[Described]) {
+    let mut all = entries(&path)?;
     for leaf in leaves {
-        if !is_listed(all, leaf) {
-            all.push(Revoked { serial: leaf.serial_bytes.clone(), at: wall() });
+        if !leaf.is_among(&all) {
+            all.push(Revoked { serial: leaf.serial.clone(), at: wall() });
         }
     }
+    write_list(ca, &path, all.clone())?;
+    Ok(all)
 }
 
 fn summary(list: &List, dir: &Path) -> String {
@@ -116,46 +100,34 @@ fn summary(list: &List, dir: &Path) -> String {
         holders.into_iter().map(|who| format!("revoked {} of {who}", count(who))).collect();
     lines.extend(list.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.push(format!("certificates in {}: {}", list.crl.display(), list.certificates));
-    lines.push(if crate::init::has_run_in(dir) {
-        format!("next: vipctl init --dir {}, and the steps that it prints", dir.display())
+    if crate::init::has_run_in(dir) {
+        let dir = crate::import::command::in_shell(&[dir.to_string_lossy()]);
+        lines.push(format!("next: vipctl init --dir {dir}, and then sh {dir}/apply.sh"));
+        if list.revoked.iter().any(|identity| identity.contains("/member/")) {
+            lines.push(
+                "That sends the member's host a new key. If an intruder may be there, follow SECURITY.md, \"If a member's key is stolen\""
+                    .to_owned(),
+            );
+        }
     } else {
-        "next: copy the list to tls.crl of a running member".to_owned()
-    });
+        lines.push("next: copy the list to tls.crl of a running member".to_owned());
+    }
     lines.iter().map(|line| render::clean(line) + "\n").collect()
 }
 
-/// Returns the certificates issued by `ca`, without duplicates. Searches `dir` and its `issued/` subdirectory.
-fn issued_by(ca: &Ca, dir: &Path) -> Vec<Described> {
-    let entries =
-        [dir.to_owned(), dir.join(ISSUED)].into_iter().filter_map(|dir| dir.read_dir().ok()).flatten();
-    let paths = entries.flatten().map(|entry| entry.path());
-    let files = paths.filter(|path| path.extension().is_some_and(|end| end == "pem") && path.is_file());
-    let mut all: Vec<Described> = files.filter_map(|file| of_file(ca, &file).ok()).collect();
-    all.sort_by(|a, b| a.serial_bytes.cmp(&b.serial_bytes));
-    all.dedup_by(|a, b| a.serial_bytes == b.serial_bytes);
-    all
-}
-
-/// Returns the certificate's holder as `ROLE NAME`, the form that `vipctl certs revoke` accepts.
-fn holder(leaf: &Described) -> Option<String> {
-    let (_, path) = leaf.uris.first()?.strip_prefix("spiffe://")?.split_once('/')?;
-    Some(path.replace('/', " "))
-}
-
-fn of_holder(known: &[Described], wanted: &str, dir: &Path) -> Result<Vec<Described>, Error> {
-    let found: Vec<_> =
-        known.iter().filter(|leaf| holder(leaf).as_deref() == Some(wanted)).cloned().collect();
+fn of_holder(record: &Record, wanted: &str, dir: &Path) -> Result<Vec<Certificate>, Error> {
+    let found = record.of(wanted);
     if !found.is_empty() {
-        return Ok(found);
+        return Ok(found.into_iter().cloned().collect());
     }
-    let holders: BTreeSet<String> = known.iter().filter_map(holder).collect();
+    let holders: BTreeSet<String> = record.certificates().iter().filter_map(Certificate::holder).collect();
     let cause = format!("{} has no certificate of {wanted}", dir.display());
     let next =
         format!("name the certificate's file, or another holder: {}", Vec::from_iter(holders).join(", "));
     Err(Error::new(Kind::Usage, cause, next))
 }
 
-fn of_file(ca: &Ca, file: &Path) -> Result<Described, Error> {
+fn of_file(ca: &Ca, file: &Path) -> Result<Certificate, Error> {
     let unfit = |why: String| {
         let cause = format!("{}: {why}", file.display());
         Error::new(
@@ -172,10 +144,13 @@ fn of_file(ca: &Ca, file: &Path) -> Result<Described, Error> {
         let next = "make a new CA (vipctl certs init), issue new certificates, and remove the old CA from every tls.ca";
         return Err(Error::new(Kind::Usage, cause, next));
     };
-    if leaf.issuer != ca.subject {
-        return Err(unfit(format!("it was issued by {}, not by the CA {}", leaf.issuer, ca.subject)));
+    if leaf.issuer != ca.certificate.subject {
+        return Err(unfit(format!(
+            "it was issued by {}, not by the CA {}",
+            leaf.issuer, ca.certificate.subject
+        )));
     }
-    Ok(leaf)
+    Ok(Certificate::of(&leaf))
 }
 
 fn entry(one: Revoked) -> RevokedCertParams {
@@ -189,7 +164,7 @@ fn entry(one: Revoked) -> RevokedCertParams {
 
 /// Reads the existing entries of the revocation list at `path`. An unreadable list is an error, because overwriting it
 /// would lose revocations.
-fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
+pub(crate) fn entries(path: &Path) -> Result<Vec<Revoked>, Error> {
     let refused = |why: String, next| Error::new(Kind::Refused, format!("{}: {why}", path.display()), next);
     let broken = "restore the list from a backup: without it, members would accept its certificates again; move the file away \
                   only if it never was a revocation list";
@@ -214,21 +189,24 @@ pub(crate) fn empty_list(ca: &Ca) -> Result<String, Error> {
     sign(ca, 1, Vec::new())
 }
 
-/// Returns the list in `dir` without the members' certificates, or `None` if it has none of those. The result has the
-/// lowest number, so that every other list replaces it.
-pub(crate) fn list_without_members(ca: &Ca, dir: &Path) -> Result<Option<String>, Error> {
-    let mut members = issued_by(ca, dir);
-    members.retain(|leaf| holder(leaf).is_some_and(|holder| holder.starts_with("member ")));
-    let (of_members, others): (Vec<_>, Vec<_>) = already(&dir.join(CRL))?
-        .into_iter()
-        .partition(|one| members.iter().any(|leaf| leaf.serial_bytes == one.serial));
+/// Signs a list with the entries of `all` that are not the members'. Returns `None` if `all` has none of a member. The
+/// result has the lowest number, so that every other list replaces it.
+pub(crate) fn list_without_members(
+    ca: &Ca,
+    record: &Record,
+    all: &[Revoked],
+) -> Result<Option<String>, Error> {
+    let mut members = record.certificates().to_vec();
+    members.retain(|leaf| leaf.holder().is_some_and(|holder| holder.starts_with("member ")));
+    let (of_members, others): (Vec<_>, Vec<_>) =
+        all.iter().cloned().partition(|one| members.iter().any(|leaf| leaf.serial == one.serial));
     if of_members.is_empty() { Ok(None) } else { sign(ca, 0, others).map(Some) }
 }
 
 fn sign(ca: &Ca, number: u64, all: Vec<Revoked>) -> Result<String, Error> {
     let list = CertificateRevocationListParams {
         this_update: moment(wall()),
-        next_update: moment(ca.until),
+        next_update: moment(ca.certificate.lifetime.until),
         crl_number: SerialNumber::from(number),
         issuing_distribution_point: None,
         revoked_certs: all.into_iter().map(entry).collect(),

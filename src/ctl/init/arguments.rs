@@ -9,12 +9,13 @@ use vipd_model::{AllocationId, Name, RouteTableId, Routing, Vip};
 use super::setup::{Cidr, HostArgument};
 use crate::{certs, iam_policy};
 
-/// Prepare or change a cluster: a CA, a bundle for each host, and a script for AWS
+/// Prepare or change a cluster: a CA, a bundle for each host, and the scripts that apply them
 ///
 /// Run it on your own machine, not on a member. It changes nothing in AWS. With the AWS CLI and credentials it finds
 /// the hosts' zones and the VPC's route tables, proposes a VIP, and checks the security groups. It writes the result to
 /// group.toml. To change the cluster, edit that file or name further values, and run it again: it prints the steps that
-/// are needed. If nothing has changed, the steps renew the certificates.
+/// are needed, and writes them into apply.sh. It needs ca.key only to issue or revoke a key: for a host that joins or
+/// leaves, for a certificate that is revoked or about to expire, and for --renew.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -22,7 +23,8 @@ Examples:
   vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 443 --required-backend shop \\
               --elastic-ip eipalloc-0a1b2c3d --clients 0.0.0.0/0
   vipctl init lb-1=10.0.1.10 lb-2=10.0.2.10 --witness 10.0.3.10 --port 80 --required-backend shop \\
-              --vip 192.168.77.10 --route-table rtb-0a")]
+              --vip 192.168.77.10 --route-table rtb-0a
+  vipctl init --renew az-c && sh edge/apply.sh")]
 pub(crate) struct Arguments {
     /// The hosts with HAProxy, by private IPv4 address or instance id. Without a name, a member is named after its zone
     #[arg(value_name = "[NAME=]ADDRESS")]
@@ -63,6 +65,9 @@ pub(crate) struct Arguments {
     /// A network from which operators run vipctl, for example for a drill. Also issues an operator's certificate
     #[arg(long, value_name = "CIDR")]
     pub(super) operators: Vec<Cidr>,
+    /// Issue new keys for these members, or for admin, who holds operator.pem. The old ones stay valid [default: for all]
+    #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', value_parser = certs::issue::name)]
+    pub(super) renew: Option<Vec<Name>>,
     /// The VPC, if several have hosts with these addresses
     #[arg(long, value_name = "ID", value_parser = vpc)]
     pub(super) vpc: Option<String>,

@@ -6,22 +6,23 @@
 //!
 //! The earlier certificates of a member that stays are never revoked, because `init` cannot know which one it uses.
 
-use std::path::Path;
-
 use vipd_config::bundle::{Blueprint, Host};
 use vipd_model::Name;
+use vipd_transport::tls::Role;
 
 use super::history::Run;
+use super::pki::Pki;
 use super::step::Step;
-use crate::certs::issue::Ca;
-use crate::certs::revoke;
+use crate::certs::record::Certificate;
 use crate::error::Error;
 
 /// A host that has left `group.toml` in this run.
 pub(super) struct Departure {
     pub host: Host,
-    /// How many certificates the directory has of that member.
-    pub certificates: usize,
+    /// Whether the directory knows a certificate of that member.
+    pub is_known: bool,
+    /// The certificates that this run has revoked.
+    pub revoked: Vec<Certificate>,
 }
 
 impl Departure {
@@ -35,21 +36,16 @@ impl Departure {
     }
 }
 
-/// Revokes the certificates of each host that the `last` run had and `group` lacks. Call this before the run issues any
+/// Revokes the certificates of each host that the `last` run had and `blueprint` lacks. Call this before the run issues any
 /// certificate, because a successor may have the same name.
-pub(super) fn revoke(
-    dir: &Path,
-    ca: &Ca,
-    last: &Run,
-    blueprint: &Blueprint,
-) -> Result<Vec<Departure>, Error> {
+pub(super) fn revoke(pki: &mut Pki<'_>, last: &Run, blueprint: &Blueprint) -> Result<Vec<Departure>, Error> {
     let mut departures = Vec::new();
     for host in &last.setup.blueprint.hosts {
         if blueprint.host(&host.name).is_some_and(|successor| last.has(successor)) {
             continue;
         }
-        let certificates = revoke::member(ca, dir, &host.name)?;
-        departures.push(Departure { host: host.clone(), certificates });
+        let is_known = pki.latest(Role::Member, &host.name).is_some();
+        departures.push(Departure { host: host.clone(), is_known, revoked: pki.revoke(&host.name)? });
     }
     Ok(departures)
 }

@@ -19,7 +19,7 @@ use crate::error::{Error, Kind};
 pub(super) const FILE: &str = "group.toml";
 
 const HEADER: &str = "\
-# The cluster. Edit this file, run vipctl init, and follow the steps that it prints.
+# The cluster. Edit this file, run vipctl init, and then apply.sh.
 #
 # It takes the keys of vipd.toml, such as health.http: /usr/share/doc/vipd/docs/CONFIGURATION.md
 # A key for one host goes into its [[members]] entry: only.aws.eni = \"eni-0a\"

@@ -2,7 +2,8 @@
 //! steps.
 //!
 //! `init` can tell whether `aws.sh` has run, because the script deletes `state/pending.json`. `aws.sh --prune` also
-//! deletes `state/unpruned.json`. `init` cannot query the hosts, so it only prints reminders for all other steps.
+//! deletes `state/unpruned.json`. `apply.sh` notes its own progress. `init` cannot query the hosts, so it keeps all
+//! other steps as reminders.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -13,8 +14,10 @@ use serde::{Deserialize, Serialize};
 use vipd_config::bundle::{Blueprint, Bundle, Host};
 use vipd_model::{Name, WallMs};
 
+use super::pki::Pki;
+use super::progress::Progress;
 use super::setup::{Setup, add};
-use super::step::Step;
+use super::step::{Replace, Step};
 use super::{files, script};
 use crate::certs::files::{CRL, make_dir};
 use crate::error::{Error, Kind};
@@ -24,7 +27,7 @@ use crate::render;
 /// The file in which version 0.3 has stored the configuration. It is read only if there is no later record.
 const SETUP: &str = "setup.json";
 const FIRST: &str = "state/first.json";
-const LAST: &str = "state/last.json";
+pub(super) const LAST: &str = "state/last.json";
 const PENDING: &str = "state/pending.json";
 const UNPRUNED: &str = "state/unpruned.json";
 
@@ -37,6 +40,9 @@ pub(super) struct Run {
     /// When each member's certificate was last revoked.
     #[serde(default)]
     pub revocations: BTreeMap<Name, WallMs>,
+    /// The serial number of each member's latest certificate.
+    #[serde(default)]
+    pub serials: BTreeMap<Name, String>,
     /// The operator's steps for rolling out this configuration. Some may be unfinished.
     #[serde(default)]
     steps: Vec<Step>,
@@ -46,9 +52,23 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(dir: &Path, setup: Setup) -> Self {
+    pub(super) fn new(pki: &Pki<'_>, setup: Setup) -> Self {
+        let revocations = pki.revocations(&setup.blueprint);
+        let serials = pki.serials(&setup.blueprint);
+        Self { revocations, serials, ..Self::unrecorded(pki.dir, setup) }
+    }
+
+    /// Stands for a run of which only the configuration is known.
+    fn unrecorded(dir: &Path, setup: Setup) -> Self {
         let crl = crc32fast::hash(&vipd_config::file::read(dir.join(CRL)).unwrap_or_default());
-        Self { setup, crl, revocations: super::files::revocations(dir), steps: Vec::new(), lost: Vec::new() }
+        Self {
+            setup,
+            crl,
+            revocations: BTreeMap::new(),
+            serials: BTreeMap::new(),
+            steps: Vec::new(),
+            lost: Vec::new(),
+        }
     }
 
     /// Returns true if `host` is one of this run's hosts, and not a newcomer or a successor.
@@ -77,6 +97,7 @@ pub(super) struct History {
     /// Whether `init` is adopting a running cluster. This is assumed if the first run finds an existing CA from
     /// `vipctl certs`.
     pub is_adopted: bool,
+    progress: Progress,
 }
 
 impl History {
@@ -89,15 +110,27 @@ impl History {
         let mut done: Option<Run> = read(&dir.join(PENDING), next)?.unwrap_or_else(|| last.clone());
         let first = read(&dir.join(FIRST), next)?.or_else(|| Some(done.as_ref()?.setup.blueprint.clone()));
         let unpruned: Vec<Setup> = read(&dir.join(UNPRUNED), next)?.unwrap_or_default();
-        // Pruning is the last step, so if it has run, all steps are complete.
-        if let Some(done) =
-            done.as_mut().filter(|done| done.steps.contains(&Step::Prune) && unpruned.is_empty())
-        {
-            done.steps.clear();
+        let progress = Progress::read(dir, id_of_last_run(dir));
+        if let Some(done) = &mut done {
+            // Pruning is the last step, so if it has run, all steps are complete.
+            let is_pruned = done.steps.contains(&Step::Prune) && unpruned.is_empty();
+            if progress == Progress::Finished || (is_pruned && progress == Progress::Unknown) {
+                done.steps.clear();
+            }
         }
         let (has_run_script, is_adopted) =
             (dir.join("aws.added").exists(), last.is_none() && files::has_ca(dir));
-        Ok(Self { first, last, done, unpruned, has_run_script, is_adopted })
+        Ok(Self { first, last, done, unpruned, has_run_script, is_adopted, progress })
+    }
+
+    /// Returns true if this run is the first one with `host`. The hosts of a cluster that `init` adopts are not new.
+    pub(super) fn is_new(&self, host: &Host) -> bool {
+        self.last.as_ref().map_or(!self.is_adopted, |last| !last.has(host))
+    }
+
+    /// Returns true if the steps that install `host` for the first time do not appear to have begun.
+    pub(super) fn awaits_installation(&self, host: &Host) -> bool {
+        self.done.as_ref().map_or(!self.is_adopted, |done| !done.has(host))
     }
 
     /// Takes `listed` for the running cluster, if no earlier run is recorded and the arguments add a host to it. Without a
@@ -107,7 +140,7 @@ impl History {
             !listed.blueprint.hosts.is_empty() && listed.blueprint.hosts != now.blueprint.hosts
         };
         if let Some(listed) = listed.filter(grows).filter(|_| self.is_adopted) {
-            self.last = Some(Run::new(dir, listed.clone()));
+            self.last = Some(Run::unrecorded(dir, listed.clone()));
             self.done.clone_from(&self.last);
         }
     }
@@ -131,14 +164,22 @@ impl History {
     /// them.
     pub(super) fn reminders(&self, next: &[Step]) -> Vec<Step> {
         let steps = self.done.iter().flat_map(|done| &done.steps);
-        steps.filter(|step| step.is_needed_besides(next)).cloned().collect()
+        let is_needed = |step: &&Step| match step {
+            // The steps of a change wait for each member, and none is in service before the set-up has reached all hosts.
+            Step::Install(host, Replace::Nothing) if self.progress == Progress::Unfinished => {
+                !next.iter().any(|step| step.removes(host))
+            }
+            _ => step.is_needed_besides(next),
+        };
+        steps.filter(is_needed).cloned().collect()
     }
 
     /// Records this run and its steps. Earlier steps are kept as reminders if they are known to be unfinished, or if
     /// this run changes nothing.
     pub(super) fn write(&self, dir: &Path, run: &Run, next: &[Step]) -> Result<(), Error> {
-        let keeps =
-            self.done.as_ref().is_some_and(|done| done.steps.contains(&Step::Prune) || run.repeats(done));
+        let is_unfinished = self.progress == Progress::Unfinished;
+        let keeps = is_unfinished
+            || self.done.as_ref().is_some_and(|done| done.steps.contains(&Step::Prune) || run.repeats(done));
         let mut steps = if keeps { self.reminders(next) } else { Vec::new() };
         steps.extend_from_slice(next);
         let mut unpruned = self.unpruned.clone();
@@ -150,9 +191,17 @@ impl History {
         write(&dir.join(UNPRUNED), (!unpruned.is_empty()).then_some(unpruned))?;
         write(&dir.join(PENDING), next.iter().any(Step::runs_script).then_some(&self.done))?;
         write(&dir.join(LAST), Some(Run { steps, ..run.clone() }))?;
+        let progress = if is_unfinished { Progress::Unfinished } else { Progress::Unknown };
+        progress.write(dir, id_of_last_run(dir))?;
         // 0.9 would take an outdated copy for an edit, and undo this run.
         write(&dir.join(SETUP), None::<Setup>)
     }
+}
+
+/// Identifies the last run, whatever line ends git has given its record.
+pub(super) fn id_of_last_run(dir: &Path) -> u32 {
+    let text = vipd_config::file::read_to_string(dir.join(LAST)).unwrap_or_default();
+    crc32fast::hash(text.replace('\r', "").as_bytes())
 }
 
 /// Returns true if `init` has run in `dir`.
@@ -163,18 +212,12 @@ pub(crate) fn has_run_in(dir: &Path) -> bool {
 /// Reconstructs the record of the last run, for a directory written by version 0.3. The cluster is read from a bundle,
 /// because the operator may have edited `setup.json` since that run.
 fn from_bundles(dir: &Path, setup: &Setup) -> Run {
-    let bundle = |host: &Host| {
-        Bundle::read(&vipd_config::file::read(dir.join(format!("{}.bundle", host.name))).ok()?).ok()
-    };
-    match setup.blueprint.hosts.iter().find_map(bundle) {
+    match setup.blueprint.hosts.iter().find_map(|host| files::read_bundle(dir, &host.name)) {
         Some(Bundle { blueprint, crl, .. }) => Run {
-            revocations: BTreeMap::new(),
-            setup: Setup { blueprint, ..setup.clone() },
             crl: crc32fast::hash(crl.as_bytes()),
-            steps: Vec::new(),
-            lost: Vec::new(),
+            ..Run::unrecorded(dir, Setup { blueprint, ..setup.clone() })
         },
-        None => Run::new(dir, setup.clone()),
+        None => Run::unrecorded(dir, setup.clone()),
     }
 }
 

@@ -3,9 +3,10 @@
 //! ```text
 //!   group.toml, arguments, EC2 --setup--> Setup --files--> CA, bundles, aws.sh
 //!                                           |
-//!                earlier runs --history--> steps
+//!                earlier runs --history--> steps, apply.sh
 //! ```
 
+mod apply;
 mod arguments;
 mod departures;
 mod description;
@@ -17,7 +18,10 @@ mod files;
 mod filter;
 mod groups;
 mod history;
+mod keys;
 mod page;
+mod pki;
+mod progress;
 mod revisions;
 mod rules;
 mod script;
@@ -33,12 +37,14 @@ use std::process::ExitCode;
 
 use vipd_model::Name;
 
+use self::apply::Rollout;
 pub(crate) use self::arguments::Arguments;
 use self::description::Description;
 use self::filter::Filter;
 pub(crate) use self::history::has_run_in;
 use self::history::{History, Run};
-use self::page::Page;
+use self::keys::{Keys, Renewals};
+use self::page::{Page, RevokedCertificate};
 use self::setup::{Completed, Setup};
 use self::step::Step;
 use self::steps::Planner;
@@ -54,6 +60,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     let mut history = History::read(dir)?;
     let Described { completed: Completed { setup, vpc, mut warnings }, text, listed } =
         describe(dir, &history, arguments)?;
+    let renewals = Renewals::new(arguments.renew.as_deref(), dir, &setup.blueprint)?;
     history.adopt_if_it_grows(dir, listed.as_ref(), &setup);
     if let Some(listed) = &listed {
         history.note_lost(&listed.blueprint, &setup.blueprint);
@@ -70,22 +77,29 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     warnings.extend(filter.warnings);
     warnings.extend(script::warnings(&setup));
 
-    let ca = files::ca(dir, &setup.blueprint.cluster)?;
-    let departures = last.map(|last| departures::revoke(dir, &ca, last, &setup.blueprint)).transpose()?;
+    let mut pki = files::pki(dir, &setup.blueprint.cluster)?;
+    let departures = last.map(|last| departures::revoke(&mut pki, last, &setup.blueprint)).transpose()?;
     let (revoked, unknown): (Vec<_>, Vec<_>) =
-        departures.into_iter().flatten().partition(|departure| departure.certificates > 0);
+        departures.into_iter().flatten().partition(|departure| departure.is_known);
     warnings.extend(unknown.iter().map(|departure| departure.warning(dir_word)));
+    let keys = Keys::provide(&mut pki, &setup.blueprint, &history, &renewals)?;
+    warnings.extend(keys.warnings.iter().cloned());
 
-    let run = Run::new(dir, setup);
+    let run = Run::new(&pki, setup);
+    let blueprint = &run.setup.blueprint;
     let planner = Planner { history: &history, owner: owner.as_ref(), gone: &gone };
     let (next, next_if_done) = (planner.between(done, &run), planner.between(last, &run));
     let unfinished = history.reminders(&next);
     if let Some(done) = done {
-        warnings.extend(planner.warnings(&done.setup.blueprint, &run.setup.blueprint, &next));
+        warnings.extend(planner.warnings(&done.setup.blueprint, blueprint, &next));
     }
-    let joining = departures::joining(&next, &unfinished);
-    files::write(dir, &ca, &joining, &run.setup, &text, &history, owner.as_ref())?;
+    pki.write_record()?;
+    files::write_description(dir, &text)?;
+    files::write_bundles(&pki, blueprint, &keys, &departures::joining(&next, &unfinished), &history)?;
+    files::write_aws_scripts(dir, &run.setup, &history, owner.as_ref())?;
     history.write(dir, &run, &next)?;
+    let staying = done.map(|done| planner.staying(done, &run)).unwrap_or_default();
+    Rollout { blueprint, staying: &staying, gone: &gone, unfinished: &unfinished, next: &next }.write(dir)?;
 
     let commands = |steps: &[Step]| steps.iter().map(|step| step.command(dir_word)).collect();
     let changes =
@@ -96,12 +110,17 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         security_groups: review.as_ref(),
         haproxy_filter: (!filter.lines.is_empty()).then(|| filter.lines.join("\n")),
         changes: last.map(changes).unwrap_or_default(),
+        issued: &keys.issued,
+        keyless: keys.keyless(blueprint),
+        revoked_certificates: revoked.iter().flat_map(RevokedCertificate::all_of).collect(),
         revoked: revoked.into_iter().map(|departure| departure.host.name).collect(),
         warnings,
         if_unfinished: commands(&unfinished),
         next: commands(&next),
         next_if_done: (next_if_done != next).then(|| commands(&next_if_done)),
-        is_renewal: last.zip(done).is_some_and(|(last, done)| run.repeats(last) && run.repeats(done)),
+        apply: format!("sh {dir_word}/{}", apply::FILE),
+        is_repetition: keys.issued.is_empty()
+            && last.zip(done).is_some_and(|(last, done)| run.repeats(last) && run.repeats(done)),
     };
     match output {
         Output::Json => render::print(&render::json(&page)?)?,

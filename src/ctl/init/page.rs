@@ -6,7 +6,9 @@ use serde::Serialize;
 use vipd_config::KeyChange;
 use vipd_model::{Name, Routing};
 
+use super::departures::Departure;
 use super::groups::Review;
+use super::keys::Issued;
 use super::setup::Setup;
 use super::{words, zonal};
 use crate::render;
@@ -23,9 +25,15 @@ pub(super) struct Page<'a> {
     pub haproxy_filter: Option<String>,
     /// The configuration keys that have changed since the last run.
     pub changes: Vec<KeyChange>,
+    /// The keys that this run has issued.
+    pub issued: &'a [Issued],
+    /// The members whose bundles have no key, so that their hosts keep their own.
+    pub keyless: Vec<Name>,
     /// The members whose former hosts' certificates this run has revoked.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub revoked: Vec<Name>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub revoked_certificates: Vec<RevokedCertificate>,
     pub warnings: Vec<String>,
     /// Steps from earlier runs that must be complete before `next`. The operator may already have done them.
     pub if_unfinished: Vec<String>,
@@ -34,8 +42,27 @@ pub(super) struct Page<'a> {
     /// those steps, although the operator may have done them by other means. `None` if it would equal `next`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_if_done: Option<Vec<String>>,
+    /// The command that takes the steps of `if_unfinished` and `next`.
+    pub apply: String,
     #[serde(skip)]
-    pub is_renewal: bool,
+    pub is_repetition: bool,
+}
+
+#[derive(Serialize)]
+pub(super) struct RevokedCertificate {
+    member: Name,
+    serial: String,
+    valid_from: String,
+}
+
+impl RevokedCertificate {
+    pub(super) fn all_of(departure: &Departure) -> impl Iterator<Item = Self> {
+        departure.revoked.iter().map(|certificate| Self {
+            member: departure.host.name.clone(),
+            serial: certificate.serial_text(),
+            valid_from: certificate.lifetime.from.rfc3339(),
+        })
+    }
 }
 
 impl Page<'_> {
@@ -45,7 +72,7 @@ impl Page<'_> {
 }
 
 fn summary(page: &Page<'_>) -> String {
-    let Page { dir, setup, security_groups, haproxy_filter, changes, revoked, warnings, .. } = page;
+    let Page { dir, setup, security_groups, haproxy_filter, changes, warnings, .. } = page;
     let blueprint = &setup.blueprint;
     let facts = [
         ("cluster", blueprint.cluster.to_string()),
@@ -75,13 +102,8 @@ fn summary(page: &Page<'_>) -> String {
     lines.extend(
         changes.iter().map(|change| format!("{:14}{}", "changed", render::clean(&change.to_string()))),
     );
-    for name in revoked {
-        lines
-            .push(format!("{:14}the earlier certificates of {name}; the steps put that in force", "revoked"));
-    }
-    lines.push(format!(
-        "\n{dir}/group.toml describes the cluster. Keep {dir} safe and off the members: it has the CA's key."
-    ));
+    lines.extend(key_lines(page));
+    lines.push(format!("\n{dir}/group.toml describes the cluster. Keep {dir} safe and off the members."));
     lines.extend(warnings.iter().map(|warning| format!("warning: {}", render::clean(warning))));
     if let Some(offer) = security_groups.and_then(|review| review.offer.as_ref()) {
         lines.push(format!("\noptional, to end the tracking; {}:", offer.caution));
@@ -103,17 +125,50 @@ fn summary(page: &Page<'_>) -> String {
     lines.join("\n") + "\n"
 }
 
+fn key_lines(page: &Page<'_>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for RevokedCertificate { member, serial, valid_from } in &page.revoked_certificates {
+        lines.push(format!(
+            "{:14}the certificate of {member}, valid from {valid_from}, serial {serial}",
+            "revoked"
+        ));
+    }
+    for name in &page.revoked {
+        if !page.revoked_certificates.iter().any(|certificate| certificate.member == *name) {
+            lines.push(format!("{:14}every known certificate of {name}, before this run", "revoked"));
+        }
+    }
+    if !page.revoked.is_empty() {
+        lines.push(format!("{:14}the steps put that in force", ""));
+    }
+    for Issued { role, name, reason } in page.issued {
+        lines.push(format!("{:14}for the {role} {name}, because {}", "new key", reason.text()));
+    }
+    if !page.keyless.is_empty() {
+        let names = words(&page.keyless);
+        lines.push(format!(
+            "{:14}for {names}: each host keeps its own. A host that still has 0.10 needs --renew",
+            "no key"
+        ));
+    }
+    lines
+}
+
 fn instructions(page: &Page<'_>) -> String {
     let section = |title: &str, steps: &[String]| {
         let lines: Vec<String> = steps.iter().map(|step| format!("  {}\n", render::clean(step))).collect();
         if lines.is_empty() { String::new() } else { format!("\n{title}:\n{}", lines.concat()) }
     };
-    let renewal = "The cluster is as in the last run. The steps renew the certificates, and apply any change that a host \
-                   lacks. To renew only, write --replace instead of --replace-all.\n";
+    let repetition = "The cluster is as in the last run. The steps only apply a change that a host has missed. For new \
+                      certificates, add --renew.\n";
+    let next = format!(
+        "next, in this order; read the scripts, and let {} take these steps",
+        render::clean(&page.apply)
+    );
     [
-        if page.is_renewal { renewal } else { "" }.to_owned(),
-        section("first, if you have not finished these steps of an earlier run", &page.if_unfinished),
-        section("next, in this order; read each script before you run it", &page.next),
+        if page.is_repetition { repetition } else { "" }.to_owned(),
+        section("first, if you have not finished these steps of an earlier run; apply.sh includes them", &page.if_unfinished),
+        section(&next, &page.next),
         section(
             "aws.sh has not run since the last vipctl init, so the steps above include that run's. If you have carried \
              those out in another way, take these instead",

@@ -1,5 +1,6 @@
 //! One command line that the operator has to run.
 
+use std::fmt::Display;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,19 @@ pub(super) enum Replace {
     All,
 }
 
+impl Replace {
+    pub(super) fn options(self) -> &'static str {
+        match self {
+            Self::Nothing => "",
+            Self::Certificate => " --replace",
+            Self::All => " --replace-all --wait 2m",
+        }
+    }
+}
+
+/// The options of an installation that only shows what would change.
+pub(super) const DRY_RUN: &str = " --replace-all --dry-run";
+
 impl Step {
     pub(super) fn runs_script(&self) -> bool {
         matches!(self, Self::Prepare | Self::Prune)
@@ -54,6 +68,25 @@ impl Step {
     pub(super) fn joiner(&self) -> Option<Name> {
         let Self::Join { new, .. } = self else { return None };
         Some(new.name.clone())
+    }
+
+    pub(super) fn via(&self) -> Option<Ipv4Addr> {
+        match self {
+            Self::AwaitGroup { via }
+            | Self::Join { via, .. }
+            | Self::Drain { via, .. }
+            | Self::Remove { via, .. } => Some(*via),
+            Self::Preview(_) | Self::Prepare | Self::Install(..) | Self::Prune => None,
+        }
+    }
+
+    /// Returns the member that leaves the cluster in this step, unless its successor has the same name.
+    pub(super) fn leaver(&self) -> Option<&Host> {
+        match self {
+            Self::Remove { old, .. } => Some(old),
+            Self::Join { new, old: Some(old), .. } if old.name != new.name => Some(old),
+            _ => None,
+        }
     }
 
     /// Returns true if this step from an earlier run is still required, or false if the steps in `next` supersede it.
@@ -72,59 +105,69 @@ impl Step {
     }
 
     /// Returns true if this step removes or replaces `member`.
-    fn removes(&self, member: &Host) -> bool {
+    pub(super) fn removes(&self, member: &Host) -> bool {
         matches!(self, Self::Remove { old, .. } | Self::Join { old: Some(old), .. } if old.name == member.name)
     }
 
     /// Returns the shell command for this step. `dir` is the cluster's directory, quoted for a shell.
     pub(super) fn command(&self, dir: &str) -> String {
-        let install = |host: &Host, options: &str| {
-            format!("{} install{options} - < {dir}/{}.bundle", vipctl(host.address), host.name)
-        };
-        match self {
+        let command = match self {
             Self::Preview(hosts) => {
-                Vec::from_iter(hosts.iter().map(|host| install(host, " --replace-all --dry-run")))
-                    .join(" && ")
+                Vec::from_iter(hosts.iter().map(|host| install(host, DRY_RUN, dir))).join(" && ")
             }
             Self::Prepare => format!("sh {dir}/aws.sh"),
-            Self::Install(host, Replace::Nothing) => install(host, ""),
-            Self::Install(host, Replace::Certificate) => install(host, " --replace"),
-            Self::Install(host, Replace::All) => install(host, " --replace-all --wait 2m"),
-            Self::AwaitGroup { via } => format!("{} in-service --all --wait 2m", vipctl(*via)),
+            Self::Install(host, replace) => install(host, replace.options(), dir),
+            Self::AwaitGroup { via } => await_all(via),
             Self::Join { via, new, port, old } => {
-                format!("{} && {}", install(new, " --replace-all"), admit(*via, new, *port, old.as_ref()))
+                format!("{} && {}", install(new, " --replace-all", dir), admit(via, new, *port, old.as_ref()))
             }
-            Self::Drain { via, old } => {
-                format!(
-                    "{} drain {} --until-idle --if-present    # unless it is dead",
-                    vipctl(*via),
-                    old.name
-                )
-            }
-            Self::Remove { via, old } => {
-                format!("{} member remove {} --if-present && {}", vipctl(*via), old.name, stop(old))
-            }
+            Self::Drain { via, old } => format!("{}    # unless it is dead", drain(via, old)),
+            Self::Remove { via, old } => remove(via, old),
             Self::Prune => format!("sh {dir}/aws.sh --prune"),
+        };
+        match self.leaver() {
+            Some(old) => format!("{command} && {}", stop(old)),
+            None => command,
         }
     }
 }
 
-fn admit(via: Ipv4Addr, new: &Host, port: u16, old: Option<&Host>) -> String {
+pub(super) fn install(host: &Host, options: &str, dir: &str) -> String {
+    install_at(host.address, &host.name, options, dir)
+}
+
+pub(super) fn install_at(address: impl Display, name: impl Display, options: &str, dir: &str) -> String {
+    format!("{} install{options} - < {dir}/{name}.bundle", vipctl(address))
+}
+
+pub(super) fn admit(via: impl Display, new: &Host, port: u16, old: Option<&Host>) -> String {
     let (ask, name) = (vipctl(via), &new.name);
     let peer = format!("--peer {}:{port}{}", new.address, if new.is_witness { " --witness" } else { "" });
     match old {
         None => format!("{ask} member add {name} {peer} && {ask} member promote {name}"),
         Some(old) if old.name == *name => format!("{ask} member replace {name} {peer} --or-add"),
-        Some(old) => format!("{ask} member replace {} {name} {peer} --or-add && {}", old.name, stop(old)),
+        Some(old) => format!("{ask} member replace {} {name} {peer} --or-add", old.name),
     }
+}
+
+pub(super) fn await_all(via: impl Display) -> String {
+    format!("{} in-service --all --wait 2m", vipctl(via))
+}
+
+pub(super) fn drain(via: impl Display, old: &Host) -> String {
+    format!("{} drain {} --until-idle --if-present", vipctl(via), old.name)
+}
+
+pub(super) fn remove(via: impl Display, old: &Host) -> String {
+    format!("{} member remove {} --if-present", vipctl(via), old.name)
 }
 
 /// Returns the command that stops vipd on a removed member. The command succeeds even if the host is unreachable,
 /// because it is harmless to leave a removed member running.
-fn stop(Host { name, address, .. }: &Host) -> String {
+pub(super) fn stop(Host { name, address, .. }: &Host) -> String {
     format!("(ssh {address} sudo systemctl disable --now vipd || echo stop {name} if it still runs)")
 }
 
-fn vipctl(address: Ipv4Addr) -> String {
+fn vipctl(address: impl Display) -> String {
     format!("ssh {address} sudo vipctl")
 }

@@ -27,7 +27,7 @@ pub(super) struct Planner<'a> {
 
 impl Planner<'_> {
     /// Returns the steps that migrate the cluster from `before` to `now`. If nothing has changed, the steps reinstall
-    /// every host to renew its certificate.
+    /// every host, because one may have missed a change.
     pub(super) fn between(&self, before: Option<&Run>, now: &Run) -> Vec<Step> {
         let blueprint = &now.setup.blueprint;
         let Some(before) = before else { return self.first_steps(blueprint) };
@@ -38,11 +38,12 @@ impl Planner<'_> {
         let mut steps = Vec::from_iter(prepares.then_some(Step::Prepare));
         steps.extend(members(before, blueprint, staying.first()));
 
-        let is_renewal = steps.is_empty() && script::covers(&now.setup, &before.setup) && old == blueprint;
+        let is_repetition = steps.is_empty() && script::covers(&now.setup, &before.setup) && old == blueprint;
         let differs = |host: &Host| old.document(&host.name, None) != blueprint.document(&host.name, None);
         // After a recovery the survivor's file lacks the members that join again, although `old` has them.
-        let are_all_outdated = is_renewal || grows || before.crl != now.crl;
-        let outdated = staying.iter().filter(|host| are_all_outdated || differs(host));
+        let are_all_outdated = is_repetition || grows || before.crl != now.crl;
+        let has_new_key = |host: &Host| before.serials.get(&host.name) != now.serials.get(&host.name);
+        let outdated = staying.iter().filter(|host| are_all_outdated || differs(host) || has_new_key(host));
         steps.extend(outdated.map(|host| Step::Install(host.clone(), Replace::All)));
 
         let mut provided = self.history.unpruned.iter().chain([&before.setup]);
@@ -69,7 +70,7 @@ impl Planner<'_> {
 
     /// Returns the hosts that are members in both `before` and `now`, in installation order. A member with a revoked
     /// certificate comes first, because the revocation list has to wait for its new certificate.
-    fn staying(&self, before: &Run, now: &Run) -> Vec<Host> {
+    pub(super) fn staying(&self, before: &Run, now: &Run) -> Vec<Host> {
         let mut hosts = now.setup.blueprint.hosts.clone();
         hosts.retain(|host| before.has(host) && !self.gone.contains(&host.name));
         hosts.sort_by_key(|host| {

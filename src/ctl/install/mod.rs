@@ -6,6 +6,7 @@
 mod changes;
 mod host;
 mod installed;
+mod key;
 mod revision;
 mod revocations;
 mod running;
@@ -16,14 +17,14 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use vipd_config::bundle::{self, Bundle};
+use vipd_config::bundle::{self, Bundle, BundleError};
 use vipd_config::{Config, Document, KeyChange};
 use vipd_net::survey::Network;
 use vipd_transport::tls::{Credentials, Files};
 
 use self::changes::Change;
 use self::installed::{CONFIGURATION, Installed, RECORD};
-use self::revocations::HeldList;
+use self::revocations::{HeldList, ListUpdate};
 use self::running::Running;
 use crate::error::{Error, Kind};
 use crate::{Output, duration, render};
@@ -40,7 +41,8 @@ const WITNESS_DROP_IN: (&str, &str) = (
 /// Install a bundle of vipctl init on this host, and start vipd
 ///
 /// Run it as root. It checks that the bundle is for this host and that HAProxy is ready, and changes nothing otherwise.
-/// Without --replace-all, a member that runs keeps running, and keeps its vipd.toml.
+/// Without --replace-all, a member that runs keeps running, and keeps its vipd.toml. If the bundle has no key, the host
+/// keeps its own.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -48,7 +50,7 @@ Examples:
   ssh 10.0.1.10 sudo vipctl install --replace-all --dry-run - < edge/az-a.bundle
   vipctl install --replace az-a.bundle && rm az-a.bundle")]
 pub(crate) struct Arguments {
-    /// The bundle, or - for standard input. It contains the member's key
+    /// The bundle, or - for standard input. It may contain the member's key
     #[arg(value_name = "BUNDLE")]
     bundle: PathBuf,
     /// Replace the member's certificate and key, and an older revocation list
@@ -121,6 +123,9 @@ pub(crate) async fn run(arguments: &Arguments, output: Output) -> Result<ExitCod
         plan.files.extend(revision::follow(&bundle, is_forced));
     }
     page.warnings.extend(host::undeclared_backends(&bundle, &plan.config.health).await);
+    page.warnings.extend(
+        running.iter().flat_map(|running| revocations::overlooked(&bundle, &plan.config, running.status())),
+    );
     let verb = if was_running && !plan.needs_restart { "reload" } else { "restart" };
     page.action = if was_running { verb } else { "start" };
     page.written = plan.files.iter().map(|change| change.path.clone()).collect();
@@ -280,7 +285,23 @@ fn read(path: &Path) -> Result<Bundle, Error> {
         (path.display().to_string(), vipd_config::file::read(path))
     };
     let bytes = read.map_err(|error| unusable(format!("{name} cannot be read: {error}")))?;
-    Bundle::read(&bytes).map_err(|error| unusable(format!("{name} is refused: {error}")))
+    Bundle::read(&bytes).map_err(|error| {
+        let cause = format!("{name} is refused: {error}");
+        let upgrade = format!(
+            "upgrade this host's package from {} to the version that has made the bundle",
+            env!("CARGO_PKG_VERSION")
+        );
+        match error {
+            BundleError::TooNew(_) => Error::new(Kind::Usage, cause, upgrade),
+            // The checksum is right, so a later version may have written a key of vipd.toml that this one lacks.
+            BundleError::Invalid { .. } | BundleError::Blueprint(_) => Error::new(
+                Kind::Usage,
+                cause,
+                format!("if this vipctl is too old, {upgrade}. Otherwise run vipctl init again"),
+            ),
+            _ => unusable(cause),
+        }
+    })
 }
 
 fn unusable(cause: String) -> Error {
@@ -332,23 +353,20 @@ fn tls_files(
             "add --replace-all, on all members",
         )
     })?;
-    let mut changes = vec![
-        Change::public(&files.cert, &bundle.cert),
-        Change::key(&files.key, &bundle.key, host::key_group()?),
-    ];
+    let mut changes = key::changes(bundle, config, &files, warnings)?;
+    let keeps_key = changes.is_empty();
     if !keeps_ca || !files.ca.exists() {
         changes.push(Change::public(&files.ca, &bundle.ca));
     }
     let has_same_ca = keeps_ca || Change::public(&files.ca, &bundle.ca).is_done();
-    let stricter = if has_same_ca { revocations::stricter_file(config, &bundle.crl) } else { None };
-    match (&files.crl, stricter) {
-        (Some(path), Some(stricter)) if path.exists() => warnings.push(format!(
-            "{} was kept, because {} revokes a certificate that the bundle's list does not",
-            path.display(),
-            if stricter == *path { "it" } else { "the cluster's list" }
-        )),
-        (Some(path), _) => changes.push(Change::public(path, &bundle.crl)),
-        (None, _) => warnings.push(format!(
+    match &files.crl {
+        Some(path) if has_same_ca && path.exists() => {
+            let ListUpdate { text, warning } = revocations::update(config, path, &bundle.crl);
+            changes.extend(text.map(|text| Change::public(path, &text)));
+            warnings.extend(warning);
+        }
+        Some(path) => changes.push(Change::public(path, &bundle.crl)),
+        None => warnings.push(format!(
             "{CONFIGURATION} has no tls.crl, so this member learns of a revocation only from a member that has one"
         )),
     }
@@ -361,10 +379,12 @@ fn tls_files(
         crl: crl.map(|crl| stage.of(crl)),
     };
     Credentials::of_member(staged, &config.cluster, &config.member).map_err(|error| {
-        unusable(format!(
-            "the bundle's certificate cannot be used here: {}",
-            stage.unstaged(&error.to_string())
-        ))
+        let why = stage.unstaged(&error.to_string());
+        if keeps_key {
+            key::needs_new(bundle, format!("this host's certificate cannot be used with the bundle: {why}"))
+        } else {
+            unusable(format!("the bundle's certificate cannot be used here: {why}"))
+        }
     })?;
     Ok(changes)
 }

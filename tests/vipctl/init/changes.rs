@@ -274,7 +274,7 @@ async fn a_second_run_still_applies_an_edit() {
 }
 
 #[tokio::test]
-async fn a_change_is_not_called_a_renewal() {
+async fn only_a_run_without_a_change_mentions_renew() {
     let machine = Machine::with_group().await;
     let init = format!("{} init --offline", env!("CARGO_BIN_EXE_vipctl"));
     machine.plan("rtb-0a", "rtb-0b").await;

@@ -6,7 +6,7 @@ use super::changes::{AZ_C, AZ_D, INSTALLS, short_steps};
 use super::*;
 
 fn revokes(list: &str, bundle: &Bundle) -> bool {
-    let serial = &describe(bundle.cert.as_bytes()).unwrap()[0].serial_bytes;
+    let serial = &describe(bundle.cert.as_ref().unwrap().as_bytes()).unwrap()[0].serial_bytes;
     revoked(list.as_bytes()).unwrap().iter().any(|one| one.serial == *serial)
 }
 
@@ -25,7 +25,7 @@ impl Machine {
 async fn a_removed_member_is_revoked_after_it_has_left() {
     let machine = Machine::with_group().await;
     let (first, staying) = (machine.bundle("az-c"), machine.bundle("az-a"));
-    machine.init(&[&["az-d=10.0.4.10", "--offline"]]).await;
+    machine.init(&[&["az-d=10.0.4.10", "--offline", "--renew"]]).await;
     let second = machine.bundle("az-c");
     let page = machine.edit_and_init(&format!("[[members]]\n{AZ_C}:7400\""), "").await;
     for carrier in ["az-a", "az-b", "az-d"] {
@@ -48,7 +48,7 @@ async fn a_successor_does_not_bring_the_list_in() {
             let joining = machine.bundle(successor).joining_crl.expect(successor);
             assert!(machine.revokes("az-a", &old) && !revokes(&joining, &old), "{successor}");
             assert!(number(&joining) < number(&old.crl));
-            assert_eq!(machine.bundle("az-a").joining_crl, None, "0.9 could not read that bundle");
+            assert_eq!(machine.bundle("az-a").joining_crl, None, "only a host that joins needs that list");
             machine.shell(step);
             machine.plan("", "").await;
             assert!(!machine.revokes("az-a", &installed), "{successor} may be using that certificate");
@@ -87,7 +87,7 @@ async fn a_lost_list_is_not_replaced_by_a_newer_empty_one() {
 #[tokio::test]
 async fn a_certificate_that_is_not_at_hand_gets_a_warning() {
     let machine = Machine::with_group().await;
-    machine.shell("rm -r edge/issued");
+    machine.shell("rm -r edge/issued edge/issued.list edge/*.bundle");
     let page = machine.edit_and_init(AZ_C, AZ_D).await;
     assert!(page["revoked"].is_null(), "{page}");
     assert!(page["warnings"].to_string().contains("the key on 10.0.3.10 stays valid"), "{page}");

@@ -108,14 +108,6 @@ async fn a_shared_host_setting_gets_a_warning() {
 }
 
 #[tokio::test]
-async fn a_missing_ca_key_is_reported() {
-    let machine = Machine::with_group().await;
-    let init = format!("rm edge/ca.key; {} init --offline 2>&1 || true", env!("CARGO_BIN_EXE_vipctl"));
-    let said = machine.shell(&init);
-    assert!(said.contains("ca.key is missing") && !said.contains("--dir"), "{said}");
-}
-
-#[tokio::test]
 async fn serving_the_peer_port_gets_a_warning() {
     let (_, page) = Machine::new().init(&[&NAMED, &OFFLINE, &["--port=7400", "--clients=10.0.0.0/16"]]).await;
     assert!(page["warnings"].to_string().contains("7400 is vipd's own peer port"), "{page}");

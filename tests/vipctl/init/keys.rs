@@ -1,0 +1,140 @@
+//! When `init` issues a key, and when it needs `ca.key`.
+
+use super::changes::{AZ_C, AZ_D, INSTALLS, NAMED, short_steps};
+use super::*;
+
+impl Machine {
+    /// Runs `vipctl` with these words, which must succeed.
+    pub(super) fn vipctl(&self, words: &str) -> String {
+        self.shell(&format!("{} {words}", env!("CARGO_BIN_EXE_vipctl")))
+    }
+
+    /// Leaves what a fresh clone of the directory has.
+    pub(super) fn remove_ignored_files(&self) {
+        self.shell("cd edge; rm -f $(grep -v '^#' .gitignore)");
+    }
+
+    async fn with_operator() -> Self {
+        let machine = Self::new();
+        assert_eq!(machine.init(&[&NAMED, &OFFLINE, &["--operators=10.0.9.0/24"]]).await.0, 0);
+        machine
+    }
+
+    /// Runs `init`, and returns who has got a key, as `NAME REASON`.
+    async fn issued_by(&self, arguments: &[&str]) -> Vec<String> {
+        let (code, page) = self.init(&[&["--offline"], arguments]).await;
+        assert_eq!(code, 0, "{page}");
+        let describe =
+            |one: &Value| format!("{} {}", one["name"].as_str().unwrap(), one["reason"].as_str().unwrap());
+        page["issued"].as_array().unwrap().iter().map(describe).collect()
+    }
+}
+
+#[tokio::test]
+async fn a_fresh_clone_changes_settings_without_the_ca_key() {
+    let machine = Machine::with_operator().await;
+    machine.remove_ignored_files();
+    let (code, page) = machine.init(&[&["--offline", "--route-table=rtb-0b"]]).await;
+    assert!(code == 0 && !page["warnings"].to_string().contains("key"), "{page}");
+    assert_eq!(short_steps(&page["next"]), [&["aws.sh"][..], &INSTALLS].concat());
+    assert_eq!((&page["issued"], &page["keyless"]), (&json!([]), &json!(["az-a", "az-b", "az-c"])));
+    assert!(
+        machine.read("edge/az-a.bundle").starts_with("vipd bundle 2 ")
+            && machine.bundle("az-a").key.is_none()
+    );
+}
+
+#[tokio::test]
+async fn runs_before_the_first_install_keep_the_keys() {
+    let machine = Machine::new();
+    machine.init_without_steps(&[&NAMED, &OFFLINE]).await;
+    let first = machine.bundle("az-a").key;
+    machine.shell("mv edge/ca.key .");
+    machine.plan("rtb-0a", "rtb-0b").await;
+    assert!(first.is_some() && machine.bundle("az-a").key == first);
+
+    machine.remove_ignored_files();
+    let page = machine.plan("", "").await;
+    assert!(page["warnings"].to_string().contains("without ca.key, az-a gets no new key"), "{page}");
+    machine.shell("mv ca.key edge");
+    assert_eq!(machine.issued_by(&[]).await, ["az-a missing", "az-b missing", "az-c missing"]);
+}
+
+#[tokio::test]
+async fn only_the_holder_who_needs_a_key_gets_one() {
+    let machine = Machine::with_operator().await;
+    assert_eq!(machine.issued_by(&[]).await, [""; 0]);
+    assert_eq!(machine.issued_by(&["az-d=10.0.4.10"]).await, ["az-d new"]);
+    assert_eq!(machine.issued_by(&["az-c=10.0.3.11"]).await, ["az-c new"]);
+    machine.vipctl("certs revoke member az-b --dir edge");
+    assert_eq!(machine.issued_by(&[]).await, ["az-b revoked"]);
+    assert_eq!(machine.issued_by(&["--renew", "az-a", "admin"]).await, ["az-a asked", "admin asked"]);
+    assert_eq!(machine.issued_by(&["--renew"]).await.len(), 5);
+    assert_eq!(machine.issued_by(&[]).await, [""; 0]);
+    let (code, page) = machine.init(&[&["--offline", "--renew", "az-x"]]).await;
+    assert!(code == 2 && page["error"].to_string().contains("az-a az-b az-c az-d admin"), "{page}");
+}
+
+#[tokio::test]
+async fn a_run_that_needs_the_ca_key_changes_nothing_without_it() {
+    let machine = Machine::with_group().await;
+    let refusal = async |arguments: &[&str], why: &str| {
+        machine.shell("mv edge/ca.key .");
+        let files = || machine.shell("find edge -type f | sort | xargs cksum");
+        let before = files();
+        let (code, page) = machine.init_without_steps(&[&["--offline"], arguments]).await;
+        let cause = page["error"]["cause"].to_string();
+        assert!(code == 2 && cause.contains(why) && cause.contains("ca.key is missing"), "{page}");
+        assert_eq!(files(), before);
+        machine.shell("mv ca.key edge");
+    };
+    refusal(&["az-d=10.0.4.10"], "az-d needs a key").await;
+    refusal(&["--renew", "az-b"], "az-b needs a key").await;
+    machine.vipctl("certs revoke member az-a --dir edge");
+    refusal(&[], "az-a needs a key, because its certificate is revoked").await;
+    machine.edit("edge/group.toml", AZ_C, AZ_D);
+    refusal(&[], "the key of az-c has to be revoked").await;
+}
+
+#[tokio::test]
+async fn a_coming_expiry_renews_or_warns() {
+    let machine = Machine::with_group().await;
+    let tomorrow = vipd_model::WallMs(vipd_runtime::clock::wall().0 + 86_400_000).rfc3339();
+    machine.shell(&format!(
+        "sed -i -E '/az-b/s/ 2[0-9T:-]+Z 2[0-9T:-]+Z / 2020-01-01T00:00:00Z {tomorrow} /' edge/issued.list; mv edge/ca.key ."
+    ));
+    let page = machine.edit_and_init("", "").await;
+    assert!(
+        page["warnings"].to_string().contains("az-b gets no new key, although its certificate is due"),
+        "{page}"
+    );
+    machine.shell("mv ca.key edge");
+    assert_eq!(machine.issued_by(&[]).await, ["az-b expiring"]);
+}
+
+#[tokio::test]
+async fn a_colleagues_renewal_takes_the_old_key_out_of_the_bundle() {
+    let machine = Machine::with_group().await;
+    machine.shell("cp -a edge other");
+    machine.vipctl("init --offline --dir other --renew az-b");
+    machine.shell("cp -a other/issued.list other/state edge");
+    assert_eq!(machine.edit_and_init("", "").await["keyless"], json!(["az-b"]));
+}
+
+/// The change itself needs no installation.
+#[tokio::test]
+async fn a_second_run_still_installs_a_new_key() {
+    let machine = Machine::new();
+    machine.init(&[&NAMED, &OFFLINE, &["--port=80", "--clients=10.0.0.0/16"]]).await;
+    machine.init_without_steps(&[&["--offline", "--clients=10.1.0.0/16", "--renew=az-b"]]).await;
+    assert_eq!(short_steps(&machine.plan("", "").await["next"]), ["aws.sh", INSTALLS[1]]);
+}
+
+#[tokio::test]
+async fn install_says_that_it_is_too_old_for_a_later_format() {
+    let machine = Machine::with_group().await;
+    machine.edit("edge/az-a.bundle", "vipd bundle 1 ", "vipd bundle 3 ");
+    let said = machine.vipctl("install edge/az-a.bundle 2>&1 || echo exit $?");
+    let expected = ["this vipctl is too old", "upgrade this host's package", "exit 2"];
+    assert!(expected.iter().all(|words| said.contains(words)), "{said}");
+}

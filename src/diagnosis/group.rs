@@ -167,7 +167,7 @@ fn majority(status: &proto::Status) -> Finding {
         return Finding::ok(check, format!("{reached} of {n} members answer; {need} are a majority"));
     }
     let mend = if n < 3 && reached == n && status.set_up_by_init {
-        "add members until there are three, a witness will do: vipctl init ADDRESS, and the steps that it prints"
+        "add members until there are three, a witness will do: vipctl init ADDRESS, and then apply.sh"
     } else if n < 3 && reached == n {
         "add a third member, a witness will do: start vipd there, then vipctl member add NAME --peer HOST:PORT and vipctl \
          member promote NAME"

@@ -15,7 +15,7 @@ pub(super) fn expiry(member: &Seen<'_>, ca: Option<Lifetime>, is_set_up_by_init:
     let remedy = if ca.is_some_and(|ca| ca.warning(now).is_some()) {
         "replace the CA, because no certificate outlasts it (MAINTENANCE.md, \"Replace the CA\")".to_owned()
     } else if is_set_up_by_init {
-        "run vipctl init, and the steps that it prints".to_owned()
+        format!("run vipctl init --renew {}, and then apply.sh", member.name)
     } else {
         Lifetime::how_to_renew(&member.name)
     };

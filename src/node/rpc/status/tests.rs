@@ -504,7 +504,7 @@ fn expiry_warnings_scale_with_the_lifetime() {
     scene.receive_report("az-b", member);
     let member = scene.view().members().remove(1);
     let remedy = |ca| expiry(&member, ca, true).unwrap().remedy;
-    assert!(remedy(None).starts_with("run vipctl init"));
+    assert!(remedy(None).starts_with("run vipctl init --renew az-b"));
     assert!(remedy(member.host.certificate).starts_with("replace the CA"));
 }
 

@@ -13,7 +13,9 @@
 //!   check     the unit that runs an external health check
 //!   programs  the C library that the programs need
 //!   walk      three booted hosts in the lab's VPC, set up by the steps of docs/INSTALL.md
-//!   setup     the same hosts, set up by the README's commands: vipctl init and vipctl install
+//!   setup     the same hosts, set up by the README's commands: vipctl init and apply.sh
+//!   apply     a new port without the CA's key, and a replaced host, under load
+//!   access    a stolen key, two copies that revoke, and a new CA
 //!   year      later tasks, under load: changes of group.toml, members, revocation and removal
 //!   recovery  from a cluster's only survivor back to three members
 //!   boot      a replacement for a lost host, set up by the boot script for Auto Scaling
@@ -25,6 +27,8 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
+mod access;
+mod apply;
 mod boot;
 mod booted;
 mod check;

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use crate::setup::Operator;
 use crate::walk::{APPLICATION, StopOnDrop, Vpc, run_application};
 use crate::year::{
-    RELAXED_TIMEOUTS, boot, documented_command, run_init_and_steps, wait_for_response, wait_until_steady,
+    RELAXED_TIMEOUTS, boot, documented_command, init_and_apply, wait_for_response, wait_until_steady,
 };
 
 const PAGE: &str = "docs/RUNBOOK.md";
@@ -27,7 +27,7 @@ fn a_survivor_regrows_to_three_members() {
         scope.spawn(|| run_application(&listener, &over));
         operator.ok("vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 80 --route-table rtb-0a");
         operator.ok(&format!("echo '{RELAXED_TIMEOUTS}' >>edge/group.toml"));
-        run_init_and_steps(&operator, "");
+        init_and_apply(&operator, "");
 
         hosts.truncate(1);
         for line in ["systemctl stop vipd", "mv /var/lib/private/vipd"] {
@@ -44,10 +44,7 @@ fn a_survivor_regrows_to_three_members() {
             hosts.push(boot(&vpc, zone));
         }
         operator.set_ssh_hosts(&hosts);
-        run_init_and_steps(
-            &operator,
-            documented_command(PAGE, "vipctl init").trim_start_matches("vipctl init"),
-        );
+        init_and_apply(&operator, documented_command(PAGE, "vipctl init").trim_start_matches("vipctl init"));
         wait_until_steady(&hosts[0], &["az-a", "az-b", "az-c"]);
         hosts[0].ok(&["vipctl", "in-service", "--all", "--wait", "1m"]);
         hosts[0].ok(&["grep", "-q", "az-b", "/etc/vipd/vipd.toml"]);

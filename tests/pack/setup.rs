@@ -171,10 +171,10 @@ fn an_outdated_bundle_needs_roll_back(operator: &Operator<'_>, host: &Booted) {
     assert!(host.ok(&["vipctl", "-o", "json", "status"]).contains("\"set_up_by_init\": true"));
 }
 
-fn rerunning_init_renews_certificates(operator: &Operator<'_>, host: &Booted) {
+fn renewing_keeps_the_configuration(operator: &Operator<'_>, host: &Booted) {
     let (pid, old) = (host.show("vipd", "MainPID"), host.ok(&["cat", "/etc/vipd/member.pem"]));
     host.ok(&["sh", "-c", "echo '# ours' >>/etc/vipd/vipd.toml"]);
-    operator.ok("vipctl init && cp edge/az-a.bundle older.bundle");
+    operator.ok("cp edge/az-a.bundle older.bundle; vipctl init --renew");
     operator.ok("vipctl certs issue viewer eve --dir edge && vipctl certs revoke edge/viewer-eve.pem --dir edge && vipctl init");
     operator.assert_refused(host, &format!("{INSTALL} - < edge/az-a.bundle"), "--replace");
     operator.ok(&format!("{INSTALL} --replace - < edge/az-a.bundle"));
@@ -184,6 +184,7 @@ fn rerunning_init_renews_certificates(operator: &Operator<'_>, host: &Booted) {
 
     operator.ok(&format!("{INSTALL} --replace - < older.bundle"));
     assert_eq!(host.ok(&["cat", "/etc/vipd/crl.pem"]), operator.ok("cat edge/crl.pem"), "eve stays revoked");
+    assert_ne!(host.ok(&["cat", "/etc/vipd/member.pem"]), old, "the renewal is not undone");
     operator.ok("vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --dir other");
     operator.assert_refused(
         host,
@@ -295,7 +296,7 @@ fn the_readmes_commands_set_up_a_vip() {
         assert_eq!(said.matches("policy.min_hold_s").count(), hosts.len(), "{said}");
         assert!(!said.contains("When all members are installed"), "{said}");
         an_outdated_bundle_needs_roll_back(&operator, &hosts[0]);
-        rerunning_init_renews_certificates(&operator, &hosts[0]);
+        renewing_keeps_the_configuration(&operator, &hosts[0]);
     });
     remove_cluster(&vpc, &operator, &hosts);
 }

@@ -1,5 +1,5 @@
 //! Runs the manual's maintenance tasks under load, on a cluster that is installed as in `setup.rs`. Each task has three
-//! parts: an edit of `group.toml` or a command from the docs, `vipctl init`, and the steps that `init` prints.
+//! parts: an edit of `group.toml` or a command from the docs, `vipctl init`, and `apply.sh`.
 
 use std::net::TcpListener;
 use std::sync::Mutex;
@@ -31,18 +31,21 @@ pub fn boot(vpc: &Vpc, zone: &str) -> Booted {
     host
 }
 
-/// Runs `init` with these arguments, and then the steps that it prints. Returns the output of the steps.
-pub fn run_init_and_steps(operator: &Operator<'_>, arguments: &str) -> String {
-    let page: Value =
-        serde_json::from_str(&operator.ok(&format!("vipctl init -o json {arguments}"))).unwrap();
-    let steps = page["next"].as_array().unwrap();
-    assert!(steps.len() < 8, "a task has at most eight lines, with init: {page}");
-    steps.iter().map(|step| operator.ok(step.as_str().unwrap())).collect()
+/// Runs `init` with these arguments, and then `apply.sh`. Returns the output of the script.
+pub fn init_and_apply(operator: &Operator<'_>, arguments: &str) -> String {
+    operator.ok(&format!("vipctl init {arguments}"));
+    operator.ok("sh edge/apply.sh")
+}
+
+/// Runs `init`, and then each step that it prints. Returns the output of the steps.
+fn init_and_take_steps(operator: &Operator<'_>) -> String {
+    let page: Value = serde_json::from_str(&operator.ok("vipctl init -o json")).unwrap();
+    page["next"].as_array().unwrap().iter().map(|step| operator.ok(step.as_str().unwrap())).collect()
 }
 
 pub fn edit_and_apply(operator: &Operator<'_>, script: &str) -> String {
     operator.ok(&format!("sed -i '{script}' edge/group.toml"));
-    run_init_and_steps(operator, "")
+    init_and_apply(operator, "")
 }
 
 /// Returns the first command on a page of the manual that begins with `start`.
@@ -143,7 +146,7 @@ fn with_public_load(vpc: &Vpc, tasks: impl FnOnce()) {
 }
 
 fn addresses_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
-    run_init_and_steps(operator, &format!("--vip {SECOND_VIP} --elastic-ip eipalloc-01 --routing zonal"));
+    init_and_apply(operator, &format!("--vip {SECOND_VIP} --elastic-ip eipalloc-01 --routing zonal"));
     wait_until_steady(&hosts[0], &ZONES[..3]);
     wait_for_response(vpc, "client", SECOND_VIP);
     wait_for_response(vpc, "internet", PUBLIC);
@@ -160,17 +163,19 @@ fn an_operator_is_revoked(operator: &Operator<'_>) {
     operator.ok("cp edge/operator.pem old.pem; cp edge/operator.key old.key; vipctl init");
     assert!(ask("old"));
     operator.ok(&documented_command("docs/MAINTENANCE.md", "vipctl certs revoke operator"));
-    run_init_and_steps(operator, "");
+    init_and_apply(operator, "");
     until("the old certificate is refused", BOUND, || holds(!ask("old"), String::new));
     assert!(ask("edge/operator"));
 }
 
 fn a_member_is_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
     let revoked = certificate(&hosts[2]);
-    operator.ok("vipctl certs revoke member az-c --dir edge");
-    let said = run_init_and_steps(operator, "");
+    operator.ok("cp edge/az-c.bundle outdated.bundle; vipctl certs revoke member az-c --dir edge");
+    let said = init_and_take_steps(operator);
     let first = said.lines().find(|line| line.contains("ed vipd as "));
     assert!(first.is_some_and(|line| line.starts_with("reloaded vipd as az-c")), "{said}");
+    let said = operator.ok("ssh 10.0.3.10 sudo vipctl install --replace - < outdated.bundle");
+    assert!(said.contains("was kept, because the bundle's certificate is revoked"), "{said}");
     assert_ne!(certificate(&hosts[2]), revoked);
     let list = operator.ok("cat edge/crl.pem");
     assert!(hosts.iter().all(|host| host.ok(&["cat", "/etc/vipd/crl.pem"]) == list));
@@ -188,7 +193,7 @@ fn all_members_are_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
     for member in &ZONES[..3] {
         operator.ok(&format!("vipctl certs revoke member {member} --dir edge"));
     }
-    let said = run_init_and_steps(operator, "");
+    let said = init_and_apply(operator, "");
     assert_eq!(said.matches("are not in force yet").count(), 2, "{said}");
     for host in &hosts[..3] {
         until("the list has spread", BOUND, || {
@@ -200,12 +205,12 @@ fn all_members_are_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
     assert_eq!(term(), before);
 }
 
-fn revokes(list: &str, certificate: &str) -> bool {
+pub fn revokes(list: &str, certificate: &str) -> bool {
     let serial = &describe(certificate.as_bytes()).unwrap()[0].serial_bytes;
     revoked(list.as_bytes()).unwrap().iter().any(|one| one.serial == *serial)
 }
 
-fn certificate(host: &Booted) -> String {
+pub fn certificate(host: &Booted) -> String {
     host.ok(&["cat", "/etc/vipd/member.pem"])
 }
 
@@ -214,10 +219,11 @@ fn assert_revoked(hosts: &[Booted], certificate: &str) {
 }
 
 fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Booted>) {
-    run_init_and_steps(
+    init_and_apply(
         operator,
         documented_command("docs/MAINTENANCE.md", "vipctl init 10").trim_start_matches("vipctl init"),
     );
+    operator.ok("sh edge/apply.sh");
     wait_until_steady(&hosts[0], &ZONES);
     let removed = certificate(&hosts[2]);
     let delete = "1h; 1!H; $!d; x; s/\\[\\[members\\]\\]\\nname = \"az-c\"\\n[^\\n]*\\n//";
@@ -225,7 +231,7 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     let too_early = operator.ok("ssh 10.0.1.10 sudo vipctl install --replace - < edge/az-a.bundle");
     assert!(too_early.contains("they would lock out az-c"), "{too_early}");
     wait_until_steady(&hosts[0], &ZONES);
-    run_init_and_steps(operator, "");
+    init_and_apply(operator, "");
     assert_revoked(&hosts[..2], &removed);
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
     assert_eq!(hosts[2].show("vipd", "ActiveState"), "inactive");
@@ -246,7 +252,7 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     operator.ok(&format!("cp -r edge other; {restart}"));
     let install = "ssh 10.0.1.10 sudo vipctl install --replace-all --wait 1s - < other/az-a.bundle";
     operator.assert_refused(&hosts[0], install, "could cost the cluster its majority");
-    run_init_and_steps(operator, "az-d=10.0.3.10");
+    init_and_apply(operator, "az-d=10.0.3.10");
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
     assert_revoked(&hosts[..2], &lost);
 
@@ -258,7 +264,7 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     operator.ok(&documented_command("docs/MAINTENANCE.md", "sh edge/aws.sh"));
     operator
         .ok(&documented_command("docs/MAINTENANCE.md", "vipctl certs revoke member").replace("az-c", "az-d"));
-    run_init_and_steps(operator, "");
+    init_and_apply(operator, "");
     assert_revoked(hosts, &lost);
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);
     wait_for_response(vpc, "internet", PUBLIC);
@@ -270,6 +276,7 @@ fn a_member_with_another_name_takes_over(vpc: &Vpc, operator: &Operator<'_>, hos
     hosts.push(boot(vpc, "az-d"));
     operator.set_ssh_hosts(hosts);
     edit_and_apply(operator, "s/^name = \"az-d\"/name = \"az-e\"/; s/10.0.3.10:/10.0.4.10:/");
+    operator.ok("sh edge/apply.sh");
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-e"]);
     assert_eq!(hosts[2].show("vipd", "ActiveState"), "inactive");
     wait_for_response(vpc, "internet", PUBLIC);
@@ -311,7 +318,7 @@ fn maintenance_tasks_fail_no_request() {
         scope.spawn(|| run_application(&listener, &application_over));
         operator.ok("vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 80 --route-table rtb-0a --operators 10.0.9.0/24");
         operator.ok(&format!("echo '{RELAXED_TIMEOUTS}' >>edge/group.toml"));
-        run_init_and_steps(&operator, "");
+        init_and_apply(&operator, "");
         wait_for_response(&vpc, "client", "192.168.77.10");
         std::thread::scope(|scope| {
             let _ends = StopOnDrop([&client_over, &client_over]);

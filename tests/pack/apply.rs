@@ -1,0 +1,115 @@
+//! Changes a cluster of booted hosts with `vipctl init` and `apply.sh`, while a client sends requests.
+
+use std::net::TcpListener;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+
+use crate::booted::Booted;
+use crate::setup::Operator;
+use crate::tools::{BOUND, holds, text, until};
+use crate::walk::{APPLICATION, MEMBERS, StopOnDrop, Vpc, run_application, run_client, wait_for_responses};
+use crate::year::{
+    RELAXED_TIMEOUTS, boot, certificate, init_and_apply, revokes, wait_for_response, wait_until_steady,
+};
+
+/// Sets up az-a, az-b and `third`, and asserts that no request fails during `tasks`. az-a is the owner. `tasks` also gets
+/// a spare host in zone d.
+pub fn under_load(name: &str, third: &str, tasks: impl FnOnce(&Operator<'_>, &[Booted])) {
+    let vpc = Vpc::up_with(name, &["--zones", "4"]);
+    let hosts = std::thread::scope(|scope| {
+        let vpc = &vpc;
+        ["az-a", "az-b", "az-c", "az-d"]
+            .map(|zone| scope.spawn(move || boot(vpc, zone)))
+            .map(|host| host.join().unwrap())
+    });
+    let operator = Operator::new(&vpc, &hosts);
+    let (over, seen) = (AtomicBool::new(false), Mutex::default());
+    let listener = vpc.on_client(|| TcpListener::bind(APPLICATION).unwrap());
+    listener.set_nonblocking(true).unwrap();
+    std::thread::scope(|scope| {
+        let _ends = StopOnDrop([&over, &over]);
+        scope.spawn(|| run_application(&listener, &over));
+        operator.ok(&format!(
+            "mkdir answers; vipctl init 10.0.1.10 10.0.2.10 {third} --port 80 --route-table rtb-0a --operators 10.0.9.0/24"
+        ));
+        operator.ok(&format!("echo '{RELAXED_TIMEOUTS}' >>edge/group.toml"));
+        init_and_apply(&operator, "");
+        until("az-a leads", BOUND * 3, || {
+            hosts[0].run(&["vipctl", "transfer-leader", "--to", "az-a"]);
+            let said = hosts[0].show("vipd", "StatusText");
+            holds(said == "owns the VIP", || said)
+        });
+        wait_for_response(&vpc, "client", "192.168.77.10");
+        scope.spawn(|| vpc.on_client(|| run_client(&over, &seen)));
+        wait_for_responses(&seen, "az-a");
+        tasks(&operator, &hosts);
+        let seen = seen.lock().unwrap().clone();
+        let failed: Vec<_> = seen.iter().filter(|answer| answer.is_err()).collect();
+        assert!(failed.is_empty(), "of {}: {failed:?}", seen.len());
+    });
+}
+
+/// Stops everything that makes `host` a member, as if the instance were terminated.
+pub fn terminate(host: &Booted) {
+    host.ok(&["sh", "-c", "systemctl kill --signal KILL vipd; systemctl stop vipd haproxy"]);
+}
+
+fn a_clone_adds_a_port(operator: &Operator<'_>, hosts: &[Booted]) {
+    let frontend =
+        "printf 'frontend more\\n bind *:8081\\n default_backend application\\n' >>/etc/haproxy/haproxy.cfg";
+    for host in hosts {
+        host.ok(&["sh", "-ec", &format!("{frontend}; systemctl reload haproxy")]);
+    }
+    let before: Vec<String> = hosts[..3].iter().map(certificate).collect();
+    operator
+        .ok("mv edge first; mkdir edge; tar -C first -c --exclude-from first/.gitignore . | tar -C edge -x");
+    operator.ok("test ! -e edge/ca.key");
+    init_and_apply(operator, "--port 8081");
+    for (host, before) in hosts.iter().zip(before) {
+        assert_eq!(certificate(host), before);
+        host.ok(&["grep", "-q", "8081", "/etc/vipd/vipd.toml"]);
+    }
+}
+
+fn a_host_without_a_key_names_the_command(operator: &Operator<'_>, host: &Booted) {
+    host.ok(&["mv", "/etc/vipd/member.key", "/root"]);
+    operator.assert_refused(host, "sh edge/apply.sh", "vipctl init --renew az-b");
+    host.ok(&["mv", "/root/member.key", "/etc/vipd"]);
+}
+
+/// This copy of the directory does not know the certificate that az-c uses.
+fn a_backup_is_warned_of_a_valid_key(operator: &Operator<'_>) {
+    operator.ok("cp first/ca.key edge; cp -a edge backup");
+    init_and_apply(operator, "--renew az-c");
+    let said = operator.ok("ssh 10.0.3.10 sudo vipctl install --replace - < first/az-c.bundle");
+    assert!(said.contains("was kept, because the bundle's certificate is older"), "{said}");
+    operator.ok("vipctl init --dir backup az-c=10.0.4.10");
+    let said =
+        operator.ok("ssh 10.0.2.10 sudo vipctl install --replace-all --dry-run - < backup/az-b.bundle");
+    assert!(said.contains("the key of az-c at 10.0.3.10:7400 stays valid"), "{said}");
+}
+
+fn a_lost_host_is_replaced(operator: &Operator<'_>, hosts: &[Booted]) {
+    let lost = certificate(&hosts[2]);
+    terminate(&hosts[2]);
+    until("az-c is silent", BOUND * 2, || {
+        let list = text(&hosts[0].run(&["vipctl", "member", "list"]).stdout);
+        holds(list.contains("silent"), || list)
+    });
+    let said = init_and_apply(operator, "az-c=10.0.4.10");
+    assert!(!said.contains("stays valid"), "{said}");
+    wait_until_steady(&hosts[0], &MEMBERS);
+    assert!(hosts[..2].iter().all(|host| revokes(&host.ok(&["cat", "/etc/vipd/crl.pem"]), &lost)));
+    assert!(operator.ok("sh edge/apply.sh").contains("az-c votes already"));
+}
+
+#[test]
+#[ignore = "release: it boots four more hosts"]
+fn changes_by_init_and_apply_fail_no_request() {
+    under_load("apply", "10.0.3.10", |operator, hosts| {
+        a_clone_adds_a_port(operator, hosts);
+        a_host_without_a_key_names_the_command(operator, &hosts[1]);
+        a_backup_is_warned_of_a_valid_key(operator);
+        a_lost_host_is_replaced(operator, hosts);
+    });
+}

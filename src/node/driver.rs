@@ -40,7 +40,7 @@ use self::lease_low::LeaseLow;
 use self::log::Lasting;
 use self::parts::Parts;
 use crate::metrics::Metrics;
-use crate::report::Report;
+use crate::report::{LastExit, Report};
 use crate::rpc::admin_handler::Query;
 use crate::rpc::http::Readiness;
 use crate::rpc::status::{LocalHost, View};
@@ -112,8 +112,8 @@ pub struct Driver<C, N> {
     /// Each member's last report, as it arrived and as the engine got it.
     last_reports: BTreeMap<Name, Report>,
     heard: Heard,
-    /// When the processes of other members exited.
-    exits: BTreeMap<Name, vipd_model::Time>,
+    /// The last exit of each other member's process.
+    exits: BTreeMap<Name, LastExit>,
     readiness: watch::Sender<Readiness>,
     /// Whether this member was in service when it last had a majority.
     was_in_service: bool,

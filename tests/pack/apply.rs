@@ -77,12 +77,15 @@ fn a_host_without_a_key_names_the_command(operator: &Operator<'_>, host: &Booted
     host.ok(&["mv", "/root/member.key", "/etc/vipd"]);
 }
 
-/// This copy of the directory does not know the certificate that az-c uses.
-fn a_backup_is_warned_of_a_valid_key(operator: &Operator<'_>) {
+fn an_older_bundle_does_not_undo_a_renewal(operator: &Operator<'_>) {
     operator.ok("cp first/ca.key edge; cp -a edge backup");
     init_and_apply(operator, "--renew az-c");
     let said = operator.ok("ssh 10.0.3.10 sudo vipctl install --replace - < first/az-c.bundle");
     assert!(said.contains("was kept, because the bundle's certificate is older"), "{said}");
+}
+
+/// The backup is from before the renewal, so it does not know the certificate that az-c has used.
+fn a_backup_is_warned_of_a_valid_key(operator: &Operator<'_>) {
     operator.ok("vipctl init --dir backup az-c=10.0.4.10");
     let said =
         operator.ok("ssh 10.0.2.10 sudo vipctl install --replace-all --dry-run - < backup/az-b.bundle");
@@ -96,6 +99,7 @@ fn a_lost_host_is_replaced(operator: &Operator<'_>, hosts: &[Booted]) {
         let list = text(&hosts[0].run(&["vipctl", "member", "list"]).stdout);
         holds(list.contains("silent"), || list)
     });
+    a_backup_is_warned_of_a_valid_key(operator);
     let said = init_and_apply(operator, "az-c=10.0.4.10");
     assert!(!said.contains("stays valid"), "{said}");
     wait_until_steady(&hosts[0], &MEMBERS);
@@ -109,7 +113,7 @@ fn changes_by_init_and_apply_fail_no_request() {
     under_load("apply", "10.0.3.10", |operator, hosts| {
         a_clone_adds_a_port(operator, hosts);
         a_host_without_a_key_names_the_command(operator, &hosts[1]);
-        a_backup_is_warned_of_a_valid_key(operator);
+        an_older_bundle_does_not_undo_a_renewal(operator);
         a_lost_host_is_replaced(operator, hosts);
     });
 }

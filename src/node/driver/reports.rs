@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Driver;
-use crate::report::Report;
+use crate::report::{LastExit, Report};
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
@@ -20,8 +20,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         for name in self.last_reports.keys().filter(gone).cloned().collect::<Vec<_>>() {
             // The member has exited or left the cluster. Forget its report, because another member may join under the
             // same name.
-            self.exits.insert(name.clone(), now);
             if let Some(last) = self.last_reports.remove(&name) {
+                let certificate_serial = last.wire.certificate_serial.clone();
+                self.exits.insert(name.clone(), LastExit { at: now, certificate_serial });
                 changed.push(Event::Peer(name, Peer { reachable: false, has_exited: true, ..last.peer }));
             }
         }

@@ -12,6 +12,14 @@ use vipd_model::route::Explanation;
 use vipd_model::{Time, Vip, WallMs};
 use vipd_transport::tls::Lifetime;
 
+/// What remains of a member's last report after its process has exited.
+#[derive(Clone, Debug)]
+pub struct LastExit {
+    pub at: Time,
+    /// By this, `vipctl install` can tell whether the key of a terminated host is revoked.
+    pub certificate_serial: String,
+}
+
 #[derive(Clone, Debug)]
 pub struct Report {
     pub peer: Peer,

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 pub use self::history::a_move;
 use self::members::Seen;
-use crate::report::Report;
+use crate::report::{LastExit, Report};
 use vipd_api::problem::{Kind, Severity};
 use vipd_api::proto;
 use vipd_api::verdict::Verdict;
@@ -61,8 +61,8 @@ pub struct View<'a> {
     pub heard: &'a Heard,
     /// The reports in `heard`, parsed.
     pub reports: &'a BTreeMap<Name, Report>,
-    /// When each member's process last exited. A member's report is removed from `heard` when its process exits.
-    pub exits: &'a BTreeMap<Name, Time>,
+    /// The last exit of each member's process. A member's report is removed from `heard` when its process exits.
+    pub exits: &'a BTreeMap<Name, LastExit>,
     /// When this member last received an append from another leader.
     pub leader_heard: Option<Time>,
     pub quarantined: bool,

@@ -88,7 +88,7 @@ impl<'a> View<'a> {
             None => Cow::Owned(Report::parse(Arc::default(), self.now, false)),
         };
         let is_silent = !is_me && (last.is_none() || !self.reports(name.as_str()));
-        let last_heard = last.map(|report| report.peer.heard).or(self.exits.get(name).copied());
+        let last_heard = last.map(|report| report.peer.heard).or(self.exits.get(name).map(|exit| exit.at));
         let raft = self.engine.raft();
         Seen {
             name: name.to_string(),
@@ -147,6 +147,11 @@ impl<'a> View<'a> {
         }
         if *name == self.config.member {
             return entry;
+        }
+        if let Some(exit) = self.exits.get(name)
+            && !self.reports.contains_key(name)
+        {
+            entry.certificate_serial.clone_from(&exit.certificate_serial);
         }
         if !m.is_reachable {
             entry.role = MemberRole::Unknown.into();

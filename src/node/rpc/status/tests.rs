@@ -70,7 +70,7 @@ struct Scene {
     now: Time,
     heard: Heard,
     reports: BTreeMap<Name, Report>,
-    exits: BTreeMap<Name, Time>,
+    exits: BTreeMap<Name, LastExit>,
     unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
     blockers: watch::Receiver<Vec<proto::Blocker>>,
 }

@@ -146,7 +146,8 @@ fn a_silent_member_is_not_healthy() {
 
     scene.reports.remove(&name);
     assert_eq!(scene.only_problem().summary, "az-c does not answer: no report since vipd started on az-a");
-    scene.exits.insert(name, since);
+    scene.exits.insert(name, LastExit { at: since, certificate_serial: "0a".to_owned() });
+    assert_eq!(scene.view().status().members[2].certificate_serial, "0a");
     assert_eq!(scene.only_problem().summary, "az-c does not answer: silent for 12 s");
 }
 

@@ -30,13 +30,15 @@ fn a_survivor_regrows_to_three_members() {
         init_and_apply(&operator, "");
 
         hosts.truncate(1);
-        for line in ["systemctl stop vipd", "mv /var/lib/private/vipd"] {
+        for line in ["systemctl stop vipd", "mv /var/lib/private/vipd", "install -D -t /var/lib/private/vipd"]
+        {
             hosts[0].ok(&["sh", "-ec", &documented_command(PAGE, line)]);
         }
         hosts[0].ok(&["sed", "-i", DELETE_LOST, "/etc/vipd/vipd.toml"]);
         operator.ok(&format!("sed -i '{DELETE_LOST}' edge/group.toml"));
         hosts[0].ok(&["sh", "-ec", &documented_command(PAGE, "systemctl start vipd &&")]);
         wait_for_response(&vpc, "client", "192.168.77.10");
+        hosts[0].ok(&["test", "-s", "/var/lib/private/vipd/revocation-history.pem"]);
 
         // az-b keeps its address, and az-c gets the address in zone d. The host in zone c stays unused.
         for zone in ["az-b", "az-c", "az-d"] {

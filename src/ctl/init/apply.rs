@@ -3,11 +3,11 @@
 //! The script has the commands that `init` prints. It can run again, because it asks the cluster before each command that
 //! would fail the second time. For the same reason it can include the steps of an earlier run, which may be done already.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use vipd_config::bundle::{Blueprint, Host};
-use vipd_model::Name;
+use vipd_model::{Name, WallMs};
 
 use super::step::{self, Replace, Step};
 use super::{description, history, shell_word, words};
@@ -32,6 +32,8 @@ pub(super) struct Rollout<'a> {
     pub blueprint: &'a Blueprint,
     /// The members from before this run that stay, in the order of their installation.
     pub staying: &'a [Host],
+    /// When each member's certificate was last revoked.
+    pub revocations: &'a BTreeMap<Name, WallMs>,
     /// The members whose instance no longer exists.
     pub gone: &'a [Name],
     /// The steps of earlier runs that may still be due.
@@ -106,7 +108,8 @@ impl Rollout<'_> {
     fn task_of_earlier(&self, step: &Step) -> Option<Task> {
         match step {
             Step::Install(host, _) | Step::Join { new: host, .. } if self.gone.contains(&host.name) => None,
-            Step::Drain { old, .. } | Step::Remove { old, .. } if self.is_back(old) => None,
+            Step::Drain { old, .. } if self.is_back(old) => Some(undrain(old)),
+            Step::Remove { old, .. } if self.is_back(old) => None,
             Step::Install(host, Replace::Nothing) => Some(install(host, Replace::Certificate)),
             Step::Install(host, replace) => Some(install(host, *replace)),
             Step::Drain { old, .. } => Some(drain(old)),
@@ -152,11 +155,11 @@ impl Rollout<'_> {
     }
 
     /// Returns the members that can take the commands for the whole cluster, as `NAME=ADDRESS`. A host that may not have
-    /// joined yet comes last.
+    /// joined yet comes last. So does the one that was revoked last, because it may have been rebuilt at its old address.
     fn askable(&self) -> Vec<String> {
         let may_be_joining: Vec<Name> = self.unfinished.iter().filter_map(Step::joiner).collect();
         let mut hosts = self.staying.to_vec();
-        hosts.sort_by_key(|host| may_be_joining.contains(&host.name));
+        hosts.sort_by_key(|host| (may_be_joining.contains(&host.name), self.revocations.get(&host.name)));
         hosts.iter().map(|host| format!("{}={}", host.name, host.address)).collect()
     }
 }
@@ -208,6 +211,12 @@ fn install(host: &Host, replace: Replace) -> Task {
 fn drain(old: &Host) -> Task {
     let task = Task::new(format!("drain {}", old.name), &word(old), step::drain(VIA, old));
     Task { condition: Some(ask("answers", old)), ..task }
+}
+
+fn undrain(host: &Host) -> Task {
+    let task =
+        Task::new(format!("undrain {}, which stays after all", host.name), "", step::undrain(VIA, host));
+    Task { condition: Some(ask("is_member", host)), ..task }
 }
 
 /// Returns a call of the script's `function`, which asks the cluster about `host`.

@@ -32,8 +32,9 @@ step() {
     echo "[$number/$total] $title"
 }
 
-# stop: ends the script, because the present step has failed.
+# stop [HOST]: ends the script, because the last command has failed. ssh exits with 255 if it cannot reach the host.
 stop() {
+    [ $? = 255 ] && host=${1:-$host} || host=''
     printf 'error: step %s of %s has failed, and no later step has run: %s\n' "$number" "$total" "$title" >&2
     printf 'next: correct the cause, and run this again: sh %s%s\n' "$script" "$options" >&2
     [ -z "$host" ] || is_among "$host" $joining || echo "If $host is down, add --skip $host" >&2
@@ -42,7 +43,7 @@ stop() {
 
 # read_member NAME ADDRESS: sets $member to the line of vipctl member list with that name and address, or to nothing.
 read_member() {
-    members=$(remote "$via" sudo vipctl member list) || { host=$via_name && stop; }
+    members=$(remote "$via" sudo vipctl member list) || stop "$via_name"
     member=$(printf '%s\n' "$members" | awk -v name="$1" -v peer=" $2:" '$1 "" == name && index($0, peer)')
 }
 
@@ -74,7 +75,7 @@ finish() {
         note finished
         echo "All steps are done."
     else
-        echo "The steps are done, except on$skipped. When a skipped member is back, run this again: sh $script"
+        echo "The steps are done, except on$skipped. When a skipped member is back, run vipctl init, and then: sh $script"
     fi
 }
 

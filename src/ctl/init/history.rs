@@ -164,14 +164,16 @@ impl History {
     /// them.
     pub(super) fn reminders(&self, next: &[Step]) -> Vec<Step> {
         let steps = self.done.iter().flat_map(|done| &done.steps);
-        let is_needed = |step: &&Step| match step {
+        let is_needed = |step: &Step| match step {
             // The steps of a change wait for each member, and none is in service before the set-up has reached all hosts.
             Step::Install(host, Replace::Nothing) if self.progress == Progress::Unfinished => {
                 !next.iter().any(|step| step.removes(host))
             }
             _ => step.is_needed_besides(next),
         };
-        steps.filter(is_needed).cloned().collect()
+        steps
+            .filter_map(|step| if is_needed(step) { Some(step.clone()) } else { step.remainder(next) })
+            .collect()
     }
 
     /// Records this run and its steps. Earlier steps are kept as reminders if they are known to be unfinished, or if
@@ -193,7 +195,7 @@ impl History {
         write(&dir.join(LAST), Some(Run { steps, ..run.clone() }))?;
         let progress = if is_unfinished { Progress::Unfinished } else { Progress::Unknown };
         progress.write(dir, id_of_last_run(dir))?;
-        // 0.9 would take an outdated copy for an edit, and undo this run.
+        // `last.json` has replaced this file, and an outdated copy of it would mislead a reader.
         write(&dir.join(SETUP), None::<Setup>)
     }
 }

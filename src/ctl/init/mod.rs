@@ -99,7 +99,15 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     files::write_aws_scripts(dir, &run.setup, &history, owner.as_ref())?;
     history.write(dir, &run, &next)?;
     let staying = done.map(|done| planner.staying(done, &run)).unwrap_or_default();
-    Rollout { blueprint, staying: &staying, gone: &gone, unfinished: &unfinished, next: &next }.write(dir)?;
+    Rollout {
+        blueprint,
+        staying: &staying,
+        revocations: &run.revocations,
+        gone: &gone,
+        unfinished: &unfinished,
+        next: &next,
+    }
+    .write(dir)?;
 
     let commands = |steps: &[Step]| steps.iter().map(|step| step.command(dir_word)).collect();
     let changes =

@@ -99,6 +99,13 @@ impl Step {
         }
     }
 
+    /// Returns what is left of this step if `next` supersedes it. A member has to leave even if its successor never joins.
+    pub(super) fn remainder(&self, next: &[Self]) -> Option<Self> {
+        let old = self.leaver()?;
+        let returns = next.iter().filter_map(Self::joiner).any(|name| name == old.name);
+        if returns { None } else { Some(Self::Remove { via: self.via()?, old: old.clone() }) }
+    }
+
     /// Returns true if this step installs or removes `member`.
     fn concerns(&self, member: &Host) -> bool {
         matches!(self, Self::Install(host, _) if host.name == member.name) || self.removes(member)
@@ -156,6 +163,10 @@ pub(super) fn await_all(via: impl Display) -> String {
 
 pub(super) fn drain(via: impl Display, old: &Host) -> String {
     format!("{} drain {} --until-idle --if-present", vipctl(via), old.name)
+}
+
+pub(super) fn undrain(via: impl Display, host: &Host) -> String {
+    format!("{} undrain {}", vipctl(via), host.name)
 }
 
 pub(super) fn remove(via: impl Display, old: &Host) -> String {

@@ -92,6 +92,8 @@ async fn a_failure_stops_the_script_and_names_the_way_on() {
     for words in ["step 2 of 3 has failed", "run this again: sh edge/apply.sh\n", "add --skip az-b"] {
         assert!(outcome.said.contains(words), "{}", outcome.said);
     }
+    let refused = machine.run_with_ssh("SSH=false sh edge/apply.sh", "");
+    assert!(refused.code == 1 && !refused.said.contains("--skip"), "{}", refused.said);
     assert_eq!(machine.apply("").calls.len(), 3);
 }
 
@@ -157,6 +159,39 @@ async fn a_join_that_has_failed_survives_further_runs_of_init() {
     machine.plan("fall = 7", "fall = 6").await;
     assert!(machine.bundle("az-d").key.is_some());
     assert_eq!(machine.apply(AZ_C_VOTES).short()[..3], ["4.10 install", "1.10 add", "1.10 promote"]);
+}
+
+#[tokio::test]
+async fn a_member_leaves_although_its_first_successor_never_joins() {
+    let machine = Machine::applied().await;
+    machine.plan(AZ_C, AZ_D).await;
+    assert_eq!(machine.run_with_ssh("DOWN=10.0.4.10 sh edge/apply.sh", AZ_C_VOTES).code, 1);
+    machine.plan("10.0.4.10", "10.0.5.10").await;
+    let calls = machine.apply(AZ_C_VOTES).short();
+    assert_eq!(
+        calls[1..6],
+        ["1.10 drain", "1.10 remove", "3.10 systemctl", "5.10 install", "1.10 replace"],
+        "{calls:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_replacement_that_is_taken_back_ends_the_drain() {
+    let machine = Machine::applied().await;
+    machine.plan(AZ_C, AZ_D).await;
+    assert_eq!(machine.run_with_ssh("DOWN=10.0.4.10 sh edge/apply.sh", AZ_C_VOTES).code, 1);
+    machine.plan(AZ_D, AZ_C).await;
+    let calls = machine.apply(AZ_C_VOTES).short();
+    assert!(calls.contains(&"1.10 undrain".into()) && !calls.contains(&"1.10 remove".into()), "{calls:?}");
+}
+
+/// The rebuilt az-a is installed first, and has no vipd that could answer before that.
+#[tokio::test]
+async fn a_host_that_is_rebuilt_at_its_address_is_not_asked() {
+    let machine = Machine::applied().await;
+    machine.vipctl("certs revoke member az-a --dir edge");
+    machine.vipctl("init --offline az-d=10.0.4.10");
+    assert_eq!(machine.apply(AZ_C_VOTES).short()[..3], ["2.10 try", "4.10 install", "2.10 add"]);
 }
 
 /// The operator has taken the steps of a replacement by hand, except for the last one.

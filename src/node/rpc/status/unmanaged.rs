@@ -103,7 +103,7 @@ fn manage(routes: &[&UnmanagedRoute], config: &Config) -> String {
         }
         None => {
             let how = if config.is_set_up_by_init {
-                "in group.toml, then run vipctl init and its steps"
+                "in group.toml, then run vipctl init and apply.sh"
             } else {
                 "on every member and to the role (vipctl iam-policy), then systemctl reload vipd"
             };

@@ -6,6 +6,7 @@ use std::sync::Once;
 use vipd_runtime::clock;
 use vipd_transport::tls::{Credentials, Identity, Lifetime};
 
+use crate::init::{has_run_in, shell_word};
 use crate::render;
 
 const WARNING_DAYS: i64 = 14;
@@ -26,10 +27,35 @@ pub(crate) fn warn_of_expiry(credentials: &Credentials, file: &Path) {
 
 fn renewal(Identity { role, name, .. }: &Identity, file: &Path) -> String {
     if file.ends_with("operator.pem") {
-        return format!("renew it with vipctl init --renew {name}, which needs ca.key");
+        let dir = file.with_file_name(".");
+        let dir = if has_run_in(&dir) {
+            shell_word(&dir.components().as_path().to_string_lossy())
+        } else {
+            "DIR".to_owned()
+        };
+        return format!("renew it with vipctl init --renew {name} --dir {dir}, which needs ca.key there");
     }
     let role = role.into_str();
     format!(
         "renew it with vipctl certs issue {role} {name} --out NEW in the CA's directory, or ask your own CA"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_renewal_of_inits_certificate_names_its_directory() {
+        let identity = Identity {
+            cluster: "edge".parse().unwrap(),
+            role: vipd_transport::tls::Role::Operator,
+            name: "admin".parse().unwrap(),
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let advice = || renewal(&identity, &dir.path().join("operator.pem"));
+        assert!(advice().contains("vipctl init --renew admin --dir DIR,"), "{}", advice());
+        std::fs::write(dir.path().join("setup.json"), "").unwrap();
+        assert!(advice().contains(&format!("--dir {},", dir.path().display())), "{}", advice());
+    }
 }

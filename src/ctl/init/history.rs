@@ -43,6 +43,9 @@ pub(super) struct Run {
     /// The serial number of each member's latest certificate.
     #[serde(default)]
     pub serials: BTreeMap<Name, String>,
+    /// The members that have got a new key since `apply.sh` last finished.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    rekeyed: Vec<Name>,
     /// The operator's steps for rolling out this configuration. Some may be unfinished.
     #[serde(default)]
     steps: Vec<Step>,
@@ -66,6 +69,7 @@ impl Run {
             crl,
             revocations: BTreeMap::new(),
             serials: BTreeMap::new(),
+            rekeyed: Vec::new(),
             steps: Vec::new(),
             lost: Vec::new(),
         }
@@ -128,9 +132,24 @@ impl History {
         self.last.as_ref().map_or(!self.is_adopted, |last| !last.has(host))
     }
 
-    /// Returns true if the steps that install `host` for the first time do not appear to have begun.
-    pub(super) fn awaits_installation(&self, host: &Host) -> bool {
-        self.done.as_ref().map_or(!self.is_adopted, |done| !done.has(host))
+    /// Returns true if `host` may lack its latest key. Either the steps that install it for the first time do not appear to
+    /// have begun, or `apply.sh` has stopped or skipped a host since the key was issued.
+    pub(super) fn awaits_key(&self, host: &Host) -> bool {
+        let is_rekeyed = self.last.as_ref().is_some_and(|last| last.rekeyed.contains(&host.name));
+        (is_rekeyed && self.progress == Progress::Unfinished)
+            || self.done.as_ref().map_or(!self.is_adopted, |done| !done.has(host))
+    }
+
+    fn rekeyed(&self, run: &Run) -> Vec<Name> {
+        let Some(last) = &self.last else { return run.serials.keys().cloned().collect() };
+        let mut names = Vec::new();
+        for (name, serial) in &run.serials {
+            let is_still_due = self.progress != Progress::Finished && last.rekeyed.contains(name);
+            if is_still_due || last.serials.get(name) != Some(serial) {
+                names.push(name.clone());
+            }
+        }
+        names
     }
 
     /// Takes `listed` for the running cluster, if no earlier run is recorded and the arguments add a host to it. Without a
@@ -192,7 +211,7 @@ impl History {
         write(&dir.join(FIRST), self.first.as_ref())?;
         write(&dir.join(UNPRUNED), (!unpruned.is_empty()).then_some(unpruned))?;
         write(&dir.join(PENDING), next.iter().any(Step::runs_script).then_some(&self.done))?;
-        write(&dir.join(LAST), Some(Run { steps, ..run.clone() }))?;
+        write(&dir.join(LAST), Some(Run { steps, rekeyed: self.rekeyed(run), ..run.clone() }))?;
         let progress = if is_unfinished { Progress::Unfinished } else { Progress::Unknown };
         progress.write(dir, id_of_last_run(dir))?;
         // `last.json` has replaced this file, and an outdated copy of it would mislead a reader.

@@ -204,7 +204,7 @@ fn reason_for_member(
     if latest.lifetime.warning(wall()).is_some() && can_be_extended(pki, latest) {
         return Some(Reason::Expiring);
     }
-    (!is_key_at_hand && history.awaits_installation(host)).then_some(Reason::Missing)
+    (!is_key_at_hand && history.awaits_key(host)).then_some(Reason::Missing)
 }
 
 /// The certificate stays for half of its lifetime. Each new one would be one more key that opens the cluster.

@@ -204,6 +204,6 @@ fn words(values: &[impl ToString]) -> String {
 }
 
 /// Quotes `text` as a single shell word.
-fn shell_word(text: &str) -> String {
+pub(crate) fn shell_word(text: &str) -> String {
     crate::import::command::in_shell(&[text])
 }

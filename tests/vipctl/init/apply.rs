@@ -185,6 +185,23 @@ async fn a_replacement_that_is_taken_back_ends_the_drain() {
     assert!(calls.contains(&"1.10 undrain".into()) && !calls.contains(&"1.10 remove".into()), "{calls:?}");
 }
 
+/// Git has no bundles, so the colleague's clone lacks the key that az-c has missed.
+#[tokio::test]
+async fn a_clone_gives_a_skipped_host_the_key_that_it_has_missed() {
+    for (options, has_key) in [("--skip az-c", true), ("", false)] {
+        let machine = Machine::applied().await;
+        machine.vipctl("init --offline --renew az-c");
+        assert_eq!(machine.run_with_ssh(&format!("sh edge/apply.sh {options}"), "").code, 0);
+        machine.shell("rm edge/*.bundle");
+        machine.vipctl("init --offline");
+        assert_eq!(
+            ["az-a", "az-c"].map(|name| machine.bundle(name).key.is_some()),
+            [false, has_key],
+            "{options}"
+        );
+    }
+}
+
 /// The rebuilt az-a is installed first, and has no vipd that could answer before that.
 #[tokio::test]
 async fn a_host_that_is_rebuilt_at_its_address_is_not_asked() {

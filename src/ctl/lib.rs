@@ -147,7 +147,7 @@ enum Verb {
     Rebalance(rebalance::Arguments),
     History(history::Arguments),
     Drill(drill::Arguments),
-    Init(init::Arguments),
+    Init(Box<init::Arguments>),
     Install(install::Arguments),
     Certs(certs::Arguments),
     Doctor(doctor::Arguments),

@@ -117,6 +117,7 @@ fn fault_63_an_invalid_list_is_refused() {
 }
 
 /// Changes a letter near the end of a list in PEM, which belongs to the signature.
+#[allow(clippy::unwrap_used, reason = "tests")]
 pub fn with_damaged_signature(list: &str) -> String {
     let (end, _) =
         list.rmatch_indices(|c: char| c.is_ascii_alphanumeric()).nth("ENDX509CRL".len() + 8).unwrap();

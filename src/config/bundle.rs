@@ -25,7 +25,7 @@ pub const MAX_BYTES: u64 = 1 << 20;
 
 pub const PEER_PORT: u16 = 7400;
 pub const ADMIN_PORT: u16 = 7401;
-const METRICS_PORT: u16 = 9407;
+pub const METRICS_PORT: u16 = 9407;
 
 /// The words with which [`HEADER`] begins in every release.
 pub const SIGNATURE: &str = "# Written by vipctl install.";

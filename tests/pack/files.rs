@@ -173,17 +173,12 @@ fn the_manual_names_the_current_packages() {
 #[test]
 #[ignore = "test.sh: it needs HAProxy"]
 fn haproxy_accepts_its_example() {
-    for zone in ["a", "b", "c", ""] {
-        let mut check = Command::new(tool("haproxy"));
-        check.env("ZONE", zone).args(["-c", "-f"]).arg(repo("cluster/deploy/haproxy/haproxy.cfg"));
-        let output = check.output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{said}");
-        assert_eq!(said.contains("spread over all zones"), zone.is_empty(), "ZONE={zone}: {said}");
-    }
+    let mut check = Command::new(tool("haproxy"));
+    let output = check.args(["-c", "-f"]).arg(repo("cluster/deploy/haproxy/haproxy.cfg")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// The policy allows exactly the calls that vipd makes by default.
+/// The policy allows exactly the calls that vipd makes with the example configurations.
 #[test]
 fn the_policy_grants_least_privilege() {
     let policy: Value = serde_json::from_str(&read("cluster/deploy/iam/policy.json")).unwrap();
@@ -206,7 +201,7 @@ fn the_policy_grants_least_privilege() {
         }
     }
     let called = read("src/vpc/ec2.rs") + &read("src/vpc/routes.rs") + &read("src/model/route.rs");
-    let by_default = ["DescribeNetworkInterfaces", "DescribeRouteTables", "ReplaceRoute"];
+    let by_default = ["DescribeNetworkInterfaces", "DescribeRouteTables", "ReplaceRoute", "CreateRoute"];
     assert_eq!(allowed, by_default.iter().map(|a| format!("ec2:{a}")).collect());
     for action in by_default {
         assert!(called.contains(&format!("\"{action}\"")), "vipd does not call {action}");

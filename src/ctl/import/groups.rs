@@ -10,6 +10,7 @@ use super::elastic::{Elastic, ElasticIp};
 use super::instances::{self, Hosts};
 use super::notify::{self, RouteTables};
 use super::source::Place;
+use vipd_config::bundle::METRICS_PORT;
 
 /// The peer port of the first group. The port increases by 10 for each additional group on the host.
 const PORT: u16 = 7400;
@@ -43,6 +44,7 @@ pub(super) struct Home {
     /// The configuration directory: `/etc/vipd`, or `/etc/vipd/NAME` if the host has several groups.
     pub folder: String,
     pub port: u16,
+    pub metrics_port: u16,
     /// True if the host has several groups. Each group then runs as `vipd@NAME`.
     pub is_named: bool,
 }
@@ -152,7 +154,12 @@ pub(super) fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Acco
             failback: instances::failback(instances, account),
             health: checks::health(&context, &check_prefix, account),
             tables: notify::advise(&context, &elastic, &folder, account),
-            home: Home { folder, port, is_named: parts.len() > 1 },
+            home: Home {
+                folder,
+                port,
+                metrics_port: METRICS_PORT + (port - PORT),
+                is_named: parts.len() > 1,
+            },
             name,
             hosts,
             vips,

@@ -34,24 +34,18 @@ pub(super) fn page(cluster: &Cluster) -> String {
             },
         ],
     );
-    table(
-        &mut page,
-        "[peer]",
-        vec![match cluster.hosts.own {
-            Some(own) => entry("listen", &address(own, home.port), ""),
-            None => entry(
-                "listen",
-                MARK,
-                &format!("FILL IN: this host's address and port, as 10.0.1.10:{}", home.port),
-            ),
-        }],
-    );
+    table(&mut page, "[peer]", vec![listen(cluster, home.port)]);
     members(&mut page, cluster);
     let has_overlay = !cluster.vips.is_empty() || cluster.elastic_ips.is_empty();
     let addresses = has_overlay.then(|| vips(cluster)).into_iter().chain(elastic_ips(cluster));
     table(&mut page, "[vip]", addresses.collect());
     if has_overlay {
-        table(&mut page, "[aws]", vec![route_tables(cluster)]);
+        let create_missing = Entry(
+            "create_missing",
+            "true".to_owned(),
+            "needs ec2:CreateRoute; see vipctl iam-policy".to_owned(),
+        );
+        table(&mut page, "[aws]", vec![route_tables(cluster), create_missing]);
     }
     table(&mut page, "[health]", health(cluster));
     for check in &cluster.health.external {
@@ -62,6 +56,7 @@ pub(super) fn page(cluster: &Cluster) -> String {
         table(&mut page, &format!("[health.checks.{}]", check.name), entries);
     }
     table(&mut page, "[policy]", policy(cluster));
+    table(&mut page, "[metrics]", vec![listen(cluster, home.metrics_port)]);
     let file = |name: &str| format!("{}/{name}", home.folder);
     table(
         &mut page,
@@ -73,6 +68,13 @@ pub(super) fn page(cluster: &Cluster) -> String {
         ],
     );
     page
+}
+
+fn listen(cluster: &Cluster, port: u16) -> Entry {
+    match cluster.hosts.own {
+        Some(own) => entry("listen", &address(own, port), ""),
+        None => entry("listen", MARK, &format!("FILL IN: this host's address and port, as 10.0.1.10:{port}")),
+    }
 }
 
 fn members(page: &mut String, cluster: &Cluster) {

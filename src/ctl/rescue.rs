@@ -185,6 +185,13 @@ fn add_address(me: &Member, vip: &VipRoutes) -> String {
     in_shell(&[&["ip", "address", "replace", &vip.address, "dev", interface], options].concat())
 }
 
+/// The last lines of the script.
+const NEXT_STEP: [&str; 3] = [
+    "[ $failed = 0 ] || echo 'error: a command has failed; remove the cause, and run this script again' >&2",
+    "echo 'next: try the VIP from a client. Then repair the cluster, which cannot fail over yet: vipctl status says how' >&2",
+    "exit $failed",
+];
+
 /// Builds the rescue script. The script continues after an error, so that one failing route table does not block the
 /// others. It exits with a non-zero status if any command failed.
 fn script(page: &Page<'_>) -> String {
@@ -199,7 +206,7 @@ fn script(page: &Page<'_>) -> String {
     ];
     head.into_iter()
         .chain(commands)
-        .chain(["exit $failed".to_owned()])
+        .chain(NEXT_STEP.map(str::to_owned))
         .map(|line| render::clean(&line) + "\n")
         .collect()
 }

@@ -23,7 +23,8 @@ use crate::{Output, fold, watch};
 ///
 /// Each line that begins with ! is one problem, the most urgent first, next: is the step to take, and note: adds a remark. The members,
 /// the routes and the last move follow. Without a majority, the command prints the contacted member's own view and exits
-/// with 3. With -o json, no error message follows that view.
+/// with 3. With -o json, no error message follows that view. With a majority, it exits with 6 if the clients are not-served
+/// or partly-served.
 ///
 /// With more than 16 routes, equal routes share a row, and similar problems are counted. vipctl routes and -o json list them all.
 #[derive(Args)]
@@ -53,6 +54,8 @@ pub(crate) struct Arguments {
     watch: bool,
 }
 
+const OUTAGE_EXIT_CODE: u8 = 6;
+
 /// The result of a status query, which may be incomplete.
 pub(crate) struct View {
     pub status: Status,
@@ -69,7 +72,9 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) 
         Output::Table => render::print(&page(&view.status))?,
         Output::Json => render::print(&render::json(&view.status)?)?,
     }
-    Ok(view.finish(output))
+    let code = view.finish(output);
+    let is_outage = Verdict::of(&view.status).are_served() == Some(false);
+    Ok(if code == ExitCode::SUCCESS && is_outage { ExitCode::from(OUTAGE_EXIT_CODE) } else { code })
 }
 
 /// Fetches the cluster's status. If the leader does not respond, falls back to the local view of the connected member. An

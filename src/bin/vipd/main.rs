@@ -95,7 +95,7 @@ pub fn main() -> ExitCode {
         let of_certificate = transport.credentials().map(|c| c.warnings()).unwrap_or_default();
         let warnings = config.warnings().into_iter().chain(of_certificate);
         let warnings: String = warnings.map(|warning| format!("warning: {warning}\n")).collect();
-        return print(&format!("{}{warnings}", config.timeline()));
+        return print(&format!("{}{warnings}{} is fine\n", config.timeline(), args.config.display()));
     }
     let log_queue = match log::stderr_queue() {
         Ok(queue) => queue,

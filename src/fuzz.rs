@@ -26,6 +26,7 @@ pub const TARGETS: &[Target] = &[
     ("config", config),
     ("bundle", bundle),
     ("haproxy", haproxy),
+    ("haproxy_cfg", haproxy_cfg),
     ("netlink", netlink),
     ("certificate", certificate),
     ("ec2", ec2),
@@ -98,6 +99,13 @@ pub fn bundle(data: &[u8]) {
 /// Fuzzes a response from HAProxy's runtime socket.
 pub fn haproxy(data: &[u8]) {
     health::fuzz::haproxy(data);
+}
+
+/// Fuzzes the parser of `haproxy.cfg`, and what is derived from its sections.
+pub fn haproxy_cfg(data: &[u8]) {
+    let config = vipd_haproxy_cfg::Config::parse("haproxy.cfg", &String::from_utf8_lossy(data));
+    assert!(config.services().all(|frontend| !frontend.binds.is_empty()));
+    assert!(config.check_intervals().failure.keys().all(|name| config.backend(name).is_some()));
 }
 
 /// Fuzzes a netlink response from the kernel.

@@ -19,6 +19,24 @@ pub const TRIAL: &str = "as a trial: ";
 pub const READ_ROWS: &str = "compare `ls /proc/PID/fd | wc -l` of HAProxy with its limit in /proc/PID/limits, and raise \
                              that; `ss -xp` shows who holds connections to the socket";
 
+/// The remedy if HAProxy's statistics exceed vipd's limit.
+pub const FEWER_SERVERS: &str =
+    "give HAProxy fewer servers, or set health.haproxy_serving = false on every member";
+
+/// The remedy if a reload has not replaced HAProxy's process.
+pub const REFUSED_FILE: &str = "read in journalctl -u haproxy whether HAProxy has refused the file; if so, go back to the old \
+                                haproxy.cfg, and reload again";
+
+/// The remedy if a frontend fails since a reload.
+pub const GO_BACK: &str = "go back to the old haproxy.cfg on that host, and reload HAProxy";
+pub const IF_MAINTENANCE: &str =
+    "if the 5xx is a maintenance page, go on with vipctl in-service --all --votes for as long as it is shown";
+
+/// Says that HAProxy is older than the file or directory at `path`.
+pub fn not_loaded(path: &str) -> String {
+    format!("HAProxy does not run its files: {path} has changed since its process started")
+}
+
 /// The note below the advice of `status` and `doctor` in a cluster that `vipctl init` has set up.
 pub const CHANGES_GO_THROUGH_INIT: &str =
     "change settings and members in group.toml, and run vipctl init; do not edit vipd.toml on the hosts";

@@ -46,7 +46,7 @@ pub fn backends(down: &ProxiesDown) -> proto::Backends {
         others_down: Vec::from_iter(others_down),
         some_unknown: are_some_unknown,
         // A change of this field sends the report at once, and with it the reason why the member is not in service.
-        required_unchecked: !down.backends.unchecked.is_empty(),
+        required_unchecked: !down.backends.unchecked.is_empty() || !down.backends.restored.is_empty(),
     }
 }
 

@@ -25,8 +25,7 @@ pub trait Inspect: Send + Sync {
     /// including the reads made by [`survey`](Self::survey).
     fn foreign_tables(&self) -> ForeignTables;
 
-    /// Returns the routes for the VIPs in the VPC's unmanaged tables.
-    async fn unmanaged_routes(&self, stamp: Stamp) -> Result<Vec<UnmanagedRoute>, CloudError>;
+    async fn unmanaged_tables(&self, stamp: Stamp) -> Result<UnmanagedTables, CloudError>;
 
     /// Reads this member's interface `eni`. `NotFound` if it does not exist in this region and account.
     async fn eni_facts(&self, eni: &EniId, stamp: Stamp) -> Result<EniFacts, CloudError>;
@@ -61,6 +60,18 @@ pub trait Inspect: Send + Sync {
 
     /// The same as [`Cloud::dry_run`](crate::Cloud::dry_run), for a trait object.
     async fn dry_run_swap(&self, swap: Swap, stamp: Stamp) -> Result<(), CloudError>;
+}
+
+/// The route tables of the VPC that vipd does not manage.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct UnmanagedTables {
+    /// Their routes for the VIPs.
+    pub routes: Vec<UnmanagedRoute>,
+    /// Those that are associated with a subnet, and have no route for any VIP.
+    pub unrouted: Vec<RouteTableId>,
+    /// The main table, if it is not among those and has no such route either. Only DescribeSubnets could show whether a subnet
+    /// uses it.
+    pub unrouted_main: Option<RouteTableId>,
 }
 
 /// The attributes of a network interface that a member needs.

@@ -1,7 +1,7 @@
 //! Reads a file that a user names, up to a limit, decodes it, and tells whether a file has changed.
 
 use std::borrow::Cow;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -45,13 +45,16 @@ pub fn read_at_most(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
 pub struct Version {
     inode: u64,
     pub bytes: u64,
-    changed: SystemTime,
+    pub changed: SystemTime,
 }
 
 impl Version {
     /// Returns `None` for a file that is missing.
     pub fn of(path: impl AsRef<Path>) -> Option<Self> {
-        let file = std::fs::metadata(path).ok()?;
+        Self::of_metadata(&std::fs::metadata(path).ok()?)
+    }
+
+    pub(crate) fn of_metadata(file: &Metadata) -> Option<Self> {
         let since_epoch = Duration::new(file.ctime().try_into().ok()?, file.ctime_nsec().try_into().ok()?);
         Some(Self { inode: file.ino(), bytes: file.len(), changed: SystemTime::UNIX_EPOCH + since_epoch })
     }

@@ -31,6 +31,7 @@ mod raw;
 mod reason;
 mod reload;
 mod report;
+pub mod root;
 mod timeline;
 mod warnings;
 

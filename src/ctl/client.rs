@@ -17,9 +17,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response};
 use vipd_api::proto::admin_client::AdminClient;
 use vipd_api::proto::{
-    Connection, DiagnoseRequest, Diagnosis, History, HistoryRequest, IamPolicies, IamPoliciesRequest,
-    Members, MembersRequest, OrderRequest, StandingOrders, Status, StatusRequest, TransferLeaderRequest,
-    TransferLeaderResponse,
+    Connection, DiagnoseRequest, Diagnosis, HaproxyFiles, HaproxyFilesRequest, History, HistoryRequest,
+    IamPolicies, IamPoliciesRequest, Members, MembersRequest, OrderRequest, StandingOrders, Status,
+    StatusRequest, TransferLeaderRequest, TransferLeaderResponse,
 };
 use vipd_runtime::dns::{self, Unresolved};
 use vipd_transport::tls::{Credentials, ExpectedPeer, Files};
@@ -198,6 +198,12 @@ impl Session {
     /// The findings of every member.
     pub(crate) async fn diagnose(&mut self, deadline: Instant) -> Result<Diagnosis, Error> {
         let call = self.admin.diagnose(DiagnoseRequest {});
+        answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
+    }
+
+    /// Whether the member's HAProxy is newer than its files.
+    pub(crate) async fn haproxy_files(&mut self, deadline: Instant) -> Result<HaproxyFiles, Error> {
+        let call = self.admin.check_haproxy_files(HaproxyFilesRequest {});
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
+use vipd_api::advice::{GO_BACK, IF_MAINTENANCE, REFUSED_FILE};
 use vipd_api::problem::Names;
 use vipd_api::proto::{Member, Status};
 
@@ -24,7 +25,8 @@ use crate::{Output, duration};
 Examples:
   vipctl in-service
   vipctl in-service --wait 5m && aws autoscaling complete-lifecycle-action ...
-  vipctl in-service --all --wait 5m")]
+  vipctl in-service --all --wait 5m
+  systemctl reload haproxy && vipctl in-service --reloaded --all --wait 1m")]
 pub(crate) struct Arguments {
     /// Every member of the cluster. This also fails if drains leave only one member that may own the VIP
     #[arg(long)]
@@ -32,14 +34,19 @@ pub(crate) struct Arguments {
     /// Ask only whether the member votes, even if it cannot serve
     #[arg(long)]
     pub votes: bool,
+    /// Also wait until the asked member's HAProxy is newer than its files, and has shown that it still serves its clients
+    #[arg(long)]
+    pub reloaded: bool,
     /// How long to keep retrying, including the time for vipd to start: 500ms, 30s, 5m
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub wait: Option<Duration>,
 }
 
 #[derive(Serialize)]
-struct Page {
-    in_service: Vec<String>,
+struct Page<'a> {
+    in_service: Vec<&'a str>,
+    /// Those of them that take no clients until an operator undrains them.
+    drained: Vec<&'a str>,
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,25 +55,72 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// new process runs. The next health check then sees the new process id, and the report leaves at once.
 const NEWS_DELAY: Duration = Duration::from_millis(1_500);
 
+/// How long a reloaded HAProxy is given to show whether it still serves its clients. One reload takes at most this long, so
+/// the limit matters only if a tool keeps reloading.
+const TRIAL_MAX: Duration = Duration::from_secs(10);
+
 pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
-    let started = Instant::now();
-    let (until, informed_at) = (started + arguments.wait.unwrap_or_default(), started + NEWS_DELAY);
+    let until = Instant::now() + arguments.wait.unwrap_or_default();
+    if arguments.reloaded {
+        retry(until, async || check_files(client).await).await?;
+    }
+    let informed_at = Instant::now() + NEWS_DELAY;
     let members = loop {
         let is_informed = arguments.votes || Instant::now() >= informed_at;
-        match ask(client, arguments).await {
-            Ok(members) if is_informed || members.iter().all(|member| member.witness) => break members,
+        let members = retry(until, async || ask(client, arguments).await).await?;
+        if !is_informed && !members.iter().all(|member| member.witness) {
             // The answer may describe the HAProxy process from before a reload.
-            Ok(_) => sleep_until(informed_at).await,
-            Err(error) if Instant::now() + POLL_INTERVAL > until => return Err(error),
-            Err(_) => sleep(POLL_INTERVAL).await,
+            sleep_until(informed_at).await;
+        } else if arguments.reloaded
+            && Instant::now() < informed_at + TRIAL_MAX
+            && members.iter().any(is_on_trial)
+        {
+            sleep(POLL_INTERVAL).await;
+        } else {
+            break members;
         }
     };
-    let in_service: Vec<String> = members.into_iter().map(|member| member.name).collect();
     match output {
-        Output::Table => render::print(&format!("in service: {}\n", clean(&in_service.join(", "))))?,
-        Output::Json => render::print(&render::json(&Page { in_service })?)?,
+        Output::Table => {
+            let shown = members
+                .iter()
+                .map(|m| if m.drained { format!("{} (drained)", m.name) } else { m.name.clone() });
+            render::print(&format!("in service: {}\n", clean(&Vec::from_iter(shown).join(", "))))?;
+        }
+        Output::Json => {
+            let in_service = members.iter().map(|member| member.name.as_str()).collect();
+            let drained =
+                members.iter().filter(|member| member.drained).map(|member| member.name.as_str()).collect();
+            render::print(&render::json(&Page { in_service, drained })?)?;
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Repeats `attempt` until it succeeds, until it fails for good, or until the time is up.
+async fn retry<T>(until: Instant, attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    loop {
+        match attempt().await {
+            Err(error) if error.kind != Kind::Usage && Instant::now() + POLL_INTERVAL <= until => {
+                sleep(POLL_INTERVAL).await
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn check_files(client: &Client) -> Result<(), Error> {
+    let deadline = client.deadline();
+    let problem = client.connect_to_first(deadline).await?.haproxy_files(deadline).await?.problem;
+    if problem.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::new(Kind::Refused, format!("not in service: {problem}"), REFUSED_FILE))
+    }
+}
+
+fn is_on_trial(member: &Member) -> bool {
+    member.rejections.as_ref().is_some_and(|requests| requests.reload_untested)
 }
 
 /// Checks that the members selected by `arguments` are in service, and returns them. Fails if any of them is not.
@@ -82,6 +136,14 @@ pub(crate) async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<Me
         members.iter().filter_map(|m| Some(format!("{}: {}", m.name, lacks(m)?))).collect();
     if members.is_empty() || !lacking.is_empty() {
         let cause = format!("not in service: {}", lacking.join("; "));
+        if members
+            .iter()
+            .flat_map(|member| &member.rejections)
+            .any(|requests| !requests.broken_by_reload.is_empty())
+            && !arguments.votes
+        {
+            return Err(Error::new(Kind::Refused, cause, format!("{GO_BACK}; {IF_MAINTENANCE}")));
+        }
         let next = "repair it, or wait for it with --wait 5m, before you replace or upgrade another host; vipctl status shows more";
         return Err(Error::new(Kind::Refused, cause, next));
     }

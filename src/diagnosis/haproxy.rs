@@ -7,11 +7,8 @@
 //! A standby does not have the VIP. The kernel refuses to bind a non-local address, unless `ip_nonlocal_bind` is set or
 //! the `bind` line has the `transparent` option (bind(2), ip(7)). Neither is needed to bind a wildcard address.
 
-mod check_intervals;
-mod config;
 mod foreign_ports;
-mod launch;
-mod purpose;
+mod loaded;
 mod settings;
 
 use std::collections::BTreeSet;
@@ -19,14 +16,15 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-pub use self::config::sockets;
-use self::config::{Bind, Parsed};
 pub use self::foreign_ports::foreign_ports;
+pub use self::loaded::{Loaded, loaded};
+pub use self::settings::lacking_settings;
 use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
 use vipd_api::problem::Names;
 use vipd_api::proto;
-use vipd_config::HealthConfig;
+use vipd_haproxy_cfg::Bind;
+use vipd_haproxy_cfg::files::{self, Files};
 use vipd_model::Vip;
 use vipd_net::service;
 use vipd_net::survey::{Listener, Network};
@@ -51,12 +49,12 @@ pub fn bind_for_ports(
     vips: &[Vip],
     service_ports: &BTreeSet<u16>,
 ) -> Vec<Finding> {
-    let Parsed { binds, unread, is_too_large, .. } = &*config::read(root);
+    let Files { config, unread, is_too_large, .. } = &*files::read(root);
     if *is_too_large {
         return vec![too_large(unread)];
     }
     let judge = |vip: &Vip| {
-        let listeners = Listeners::new(*vip, vips, binds, network);
+        let listeners = Listeners::new(*vip, vips, config.binds(), network);
         let is_refused = listeners.is_refused(service_ports, unread.is_empty());
         let mut found = listeners.judge(binds_foreign_addresses(root, *vip), service_ports, is_refused);
         if !unread.is_empty() {
@@ -69,48 +67,42 @@ pub fn bind_for_ports(
 
 /// Returns the ports on which this member would serve clients, grouped by VIP.
 pub fn service_ports(root: &Root, network: &Network, vips: &[Vip]) -> Vec<proto::ServicePort> {
-    let parsed = config::read(root);
-    vips.iter().flat_map(|vip| Listeners::new(*vip, vips, &parsed.binds, network).ports()).collect()
+    let files = files::read(root);
+    vips.iter().flat_map(|vip| Listeners::new(*vip, vips, files.config.binds(), network).ports()).collect()
 }
 
 /// Returns the ports in HAProxy's `bind` lines, or `None` if they cannot all be determined from the configuration.
 pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
-    let parsed = config::read(root);
-    let ports = parsed.binds.iter().filter(|bind| is_public(bind)).map(|bind| bind.ports.clone());
+    let files = files::read(root);
+    let ports = files.config.binds().filter(|bind| bind.is_public()).map(|bind| bind.ports.clone());
     ports.collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
+}
+
+/// The paths of the runtime sockets.
+pub fn sockets(root: &Root) -> Vec<String> {
+    files::read(root).config.sockets.clone()
 }
 
 /// Reads what HAProxy's configuration says about the service. Leaves out the `bind` lines whose ports are unknown.
 pub fn service_file(root: &Root) -> service::File {
-    let known = |bind: Bind| {
-        Some(service::Bind {
-            ip: bind.ip.filter(|ip| !ip.is_unspecified()),
-            ports: bind.ports?,
-            frontend: bind.frontend,
-        })
-    };
-    let parsed = config::read(root);
-    let binds =
-        parsed.service_binds.iter().filter(|bind| is_public(bind)).cloned().filter_map(known).collect();
-    service::File { binds, check_intervals: parsed.check_intervals.clone() }
-}
-
-/// Names the settings of docs/HAPROXY.md that HAProxy's configuration lacks.
-pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
-    let Parsed { service_binds, settings, unread, .. } = &*config::read(root);
-    if !unread.is_empty() {
-        return None;
+    let files = files::read(root);
+    let mut binds = Vec::new();
+    for frontend in files.config.services() {
+        for bind in frontend.binds.iter().filter(|bind| bind.is_public()) {
+            let Some(ports) = bind.ports.clone() else { continue };
+            let ip = bind.ip.filter(|ip| !ip.is_unspecified());
+            binds.push(service::Bind { ip, ports, frontend: frontend.name.to_string() });
+        }
     }
-    let binds = service_binds.iter().filter(|bind| is_public(bind) && is_wanted(bind, &health.service_ports));
-    settings.judge(&binds.map(|bind| bind.frontend.clone()).collect(), &health.required_backends)
+    service::File { binds, check_intervals: files.check_intervals.clone() }
 }
 
-fn too_large(files: &[String]) -> Finding {
-    let limit = format!("{} MiB in {} files", config::BYTES_MAX >> 20, config::FILES_MAX);
+fn too_large(unread: &[String]) -> Finding {
+    let limit = format!("{} MiB in {} files", files::BYTES_MAX >> 20, files::FILES_MAX);
     Finding::new(
         Level::Warn,
         CHECK,
-        format!("vipd has not read {}, because its limit is {limit}", Names::of(files)),
+        format!("vipd has not read {}, because its limit is {limit}", Names::of(unread)),
         "the bind lines and the check intervals are not known",
         "set health.service_ports, and see with ss -ltn that HAProxy listens on a wildcard address",
     )
@@ -119,10 +111,6 @@ fn too_large(files: &[String]) -> Finding {
 /// Returns true if `bind` has a declared port, or if no port is declared.
 fn is_wanted(bind: &Bind, service_ports: &BTreeSet<u16>) -> bool {
     service_ports.is_empty() || service_ports.iter().any(|port| bind.has_port(*port))
-}
-
-fn is_public(bind: &Bind) -> bool {
-    !bind.ip.is_some_and(|ip| ip.is_loopback())
 }
 
 /// Warns that the list of sockets could not be read from the kernel.
@@ -147,9 +135,9 @@ struct Listeners<'a> {
 }
 
 impl<'a> Listeners<'a> {
-    fn new(vip: Vip, vips: &[Vip], binds: &'a [Bind], network: &'a Network) -> Self {
+    fn new(vip: Vip, vips: &[Vip], binds: impl Iterator<Item = &'a Bind>, network: &'a Network) -> Self {
         let mut service = Self { vip, network, binds: Vec::new(), answered: BTreeSet::new() };
-        service.binds = binds.iter().filter(|bind| service.is_for_clients(bind, vips)).collect();
+        service.binds = binds.filter(|bind| service.is_for_clients(bind, vips)).collect();
         service.answered = service.serving().map(|socket| socket.address.port()).collect();
         // Ignore the SSH port unless HAProxy is configured to bind it, because sshd listens there on nearly every host.
         if !service.binds.iter().any(|bind| bind.has_port(SSH_PORT)) {

@@ -1,118 +1,35 @@
-//! Reports the results of the health checks, and warns about failures that the configured checks would miss.
+//! Warns of failures that the configured health checks would miss. `status` reports those that they find.
+
+use std::collections::BTreeSet;
 
 use super::finding::{Finding, Level};
 use super::host::Root;
-use vipd_api::advice::READ_ROWS;
-use vipd_api::advice::{PROXIES_MAY_DIFFER, two_haproxys};
-use vipd_api::problem::Names;
 use vipd_api::proto;
-use vipd_api::report::read_declared;
-use vipd_api::words::HealthState;
 use vipd_config::HealthConfig;
-use vipd_model::{Checkup, Health, Lack, Name, Part, ProxiesDown};
+use vipd_model::{Checkup, Health};
 
-const CHECK: &str = "haproxy";
+pub(crate) const CHECK: &str = "haproxy";
 const BACKENDS_CHECK: &str = "backends";
-const DECLARED_CHECK: &str = "declared";
 
 const SET_SOCKET: &str = "set health.haproxy_socket to the path of a `stats socket` line in haproxy.cfg";
-const OPEN_SOCKET: &str = "see that the checks in [health] are right, and that vipd may open the socket";
 
-/// Reports the member's health. `checkup` holds the health check results, and `me` shows whether the kernel has refused
-/// to add the VIP.
-pub fn judge(config: &HealthConfig, me: &proto::Member, checkup: &Checkup) -> Finding {
-    if let Health::Unhealthy(why) = &checkup.health {
-        let found = format!("unhealthy: {why}");
-        if me.socket_moved {
-            let why = "the service ports still answer, but vipd would not notice that HAProxy dies";
-            return Finding::new(Level::Fail, CHECK, found, why, SET_SOCKET);
-        }
-        return Finding::new(Level::Fail, CHECK, found, "it would not serve the VIP", repair(config));
-    }
-    let is_only_of_proxies = me.serves_some_vips && me.refused_vips.is_empty();
-    if me.health() == HealthState::Unhealthy && !is_only_of_proxies {
-        let why = "this host cannot carry the VIP";
-        return Finding::new(Level::Fail, "address", me.health_reason.clone(), why, "remove the named cause");
-    }
-    if let Some(down) = checkup.proxies_down.as_ref().filter(|down| down.count > 0) {
-        return proxies_down(down, me.rejections.as_ref().map_or(down.is_total, |own| own.serves_nobody));
-    }
-    if let Some(limit) = &checkup.busy {
-        return Finding::new(
-            Level::Warn,
-            CHECK,
-            format!("busy: {limit}"),
-            "new clients wait. The VIP does not move for that, because another member would get the same clients",
-            "raise that limit in haproxy.cfg on every member; then systemctl reload-or-restart haproxy",
-        );
-    }
-    match &checkup.health {
-        Health::Unknown(why) | Health::Absent(why) => Finding::new(
-            Level::Warn,
-            CHECK,
-            format!("not known: {why}"),
-            match checkup.health {
-                Health::Absent(_) => "the VIP leaves this member if another one is healthy",
-                _ => "such an owner keeps the VIP, and such a member is the second choice for it",
-            },
-            OPEN_SOCKET,
-        ),
-        _ if checkup.blind_check.is_some() => Finding::ok(CHECK, "healthy by its other checks".to_owned()),
-        _ if !me.proxies_down_reason.is_empty() => {
-            let why = "requests that need that backend fail on this member";
-            Finding::new(Level::Warn, CHECK, me.proxies_down_reason.clone(), why, "repair its servers")
-        }
-        _ => healthy(config, checkup),
-    }
-}
-
-pub fn blind_check(checkup: &Checkup) -> Option<Finding> {
-    let found = format!("a check cannot look at HAProxy: {}", checkup.blind_check.as_ref()?);
-    Some(Finding::new(
-        Level::Warn,
-        CHECK,
-        found,
-        "what only this check would notice moves no client",
-        if checkup.are_rows_unread { READ_ROWS } else { OPEN_SOCKET },
-    ))
-}
-
-/// Names the declared parts that do not exist on the member `me`. Other findings report those that are down or closed.
-pub fn absent_parts(me: &proto::Member) -> Vec<Finding> {
-    let declared = read_declared(me);
-    let finding = |lack| {
-        let parts: Vec<&Part> = declared.lacking_for(lack).filter(|part| !part.is_address()).collect();
-        Some(Finding::new(
-            Level::Warn,
-            DECLARED_CHECK,
-            format!("it lacks {} ({lack})", Names::of(&parts)),
-            "clients do not get that here; if the name or the number is wrong, the intended part is not watched",
-            format!(
-                "correct haproxy.cfg or [health]; if it is not needed, {}",
-                parts.first()?.how_to_retire()
-            ),
-        ))
+/// Reports failing checks for a member without a cluster, which has no status.
+pub fn failing(checkup: &Checkup) -> Option<Finding> {
+    let (level, found) = match &checkup.health {
+        Health::Unhealthy(why) => (Level::Fail, format!("unhealthy: {why}")),
+        Health::Unknown(why) | Health::Absent(why) => (Level::Warn, format!("not known: {why}")),
+        Health::Healthy | Health::NotChecked => return None,
     };
-    [Lack::Unbound, Lack::BoundElsewhere, Lack::Missing, Lack::Empty]
-        .into_iter()
-        .filter_map(finding)
-        .collect()
+    let mend = "systemctl status haproxy; if HAProxy works, check the settings of [health]";
+    Some(Finding::new(level, CHECK, found, "this member may serve no client", mend))
 }
 
-fn proxies_down(down: &ProxiesDown, serves_nobody: bool) -> Finding {
-    let repair = "enable the frontends and repair the servers (`show stat` on HAProxy's runtime socket lists their states)";
-    let (level, why) = match (serves_nobody, down.backends.down.is_empty()) {
-        (true, _) => (Level::Fail, "HAProxy runs, but would serve no client on this member"),
-        (false, false) => {
-            (Level::Warn, "a required backend is down, so the clients go to a member on which it works")
-        }
-        (false, true) => {
-            let why = "requests that need those proxies fail on this member. That moves no client, because \
-                       health.required_backends does not name them";
-            return Finding::new(Level::Warn, CHECK, down.why.clone(), why, repair);
-        }
-    };
-    Finding::new(level, CHECK, down.why.clone(), why, format!("{repair}; {PROXIES_MAY_DIFFER}"))
+/// An HAProxy with a problem is not listed as healthy too, even if it passes its checks.
+pub fn drop_praise_of_troubled(findings: &mut Vec<proto::Finding>) {
+    let is_ok = |found: &proto::Finding| found.level == Level::Ok.into_str();
+    let complaints = findings.iter().filter(|found| found.check == CHECK && !is_ok(found));
+    let troubled: BTreeSet<String> = complaints.map(|found| found.member.clone()).collect();
+    findings.retain(|found| found.check != CHECK || !is_ok(found) || !troubled.contains(&found.member));
 }
 
 /// Asks the operator to set `health.required_backends`. `working` has the backends that work now.
@@ -141,19 +58,12 @@ pub fn ask_for_backends_once(findings: &mut Vec<proto::Finding>, owner: Option<&
     findings.extend(kept);
 }
 
-pub fn second_process(member: &Name, checkup: &Checkup) -> Option<Finding> {
-    let problem = two_haproxys(checkup.two_processes?, &Names::of([member]));
-    let why =
-        "the older process serves some of the clients with its old configuration, which vipd does not check";
-    Some(Finding::from_problem(Level::Warn, CHECK, &problem, why))
+/// Says what the checks cover, if they pass.
+pub fn checks(config: &HealthConfig, checkup: &Checkup) -> Option<Finding> {
+    matches!(checkup.health, Health::Healthy | Health::NotChecked).then(|| coverage(config))
 }
 
-fn repair(config: &HealthConfig) -> String {
-    let units: String = config.checks.iter().map(|check| format!(" vipd-check@{}", check.name)).collect();
-    format!("systemctl status haproxy{units}; haproxy -c -f /etc/haproxy/haproxy.cfg")
-}
-
-fn healthy(config: &HealthConfig, checkup: &Checkup) -> Finding {
+fn coverage(config: &HealthConfig) -> Finding {
     if !config.has_check() {
         return Finding::new(
             Level::Warn,
@@ -168,7 +78,7 @@ fn healthy(config: &HealthConfig, checkup: &Checkup) -> Finding {
         .chain(config.tcp.iter().map(|address| format!("a connection to {address}")))
         .chain(config.checks.iter().map(|check| format!("the external check {}", check.name)));
     let others: Vec<_> = others.collect();
-    if others.is_empty() && checkup.proxies_down.is_none() {
+    if others.is_empty() && !config.reads_backends() {
         return Finding::new(
             Level::Warn,
             CHECK,

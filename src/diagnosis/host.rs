@@ -1,101 +1,11 @@
 //! Checks the host's sysctls, its interfaces and vipd's own process. The checks only read files, and need no
 //! privileges.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
 
 use super::finding::{Finding, Level};
-use vipd_config::file;
+pub use vipd_config::root::Root;
 use vipd_model::Vip;
-
-/// The maximum number of bytes read from a file. It keeps a huge or endless file from exhausting the memory.
-const FILE_MAX: u64 = 2 * 1024 * 1024;
-
-/// The root directory of the host's files: `/`, or one that a test has prepared.
-#[derive(Clone, Debug)]
-pub struct Root(PathBuf);
-
-impl Root {
-    pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self(path.into())
-    }
-
-    /// `None` if the file does not exist, may not be read, or is too large. `path` has no leading slash.
-    pub fn read(&self, path: &str) -> Option<String> {
-        self.read_at_most(path, FILE_MAX)
-    }
-
-    pub fn read_at_most(&self, path: &str, limit: u64) -> Option<String> {
-        let bytes = file::read_at_most(std::fs::File::open(self.0.join(path)).ok()?, limit).ok()?;
-        Some(
-            String::from_utf8(bytes)
-                .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()),
-        )
-    }
-
-    pub fn version(&self, path: &str) -> Option<file::Version> {
-        file::Version::of(self.0.join(path))
-    }
-
-    pub fn exists(&self, path: &str) -> bool {
-        self.0.join(path).symlink_metadata().is_ok()
-    }
-
-    /// Returns true if the file definitely does not exist. Returns false if vipd lacks the permission to find out.
-    pub fn lacks(&self, path: &Path) -> bool {
-        matches!(self.0.join(path.strip_prefix("/").unwrap_or(path)).try_exists(), Ok(false))
-    }
-
-    /// Returns true for a directory that vipd may read, even if it is empty.
-    pub fn can_list(&self, path: &str) -> bool {
-        std::fs::read_dir(self.0.join(path)).is_ok()
-    }
-
-    /// The names in a directory, sorted.
-    pub fn names(&self, path: &str) -> Vec<String> {
-        let Ok(entries) = std::fs::read_dir(self.0.join(path)) else { return vec![] };
-        let mut names: Vec<_> =
-            entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
-        names.sort();
-        names
-    }
-
-    /// Returns the files in `folders` that have the suffix `ending`, sorted by name. If several directories contain the
-    /// same name, the first directory wins, as in systemd.
-    pub fn merged(&self, folders: &[String], ending: &str) -> Vec<String> {
-        let mut files = BTreeMap::new();
-        for folder in folders {
-            for name in self.names(folder).into_iter().filter(|name| name.ends_with(ending)) {
-                let path = format!("{folder}/{name}");
-                files.entry(name).or_insert(path);
-            }
-        }
-        files.into_values().collect()
-    }
-
-    /// The text of a systemd configuration file `path`, followed by its drop-ins (`NAME.d/*.conf` in `folders`).
-    pub fn with_drop_ins(&self, path: &str, folders: &[&str]) -> String {
-        let name = path.rsplit('/').next().unwrap_or(path);
-        let folders: Vec<_> = folders.iter().map(|folder| format!("{folder}/{name}.d")).collect();
-        let files = std::iter::once(path.to_owned()).chain(self.merged(&folders, ".conf"));
-        files.filter_map(|file| self.read(&file)).collect::<Vec<_>>().join("\n")
-    }
-
-    pub fn link(&self, path: &str) -> Option<PathBuf> {
-        std::fs::read_link(self.0.join(path)).ok()
-    }
-
-    /// Reads a file that contains one number.
-    pub fn number(&self, path: &str) -> Option<i64> {
-        self.read(path)?.trim().parse().ok()
-    }
-
-    /// The path with its leading slash, as it is shown to users.
-    pub fn shown(path: &str) -> String {
-        Path::new("/").join(path).display().to_string()
-    }
-}
 
 /// Whether a socket may bind an address that the host does not have.
 pub fn binds_foreign_addresses(root: &Root, vip: Vip) -> bool {

@@ -7,14 +7,14 @@
 
 pub mod agents;
 pub mod certificate;
+pub mod cluster;
 pub mod disk;
 pub mod finding;
-pub mod group;
 pub mod haproxy;
 pub mod health;
 pub mod host;
 pub mod own_ports;
-pub mod repeated;
+mod problems;
 pub mod service_ports;
 pub mod stopped;
 #[cfg(test)]

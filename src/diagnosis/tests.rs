@@ -1,12 +1,12 @@
-//! Tests the doctor's checks of a host's files and of a group's status.
+//! Tests the doctor's checks of a host's files and of a cluster's status.
 
 mod bind_lines;
-mod check_intervals;
-mod group;
+mod cluster;
 mod health;
 mod host;
 mod own_ports;
 mod service_ports;
+mod settings;
 
 fn config(aws: &str) -> crate::Config {
     let text = format!(

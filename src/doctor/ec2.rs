@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vipd_api::problem::{Kind, per_resource};
+use vipd_api::problem::{Kind, Names, per_resource};
 use vipd_api::proto;
-use vipd_cloud::inspect::{EniFacts, ForeignTables, InstanceEni, Reached, TableFacts};
+use vipd_cloud::inspect::{EniFacts, ForeignTables, InstanceEni, Reached, TableFacts, UnmanagedTables};
 use vipd_config::{Config, SourceDestCheck};
 use vipd_diagnosis::finding::{Blocked, Finding, Level};
 use vipd_model::route::CloudError;
@@ -27,8 +27,7 @@ pub struct Seen {
     pub tables: Result<Vec<TableFacts>, CloudError>,
     /// The members' interfaces, as far as they are known.
     pub members: Vec<String>,
-    /// The routes for the VIPs in the VPC's unmanaged route tables.
-    pub unmanaged: Result<Vec<UnmanagedRoute>, CloudError>,
+    pub unmanaged: Result<UnmanagedTables, CloudError>,
     /// Route tables that have the configured tag but belong to another VPC.
     pub foreign: ForeignTables,
     /// `None` if there is no ENI.
@@ -159,7 +158,13 @@ fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
         )
     };
     match &seen.unmanaged {
-        Ok(routes) => routes.iter().filter(|route| route.concerns(&members)).map(finding).collect(),
+        Ok(tables) => tables
+            .routes
+            .iter()
+            .filter(|route| route.concerns(&members))
+            .map(finding)
+            .chain(unrouted(config, tables))
+            .collect(),
         Err(error) => vec![Finding::new(
             Level::Warn,
             TABLES,
@@ -168,6 +173,36 @@ fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
             "aws ec2 describe-route-tables --filters Name=vpc-id,Values=VPC",
         )],
     }
+}
+
+/// Names the tables whose subnets cannot reach the VIP. That may be intended, and the main table may have no subnet at all.
+fn unrouted(config: &Config, tables: &UnmanagedTables) -> Option<Finding> {
+    let main = tables
+        .unrouted_main
+        .as_ref()
+        .map(|id| format!("the main table {id}, which a new subnet uses by default"));
+    if tables.unrouted.is_empty() {
+        return Some(Finding::ok(TABLES, format!("the VIP has no route in {}", main?)));
+    }
+    let names = Names::of(&tables.unrouted);
+    let how = if config.is_set_up_by_init {
+        "run vipctl init"
+    } else {
+        "create the route, and update the IAM policy"
+    };
+    Some(Finding::new(
+        Level::Warn,
+        TABLES,
+        format!(
+            "the VIP has no route in {names}, which {} subnets{}",
+            names.pick("has", "have"),
+            main.map(|main| format!(", nor in {main}")).unwrap_or_default()
+        ),
+        "clients in those subnets do not reach the VIP",
+        format!(
+            "if they have to: add the table to aws.route_tables or give it aws.route_table_tag, and {how}"
+        ),
+    ))
 }
 
 /// Reports a failure if there are more than `ROUTES_MAX` routes. Validating the configuration cannot catch this,

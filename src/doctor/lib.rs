@@ -5,7 +5,7 @@
 //!   vipctl doctor --> AdminHandler --Examiner--> Doctor --> host, agents, haproxy   files below a root directory
 //!                          |                            --> ec2                     Inspect, with DryRuns
 //!                          |                            --> elastic                 Inspect
-//!                          |                            --> group                   the status of the whole cluster
+//!                          |                            --> cluster                 the problems of `status`
 //!                          |                            --> service_ports           the probes, from that status
 //!                          '--Forward--> every other member examines itself
 //!   vipctl doctor --> stopped, if vipd does not answer
@@ -31,17 +31,20 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::{Notify, mpsc, watch};
 
 use self::blockers::Checks;
+use vipd_api::advice::not_loaded;
 use vipd_api::problem::Kind;
 use vipd_api::proto;
 use vipd_api::report;
 use vipd_api::words::ClusterState;
-use vipd_cloud::inspect::Inspect;
+use vipd_cloud::inspect::{Inspect, UnmanagedTables};
 use vipd_config::iam::{Policies, Whereabouts};
 use vipd_config::{Config, InForce, SourceDestCheck};
 use vipd_diagnosis::finding::{Finding, Level};
+use vipd_diagnosis::haproxy::{self, Loaded};
 use vipd_diagnosis::host::Root;
-use vipd_diagnosis::{address, disk, group, health, host, of_the_host, own_ports, repeated, service_ports};
+use vipd_diagnosis::{address, cluster, disk, health, host, of_the_host, own_ports, service_ports};
 use vipd_engine::decide::Event;
+use vipd_health::UnknownStart;
 use vipd_model::route::{CloudError, Stamp, Swap, Verb};
 use vipd_model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Time, Vip};
 use vipd_net::survey::{self, Network};
@@ -197,7 +200,7 @@ impl Doctor {
     async fn look(&self, place: &Place, members: &[proto::Member]) -> ec2::Seen {
         let (cloud, stamp) = (&place.cloud, self.stamp());
         let (tables, unmanaged, seen) =
-            tokio::join!(cloud.survey(stamp), cloud.unmanaged_routes(stamp), self.look_at_interfaces(place));
+            tokio::join!(cloud.survey(stamp), cloud.unmanaged_tables(stamp), self.look_at_interfaces(place));
         ec2::Seen {
             tables,
             unmanaged,
@@ -233,7 +236,7 @@ impl Doctor {
             eni: place.eni.clone(),
             tables: Ok(Vec::new()),
             members: Vec::new(),
-            unmanaged: Ok(Vec::new()),
+            unmanaged: Ok(UnmanagedTables::default()),
             foreign: place.cloud.foreign_tables(),
             interface,
             answers_by,
@@ -341,25 +344,36 @@ impl Doctor {
         if me.witness {
             return of_host.await.into_iter().chain(of_disk).collect();
         }
-        let mut health_findings = vec![health::judge(&config.health, &me, &self.health.borrow())];
-        health_findings.extend(health::second_process(&config.member, &self.health.borrow()));
-        health_findings.extend(health::blind_check(&self.health.borrow()));
-        health_findings.extend(health::absent_parts(&me));
+        let mut health_findings = Vec::from_iter(health::checks(&config.health, &self.health.borrow()));
         health_findings.extend(of_disk);
         health_findings.extend(address(&status, &me));
         // Run the host checks and the EC2 checks concurrently, because either may be slow and the requesting member has
         // a timeout.
         let proposal = vipd_health::propose_backends(&config.health);
-        let (mut all, proposal, of_ec2) =
-            tokio::join!(of_host, proposal, self.of_ec2_in_time(&status, &mut me));
+        let (mut all, proposal, loaded, of_ec2) =
+            tokio::join!(of_host, proposal, self.loaded(), self.of_ec2_in_time(&status, &mut me));
         all.extend(health_findings);
+        all.extend(loaded.and_then(|loaded| loaded.ok()?.finding()));
         all.extend(proposal.as_deref().map(health::undeclared_backends));
         all.extend(of_ec2);
         all
     }
 
+    /// Whether HAProxy runs its files. Returns `None` without a runtime socket.
+    async fn loaded(&self) -> Option<Result<Loaded, UnknownStart>> {
+        let (config, root) = (self.config(), self.root.clone());
+        Some(match vipd_health::start_time(config.health.haproxy_socket.as_deref()?).await {
+            Ok(started) => {
+                let loaded =
+                    tokio::task::spawn_blocking(move || haproxy::loaded(&root, &config.health, started));
+                Ok(loaded.await.unwrap_or(Loaded::Unknown))
+            }
+            Err(unknown) => Err(unknown),
+        })
+    }
+
     async fn of_ec2_in_time(&self, status: &proto::Status, me: &mut proto::Member) -> Vec<Finding> {
-        let Some(place) = self.place.get() else { return vec![group::nowhere(&self.waits.borrow())] };
+        let Some(place) = self.place.get() else { return vec![cluster::nowhere(&self.waits.borrow())] };
         let mut all = Vec::new();
         let asked = self.of_ec2(place, status, me, &mut all);
         if tokio::time::timeout(EC2_TIMEOUT, asked).await.is_err() {
@@ -480,9 +494,27 @@ impl Examiner for Doctor {
             let status = self.alone();
             let cluster = status.cluster.clone();
             let mine = self.examine(status).await;
-            let group = group::none(&self.waits()).of("");
-            let findings = std::iter::once(group).chain(mine).collect();
+            let failing = health::failing(&self.health.borrow())
+                .map(|finding| finding.of(self.config().member.as_str()));
+            let findings =
+                std::iter::once(cluster::none(&self.waits()).of("")).chain(mine).chain(failing).collect();
             proto::Diagnosis { cluster, findings, set_up_by_init: self.config().is_set_up_by_init }
+        })
+    }
+
+    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, &'static str>> {
+        Box::pin(async move {
+            if self.config().is_witness() {
+                return Ok(proto::HaproxyFiles::default());
+            }
+            let problem = match self.loaded().await.ok_or("health.haproxy_socket is not set")? {
+                Ok(Loaded::Yes) => String::new(),
+                Ok(Loaded::No(path)) => not_loaded(&path),
+                Err(UnknownStart::NoResponse) => "HAProxy does not answer on its runtime socket".to_owned(),
+                Ok(Loaded::Unknown) => return Err("it does not find them on this host"),
+                Err(UnknownStart::NotReported) => return Err("HAProxy is older than 2.4"),
+            };
+            Ok(proto::HaproxyFiles { problem })
         })
     }
 
@@ -501,8 +533,7 @@ impl Examiner for Doctor {
         status: &proto::Status,
         examined: BTreeMap<String, proto::Findings>,
     ) -> proto::Diagnosis {
-        let of_group = group::judge(status, &examined.keys().cloned().collect());
-        let mut findings: Vec<_> = of_group.into_iter().map(|finding| finding.of("")).collect();
+        let mut findings = cluster::judge(status, &examined.keys().cloned().collect());
         for (name, own) in &examined {
             findings.extend(own.findings.iter().cloned());
             let Some(member) = status.members.iter().find(|m| m.name == *name) else { continue };
@@ -510,7 +541,7 @@ impl Examiner for Doctor {
             findings.extend(of_ports.into_iter().map(|finding| finding.of(name)));
         }
         health::ask_for_backends_once(&mut findings, status.owner.as_deref());
-        findings.extend(repeated::of_status(status, &findings));
+        health::drop_praise_of_troubled(&mut findings);
         proto::Diagnosis { cluster: status.cluster.clone(), findings, set_up_by_init: status.set_up_by_init }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::ec2::{Seen, judge, may_fix, permissions};
 use vipd_api::proto;
-use vipd_cloud::inspect::{EniFacts, InstanceEni, Reached, TableFacts};
+use vipd_cloud::inspect::{EniFacts, InstanceEni, Reached, TableFacts, UnmanagedTables};
 use vipd_config::Config;
 use vipd_diagnosis::certificate::{list, tls, validity};
 use vipd_diagnosis::finding::{Finding, Level};
@@ -45,7 +45,7 @@ fn seen(tables: Vec<TableFacts>) -> Seen {
         tables: Ok(tables),
         foreign: Default::default(),
         members: vec!["eni-0a".into(), "eni-0b".into()],
-        unmanaged: Ok(vec![]),
+        unmanaged: Ok(Default::default()),
         interface: Some(Ok(facts)),
         answers_by: None,
         reached: vec![],
@@ -203,10 +203,24 @@ fn forwarding_on_another_interface_warns() {
 }
 
 #[test]
+fn tables_with_subnets_and_no_route_share_one_warning() {
+    let findings_for = |ids: &[&str]| {
+        let unrouted = ids.iter().map(|id| id.parse().unwrap()).collect();
+        let tables = UnmanagedTables { unrouted, unrouted_main: "rtb-0f".parse().ok(), routes: vec![] };
+        judge(&config(TWO_TABLES), &Seen { unmanaged: Ok(tables), ..seen(two_tables()) })
+    };
+    let found = findings_for(&["rtb-0c", "rtb-0d"]);
+    let warning = only_problem(&found);
+    assert_eq!(warning.level, Level::Warn);
+    assert!(["rtb-0c", "rtb-0d", "rtb-0f"].iter().all(|id| warning.finding.contains(id)), "{warning:?}");
+    assert!(problems(&findings_for(&[])).is_empty(), "the main table may have no subnet");
+}
+
+#[test]
 fn unmanaged_tables_and_broken_proxies_are_named() {
     let (table, vip): (_, vipd_model::Vip) = ("rtb-0c".parse().unwrap(), "192.168.77.10/32".parse().unwrap());
-    let unmanaged =
-        Ok(vec![UnmanagedRoute { destination: vip.to_string(), table, vip, target: "eni-0b".into() }]);
+    let routes = vec![UnmanagedRoute { destination: vip.to_string(), table, vip, target: "eni-0b".into() }];
+    let unmanaged = Ok(UnmanagedTables { routes, ..Default::default() });
     let found = judge(&config(TWO_TABLES), &Seen { unmanaged, ..seen(two_tables()) });
     assert!(
         only_problem(&found).finding.starts_with("rtb-0c has a route for 192.168.77.10/32 to eni-0b"),

@@ -89,6 +89,12 @@ fn seeds() -> Vec<Seed> {
         ("ipv6", body.replace("192.168.77.10/32", "fd00::1/128")),
     ];
     seeds.extend(bundles.map(|(name, text)| named(("bundle", name, text.into_bytes()))));
+    let files = [
+        ("example", include_str!("../../cluster/deploy/haproxy/haproxy.cfg")),
+        ("spellings", include_str!("../../tests/fuzz/seeds/spellings.cfg")),
+        ("branches", "defaults\n.if a\n mode http\n.elif b\n disabled\n.else\nlisten l\n.endif\n bind :80\n"),
+    ];
+    seeds.extend(files.map(|(name, text)| named(("haproxy_cfg", name, text.into()))));
     // The corpus also contains certificates. They are not seeds, because each run would generate different ones.
     seeds.push(("certificate", "uri".to_owned(), b"spiffe://edge/member/az-a".to_vec()));
     seeds

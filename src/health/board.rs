@@ -35,6 +35,10 @@ const ROWS_UNREAD: &str = "HAProxy answers no new connection to its runtime sock
                            unknown; it may have run out of file descriptors, or others may hold all connections \
                            (`stats maxconn`)";
 
+const TOO_LARGE: &str =
+    "HAProxy's statistics exceed vipd's limit of 128 MiB, so the state of its servers is unknown";
+const _: () = assert!(super::query::RESPONSE_MAX == 128 << 20);
+
 /// Two HAProxy processes are reported only after they have run side by side for this long. A brief overlap is normal
 /// during a reload.
 const OVERLAP_MAX: Duration = Duration::from_secs(3);
@@ -69,6 +73,7 @@ struct State {
     delay: Option<(Instant, String)>,
     /// Since when every reading has failed, although HAProxy passes its checks and is not full.
     unread_since: Option<Instant>,
+    is_too_large: bool,
     /// When a reading last found each limit used up.
     no_slot_at: BTreeMap<NoSlot, Instant>,
     /// The latest count of proxies that are down, and when it was read.
@@ -148,8 +153,9 @@ impl Board {
     /// Records a reading of HAProxy's state and publishes the result. If `reading` is `None`, the earlier values are
     /// kept until they expire, because a failed reading alone proves nothing. But if the health checks also show that
     /// HAProxy is down, the proxy count and the PID are cleared.
-    pub(super) fn show_reading(&self, reading: Option<Reading>) {
+    pub(super) fn show_reading(&self, reading: Option<Reading>, is_too_large: bool) {
         let (mut state, now) = (self.lock(), Instant::now());
+        state.is_too_large = is_too_large;
         if let Some(Reading { load, delay, no_slot, is_idle, down, process }) = reading {
             state.unread_since = None;
             state.delay = delay.map(|why| (now, why)).or(state.delay.take());
@@ -250,15 +256,16 @@ impl State {
             }
         };
         let blind = self.entries.iter().find_map(|entry| entry.assessment.blindness());
-        let are_rows_unread = self.counts_proxies
-            && blind.is_none()
-            && self.unread_since.is_some_and(|since| since.elapsed() >= UNREAD_MAX);
-        let blind = blind.or(are_rows_unread.then_some(ROWS_UNREAD));
+        let stays_unread = self.unread_since.is_some_and(|since| since.elapsed() >= UNREAD_MAX);
+        let are_rows_unread = self.counts_proxies && blind.is_none() && (stays_unread || self.is_too_large);
+        let blind =
+            blind.or(are_rows_unread.then_some(if self.is_too_large { TOO_LARGE } else { ROWS_UNREAD }));
         let delay = self.delay.as_ref().filter(|(at, _)| at.elapsed() < NO_SLOT_MEMORY);
         Checkup {
             no_slot,
             delay: delay.map(|(_, why)| why.clone()),
             are_rows_unread,
+            are_statistics_too_large: are_rows_unread && self.is_too_large,
             // An unknown health has that reason already.
             blind_check: blind.filter(|_| !health.is_unknown()).map(str::to_owned),
             has_only_lost_socket: health.is_unhealthy() && failing().all(|entry| entry.has_lost_socket),
@@ -284,14 +291,17 @@ mod tests {
         let (tx, checkups) = watch::channel(Checkup::default());
         let board = Board::new(Arc::new(tx), Vec::new(), true);
         let read = |process| {
-            board.show_reading(Some(Reading {
-                load: None,
-                delay: None,
-                no_slot: [].into(),
-                is_idle: true,
-                down: ProxiesDown::default(),
-                process,
-            }));
+            board.show_reading(
+                Some(Reading {
+                    load: None,
+                    delay: None,
+                    no_slot: [].into(),
+                    is_idle: true,
+                    down: ProxiesDown::default(),
+                    process,
+                }),
+                false,
+            );
         };
         let is_outdated = || checkups.borrow().is_reading_outdated;
         read(Some(1));
@@ -314,7 +324,7 @@ mod tests {
             let board = Board::new(Arc::new(tx), vec![assessment], true);
             board.lock().entries[0].busy = busy.map(str::to_owned);
             for _ in 0..seconds {
-                board.show_reading(None);
+                board.show_reading(None, false);
                 tokio::time::advance(Duration::from_secs(1)).await;
             }
             let checkup = checkups.borrow().clone();

@@ -3,40 +3,45 @@
 //! HAProxy shows a server as up until a check has failed. With a `server-state-file`, it also shows its predecessor's results.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use super::stat::{Proxy, Server};
+use tokio::time::Instant;
+
+use super::stat::{Origin, Proxy, Server};
 
 /// Why a backend counts as up. The variants are ordered from the weakest to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Evidence {
     /// Each server that is up is waiting for its first check, or has failed its latest one.
     None,
-    /// The result may come from a `server-state-file`.
+    /// The result comes from a `server-state-file`, or may do so while the first check is still running.
     Restored,
+    /// The result may come from a `server-state-file`, but only if the first check has not begun yet.
+    RestoredAndIdle,
     Checked,
 }
 
-/// Returns the servers that may still be waiting for their first check, each with its backend.
-fn waiting<'a>(servers: &[Server<'a>]) -> BTreeSet<(&'a str, &'a str)> {
-    let mut waiting = BTreeSet::new();
-    // A server that tracks another one waits for that one's check, which may again be another server's.
-    loop {
-        let before = waiting.len();
-        for server in servers {
-            if server.is_unchecked || server.tracked.is_some_and(|other| waiting.contains(&other)) {
-                waiting.insert((server.backend, server.name));
-            }
-        }
-        if waiting.len() == before {
-            return waiting;
-        }
-    }
+/// How many `track` options in a row are followed.
+const TRACKING_DEPTH: usize = 16;
+
+/// Pairs each server with the one whose check decides its state: itself, or the last one that it tracks.
+fn with_checked<'s, 'a>(servers: &'s [Server<'a>]) -> impl Iterator<Item = (&'s Server<'a>, &'s Server<'a>)> {
+    let names: BTreeSet<_> = servers.iter().filter_map(|server| server.tracked).collect();
+    let all = servers.iter().map(|server| ((server.backend, server.name), server));
+    let tracked: BTreeMap<_, _> = all.filter(|(name, _)| names.contains(name)).collect();
+    servers.iter().map(move |server| {
+        let chain = std::iter::successors(Some(server), |server| tracked.get(&server.tracked?).copied());
+        (server, chain.take(TRACKING_DEPTH).last().unwrap_or(server))
+    })
 }
 
 /// Returns the backends that may still be waiting for the first check of a server. `servers` is `None` if they were not read.
 pub(super) fn unchecked<'a>(proxies: &[Proxy<'a>], servers: Option<&[Server<'a>]>) -> BTreeSet<&'a str> {
     match servers {
-        Some(servers) => waiting(servers).into_iter().map(|(backend, _)| backend).collect(),
+        Some(servers) => with_checked(servers)
+            .filter(|(_, checked)| checked.is_unchecked)
+            .map(|(server, _)| server.backend)
+            .collect(),
         None => proxies.iter().filter(|proxy| proxy.has_servers).map(|proxy| proxy.name).collect(),
     }
 }
@@ -57,19 +62,51 @@ pub(super) fn evidence<'a>(
     let Some(servers) = servers else {
         return unchecked(proxies, None).into_iter().map(|backend| (backend, Evidence::None)).collect();
     };
-    let waiting = waiting(servers);
     let mut best = BTreeMap::new();
-    for server in servers.iter().filter(|server| server.is_up || server.is_unchecked) {
-        let evidence = if server.is_falling || waiting.contains(&(server.backend, server.name)) {
-            Evidence::None
-        } else if server.unchanged_for > uptime.saturating_add(1) {
-            // The state is older than the process. The extra second covers HAProxy's rounding.
-            Evidence::Restored
-        } else {
-            Evidence::Checked
+    for (server, checked) in with_checked(servers).filter(|(server, _)| server.is_up || server.is_unchecked) {
+        // The extra second covers HAProxy's rounding.
+        let is_older_than_process = checked.unchanged_for > uptime.saturating_add(1);
+        let evidence = match checked.result {
+            _ if server.is_falling || checked.is_unchecked => Evidence::None,
+            Origin::StateFile => Evidence::Restored,
+            Origin::Unknown if is_older_than_process && checked.is_being_checked => Evidence::Restored,
+            Origin::Unknown if is_older_than_process => Evidence::RestoredAndIdle,
+            Origin::Unknown | Origin::ThisProcess => Evidence::Checked,
         };
         let known = best.entry(server.backend).or_insert(evidence);
         *known = evidence.max(*known);
     }
     best
+}
+
+/// Remembers when a new process was last seen without a running check, for each backend with a restored state.
+#[derive(Default)]
+pub(super) struct Restored {
+    /// The process, and when vipd first saw it.
+    process: Option<(u64, Instant)>,
+    idle_at: BTreeMap<String, Option<Duration>>,
+}
+
+impl Restored {
+    /// Returns [`vipd_model::Backends::restored`].
+    pub(super) fn on_reading(
+        &mut self,
+        now: Instant,
+        pid: u64,
+        watched: &[(&str, Evidence)],
+    ) -> BTreeMap<String, Option<Duration>> {
+        if self.process.is_none_or(|(known, _)| known != pid) {
+            *self = Self { process: Some((pid, now)), ..Self::default() };
+        }
+        let before = std::mem::take(&mut self.idle_at);
+        for (name, evidence) in watched {
+            let idle_at = match evidence {
+                Evidence::Restored => before.get(*name).copied().flatten(),
+                Evidence::RestoredAndIdle => self.process.map(|(_, first_seen)| now - first_seen),
+                Evidence::None | Evidence::Checked => continue,
+            };
+            self.idle_at.insert((*name).to_owned(), idle_at);
+        }
+        self.idle_at.clone()
+    }
 }

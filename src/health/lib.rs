@@ -29,6 +29,7 @@ mod judge;
 mod liveness;
 mod load;
 mod proxies;
+mod query;
 mod socket;
 mod stat;
 mod tcp;
@@ -39,7 +40,7 @@ pub use socket::fuzz;
 
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -53,6 +54,7 @@ use self::liveness::Liveness;
 use self::load::Load;
 use self::proxies::Reader;
 pub use self::proxies::propose_backends;
+pub use self::query::{UnknownStart, start_time};
 use self::socket::RuntimeSocket;
 use self::tcp::TcpCheck;
 use self::traffic::Meter;
@@ -275,16 +277,18 @@ impl Runner {
     }
 }
 
-async fn read_proxies(path: PathBuf, mut reader: Reader, board: Board, is_due: Arc<Notify>) {
+async fn read_proxies(path: PathBuf, reader: Reader, board: Board, is_due: Arc<Notify>) {
+    let reader = Arc::new(Mutex::new(reader));
     loop {
         let started = Instant::now();
-        board.show_reading(reader.read(&path, |load| board.show_load(load)).await);
+        let attempt = proxies::read(&reader, &path, |load| board.show_load(load)).await;
+        board.show_reading(attempt.reading, attempt.is_too_large);
         if !board.knows_proxies() {
-            reader.on_haproxy_lost();
+            reader.lock().unwrap_or_else(PoisonError::into_inner).on_haproxy_lost();
         }
         sleep(READING_GAP).await;
         tokio::select! {
-            () = sleep_until(started + READING_INTERVAL) => {}
+            () = sleep_until(started + READING_INTERVAL.max(attempt.pause)) => {}
             () = is_due.notified() => {}
         }
     }

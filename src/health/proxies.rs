@@ -1,21 +1,20 @@
 //! Queries HAProxy's runtime socket to learn whether HAProxy is busy, and which frontends and backends are down.
-//!
-//! Each query opens its own connection, so that a large response never delays the liveness check on the same socket.
 
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::first_checks::{self, Evidence};
+use super::first_checks::{self, Evidence, Restored};
 use super::load::{self, Load};
+use super::query::{self, Unread, ask};
 use super::stat::{self, Info, Proxy, Server};
 use super::traffic::{self, Meter};
 use vipd_config::HealthConfig;
@@ -30,10 +29,8 @@ const SERVERS_COMMAND: &[u8] = b"show stat -1 4 -1\n";
 /// How long a new HAProxy process may take to check its servers for the first time.
 pub(super) const FIRST_CHECKS: Duration = Duration::from_secs(120);
 
-/// The maximum size of a response, which is enough for more than ten thousand proxies.
-const MAX_ANSWER: u64 = 4 << 20;
-
-const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many bytes of statistics vipd asks for in a second, because writing them takes HAProxy's time.
+const BYTES_PER_SECOND: u32 = 8 << 20;
 
 /// An HAProxy that is idle for less than this percentage of its time may be too busy to accept connections.
 const IDLE_PERCENT: u64 = 10;
@@ -67,6 +64,82 @@ pub(super) struct Reader {
     required: BTreeSet<String>,
     known: BTreeMap<String, KnownState>,
     meter: Meter,
+    restored: Restored,
+}
+
+/// The outcome of one attempt to read HAProxy's state.
+#[derive(Default)]
+pub(super) struct Attempt {
+    /// `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
+    pub reading: Option<Reading>,
+    /// The frontends and backends, or the servers, exceed the limit.
+    pub is_too_large: bool,
+    /// How long HAProxy should be spared the next routine reading.
+    pub pause: Duration,
+}
+
+/// What the rows of the frontends and backends lead to.
+enum FirstLook {
+    Complete(Box<Reading>),
+    NeedsServers(Option<Load>, Vec<u8>),
+}
+
+/// Reads HAProxy's state. If the servers have to be read too, `on_load` gets HAProxy's load before that and meanwhile, because
+/// a check may be waiting for it.
+pub(super) async fn read(reader: &Arc<Mutex<Reader>>, path: &Path, on_load: impl Fn(Load)) -> Attempt {
+    let mut attempt = Attempt::default();
+    let Some(answer) = attempt.count(ask(path, COMMANDS).await) else { return attempt };
+    let shared = Arc::clone(reader);
+    let look = query::parse(answer.len(), move || {
+        shared.lock().unwrap_or_else(PoisonError::into_inner).look(answer)
+    });
+    attempt.reading = match look.await {
+        None => None,
+        Some(FirstLook::Complete(reading)) => Some(*reading),
+        Some(FirstLook::NeedsServers(load, answer)) => {
+            load.into_iter().for_each(&on_load);
+            let table = tokio::select! {
+                table = ask(path, SERVERS_COMMAND) => attempt.count(table).unwrap_or_default(),
+                never = keep_reading_load(path, &on_load) => match never {},
+            };
+            let shared = Arc::clone(reader);
+            let bytes = answer.len() + table.len();
+            query::parse(bytes, move || {
+                let (answer, table) = (String::from_utf8_lossy(&answer), String::from_utf8_lossy(&table));
+                let (info, proxies) = stat::split(&answer)?;
+                let mut reader = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                reader.interpret(Instant::now(), &info, proxies, stat::servers(&table).as_deref())
+            })
+            .await
+        }
+    };
+    attempt
+}
+
+async fn keep_reading_load(path: &Path, on_load: impl Fn(Load)) -> Infallible {
+    loop {
+        sleep(query::TIMEOUT).await;
+        let answer = ask(path, COMMANDS).await.unwrap_or_default();
+        let load = query::parse(answer.len(), move || {
+            let text = String::from_utf8_lossy(&answer);
+            let (info, proxies) = stat::split(&text)?;
+            load::load(&info, &proxies)
+        });
+        load.await.into_iter().for_each(&on_load);
+    }
+}
+
+impl Attempt {
+    fn count(&mut self, response: Result<Vec<u8>, Unread>) -> Option<Vec<u8>> {
+        let bytes = match &response {
+            Ok(response) => response.len(),
+            Err(Unread::TooLarge) => query::RESPONSE_MAX,
+            Err(Unread::NoResponse) => 0,
+        };
+        self.is_too_large |= response == Err(Unread::TooLarge);
+        self.pause += Duration::from_secs(bytes as u64) / BYTES_PER_SECOND;
+        response.ok()
+    }
 }
 
 /// The last state that a process has shown for a backend on its own evidence.
@@ -89,23 +162,18 @@ struct Pending<'a> {
 
 impl Reader {
     pub(super) fn new(required: BTreeSet<String>, meter: Meter) -> Self {
-        Self { required, known: BTreeMap::new(), meter }
+        Self { required, known: BTreeMap::new(), meter, restored: Restored::default() }
     }
 
-    /// Returns `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
-    /// If the servers have to be read too, `on_load` gets HAProxy's load before that, because a check may be waiting for it.
-    pub(super) async fn read(&mut self, path: &Path, on_load: impl FnOnce(Load)) -> Option<Reading> {
-        let answer = ask(path, COMMANDS).await?;
-        let (info, proxies) = stat::split(&answer)?;
-        // The list of servers may be large, so it is read only when it matters.
-        let needs_servers = self.needs_servers(Instant::now(), &info, &proxies);
-        if let Some(load) =
-            load::load(&info, &proxies).filter(|_| needs_servers && info.number("Stopping") == 0)
-        {
-            on_load(load);
+    /// The list of servers may be large, so it is read only when it matters.
+    fn look(&mut self, answer: Vec<u8>) -> Option<FirstLook> {
+        let text = String::from_utf8_lossy(&answer);
+        let (info, proxies) = stat::split(&text)?;
+        if info.number("Stopping") == 0 && self.needs_servers(Instant::now(), &info, &proxies) {
+            let load = load::load(&info, &proxies);
+            return Some(FirstLook::NeedsServers(load, answer));
         }
-        let table = if needs_servers { ask(path, SERVERS_COMMAND).await } else { None };
-        self.interpret(Instant::now(), &info, proxies, table.as_deref().and_then(stat::servers).as_deref())
+        Some(FirstLook::Complete(Box::new(self.interpret(Instant::now(), &info, proxies, None)?)))
     }
 
     /// The next process will not be a reload of the last one, so it may have other states.
@@ -147,22 +215,37 @@ impl Reader {
             Pending::default()
         };
         let unknown = self.bridge_first_checks(now, info.number("Pid"), &pending, &mut proxies);
+        let watched = self.watched(&pending.evidence);
         let table = Table {
             proxies: &proxies,
             servers,
             required: &self.required,
             unchecked: pending.unchecked,
-            evidence: pending.evidence,
             unknown,
         };
+        let mut down = ProxiesDown { traffic, ..table.down() };
+        let unchecked = watched.iter().filter(|(_, evidence)| *evidence == Evidence::None);
+        down.backends.unchecked = unchecked.map(|(name, _)| (*name).to_owned()).collect();
+        down.backends.restored = self.restored.on_reading(now, info.number("Pid"), &watched);
         Some(Reading {
             load,
             delay,
             no_slot,
             is_idle: info.number("Idle_pct") >= IDLE_PERCENT,
-            down: ProxiesDown { traffic, ..table.down() },
+            down,
             process: info.process(),
         })
+    }
+
+    /// Returns the evidence of the required backends. If none is required, any one backend keeps the clients on this member,
+    /// so only the one with the best evidence matters.
+    fn watched<'a>(&self, evidence: &BTreeMap<&'a str, Evidence>) -> Vec<(&'a str, Evidence)> {
+        let all = evidence.iter().map(|(name, evidence)| (*name, *evidence));
+        if self.required.is_empty() {
+            all.max_by_key(|(_, evidence)| *evidence).into_iter().collect()
+        } else {
+            all.filter(|(name, _)| self.required.contains(*name)).collect()
+        }
     }
 
     /// Gives each unchecked backend the state that it had in an earlier process than `pid`. A new process shows unchecked
@@ -213,8 +296,6 @@ struct Table<'a> {
     servers: Option<&'a [Server<'a>]>,
     required: &'a BTreeSet<String>,
     unchecked: BTreeSet<&'a str>,
-    /// Empty unless the process is new.
-    evidence: BTreeMap<&'a str, Evidence>,
     /// The backends whose state is not known yet. They are not among `proxies`.
     unknown: BTreeSet<&'a str>,
 }
@@ -257,8 +338,6 @@ impl Table<'_> {
             has_server,
             are_some_unknown: !self.unknown.is_empty(),
             others_down: self.others_down(),
-            unchecked: self.watched_with(Evidence::None),
-            restored: self.watched_with(Evidence::Restored),
             ..Backends::default()
         };
         for name in self.required {
@@ -296,22 +375,6 @@ impl Table<'_> {
         let names: BTreeSet<&str> =
             down.map(|backend| backend.name).filter(|name| !self.required.contains(*name)).collect();
         names.into_iter().take(OTHERS_DOWN_MAX).map(str::to_owned).collect()
-    }
-
-    /// Returns the required backends that have this evidence. If none is required, any one backend keeps the clients on this
-    /// member, so only the one with the best evidence matters.
-    fn watched_with(&self, wanted: Evidence) -> BTreeSet<String> {
-        let all = self.evidence.iter();
-        let watched: Vec<_> = if self.required.is_empty() {
-            all.max_by_key(|(_, evidence)| **evidence).into_iter().collect()
-        } else {
-            all.filter(|(name, _)| self.required.contains(**name)).collect()
-        };
-        watched
-            .into_iter()
-            .filter(|(_, evidence)| **evidence == wanted)
-            .map(|(name, _)| (*name).to_owned())
-            .collect()
     }
 
     /// Returns true if `backend`, which HAProxy calls down, has a server that is up.
@@ -372,8 +435,8 @@ pub async fn propose_backends(config: &HealthConfig) -> Option<Vec<String>> {
     if config.are_backends_given || !config.reads_backends() {
         return None;
     }
-    let answer = ask(config.haproxy_socket.as_deref()?, COMMANDS).await?;
-    proposal(&stat::split(&answer)?.1)
+    let answer = ask(config.haproxy_socket.as_deref()?, COMMANDS).await.ok()?;
+    query::parse(answer.len(), move || proposal(&stat::split(&String::from_utf8_lossy(&answer))?.1)).await
 }
 
 /// A single backend needs no name, because clients leave an HAProxy that has no working backend.
@@ -384,15 +447,4 @@ fn proposal(proxies: &[Proxy<'_>]) -> Option<Vec<String>> {
         proxies.iter().filter(|proxy| !proxy.works()).map(|proxy| proxy.name).collect();
     let working = backends().filter(|proxy| !down.contains(proxy.name)).take(REQUIRED_BACKENDS_MAX);
     (backends().count() > 1).then(|| working.map(|proxy| proxy.name.to_owned()).collect())
-}
-
-async fn ask(path: &Path, commands: &[u8]) -> Option<String> {
-    let exchange = async {
-        let mut stream = UnixStream::connect(path).await.ok()?;
-        stream.write_all(commands).await.ok()?;
-        let mut answer = Vec::new();
-        stream.take(MAX_ANSWER).read_to_end(&mut answer).await.ok()?;
-        Some(String::from_utf8_lossy(&answer).into_owned())
-    };
-    tokio::time::timeout(READ_TIMEOUT, exchange).await.ok()?
 }

@@ -11,12 +11,14 @@ pub(super) fn split(answer: &str) -> Option<(Info<'_>, Vec<Proxy<'_>>)> {
     Some((Info(info), rows(table, Proxy::COLUMNS)?.filter_map(Proxy::of_row).collect()))
 }
 
-pub(super) fn servers(table: &str) -> Option<Vec<Server<'_>>> {
+/// Returns `None` unless the response ends with an empty line.
+pub(super) fn servers(answer: &str) -> Option<Vec<Server<'_>>> {
+    let (table, _) = answer.split_once("\n\n")?;
     Some(rows(table, Server::COLUMNS)?.map(Server::of_row).collect())
 }
 
-/// Returns the cells of the named columns. Splitting at commas is safe, because only a server's row may have a comma in a
-/// cell, and that comes after the columns that vipd reads there. The cells of a column that HAProxy lacks are empty.
+/// Returns the cells of the named columns. Splitting at commas is safe, because only a server's `last_chk` may have a comma,
+/// and vipd reads no later column of a server. The cells of a column that HAProxy lacks are empty.
 fn rows<'a, const N: usize>(table: &'a str, names: [&str; N]) -> Option<impl Iterator<Item = [&'a str; N]>> {
     let mut lines = table.lines();
     let header = lines.next()?.strip_prefix("# ")?;
@@ -50,8 +52,11 @@ impl Info<'_> {
 
     /// Returns the value of the field `name`, or 0 if this version of HAProxy does not report it.
     pub(super) fn number(&self, name: &str) -> u64 {
-        let value = self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-        value.and_then(|value| value.parse().ok()).unwrap_or_default()
+        self.text(name).map(number).unwrap_or_default()
+    }
+
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 }
 
@@ -213,6 +218,16 @@ impl Counts {
     }
 }
 
+/// Where the result of a server's latest check comes from. A `server-state-file` has no code, duration or description.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    ThisProcess,
+    /// A check of a protocol would have left a code or a description.
+    StateFile,
+    /// A quick handshake leaves no trace.
+    Unknown,
+}
+
 pub(super) struct Server<'a> {
     pub backend: &'a str,
     pub name: &'a str,
@@ -223,6 +238,8 @@ pub(super) struct Server<'a> {
     pub is_backup: bool,
     /// The server is waiting for the result of its first check. HAProxy shows it as up meanwhile.
     pub is_unchecked: bool,
+    pub is_being_checked: bool,
+    pub result: Origin,
     /// The server has failed its latest check, but not yet enough checks to be down.
     pub is_falling: bool,
     /// The seconds since the server's state has last changed.
@@ -236,31 +253,31 @@ pub(super) struct Server<'a> {
 }
 
 impl<'a> Server<'a> {
-    pub(super) const COLUMNS: [&'static str; 11] = [
-        "pxname",
-        "status",
-        "bck",
-        "check_status",
-        "svname",
-        "tracked",
-        "qcur",
-        "lastchg",
-        "hrsp_1xx",
-        "hrsp_2xx",
-        "hrsp_3xx",
+    #[rustfmt::skip]
+    pub(super) const COLUMNS: [&'static str; 14] = [
+        "pxname", "status", "bck", "check_status", "svname", "tracked", "qcur", "lastchg",
+        "check_code", "check_duration", "last_chk", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx",
     ];
 
-    fn of_row(
-        [backend, status, backup, check, name, tracked, queued, last_change, successes @ ..]: [&'a str; 11],
-    ) -> Self {
+    fn of_row([backend, status, backup, check, name, tracked, cells @ ..]: [&'a str; 14]) -> Self {
+        let [queued, last_change, code, duration, description, successes @ ..] = cells;
+        // The asterisk marks a check that is running.
+        let result = check.trim_start_matches("* ");
         Self {
             backend,
             name,
             tracked: tracked.split_once('/'),
             is_up: status.starts_with("UP") || status == "no check",
             is_backup: backup == "1",
-            // The asterisk marks a check that is running.
-            is_unchecked: matches!(check, "INI" | "* INI"),
+            is_unchecked: result == "INI",
+            is_being_checked: result != check,
+            result: if number(code) > 0 || number(duration) > 0 || !description.is_empty() {
+                Origin::ThisProcess
+            } else if result.starts_with("L7OK") {
+                Origin::StateFile
+            } else {
+                Origin::Unknown
+            },
             is_falling: status.starts_with("UP") && status.contains('/'),
             unchanged_for: number(last_change),
             is_unresolved: status == "MAINT (resolution)",

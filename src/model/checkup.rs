@@ -14,11 +14,11 @@ pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CheckIntervals {
     /// The longest time by which one HAProxy may notice the failure of the backend later than another.
-    pub failure: Arc<BTreeMap<String, Duration>>,
+    pub failure: Arc<BTreeMap<Arc<str>, Duration>>,
     /// The same for an HAProxy on which the backend runs on backups alone.
-    pub failure_of_backups: Arc<BTreeMap<String, Duration>>,
-    /// The longest interval of any check, whatever the role and the state of its server.
-    pub longest: Arc<BTreeMap<String, Duration>>,
+    pub failure_of_backups: Arc<BTreeMap<Arc<str>, Duration>>,
+    /// The time within which a new process begins to check each of the backend's working servers.
+    pub first_check: Arc<BTreeMap<Arc<str>, Duration>>,
 }
 
 /// The assessment of the health checks, and what else is known about HAProxy.
@@ -50,6 +50,8 @@ pub struct Checkup {
     /// HAProxy has not shown its frontends and backends for some seconds, so `proxies_down` may be out of date.
     /// `blind_check` says so too.
     pub are_rows_unread: bool,
+    /// HAProxy's statistics exceed vipd's limit. `blind_check` says so too.
+    pub are_statistics_too_large: bool,
     /// A new process has answered the health check, and `proxies_down` still describes its predecessor.
     pub is_reading_outdated: bool,
     /// `None` if HAProxy's frontends and backends were not read.
@@ -176,9 +178,9 @@ pub struct Backends {
     /// The required backends of a new process in which no server has passed a check yet. If none is required, this has one
     /// such backend for as long as no other has a server that has passed.
     pub unchecked: BTreeSet<String>,
-    /// Like `unchecked`, for backends whose results come from a `server-state-file`. Nothing shows when the new process has
-    /// replaced them with its own.
-    pub restored: BTreeSet<String>,
+    /// Like `unchecked`, for backends whose results may still be those of a `server-state-file`. The value is the age of the
+    /// process when vipd last saw such a server without a running check. If the first check had begun by then, it had ended.
+    pub restored: BTreeMap<String, Option<Duration>>,
     /// The backends in `down` that have a server of weight 0 up, which `use-server` can reach.
     pub weightless: BTreeSet<String>,
     /// These get no traffic (HAProxy 3.4).

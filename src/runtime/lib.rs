@@ -5,6 +5,7 @@
 
 #![warn(unreachable_pub)]
 
+pub mod background;
 pub mod change_log;
 pub mod clock;
 pub mod dns;

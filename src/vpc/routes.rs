@@ -7,7 +7,7 @@ use aws_sdk_ec2::types::{Route, RouteOrigin, RouteState, RouteTable};
 
 use super::{CloudError, ObservedRoutes, UnmanagedRoute};
 use ipnet::IpNet;
-use vipd_cloud::inspect::TableFacts;
+use vipd_cloud::inspect::{TableFacts, UnmanagedTables};
 use vipd_model::{EniId, Observed, RouteKey, RouteTableId, Vip};
 
 const ACTION: &str = "DescribeRouteTables";
@@ -61,10 +61,30 @@ pub(super) fn facts(found: &RouteTable, vips: &[Vip]) -> Option<TableFacts> {
     })
 }
 
+pub(super) fn unmanaged_tables<'a>(
+    tables: impl Iterator<Item = &'a RouteTable>,
+    vips: &[Vip],
+) -> UnmanagedTables {
+    let mut all = UnmanagedTables::default();
+    for table in tables {
+        all.routes.extend(unmanaged(table, vips));
+        if table.routes().iter().any(|route| vips.iter().any(|vip| leads_to(route, *vip))) {
+            continue;
+        }
+        let id = table.route_table_id().and_then(|id| id.parse().ok());
+        if table.associations().iter().any(|association| association.subnet_id().is_some()) {
+            all.unrouted.extend(id);
+        } else if table.associations().iter().any(|association| association.main() == Some(true)) {
+            all.unrouted_main = id;
+        }
+    }
+    all
+}
+
 /// Returns the routes for the VIPs in an unmanaged table, whatever their origin. Skips routes to a VPC endpoint or a
 /// transit gateway: their traffic passes through a firewall, and another table then routes it to the owner. A route for
 /// a wider range is included only if it leads to a network interface, because that interface may belong to a member.
-pub(super) fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute> {
+fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute> {
     let Some(table) = found.route_table_id().and_then(|id| id.parse::<RouteTableId>().ok()) else {
         return Vec::new();
     };

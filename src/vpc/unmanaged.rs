@@ -32,7 +32,8 @@ pub async fn watch(
     loop {
         config.borrow_and_update();
         let (owns, now) = (gate.current().is_some(), *stamp.borrow());
-        let read = if owns { cloud.unmanaged_routes(now).await } else { Ok(Vec::new()) };
+        let read =
+            if owns { cloud.unmanaged_tables(now).await.map(|tables| tables.routes) } else { Ok(Vec::new()) };
         let for_the_vip = |route: &&UnmanagedRoute| route.concerns(&[]);
         let is_clean = read.as_ref().is_ok_and(|routes| !routes.iter().any(|route| for_the_vip(&route)));
         match read {

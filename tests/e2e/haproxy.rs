@@ -125,10 +125,14 @@ impl<'a> MasterWorker<'a> {
         std::fs::read_to_string(children).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
     }
 
+    pub fn signal_reload(&self) {
+        self.lab.exec_in(self.member, &["kill", "-USR2", &self.master]);
+    }
+
     /// Reloads HAProxy, and waits until a new worker has replaced the old one.
     pub fn reload(&self) {
         let before = self.workers();
-        self.lab.exec_in(self.member, &["kill", "-USR2", &self.master]);
+        self.signal_reload();
         until("a new worker alone", BOUND, || {
             let now = self.workers();
             holds(now.len() == 1 && !before.contains(&now[0]), || format!("{before:?}, {now:?}"))

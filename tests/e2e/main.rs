@@ -54,6 +54,7 @@ mod frozen;
 mod gray_failures;
 mod haproxy;
 mod haproxy_busy;
+mod haproxy_cfg;
 mod health_checks;
 mod init;
 mod interrupted;

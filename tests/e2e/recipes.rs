@@ -7,6 +7,7 @@ use std::fs::Permissions;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -434,6 +435,11 @@ fn run_on(lab: &Lab, member: &str, line: &str, systemctl: &str) {
     assert!(output.status.success(), "{line}{}{}", text(&output.stdout), text(&output.stderr));
 }
 
+/// Plays `systemctl reload haproxy`, which does not wait for the new process.
+fn reload_command(member: &str) -> String {
+    format!(r#"[ "$*" = "reload haproxy" ] && kill -USR2 "$(cat "$DIR/{member}/master.pid")""#)
+}
+
 #[test]
 #[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
 fn a_reload_fails_no_request() {
@@ -441,9 +447,77 @@ fn a_reload_fails_no_request() {
     let site = Site::start(&lab, recipe(FAILED_SERVERS));
     let owner = site.first_owner.as_str();
     write_config(&lab, owner, &replaced(recipe(FAILED_SERVERS), SERVERS[0].1, SERVERS[1].1));
-    let reload = format!(r#"[ "$*" = "reload haproxy" ] && kill -USR2 "$(cat "$DIR/{owner}/master.pid")""#);
+    let reload = reload_command(owner);
     site.assert_harmless("a reload", || run_on(&lab, owner, blocks(RELOAD, "console")[0], &reload));
     site.wait_for_answer(8080, "green");
+}
+
+/// `haproxy -c` accepts the file, but another program has its new port.
+#[test]
+fn the_gate_stops_at_a_refused_file() {
+    let lab = lab("rcprefused");
+    let sound = recipe(FAILED_SERVERS);
+    let site = Site::start(&lab, sound);
+    let standby = others(&site.first_owner)[0];
+    let _taken = lab.in_namespace(standby, || TcpListener::bind("0.0.0.0:9100").unwrap());
+    write_config(&lab, standby, &format!("{sound}frontend stats\n    bind *:9100\n    stats enable\n"));
+    site.haproxys[standby].signal_reload();
+    let (code, said) = lab.vipctl_json(standby, &["in-service", "--reloaded", "--all", "--wait", "3s"]);
+    assert!(code == 4 && said.to_string().contains("HAProxy does not run its files"), "{said}");
+    let doctor_warns =
+        || lab.vipctl_json(&site.first_owner, &["doctor"]).1.to_string().contains("haproxy-files");
+    assert!(doctor_warns());
+    site.assert_in_service();
+
+    write_config(&lab, standby, sound);
+    run_on(&lab, standby, blocks(RELOAD, "console")[0], &reload_command(standby));
+    assert!(!doctor_warns());
+}
+
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn the_gate_and_status_blame_a_reload_that_fails_the_clients() {
+    let lab = lab("rcpblame");
+    let sound = recipe(FAILED_SERVERS);
+    let site = Site::start(&lab, sound);
+    let owner = site.first_owner.as_str();
+    let load = lab.load(owner);
+    site.assert_in_service();
+    write_config(&lab, owner, &format!("{sound}frontend service\n    http-request return status 500\n"));
+    site.haproxys[owner].signal_reload();
+    let (code, said) = lab.vipctl_json(owner, &["in-service", "--reloaded", "--all", "--wait", "5s"]);
+    assert!(code == 4 && said.to_string().contains("go back to the old haproxy.cfg"), "{said}");
+    assert_eq!(site.answer(8080), Err("the status is 500".to_owned()));
+    let (_, status) = lab.vipctl_json(owner, &["status"]);
+    assert!(status["clients"] == "unknown" && status.to_string().contains("maintenance page"), "{status}");
+    drop(load);
+}
+
+/// The new process shows its predecessor's result for as long as its own first check hangs.
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn the_gate_waits_for_the_first_check_behind_a_state_file() {
+    let lab = lab("rcpstate");
+    let file = lab.dir.join("servers.state");
+    std::fs::write(&file, "1\n").unwrap();
+    let restoring = format!(
+        "{}global\n    server-state-file {}\ndefaults\n    load-server-state-from-file global\n    timeout check 30s\n",
+        replaced(recipe(FAILED_SERVERS), "8080 check", "8080 check inter 1s"),
+        file.display()
+    );
+    let site = Site::start(&lab, &restoring);
+    let standby = others(&site.first_owner)[0];
+    let save_and_reload = || {
+        let mut socket = UnixStream::connect(lab.dir.join(standby).join("haproxy.sock")).unwrap();
+        socket.write_all(b"show servers state\n").unwrap();
+        std::fs::write(&file, io::read_to_string(socket).unwrap()).unwrap();
+        site.reload(standby, &restoring);
+        lab.vipctl_json(standby, &["in-service", "--reloaded", "--wait", "8s"])
+    };
+    assert_eq!(save_and_reload().0, 0);
+    site.fail(standby, "blue", Fault::Hangs);
+    let (code, said) = save_and_reload();
+    assert!(code == 4 && said.to_string().contains("backend application"), "{said}");
 }
 
 /// The server accepts connections and never answers, so its first check takes two seconds to fail.

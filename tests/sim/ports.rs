@@ -152,7 +152,7 @@ fn seat_at(address: SocketAddr) -> Option<usize> {
 impl Prober for SimProber {
     async fn file(&self) -> File {
         let intervals =
-            Arc::new([APP, API].map(|name| (name.to_owned(), self.firewalls.check_interval())).into());
+            Arc::new([APP, API].map(|name| (name.into(), self.firewalls.check_interval())).into());
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
         let ports = self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         File {
@@ -160,7 +160,7 @@ impl Prober for SimProber {
             check_intervals: CheckIntervals {
                 failure: Arc::clone(&intervals),
                 failure_of_backups: Arc::clone(&intervals),
-                longest: intervals,
+                first_check: intervals,
             },
         }
     }

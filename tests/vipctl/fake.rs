@@ -182,6 +182,13 @@ impl Admin for Fake {
         Ok(Response::new(vipd_api::proto::ConnectionHolder { member: None }))
     }
 
+    async fn check_haproxy_files(
+        &self,
+        _: Request<vipd_api::proto::HaproxyFilesRequest>,
+    ) -> Result<Response<vipd_api::proto::HaproxyFiles>, tonic::Status> {
+        Ok(Response::new(vipd_api::proto::HaproxyFiles::default()))
+    }
+
     async fn get_iam_policies(
         &self,
         _: Request<IamPoliciesRequest>,

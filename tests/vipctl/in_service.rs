@@ -34,7 +34,35 @@ async fn in_service_checks_one_member_or_all() {
     assert!(said.contains("error: not in service: az-b: it does not vote yet\nnext: repair it"), "{said}");
     set_reasons(&fake, "", "");
     let output = vipctl(&[&endpoint], &["-o", "json", "in-service", "--all"]).await;
-    assert_eq!(json(&output), json!({"in_service": ["az-a", "az-b", "az-c"]}));
+    assert_eq!(json(&output), json!({"in_service": ["az-a", "az-b", "az-c"], "drained": []}));
+}
+
+#[tokio::test]
+async fn in_service_marks_a_drained_member() {
+    let fake = Fake::new();
+    let endpoint = fake.on_tcp().await;
+    set_reasons(&fake, "", "");
+    fake.script(|s| {
+        s.local.members[1].drained = true;
+        s.group = Answer::Is(s.local.clone());
+    });
+    let output = vipctl(&[&endpoint], &["in-service", "--all"]).await;
+    assert_eq!(text(&output.stdout), "in service: az-a, az-b (drained), az-c\n");
+    let output = vipctl(&[&endpoint], &["-o", "json", "in-service", "--all"]).await;
+    assert_eq!(json(&output)["drained"], json!(["az-b"]));
+}
+
+#[tokio::test]
+async fn status_exits_with_6_only_in_a_certain_outage() {
+    let fake = Fake::new();
+    let endpoint = fake.on_tcp().await;
+    for (clients, expected) in [("served", 0), ("unknown", 0), ("partly-served", 6), ("not-served", 6)] {
+        fake.script(|s| s.group = Answer::Is(Status { clients: clients.into(), ..steady() }));
+        for format in ["table", "json"] {
+            let output = vipctl(&[&endpoint], &["-o", format, "status"]).await;
+            assert_eq!(code(output.status), expected, "{clients}: {}", text(&output.stdout));
+        }
+    }
 }
 
 #[tokio::test]

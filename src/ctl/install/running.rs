@@ -41,7 +41,7 @@ impl Running {
 
     /// Waits until all members vote, so that this member can restart safely. Fails if that takes longer than `limit`.
     pub(super) async fn wait_for_all_votes(&self, limit: Duration) -> Result<(), Error> {
-        let question = in_service::Arguments { all: true, votes: true, wait: None };
+        let question = in_service::Arguments { all: true, votes: true, ..Default::default() };
         wait(&self.client, &question, limit, Duration::ZERO).await.map_err(|error| {
             let cause =
                 format!("a restart could cost the cluster its majority, so nothing was changed: {error}");

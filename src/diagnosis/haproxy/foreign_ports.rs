@@ -2,19 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use super::config;
 use crate::finding::{Finding, Level};
 use crate::host::Root;
 use vipd_api::problem::Names;
 use vipd_config::HealthConfig;
+use vipd_haproxy_cfg::files::{self, Files};
 use vipd_net::survey::Network;
 
 pub fn foreign_ports(root: &Root, network: &Network, health: &HealthConfig) -> Option<Finding> {
-    let binds = config::all_binds_beside(root, health.haproxy_socket.as_deref())?;
+    let Files { config, unread, .. } = &*files::read_beside(root, health.haproxy_socket.as_deref());
+    if !unread.is_empty() || config.frontends.is_empty() || config.binds().any(|bind| bind.ports.is_none()) {
+        return None;
+    }
     let is_checked = |port: u16| health.tcp.iter().any(|address| address.ends_with(&format!(":{port}")));
     let is_foreign = |port: &u16| {
         health.service_ports.contains(port)
-            && !binds.iter().any(|bind| bind.has_port(*port))
+            && !config.binds().any(|bind| bind.has_port(*port))
             && !is_checked(*port)
     };
     let listening = network.listeners.iter().map(|socket| socket.address.port());

@@ -199,9 +199,16 @@ impl Engine {
     }
 
     /// Returns a service frontend that worked before HAProxy's last reload, and fails most requests since then.
-    pub(super) fn broken_by_reload(&self) -> Option<&String> {
+    pub fn broken_by_reload(&self) -> Option<&String> {
         let mut frontends = self.service_frontends();
         frontends.find(|(_, frontend)| frontend.is_broken_by_reload(self.now)).map(|(name, _)| name)
+    }
+
+    /// Returns true while it is too early for [`Self::broken_by_reload`] to show. The failures first have to outweigh the answers
+    /// of a whole window.
+    pub fn is_reload_untested(&self) -> bool {
+        let mut reloads = self.service_frontends().filter_map(|(_, frontend)| frontend.reload);
+        reloads.any(|reload| self.now.since(reload.at) < RECOVERY_WINDOW + REJECTION_SPAN)
     }
 
     /// Returns true if the frontend `name` is part of the declared service, or if vipd cannot tell.

@@ -9,8 +9,6 @@ use vipd_model::{Checkup, Time};
 #[derive(Debug, Default)]
 pub(super) struct NewProcess {
     id: Option<u32>,
-    /// When vipd first saw that process.
-    since: Time,
     wait: Option<Wait>,
 }
 
@@ -37,7 +35,6 @@ impl NewProcess {
         };
         if checkup.process != self.id {
             self.id = checkup.process;
-            self.since = now;
             if let Some(wait) = &mut self.wait {
                 wait.reloads = wait.reloads.saturating_add(1);
             }
@@ -70,14 +67,14 @@ impl Engine {
 
     fn unchecked_backend(&self) -> Option<&String> {
         let backends = &self.checkup.proxies_down.as_ref()?.backends;
-        let age = self.now.since(self.new_process.since);
-        let restored = backends.restored.iter().filter(|name| age < self.first_result_within(name));
-        backends.unchecked.iter().chain(restored).next()
+        let is_pending =
+            |(name, idle_at): &(&String, &Option<Duration>)| **idle_at < Some(self.first_check(name));
+        backends.unchecked.first().or_else(|| Some(backends.restored.iter().find(is_pending)?.0))
     }
 
-    /// HAProxy starts the first check of each server within one interval, and by default gives it another to complete.
-    fn first_result_within(&self, backend: &str) -> Duration {
-        let interval = self.contacts.view().check_intervals.longest.get(backend);
-        interval.copied().unwrap_or(UNKNOWN_SPREAD).saturating_mul(2)
+    /// How soon a new process begins to check the servers of `backend`.
+    fn first_check(&self, backend: &str) -> Duration {
+        let known = self.contacts.view().check_intervals.first_check.get(backend);
+        known.copied().unwrap_or(UNKNOWN_SPREAD.saturating_mul(2))
     }
 }

@@ -1,3 +1,5 @@
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
 use super::*;
 
 fn reader() -> Reader {
@@ -316,8 +318,42 @@ async fn the_load_does_not_wait_for_the_servers() {
         let _request_for_servers = listener.accept().await.unwrap();
         assert!(matches!(load.get(), Some(Load::Full(_))), "{load:?}");
     };
-    let mut reader = reader();
-    tokio::join!(haproxy, reader.read(&path, |early| load.set(early).unwrap()));
+    let reader = Arc::new(Mutex::new(reader()));
+    tokio::join!(haproxy, read(&reader, &path, |early| load.set(early).unwrap()));
+}
+
+/// Reads from a new HAProxy whose last server has passed its check. `end` follows that row.
+async fn read_with_servers(rows_before: &str, end: &str) -> Attempt {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("admin.sock");
+    let listener = tokio::net::UnixListener::bind(&path).unwrap();
+    let proxies = format!("Pid: 1\n\n# {}\nshop,BACKEND,UP,0,1,0,,0,1,0\n\n", Proxy::COLUMNS.join(","));
+    let servers = format!("# {}\n{rows_before}shop,UP,0,L4OK,one{end}", Server::COLUMNS.join(","));
+    let haproxy = async {
+        for (command, response) in [(COMMANDS, &proxies), (SERVERS_COMMAND, &servers)] {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_exact(&mut command.to_vec()).await.unwrap();
+            let _ = stream.write_all(response.as_bytes()).await;
+        }
+    };
+    let reader = Arc::new(Mutex::new(reader()));
+    tokio::join!(haproxy, read(&reader, &path, drop)).1
+}
+
+#[tokio::test]
+async fn the_servers_are_read_whole_or_not_believed() {
+    let row = format!("{},UP,0,INI\n", "x".repeat(1010));
+    for (kibibytes, end, is_read, is_too_large) in
+        [(6 << 10, "\n\n", true, false), (1, "\n", false, false), (130 << 10, "\n\n", false, true)]
+    {
+        let attempt = read_with_servers(&row.repeat(kibibytes), end).await;
+        let backends = attempt.reading.unwrap().down.backends;
+        assert_eq!(
+            (backends.up.contains("shop"), attempt.is_too_large),
+            (is_read, is_too_large),
+            "{kibibytes}"
+        );
+    }
 }
 
 #[test]
@@ -327,6 +363,11 @@ fn only_a_check_of_the_new_process_is_evidence() {
     for (servers, unchecked, restored) in [
         (&["shop,UP,0,L4OK,one,,0,4"][..], false, false),
         (&["shop,UP,0,L4OK,one,,0,900"], false, true),
+        (&["shop,UP,0,L7OK,one,,0,900,0,0,"], false, true),
+        (&["shop,UP,0,* L7OK,one,,0,900,200,0,"], false, false),
+        (&["shop,UP,0,L7OK,one,,0,900,0,0,(tcp-check)"], false, false),
+        (&["shop,UP,0,L4OK,one,,0,900,,1,"], false, false),
+        (&["checks,UP,0,L7OK,one,,0,900,200", "shop,UP,0,,one,checks/one,0,900"], false, false),
         (&["shop,DOWN 1/2,0,INI,one,,0,4"], true, false),
         (&["shop,UP 2/3,0,L4CON,one,,0,900"], true, false),
         (&["shop,UP,0,L4OK,one,,0,4", "shop,UP 1/3,1,INI,spare,,0,4"], false, false),
@@ -334,7 +375,7 @@ fn only_a_check_of_the_new_process_is_evidence() {
     ] {
         for mut reader in [reader(), Reader::new([].into(), Meter::default())] {
             let backends = reader.sees(Instant::now(), "Uptime_sec: 3", &rows, servers).down.backends;
-            let found = (backends.unchecked.contains("shop"), backends.restored.contains("shop"));
+            let found = (backends.unchecked.contains("shop"), backends.restored.contains_key("shop"));
             assert_eq!(found, (unchecked, restored), "{servers:?}");
         }
     }
@@ -346,4 +387,22 @@ fn a_required_backend_with_weight_0_is_marked() {
         ["shop,BACKEND,DOWN,0,1,0,,0,0,0", "mail,BACKEND,DOWN,0,1,0,,0,0,0", "other,BACKEND,UP,0,1,0,,0,1,0"];
     let backends = with_servers(&rows, &["shop,UP,0,L4OK", "mail,DOWN,0,L4CON"]).backends;
     assert_eq!((backends.down.len(), Vec::from_iter(backends.weightless)), (2, vec!["shop".to_owned()]));
+}
+
+#[test]
+fn a_running_check_confirms_no_restored_state() {
+    let (mut reader, start) = (reader(), Instant::now());
+    for (second, pid, check, idle_at) in [
+        (0, 1, "L4OK", Some(0)),
+        (1, 1, "L4OK", Some(1)),
+        (30, 1, "* L4OK", Some(1)),
+        (31, 1, "L4OK", Some(31)),
+        (32, 2, "* L4OK", None),
+        (90, 2, "L7OK", None),
+    ] {
+        let (info, server) = (format!("Pid: {pid}"), format!("shop,UP,0,{check},one,,0,900"));
+        let now = start + Duration::from_secs(second);
+        let backends = reader.sees(now, &info, &["shop,BACKEND,UP,0,1,0,,0,1,0"], &[&server]).down.backends;
+        assert_eq!(backends.restored["shop"], idle_at.map(Duration::from_secs), "second {second}");
+    }
 }

@@ -79,6 +79,13 @@ impl Admin for AdminService {
         Ok(Response::new(self.handler(&request).find_connection(request.into_inner()).await?))
     }
 
+    async fn check_haproxy_files(
+        &self,
+        _: Request<proto::HaproxyFilesRequest>,
+    ) -> Result<Response<proto::HaproxyFiles>, Status> {
+        Ok(Response::new(self.0.haproxy_files().await?))
+    }
+
     async fn get_iam_policies(
         &self,
         _: Request<proto::IamPoliciesRequest>,

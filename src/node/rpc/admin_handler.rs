@@ -175,6 +175,9 @@ pub trait Examiner: Send + Sync + 'static {
     /// Examines this member when it is not in a cluster. The diagnosis includes what the member is waiting for.
     fn examine_alone(&self) -> BoxFuture<'_, proto::Diagnosis>;
 
+    /// Tells whether HAProxy is newer than its files. The error says why this host cannot tell.
+    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, &'static str>>;
+
     /// Lists the ports on which this member would answer clients.
     fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts>;
 
@@ -346,6 +349,14 @@ impl AdminHandler {
             tokio::join!(examiner.examine(status.clone()), examiner.service_ports());
         let service_ports = Some(service_ports);
         Ok(proto::Findings { member: status.seen_by, findings, service_ports })
+    }
+
+    pub async fn haproxy_files(&self) -> Result<proto::HaproxyFiles, Failure> {
+        self.examiner()?.haproxy_files().await.map_err(|why| {
+            let cause = format!("vipd cannot tell whether HAProxy runs its files, because {why}");
+            let next = "read in HAProxy's log whether the reload has worked, wait ten seconds, and leave out --reloaded";
+            Failure::new(FailureKind::Usage, cause, next)
+        })
     }
 
     pub async fn iam_policies(&self) -> Result<proto::IamPolicies, Failure> {

@@ -13,6 +13,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/vipd.v1.Admin/TransferLeader", &[Operator]),
     ("/vipd.v1.Admin/Order", &[Operator]),
     ("/vipd.v1.Admin/GetIamPolicies", &[Operator, Viewer]),
+    ("/vipd.v1.Admin/CheckHaproxyFiles", &[Operator, Viewer]),
     ("/vipd.v1.Admin/FindConnection", &[Operator]),
     // Diagnose is read-only, but viewers may not call it. Its EC2 requests count against the API rate limit, which
     // could delay the next move.

@@ -8,9 +8,9 @@ use aws_sdk_ec2::types::{
 };
 use vipd_cloud::Cloud as _;
 use vipd_cloud::inspect::{
-    EniFacts, ForeignTables, Inspect, InstanceEni, InterfaceAddresses, Reached, TableFacts,
+    EniFacts, ForeignTables, Inspect, InstanceEni, InterfaceAddresses, Reached, TableFacts, UnmanagedTables,
 };
-use vipd_model::route::{CloudError, ElasticIp, Stamp, Swap, UnmanagedRoute};
+use vipd_model::route::{CloudError, ElasticIp, Stamp, Swap};
 use vipd_model::{AllocationId, EniId};
 
 use super::addresses::any_of;
@@ -48,13 +48,12 @@ impl Inspect for Ec2 {
         self.own_vpc.foreign()
     }
 
-    async fn unmanaged_routes(&self, stamp: Stamp) -> Result<Vec<UnmanagedRoute>, CloudError> {
+    async fn unmanaged_tables(&self, stamp: Stamp) -> Result<UnmanagedTables, CloudError> {
         let Some(vpc) = self.vpc_of_tables(stamp).await?.filter(|_| !self.vips.is_empty()) else {
-            return Ok(Vec::new());
+            return Ok(UnmanagedTables::default());
         };
         let (chosen, found) = (self.tables_now(), self.tables_of(vpc, stamp).await?);
-        let unmanaged = found.iter().filter(|table| !chosen.has(table));
-        Ok(unmanaged.flat_map(|table| routes::unmanaged(table, &self.vips)).collect())
+        Ok(routes::unmanaged_tables(found.iter().filter(|table| !chosen.has(table)), &self.vips))
     }
 
     async fn eni_facts(&self, eni: &EniId, stamp: Stamp) -> Result<EniFacts, CloudError> {

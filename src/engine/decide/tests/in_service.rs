@@ -161,19 +161,17 @@ impl World {
 }
 
 #[test]
-fn a_restored_state_counts_after_twice_the_longest_interval() {
+fn a_restored_state_counts_once_its_first_check_has_ended() {
     let mut w = World::follower_in_service();
-    let every = |millis| Arc::new([("app".to_owned(), ms(millis))].into());
-    let check_intervals =
-        CheckIntervals { failure: every(500), longest: every(2_000), ..CheckIntervals::default() };
+    let first_check = Arc::new([("app".into(), secs(3))].into());
+    let check_intervals = CheckIntervals { first_check, ..CheckIntervals::default() };
     w.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
-    let restored = || Backends { restored: ["app".to_owned()].into(), ..Backends::default() };
-    assert!(!w.reads_process(1, restored()));
-    w.run(ms(3_900));
-    assert!(!w.reads_process(1, restored()));
-    w.run(ms(200));
-    assert!(w.reads_process(1, restored()));
-    assert!(!w.reads_process(2, restored()));
+    for (idle_at, is_in_service) in [(None, false), (Some(ms(2_900)), false), (Some(secs(3)), true)] {
+        let restored = || Backends { restored: [("app".to_owned(), idle_at)].into(), ..Backends::default() };
+        w.reads_process(1, restored());
+        w.run(secs(30));
+        assert_eq!(w.reads_process(1, restored()), is_in_service, "{idle_at:?}");
+    }
 }
 
 #[test]

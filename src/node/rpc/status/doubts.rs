@@ -1,6 +1,7 @@
 //! What a member only suspects about its clients. A doubt makes the verdict `unknown`, and never pages.
 
 use super::members::Seen;
+use vipd_api::advice::{GO_BACK, IF_MAINTENANCE};
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
 use vipd_model::{DeclaredPart, Part, PartState};
@@ -13,6 +14,7 @@ pub(super) const REASONS: [Kind; 4] =
 pub(super) fn is_in_doubt(member: &Seen<'_>) -> bool {
     let rejections = &member.requests;
     !rejections.failing_frontends.is_empty()
+        || !rejections.broken_by_reload.is_empty()
         || !rejections.failing_in_a_row.is_empty()
         || rejections.idle_without_servers
         || rejections.rows_unread
@@ -29,7 +31,7 @@ fn has_unseen_backend(member: &Seen<'_>) -> bool {
 pub(super) fn warnings(members: &[Seen<'_>]) -> Vec<Problem> {
     let serving = || members.iter().filter(|m| m.may_serve());
     [
-        per_member(serving(), failing_frontends),
+        per_member(serving(), |m, who| broken_by_reload(m, who).or_else(|| failing_frontends(m, who))),
         per_member(serving(), failing_in_a_row),
         per_member(members, kept_connections),
         per_member(serving(), delay),
@@ -72,6 +74,16 @@ fn failing_in_a_row(m: &Seen<'_>, who: &Names) -> Option<Problem> {
             "this moves no client, and ends with a success or after ten minutes without a request",
         ),
     )
+}
+
+fn broken_by_reload(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let frontend = &m.requests.broken_by_reload;
+    (!frontend.is_empty()).then(|| {
+        let summary = format!(
+            "frontend {frontend} on {who} worked before HAProxy's last reload, and now fails most requests"
+        );
+        Problem::new(Kind::FrontendFails, summary).with_remedy(GO_BACK).with_remark(IF_MAINTENANCE)
+    })
 }
 
 fn failing_frontends(m: &Seen<'_>, who: &Names) -> Option<Problem> {

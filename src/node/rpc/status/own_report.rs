@@ -171,6 +171,9 @@ impl View<'_> {
             broken: d.broken_backends().take(BACKENDS_NAMED).map(name).collect(),
             failing_in_a_row: d.backends_failing_in_a_row().take(FRONTENDS_NAMED).map(name).collect(),
             fails_kept_connections: d.fails_kept_connections(),
+            broken_by_reload: d.broken_by_reload().map(name).unwrap_or_default(),
+            reload_untested: d.is_reload_untested(),
+            statistics_too_large: d.checkup().are_statistics_too_large,
         }
     }
 

@@ -1,13 +1,12 @@
-//! Detects problems with the cluster and its members, and suggests remedies. Functions that need only a `proto::Status`
-//! are shared with `doctor`.
+//! Detects problems with the cluster and its members, and suggests remedies. `doctor` prints them too.
 
 use super::certificates::{expired_certificates, expiry};
 use super::members::Seen;
 use super::{View, declared, doubts, ports, unmanaged};
 use crate::report::Blocker;
 use vipd_api::advice::{
-    NO_QUORUM, PROXIES_MAY_DIFFER, READ_ROWS, disk_remedy, held, lingering, too_old, two_haproxys,
-    without_declared_parts,
+    FEWER_SERVERS, NO_QUORUM, PROXIES_MAY_DIFFER, READ_ROWS, disk_remedy, held, lingering, too_old,
+    two_haproxys, without_declared_parts,
 };
 use vipd_api::config_drift::{Difference, differences, differing_cas};
 use vipd_api::problem::{Kind, Names, per_member};
@@ -374,7 +373,9 @@ fn blind_check(m: &Seen<'_>, who: &Names) -> Option<Problem> {
     (m.is_reachable && !m.agreed.witness).then(|| {
         Problem::new(Kind::CheckBlind, format!("a health check on {who} cannot look at HAProxy"))
             .because(why)
-            .with_remedy(if m.requests.rows_unread {
+            .with_remedy(if m.requests.statistics_too_large {
+                FEWER_SERVERS
+            } else if m.requests.rows_unread {
                 READ_ROWS
             } else {
                 "check the settings of [health], and that vipd may open the socket"

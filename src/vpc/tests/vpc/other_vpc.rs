@@ -46,7 +46,7 @@ async fn a_tagged_foreign_table_is_never_managed() {
     assert_eq!(ec2.foreign_tables(), [("rtb-0s".parse().unwrap(), "vpc-2".to_owned())].into());
     assert_eq!(eni_requests(&fake), 1);
 
-    ec2.unmanaged_routes(STAMP).await.unwrap();
+    ec2.unmanaged_tables(STAMP).await.unwrap();
     assert_eq!(fake.asked().last().unwrap().field("Filter.1.Value.1"), "vpc-1");
 }
 

@@ -234,8 +234,18 @@ async fn unmanaged_routes_to_the_vip_are_found() {
         "</routeSet>",
         "</routeSet><tagSet><item><key>vipd:cluster</key><value>edge</value></item></tagSet>",
     );
+    let associated = |table: String, with: &str| {
+        table.replace(
+            "</routeSet>",
+            &format!("</routeSet><associationSet><item>{with}</item></associationSet>"),
+        )
+    };
+    let subnet = "<subnetId>subnet-0a</subnetId>";
     let all = [
         table("rtb-0a", &eni),
+        associated(table("rtb-0j", &range("0.0.0.0/0", "nat-0a")), subnet),
+        associated(table("rtb-0k", ""), "<main>true</main>"),
+        associated(table("rtb-0l", &firewall), subnet),
         tagged,
         table("rtb-0c", &eni),
         table("rtb-0d", ""),
@@ -254,7 +264,12 @@ async fn unmanaged_routes_to_the_vip_are_found() {
     config.route_table_tag = Some(("vipd:cluster".to_owned(), "edge".to_owned()));
     let ec2 = ec2_with(&sdk(), &config);
     for _ in 0..2 {
-        let found = ec2.unmanaged_routes(STAMP).await.unwrap();
+        let found = ec2.unmanaged_tables(STAMP).await.unwrap();
+        assert_eq!(
+            (found.unrouted, found.unrouted_main),
+            (vec!["rtb-0j".parse().unwrap()], "rtb-0k".parse().ok())
+        );
+        let found = found.routes;
         let found: Vec<_> =
             found.iter().map(|r| (r.table.as_str(), &*r.destination, r.target.as_str())).collect();
         let vip = "192.168.77.10/32";

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::host::Root;
+use crate::words::Variables;
+use vipd_config::root::Root;
 
 /// The maximum number of processes to scan when looking for HAProxy.
 const PROCESSES_MAX: usize = 10_000;
@@ -11,42 +12,39 @@ const PROCESSES_MAX: usize = 10_000;
 const UNITS: [&str; 4] =
     ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
 
-pub(super) type Variables = BTreeMap<String, String>;
-
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Launch {
-    /// The configuration files, in the order in which HAProxy reads them. The paths have no leading slash.
+pub(crate) struct Launch {
+    /// The files and directories that `-f` names. The paths have no leading slash.
+    pub arguments: Vec<String>,
+    /// The configuration files, in the order in which HAProxy reads them.
     pub files: Vec<String>,
     pub variables: Variables,
 }
 
 /// Finds out how the running HAProxy was started. Falls back to reading haproxy.service if the process is not visible,
 /// as is the case when vipd runs under its systemd unit.
-pub(super) fn find(root: &Root) -> Launch {
-    with_all_files(root, of_processes(root).next().unwrap_or_else(|| of_unit(root)))
+pub(crate) fn find(root: &Root) -> Launch {
+    find_all(root).next().unwrap_or_else(|| of_unit(root))
 }
 
-/// Like [`find`], for each of the HAProxy processes that are visible, the newest first.
-pub(super) fn find_all(root: &Root) -> impl Iterator<Item = Launch> {
-    of_processes(root).map(|launch| with_all_files(root, launch))
-}
-
-fn with_all_files(root: &Root, Launch { mut files, variables }: Launch) -> Launch {
-    if files.is_empty() {
-        files.push("etc/haproxy/haproxy.cfg".to_owned());
+impl Launch {
+    fn new(root: &Root, mut arguments: Vec<String>, variables: Variables) -> Self {
+        if arguments.is_empty() {
+            arguments.push("etc/haproxy/haproxy.cfg".to_owned());
+        }
+        // If `-f` names a directory, HAProxy reads the .cfg files in it (management guide, "-f").
+        let in_folder = |file: &String| {
+            let names = root.names(file).into_iter().filter(|name| name.ends_with(".cfg"));
+            let inside: Vec<_> = names.map(|name| format!("{file}/{name}")).collect();
+            if root.can_list(file) { inside } else { vec![file.clone()] }
+        };
+        Self { files: arguments.iter().flat_map(in_folder).collect(), arguments, variables }
     }
-    // If `-f` names a directory, HAProxy reads the .cfg files in it (management guide, "-f").
-    let in_folder = |file: String| {
-        let names = root.names(&file).into_iter().filter(|name| name.ends_with(".cfg"));
-        let inside: Vec<_> = names.map(|name| format!("{file}/{name}")).collect();
-        if root.can_list(&file) { inside } else { vec![file] }
-    };
-    Launch { files: files.into_iter().flat_map(in_folder).collect(), variables }
 }
 
 /// Reads the command line and environment of the HAProxy processes in this network namespace. The newest comes first,
 /// because older ones are usually only draining their connections.
-fn of_processes(root: &Root) -> impl Iterator<Item = Launch> {
+pub(crate) fn find_all(root: &Root) -> impl Iterator<Item = Launch> {
     let own = root.link("proc/self/ns/net");
     let processes = root.names("proc").into_iter().filter(|name| name.bytes().all(|b| b.is_ascii_digit()));
     let haproxys = processes.take(PROCESSES_MAX).filter_map(|pid| {
@@ -60,10 +58,7 @@ fn of_processes(root: &Root) -> impl Iterator<Item = Launch> {
     haproxys.into_iter().rev().map(|(files, pid)| {
         let environment = root.read(&format!("proc/{pid}/environ")).unwrap_or_default();
         let variables = environment.split('\0').filter_map(|entry| entry.split_once('='));
-        Launch {
-            files,
-            variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-        }
+        Launch::new(root, files, variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     })
 }
 
@@ -103,7 +98,7 @@ fn of_unit(root: &Root) -> Launch {
         None => word.to_owned(),
     };
     let command = command.unwrap_or_default().split_whitespace().map(value).collect::<Vec<_>>().join(" ");
-    Launch { files: files(command.split_whitespace()), variables }
+    Launch::new(root, files(command.split_whitespace()), variables)
 }
 
 /// The files that a command line passes with `-f`.

@@ -1,0 +1,76 @@
+//! Tests the advice on HAProxy's settings, and the check of whether HAProxy runs its files.
+
+use std::time::{Duration, SystemTime};
+
+use super::host::{Host, haproxy_host};
+use crate::haproxy::{self, Loaded};
+
+const EXAMPLE: &str = include_str!("../../../cluster/deploy/haproxy/haproxy.cfg");
+
+fn health() -> vipd_config::HealthConfig {
+    super::config("route_tables = [\"rtb-0a\"]\n[health]\nrequired_backends = [\"application\"]").health
+}
+
+fn lacking(cfg: &str, kernel_idle: &str) -> String {
+    let host = haproxy_host(cfg, &[]).with("proc/sys/net/ipv4/tcp_keepalive_time", kernel_idle);
+    haproxy::lacking_settings(&host.root(), &health()).map(|found| found.finding).unwrap_or_default()
+}
+
+/// Each case replaces one text of the example, in which a semicolon ends a line. An empty result means that nothing is lacking.
+#[test]
+fn only_a_lacking_setting_is_named() {
+    let (frontend, check, page) =
+        ("default_backend application", "option httpchk GET /healthz", "replaces the 503");
+    let sorry = |more: &str| {
+        format!("{frontend};use_backend sorry if {{ nbsrv(application) eq 0 }};backend sorry;{more}")
+    };
+    let none_up =
+        |rule: &str| format!("{frontend};acl none_up nbsrv(application) lt 1;http-request return {rule}");
+    for (old, new, expected) in [
+        ("bind *:80", "bind *:443 ssl", ""),
+        ("clitcpka-idle 10s", "", "keepalives"),
+        ("clitcpka-idle 10s", "clitcpka-idle 300", "keepalives"),
+        ("clitcpka-cnt 4", "no option clitcpka", "keepalives"),
+        ("option clitcpka", ".if defined(A);option clitcpka;.endif", ""),
+        (" hdr Connection close", "", "a 503 page"),
+        (" check", "", "health checks"),
+        ("default-server on-marked-down shutdown-sessions", "", "on-marked-down"),
+        (check, "", "httpchk"),
+        (check, "default-server healthcheck web", ""),
+        (check, "server a a:80 track checks/a;backend checks;server a a:80 check", "httpchk"),
+        (check, "server a a:80 track c/a on-marked-down shutdown-sessions;backend c;option httpchk", ""),
+        (frontend, &none_up("status 503 if none_up"), page),
+        (frontend, &none_up("status 503 unless !none_up"), page),
+        (frontend, &none_up("status 503 hdr connection close if none_up"), ""),
+        (frontend, &none_up("status 200 if ! none_up"), ""),
+        (frontend, &none_up("status 503 if { path /healthz } none_up"), ""),
+        (frontend, &sorry("server page a:80"), page),
+        (frontend, &sorry("server page a:80;http-response set-header Connection close"), ""),
+        (frontend, &sorry("errorfile 503 /etc/sorry.http"), ""),
+        (
+            frontend,
+            "use_backend application if { nbsrv(application) gt 0 };default_backend b;backend b;server b b:1",
+            page,
+        ),
+    ] {
+        let found = lacking(&EXAMPLE.replace(old, &new.replace(';', "\n")), "7200");
+        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{new}: {found}");
+    }
+    assert_eq!(lacking(&EXAMPLE.replace("clitcpka-idle 10s", ""), "30"), "", "the kernel's time is short");
+    let without_reject = EXAMPLE.replace("http-request reject", "#");
+    assert!(lacking(&without_reject.replace("*:80", "*:443 ssl"), "0").contains("HTTP/2"));
+    assert_eq!(
+        lacking(&format!("{without_reject}\nlisten db\n mode tcp\n bind :1 ssl\n option tcpka"), "0"),
+        ""
+    );
+}
+
+#[test]
+fn haproxy_has_to_be_newer_than_its_files() {
+    let loaded = |host: &Host, started| haproxy::loaded(&host.root(), &health(), started);
+    let before = SystemTime::now() - Duration::from_secs(1);
+    let host = haproxy_host(EXAMPLE, &[]);
+    assert_eq!(loaded(&host, before), Loaded::No("/etc/haproxy/haproxy.cfg".to_owned()));
+    assert_eq!(loaded(&host, SystemTime::now()), Loaded::Yes);
+    assert_eq!(loaded(&Host::new(), before), Loaded::Unknown);
+}

@@ -1,0 +1,146 @@
+//! Derives how soon HAProxy's checks show the state of each backend.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::{Config, Known, Proxy, Server};
+use vipd_model::CheckIntervals;
+
+/// How many `track` options in a row are followed.
+const TRACKING_DEPTH: usize = 4;
+
+/// HAProxy ignores shorter intervals when it spreads the first checks (`SRV_CHK_INTER_THRES` in its source).
+const SPREAD_MIN: Duration = Duration::from_secs(1);
+
+/// The longest time among a backend's active servers, and among its backups. `None` if it has no such server.
+type ByRole = [Option<Known<Duration>>; 2];
+
+impl Config {
+    /// Leaves out a backend without a `server` line, because its servers may be added at run time.
+    pub fn check_intervals(&self) -> CheckIntervals {
+        let spread = self.spread();
+        let failure = Longest::new(self, Server::failure_interval);
+        let first_check = Longest::new(self, |server| server.first_check(spread, self.max_spread));
+        CheckIntervals {
+            failure: failure.table(|[active, backups]| active.or(backups)),
+            failure_of_backups: failure.table(|[_, backups]| backups),
+            first_check: first_check.table(|roles| roles.into_iter().flatten().reduce(longer)),
+        }
+    }
+
+    /// HAProxy spreads the first checks over the shortest interval of the whole file that is at least [`SPREAD_MIN`]. Which
+    /// interval a server has depends on its state, so this is an upper bound.
+    fn spread(&self) -> Known<Duration> {
+        let mut longest = Some(Duration::ZERO);
+        let mut certain = None;
+        for backend in self.backends.values() {
+            for server in &backend.as_ref()?.servers {
+                let range = server.interval_range();
+                longest = longer(longest, range.map(|(_, most)| most));
+                if let Some((least, most)) = range
+                    && least >= SPREAD_MIN
+                {
+                    certain = Some(most.min(certain.unwrap_or(most)));
+                }
+            }
+        }
+        certain.or(longest)
+    }
+}
+
+impl Server {
+    /// The interval of the check that shows the failure of a working server. With `observe`, the member with the clients
+    /// notices a failure at once, and a standby only after all its checks.
+    fn failure_interval(&self) -> Known<Duration> {
+        let times = if self.is_checked? && self.observes? { self.fall? } else { 1 };
+        Some(self.main_interval()?.saturating_mul(times))
+    }
+
+    /// How soon a new process begins to check a working server. `spread-checks` may add half an interval.
+    fn first_check(&self, spread: Known<Duration>, max_spread: Option<Duration>) -> Known<Duration> {
+        let own = self.main_interval()?;
+        let base = if own.is_zero() || own >= SPREAD_MIN { own } else { own.max(spread?) };
+        Some(base.saturating_add(own / 2).min(max_spread.unwrap_or(Duration::MAX)))
+    }
+
+    fn main_interval(&self) -> Known<Duration> {
+        if self.is_checked? {
+            self.inter
+        } else if self.has_agent? {
+            self.agent_inter
+        } else {
+            Some(Duration::ZERO)
+        }
+    }
+
+    /// The shortest and the longest interval, whatever the server's state.
+    fn interval_range(&self) -> Known<(Duration, Duration)> {
+        let all = [Some(self.main_interval()?), self.fastinter?, self.downinter?].into_iter().flatten();
+        let most = all.clone().chain(self.has_agent?.then_some(self.agent_inter?)).max()?;
+        Some((all.min()?, most))
+    }
+}
+
+fn longer(one: Known<Duration>, other: Known<Duration>) -> Known<Duration> {
+    Some(one?.max(other?))
+}
+
+/// Finds the longest time among each backend's servers, and among the servers that they track.
+struct Longest<'a, F> {
+    config: &'a Config,
+    time_of: F,
+    /// The results for the backends of which a server is tracked.
+    tracked: BTreeMap<&'a str, ByRole>,
+}
+
+impl<'a, F: Fn(&Server) -> Known<Duration>> Longest<'a, F> {
+    fn new(config: &'a Config, time_of: F) -> Self {
+        let mut longest = Self { config, time_of, tracked: BTreeMap::new() };
+        let mut tracked: Vec<(&str, &Proxy)> = Vec::new();
+        for (name, backend) in &config.backends {
+            let servers = backend.iter().flat_map(|backend| &backend.servers);
+            let names = servers.filter_map(|server| server.tracked(name)?);
+            tracked.extend(names.filter_map(|(name, _)| Some((name, config.backend(name)?))));
+        }
+        tracked.sort_by_key(|(name, _)| *name);
+        tracked.dedup_by_key(|(name, _)| *name);
+        // Each round follows one more `track`, so that a cycle costs no more than a chain.
+        longest.tracked.extend(tracked.iter().map(|(name, _)| (*name, [Some(Some(Duration::ZERO)); 2])));
+        for _ in 0..TRACKING_DEPTH {
+            longest.tracked =
+                tracked.iter().map(|(name, backend)| (*name, longest.by_role(name, backend))).collect();
+        }
+        longest
+    }
+
+    fn by_role(&self, name: &str, backend: &Proxy) -> ByRole {
+        let [mut active, mut backups]: ByRole = [None, None];
+        for server in &backend.servers {
+            let Some(is_backup) = server.is_backup else { return [Some(None); 2] };
+            let time = longer((self.time_of)(server), self.of_tracked(name, server));
+            let role = if is_backup { &mut backups } else { &mut active };
+            *role = Some(longer(time, role.unwrap_or(time)));
+        }
+        [active, backups]
+    }
+
+    fn of_tracked(&self, backend: &str, server: &Server) -> Known<Duration> {
+        let Some((backend, name)) = server.tracked(backend)? else { return Some(Duration::ZERO) };
+        let [active, backups] = *self.tracked.get(backend)?;
+        if self.config.backend(backend)?.backup_names.contains(name) {
+            backups?
+        } else {
+            active.or(backups)?
+        }
+    }
+
+    fn table(&self, pick: impl Fn(ByRole) -> Option<Known<Duration>>) -> Arc<BTreeMap<Arc<str>, Duration>> {
+        let mut table = BTreeMap::new();
+        for (name, backend) in &self.config.backends {
+            let time = backend.as_ref().and_then(|backend| pick(self.by_role(name, backend))?);
+            table.extend(time.map(|time| (Arc::clone(name), time)));
+        }
+        Arc::new(table)
+    }
+}

@@ -1,0 +1,27 @@
+//! Finds HAProxy's configuration on this host, and parses it into typed sections.
+//!
+//! Invariant: what the files do not tell is unknown, and never a guess. The parser evaluates no `.if`, and resolves no host name.
+//!
+//! ```text
+//!   launch --paths, variables--> files --lines--> words --> parser --> Config --> intervals
+//! ```
+
+#![warn(unreachable_pub)]
+
+mod bind;
+pub mod files;
+mod intervals;
+mod launch;
+mod model;
+mod parser;
+mod rules;
+mod section;
+mod server;
+#[cfg(test)]
+mod tests;
+mod words;
+
+pub use self::bind::Bind;
+pub use self::model::{Config, Frontend, Known, Proxy, Settings};
+pub use self::rules::{Fallback, Page};
+pub use self::server::Server;

@@ -1,0 +1,127 @@
+//! The sections of HAProxy's configuration, as far as vipd depends on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::{Bind, Fallback, Server};
+
+/// A value, or `None` if it depends on a `.if`, on an unknown variable, or on a file that was not read.
+pub type Known<T> = Option<T>;
+
+/// Returns the value that holds whichever of two branches HAProxy takes.
+pub(crate) fn either<T: Clone + PartialEq>(one: &Known<T>, other: &Known<T>) -> Known<T> {
+    if one == other { one.clone() } else { None }
+}
+
+#[derive(PartialEq, Debug, Default)]
+pub struct Config {
+    /// The `frontend` and `listen` sections that are not disabled.
+    pub frontends: Vec<Frontend>,
+    /// The `backend` and `listen` sections. A backend is unknown if two branches define it differently.
+    pub backends: BTreeMap<Arc<str>, Known<Arc<Proxy>>>,
+    /// The paths of the runtime sockets.
+    pub sockets: Vec<String>,
+    /// `max-spread-checks`, if it is certainly set.
+    pub max_spread: Option<Duration>,
+}
+
+#[derive(PartialEq, Debug)]
+pub struct Frontend {
+    pub name: Arc<str>,
+    pub binds: Vec<Bind>,
+    pub proxy: Arc<Proxy>,
+}
+
+/// The content of a section. Equal sections share one, because a generated file may have a hundred thousand.
+///
+/// The settings are those that hold in every branch of a `.if`. The servers and the rules are those of all branches.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Proxy {
+    pub settings: Settings,
+    /// Servers with the same options appear once.
+    pub servers: BTreeSet<Server>,
+    pub backup_names: BTreeSet<String>,
+    /// The targets of `use_backend`.
+    pub used_backends: BTreeSet<String>,
+    pub fallbacks: Vec<Fallback>,
+    /// It has a page of statistics or health.
+    pub shows_status: bool,
+    /// It has servers, or answers requests by a rule.
+    pub serves: bool,
+}
+
+/// What a section inherits from its `defaults`, and may override. In the default value, everything is unknown.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Settings {
+    pub is_enabled: Known<bool>,
+    pub is_http: Known<bool>,
+    pub has_keepalives: Known<bool>,
+    /// `None` stands for the kernel's time.
+    pub keepalive_idle: Known<Option<Duration>>,
+    /// The checks go beyond a TCP handshake.
+    pub has_protocol_check: Known<bool>,
+    /// It closes the connection after every response.
+    pub closes_connections: Known<bool>,
+    /// It closes the connection after HAProxy's own 503.
+    pub closes_after_503: Known<bool>,
+    pub rejects_without_servers: Known<bool>,
+    pub default_backend: Known<Option<String>>,
+    pub(crate) default_server: Server,
+}
+
+impl Settings {
+    pub(crate) fn built_in() -> Self {
+        Self {
+            is_enabled: Some(true),
+            is_http: Some(false),
+            has_keepalives: Some(false),
+            keepalive_idle: Some(None),
+            has_protocol_check: Some(false),
+            closes_connections: Some(false),
+            closes_after_503: Some(false),
+            rejects_without_servers: Some(false),
+            default_backend: Some(None),
+            default_server: Server::built_in(),
+        }
+    }
+
+    pub(crate) fn either(&self, other: &Self) -> Self {
+        Self {
+            is_enabled: either(&self.is_enabled, &other.is_enabled),
+            is_http: either(&self.is_http, &other.is_http),
+            has_keepalives: either(&self.has_keepalives, &other.has_keepalives),
+            keepalive_idle: either(&self.keepalive_idle, &other.keepalive_idle),
+            has_protocol_check: either(&self.has_protocol_check, &other.has_protocol_check),
+            closes_connections: either(&self.closes_connections, &other.closes_connections),
+            closes_after_503: either(&self.closes_after_503, &other.closes_after_503),
+            rejects_without_servers: either(&self.rejects_without_servers, &other.rejects_without_servers),
+            default_backend: either(&self.default_backend, &other.default_backend),
+            default_server: self.default_server.either(&other.default_server),
+        }
+    }
+}
+
+impl Config {
+    pub fn backend(&self, name: &str) -> Known<&Proxy> {
+        self.backends.get(name)?.as_deref()
+    }
+
+    pub fn binds(&self) -> impl Iterator<Item = &Bind> {
+        self.frontends.iter().flat_map(|frontend| &frontend.binds)
+    }
+
+    /// The frontends that do more than show statistics or health.
+    pub fn services(&self) -> impl Iterator<Item = &Frontend> {
+        self.frontends.iter().filter(|frontend| self.only_shows_status(&frontend.proxy) != Some(true))
+    }
+
+    fn only_shows_status(&self, frontend: &Proxy) -> Known<bool> {
+        let mut involved = vec![frontend];
+        // A name that is computed for each request matches no backend, so the result is unknown.
+        for name in frontend.settings.default_backend.as_ref()?.iter().chain(&frontend.used_backends) {
+            involved.push(self.backend(name)?);
+        }
+        Some(involved.iter().any(|proxy| proxy.shows_status) && !involved.iter().any(|proxy| proxy.serves))
+    }
+}

@@ -1,0 +1,209 @@
+//! Follows the structure of HAProxy's configuration: sections, inheritance, variables and conditional blocks.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use crate::model::either;
+use crate::section::{Kind, Place, Section};
+use crate::words::{self, Variables};
+use crate::{Config, Frontend, Proxy, Settings};
+
+/// The sections that are no proxies. Some have `bind` and `server` lines, which are not for clients.
+#[rustfmt::skip]
+const OTHER_SECTIONS: [&str; 15] = [
+    "acme", "cache", "crt-store", "fcgi-app", "global", "healthcheck", "http-errors", "log-forward", "log-profile", "mailers",
+    "peers", "program", "resolvers", "ring", "traces",
+];
+
+#[derive(Default)]
+pub(crate) struct Parser {
+    config: Config,
+    variables: Variables,
+    section: Section,
+    /// How many `.if` blocks enclose the line.
+    depth: usize,
+    /// Those of the blocks that have begun inside the current section.
+    blocks: Vec<Block>,
+    /// The branch with the current section's header has ended, so the next line may belong to another section.
+    is_section_in_doubt: bool,
+    has_stray_line: bool,
+    latest_defaults: Settings,
+    named_defaults: BTreeMap<String, Settings>,
+    proxies: HashSet<Arc<Proxy>>,
+}
+
+/// A `.if` block, with the settings of the current section.
+struct Block {
+    before: Settings,
+    /// What holds after each of the branches that have ended.
+    after: Option<Settings>,
+    has_else: bool,
+}
+
+impl Block {
+    fn end_branch(&mut self, settings: &Settings) -> &Settings {
+        self.after.insert(settings.either(self.after.as_ref().unwrap_or(settings)))
+    }
+}
+
+impl Config {
+    /// Parses the text of a single file, for an HAProxy without variables.
+    pub fn parse(file: &str, text: &str) -> Self {
+        let mut parser = Parser::new(Variables::new());
+        for (number, line) in (1..).zip(text.lines()) {
+            parser.line(file, number, line);
+        }
+        parser.finish()
+    }
+}
+
+impl Parser {
+    pub(crate) fn new(variables: Variables) -> Self {
+        let mut parser = Self { variables, latest_defaults: Settings::built_in(), ..Self::default() };
+        parser.section.proxy.settings = Settings::built_in();
+        parser
+    }
+
+    pub(crate) fn line(&mut self, file: &str, number: usize, line: &str) {
+        let words = words::split(line, &self.variables);
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        match words.as_slice() {
+            [] | [".diag" | ".notice" | ".warning" | ".alert", ..] => {}
+            [".if", ..] => {
+                self.depth += 1;
+                self.blocks.push(Block {
+                    before: self.section.proxy.settings.clone(),
+                    after: None,
+                    has_else: false,
+                });
+            }
+            [word @ (".elif" | ".else"), ..] => self.next_branch(*word == ".else"),
+            [".endif", ..] => self.end_block(),
+            ["defaults", arguments @ ..] => self.begin(Kind::Defaults, arguments),
+            ["frontend", arguments @ ..] => self.begin(Kind::Frontend, arguments),
+            ["backend", arguments @ ..] => self.begin(Kind::Backend, arguments),
+            ["listen", arguments @ ..] => self.begin(Kind::Listen, arguments),
+            [word, ..] if OTHER_SECTIONS.contains(word) => self.begin(Kind::Other, &[]),
+            _ if self.section.kind == Kind::Other => self.global_line(&words),
+            _ => {
+                self.has_stray_line |= self.is_section_in_doubt;
+                let is_conditional = self.depth > 0 || self.is_section_in_doubt;
+                self.section.line(&words, Place { file, number, is_conditional });
+            }
+        }
+    }
+
+    /// The file may have had a `defaults` section.
+    pub(crate) fn skip_file(&mut self) {
+        self.begin(Kind::Other, &[]);
+        self.latest_defaults = Settings::default();
+    }
+
+    pub(crate) fn finish(mut self) -> Config {
+        self.end_section();
+        if self.has_stray_line {
+            self.config.backends.values_mut().for_each(|backend| *backend = None);
+            for frontend in &mut self.config.frontends {
+                Arc::make_mut(&mut frontend.proxy).settings = Settings::default();
+            }
+        }
+        self.config
+    }
+
+    fn global_line(&mut self, words: &[&str]) {
+        match words {
+            ["presetenv", name, _] if self.variables.contains_key(*name) => {}
+            ["setenv" | "presetenv", name, value] => {
+                let value = if self.depth > 0 { "$" } else { value };
+                self.variables.insert((*name).to_owned(), value.to_owned());
+            }
+            ["max-spread-checks", time] => {
+                self.config.max_spread =
+                    words::millis(time).filter(|time| self.depth == 0 && !time.is_zero());
+            }
+            ["stats", "socket", address, ..] => {
+                let path = address.strip_prefix("unix@").unwrap_or(address);
+                self.config.sockets.extend(path.starts_with('/').then(|| path.to_owned()));
+            }
+            _ => {}
+        }
+    }
+
+    fn next_branch(&mut self, is_else: bool) {
+        let Some(block) = self.blocks.last_mut() else {
+            self.is_section_in_doubt = true;
+            return;
+        };
+        block.end_branch(&std::mem::replace(&mut self.section.proxy.settings, block.before.clone()));
+        block.has_else = is_else;
+    }
+
+    fn end_block(&mut self) {
+        self.depth = self.depth.saturating_sub(1);
+        let Some(mut block) = self.blocks.pop() else {
+            self.is_section_in_doubt = true;
+            return;
+        };
+        let after = block.end_branch(&self.section.proxy.settings).clone();
+        self.section.proxy.settings = if block.has_else { after } else { after.either(&block.before) };
+    }
+
+    fn begin(&mut self, kind: Kind, arguments: &[&str]) {
+        self.end_section();
+        let settings = match arguments {
+            [.., "from", parent] => self.named_defaults.get(*parent).cloned().unwrap_or_default(),
+            _ if kind == Kind::Defaults => Settings::built_in(),
+            _ => self.latest_defaults.clone(),
+        };
+        self.is_section_in_doubt = false;
+        self.section = Section {
+            kind,
+            name: arguments.first().copied().unwrap_or_default().to_owned(),
+            proxy: Proxy { settings, ..Proxy::default() },
+            is_conditional: self.depth > 0,
+            ..Section::default()
+        };
+    }
+
+    fn end_section(&mut self) {
+        let Section { kind, name, mut proxy, mut binds, is_conditional, .. } =
+            std::mem::take(&mut self.section);
+        // The section ends inside these blocks, so HAProxy may not have taken the branch that leads here.
+        for block in self.blocks.drain(..) {
+            proxy.settings =
+                proxy.settings.either(&block.before).either(block.after.as_ref().unwrap_or(&block.before));
+        }
+        if kind == Kind::Defaults {
+            self.add_defaults(name, proxy.settings, is_conditional);
+            return;
+        }
+        let (name, proxy) = (Arc::from(name), self.shared(proxy));
+        if matches!(kind, Kind::Backend | Kind::Listen) {
+            let own = Some(Arc::clone(&proxy));
+            let entry = self.config.backends.entry(Arc::clone(&name));
+            entry.and_modify(|other| *other = either(other, &own)).or_insert(own);
+        }
+        let is_enabled = proxy.settings.is_enabled;
+        if matches!(kind, Kind::Frontend | Kind::Listen) && is_enabled != Some(false) && !binds.is_empty() {
+            binds.iter_mut().for_each(|bind| bind.is_conditional |= is_enabled.is_none());
+            self.config.frontends.push(Frontend { name, binds, proxy });
+        }
+    }
+
+    fn add_defaults(&mut self, name: String, settings: Settings, is_conditional: bool) {
+        let replacing =
+            |earlier: &Settings| if is_conditional { earlier.either(&settings) } else { settings.clone() };
+        self.latest_defaults = replacing(&self.latest_defaults);
+        let named = replacing(self.named_defaults.get(&name).unwrap_or(&settings));
+        self.named_defaults.insert(name, named);
+    }
+
+    fn shared(&mut self, proxy: Proxy) -> Arc<Proxy> {
+        if let Some(equal) = self.proxies.get(&proxy) {
+            return Arc::clone(equal);
+        }
+        let proxy = Arc::new(proxy);
+        self.proxies.insert(Arc::clone(&proxy));
+        proxy
+    }
+}

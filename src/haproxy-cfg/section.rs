@@ -1,0 +1,140 @@
+//! Applies the lines of one `defaults`, `frontend`, `backend` or `listen` section.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::rules::{self, Fallback, Page, Test};
+use crate::words::{known, time};
+use crate::{Bind, Proxy};
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Kind {
+    Defaults,
+    #[default]
+    Frontend,
+    Backend,
+    Listen,
+    Other,
+}
+
+#[derive(Default)]
+pub(crate) struct Section {
+    pub kind: Kind,
+    pub name: String,
+    pub proxy: Proxy,
+    pub binds: Vec<Bind>,
+    /// Its header is inside a `.if`.
+    pub is_conditional: bool,
+    pub acls: BTreeMap<String, Test>,
+}
+
+/// Where a line stands.
+#[derive(Clone, Copy)]
+pub(crate) struct Place<'a> {
+    pub file: &'a str,
+    pub number: usize,
+    pub is_conditional: bool,
+}
+
+impl Place<'_> {
+    fn shown(self) -> String {
+        format!("{}:{}", self.file, self.number)
+    }
+}
+
+impl Section {
+    pub(crate) fn line(&mut self, words: &[&str], place: Place<'_>) {
+        let settings = &mut self.proxy.settings;
+        match words {
+            [word @ ("enabled" | "disabled")] => settings.is_enabled = Some(*word == "enabled"),
+            ["mode", "health"] | ["stats" | "monitor-uri", ..] => self.proxy.shows_status = true,
+            ["mode", mode] => settings.is_http = known(mode).map(|mode| mode == "http"),
+            ["option", name, ..] => self.option(name, Some(true)),
+            ["no", "option", name, ..] => self.option(name, Some(false)),
+            ["default", "option", name, ..] => self.option(name, None),
+            ["clitcpka-idle", idle] => settings.keepalive_idle = time(idle, Duration::from_secs(1)).map(Some),
+            ["errorfile", "503", ..] | ["errorfiles", ..] | ["http-error", "status", "503", ..] => {
+                settings.closes_after_503 = Some(rules::closes(words));
+            }
+            ["http-response" | "http-after-response", rule @ ..] if rules::closes(rule) => {
+                settings.closes_connections = Some(true);
+            }
+            ["default_backend", name] => {
+                settings.default_backend = known(name).map(|name| Some(name.to_owned()))
+            }
+            ["default-server", options @ ..] => settings.default_server.apply(options),
+            ["server", name, _, options @ ..] | ["server-template", name, _, _, options @ ..] => {
+                self.add_server(name, options);
+            }
+            ["bind", addresses, options @ ..] => {
+                self.binds.extend(Bind::parse(&place.shown(), addresses, options, place.is_conditional));
+            }
+            ["acl", name, test @ ..] => {
+                self.acls.extend(Test::parse(test, &self.name).map(|test| ((*name).to_owned(), test)));
+            }
+            ["use_backend", name, condition @ ..] => self.use_backend(name, condition, place),
+            ["http-request", rule @ ..] => self.request_rule(rule, place),
+            ["dispatch" | "redirect", ..] => self.proxy.serves = true,
+            _ => {}
+        }
+    }
+
+    fn option(&mut self, name: &str, is_on: Option<bool>) {
+        let settings = &mut self.proxy.settings;
+        match name {
+            "clitcpka" | "tcpka" => settings.has_keepalives = is_on,
+            "httpchk" | "tcp-check" | "external-check" => settings.has_protocol_check = is_on,
+            "httpclose" => settings.closes_connections = is_on,
+            _ => {}
+        }
+    }
+
+    fn add_server(&mut self, name: &str, options: &[&str]) {
+        let mut server = self.proxy.settings.default_server.clone();
+        server.apply(options);
+        if server.is_backup == Some(true) {
+            self.proxy.backup_names.insert(name.to_owned());
+        }
+        self.proxy.servers.insert(server);
+        self.proxy.serves = true;
+    }
+
+    fn use_backend(&mut self, name: &str, condition: &[&str], place: Place<'_>) {
+        self.proxy.used_backends.insert(name.to_owned());
+        for (backend, applies) in rules::counted_backends(condition, &self.name, &self.acls) {
+            let page = match (applies, backend == name) {
+                (true, false) => Page::Backend(name.to_owned()),
+                (false, true) => Page::DefaultBackend,
+                _ => continue,
+            };
+            self.proxy.fallbacks.push(Fallback { backend, page, place: place.shown() });
+        }
+    }
+
+    fn request_rule(&mut self, rule: &[&str], place: Place<'_>) {
+        match rule {
+            ["use-service", "prometheus-exporter", ..] => self.proxy.shows_status = true,
+            ["redirect" | "use-service", ..] => self.proxy.serves = true,
+            ["reject", ..] if !rules::counted_backends(rule, &self.name, &self.acls).is_empty() => {
+                self.proxy.settings.rejects_without_servers = Some(true);
+            }
+            ["return", ..] => {
+                let closes = rules::closes(rule);
+                self.proxy.serves = true;
+                if closes && !rule.contains(&"if") && !rule.contains(&"unless") {
+                    self.proxy.settings.closes_connections = Some(true);
+                }
+                for (backend, applies) in rules::counted_backends(rule, &self.name, &self.acls) {
+                    if applies {
+                        self.proxy.fallbacks.push(Fallback {
+                            backend,
+                            page: Page::Own { closes },
+                            place: place.shown(),
+                        });
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Reads the options of `server` and `default-server` (HAProxy's manual, "Server and default-server options").
+
+use std::time::Duration;
+
+use crate::model::{Known, either};
+use crate::words::{is_list, known, millis};
+
+/// A server's options. In the default value, everything is unknown.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct Server {
+    pub is_checked: Known<bool>,
+    pub has_agent: Known<bool>,
+    pub is_backup: Known<bool>,
+    pub observes: Known<bool>,
+    pub shuts_sessions_down: Known<bool>,
+    /// A `healthcheck` section describes its check (HAProxy 3.4).
+    pub has_own_check: Known<bool>,
+    pub inter: Known<Duration>,
+    /// These two are `None` unless they differ from `inter`.
+    pub fastinter: Known<Option<Duration>>,
+    pub downinter: Known<Option<Duration>>,
+    pub agent_inter: Known<Duration>,
+    pub fall: Known<u32>,
+    /// The server whose state this one follows, as `BACKEND/SERVER`, or as `SERVER` in the same backend.
+    pub(crate) track: Known<Option<String>>,
+}
+
+impl Server {
+    pub(crate) fn built_in() -> Self {
+        Self {
+            is_checked: Some(false),
+            has_agent: Some(false),
+            is_backup: Some(false),
+            observes: Some(false),
+            shuts_sessions_down: Some(false),
+            has_own_check: Some(false),
+            inter: Some(Duration::from_secs(2)),
+            fastinter: Some(None),
+            downinter: Some(None),
+            agent_inter: Some(Duration::from_secs(2)),
+            fall: Some(3),
+            track: Some(None),
+        }
+    }
+
+    pub(crate) fn either(&self, other: &Self) -> Self {
+        Self {
+            is_checked: either(&self.is_checked, &other.is_checked),
+            has_agent: either(&self.has_agent, &other.has_agent),
+            is_backup: either(&self.is_backup, &other.is_backup),
+            observes: either(&self.observes, &other.observes),
+            shuts_sessions_down: either(&self.shuts_sessions_down, &other.shuts_sessions_down),
+            has_own_check: either(&self.has_own_check, &other.has_own_check),
+            inter: either(&self.inter, &other.inter),
+            fastinter: either(&self.fastinter, &other.fastinter),
+            downinter: either(&self.downinter, &other.downinter),
+            agent_inter: either(&self.agent_inter, &other.agent_inter),
+            fall: either(&self.fall, &other.fall),
+            track: either(&self.track, &other.track),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, options: &[&str]) {
+        let mut words = options.iter().copied();
+        // The word after an option that is not listed here may be its value.
+        let mut may_be_value = false;
+        while let Some(word) = words.next() {
+            let is_value = std::mem::take(&mut may_be_value);
+            match word {
+                "check" | "no-check" => self.is_checked = Some(word == "check"),
+                "agent-check" | "no-agent-check" => self.has_agent = Some(word == "agent-check"),
+                "backup" | "no-backup" => self.is_backup = Some(word == "backup"),
+                "observe" => self.observes = words.next().and_then(known).map(|layer| layer != "none"),
+                "on-marked-down" => self.shuts_sessions_down = words.next().map(|_| true),
+                "healthcheck" => self.has_own_check = words.next().map(|_| true),
+                "inter" => self.inter = words.next().and_then(millis),
+                "fastinter" => self.fastinter = words.next().and_then(millis).map(Some),
+                "downinter" => self.downinter = words.next().and_then(millis).map(Some),
+                "agent-inter" => self.agent_inter = words.next().and_then(millis),
+                "fall" => self.fall = words.next().and_then(|count| count.parse().ok()),
+                "track" => self.track = words.next().and_then(known).map(|name| Some(name.to_owned())),
+                _ if is_list(word) || (known(word).is_none() && !is_value) => *self = Self::default(),
+                _ => may_be_value = true,
+            }
+        }
+    }
+
+    /// Returns the backend and the name of the server that this one tracks. `backend` is this server's own.
+    pub fn tracked<'a>(&'a self, backend: &'a str) -> Known<Option<(&'a str, &'a str)>> {
+        let name = self.track.as_ref()?.as_deref();
+        Some(name.map(|name| name.split_once('/').unwrap_or((backend, name))))
+    }
+}

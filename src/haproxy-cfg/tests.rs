@@ -1,0 +1,45 @@
+//! Tests the parser. `tests/e2e/haproxy_cfg.rs` compares it with a running HAProxy.
+
+mod intervals;
+mod random;
+
+use crate::Config;
+
+/// A semicolon in `text` ends a line.
+fn parse(text: &str) -> Config {
+    Config::parse("haproxy.cfg", &text.replace(';', "\n"))
+}
+
+#[test]
+fn only_a_status_page_is_no_service() {
+    for (text, is_service) in [
+        ("listen stats; bind :1; stats enable; listen web; server one a:1", false),
+        ("frontend health; monitor-uri /up; bind :1", false),
+        (
+            "frontend metrics; bind :1; http-request use-service prometheus-exporter if { path /metrics }",
+            false,
+        ),
+        ("frontend stats; bind :1; default_backend page; backend page; stats uri /", false),
+        ("defaults a; default_backend app; defaults b; frontend stats from b; bind :1; stats enable", false),
+        ("listen web; bind :1; stats enable; server one a:1", true),
+        ("frontend web; bind :1; monitor-uri /up; use_backend %[req.hdr(host)]", true),
+        ("frontend web; bind :1; monitor-uri /up; http-request redirect scheme https", true),
+        (
+            "defaults a; default_backend a; defaults; frontend f from a; bind :1; stats enable; backend a; server a a:1",
+            true,
+        ),
+        ("defaults; stats enable; frontend web; bind :1", true),
+    ] {
+        assert_eq!(parse(text).services().count(), usize::from(is_service), "{text}");
+    }
+}
+
+#[test]
+fn an_unread_file_may_have_had_defaults() {
+    let mut parser = crate::parser::Parser::new([].into());
+    parser.skip_file();
+    for line in ["backend a", "server a a:1 check", "defaults", "backend b", "server b b:1 check"] {
+        parser.line("second.cfg", 1, line);
+    }
+    assert_eq!(Vec::from_iter(parser.finish().check_intervals().failure.keys().map(AsRef::as_ref)), ["b"]);
+}

@@ -1,0 +1,102 @@
+//! Splits a line into words, and reads their values (HAProxy's manual, sections 2.2 to 2.5).
+//!
+//! A variable whose value is unknown stays in its word as it is written, so a `$` marks a word as unknown.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::Known;
+
+pub(crate) type Variables = BTreeMap<String, String>;
+
+/// How much variables may add to one line. A limit is needed because each `setenv` can multiply the length of a value.
+const EXPANSION_MAX_BYTES: usize = 4096;
+
+/// Returns the words of `line`, without quotes and without the comment.
+pub(crate) fn split(line: &str, variables: &Variables) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+    let mut room = EXPANSION_MAX_BYTES;
+    let mut chars = line.chars();
+    while let Some(c) = chars.next() {
+        match (c, quote) {
+            ('#', None) => break,
+            (' ' | '\t' | '\r' | '\n', None) => words.extend(word.take()),
+            ('"' | '\'', None) => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
+            (_, Some(open)) if c == open => quote = None,
+            ('\\', None | Some('"')) => word.get_or_insert_default().extend(chars.next()),
+            ('$', Some('"')) => {
+                let (reference, rest) = split_reference(chars.as_str());
+                chars = rest.chars();
+                let Some(value) = value_of(reference, variables).filter(|value| value.len() <= room) else {
+                    word.get_or_insert_default().extend(["$", reference]);
+                    continue;
+                };
+                room -= value.len();
+                let is_list = is_list(reference);
+                for c in value.chars() {
+                    if is_list && c.is_whitespace() {
+                        words.extend(word.take());
+                    } else {
+                        word.get_or_insert_default().push(c);
+                    }
+                }
+            }
+            _ => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// Splits the text after a `$` into the reference, with its braces, and the rest.
+fn split_reference(text: &str) -> (&str, &str) {
+    let end = if text.starts_with('{') {
+        text.find('}').map(|brace| brace + 1)
+    } else {
+        text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+    };
+    text.split_at(end.unwrap_or(text.len()))
+}
+
+/// Looks up `NAME`, `{NAME}`, `{NAME-default}` or `{NAME[*]}`.
+fn value_of<'a>(reference: &'a str, variables: &'a Variables) -> Known<&'a str> {
+    let inner = reference.trim_start_matches('{').trim_end_matches('}').trim_end_matches("[*]");
+    let (name, default) =
+        inner.split_once('-').map_or((inner, None), |(name, default)| (name, Some(default)));
+    let value = variables.get(name).map(String::as_str).or(default)?;
+    known(value)
+}
+
+pub(crate) fn known(word: &str) -> Known<&str> {
+    (!word.contains('$')).then_some(word)
+}
+
+/// Returns true for a reference that may stand for any number of words.
+pub(crate) fn is_list(word: &str) -> bool {
+    word.contains("[*]}")
+}
+
+/// Parses a time. A number without a unit is a multiple of `default_unit`.
+pub(crate) fn time(word: &str, default_unit: Duration) -> Known<Duration> {
+    let number = word.trim_end_matches(char::is_alphabetic);
+    let unit = match word.strip_prefix(number)? {
+        "" => default_unit,
+        "us" => Duration::from_micros(1),
+        "ms" => Duration::from_millis(1),
+        "s" => Duration::from_secs(1),
+        "m" => Duration::from_mins(1),
+        "h" => Duration::from_hours(1),
+        "d" => Duration::from_hours(24),
+        _ => return None,
+    };
+    unit.checked_mul(number.parse().ok()?)
+}
+
+pub(crate) fn millis(word: &str) -> Known<Duration> {
+    time(word, Duration::from_millis(1))
+}

@@ -1,0 +1,103 @@
+//! Compares vipd's model of `haproxy.cfg` with what a running HAProxy reports for the same file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write as _};
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Command, Stdio};
+
+use vipd_haproxy_cfg::Config;
+
+use crate::lab::{BOUND, until};
+
+/// A row of `show stat`, by the names of its columns.
+type Row = BTreeMap<String, String>;
+
+/// What both sides know about a server.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Server {
+    is_backup: bool,
+    /// `None` for a server without a check.
+    fall: Option<u32>,
+    tracked: String,
+}
+
+/// An HAProxy in a network namespace of its own.
+struct Haproxy(Child);
+
+impl Drop for Haproxy {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Returns HAProxy's statistics, and the ports on which it listens.
+fn run(text: &str) -> (Vec<Row>, BTreeSet<u16>) {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, socket) = (dir.path().join("haproxy.cfg"), dir.path().join("admin.sock"));
+    std::fs::write(&file, format!("{text}\nglobal\n    stats socket {}\n", socket.display())).unwrap();
+    let mut command = Command::new("unshare");
+    command.args(["--net", "sh", "-c", r#"ip link set lo up && exec haproxy -db -f "$0""#]).arg(file);
+    let haproxy = Haproxy(command.env_remove("PORT").stdout(Stdio::null()).spawn().unwrap());
+    let mut stream =
+        until("HAProxy answers", BOUND, || UnixStream::connect(&socket).map_err(|e| e.to_string()));
+    stream.write_all(b"show stat\n").unwrap();
+    let table = io::read_to_string(stream).unwrap();
+    let mut lines =
+        table.trim_start_matches("# ").trim_end().lines().map(|line| line.split(',').map(str::to_owned));
+    let columns = lines.next().unwrap();
+    let rows = lines.map(|cells| columns.clone().zip(cells).collect()).collect();
+
+    let sockets = std::fs::read_to_string(format!("/proc/{}/net/tcp", haproxy.0.id())).unwrap();
+    let sockets = sockets.lines().map(|line| Vec::from_iter(line.split_whitespace()));
+    let listening = sockets.filter(|fields| fields[3] == "0A");
+    let ports =
+        listening.map(|fields| u16::from_str_radix(fields[1].split_once(':').unwrap().1, 16).unwrap());
+    (rows, ports.collect())
+}
+
+/// `other_ports` are those that HAProxy binds outside of its frontends.
+fn assert_agree(text: &str, other_ports: &[u16]) {
+    let (model, (rows, ports)) = (Config::parse("haproxy.cfg", text), run(text));
+    let modes = |kind: &str| -> BTreeMap<&str, Option<bool>> {
+        let of_kind = rows.iter().filter(|row| row["svname"] == kind);
+        of_kind.map(|row| (row["pxname"].as_str(), Some(row["mode"] == "http"))).collect()
+    };
+    let frontends = model.frontends.iter().map(|frontend| (&*frontend.name, frontend.proxy.settings.is_http));
+    assert_eq!(BTreeMap::from_iter(frontends), modes("FRONTEND"));
+    let backends = model.backends.keys().map(|name| (&**name, model.backend(name).unwrap().settings.is_http));
+    assert_eq!(BTreeMap::from_iter(backends), modes("BACKEND"));
+    let bound = model.binds().flat_map(|bind| bind.ports.clone().unwrap());
+    assert_eq!(BTreeSet::from_iter(bound.chain(other_ports.iter().copied())), ports);
+
+    for name in model.backends.keys() {
+        let reported =
+            rows.iter().filter(|row| row["pxname"] == **name && row["type"] == "2").map(|row| Server {
+                is_backup: row["bck"] == "1",
+                fall: row["check_fall"].parse().ok(),
+                tracked: row["tracked"].clone(),
+            });
+        let parsed = model.backend(name).unwrap().servers.iter().map(|server| Server {
+            is_backup: server.is_backup.unwrap(),
+            fall: server.is_checked.unwrap().then(|| server.fall.unwrap()),
+            tracked: server
+                .tracked(name)
+                .unwrap()
+                .map(|(backend, name)| format!("{backend}/{name}"))
+                .unwrap_or_default(),
+        });
+        assert_eq!(BTreeSet::from_iter(parsed), BTreeSet::from_iter(reported), "backend {name}");
+    }
+}
+
+#[test]
+fn the_model_agrees_with_haproxy_on_every_spelling() {
+    assert_agree(include_str!("../fuzz/seeds/spellings.cfg"), &[8086]);
+}
+
+#[test]
+fn the_model_agrees_with_haproxy_on_the_example() {
+    let example = include_str!("../../cluster/deploy/haproxy/haproxy.cfg");
+    let lines = example.lines().filter(|line| !line.contains("/run/haproxy") && !line.contains("chroot"));
+    assert_agree(&Vec::from_iter(lines).join("\n"), &[]);
+}

@@ -511,7 +511,9 @@ impl Examiner for Doctor {
                 Ok(Loaded::Yes) => String::new(),
                 Ok(Loaded::No(path)) => not_loaded(&path),
                 Err(UnknownStart::NoResponse) => "HAProxy does not answer on its runtime socket".to_owned(),
-                Ok(Loaded::Unknown) => return Err("it does not find them on this host"),
+                Ok(Loaded::Unknown) => {
+                    return Err("it finds none on this host that name health.haproxy_socket");
+                }
                 Err(UnknownStart::NotReported) => return Err("HAProxy is older than 2.4"),
             };
             Ok(proto::HaproxyFiles { problem })

@@ -59,17 +59,32 @@ pub fn read_beside(root: &Root, socket: Option<&Path>) -> Arc<Files> {
 /// Returns which of that HAProxy's files and directories has changed last, and when. Returns `None` if vipd sees none of them.
 pub fn last_change(root: &Root, socket: Option<&Path>) -> Option<(SystemTime, String)> {
     let find = || {
-        let Launch { files, arguments, .. } = launch_beside(root, socket);
+        let launch = launch_beside(root, socket);
+        // These may be the package's files, beside an HAProxy that runs others.
+        let read = read_once(root, launch.clone());
+        if read.unread.is_empty() && !has_socket(root, &read.config, socket) {
+            return None;
+        }
+        let Launch { files, arguments, .. } = launch;
         arguments.iter().chain(&files).filter_map(|path| Some((root.changed(path)?, Root::shown(path)))).max()
     };
     background::run(find).ok()?
 }
 
 fn launch_beside(root: &Root, socket: Option<&Path>) -> Launch {
-    let has_socket = |launch: &Launch| {
-        read_once(root, launch.clone()).config.sockets.iter().any(|path| Some(Path::new(path)) == socket)
-    };
-    launch::find_all(root).take(HAPROXYS_MAX).find(has_socket).unwrap_or_else(|| launch::find(root))
+    let mut launches = launch::find_all(root).take(HAPROXYS_MAX);
+    let found = launches.find(|launch| has_socket(root, &read_once(root, launch.clone()).config, socket));
+    found.unwrap_or_else(|| launch::find(root))
+}
+
+/// Two paths may name one socket, as `/var/run` is a link to `/run`.
+fn has_socket(root: &Root, config: &Config, socket: Option<&Path>) -> bool {
+    let Some(socket) = socket.and_then(Path::to_str) else { return false };
+    let inode = |path: &str| root.version(path.trim_start_matches('/'));
+    config
+        .sockets
+        .iter()
+        .any(|path| path == socket || (inode(path).is_some() && inode(path) == inode(socket)))
 }
 
 /// Parses the files, unless they are unchanged. Callers wait for each other, so that a large file is parsed only once.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::model::longer;
 use crate::{Config, Known, Proxy, Server};
 use vipd_model::CheckIntervals;
 
@@ -80,10 +81,6 @@ impl Server {
         let most = all.clone().chain(self.has_agent?.then_some(self.agent_inter?)).max()?;
         Some((all.min()?, most))
     }
-}
-
-fn longer(one: Known<Duration>, other: Known<Duration>) -> Known<Duration> {
-    Some(one?.max(other?))
 }
 
 /// Finds the longest time among each backend's servers, and among the servers that they track.

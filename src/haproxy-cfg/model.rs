@@ -14,6 +14,10 @@ pub(crate) fn either<T: Clone + PartialEq>(one: &Known<T>, other: &Known<T>) -> 
     if one == other { one.clone() } else { None }
 }
 
+pub(crate) fn longer(one: Known<Duration>, other: Known<Duration>) -> Known<Duration> {
+    Some(one?.max(other?))
+}
+
 #[derive(PartialEq, Debug, Default)]
 pub struct Config {
     /// The `frontend` and `listen` sections that are not disabled.

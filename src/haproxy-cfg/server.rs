@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::{Known, either};
+use crate::model::{Known, either, longer};
 use crate::words::{is_list, known, millis};
 
 /// A server's options. In the default value, everything is unknown.
@@ -15,6 +15,7 @@ pub struct Server {
     pub shuts_sessions_down: Known<bool>,
     /// A `healthcheck` section describes its check (HAProxy 3.4).
     pub has_own_check: Known<bool>,
+    /// If the branches of a `.if` differ, this and `agent_inter` are the longest, because vipd only waits for them.
     pub inter: Known<Duration>,
     /// These two are `None` unless they differ from `inter`.
     pub fastinter: Known<Option<Duration>>,
@@ -51,10 +52,10 @@ impl Server {
             observes: either(&self.observes, &other.observes),
             shuts_sessions_down: either(&self.shuts_sessions_down, &other.shuts_sessions_down),
             has_own_check: either(&self.has_own_check, &other.has_own_check),
-            inter: either(&self.inter, &other.inter),
+            inter: longer(self.inter, other.inter),
             fastinter: either(&self.fastinter, &other.fastinter),
             downinter: either(&self.downinter, &other.downinter),
-            agent_inter: either(&self.agent_inter, &other.agent_inter),
+            agent_inter: longer(self.agent_inter, other.agent_inter),
             fall: either(&self.fall, &other.fall),
             track: either(&self.track, &other.track),
         }

@@ -232,7 +232,10 @@ fn the_unit_confines_reloads_and_stops_vipd() {
     assert_eq!(field("VmLck:") != "0", limit("Max locked memory") == "unlimited", "{limits}");
     // vipd starts without real-time priority, because its start could starve HAProxy. Every thread gets it afterwards.
     assert_eq!(booted.show(UNIT, "CPUSchedulingPolicy"), "0");
-    assert_eq!(policies(&booted), ["SCHED_RR".to_owned()].into());
+    until("no thread is parsing", BOUND, || {
+        let found = policies(&booted);
+        holds(found == ["SCHED_RR".to_owned()].into(), || format!("{found:?}"))
+    });
     // vipd's files under /proc belong to root, so no other user can read its memory (proc(5), prctl(2)).
     let owner_of = |file: &str| std::fs::metadata(format!("/proc/{pid}/{file}")).unwrap().uid();
     assert_eq!((owner_of("status"), owner_of("mem")), (0, 0));

@@ -121,11 +121,13 @@ fn filled_in(page: &str) -> String {
             hosts += 1;
             return format!("name = \"host-{hosts}\"");
         }
+        if line.starts_with("listen = \"FILL IN\"") {
+            return format!("listen = \"10.0.9.1:{}\"", line.rsplit(':').next().unwrap());
+        }
         let host = format!("10.0.9.{hosts}:7400");
         line.replace("member = \"FILL IN\"", &member)
             .replace("priority = \"FILL IN\"", "priority = 1000")
             .replace("haproxy_socket = \"FILL IN\"", "haproxy_socket = \"/run/haproxy/admin.sock\"")
-            .replace("listen = \"FILL IN\"", "listen = \"10.0.9.1:7400\"")
             .replace("peer = \"FILL IN\"", &format!("peer = \"{host}\""))
             .replace("route_tables = [\"FILL IN\"]", "route_tables = [\"rtb-0a1b2c3d\"]")
             .replace("addresses = [\"FILL IN\"]", "addresses = [\"192.168.77.10/32\"]")

@@ -29,11 +29,8 @@ fn the_slowest_check_that_shows_a_failure_counts() {
         ("server a a:80 check \"${OPTIONS[*]}\"", None),
         ("server a a:80 track x/a", None),
         ("default-server check", None),
-        (".if a; default-server inter 9s; .else; default-server inter 1s; .endif; server a a:80 check", None),
-        (
-            ".if a; default-server inter 9s; .else; default-server inter 9s; .endif; server a a:80 check",
-            Some(9_000),
-        ),
+        (".if a; default-server inter 9s; .endif; server a a:80 check", Some(9_000)),
+        (".if a; default-server check; .endif; server a a:80", None),
         (".if a; server a a:80 check inter 9s; .else; server a a:80 check; .endif", Some(9_000)),
         ("server a a:80 check; .if a; backend other; .endif; server b b:80 check inter 9s", None),
     ] {

@@ -19,6 +19,9 @@ pub const TRIAL: &str = "as a trial: ";
 pub const READ_ROWS: &str = "compare `ls /proc/PID/fd | wc -l` of HAProxy with its limit in /proc/PID/limits, and raise \
                              that; `ss -xp` shows who holds connections to the socket";
 
+/// How the text in `systemctl status` begins if the host lacks something that vipd needs.
+pub const CANNOT_START: &str = "cannot start: ";
+
 /// The remedy if HAProxy's statistics exceed vipd's limit.
 pub const FEWER_SERVERS: &str =
     "give HAProxy fewer servers, or set health.haproxy_serving = false on every member";

@@ -3,9 +3,10 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
+use std::time::Instant;
 
 use crate::bad_input::VALID_CONFIG;
-use crate::lab::{BOUND, Lab, until};
+use crate::lab::{BOUND, Lab, text, until};
 use crate::status::others;
 
 #[test]
@@ -32,6 +33,30 @@ fn a_witness_joins_without_imds() {
     lab.ok(&["cut", "az-c", "--from", "imds"]);
     lab.ok(&["start", "az-c", "--only", "vipd"]);
     lab.wait_for_status("az-c", "it follows the leader", |s| s.leader.as_ref() == Some(&first));
+}
+
+/// After exit code 2, systemd would not start vipd again. Without the pause, it would do so every two seconds.
+#[test]
+fn a_host_that_lacks_a_directory_is_tried_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let (manager, config) = (dir.path().join("notify"), dir.path().join("vipd.toml"));
+    let notices = UnixDatagram::bind(&manager).unwrap();
+    std::fs::write(&config, VALID_CONFIG.replace("DIR", config.join("data").to_str().unwrap())).unwrap();
+    let vipd = || {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_vipd"));
+        command.arg("--config").arg(&config).stderr(Stdio::null()).env_remove("NOTIFY_SOCKET");
+        command
+    };
+    assert_eq!(vipd().status().unwrap().code(), Some(2));
+
+    let mut running = vipd().env("NOTIFY_SOCKET", &manager).spawn().unwrap();
+    let mut notice = [0; 1024];
+    notices.set_read_timeout(Some(BOUND)).unwrap();
+    let length = notices.recv(&mut notice).unwrap();
+    let (said, failed_at) = (text(&notice[..length]), Instant::now());
+    assert!(said.starts_with("STATUS=cannot start: the data directory"), "{said}");
+    assert_eq!(running.wait().unwrap().code(), Some(1));
+    assert!(failed_at.elapsed().as_secs() >= 5);
 }
 
 /// cloud-init writes the file after the package has started vipd.

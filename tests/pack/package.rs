@@ -359,30 +359,53 @@ fn fault_07_systemd_never_gives_up_on_a_crash_loop() {
     until("it owns", BOUND, || status(&booted).and_then(|s| holds(s["owner"] == "az-a", || s.to_string())));
 }
 
-/// `vipd --check` accepts these files, because only a start shows that they do not fit the host.
 #[test]
 #[ignore = "release: it boots one more host"]
-fn a_setup_that_does_not_fit_the_host_does_not_loop() {
+fn vipd_comes_back_with_what_the_host_lacks() {
     let booted = configured("");
     let good = booted.ok(&["cat", "/etc/vipd/vipd.toml"]);
-    let fails_with = |words: &str| {
-        booted.run(&["systemctl", "reset-failed", UNIT]);
-        booted.run(&["systemctl", "start", UNIT]);
-        // vipd lets systemd retry during the first three minutes after the machine's boot.
-        booted.wait_for_property(UNIT, "ActiveState", "failed", Duration::from_secs(180) + BOUND);
+    let fails_until = |words: &str, repair: &str| {
+        assert!(!booted.run(&["systemctl", "restart", UNIT]).status.success(), "{words}");
         until(words, BOUND, || holds(booted.journal().contains(words), || booted.journal()));
+        booted.ok(&["sh", "-c", repair]);
+        booted.wait_for_property(UNIT, "ActiveState", "active", BOUND * 2);
     };
-    for (right, wrong, words) in [
-        ("vip.addresses", "vip.interface = \"typo0\"\nvip.addresses", "typo0"),
-        ("admin.socket", "admin.group = \"typo\"\nadmin.socket", "this host has no group typo"),
-        ("/run/vipd/admin", "/usr/vipd/admin", "the directory must exist and be writable"),
-        ("/var/lib/vipd/data", "/usr/vipd/data", "the data directory /usr/vipd/data cannot be written"),
+    for (right, wrong, is_checked, words, repair) in [
+        (
+            "vip.addresses",
+            "vip.interface = \"late0\"\nvip.addresses",
+            true,
+            "late0",
+            "ip link add late0 type bridge",
+        ),
+        (
+            "admin.socket",
+            "admin.group = \"late\"\nadmin.socket",
+            true,
+            "no group late",
+            "groupadd -o -g $(getent group vipd-tls | cut -d: -f3) late",
+        ),
+        (
+            "/run/vipd/admin",
+            "/var/lib/vipd/late/admin",
+            false,
+            "the directory must exist",
+            "mkdir -m 777 /var/lib/vipd/late",
+        ),
     ] {
         assert!(good.contains(right), "{right}: {good}");
         booted.put("/etc/vipd/vipd.toml", good.replace(right, wrong).as_bytes());
-        fails_with(words);
+        assert_eq!(
+            booted.run(&["vipd", "--check"]).status.code(),
+            Some(if is_checked { 2 } else { 0 }),
+            "{words}"
+        );
+        fails_until(words, repair);
+        let tries =
+            booted.journal().lines().filter(|line| line.contains("ERROR") && line.contains(words)).count();
+        assert_eq!(tries, 1, "{}", booted.journal());
     }
     booted.put("/etc/vipd/vipd.toml", good.as_bytes());
-    drop_in(&booted, "SupplementaryGroups=typo");
-    fails_with("216/GROUP");
+    drop_in(&booted, "SupplementaryGroups=later");
+    fails_until("216/GROUP", "groupadd later");
 }

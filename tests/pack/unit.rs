@@ -48,7 +48,7 @@ fn the_unit_grants_only_net_admin() {
 #[test]
 fn fault_07_only_a_wrong_setup_ends_the_restarts() {
     assert_eq!((value("Restart"), number("StartLimitIntervalSec")), ("always".into(), 0));
-    assert_eq!(value("RestartPreventExitStatus"), "2 214 216");
+    assert_eq!(value("RestartPreventExitStatus"), "2 214");
 }
 
 #[test]

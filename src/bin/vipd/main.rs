@@ -17,15 +17,18 @@ use std::process::{Command, ExitCode};
 
 use clap::{CommandFactory as _, Parser};
 
+use vipd_api::advice::CANNOT_START;
 use vipd_config::Config;
 use vipd_net::NetError;
+use vipd_net::request::{ask, find_interface};
 use vipd_node::memory::dump_no_core;
 use vipd_node::rpc::listen::ListenError;
+use vipd_node::systemd::Systemd;
 use vipd_raft::store::StoreError;
-use vipd_transport::conn::socket::SocketError;
+use vipd_transport::conn::socket::{SocketAuthenticator, SocketError};
 use vipd_transport::tls::Transport;
 
-use phases::{StartOver, run};
+use phases::{StartOver, StopSignals, run};
 use place::InsideTheVpc;
 
 /// Keeps an overlay IP on a healthy HAProxy across availability zones.
@@ -36,7 +39,7 @@ use place::InsideTheVpc;
     after_help = "VIPD_LOG sets the log's filter (info, vipd=debug, ...); VIPD_MEMBER the member's name.\n\
 SIGHUP reads the file again: tables, routing, health, policy and log, and what the files of [tls] hold; the rest takes a restart, \
 and the log says so.\n\
-Exit codes: 0 stopped, 1 failed, 2 wrong configuration or data directory in use."
+Exit codes: 0 stopped, 1 failed, 2 wrong configuration; without systemd also a host that lacks what the file names."
 )]
 struct Args {
     /// The configuration file.
@@ -92,6 +95,10 @@ pub fn main() -> ExitCode {
         }
     };
     if args.check {
+        if let Err(error) = check_host(&config) {
+            eprintln!("error: {error:#}");
+            return ExitCode::from(USAGE);
+        }
         let of_certificate = transport.credentials().map(|c| c.warnings()).unwrap_or_default();
         let warnings = config.warnings().into_iter().chain(of_certificate);
         let warnings: String = warnings.map(|warning| format!("warning: {warning}\n")).collect();
@@ -124,45 +131,66 @@ pub fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(args.config, config, transport, log, &log_queue));
+    let lack = ended.as_ref().err().filter(|error| is_lack_of_the_host(error) && wait::is_under_systemd());
+    let will_retry = lack.is_some();
+    if let Some(error) = lack {
+        runtime.block_on(Systemd::of_environment().status(&format!("{CANNOT_START}{error:#}")));
+    }
     // Do not wait for threads that are still in a DNS or user lookup, because those may hang for a long time.
     runtime.shutdown_background();
-    let code = exit_code(ended);
+    let code = exit_code(ended, will_retry);
     log_queue.wait_until_written();
+    if will_retry && StopSignals::exit_at_once().is_ok() {
+        std::thread::sleep(wait::RESTART_PAUSE);
+    }
     code
 }
 
+/// Checks what the host needs whether or not vipd runs. A running vipd has the ports, and systemd creates the directories.
+fn check_host(config: &Config) -> anyhow::Result<()> {
+    SocketAuthenticator::new(config.admin_group.as_deref())?;
+    let interface = ask(|handle| async move { find_interface(&handle, &config.vip.interface).await });
+    match tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interface) {
+        Err(error @ NetError::NoInterface(_)) => Err(error.into()),
+        // A sandbox may have no netlink, which says nothing about the file.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 /// Logs the error in `ended`, if any, and returns the exit code. On `StartOver`, re-executes vipd instead.
-fn exit_code(ended: anyhow::Result<()>) -> ExitCode {
-    match ended {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) if error.is::<StartOver>() => start_again(),
-        Err(error) => {
-            tracing::error!("{error:#}");
-            ExitCode::from(if is_wrong_configuration(&error) { USAGE } else { FAILURE })
-        }
+fn exit_code(ended: anyhow::Result<()>, will_retry: bool) -> ExitCode {
+    let Err(error) = ended else { return ExitCode::SUCCESS };
+    if error.is::<StartOver>() {
+        return start_again();
     }
+    if will_retry {
+        tracing::error!(
+            "{error:#}; vipd exits in {} s, and systemd tries again",
+            wait::RESTART_PAUSE.as_secs()
+        );
+        return ExitCode::from(FAILURE);
+    }
+    tracing::error!("{error:#}");
+    ExitCode::from(if is_wrong_file(&error) || is_lack_of_the_host(&error) { USAGE } else { FAILURE })
 }
 
-/// Returns true if only an operator can fix `error`, by changing the configuration or the host. systemd restarts vipd
-/// without end after any other error.
-fn is_wrong_configuration(error: &anyhow::Error) -> bool {
-    if error.is::<InsideTheVpc>()
-        || matches!(error.downcast_ref(), Some(StoreError::Held { .. } | StoreError::Stranger { .. }))
-    {
-        return true;
-    }
-    does_not_fit_the_host(error) && !wait::is_host_booting()
+/// Returns true if the configuration cannot work on any host.
+fn is_wrong_file(error: &anyhow::Error) -> bool {
+    error.is::<InsideTheVpc>() || matches!(error.downcast_ref(), Some(StoreError::Stranger { .. }))
 }
 
-/// Returns true if the configuration names a directory, an interface, a socket, a group or a port that vipd cannot use.
-fn does_not_fit_the_host(error: &anyhow::Error) -> bool {
+/// Returns true if vipd cannot use a directory, an interface, a socket, a group or a port. Each of them can come back.
+fn is_lack_of_the_host(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
-        Some(ListenError::Tcp(error)) => error.needs_operator(),
+        Some(ListenError::Tcp(error)) => !error.was_awaited(),
         Some(ListenError::Unix(_)) => true,
         Some(ListenError::Reflection(_)) => false,
         None => {
             error.is::<SocketError>()
-                || matches!(error.downcast_ref(), Some(StoreError::Unwritable { .. }))
+                || matches!(
+                    error.downcast_ref(),
+                    Some(StoreError::Unwritable { .. } | StoreError::Held { .. })
+                )
                 || matches!(error.downcast_ref(), Some(NetError::NoInterface(_) | NetError::NotPermitted))
         }
     }

@@ -108,7 +108,7 @@ pub async fn run(
 }
 
 /// The signals that stop vipd: SIGTERM, SIGINT and SIGPWR. SIGPWR also indicates that the host is shutting down.
-struct StopSignals {
+pub struct StopSignals {
     power: Signal,
     terminate: Signal,
     interrupt: Signal,
@@ -135,7 +135,7 @@ impl StopSignals {
     }
 
     /// Makes every later stop signal exit the process at once, even if nothing waits for signals any more.
-    fn exit_at_once() -> anyhow::Result<()> {
+    pub fn exit_at_once() -> anyhow::Result<()> {
         for signal in [Self::POWER, SignalKind::terminate(), SignalKind::interrupt()] {
             let always = Arc::new(AtomicBool::new(true));
             signal_hook::flag::register_conditional_shutdown(signal.as_raw_value(), 0, always)

@@ -12,7 +12,6 @@ use tokio::task::JoinHandle;
 use vipd_config::{ConfigError, Mistake, Reason};
 use vipd_node::systemd::{Pulse, Systemd};
 use vipd_raft::store::{Store, StoreError};
-use vipd_runtime::clock;
 use vipd_transport::tls::LoadError;
 use vipd_vpc::ec2::ConnectError;
 use vipd_vpc::imds::ImdsError;
@@ -24,8 +23,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// has started vipd. The wait must stay below systemd's startup timeout of 90 s.
 const FILE_WAIT: Duration = Duration::from_secs(60);
 
-/// How long after the machine's boot an interface, a mount or the Unix group in `admin.group` may still appear.
-const BOOT_PERIOD: Duration = Duration::from_secs(180);
+/// How long vipd stays after a start for which the host lacks something. systemd's own two seconds would flood the journal.
+pub const RESTART_PAUSE: Duration = Duration::from_secs(10);
 
 /// An error type that can indicate a missing file, which may not have been written yet.
 pub trait MissingFile: std::fmt::Display {
@@ -53,7 +52,7 @@ impl MissingFile for LoadError {
     }
 }
 
-fn is_under_systemd() -> bool {
+pub fn is_under_systemd() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
@@ -61,11 +60,6 @@ fn is_under_systemd() -> bool {
 /// the exit code: systemd restarts vipd after a general failure, but not after a configuration error.
 pub fn may_succeed_later(error: &impl MissingFile) -> bool {
     is_under_systemd() && error.is_missing_file()
-}
-
-/// Returns true if systemd has started vipd so early that the host may not be complete yet.
-pub fn is_host_booting() -> bool {
-    is_under_systemd() && Duration::from_nanos(clock::now().as_nanos()) < BOOT_PERIOD
 }
 
 /// Calls `load`, and retries while its files are missing. If vipd was not started by a service manager, returns the

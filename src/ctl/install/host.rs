@@ -3,10 +3,12 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+use vipd_api::advice::CANNOT_START;
 use vipd_config::HealthConfig;
 use vipd_config::bundle::Bundle;
 use vipd_diagnosis::finding::Level;
@@ -19,6 +21,9 @@ use crate::error::{Error, Kind};
 
 /// How long HAProxy's socket may take to answer.
 const SOCKET_WAIT: Duration = Duration::from_secs(2);
+
+/// How often systemd is asked about a vipd that is starting.
+const STATUS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Checks that the bundle is for this host, and that this process may install it.
 pub(super) async fn check(bundle: &Bundle) -> Result<Network, Error> {
@@ -156,14 +161,14 @@ pub(super) fn vipd_runs() -> bool {
 }
 
 /// Checks the installed files, applies them with `systemctl reload` or `restart`, and enables vipd at boot.
-pub(super) fn activate(verb: &str) -> Result<(), Error> {
-    let steps: [(&str, &[&str]); 4] = [
-        ("vipd", &["--check"]),
-        ("systemctl", &["daemon-reload"]),
-        ("systemctl", &[verb, "vipd"]),
-        ("systemctl", &["enable", "vipd"]),
-    ];
-    steps.iter().try_for_each(|(program, arguments)| run(program, arguments).map(drop)).map_err(|why| {
+pub(super) fn activate(verb: &'static str) -> Result<(), Error> {
+    let steps = || {
+        run("vipd", &["--check"])?;
+        run("systemctl", &["daemon-reload"])?;
+        start(verb)?;
+        run("systemctl", &["enable", "vipd"]).map(drop)
+    };
+    steps().map_err(|why| {
         Error::new(
             Kind::Failed,
             format!("{why}; the files are put back"),
@@ -172,11 +177,39 @@ pub(super) fn activate(verb: &str) -> Result<(), Error> {
     })
 }
 
+/// Runs `systemctl VERB vipd`. Fails as soon as a new vipd says that it cannot start, which is seconds before it exits.
+fn start(verb: &'static str) -> Result<(), String> {
+    let show =
+        || run("systemctl", &["show", "--property=InvocationID,StatusText", "vipd"]).unwrap_or_default();
+    let before = show();
+    let (done, result) = mpsc::channel();
+    std::thread::spawn(move || done.send(run("systemctl", &[verb, "vipd"])));
+    loop {
+        match result.recv_timeout(STATUS_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => {}
+            ended => return ended.map_err(|error| error.to_string())?.map(drop),
+        }
+        let now = show();
+        let mut texts = now.lines().filter_map(|line| line.strip_prefix("StatusText="));
+        if now != before
+            && let Some(text) = texts.find(|text| text.starts_with(CANNOT_START))
+        {
+            return Err(format!("vipd {text}"));
+        }
+    }
+}
+
 /// Returns vipd to its earlier state, running or stopped, after a failed installation. Errors are ignored, because the
 /// installation's error is the one to report.
 pub(super) fn restore(was_running: bool) {
+    // A vipd that could not start may not have exited yet.
+    if !was_running || !vipd_runs() {
+        let _ = run("systemctl", &["stop", "vipd"]);
+    }
     let _ = run("systemctl", &["reset-failed", "vipd"]);
-    let _ = run("systemctl", &[if was_running { "start" } else { "stop" }, "vipd"]);
+    if was_running {
+        let _ = run("systemctl", &["start", "vipd"]);
+    }
 }
 
 /// Runs `program`, and returns its standard output or an error message.

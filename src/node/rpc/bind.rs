@@ -45,9 +45,9 @@ impl BindError {
         }
     }
 
-    /// Returns true if only an operator can make the port usable.
-    pub fn needs_operator(&self) -> bool {
-        self.awaited().is_none()
+    /// Returns true if vipd has waited for the cause to pass, before it has given up.
+    pub fn was_awaited(&self) -> bool {
+        self.awaited().is_some()
     }
 
     /// Returns what may come without an operator's help, if anything.

@@ -76,13 +76,18 @@ impl Network {
 
     /// Builds a vote request. Fails while this member may not campaign.
     fn to_vote_request(&self, rpc: &VoteRequest<TypeConfig>, pre_vote: bool) -> Rpc<proto::VoteRequest> {
+        let is_transfer = rpc.leadership_transfer_from.is_some();
+        // openraft begins a transfer only once this member has the leader's whole log. A witness hands over so early that no
+        // further append would tell us that we have caught up.
+        if is_transfer {
+            self.shared.on_caught_up();
+        }
         if !self.shared.copies.may_campaign() {
             return Err(unreachable("this member's data directory is an older copy"));
         }
         if self.shared.clones.is_clone() {
             return Err(unreachable("this host is a clone of a member"));
         }
-        let is_transfer = rpc.leadership_transfer_from.is_some();
         let ended = self
             .shared
             .as_voter(|voter| voter.may_campaign(is_transfer).then(|| voter.promise.ended_term(voter.now)));

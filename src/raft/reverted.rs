@@ -173,7 +173,13 @@ impl Shared {
 
     /// A member has caught up once it has applied an entry of the present leader.
     pub(super) fn on_append_accepted(&self, term: Term) {
-        if *self.copies.own.borrow() == Directory::Resumed && self.applied.borrow().term >= term.0 {
+        if self.applied.borrow().term >= term.0 {
+            self.on_caught_up();
+        }
+    }
+
+    pub(super) fn on_caught_up(&self) {
+        if *self.copies.own.borrow() == Directory::Resumed {
             self.copies.set(Directory::Current);
             self.update_elections();
         }

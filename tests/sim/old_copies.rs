@@ -6,6 +6,7 @@ use rand::RngExt as _;
 use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{Act, OrderKind};
+use crate::conditions::{Conditions, Setup};
 use crate::disk::Unsaved;
 use crate::runner::assert_holds_with_effect;
 use crate::stories::{BrokenProperty, Storyline, none};
@@ -14,8 +15,6 @@ use crate::world::{Plan, World};
 pub const SAME_LEDGERS: &str = "all members end with the same ledger";
 const KEEPS_ORDERS: &str = "the member that has its data keeps the orders";
 const REBUILT: &str = "ledger rebuilt";
-
-const RESTORED: [usize; 2] = [1, 2];
 
 /// Long enough for a restart, its quarantine, and a member that joins again.
 const SETTLING_TIME: Duration = Duration::from_secs(25);
@@ -26,16 +25,19 @@ pub enum Third {
     Runs,
     /// The others go on without it for a while, so the histories differ.
     IsDown,
+    /// It runs all the time, and hands over as soon as it is elected.
+    IsWitness,
 }
 
 impl World {
     pub async fn majority_is_restored(&mut self, third: Third) -> Result<(), BrokenProperty> {
-        RESTORED.iter().for_each(|seat| self.seats[*seat].disk.copy());
+        let restored = if third == Third::IsWitness { [0, 1] } else { [1, 2] };
+        restored.iter().for_each(|seat| self.seats[*seat].disk.copy());
         self.make_history(0, &[0, 1, 2]).await;
-        self.order_and_wait(0, OrderKind::Drain(2)).await;
+        self.order_and_wait(0, OrderKind::Drain(restored[1])).await;
         self.run_until(true_now() + Duration::from_secs(3)).await;
         self.env.referee.split_history();
-        for seat in RESTORED {
+        for seat in restored {
             self.seats[seat].kill(&self.env, Unsaved::Lost);
             self.seats[seat].disk.restore_copy();
         }
@@ -43,10 +45,10 @@ impl World {
             self.seats[0].kill(&self.env, Unsaved::Kept);
         }
         self.run_until(true_now() + Duration::from_secs(1)).await;
-        RESTORED.iter().for_each(|seat| self.act(Act::Start { seat: *seat }));
+        restored.iter().for_each(|seat| self.act(Act::Start { seat: *seat }));
         if third == Third::IsDown {
             self.run_until(true_now() + Duration::from_secs(3)).await;
-            self.make_history(1, &RESTORED).await;
+            self.make_history(1, &restored).await;
             self.act(Act::Start { seat: 0 });
         }
         self.run_until(true_now() + SETTLING_TIME).await;
@@ -82,7 +84,7 @@ impl World {
             let indexes: Vec<_> = applied.iter().flatten().map(|applied| applied.index).collect();
             return Err((SAME_LEDGERS, format!("the ledgers at the indexes {indexes:?} differ")));
         }
-        if third == Third::Runs && ledgers[0].drained.is_empty() {
+        if third != Third::IsDown && ledgers[0].drained.is_empty() {
             return Err((KEEPS_ORDERS, "the drain is forgotten".to_owned()));
         }
         if self.seats.iter().any(|seat| seat.disk.dropped_logs() > 0) {
@@ -93,7 +95,9 @@ impl World {
 }
 
 pub fn plan(third: Third) -> Plan {
-    Plan { faults: none, story: Storyline::MajorityIsRestored(third), ..Plan::default() }
+    let conditions =
+        (third == Third::IsWitness).then(|| Conditions::plain(Setup { witnesses: 1, ..Setup::plain(3) }));
+    Plan { faults: none, story: Storyline::MajorityIsRestored(third), conditions, ..Plan::default() }
 }
 
 #[test]
@@ -104,4 +108,9 @@ fn split_histories_become_one() {
 #[test]
 fn a_restored_majority_follows_the_third_member() {
     assert_holds_with_effect(4, &plan(Third::Runs), |tally| !tally.has_happened(REBUILT));
+}
+
+#[test]
+fn a_restored_majority_follows_a_witness() {
+    assert_holds_with_effect(4, &plan(Third::IsWitness), |tally| !tally.has_happened(REBUILT));
 }

@@ -1,9 +1,9 @@
-//! Reads a file that a user names, up to a limit, decodes it, and tells whether a file has changed.
+//! Reads a file that a user names, up to a limit, and decodes it. Replaces a file, and tells whether one has changed.
 
 use std::borrow::Cow;
-use std::fs::{File, Metadata};
-use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::{File, Metadata, Permissions};
+use std::io::{self, ErrorKind, Read, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -38,6 +38,27 @@ pub fn read_at_most(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
         ));
     }
     Ok(bytes)
+}
+
+/// Creates or replaces the file at `path`, so that only this user can read it.
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_for(path, bytes, 0o600, None)
+}
+
+/// Creates or replaces the file at `path`. After a failure or a crash, it has either the old content or the new one.
+pub fn replace_for(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<()> {
+    let directory = path.with_file_name(".");
+    let mut file = tempfile::NamedTempFile::new_in(&directory)?;
+    if group.is_some() {
+        fchown(file.as_file(), None, group)?;
+    }
+    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    // The file is in place, and an operator's shared directory may be on a file system that cannot sync one.
+    let _ = File::open(directory).and_then(|directory| directory.sync_all());
+    Ok(())
 }
 
 /// Changes whenever a file is written, replaced or given other permissions.

@@ -1,8 +1,8 @@
 //! Writes files so that a failure leaves no partial content behind.
 
-use std::fs::{OpenOptions, Permissions};
+use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use crate::error::{Error, Kind};
@@ -31,16 +31,7 @@ pub(crate) fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Resul
 
 /// Atomically creates or replaces the file at `path`. On failure, any existing file is left intact.
 pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> Result<(), Error> {
-    let write = || {
-        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-        std::os::unix::fs::fchown(file.as_file(), None, group)?;
-        file.as_file().set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(bytes)?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        std::io::Result::Ok(())
-    };
-    write().map_err(|error| {
+    vipd_config::file::replace_for(path, bytes, mode, group).map_err(|error| {
         let cause = format!("{} cannot be written: {error}", path.display());
         Error::new(
             Kind::Failed,

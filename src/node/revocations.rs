@@ -6,8 +6,7 @@
 //!         -- the lists ---------------> az-c  verifies the CA's signatures, ends the revoked connections, saves them
 //! ```
 
-use std::fs::File;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,14 +98,9 @@ pub async fn keep(credentials: Arc<Credentials>, data_dir: PathBuf) {
 
 fn save(credentials: &Credentials, directory: &Path) -> io::Result<()> {
     for (path, text) in credentials.lists_to_keep(directory) {
-        if std::fs::read(&path).unwrap_or_default() == text.as_bytes() {
-            continue;
+        if std::fs::read(&path).unwrap_or_default() != text.as_bytes() {
+            vipd_config::file::replace(&path, text.as_bytes())?;
         }
-        let mut file = tempfile::NamedTempFile::new_in(directory)?;
-        file.write_all(text.as_bytes())?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        File::open(directory)?.sync_all()?;
     }
     Ok(())
 }

@@ -4,10 +4,10 @@
 //! The kernel does not record who added an address. vipd therefore lists its addresses in a file in the data directory,
 //! one `VIP INTERFACE` line each. The package's `prerm` script reads that file too.
 
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 
-use vipd_config::Config;
+use vipd_config::{Config, file};
 use vipd_datapath::Addresses;
 use vipd_model::Vip;
 
@@ -49,12 +49,5 @@ fn entry(line: &str) -> Option<(Vip, &str)> {
 
 /// Replaces a file atomically.
 pub async fn write(path: PathBuf, text: String) -> io::Result<()> {
-    let replace = move || {
-        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
-        file.write_all(text.as_bytes())?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        Ok(())
-    };
-    tokio::task::spawn_blocking(replace).await?
+    tokio::task::spawn_blocking(move || file::replace(&path, text.as_bytes())).await?
 }

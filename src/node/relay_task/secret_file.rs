@@ -5,11 +5,12 @@
 //! sending reports.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use tokio::sync::watch;
 
+use vipd_config::file::replace;
 use vipd_model::{Name, Secret};
 
 const FILE: &str = "tunnel-secrets";
@@ -42,8 +43,9 @@ impl SecretFile {
             let line = |(member, secret): (&Name, &Secret)| format!("{member} {}\n", secret.to_hex());
             let text: String =
                 others.borrow_and_update().iter().chain([(&self.me, &self.own)]).map(line).collect();
-            let directory = self.directory.clone();
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&directory, &text)).await {
+            let path = self.directory.join(FILE);
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || replace(&path, text.as_bytes())).await
+            {
                 tracing::debug!(%error, "the tunnel secrets could not be saved");
             }
             if others.changed().await.is_err() {
@@ -51,14 +53,6 @@ impl SecretFile {
             }
         }
     }
-}
-
-/// Writes the secrets through a temporary file, which only this user can read.
-fn write(directory: &Path, text: &str) -> io::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(text.as_bytes())?;
-    file.persist(directory.join(FILE))?;
-    Ok(())
 }
 
 #[cfg(test)]

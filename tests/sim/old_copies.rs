@@ -95,8 +95,8 @@ impl World {
 }
 
 pub fn plan(third: Third) -> Plan {
-    let conditions =
-        (third == Third::IsWitness).then(|| Conditions::plain(Setup { witnesses: 1, ..Setup::plain(3) }));
+    let conditions = (third == Third::IsWitness)
+        .then(|| Conditions { setup: Setup { witnesses: 1, ..Setup::plain(3) }, ..Conditions::none(3) });
     Plan { faults: none, story: Storyline::MajorityIsRestored(third), conditions, ..Plan::default() }
 }
 

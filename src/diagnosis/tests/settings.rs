@@ -8,7 +8,8 @@ use crate::haproxy::{self, Loaded};
 const EXAMPLE: &str = include_str!("../../../cluster/deploy/haproxy/haproxy.cfg");
 
 fn health() -> vipd_config::HealthConfig {
-    super::config("route_tables = [\"rtb-0a\"]\n[health]\nrequired_backends = [\"application\"]").health
+    let health = "haproxy_socket = \"/run/haproxy/admin.sock\"\nrequired_backends = [\"application\"]";
+    super::config(&format!("route_tables = [\"rtb-0a\"]\n[health]\n{health}")).health
 }
 
 fn lacking(cfg: &str, kernel_idle: &str) -> String {
@@ -20,7 +21,7 @@ fn lacking(cfg: &str, kernel_idle: &str) -> String {
 #[test]
 fn only_a_lacking_setting_is_named() {
     let (frontend, check, page) =
-        ("default_backend application", "option httpchk GET /healthz", "replaces the 503");
+        ("default_backend application", "option httpchk GET /healthz", "the page of the rule");
     let sorry = |more: &str| {
         format!("{frontend};use_backend sorry if {{ nbsrv(application) eq 0 }};backend sorry;{more}")
     };
@@ -73,4 +74,6 @@ fn haproxy_has_to_be_newer_than_its_files() {
     assert_eq!(loaded(&host, before), Loaded::No("/etc/haproxy/haproxy.cfg".to_owned()));
     assert_eq!(loaded(&host, SystemTime::now()), Loaded::Yes);
     assert_eq!(loaded(&Host::new(), before), Loaded::Unknown);
+    let of_another_haproxy = haproxy_host(&EXAMPLE.replace("admin.sock", "other.sock"), &[]);
+    assert_eq!(loaded(&of_another_haproxy, SystemTime::now()), Loaded::Unknown);
 }

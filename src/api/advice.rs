@@ -104,7 +104,7 @@ pub fn two_haproxys([older, newer]: [u32; 2], who: &Names) -> Problem {
 pub fn too_old(members: &[proto::Member]) -> Vec<Problem> {
     per_member(members, |m, who| {
         let summary = format!(
-            "{who} {} vipd {}, but vipd {} works only beside {} or newer, so moves reset the open connections",
+            "{who} {} vipd {}, but vipd {} works only beside {} or newer, so moves may reset the open connections",
             who.pick("runs", "run"),
             Release::too_old(&m.version)?,
             env!("CARGO_PKG_VERSION"),
@@ -126,14 +126,4 @@ pub fn without_declared_parts(members: &[proto::Member]) -> Vec<Problem> {
                 .with_remedy("declare fewer parts, so that their list fits into a report")
         })
     })
-}
-
-/// Adds the members of older versions to the leader's status. A leader that runs an older version does not report them.
-pub fn add_older_members(status: &mut proto::Status) {
-    for problem in too_old(&status.members) {
-        status.add_problem(problem);
-        if status.state() == ClusterState::Steady {
-            status.state = ClusterState::Degraded.into();
-        }
-    }
 }

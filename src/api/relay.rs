@@ -50,12 +50,11 @@ pub fn failing_handshakes(members: &[proto::Member]) -> impl Iterator<Item = Pro
 }
 
 /// Reports each pair of running members that cannot reach each other through the tunnel. Skips pairs that include the
-/// owner, because [`targets`] covers them, and those with a member that is too old to use the tunnel.
+/// owner, because [`targets`] covers them.
 pub fn broken_paths(members: &[proto::Member], owner: Option<&str>) -> Vec<Problem> {
     let misses = |from: &proto::Member, to: &proto::Member| {
         let relay = from.relay.as_ref().filter(|relay| relay.problem.is_empty());
         from.reachable
-            && Release::too_old(&from.version).is_none()
             && Some(from.name.as_str()) != owner
             && relay.is_some_and(|relay| relay.unreached.contains(&to.name))
     };

@@ -64,7 +64,7 @@ fn meaning(kind: Kind) -> (Subject, &'static str, Level, &'static str) {
         Kind::RouteUnread => (Cluster, "routes", Warn, "a wrong route would go unnoticed"),
         Kind::TableAbsent => (Cluster, "routes", Warn, "vipd manages no route there"),
         Kind::CrossesZones => (Cluster, "zonal-routing", Warn, "that traffic is billed, and depends on another zone"),
-        Kind::TooOld => (Cluster, "configuration", Fail, "no packets are forwarded to or from such a member"),
+        Kind::TooOld => (Cluster, "configuration", Fail, "vipd is not tested beside such a member"),
         Kind::Silent => (Cluster, "reach", Warn, "what is wrong with it is not known"),
         Kind::WrongAddress | Kind::NotAcknowledging => (Cluster, "reach", Warn, AFFECTS_FAILOVER),
         Kind::NotEligible => (Cluster, "targets", Warn, "the cluster tolerates fewer failures than it was built for"),

@@ -19,7 +19,7 @@ impl fmt::Display for Ineligible {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Witness => "it is a witness",
-            Self::LeavesCluster => "it leaves the group",
+            Self::LeavesCluster => "it leaves the cluster",
             Self::UnknownInterface => "its network interface is not known",
             Self::Host(why) => why,
             Self::Drained => "it is drained",

@@ -656,7 +656,7 @@ impl Referee {
         };
         let is_assignee = applied.ledger.assignment.version == assignment.version
             && assignment.is_zonal
-            && assignment.has_server(&me)
+            && assignment.has_member(&me)
             && life.view.removed.is_none();
         let lost = AddressLost {
             has_route_in: book.routes.iter().find_map(has_stayed),

@@ -106,7 +106,7 @@ async fn removing_the_owner_prints_move_and_warnings() {
             from: Some("az-b".into()),
             to: "az-a".into(),
             term: 8,
-            reason: "az-b leaves the group".into(),
+            reason: "az-b leaves the cluster".into(),
             total_ms: Some(63.0),
             ..Move::default()
         };
@@ -125,7 +125,7 @@ async fn removing_the_owner_prints_move_and_warnings() {
     assert!(text(&replaced.stderr).starts_with(warning), "{}", text(&replaced.stderr));
     let page = text(&output.stdout);
     assert!(
-        page.starts_with("switchover az-b -> az-a in 63 ms, term 8: az-b leaves the group\n")
+        page.starts_with("switchover az-b -> az-a in 63 ms, term 8: az-b leaves the cluster\n")
             && page.ends_with(
                 "az-b is out of the cluster: stop its vipd\nwarning: two voters only: the cluster survives no loss\n"
             ),

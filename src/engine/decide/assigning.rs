@@ -57,7 +57,7 @@ impl Assigner {
         let is_ordered = match moved.and_then(|moved| moved.cause()) {
             Some(Cause::Operator) => true,
             Some(Cause::Drain | Cause::Membership | Cause::Return) => {
-                claim.previous.as_ref().is_some_and(|previous| assignment.has_server(previous))
+                claim.previous.as_ref().is_some_and(|previous| assignment.has_member(previous))
             }
             Some(Cause::Failback) => fails_back,
             Some(_) | None => false,
@@ -194,7 +194,7 @@ impl Engine {
             return;
         }
         let assigner = owning.assigner_mut();
-        // 0.10 ignores the Elastic IPs until it has applied this entry.
+        // 0.10 ignores the Elastic IPs until it has applied this entry. No later version does, so 0.12 deletes the proposal.
         if !self.ledger.all_upgraded {
             if self.wants_assignment() {
                 assigner.since = now.time;

@@ -31,10 +31,8 @@ impl PrivateIps {
 }
 
 impl Engine {
-    /// Returns the Elastic IPs that the cluster manages. The list is empty until `AllUpgraded` is applied, as on a
-    /// member of 0.10.
     pub(super) fn elastic_ips(&self) -> &[AllocationId] {
-        if self.ledger.all_upgraded { &self.settings.elastic_ips } else { &[] }
+        &self.settings.elastic_ips
     }
 
     /// The address on which `member` receives this Elastic IP.

@@ -155,7 +155,7 @@ impl Engine {
             Directive::Drain(name) if self.ledger.owner() == Some(name) => {
                 self.target_among(facts, now, None, request).map(drop)
             }
-            Directive::Drain(name) if self.ledger.assignment.has_server(name) => match request.while_paused {
+            Directive::Drain(name) if self.ledger.assignment.has_member(name) => match request.while_paused {
                 WhilePaused::Refuse if self.ledger.paused.is_some() => Err(Refusal::Paused),
                 WhilePaused::Refuse | WhilePaused::Move => {
                     facts.check_substitutes(standings, name, request.departure())

@@ -67,7 +67,7 @@ pub struct Peer {
     pub says: Option<(Incarnation, Member)>,
     /// The peer's release, if it is too old to work in a cluster with this one.
     pub too_old: Option<Release>,
-    /// The member's relay state; `None` if its relay is switched off, or if its version is too old.
+    /// The member's relay state; `None` if its relay is switched off.
     pub relay: Option<RelayReport>,
     /// The peer's disk problem; `None` if the disk is healthy.
     pub disk: Option<DiskProblem>,

@@ -104,8 +104,6 @@ pub enum Refusal {
     NotThere(Name, String, String),
     #[error("at {0} answers {1}, not {2}")]
     AnotherThere(String, String, Name),
-    #[error("{0} runs vipd {1}, which is too old for this cluster")]
-    TooOld(Name, Release),
     #[error("the change of the members did not finish: {0}")]
     Unchanged(String),
 }
@@ -163,7 +161,6 @@ impl Refusal {
             | Refusal::Changing
             | Refusal::NotThere(..)
             | Refusal::AnotherThere(..)
-            | Refusal::TooOld(..)
             | Refusal::NoQuorum => true,
             Refusal::CalledOff(..)
             | Refusal::NotInTime(..)
@@ -252,7 +249,6 @@ impl Refusal {
             Refusal::AnotherThere(..) => {
                 "compare the address with the file of the member that you mean; if its host was in another cluster that has ended, empty its data_dir first"
             }
-            Refusal::TooOld(..) => UPGRADE_ADVICE,
             Refusal::Unchanged(_) => {
                 "vipctl member list shows the members; keep every host until it shows no change under way, and then you may repeat the request"
             }

@@ -123,9 +123,6 @@ impl Routes {
         if assigned(before) != assigned(after) {
             self.swapped = now;
         }
-        if before.all_upgraded != after.all_upgraded {
-            self.read_again(now);
-        }
     }
 
     pub(super) fn on_swap_ended(&mut self, now: Time) {

@@ -67,7 +67,7 @@ impl Assignment {
         self.version == 0
     }
 
-    pub fn has_server(&self, name: &Name) -> bool {
+    pub fn has_member(&self, name: &Name) -> bool {
         self.assignees.values().any(|assignee| assignee == name)
     }
 

@@ -1,7 +1,7 @@
 //! The reasons for planned moves. The ledger stores each reason twice: as a [`Cause`] for decisions and metrics, and as
 //! a human-readable sentence.
 //!
-//! Do not reword the sentences: records from before 0.3 have only the sentence, so the cause is parsed from it.
+//! Records from before 0.3 have only the sentence. [`Cause::of_sentence`] parses those, with its own copy of their words.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use strum::VariantArray as _;
@@ -92,7 +92,7 @@ impl Cause {
             Cause::Ineligible => format!("{owner} may not own: {why}"),
             Cause::Permission => format!("{owner} may not change every route: {why}"),
             Cause::Unserved => format!("clients are not served by {owner}: {why}"),
-            Cause::Membership => format!("{owner} leaves the group"),
+            Cause::Membership => format!("{owner} leaves the cluster"),
             Cause::Operator => ASKED.to_owned(),
             Cause::Notice => format!("{owner} has a notice from AWS: {why}"),
             Cause::Return => format!("return: {owner} lacks {why}"),
@@ -102,28 +102,24 @@ impl Cause {
     /// Parses the cause from `sentence`, for records without a stored cause. An unrecognized sentence yields
     /// `Cause::Operator`.
     fn of_sentence(owner: &Name, sentence: &str) -> Self {
-        let exact = [
-            Cause::Stop.reason(owner, ""),
-            Cause::Drain.reason(owner, ""),
-            Cause::Membership.reason(owner, ""),
-            Reason::ineligible(owner, &Ineligible::Drained),
-            Reason::ineligible(owner, &Ineligible::LeavesCluster),
+        // The first match counts.
+        let beginnings = [
+            (format!("{owner} is stopping"), Cause::Stop),
+            (format!("{owner} is drained"), Cause::Drain),
+            (format!("{owner} may not own: it is drained"), Cause::Drain),
+            (format!("{owner} leaves the group"), Cause::Membership),
+            (format!("{owner} may not own: it leaves the group"), Cause::Membership),
+            (format!("{owner} may not own: "), Cause::Ineligible),
+            (format!("HAProxy on {owner} is unhealthy: "), Cause::Health),
+            ("failback: ".to_owned(), Cause::Failback),
+            (format!("{owner} does not reach EC2: "), Cause::Ec2),
+            (format!("{owner} may not change every route: "), Cause::Permission),
+            (format!("clients are not served by {owner}: "), Cause::Unserved),
+            (format!("{owner} has a notice from AWS: "), Cause::Notice),
+            (format!("return: {owner} lacks "), Cause::Return),
         ];
-        if let Some(reason) = exact.iter().find(|reason| reason.text == sentence) {
-            return reason.cause;
-        }
-        let with_details = [
-            Cause::Health,
-            Cause::Return,
-            Cause::Failback,
-            Cause::Ec2,
-            Cause::Ineligible,
-            Cause::Permission,
-            Cause::Unserved,
-            Cause::Notice,
-        ];
-        let begins = |cause: &Cause| sentence.starts_with(&cause.words(owner, ""));
-        with_details.into_iter().find(begins).unwrap_or(Cause::Operator)
+        let found = beginnings.into_iter().find(|(words, _)| sentence.starts_with(words));
+        found.map_or(Cause::Operator, |(_, cause)| cause)
     }
 }
 
@@ -178,34 +174,29 @@ mod tests {
     use crate::ledger::{Command, Ledger};
     use vipd_model::{Term, WallMs};
 
-    const DRAINED: &str = "it is drained";
-
     fn name(text: &str) -> Name {
         text.parse().expect("a name")
     }
 
     #[test]
-    fn each_cause_is_parsed_from_its_sentence() {
-        let labels: std::collections::BTreeSet<_> = Cause::VARIANTS.iter().map(|c| c.into_str()).collect();
-        assert_eq!(labels.len(), Cause::VARIANTS.len());
-        // A member's name, or text from HAProxy or EC2, must not be mistaken for the cause.
-        for owner in ["a", "haproxy", "failback"].map(name) {
-            let others: Vec<String> = Cause::VARIANTS.iter().map(|c| c.words(&owner, "x")).collect();
-            for &cause in Cause::VARIANTS {
-                for why in others.iter().map(String::as_str).chain(["", DRAINED, "b has priority 200"]) {
-                    let late = cause == Cause::Ineligible && why == DRAINED;
-                    let expected = if late { Cause::Drain } else { cause };
-                    assert_eq!(
-                        Cause::of_sentence(&owner, &cause.words(&owner, why)),
-                        expected,
-                        "{owner}: {why}"
-                    );
-                }
-            }
+    fn stored_sentences_name_their_causes() {
+        for (sentence, cause) in [
+            ("HAProxy on a is unhealthy: a is stopping", Cause::Health),
+            ("a is stopping", Cause::Stop),
+            ("a is drained", Cause::Drain),
+            ("a may not own: it is drained", Cause::Drain),
+            ("failback: b has priority 200", Cause::Failback),
+            ("a does not reach EC2: no answer", Cause::Ec2),
+            ("a may not own: it is a witness", Cause::Ineligible),
+            ("a may not change every route: denied", Cause::Permission),
+            ("clients are not served by a: a is drained", Cause::Unserved),
+            ("a leaves the group", Cause::Membership),
+            ("a may not own: it leaves the group", Cause::Membership),
+            ("asked by an operator", Cause::Operator),
+            ("b is stopping", Cause::Operator),
+        ] {
+            assert_eq!(Cause::of_sentence(&name("a"), sentence), cause, "{sentence}");
         }
-        assert_eq!(Cause::of_sentence(&name("a"), "a may not own: it leaves the group"), Cause::Membership);
-        // The sentence names a member other than the owner, so it counts as an operator's text.
-        assert_eq!(Cause::of_sentence(&name("a"), "b is stopping"), Cause::Operator);
     }
 
     /// Applies a handover with these JSON fields. Returns its cause, and the cause of its move after a snapshot.

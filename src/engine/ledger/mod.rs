@@ -430,7 +430,7 @@ impl Ledger {
         };
         if kind != Kind::Renewal {
             let (reason, stored_cause) = match (kind, planned) {
-                (Kind::First, _) => ("first start of the group".to_owned(), None),
+                (Kind::First, _) => ("first start of the cluster".to_owned(), None),
                 (_, Some(h)) => (h.reason, h.stored_cause),
                 (_, None) => ("leader lost".to_owned(), None),
             };

@@ -12,7 +12,6 @@ use vipd_net::ports::ADDRESSES_MAX;
 
 /// Parses a report that arrived at `at`.
 pub(super) fn read_peer(member: &proto::Member, at: Time, reachable: bool) -> Peer {
-    let too_old = Release::too_old(&member.version);
     Peer {
         reachable,
         has_exited: member.peer_port_refuses,
@@ -48,8 +47,8 @@ pub(super) fn read_peer(member: &proto::Member, at: Time, reachable: bool) -> Pe
             .map(|(table, right)| (table, at.before(Duration::from_millis(right.age_ms))))
             .collect(),
         says: read_member(member),
-        too_old,
-        relay: member.relay.as_ref().filter(|_| too_old.is_none()).map(read_relay),
+        too_old: Release::too_old(&member.version),
+        relay: member.relay.as_ref().map(read_relay),
         disk: read_disk(member).and_then(|disk| disk.problem()),
         healthy_peers: member.healthy_peers.iter().filter_map(|name| name.parse().ok()).collect(),
         routing: member.routing.as_deref().and_then(|word| word.parse().ok()),

@@ -11,7 +11,6 @@ use tokio::sync::{mpsc, oneshot};
 use super::delegated;
 use super::recent::Recent;
 use crate::metrics::Gauge;
-use vipd_api::advice::add_older_members;
 use vipd_api::backups;
 use vipd_api::proto;
 use vipd_api::routes;
@@ -419,8 +418,7 @@ impl AdminHandler {
     async fn view(&self, local: bool) -> Result<proto::Status, Failure> {
         if !local {
             let verb = raft::Verb::Status(proto::StatusRequest { local: true, shared: false });
-            if let Ok(raft::Answer::Status(mut status)) = self.delegate(verb, LEADER_TIMEOUT).await {
-                add_older_members(&mut status);
+            if let Ok(raft::Answer::Status(status)) = self.delegate(verb, LEADER_TIMEOUT).await {
                 return Ok(status);
             }
         }

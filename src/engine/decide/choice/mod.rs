@@ -76,7 +76,7 @@ impl Facts<'_> {
 
     /// Returns true if the cluster uses single routing and `name` serves an Elastic IP.
     fn has_elastic_ips(&self, name: &Name) -> bool {
-        !self.ledger.assignment.is_zonal && self.ledger.assignment.has_server(name)
+        !self.ledger.assignment.is_zonal && self.ledger.assignment.has_member(name)
     }
 
     /// Returns true if an operator has paused automatic moves of the VIP.

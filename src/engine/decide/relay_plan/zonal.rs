@@ -19,7 +19,7 @@ use vipd_model::{Name, Time};
 
 impl Relay {
     pub(super) fn follow_zones(&mut self, s: &Situation<'_>) -> RelayPlan {
-        let is_assigned = s.owner == Some(s.me) || s.ledger.assignment.has_server(s.me);
+        let is_assigned = s.owner == Some(s.me) || s.ledger.assignment.has_member(s.me);
         self.unassigned_since = (!is_assigned).then(|| self.unassigned_since.unwrap_or(s.now));
         self.note_routes(s);
         let members = s.raft.members().map(|(_, member)| &member.name);
@@ -135,7 +135,7 @@ impl Relay {
             (
                 s.standings.for_clients_of(host, name),
                 !inherits(name),
-                !assignment.has_server(name),
+                !assignment.has_member(name),
                 *name < host,
             )
         };
@@ -164,7 +164,7 @@ impl Relay {
 /// any substitute is good enough.
 fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     // While the cluster is paused, a host with routes keeps serving new connections even if its health checks fail.
-    let has_routes = s.owner == Some(host) || s.ledger.assignment.has_server(host);
+    let has_routes = s.owner == Some(host) || s.ledger.assignment.has_member(host);
     if s.ledger.paused.is_some()
         && has_routes
         && s.standings.get(host).is_some_and(StandingRecord::stays_in_pause)

@@ -106,7 +106,7 @@ fn fault_49_a_removed_owner_hands_over_first() {
     assert_eq!((w.member_change.clone(), w.gate), (None, None), "the gate closes, the membership stands");
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
-    assert!(w.ledger.handover.as_ref().is_some_and(|h| h.reason == "a leaves the group"));
+    assert!(w.ledger.handover.as_ref().is_some_and(|h| h.reason == "a leaves the cluster"));
     assert_eq!(w.cause(), Cause::Membership);
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);

@@ -34,7 +34,7 @@ fn rest_does_not_delay_noticing_a_loss() {
             }
         }
         w.apply_all();
-        assert!(!w.ledger.assignment.has_server(&name("b")), "260 ms after {rested} heartbeats");
+        assert!(!w.ledger.assignment.has_member(&name("b")), "260 ms after {rested} heartbeats");
     }
 }
 

@@ -532,7 +532,7 @@ impl World {
     fn repeat_reports(&mut self) {
         let is_due = |(name, report): &(&Name, &Peer)| {
             let is_old = report.reachable && self.now.since(report.heard) >= timing::REPORT_INTERVAL;
-            self.hands.report && is_old && self.ledger.assignment.has_server(name)
+            self.hands.report && is_old && self.ledger.assignment.has_member(name)
         };
         let repeat = |(name, report): (&Name, &Peer)| {
             Event::Peer(name.clone(), Peer { heard: self.now, ..report.clone() })

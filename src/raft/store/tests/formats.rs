@@ -114,7 +114,7 @@ async fn zonal_directories_of_each_release_open() {
         apply(&mut machine, behind.collect()).await;
         let ledger = machine.applied().borrow().ledger.clone();
         assert_eq!(ledger.drained.iter().collect::<Vec<_>>(), [&name("az-b")], "{version}");
-        assert!(ledger.paused.is_some() && !ledger.assignment.has_server(&name("az-b")), "{version}");
+        assert!(ledger.paused.is_some() && !ledger.assignment.has_member(&name("az-b")), "{version}");
         assert_eq!(ledger.assignment.assignees.len(), 6, "{version}");
         let drain = ledger.assignment.history.iter().find(|moved| moved.reason == "az-b is drained");
         assert_eq!(drain.map(|moved| moved.from.as_str()), Some("az-b"), "{version}");

@@ -55,10 +55,10 @@ impl Facts<'_> {
 
     /// Returns true if `member` is expected to campaign. A member that cannot reach EC2 or lacks a permission still
     /// campaigns, though with a worse rank, because the cluster needs a leader even if EC2 rejects all members. A member
-    /// whose log lags also campaigns, in the usual order, because it is unaware of the lag. So does one that is too old.
+    /// whose log lags also campaigns, in the usual order, because it is unaware of the lag.
     fn will_campaign(&self, member: &MemberState<'_>) -> bool {
         self.objections(member).iter().all(|objection| match objection {
-            Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) | Refusal::TooOld(..) => true,
+            Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) => true,
             Refusal::Unhealthy(..) => member.service() == Service::Partial,
             _ => false,
         })

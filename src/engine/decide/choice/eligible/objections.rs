@@ -60,14 +60,9 @@ impl Facts<'_> {
         {
             return vec![refusal];
         }
-        let too_old = member.too_old().map(|release| Refusal::TooOld(name(), release));
         let cut_off = member.ec2_problem().map(|why| Refusal::CutOff(name(), why.to_owned()));
         let denied = member.denials().next().map(|(_, why)| Refusal::Denied(name(), why.to_owned()));
-        [too_old, why_unhealthy(member), cut_off, denied]
-            .into_iter()
-            .flatten()
-            .chain(self.unready(member))
-            .collect()
+        [why_unhealthy(member), cut_off, denied].into_iter().flatten().chain(self.unready(member)).collect()
     }
 
     /// Returns the most serious reason against `member` as the assignee of a route table or an Elastic IP. An assignee need not
@@ -102,8 +97,6 @@ impl Facts<'_> {
             // A permission that only this member lacks is a drawback, which the operator can override.
             (Refusal::Denied(..), Named) => true,
             (Refusal::Denied(..), _) => needs_no_access || member.access != Access::NoTable,
-            // Such a member is the last resort: a move to it resets the open connections, but an outage is worse.
-            (Refusal::TooOld(..), _) => needs_no_access || self.service() >= Service::Partial,
             (Refusal::Quarantined(_), Any | Owner) => true,
             _ => false,
         }

@@ -230,11 +230,6 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.quarantined)
     }
 
-    /// The member's release, if that is too old for this cluster.
-    pub fn too_old(&self) -> Option<Release> {
-        self.last_report()?.too_old
-    }
-
     pub fn is_stopping(&self) -> bool {
         self.last_report().is_some_and(|report| report.is_stopping)
     }

@@ -390,8 +390,6 @@ impl Facts<'_> {
             // This state is short-lived: the member either adds the missing address at once, or reports that it is
             // unhealthy.
             _ if needs_addresses && !report.has_addresses => Standing::InDoubt,
-            // No packets are forwarded to or from such a member, so every move would reset connections.
-            Service::Healthy | Service::Unknown if member.too_old().is_some() => Standing::InDoubt,
             service => Standing::Takes(service),
         }
     }
@@ -403,7 +401,7 @@ impl Facts<'_> {
         let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
         let Some(report) = member.current_report() else { return !member.is_me };
         let is_expiring = self.now.since(report.heard) >= REPORT_EXPIRING
-            && self.ledger.assignment.has_server(member.name());
+            && self.ledger.assignment.has_member(member.name());
         let is_suspect = is_replaced || is_expiring || self.is_late(member, watched);
         !member.is_me && self.raft.role == Role::Leader && is_suspect
     }

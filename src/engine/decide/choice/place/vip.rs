@@ -19,7 +19,6 @@ struct OwnerTie<'a> {
     access: Access,
     /// The Elastic IPs would have to follow the VIP to such a member, which resets their connections.
     lacks_elastic_ips: bool,
-    is_too_old: bool,
     /// A slow or full disk can delay the member's election.
     has_sick_disk: bool,
     is_quarantined: bool,
@@ -35,7 +34,6 @@ impl Tie for Option<OwnerTie<'_>> {
             (own.is_giving_up != best.is_giving_up, "it has just handed the VIP over"),
             (own.access != best.access, "it can change fewer routes"),
             (own.lacks_elastic_ips != best.lacks_elastic_ips, "the Elastic IPs would have to move to it"),
-            (own.is_too_old != best.is_too_old, "its vipd is too old"),
             (own.has_sick_disk != best.has_sick_disk, "its disk is slow or full"),
             (own.is_quarantined != best.is_quarantined, "its vipd has just started"),
             (own.priority != best.priority, "it has a lower priority"),
@@ -104,7 +102,6 @@ impl Facts<'_> {
             is_giving_up: self.was_chosen() && self.ledger.owner() == Some(member.name()),
             access: member.access,
             lacks_elastic_ips: !self.has_elastic_ips(member.name()),
-            is_too_old: member.too_old().is_some(),
             has_sick_disk: member.disk().is_some(),
             is_quarantined: member.is_quarantined(),
             priority: Reverse(member.agreed.priority),

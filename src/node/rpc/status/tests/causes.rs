@@ -82,7 +82,6 @@ fn an_older_members_denial_is_shown_whole() {
 #[test]
 fn outdated_members_share_one_problem() {
     let mut scene = Scene::steady();
-    let mut of_older_leader = scene.view().status();
     let previous = format!("{}.0", vipd_model::Release::PREVIOUS);
     for (name, version) in [("az-b", previous.as_str()), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
         scene.receive_report(name, proto::Member { version: version.into(), ..standby(name) });
@@ -92,12 +91,6 @@ fn outdated_members_share_one_problem() {
     assert_eq!((problem.key.as_str(), status.clients.as_str()), ("too-old", "served"));
     assert!(problem.summary.starts_with("az-b and az-c run vipd 0.3, but"), "{problem:?}");
     assert!(problem.remedy.contains("one version at a time, or stop"), "{problem:?}");
-
-    of_older_leader.members.clone_from(&status.members);
-    for mut completed in [of_older_leader, status.clone()] {
-        vipd_api::advice::add_older_members(&mut completed);
-        assert_eq!((completed.state.as_str(), &completed.problems), ("degraded", &status.problems));
-    }
 }
 
 #[test]

@@ -26,6 +26,7 @@ words! {
         PortClosed,
         WrongAddress,
         Silent,
+        LedgerDiffers,
         NotAcknowledging,
         Unhealthy,
         HealthUnknown,

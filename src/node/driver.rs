@@ -392,6 +392,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             leader_heard: self.adapters.consensus.heard(),
             quarantined: self.has_just_started(),
             not_taken_in: self.adapters.consensus.refused(),
+            ledger_problem: self.adapters.consensus.ledger_problem(),
             strays: self.adapters.consensus.strays(),
             lost_data: self.adapters.consensus.lost_data(),
             unresolved: dns::failures(),

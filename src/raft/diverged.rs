@@ -9,9 +9,10 @@
 //! - **Only in their content or length,** if that term has also had the same leader. So the leader answers each report with
 //!   the end of its log and a checksum of its ledger.
 //!
-//! The member keeps its identity and its vote, so it can rebuild even if the others have no majority without it. It restarts
-//! without its log, and the leader sends its own.
+//! The member keeps its identity and its vote, so it can rebuild even if the others have no majority without it. It sets its
+//! ledger aside, and restarts without its log. Once it has the leader's, it logs which of the operators' orders differ.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -19,13 +20,75 @@ use openraft::async_runtime::WatchReceiver as _;
 use super::Shared;
 use super::types::{LogId, Raft, Vote};
 use crate::store::Applied;
+use vipd_api::problem::Names;
 use vipd_api::proto;
+use vipd_engine::ledger::Ledger;
 use vipd_model::Incarnation;
 use vipd_model::mutant::{self, Mutant};
+use vipd_runtime::lasting_fault::LastingFault;
 use vipd_runtime::{self as runtime, clock};
 
 /// A report does not wait longer for a Raft task that is busy with the disk.
 const STATE_TIMEOUT: Duration = Duration::from_millis(5);
+
+/// Raise this whenever the same log would lead to another [`checksum`]. Otherwise every follower would drop its log in an upgrade.
+const CHECKSUM_VERSION: u32 = 0;
+
+/// How far this member is with the rebuilding of its ledger.
+pub(super) struct Rebuild(Mutex<Progress>);
+
+struct Progress {
+    /// This process has started without the log, and its ledger has not matched the leader's yet.
+    is_unconfirmed: bool,
+    failure: Option<String>,
+    log_limit: LastingFault,
+}
+
+impl Rebuild {
+    pub(super) fn new(has_dropped_log: bool) -> Self {
+        let log_limit = LastingFault::default();
+        Self(Mutex::new(Progress { is_unconfirmed: has_dropped_log, failure: None, log_limit }))
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Why this member's ledger stays different from the leader's.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.progress().failure.clone()
+    }
+
+    fn fail(&self, why: String) {
+        let mut progress = self.progress();
+        if progress.log_limit.failed(&why) {
+            tracing::error!("this member's ledger differs from the owner's, and cannot be rebuilt: {why}");
+        }
+        progress.failure = Some(why);
+    }
+
+    /// Records that the ledger matches the leader's. Returns true if that completes a rebuild.
+    fn confirm(&self) -> bool {
+        let mut progress = self.progress();
+        progress.failure = None;
+        std::mem::take(&mut progress.is_unconfirmed)
+    }
+}
+
+/// Names the orders and the changes of the members that would turn `now` into `dropped`.
+fn lost_orders(dropped: &Ledger, now: &Ledger) -> Vec<String> {
+    let mut lost = Vec::new();
+    lost.extend(dropped.members.difference(&now.members).map(|name| format!("the addition of {name}")));
+    lost.extend(now.members.difference(&dropped.members).map(|name| format!("the removal of {name}")));
+    lost.extend(dropped.drained.difference(&now.drained).map(|name| format!("the drain of {name}")));
+    lost.extend(now.drained.difference(&dropped.drained).map(|name| format!("the undrain of {name}")));
+    match (dropped.paused, now.paused) {
+        (Some(_), None) => lost.push("the pause".to_owned()),
+        (None, Some(_)) => lost.push("the resume".to_owned()),
+        (Some(_), Some(_)) | (None, None) => {}
+    }
+    lost
+}
 
 /// Returns true if a log that has the entry `theirs` cannot have the entry that was `applied`.
 fn contradicts(theirs: LogId, applied: &Applied) -> bool {
@@ -39,9 +102,9 @@ fn contradicts(theirs: LogId, applied: &Applied) -> bool {
 fn checksum(Applied { ledger, .. }: &Applied) -> u32 {
     let claim = ledger.claim.as_ref().map(|claim| (claim.epoch, claim.at));
     let moves: Vec<_> = ledger.moves.iter().map(|moved| (moved.epoch, moved.at)).collect();
-    let servers: Vec<_> = ledger.assignment.assignees.values().collect();
+    let assignees: Vec<_> = ledger.assignment.assignees.values().collect();
     let text =
-        serde_json::to_vec(&(claim, moves, servers, &ledger.drained, ledger.paused)).unwrap_or_default();
+        serde_json::to_vec(&(claim, moves, assignees, &ledger.drained, ledger.paused)).unwrap_or_default();
     crc32fast::hash(&text)
 }
 
@@ -52,13 +115,27 @@ pub(super) struct Before {
     applied_index: u64,
 }
 
-/// A leader has every entry that was committed before it answered.
-fn differs(before: Before, own: &Applied, leader: &proto::LeadersState) -> bool {
-    let is_longer = leader.last_log_index < before.applied_index;
-    let is_other = leader.applied.is_some_and(|theirs| {
-        theirs.index == own.index && (theirs.term, leader.checksum) != (own.term, checksum(own))
-    });
-    leader.term == before.term && (is_longer || is_other)
+#[derive(PartialEq, Eq, Debug)]
+enum Comparison {
+    Same,
+    Different,
+    /// The two have not applied the same number of entries, or the answer is of another term.
+    Unknown,
+}
+
+fn compare(before: Before, own: &Applied, leader: &proto::LeadersState) -> Comparison {
+    if leader.term != before.term {
+        return Comparison::Unknown;
+    }
+    // A leader has every entry that was committed before it answered.
+    if leader.last_log_index < before.applied_index {
+        return Comparison::Different;
+    }
+    let Some(theirs) = leader.applied.filter(|theirs| theirs.index == own.index) else {
+        return Comparison::Unknown;
+    };
+    let has_other_content = leader.checksum_version == CHECKSUM_VERSION && leader.checksum != checksum(own);
+    if theirs.term != own.term || has_other_content { Comparison::Different } else { Comparison::Same }
 }
 
 impl Shared {
@@ -78,7 +155,7 @@ impl Shared {
         if !own_term.is_ok_and(|own| own <= vote.leader_id.term) {
             return true;
         }
-        self.rebuild_ledger(applied.index);
+        self.rebuild_ledger(&applied);
         false
     }
 
@@ -101,6 +178,7 @@ impl Shared {
             last_log_index: last?.index,
             applied: Some(proto::LogId { term: applied.term, index: applied.index }),
             checksum: checksum(&applied),
+            checksum_version: CHECKSUM_VERSION,
         })
     }
 
@@ -112,48 +190,117 @@ impl Shared {
     }
 
     pub(super) fn compare_with_leader(&self, before: Before, leader: &proto::LeadersState) {
-        // If a rebuilt ledger still differs, another rebuild would change nothing.
-        if self.store.has_dropped_log() || mutant::on(Mutant::Diverged) {
+        if mutant::on(Mutant::Diverged) {
             return;
         }
         let own = self.applied.borrow().clone();
-        if differs(before, &own, leader) {
-            self.rebuild_ledger(own.index);
+        match compare(before, &own, leader) {
+            Comparison::Same if self.rebuild.confirm() => self.log_lost_orders(&own.ledger),
+            Comparison::Same | Comparison::Unknown => {}
+            // Another rebuild would change nothing.
+            Comparison::Different if self.rebuild.progress().is_unconfirmed => {
+                self.rebuild.fail("the owner's log leads to another ledger here".to_owned());
+            }
+            Comparison::Different => self.rebuild_ledger(&own),
         }
     }
 
-    fn rebuild_ledger(&self, index: u64) {
+    fn rebuild_ledger(&self, Applied { ledger, index, .. }: &Applied) {
         if self.copies.is_reverted() {
             return;
         }
+        if let Err(error) = self.store.drop_log(ledger) {
+            let cause = std::error::Error::source(&error).map(|source| format!(": {source}"));
+            return self.rebuild.fail(format!("{error}{}", cause.unwrap_or_default()));
+        }
         tracing::error!(
             index,
+            members = %Names::of(&ledger.members),
+            drained = %Names::of(&ledger.drained),
+            paused = ledger.paused.is_some(),
             "this member has applied log entries that the owner does not have, as happens after a majority has started from \
-             backups. It drops its log, and rebuilds its ledger from the owner's. Check vipctl status, and repeat any drain, \
-             pause or change of the members that is missing"
+             backups. It drops its log, and rebuilds its ledger from the owner's"
         );
-        match self.store.drop_log() {
-            Ok(()) => self.copies.restart(),
-            Err(error) => tracing::error!(%error, "the log cannot be dropped"),
+        self.copies.restart();
+    }
+
+    fn log_lost_orders(&self, now: &Ledger) {
+        let Some(dropped) = self.store.dropped_ledger() else { return };
+        tracing::info!("the ledger is rebuilt; dropped-ledger.json in the data directory has the former one");
+        for order in lost_orders(&dropped, now) {
+            tracing::warn!(
+                "the owner's ledger lacks {order}: repeat it, unless an operator has decided otherwise since"
+            );
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]
     fn a_leader_with_a_shorter_log_or_another_ledger_differs() {
         let own = Applied { index: 10, term: 4, ..Applied::default() };
-        let differ = |term, last_log_index, index, checksum| {
+        let compared = |term, last_log_index, index, checksum, checksum_version| {
             let applied = Some(proto::LogId { term: 4, index });
-            let leader = proto::LeadersState { term, last_log_index, applied, checksum };
-            differs(Before { term: 4, applied_index: 10 }, &own, &leader)
+            let leader = proto::LeadersState { term, last_log_index, applied, checksum, checksum_version };
+            compare(Before { term: 4, applied_index: 10 }, &own, &leader)
         };
-        let same = checksum(&own);
-        assert!(!differ(4, 10, 10, same) && !differ(4, 12, 9, !same) && !differ(3, 6, 6, !same));
-        assert!(differ(4, 10, 10, !same) && differ(4, 6, 6, same));
+        let (same, ours) = (checksum(&own), CHECKSUM_VERSION);
+        assert_eq!(compared(4, 10, 10, same, ours), Comparison::Same);
+        assert_eq!(compared(4, 10, 10, !same, ours + 1), Comparison::Same);
+        assert_eq!(compared(4, 12, 9, !same, ours), Comparison::Unknown);
+        assert_eq!(compared(3, 6, 6, !same, ours), Comparison::Unknown);
+        assert_eq!(compared(4, 10, 10, !same, ours), Comparison::Different);
+        assert_eq!(compared(4, 6, 6, same, ours), Comparison::Different);
+    }
+
+    fn ledger_of(entries: impl IntoIterator<Item = Value>) -> Ledger {
+        let mut ledger = Ledger::default();
+        for (index, entry) in (1..).zip(entries) {
+            ledger.apply(
+                index,
+                entry["term"].as_u64().unwrap_or(index),
+                &serde_json::from_value(entry).unwrap(),
+            );
+        }
+        ledger
+    }
+
+    /// If this fails, raise `CHECKSUM_VERSION`. The log has more moves than the ledger keeps.
+    #[test]
+    fn the_checksum_of_a_log_is_pinned() {
+        let phases = serde_json::to_value(vipd_engine::ledger::Phases::default()).unwrap();
+        let moves = (1..=300_u64).flat_map(|term| {
+            let (member, epoch) = (["a", "b", "c"][term as usize % 3], 2 * term - 1);
+            [
+                json!({"type": "claim", "member": member, "term": term, "at": 1000 * term, "routes": []}),
+                json!({"type": "moved", "term": term, "epoch": epoch, "phases": phases, "total_us": 1, "in_sync": true, "request_ids": []}),
+            ]
+        });
+        let orders = [json!({"type": "drain", "member": "b"}), json!({"type": "pause", "at": 7})];
+        let mut ledger = ledger_of(moves.chain(orders));
+        ledger.assignment.assignees.insert("rtb-0a".parse().unwrap(), "c".parse().unwrap());
+        assert!(
+            (2..300).contains(&ledger.moves.len()) && ledger.paused.is_some() && !ledger.drained.is_empty()
+        );
+        let applied = Applied { ledger: ledger.into(), ..Applied::default() };
+        assert_eq!((CHECKSUM_VERSION, checksum(&applied)), (0, 0));
+    }
+
+    #[test]
+    fn each_lost_order_is_named() {
+        let names = |names: &[&str]| names.iter().map(|name| name.parse().unwrap()).collect();
+        let now = Ledger { members: names(&["a", "b", "c"]), drained: names(&["a"]), ..Ledger::default() };
+        let dropped = ledger_of([json!({"type": "drain", "member": "b"}), json!({"type": "pause", "at": 7})]);
+        let dropped = Ledger { members: names(&["a", "b", "d"]), ..dropped };
+        let lost =
+            ["the addition of d", "the removal of c", "the drain of b", "the undrain of a", "the pause"];
+        assert_eq!(lost_orders(&dropped, &now), lost);
+        assert!(lost_orders(&now, &now).is_empty());
     }
 
     #[test]

@@ -140,6 +140,7 @@ pub struct Shared {
     /// removal.
     review: Notify,
     copies: reverted::Copies,
+    rebuild: diverged::Rebuild,
     lost_data: LostData,
     clones: Clones,
     changing: tokio::sync::Mutex<()>,
@@ -278,6 +279,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             members: config.members.clone(),
             lease_ms: ms(config.timing.lease()),
             round_trip_limit: config.timing.round_trip_limit(),
+            rebuild: diverged::Rebuild::new(store.has_dropped_log()),
             store,
             raft: OnceLock::new(),
             links: Links::new(dial, greeting, renewal),
@@ -539,6 +541,11 @@ impl Consensus {
             return self.shared.clone_reason();
         }
         self.shared.waits.borrow().clone()
+    }
+
+    /// Returns why this member's ledger stays different from the leader's.
+    pub fn ledger_problem(&self) -> Option<String> {
+        self.shared.rebuild.failure()
     }
 
     /// Returns the hosts that claim to be a member but are not at that member's address.

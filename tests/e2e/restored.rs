@@ -135,6 +135,54 @@ fn a_restored_majority_catches_up() {
     fail_over(&lab);
 }
 
+#[test]
+#[ignore = "release: it restores two members, and restarts all three"]
+fn a_rebuild_names_the_lost_drain_or_its_failure() {
+    let lab = Lab::up("rebuild");
+    let (intact, restored) = ("az-a", others("az-a"));
+    let (data, backup) = (
+        |member: &str| lab.dir.join(member).join("data"),
+        |member: &str| lab.dir.join(format!("backup-{member}")),
+    );
+    lab.steady();
+    lab.ok(&["kill", "all", "--only", "vipd"]);
+    restored.iter().for_each(|member| copy(&data(member), &backup(member)));
+    lab.ok(&["start", "all", "--only", "vipd"]);
+    let drained = *restored.iter().find(|member| **member != lab.steady()).unwrap();
+    lab.ok(&["vipctl", intact, "--", "drain", drained]);
+    lab.wait_for_status(intact, "no member lags behind", |s| s.members.iter().all(|m| m.lag == 0));
+    lab.ok(&["kill", "all", "--only", "vipd"]);
+    for member in &restored {
+        std::fs::remove_dir_all(data(member)).unwrap();
+        copy(&backup(member), &data(member));
+        lab.ok(&["start", member, "--only", "vipd"]);
+    }
+    lab.wait_for_status(drained, "the restored members have an owner", |s| {
+        s.owner.is_some() && s.state == "degraded"
+    });
+    // The intact member must not win an election with its higher term.
+    for to in restored.iter().cycle().take(6) {
+        lab.wait_for_status(to, "no quarantine", |s| restored.iter().all(|m| !s.member(m).quarantined));
+        until("the VIP moves", BOUND, || {
+            let (code, answer) = lab.vipctl_json(to, &["transfer-leader", "--to", to]);
+            holds(code == 0 || lab.status(to)?.owner.as_deref() == Some(to), || answer.to_string())
+        });
+    }
+
+    // A link to a missing directory keeps vipd from creating its marker.
+    let marker = data(intact).join("diverged");
+    std::os::unix::fs::symlink("missing/file", &marker).unwrap();
+    lab.ok(&["start", intact, "--only", "vipd"]);
+    lab.wait_for_log(intact, "cannot be rebuilt");
+    lab.wait_for_status(drained, "the rebuild fails", |s| s.has_problem("ledger-differs", intact));
+    assert_eq!(lab.vipd_log(intact).matches("cannot be rebuilt: ").count(), 1);
+
+    let _ = std::fs::remove_file(marker);
+    lab.wait_for_log(intact, &format!("the owner's ledger lacks the drain of {drained}"));
+    assert!(std::fs::read_to_string(data(intact).join("dropped-ledger.json")).unwrap().contains(drained));
+    fail_over(&lab);
+}
+
 /// Follows "A majority is lost for good" in RUNBOOK.md, to which `status` points.
 #[test]
 #[ignore = "release: it forms two clusters"]

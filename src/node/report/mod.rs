@@ -78,6 +78,8 @@ pub struct Host {
     /// Why the last reload refused the file.
     pub refused_file: Option<String>,
     pub restart_for: Vec<String>,
+    /// Why the member's ledger stays different from the owner's.
+    pub ledger_problem: Option<String>,
     pub certificate: Option<Lifetime>,
     pub unverified_list: Option<proto::UnverifiedList>,
     pub keeps_too_many_lists: bool,
@@ -167,6 +169,7 @@ impl Host {
             vip_interface: text(&wire.vip_interface).filter(is_plain),
             refused_file: text(&wire.config_refused),
             restart_for: wire.restart_for.clone(),
+            ledger_problem: text(&wire.ledger_problem),
             certificate: until.map(|until| Lifetime { from, until }),
             unverified_list: wire.unverified_list.clone(),
             keeps_too_many_lists: wire.too_many_lists,

@@ -68,6 +68,8 @@ pub struct View<'a> {
     pub quarantined: bool,
     /// Why the cluster has not admitted this member yet. Empty once the member is admitted.
     pub not_taken_in: String,
+    /// Why this member's ledger stays different from the leader's.
+    pub ledger_problem: Option<String>,
     /// The hosts that use a member's name but do not connect from that member's address.
     pub strays: Vec<Stray>,
     /// The members that are running without their data.
@@ -228,6 +230,7 @@ impl View<'_> {
         let cannot_start = || Some(format!("it would not start again: {}", self.start_problem?));
         self.engine
             .not_in_service(self.has_quorum(), self.quarantined)
+            .or_else(|| Some(format!("it cannot rebuild its ledger: {}", self.ledger_problem.as_ref()?)))
             .or_else(|| self.lacks_list())
             .or_else(cannot_start)
     }

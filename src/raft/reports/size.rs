@@ -139,6 +139,7 @@ fn cut_texts(mine: &mut proto::Member) {
         &mut mine.not_eligible,
         &mut mine.cloud_error,
         &mut mine.config_refused,
+        &mut mine.ledger_problem,
         &mut mine.proxies_down_reason,
     ];
     let errors = mine.rights.iter_mut().map(|right| &mut right.error);

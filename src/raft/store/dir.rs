@@ -107,6 +107,9 @@ pub(super) const ABANDONED: &str = "abandoned";
 /// The name of the file that marks the log in its directory as one that the cluster has overwritten.
 pub(super) const DIVERGED: &str = "diverged";
 
+/// The name of the file that keeps the ledger of the log that was dropped last.
+pub(super) const DROPPED_LEDGER: &str = "dropped-ledger.json";
+
 /// The subdirectory where abandoned data is kept for inspection. It holds only the most recently abandoned data.
 const ASIDE: &str = "set-aside";
 

@@ -11,6 +11,7 @@
 //!  DIR/reserve    no data: disk space that is released when the disk is full (`space.rs`)
 //!  DIR/abandoned  the data is of no use any more: the next open moves it to `set-aside` and starts with none
 //!  DIR/diverged   the cluster has overwritten this log: the next open drops it, and keeps the identity and the vote
+//!  DIR/dropped-ledger.json   the ledger that resulted from that log
 //!  DIR/set-aside/ the data that was abandoned last; vipd never reads it
 //!
 //!  append ──▶ sled (in memory) ──▶ queue ──▶ flusher thread: flush, fdatasync, mark ──▶ callbacks

@@ -6,6 +6,8 @@ use futures_util::future::BoxFuture;
 
 use crate::codec::{SnapshotPush, Wire};
 use crate::types::{Snapshot, SnapshotMeta};
+use vipd_config::file;
+use vipd_engine::ledger::Ledger;
 use vipd_model::{GroupId, Incarnation};
 
 use super::Store;
@@ -57,9 +59,14 @@ pub trait DurableState: Send + Sync + 'static {
     }
 
     /// Makes the next open drop the log, the snapshot and the founding record. The identity and the vote stay. The vote becomes
-    /// uncommitted, so that Raft accepts another leader of its term.
-    fn drop_log(&self) -> Result<(), StoreError> {
+    /// uncommitted, so that Raft accepts another leader of its term. The `ledger` is set aside, if the disk has room for it.
+    fn drop_log(&self, _ledger: &Ledger) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    /// Returns the ledger that was set aside last.
+    fn dropped_ledger(&self) -> Option<Ledger> {
+        None
     }
 
     /// Measures the disk by syncing a small write, which is queued behind pending saves. Returns `None` if this store
@@ -145,8 +152,17 @@ impl DurableState for Store {
         self.core.has_dropped_log
     }
 
-    fn drop_log(&self) -> Result<(), StoreError> {
+    fn drop_log(&self, ledger: &Ledger) -> Result<(), StoreError> {
+        let path = self.core.dir.join(dir::DROPPED_LEDGER);
+        if file::replace(&path, &serde_json::to_vec_pretty(ledger).unwrap_or_default()).is_err() {
+            // An earlier ledger must not be taken for this one.
+            let _ = std::fs::remove_file(path);
+        }
         dir::mark(&self.core.dir, dir::DIVERGED)
+    }
+
+    fn dropped_ledger(&self) -> Option<Ledger> {
+        serde_json::from_slice(&std::fs::read(self.core.dir.join(dir::DROPPED_LEDGER)).ok()?).ok()
     }
 
     fn probe(&self) -> BoxFuture<'_, Option<Probe>> {

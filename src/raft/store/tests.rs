@@ -294,7 +294,9 @@ async fn dropping_the_log_keeps_the_identity_and_the_vote() {
     store.set_group(GroupId(7)).await.unwrap();
     store.set_forming(b"founded").await.unwrap();
     store.save_vote(&crate::types::Vote { committed: true, ..vote }).await.unwrap();
-    store.drop_log().unwrap();
+    let ledger =
+        vipd_engine::ledger::Ledger { drained: ["az-c".parse().unwrap()].into(), ..Default::default() };
+    store.drop_log(&ledger).unwrap();
     for is_dropped in [true, false] {
         store
             .blocking_append([crate::types::Entry { log_id: id, payload: openraft::EntryPayload::Blank }])
@@ -304,6 +306,7 @@ async fn dropping_the_log_keeps_the_identity_and_the_vote() {
         drop(store);
         store = open(dir.path()).unwrap();
         assert_eq!((store.log_is_empty(), store.has_dropped_log()), (is_dropped, is_dropped));
+        assert_eq!(store.dropped_ledger().as_ref(), Some(&ledger));
         assert!(!is_dropped || store.read_committed().await.unwrap().is_none());
         assert_eq!(
             (store.incarnation(), store.group(), store.forming()),

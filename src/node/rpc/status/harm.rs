@@ -98,6 +98,7 @@ fn harm(problem: &Problem, member: &Seen<'_>, vip: &proto::VipRoutes) -> Option<
         | Kind::NoEligibleOwner
         | Kind::TooOld
         | Kind::WrongAddress
+        | Kind::LedgerDiffers
         | Kind::NotAcknowledging
         | Kind::Ec2Unreachable
         | Kind::PermissionDenied

@@ -89,6 +89,7 @@ impl View<'_> {
             revocation_digest: self.credentials.map(Credentials::lists_digest).unwrap_or_default(),
             unverified_list: self.unverified_list(),
             too_many_lists: self.credentials.is_some_and(Credentials::keeps_too_many_lists),
+            ledger_problem: self.ledger_problem.clone().unwrap_or_default(),
             round_trip_ms: None,
             round_trip_least_ms: None,
             peer_port_refuses: false,

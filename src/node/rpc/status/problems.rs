@@ -56,6 +56,7 @@ impl View<'_> {
         all.extend(unmanaged::problems(&self.unmanaged.borrow(), owner.as_deref(), &enis, self.config));
         all.extend(per_member(members, |m, who| refused_file(m, who, status.set_up_by_init)));
         all.extend(per_member(members, needs_restart));
+        all.extend(per_member(members, other_ledger));
         all.extend(per_member(members, |m, _| self.too_far(m)));
         let ca = self.credentials.and_then(Credentials::ca_lifetime);
         all.extend(per_member(members, |m, _| expiry(m, ca, status.set_up_by_init)));
@@ -366,6 +367,13 @@ pub(super) fn not_healthy(m: &Seen<'_>, who: &Names) -> Problem {
     } else {
         problem
     }
+}
+
+fn other_ledger(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    let why = m.host.ledger_problem.as_ref()?;
+    let summary = format!("the ledger of {who} differs from the owner's, and cannot be rebuilt");
+    let remedy = "free space and inodes on the disk of data_dir there; if it has both, empty that directory (RUNBOOK.md)";
+    Some(Problem::new(Kind::LedgerDiffers, summary).because(why).with_remedy(remedy))
 }
 
 fn blind_check(m: &Seen<'_>, who: &Names) -> Option<Problem> {

@@ -202,6 +202,7 @@ impl Scene {
             leader_heard: None,
             quarantined: false,
             not_taken_in: String::new(),
+            ledger_problem: None,
             strays: Vec::new(),
             lost_data: [].into(),
             unresolved: Vec::new(),

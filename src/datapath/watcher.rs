@@ -51,10 +51,11 @@ async fn follow(
             }
             Err(_elapsed) => {}
         }
+        let mut have_vips_changed = false;
         wait = match addresses.look().await {
             Ok(seen) => {
                 tell(addresses, &last.without_lifetime, &seen.without_lifetime);
-                tx.send_if_modified(|shown| {
+                have_vips_changed = tx.send_if_modified(|shown| {
                     let changed = *shown != seen.vips;
                     shown.clone_from(&seen.vips);
                     changed
@@ -75,7 +76,10 @@ async fn follow(
                 warn!(interface = addresses.interface(), "the interface is gone or renamed");
             }
         }
-        tokio::time::sleep(LISTING_PAUSE).await;
+        // A new owner adds its VIPs one after the other, and its clients wait until it has seen the last.
+        if !have_vips_changed {
+            tokio::time::sleep(LISTING_PAUSE).await;
+        }
     }
 }
 

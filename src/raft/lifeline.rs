@@ -62,7 +62,7 @@ const HELD_MAX: usize = 4;
 /// The delay before reconnecting after a lifeline has broken or failed to open.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// How much later the lifelines to a new leader are opened, for each member beyond the third.
+/// How much later the lifelines to a new leader are opened, for each of its followers.
 const HANDSHAKE_ALLOWANCE: Duration = Duration::from_millis(25);
 
 /// The delay before retrying a refused pre-vote. A retry can succeed, because the voter may simply not have seen the
@@ -374,9 +374,9 @@ pub(super) async fn keep(shared: Arc<Shared>) {
     }
 }
 
-/// The clients wait for a new leader's claim, which must not wait for the TLS handshakes of a large cluster.
+/// The clients wait for a new leader's claim, which must not wait for the TLS handshakes of the lifelines.
 fn first_pause(members: usize) -> Duration {
-    HANDSHAKE_ALLOWANCE * u32::try_from(members.saturating_sub(3)).unwrap_or_default().min(8)
+    HANDSHAKE_ALLOWANCE * u32::try_from(members.saturating_sub(1)).unwrap_or_default().min(8)
 }
 
 /// Returns when to open the next lifeline to the leader of `term`.

@@ -15,6 +15,9 @@ use crate::Output;
 use crate::error::{Error, Kind};
 use crate::render;
 
+/// A handshake with P-384 takes twice as long, and a new owner has several during a failover.
+pub(super) const KEY_ALGORITHM: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
+
 /// The default lifetime of an operator's or viewer's certificate. The lifetime is short because people leave the team,
 /// and because failovers do not depend on these certificates.
 const PERSON_DAYS: u32 = 90;
@@ -229,7 +232,7 @@ impl Ca {
         };
         params.use_authority_key_identifier_extension = true;
         let until = valid_for(&mut params, days, self.certificate.lifetime.until);
-        let key = KeyPair::generate().map_err(|e| failed(&e))?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(|e| failed(&e))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(|e| failed(&e))?;
         Ok(Pair { cert: certificate.pem(), key: key.serialize_pem(), until })
     }

@@ -148,7 +148,7 @@ fn tags_add_and_remove_managed_tables() {
 
     // A table that is out of sync when it loses its tag must not leave a stale gauge.
     let series = "vipd_route_in_sync{route_table=\"rtb-0c\",vip=\"192.168.77.10/32\"}";
-    lab.ok(&["ec2", "deny", "ReplaceRoute"]);
+    lab.ok(&["ec2", "deny", "ReplaceRoute", "--table", "rtb-0c"]);
     lab.ok(&["ec2", "set-route", "--table", "rtb-0c", "--eni", &owner]);
     lab.gauge_is(other, series, Some("0"));
     lab.ok(&["ec2", "untag", "--table", "rtb-0c", "vipd:own"]);

@@ -189,7 +189,7 @@ impl View<'_> {
         }
     }
 
-    fn configured_tables(&self) -> Vec<String> {
+    pub(super) fn configured_tables(&self) -> Vec<String> {
         let aws = &self.config.aws;
         let tag = aws.route_table_tag.iter().map(|(key, value)| format!("tag {key}={value}"));
         aws.route_tables.iter().map(ToString::to_string).chain(tag).collect()

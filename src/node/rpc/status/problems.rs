@@ -15,6 +15,7 @@ use vipd_api::report::health;
 use vipd_api::{relay, routes};
 use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::{PortFinding, Staying};
+use vipd_model::route::Explanation;
 use vipd_model::{DiskProblem, Health, Name, truncate};
 use vipd_raft::DataLoss;
 use vipd_runtime::clock;
@@ -234,8 +235,9 @@ impl View<'_> {
             let problem = Problem::new(Kind::Ec2Unreachable, format!("EC2 answers {who} only with errors"));
             return Some(problem.with_remedy(WAIT_FOR_EC2).because_of(error));
         }
-        let (_, error) = m.aws.denials.first()?;
-        let tables: Vec<_> = m.aws.denials.iter().map(|(id, _)| truncate(id)).collect();
+        let denials = self.denials_that_matter(m);
+        let (_, error) = denials.first()?;
+        let tables: Vec<_> = denials.iter().map(|(id, _)| truncate(id)).collect();
         let summary = format!(
             "{who} {} a permission for {}, so {} the last choice as the owner",
             who.pick("lacks", "lack"),
@@ -243,6 +245,19 @@ impl View<'_> {
             who.pick("it is", "they are")
         );
         Some(Problem::new(Kind::PermissionDenied, summary).because_of(error).of_resources(tables))
+    }
+
+    /// Leaves out a table that has lost its tag, because a standby learns of that only with its next read.
+    fn denials_that_matter<'m>(&self, m: &'m Seen<'_>) -> Vec<&'m (String, Explanation)> {
+        let mut denials = Vec::from_iter(&m.aws.denials);
+        if !denials.is_empty()
+            && self.engine.observed().is_some()
+            && m.wire.configured_tables == self.configured_tables()
+        {
+            let managed = self.engine.managed_tables();
+            denials.retain(|(id, _)| id.parse().ok().is_none_or(|table| managed.contains(&table)));
+        }
+        denials
     }
 
     fn silence(&self, m: &Seen<'_>, who: &Names) -> Problem {

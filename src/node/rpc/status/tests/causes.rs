@@ -36,6 +36,28 @@ fn denied(member: &str, policy: &str) -> proto::Member {
 }
 
 #[test]
+fn a_denial_ends_when_its_table_is_no_longer_managed() {
+    let mut scene = Scene::steady();
+    let managed = scene.view().configured_tables();
+    for (table, is_listed_there, is_shown) in
+        [("rtb-0a", false, true), ("rtb-0f", true, true), ("rtb-0f", false, false)]
+    {
+        let mut report = denied("az-b", "policy");
+        report.rights.truncate(1);
+        report.rights[0].route_table = table.to_owned();
+        report.configured_tables =
+            managed.iter().cloned().chain(is_listed_there.then(|| table.to_owned())).collect();
+        scene.receive_report("az-b", report);
+        let problems = scene.view().status().problem_details;
+        assert_eq!(
+            problems.iter().any(|problem| problem.kind() == Kind::PermissionDenied),
+            is_shown,
+            "{problems:?}"
+        );
+    }
+}
+
+#[test]
 fn denials_merge_only_with_the_same_remedy() {
     let mut scene = Scene::steady();
     for name in ["az-b", "az-c"] {

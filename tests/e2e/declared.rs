@@ -73,28 +73,6 @@ fn a_lost_port_fails_in_service_and_clients_return() {
 }
 
 #[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn doctor_asks_for_the_backends_once() {
-    let backends =
-        "backend shop\n server one 127.0.0.1:8404\nbackend old\n server one 127.0.0.1:8404 disabled\n";
-    for (setting, count) in [("health.required_backends=", 1), ("health.required_backends=[]", 0)] {
-        let options = [&["--no-vipd", "--set", setting], &LONG_CHECK_TIMEOUT[..]].concat();
-        let lab = Lab::up_with(&format!("propose{count}"), &options);
-        lab.start_with_frontends(backends, |_| {});
-        let (_, page) = lab.vipctl_json(&lab.steady(), &["doctor"]);
-        let findings = page["findings"].as_array().unwrap();
-        let warnings: Vec<&Value> = findings.iter().filter(|found| found["check"] == "backends").collect();
-        assert_eq!(warnings.len(), count, "{page}");
-        for warning in warnings {
-            assert!(
-                warning["mend"].as_str().unwrap().contains(r#"required_backends = ["shop"]"#),
-                "{warning}"
-            );
-        }
-    }
-}
-
-#[test]
 #[ignore = "release: a unit test proves that the report fits"]
 fn clients_fail_over_with_every_port_declared() {
     crate::machine::whole("so many ports load the machine");

@@ -20,28 +20,6 @@ fn wait_for_another_owner(lab: &Lab, first: &str) -> String {
     second
 }
 
-/// The owner hands over only when a route has to change.
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn fault_26_an_owner_without_ec2_stays() {
-    let (lab, first) = Lab::zonal("noec2", &LONG_CHECK_TIMEOUT);
-    let [lost, second] = others(&first)[..] else { unreachable!() };
-    let epoch = lab.status(&first).unwrap().epoch;
-    lab.ok(&["cut", &first, "--from", "ec2"]);
-    let status = until("it says so", DETECTION_TIME + BOUND, || {
-        let status = lab.status(second)?;
-        holds(status.has_problem("ec2-unreachable", &first), || format!("{status:?}")).map(|()| status)
-    });
-    assert_eq!((status.owner.as_deref(), status.epoch), (Some(first.as_str()), epoch), "{status:?}");
-    lab.ok(&["cut", lost]);
-    until("the lost member's zone is served", BOUND * 2, || {
-        lab.get(&client(lost), &format!("{VIP}:8080"), "/")
-    });
-    assert_eq!(lab.status(second).unwrap().owner.as_deref(), Some(second));
-    lab.ok(&["heal", "all"]);
-    lab.assert_fenced();
-}
-
 /// Another member has to take over to change the route.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
@@ -55,70 +33,6 @@ fn a_drain_succeeds_without_the_owners_ec2_access() {
     until("the drained member's zone is served", BOUND, || {
         lab.get(&client(drained), &format!("{VIP}:8080"), "/")
     });
-    lab.assert_fenced();
-}
-
-/// The start must not wait for the long EC2 timeout. If the member were elected meanwhile, the VIP would have no owner.
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn fault_26_a_member_starts_while_ec2_hangs() {
-    let lab = Lab::up_with("hangstart", &["--set", "aws.attempt_timeout_ms=60000"]);
-    let first = lab.steady();
-    let member = others(&first)[0];
-    lab.ok(&["ec2", "hang", "--action", "DescribeRouteTables"]);
-    lab.ok(&["kill", member, "--only", "vipd"]);
-    lab.ok(&["start", member, "--only", "vipd"]);
-    let status = lab.wait_for_status(member, "who owns", |s| s.owner.as_deref() == Some(&first));
-    assert!(status.leader.as_deref() == Some(&first), "{status:?}");
-    lab.wait_for_log(member, "EC2 did not answer within 2 s");
-    lab.ok(&["ec2", "clear", "hang"]);
-}
-
-/// A member reports that it cannot reach EC2 only after its own reads have failed for half a minute.
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn fault_54_a_member_without_ec2_is_no_target() {
-    let lab = Lab::up("noec2to");
-    let first = lab.steady();
-    let [lost, well] = others(&first)[..] else { unreachable!() };
-    let epoch = lab.status(&first).unwrap().epoch;
-    lab.ok(&["cut", lost, "--from", "ec2"]);
-    let says = format!("{lost} does not reach EC2");
-    until("it says so", DETECTION_TIME + DETECTION_TIME, || {
-        let status = lab.status(&first)?;
-        holds(status.has_problem("ec2-unreachable", lost), || format!("{status:?}"))
-    });
-    for more in [&["--dry-run"][..], &[], &["--force"]] {
-        let (code, json) = lab.vipctl_json(&first, &[&["transfer-leader", "--to", lost], more].concat());
-        let error = &json["error"];
-        assert_eq!((code, &error["kind"]), (4, &"refused".into()), "{more:?}: {json}");
-        assert!(error["cause"].as_str().unwrap().starts_with(&says), "{json}");
-        assert!(error["next"].as_str().unwrap().contains("vipctl doctor"), "{json}");
-    }
-    let status = lab.status(&first).unwrap();
-    assert_eq!((status.owner.as_deref(), status.epoch), (Some(first.as_str()), epoch), "nothing changed");
-    // Without `--to`, the leader chooses the only member that is eligible.
-    let (code, moved) = lab.vipctl_json(&first, &["transfer-leader"]);
-    assert_eq!((code, &moved["to"]), (0, &well.into()), "{moved}");
-    lab.client_reaches(well);
-    lab.ok(&["cut", &first, "--from", "ec2"]);
-    let says = format!("{first} does not reach EC2");
-    until("so does the old owner", DETECTION_TIME + DETECTION_TIME, || {
-        let status = lab.status(well)?;
-        holds(status.has_problem("ec2-unreachable", &first), || format!("{status:?}"))
-    });
-    let (code, json) = lab.vipctl_json(well, &["transfer-leader"]);
-    let cause = json["error"]["cause"].as_str().unwrap();
-    assert_eq!(code, 4, "{json}");
-    assert!(cause.starts_with("no other member can become the owner") && cause.contains(&says), "{json}");
-    lab.ok(&["heal", "all"]);
-    until("they are targets again", DETECTION_TIME + DETECTION_TIME, || {
-        let (code, json) = lab.vipctl_json(well, &["transfer-leader", "--to", lost, "--dry-run"]);
-        holds(code == 0, || json.to_string())
-    });
-    let (code, moved) = lab.vipctl_json(well, &["transfer-leader", "--to", lost]);
-    assert_eq!(code, 0, "{moved}");
-    lab.client_reaches(lost);
     lab.assert_fenced();
 }
 

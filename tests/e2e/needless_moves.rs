@@ -56,44 +56,9 @@ fn assert_restarts_keep_elastic_ips(name: &str, routing: &str) {
 }
 
 #[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn restarts_keep_elastic_ips_with_single_routing() {
-    assert_restarts_keep_elastic_ips("keepsingle", "single");
-}
-
-#[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn restarts_keep_elastic_ips_with_zonal_routing() {
     assert_restarts_keep_elastic_ips("keepzonal", "zonal");
-}
-
-/// The member that has the Elastic IP restarts vipd while its service port is closed.
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn leadership_avoids_a_closed_port() {
-    let lab = Lab::up_with("backclosed", &[&["--elastic-ips", "1"], &LONG_CHECK_TIMEOUT[..]].concat());
-    let first = lab.wait_for_status("az-a", "steady", |s| s.state == "steady").owner.unwrap();
-    lab.wait_for_all_probes();
-
-    lab.ok(&["stop", &first, "--only", "vipd"]);
-    lab.drop_arriving(&first, "tcp dport 8080");
-    let overlay = format!("{VIP}:8080");
-    let (_, second) = until("another member serves", BOUND, || lab.get("client", &overlay, "/"));
-    until("the probes have found the closed port", BOUND, || {
-        let (_, status) = lab.vipctl_json(second.trim(), &["status"]);
-        holds(contacts(&status).filter(|contact| contact["closed_ports"][0] == 8080).count() == 2, || {
-            status.to_string()
-        })
-    });
-    let private = lab.clients_from("client", &overlay, 5);
-    lab.ok(&["start", &first, "--only", "vipd"]);
-    until("the restarted member has judged its port", BOUND, || {
-        assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
-        let status = lab.status(&first)?;
-        holds(status.has_problem("port-closed", &first), || format!("{status:?}"))
-    });
-    assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
-    private.end().unwrap().assert_none_broke("the VIP stays");
 }
 
 /// Makes `host` drop every packet from the zone of `member`, whether that member or a client has sent it.
@@ -119,34 +84,4 @@ fn a_cut_between_two_zones_moves_no_table() {
     lab.ok(&["kill", other, "--only", "haproxy"]);
     let third = others(&owner)[1];
     lab.wait_for_entry_at(other, |entry| entry == third);
-}
-
-/// The zone's clients stay even when its vipd dies behind the cut.
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn a_cut_off_zone_keeps_its_haproxy() {
-    let (lab, owner) = Lab::zonal("cutsilent", &LONG_CHECK_TIMEOUT);
-    let [silent, third] = others(&owner)[..] else { panic!() };
-    lab.wait_for_all_probes();
-    let held = lab.hold_connections_from(silent);
-    cut_off_from_zone(&lab, &owner, silent);
-    lab.wait_for_status(&owner, "the owner has lost touch", |s| !s.member(silent).reachable);
-    lab.ok(&["kill", third, "--only", "haproxy"]);
-    lab.wait_for_entry_at(third, |entry| entry == owner);
-
-    let since = lab.now_ns();
-    lab.ok(&["kill", silent, "--only", "vipd"]);
-    until("both other members miss it", BOUND, || {
-        let (_, status) = lab.vipctl_json(&owner, &["status"]);
-        holds(contacts(&status).filter(|contact| contact["missed"] == true).count() == 2, || {
-            status.to_string()
-        })
-    });
-    end_later(held).assert_none_broke("vipd dies behind a cut");
-    lab.zone_reaches(silent, silent);
-    assert!(lab.swaps_since(since).is_empty());
-    let advice = format!("if its clients fail: vipctl drain {silent}");
-    lab.wait_for_status(&owner, "the way out", |s| {
-        s.problems.iter().any(|problem| problem.contains(&advice))
-    });
 }

@@ -69,75 +69,6 @@ fn clients_leave_an_empty_backend_once() {
     lab.client_reaches(&second);
 }
 
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn a_rule_that_rejects_by_nbsrv_hides_no_outage() {
-    let rule = " tcp-request connection reject if { nbsrv(shop) lt 1 }\n default_backend";
-    let (lab, owner) = start("nbsrv", &[], &SHOP.replace(" default_backend", rule));
-    until("the shop answers", BOUND, || shop_answers(&lab));
-    MEMBERS.iter().for_each(|member| lab.haproxy_command(member, "disable server shop/one"));
-    assert!(shop_answers(&lab).is_err());
-    assert_eq!(await_status(&lab, &owner, "unknown", "runs, but cannot serve")["outage_suspected"], true);
-}
-
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn backups_and_a_wrong_name_are_warnings() {
-    let names = ["--set", r#"health.required_backends=["shop","shpo"]"#];
-    let (lab, owner) = start("backups", &names, &format!("{SHOP} server spare 127.0.0.1:8404 backup\n"));
-    lab.haproxy_command(&owner, "disable server shop/one");
-    await_status(&lab, &owner, "served", &format!("backend shop on {owner} runs on backup servers alone"));
-    until("the backup answers", BOUND, || shop_answers(&lab));
-    let (_, page) = lab.vipctl_json(&owner, &["doctor"]);
-    assert!(page.to_string().contains("it lacks backend shpo (not in haproxy.cfg)"), "{page}");
-}
-
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn only_a_full_frontend_of_the_service_is_a_harm() {
-    let side = "frontend side\n bind *:8405\n maxconn 1\n timeout http-request 1h\n";
-    let limited = SHOP.replace(" default_backend", " maxconn 1\n timeout http-request 1h\n default_backend");
-    let (lab, owner) = start("side", &DECLARED, &format!("{side}{limited}"));
-    let fill = |port: u16| lab.in_namespace(&owner, || TcpStream::connect(("127.0.0.1", port)).unwrap());
-    let _dashboard = fill(8405);
-    await_status(&lab, &owner, "served", "frontend side has reached its maxconn");
-    // A full frontend of the service would have changed the verdict after four seconds.
-    lab.ok(&["load", "--seconds", "6"]);
-    await_status(&lab, &owner, "served", "frontend side has reached its maxconn");
-    let _client = fill(8443);
-    lab.ok(&["load", "--seconds", "6"]);
-    await_idle_status(&lab, &owner, "served", "maxconn");
-    let _waiting = lab.in_namespace("client", || TcpStream::connect((VIP, 8443)).unwrap());
-    until("the full service is a harm", BOUND * 2, || {
-        let (_, status) = lab.vipctl_json(&owner, &["status"]);
-        holds(status["clients"] == "partly-served", || status.to_string())
-    });
-}
-
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn the_probes_move_the_clients_while_no_check_can_look() {
-    let blind =
-        ["--no-vipd", "--set", "health.haproxy_socket=/nonexistent/admin.sock", "--set", "health.http="];
-    let lab = Lab::up_with("blind", &[&blind[..], &DECLARED[..2]].concat());
-    lab.start_with_frontends(SHOP, |_| {});
-    let owner = until("a member serves", BOUND * 2, || lab.get("client", &format!("{VIP}:8080"), "/")).1;
-    await_status(&lab, owner.trim(), "unknown", "open_ports\":[8080");
-    lab.ok(&["kill", owner.trim(), "--only", "haproxy"]);
-    until("another member serves", BOUND * 3, || shop_answers(&lab));
-}
-
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn a_listed_table_that_does_not_exist_is_a_warning() {
-    let (lab, owner) =
-        start("gone", &["--set", r#"aws.route_tables=["rtb-0a","rtb-0b","rtb-0c","rtb-0dead"]"#], SHOP);
-    await_status(&lab, &owner, "served", "table-absent");
-    let (_, metrics) = lab.get(&owner, "127.0.0.1:9407", "/metrics").unwrap();
-    let is_paged = metrics.lines().any(|line| line.starts_with("vipd_route_in_sync") && line.ends_with(" 0"));
-    assert!(!is_paged && metrics.contains("\nvipd_route_tables_absent 1"), "{metrics}");
-}
-
 fn journals_say(lab: &Lab, members: &[&str], words: &[&str]) {
     for member in members {
         until(&format!("the journal of {member} says {words:?}"), BOUND, || {
@@ -145,22 +76,6 @@ fn journals_say(lab: &Lab, members: &[&str], words: &[&str]) {
             holds(journal.lines().any(|line| words.iter().all(|word| line.contains(word))), || journal)
         });
     }
-}
-
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn a_frontend_that_fails_its_clients_is_suspected() {
-    let (lab, owner) = start("norule", &DECLARED, &SHOP.replace(" default_backend shop\n", ""));
-    assert!(shop_answers(&lab).is_err());
-    let status = await_status(&lab, &owner, "unknown", "to frontend second");
-    assert!(status["state"] == "steady" && status["outage_suspected"] == false, "{status}");
-    lab.gauge_is(&owner, "vipd_haproxy_frontends_failing", Some("1"));
-    journals_say(&lab, &[&owner], &["the verdict about the clients", "unknown", "to frontend second"]);
-    let page = lab.vipctl_json(&owner, &["doctor"]).1.to_string();
-    assert!(
-        page.contains("to frontend second") && page.contains("keepalives (option clitcpka) in second"),
-        "{page}"
-    );
 }
 
 #[test]
@@ -208,24 +123,4 @@ fn clients_that_haproxy_answers_itself_are_served() {
     await_status(&lab, &owner, "served", "backend shop has no server that is up");
     assert_eq!(shop_answers(&lab), Ok(()));
     journals_say(&lab, &[&owner], &["the verdict about the clients", "served"]);
-}
-
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn a_move_onto_backups_needs_force_and_is_explained() {
-    let (lab, owner) =
-        start("ontobackups", &DECLARED, &format!("{SHOP} server spare 127.0.0.1:8404 backup\n"));
-    let standbys = others(&owner);
-    for member in &standbys {
-        lab.haproxy_command(member, "disable server shop/one");
-        await_status(&lab, &owner, "served", &format!("{member} run"));
-    }
-    let warning = format!("on backup servers alone on {}, but not on {owner}", standbys[0]);
-    for command in [&["transfer-leader", "--dry-run"][..], &["drain", &owner]] {
-        let (code, page) = lab.vipctl_json(&owner, command);
-        assert!(code == 4 && page["error"]["cause"].to_string().contains("only backup servers"), "{page}");
-        let (code, page) = lab.vipctl_json(&owner, &[command, &["--force"]].concat());
-        assert!(code == 0 && page["warnings"].to_string().contains(&warning), "{page}");
-    }
-    journals_say(&lab, &standbys, &["another member has chosen", standbys[1]]);
 }

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -122,7 +123,7 @@ pub struct Ec2Faults {
 const HISTORY_LENGTH: usize = 64;
 
 /// The delay from EC2's response until packets follow an association, in milliseconds.
-const ASSOCIATION_LAG_MS: std::ops::RangeInclusive<u64> = 1_000..=4_000;
+const ASSOCIATION_LAG_MS: RangeInclusive<u64> = 1_000..=4_000;
 
 /// A fourth route table, which operators add or remove. It has no clients, and [`Ec2::routes`] leaves it out.
 pub const SPARE_TABLE: &str = "rtb-0d";
@@ -142,10 +143,10 @@ struct Account {
     associated_at: BTreeMap<RouteKey, Duration>,
     routes: RouteMap,
     past: VecDeque<(Duration, RouteMap)>,
-    /// Where packets go. They follow each change after a delay of up to `route_lag`, in the order of the changes.
+    /// Where packets go. They follow each change after a delay within `route_lag`, in the order of the changes.
     effective: RouteMap,
     coming: Vec<(Duration, RouteKey, Observed)>,
-    route_lag: Duration,
+    route_lag: RangeInclusive<Duration>,
     tables: Vec<RouteTableId>,
     /// The tables that the members list, and that no longer exist.
     deleted: BTreeSet<RouteTableId>,
@@ -204,7 +205,7 @@ impl Ec2 {
         seed: u64,
         routes: RouteMap,
         subnets: SubnetZones,
-        route_lag: Duration,
+        route_lag: RangeInclusive<Duration>,
         referee: Referee,
     ) -> Self {
         let tables: BTreeSet<_> = routes.keys().filter_map(table_of).cloned().collect();
@@ -435,13 +436,13 @@ impl Ec2 {
         }
         let target = Observed::Active(Some(eni.clone()));
         if a.routes.insert(route.clone(), target.clone()).as_ref() != Some(&target) {
-            let most = a.route_lag;
+            let (least, most) = a.route_lag.clone().into_inner();
             let lag = if route.is_elastic() {
                 Duration::from_millis(a.rng.random_range(ASSOCIATION_LAG_MS))
             } else if most.is_zero() {
                 most
             } else {
-                a.rng.random_range(Duration::ZERO..=most)
+                a.rng.random_range(least..=most)
             };
             let earlier = a.coming.iter().filter(|(_, other, _)| other == route).map(|(at, ..)| *at);
             let at = earlier.fold(true_now() + lag, Duration::max);

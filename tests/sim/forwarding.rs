@@ -38,6 +38,9 @@ pub enum Fault {
     WrongRoute,
 }
 
+/// A shorter lag of the routes may be over before the next client connects, so that nothing would be forwarded.
+pub const LEAST_LAG: Duration = Duration::from_millis(500);
+
 pub fn plan(fault: Fault) -> Plan {
     Plan {
         faults: none,

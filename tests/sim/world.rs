@@ -261,17 +261,17 @@ impl World {
             (elastic::route(number), Observed::Active(Some(eni(seat).parse().expect("an ENI's id"))))
         };
         first.extend((0..setup.elastic_ips).map(associated));
-        // Squaring the share favours short lags, which provoke more races. A story about forwarding needs a long lag,
-        // because a short one may be over before the next client connects.
-        let share: f64 = match plan.story {
-            Storyline::Forwarding(_) => 1.0,
-            _ => SmallRng::seed_from_u64(seed ^ 0x6c61_6773).random(),
+        // Squaring the share favours short lags, which provoke more races.
+        let share: f64 = SmallRng::seed_from_u64(seed ^ 0x6c61_6773).random();
+        let least_lag = match plan.story {
+            Storyline::Forwarding(_) => crate::forwarding::LEAST_LAG,
+            _ => Duration::ZERO,
         };
         let ec2 = Ec2::new(
             rng.random(),
             first,
             setup.layout.subnets(),
-            plan.route_lag.mul_f64(share * share),
+            least_lag..=plan.route_lag.mul_f64(share * share).max(least_lag),
             referee.clone(),
         );
         if let Some(seat) = setup.occupied {

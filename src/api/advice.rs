@@ -1,7 +1,6 @@
 //! The problems and remedies that `status` and `doctor` both show.
 
 use super::problem::{Kind, Names, per_member};
-use super::words::ClusterState;
 use crate::proto::{self, Problem};
 use vipd_model::{DiskProblem, Release, UPGRADE_ADVICE};
 

@@ -2,7 +2,6 @@
 
 use super::problem::{Kind, per_member};
 use crate::proto::{self, Problem};
-use vipd_model::Release;
 
 /// Returns the possible targets of a planned move. Each target is paired with the reason why a move to it would reset
 /// the open connections, or with an empty string if they would survive.

@@ -75,19 +75,24 @@ impl Rebuild {
     }
 }
 
-/// Names the orders and the changes of the members that would turn `now` into `dropped`.
-fn lost_orders(dropped: &Ledger, now: &Ledger) -> Vec<String> {
-    let mut lost = Vec::new();
-    lost.extend(dropped.members.difference(&now.members).map(|name| format!("the addition of {name}")));
-    lost.extend(now.members.difference(&dropped.members).map(|name| format!("the removal of {name}")));
-    lost.extend(dropped.drained.difference(&now.drained).map(|name| format!("the drain of {name}")));
-    lost.extend(now.drained.difference(&dropped.drained).map(|name| format!("the undrain of {name}")));
-    match (dropped.paused, now.paused) {
-        (Some(_), None) => lost.push("the pause".to_owned()),
-        (None, Some(_)) => lost.push("the resume".to_owned()),
-        (Some(_), Some(_)) | (None, None) => {}
-    }
-    lost
+/// Describes how the orders and the members differ. An operator may have changed either ledger since the histories have split.
+fn differences(dropped: &Ledger, now: &Ledger) -> Vec<String> {
+    let orders = |ledger: &Ledger, other: &Ledger| {
+        let added = ledger.members.difference(&other.members).filter(|name| !other.removed.contains(name));
+        let removed = ledger.removed.iter().filter(|name| other.members.contains(*name));
+        let mut orders = Vec::from_iter(added.map(|name| format!("the addition of {name}")));
+        orders.extend(removed.map(|name| format!("the removal of {name}")));
+        orders.extend(ledger.drained.difference(&other.drained).map(|name| format!("the drain of {name}")));
+        orders.extend((ledger.paused.is_some() && other.paused.is_none()).then(|| "the pause".to_owned()));
+        orders
+    };
+    let lacking = orders(dropped, now)
+        .into_iter()
+        .map(|order| format!("lacks {order}: repeat it, if it is still wanted"));
+    let extra = orders(now, dropped)
+        .into_iter()
+        .map(|order| format!("has {order}, which the dropped one did not have"));
+    lacking.chain(extra).collect()
 }
 
 /// Returns true if a log that has the entry `theirs` cannot have the entry that was `applied`.
@@ -209,7 +214,7 @@ impl Shared {
         if self.copies.is_reverted() {
             return;
         }
-        if let Err(error) = self.store.drop_log(ledger) {
+        if let Err(error) = self.store.drop_log() {
             let cause = std::error::Error::source(&error).map(|source| format!(": {source}"));
             return self.rebuild.fail(format!("{error}{}", cause.unwrap_or_default()));
         }
@@ -221,16 +226,20 @@ impl Shared {
             "this member has applied log entries that the owner does not have, as happens after a majority has started from \
              backups. It drops its log, and rebuilds its ledger from the owner's"
         );
+        // A ledger that is still being rebuilt must not replace the evidence.
+        if !self.rebuild.progress().is_unconfirmed
+            && let Err(error) = self.store.set_ledger_aside(ledger)
+        {
+            tracing::warn!(%error, "the ledger cannot be set aside, so compare the line above with vipctl status");
+        }
         self.copies.restart();
     }
 
     fn log_lost_orders(&self, now: &Ledger) {
         let Some(dropped) = self.store.dropped_ledger() else { return };
         tracing::info!("the ledger is rebuilt; dropped-ledger.json in the data directory has the former one");
-        for order in lost_orders(&dropped, now) {
-            tracing::warn!(
-                "the owner's ledger lacks {order}: repeat it, unless an operator has decided otherwise since"
-            );
+        for difference in differences(&dropped, now) {
+            tracing::warn!("the owner's ledger {difference}");
         }
     }
 }
@@ -288,7 +297,7 @@ mod tests {
             (2..300).contains(&ledger.moves.len()) && ledger.paused.is_some() && !ledger.drained.is_empty()
         );
         let applied = Applied { ledger: ledger.into(), ..Applied::default() };
-        assert_eq!((CHECKSUM_VERSION, checksum(&applied)), (0, 0));
+        assert_eq!((CHECKSUM_VERSION, checksum(&applied)), (0, 2_636_462_732));
     }
 
     #[test]
@@ -296,11 +305,19 @@ mod tests {
         let names = |names: &[&str]| names.iter().map(|name| name.parse().unwrap()).collect();
         let now = Ledger { members: names(&["a", "b", "c"]), drained: names(&["a"]), ..Ledger::default() };
         let dropped = ledger_of([json!({"type": "drain", "member": "b"}), json!({"type": "pause", "at": 7})]);
-        let dropped = Ledger { members: names(&["a", "b", "d"]), ..dropped };
-        let lost =
-            ["the addition of d", "the removal of c", "the drain of b", "the undrain of a", "the pause"];
-        assert_eq!(lost_orders(&dropped, &now), lost);
-        assert!(lost_orders(&now, &now).is_empty());
+        let dropped =
+            Ledger { members: names(&["a", "b", "d"]), removed: ["c".parse().unwrap()].into(), ..dropped };
+        let found = differences(&dropped, &now);
+        let beginnings = Vec::from_iter(found.iter().filter_map(|line| line.split([':', ',']).next()));
+        let expected = [
+            "lacks the addition of d",
+            "lacks the removal of c",
+            "lacks the drain of b",
+            "lacks the pause",
+            "has the drain of a",
+        ];
+        assert_eq!(beginnings, expected);
+        assert!(differences(&now, &now).is_empty());
     }
 
     #[test]

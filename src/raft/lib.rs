@@ -545,7 +545,7 @@ impl Consensus {
 
     /// Returns why this member's ledger stays different from the leader's.
     pub fn ledger_problem(&self) -> Option<String> {
-        self.shared.rebuild.failure()
+        if self.raft.is_leader() { None } else { self.shared.rebuild.failure() }
     }
 
     /// Returns the hosts that claim to be a member but are not at that member's address.

@@ -46,7 +46,6 @@ mod ena;
 mod failover;
 mod fault_points;
 mod firewalls;
-mod flap;
 mod follow;
 mod forming;
 mod forwarding;

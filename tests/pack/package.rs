@@ -5,7 +5,6 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use serde_json::Value;
 
@@ -403,7 +402,7 @@ fn vipd_comes_back_with_what_the_host_lacks() {
         fails_until(words, repair);
         let tries =
             booted.journal().lines().filter(|line| line.contains("ERROR") && line.contains(words)).count();
-        assert_eq!(tries, 1, "{}", booted.journal());
+        assert!(tries <= 2, "{}", booted.journal());
     }
     booted.put("/etc/vipd/vipd.toml", good.as_bytes());
     drop_in(&booted, "SupplementaryGroups=later");

@@ -154,6 +154,12 @@ fn unfit_hosts_and_bundles_change_nothing(operator: &Operator<'_>, host: &Booted
     operator.assert_refused(host, &install, "the files are put back");
     assert_eq!(host.show("vipd", "UnitFileState"), "disabled");
     host.ok(&["rm", failing]);
+    host.put("/run/systemd/system/busy.socket", b"[Socket]\nListenStream=0.0.0.0:7400\n");
+    host.put("/run/systemd/system/busy.service", b"[Service]\nExecStart=/bin/sleep infinity\n");
+    host.ok(&["systemctl", "start", "busy.socket"]);
+    operator.assert_refused(host, &install, "vipd cannot start: cannot listen on 10.0.1.10:7400");
+    assert_eq!(host.show("vipd", "ActiveState"), "inactive");
+    host.ok(&["systemctl", "stop", "busy.socket", "busy.service"]);
 }
 
 fn an_outdated_bundle_needs_roll_back(operator: &Operator<'_>, host: &Booted) {

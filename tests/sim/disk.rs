@@ -438,7 +438,7 @@ impl DurableState for SimStore {
         Box::pin(self.change(move |c| c.changes = c.changes.max(count + 1)))
     }
 
-    fn drop_log(&self, _: &vipd_engine::ledger::Ledger) -> Result<(), StoreError> {
+    fn drop_log(&self) -> Result<(), StoreError> {
         self.disk.lock().has_diverged = true;
         Ok(())
     }

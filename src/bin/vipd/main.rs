@@ -148,6 +148,10 @@ pub fn main() -> ExitCode {
 
 /// Checks what the host needs whether or not vipd runs. A running vipd has the ports, and systemd creates the directories.
 fn check_host(config: &Config) -> anyhow::Result<()> {
+    // systemd sets this variable for the check before a reload, which needs none of it.
+    if std::env::var_os("MAINPID").is_some() {
+        return Ok(());
+    }
     SocketAuthenticator::new(config.admin_group.as_deref())?;
     let interface = ask(|handle| async move { find_interface(&handle, &config.vip.interface).await });
     match tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interface) {

@@ -24,7 +24,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const FILE_WAIT: Duration = Duration::from_secs(60);
 
 /// How long vipd stays after a start for which the host lacks something. systemd's own two seconds would flood the journal.
-pub const RESTART_PAUSE: Duration = Duration::from_secs(10);
+/// It is shorter than the unit's watchdog, which is running if vipd has started over.
+pub const RESTART_PAUSE: Duration = Duration::from_secs(8);
 
 /// An error type that can indicate a missing file, which may not have been written yet.
 pub trait MissingFile: std::fmt::Display {

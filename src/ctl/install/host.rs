@@ -156,8 +156,21 @@ async fn try_socket(path: &str) -> Result<(), String> {
     if file.mode() & may_write == 0 { Err("is closed to the group haproxy".to_owned()) } else { Ok(()) }
 }
 
-pub(super) fn vipd_runs() -> bool {
-    run("systemctl", &["is-active", "vipd"]).is_ok()
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unit {
+    Running,
+    /// systemd keeps trying to start vipd.
+    Starting,
+    Stopped,
+}
+
+pub(super) fn unit() -> Unit {
+    match run("systemctl", &["show", "--property=ActiveState", "--value", "vipd"]).unwrap_or_default().trim()
+    {
+        "active" | "reloading" => Unit::Running,
+        "activating" => Unit::Starting,
+        _ => Unit::Stopped,
+    }
 }
 
 /// Checks the installed files, applies them with `systemctl reload` or `restart`, and enables vipd at boot.
@@ -199,17 +212,19 @@ fn start(verb: &'static str) -> Result<(), String> {
     }
 }
 
-/// Returns vipd to its earlier state, running or stopped, after a failed installation. Errors are ignored, because the
+/// Returns vipd to its earlier state after a failed installation. Errors are ignored, because the
 /// installation's error is the one to report.
-pub(super) fn restore(was_running: bool) {
+pub(super) fn restore(before: Unit) {
     // A vipd that could not start may not have exited yet.
-    if !was_running || !vipd_runs() {
+    if before == Unit::Stopped || unit() != Unit::Running {
         let _ = run("systemctl", &["stop", "vipd"]);
     }
     let _ = run("systemctl", &["reset-failed", "vipd"]);
-    if was_running {
-        let _ = run("systemctl", &["start", "vipd"]);
-    }
+    let _ = match before {
+        Unit::Running => run("systemctl", &["start", "vipd"]),
+        Unit::Starting => run("systemctl", &["start", "--no-block", "vipd"]),
+        Unit::Stopped => return,
+    };
 }
 
 /// Runs `program`, and returns its standard output or an error message.

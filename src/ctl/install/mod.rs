@@ -103,7 +103,8 @@ pub(crate) async fn run(arguments: &Arguments, output: Output) -> Result<ExitCod
     let network = host::check(&bundle).await?;
     let installed = Installed::read(&bundle, arguments.replace_all)?;
     let mut page = Page { member: bundle.member.to_string(), dry_run: arguments.dry_run, ..Page::default() };
-    let was_running = host::vipd_runs();
+    let unit = host::unit();
+    let was_running = unit == host::Unit::Running;
     let running = Running::find(installed.as_ref().and_then(|installed| installed.config.as_ref())).await;
     let mut plan = match &installed {
         Some(installed @ Installed { config: Some(config), .. }) if !arguments.replace_all => {
@@ -134,7 +135,7 @@ pub(crate) async fn run(arguments: &Arguments, output: Output) -> Result<ExitCod
         if let (Some(running), Some(limit), "restart") = (&running, arguments.wait, verb) {
             running.wait_for_all_votes(limit).await?;
         }
-        changes::apply(&plan.files, || host::activate(verb)).inspect_err(|_| host::restore(was_running))?;
+        changes::apply(&plan.files, || host::activate(verb)).inspect_err(|_| host::restore(unit))?;
         if let Some(held) = held
             && let Some(warning) = held.release(&plan.config).await?
         {

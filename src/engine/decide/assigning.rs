@@ -195,13 +195,14 @@ impl Engine {
         }
         let assigner = owning.assigner_mut();
         // 0.10 ignores the Elastic IPs until it has applied this entry. No later version does, so 0.12 deletes the proposal.
-        if !self.ledger.all_upgraded {
-            if self.wants_assignment() {
-                assigner.since = now.time;
-                if assigner.upgrade.is_due(now.time) {
-                    out.push(assigner.upgrade.propose(now.time, Command::AllUpgraded));
-                }
+        if self.wants_assignment() && !self.ledger.all_upgraded {
+            assigner.since = now.time;
+            if assigner.upgrade.is_due(now.time) {
+                out.push(assigner.upgrade.propose(now.time, Command::AllUpgraded));
             }
+            return;
+        }
+        if !self.wants_assignment() && self.ledger.assignment.is_unused() {
             return;
         }
         let members = facts.possible_assignees(&self.standings);

@@ -1,6 +1,6 @@
 //! Why the engine refuses a request, and what the operator can do about it.
 
-use vipd_model::{DiskProblem, Name, Release, UPGRADE_ADVICE};
+use vipd_model::{DiskProblem, Name};
 
 /// Why a request was refused or failed. The message names the cause, and [`next`](Refusal::next) tells the user what to
 /// do.

@@ -42,7 +42,7 @@ impl Engine {
         }
         match self.peers.get(to).map(|peer| &peer.relay) {
             None => Some(format!("{to} has not reported yet")),
-            Some(None) => Some(format!("{to} runs an older version of vipd, or has relay.limit_s = 0")),
+            Some(None) => Some(format!("{to} has relay.limit_s = 0")),
             Some(Some(RelayReport { problem: Some(why), .. })) => {
                 Some(format!("{to} cannot forward them: {why}"))
             }

@@ -63,7 +63,7 @@ impl Layout {
 }
 
 impl Assignment {
-    pub(super) fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         self.version == 0
     }
 

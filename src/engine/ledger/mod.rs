@@ -188,8 +188,7 @@ pub struct Ledger {
     /// even if a configuration file still lists them. Snapshots of older versions lack this field.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<Name>,
-    /// True if every member runs a version that supports zonal routing and Elastic IPs. Set only in groups that use one
-    /// of these features.
+    /// True once [`Command::AllUpgraded`] is applied.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_upgraded: bool,
     #[serde(default, skip_serializing_if = "Assignment::is_unused")]

@@ -14,11 +14,13 @@ const LINES: [&str; 16] = [
     "server s a:1", "server s a:1 check", "server s a:1 check inter 5s",
 ];
 
+const BRANCHES: [&[&str]; 3] = [&[".if a"], &[".if a", ".else"], &[".if a", ".elif b"]];
+
 /// Appends lines to `whole`, and those of the branches that HAProxy takes to `taken`.
 fn write(rng: &mut StdRng, depth: u32, whole: &mut String, mut taken: Option<&mut String>) {
     for _ in 0..rng.random_range(0..10 >> depth) {
         if depth < 2 && rng.random_bool(0.2) {
-            let branches = [&[".if a"][..], &[".if a", ".else"], &[".if a", ".elif b"]].choose(rng).unwrap();
+            let branches = BRANCHES.choose(rng).unwrap();
             let chosen = rng.random_range(0..if branches.contains(&".else") { 2 } else { 3 });
             for (index, branch) in branches.iter().enumerate() {
                 *whole += &format!("{branch};");

@@ -31,7 +31,7 @@ impl Meter {
         let frontend = format!("pxname=web svname=FRONTEND status=OPEN mode=http {}", second.frontend);
         let backend = format!("pxname=app svname=BACKEND status=UP act=1 {}", second.backend);
         let answer = format!("Pid: 1\n\n{}\n\n", table(&Proxy::COLUMNS, &[&frontend, &backend], count));
-        let servers = table(&Server::COLUMNS, &[&format!("pxname=app {}", second.server)], count);
+        let servers = table(&Server::COLUMNS, &[&format!("pxname=app {}", second.server)], count) + "\n\n";
         let now = start + Duration::from_secs(count);
         let servers = stat::servers(&servers).filter(|_| self.wants_servers(now)).unwrap_or_default();
         let all = self.add(now, pid, &stat::split(&answer).unwrap().1, &servers);

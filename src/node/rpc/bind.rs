@@ -45,7 +45,7 @@ impl BindError {
         }
     }
 
-    /// Returns true if vipd has waited for the cause to pass, before it has given up.
+    /// Returns true if vipd has already waited for this cause to pass.
     pub fn was_awaited(&self) -> bool {
         self.awaited().is_some()
     }

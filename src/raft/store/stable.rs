@@ -1,5 +1,6 @@
 //! The interface to the data directory, for everything that the cluster needs other than openraft's log and vote.
 
+use std::io;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -59,8 +60,13 @@ pub trait DurableState: Send + Sync + 'static {
     }
 
     /// Makes the next open drop the log, the snapshot and the founding record. The identity and the vote stay. The vote becomes
-    /// uncommitted, so that Raft accepts another leader of its term. The `ledger` is set aside, if the disk has room for it.
-    fn drop_log(&self, _ledger: &Ledger) -> Result<(), StoreError> {
+    /// uncommitted, so that Raft accepts another leader of its term.
+    fn drop_log(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Keeps `ledger` in a file, in place of the one that was set aside before.
+    fn set_ledger_aside(&self, _ledger: &Ledger) -> io::Result<()> {
         Ok(())
     }
 
@@ -152,13 +158,15 @@ impl DurableState for Store {
         self.core.has_dropped_log
     }
 
-    fn drop_log(&self, ledger: &Ledger) -> Result<(), StoreError> {
-        let path = self.core.dir.join(dir::DROPPED_LEDGER);
-        if file::replace(&path, &serde_json::to_vec_pretty(ledger).unwrap_or_default()).is_err() {
-            // An earlier ledger must not be taken for this one.
-            let _ = std::fs::remove_file(path);
-        }
+    fn drop_log(&self) -> Result<(), StoreError> {
         dir::mark(&self.core.dir, dir::DIVERGED)
+    }
+
+    fn set_ledger_aside(&self, ledger: &Ledger) -> io::Result<()> {
+        let path = self.core.dir.join(dir::DROPPED_LEDGER);
+        // After a failure, the earlier ledger must not be taken for this one.
+        file::replace(&path, &serde_json::to_vec_pretty(ledger)?)
+            .inspect_err(|_| drop(std::fs::remove_file(&path)))
     }
 
     fn dropped_ledger(&self) -> Option<Ledger> {

@@ -296,7 +296,8 @@ async fn dropping_the_log_keeps_the_identity_and_the_vote() {
     store.save_vote(&crate::types::Vote { committed: true, ..vote }).await.unwrap();
     let ledger =
         vipd_engine::ledger::Ledger { drained: ["az-c".parse().unwrap()].into(), ..Default::default() };
-    store.drop_log(&ledger).unwrap();
+    store.set_ledger_aside(&ledger).unwrap();
+    store.drop_log().unwrap();
     for is_dropped in [true, false] {
         store
             .blocking_append([crate::types::Entry { log_id: id, payload: openraft::EntryPayload::Blank }])

@@ -50,7 +50,7 @@ pub fn healed(
         return Err("the members know different assignments".to_owned());
     }
     if routes.keys().any(RouteKey::is_elastic) && !ledger.all_upgraded {
-        return Err("the group does not move its Elastic IPs yet".to_owned());
+        return Err("a member of 0.10 would ignore the Elastic IPs".to_owned());
     }
     for (route, seen) in routes {
         let name = ledger.assignee_of(&route.resource()).unwrap_or(&claim.member);

@@ -149,6 +149,17 @@ fn a_silent_member_holds_no_new_elastic_ip_back() {
     assert!(w.ledger.all_upgraded && !w.told(is_association).is_empty());
 }
 
+#[test]
+fn a_clusters_first_elastic_ip_waits_for_a_slow_read() {
+    let mut w = World::with(|setup| setup.elastic_ips = vec![own_allocation()]);
+    w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+    w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
+    w.hands.look = false;
+    w.lead(1);
+    w.run(secs(3));
+    assert!(w.ledger.all_upgraded && w.told(is_association).is_empty());
+}
+
 /// Returns this member as the new owner after b. b still serves the Elastic IP, and its port answers the probes.
 fn served_by_b(report: impl Fn(&mut Peer)) -> World {
     served_by_b_after(secs(60), report)

@@ -130,9 +130,7 @@ fn a_move_predicts_connection_resets() {
                 p.relay = Some(RelayReport { problem: Some("no nft".into()), ..RelayReport::default() })
             });
         }),
-        ("b runs an older version of vipd, or has relay.limit_s = 0", |w| {
-            drop(w.peer("b", |p| p.relay = None))
-        }),
+        ("b has relay.limit_s = 0", |w| drop(w.peer("b", |p| p.relay = None))),
         (
             "no packet gets through the tunnel to b and back: open UDP 7400 between the members, and allow outbound \
              packets on the interface vipd7400",

@@ -387,7 +387,7 @@ pub(super) fn not_healthy(m: &Seen<'_>, who: &Names) -> Problem {
 fn other_ledger(m: &Seen<'_>, who: &Names) -> Option<Problem> {
     let why = m.host.ledger_problem.as_ref()?;
     let summary = format!("the ledger of {who} differs from the owner's, and cannot be rebuilt");
-    let remedy = "free space and inodes on the disk of data_dir there; if it has both, empty that directory (RUNBOOK.md)";
+    let remedy = "repair its disk, if that is the cause. Otherwise: RUNBOOK.md, \"Empty a data directory\"";
     Some(Problem::new(Kind::LedgerDiffers, summary).because(why).with_remedy(remedy))
 }
 

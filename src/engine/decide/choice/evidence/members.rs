@@ -7,8 +7,7 @@ use super::service::Service;
 use crate::decide::timing::REPORT_DEADLINE;
 use crate::decide::{Contact, Peer};
 use vipd_model::{
-    Declared, DiskProblem, Health, HostNotice, Member, Name, NoticeUrgency, Part, Release, Resource, Time,
-    Vip,
+    Declared, DiskProblem, Health, HostNotice, Member, Name, NoticeUrgency, Part, Resource, Time, Vip,
 };
 
 /// Which route tables a member can change. Variants are ordered from best to worst.

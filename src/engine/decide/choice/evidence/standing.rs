@@ -37,8 +37,7 @@ use vipd_model::{Health, Name, Routing, Time};
 pub(crate) enum Standing {
     /// It may get resources. Its grade is never [`Service::Down`].
     Takes(Service),
-    /// It is not yet known whether the member serves, or its version is too old. Meanwhile it keeps its resources, but
-    /// gets no new ones.
+    /// It is not yet known whether the member serves. Meanwhile it keeps its resources, but gets no new ones.
     InDoubt,
     /// The member serves, but is drained or stopping.
     Leaving,

@@ -116,7 +116,7 @@ impl<'a> Watched<'a> {
             for fallback in section.fallbacks.iter().filter(|fallback| fallback.backend == self.name) {
                 has_fallback = true;
                 if self.closes(section, &fallback.page) == Some(false) {
-                    lacking.push(("Connection: close for the page of the rule", &*fallback.place));
+                    lacking.push(("Connection: close in the 503 page of the rule", &*fallback.place));
                 }
             }
         }

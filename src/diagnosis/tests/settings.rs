@@ -21,7 +21,7 @@ fn lacking(cfg: &str, kernel_idle: &str) -> String {
 #[test]
 fn only_a_lacking_setting_is_named() {
     let (frontend, check, page) =
-        ("default_backend application", "option httpchk GET /healthz", "the page of the rule");
+        ("default_backend application", "option httpchk GET /healthz", "503 page of the rule");
     let sorry = |more: &str| {
         format!("{frontend};use_backend sorry if {{ nbsrv(application) eq 0 }};backend sorry;{more}")
     };

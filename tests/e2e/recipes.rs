@@ -427,7 +427,7 @@ fn run_on(lab: &Lab, member: &str, line: &str, systemctl: &str) {
         vipctl() {{ lab vipctl {member} -- "$@"; }}
         systemctl() {{ {systemctl}; }}
         {}"#,
-        line.strip_prefix("$ ").unwrap().replace("az-a", member)
+        line.trim_start().strip_prefix("$ ").unwrap().replace("az-a", member)
     );
     let mut shell = Command::new("bash");
     shell.env("LAB", programs_dir().join("vip-lab")).env("NAME", &lab.name).env("DIR", &lab.dir);
@@ -561,10 +561,13 @@ fn a_restart_after_a_drain_fails_no_request() {
     let owner = lab.steady();
     lab.wait_until_moves_keep_connections(&owner);
     let load = lab.load(&owner);
-    let restart = format!(
-        r#"[ "$*" = "restart haproxy" ] && lab kill {owner} --only haproxy && lab start {owner} --only haproxy"#
-    );
-    run_on(&lab, &owner, blocks(RELOAD, "console")[1], &restart);
+    let [drain, _, undrain] = Vec::from_iter(blocks("Work on a host", "console")[0].lines())[..] else {
+        panic!()
+    };
+    run_on(&lab, &owner, drain, "false");
+    lab.ok(&["kill", &owner, "--only", "haproxy"]);
+    lab.ok(&["start", &owner, "--only", "haproxy"]);
+    run_on(&lab, &owner, undrain, "false");
     let next = lab.steady();
     load.end(&lab, &next).assert_none_failed("a restart of HAProxy", &next);
 }

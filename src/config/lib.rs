@@ -332,6 +332,13 @@ pub struct HealthConfig {
 }
 
 impl HealthConfig {
+    /// How long the slowest check can take to show a failure. A run that has just begun may still pass.
+    pub fn detection_time(&self) -> Duration {
+        let scripts = self.checks.iter().map(|check| (check.interval, check.timeout, check.fall));
+        let all = scripts.chain([(self.interval, self.timeout, self.fall)]);
+        all.map(|(interval, timeout, fall)| interval + interval.max(timeout) * fall).max().unwrap_or_default()
+    }
+
     pub fn reads_backends(&self) -> bool {
         self.haproxy_socket.is_some() && self.haproxy_serving
     }

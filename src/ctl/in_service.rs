@@ -55,14 +55,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// new process runs. The next health check then sees the new process id, and the report leaves at once.
 const NEWS_DELAY: Duration = Duration::from_millis(1_500);
 
-/// How long a reloaded HAProxy is given to show whether it still serves its clients. One reload takes at most this long, so
-/// the limit matters only if a tool keeps reloading.
+/// How long a reloaded HAProxy is given to show whether it still serves its clients, and passes its checks. The limit
+/// matters only with a rare check, or if a tool keeps reloading.
 const TRIAL_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
     let until = Instant::now() + arguments.wait.unwrap_or_default();
+    let mut trial_ends = Instant::now();
     if arguments.reloaded {
-        retry(until, async || check_files(client).await).await?;
+        let detection = retry(until, async || check_files(client).await).await?;
+        trial_ends = Instant::now() + NEWS_DELAY + TRIAL_MAX;
+        sleep(detection.min(TRIAL_MAX)).await;
     }
     let informed_at = Instant::now() + NEWS_DELAY;
     let members = loop {
@@ -71,10 +74,7 @@ pub(crate) async fn run(client: &Client, output: Output, arguments: &Arguments) 
         if !is_informed && !members.iter().all(|member| member.witness) {
             // The answer may describe the HAProxy process from before a reload.
             sleep_until(informed_at).await;
-        } else if arguments.reloaded
-            && Instant::now() < informed_at + TRIAL_MAX
-            && members.iter().any(is_on_trial)
-        {
+        } else if Instant::now() < trial_ends && members.iter().any(is_on_trial) {
             sleep(POLL_INTERVAL).await;
         } else {
             break members;
@@ -109,13 +109,14 @@ async fn retry<T>(until: Instant, attempt: impl AsyncFn() -> Result<T, Error>) -
     }
 }
 
-async fn check_files(client: &Client) -> Result<(), Error> {
+/// Fails unless HAProxy runs its files. Returns how long its health checks can take to show a failure.
+async fn check_files(client: &Client) -> Result<Duration, Error> {
     let deadline = client.deadline();
-    let problem = client.connect_to_first(deadline).await?.haproxy_files(deadline).await?.problem;
-    if problem.is_empty() {
-        Ok(())
+    let files = client.connect_to_first(deadline).await?.haproxy_files(deadline).await?;
+    if files.problem.is_empty() {
+        Ok(Duration::from_millis(files.detection_ms))
     } else {
-        Err(Error::new(Kind::Refused, format!("not in service: {problem}"), REFUSED_FILE))
+        Err(Error::new(Kind::Refused, format!("not in service: {}", files.problem), REFUSED_FILE))
     }
 }
 

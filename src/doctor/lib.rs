@@ -516,7 +516,9 @@ impl Examiner for Doctor {
                 }
                 Err(UnknownStart::NotReported) => return Err("HAProxy is older than 2.4"),
             };
-            Ok(proto::HaproxyFiles { problem })
+            let detection_ms =
+                self.config().health.detection_time().as_millis().try_into().unwrap_or(u64::MAX);
+            Ok(proto::HaproxyFiles { problem, detection_ms })
         })
     }
 

@@ -62,16 +62,19 @@ pub(super) fn evidence<'a>(
     let Some(servers) = servers else {
         return unchecked(proxies, None).into_iter().map(|backend| (backend, Evidence::None)).collect();
     };
+    let http: BTreeSet<_> = proxies.iter().filter(|proxy| proxy.is_http).map(|proxy| proxy.name).collect();
     let mut best = BTreeMap::new();
     for (server, checked) in with_checked(servers).filter(|(server, _)| server.is_up || server.is_unchecked) {
         // The extra second covers HAProxy's rounding.
         let is_older_than_process = checked.unchanged_for > uptime.saturating_add(1);
         let evidence = match checked.result {
             _ if server.is_falling || checked.is_unchecked => Evidence::None,
-            Origin::StateFile => Evidence::Restored,
-            Origin::Unknown if is_older_than_process && checked.is_being_checked => Evidence::Restored,
-            Origin::Unknown if is_older_than_process => Evidence::RestoredAndIdle,
-            Origin::Unknown | Origin::ThisProcess => Evidence::Checked,
+            Origin::ThisProcess => Evidence::Checked,
+            _ if !is_older_than_process => Evidence::Checked,
+            // Outside of HTTP, there is a check of a protocol that leaves no trace: `spop-check`.
+            Origin::StateFile if http.contains(checked.backend) => Evidence::Restored,
+            _ if checked.is_being_checked => Evidence::Restored,
+            Origin::StateFile | Origin::Unknown => Evidence::RestoredAndIdle,
         };
         let known = best.entry(server.backend).or_insert(evidence);
         *known = evidence.max(*known);

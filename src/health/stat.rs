@@ -222,7 +222,7 @@ impl Counts {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     ThisProcess,
-    /// A check of a protocol would have left a code or a description.
+    /// A check of HTTP would have left a code or a description.
     StateFile,
     /// A quick handshake leaves no trace.
     Unknown,

@@ -1,5 +1,4 @@
-//! Lasting partial failures: slow links and disks, an EC2 that refuses one member, and an HAProxy that never starts.
-//! Each test ends when the client is served.
+//! A lasting partial failure: slow disks. The simulation has the others.
 
 use std::time::Duration;
 
@@ -10,9 +9,6 @@ use crate::status::others;
 /// These timings are slower than the profiles, to tolerate a busy machine, but allow several elections within the
 /// timeout.
 const TIMINGS: [&str; 6] = ["--heartbeat", "100", "--election", "400,800", "--set", "health.timeout_ms=1500"];
-
-/// The owner waits five seconds before it hands over, and the move then gets the usual timeout.
-const HANDOVER_BOUND: Duration = BOUND.saturating_add(Duration::from_secs(5));
 
 fn up(name: &str, more: &[&str]) -> Lab {
     Lab::up_with_timings(name, &[&TIMINGS, more].concat())
@@ -26,11 +22,6 @@ impl Lab {
             holds(members.contains(&body.trim()), || format!("{body:?} answers"))?;
             Ok(body.trim().to_owned())
         })
-    }
-
-    fn order(&self, asked: &str, order: &[&str]) {
-        let (code, answer) = self.vipctl_json(asked, order);
-        assert_eq!(code, 0, "{order:?}: {answer}");
     }
 }
 

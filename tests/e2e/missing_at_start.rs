@@ -57,6 +57,8 @@ fn a_host_that_lacks_a_directory_is_tried_again() {
     assert!(said.starts_with("STATUS=cannot start: the data directory"), "{said}");
     assert_eq!(running.wait().unwrap().code(), Some(1));
     assert!(failed_at.elapsed().as_secs() >= 5);
+    let length = notices.recv(&mut notice).expect("vipd has tried again before it has exited");
+    assert_eq!(text(&notice[..length]), said);
 }
 
 /// cloud-init writes the file after the package has started vipd.

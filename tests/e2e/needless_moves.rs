@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use crate::clients::Expect as _;
 use crate::elastic::ELASTIC_IPS;
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
-use crate::probes::contacts;
+use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, holds, until};
 use crate::relay::end_later;
 use crate::status::others;
 

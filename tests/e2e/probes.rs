@@ -9,7 +9,7 @@ use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::status::others;
 
 /// Returns what each member in `status` knows about each other member.
-pub fn contacts(status: &serde_json::Value) -> impl Iterator<Item = &serde_json::Value> {
+fn contacts(status: &serde_json::Value) -> impl Iterator<Item = &serde_json::Value> {
     let members = status["members"].as_array().into_iter().flatten();
     members.flat_map(|member| member["contacts"].as_array().into_iter().flatten())
 }
@@ -30,16 +30,6 @@ impl Lab {
             "chain input {{ type filter hook input priority 0; iifname eth0 {packets} counter drop; }}"
         );
         self.exec_in(member, &["nft", &format!("table inet host {{ {chain}; }}")]);
-    }
-
-    fn wait_for_port_verdict(&self, member: &str, verdict: &str) {
-        until(&format!("the verdict is {verdict}"), BOUND, || {
-            let (_, status) = self.vipctl_json(member, &["status"]);
-            let is_it = |found: &serde_json::Value| {
-                found["name"] == member && found["closed_port_verdict"] == verdict
-            };
-            holds(status["members"].as_array().into_iter().flatten().any(is_it), || status.to_string())
-        });
     }
 
     /// Appends `lines` to each `haproxy.cfg`, restarts HAProxy, and calls `before` for each member. Then starts vipd,

@@ -1,7 +1,5 @@
 //! vipd judges a real HAProxy by what it does for its clients, whatever state HAProxy reports.
 
-use std::net::TcpStream;
-
 use serde_json::Value;
 
 use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};

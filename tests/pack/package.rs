@@ -402,7 +402,7 @@ fn vipd_comes_back_with_what_the_host_lacks() {
         fails_until(words, repair);
         let tries =
             booted.journal().lines().filter(|line| line.contains("ERROR") && line.contains(words)).count();
-        assert!(tries <= 2, "{}", booted.journal());
+        assert!(tries <= 3, "{}", booted.journal());
     }
     booted.put("/etc/vipd/vipd.toml", good.as_bytes());
     drop_in(&booted, "SupplementaryGroups=later");

@@ -186,7 +186,7 @@ impl Admin for Fake {
         &self,
         _: Request<vipd_api::proto::HaproxyFilesRequest>,
     ) -> Result<Response<vipd_api::proto::HaproxyFiles>, tonic::Status> {
-        Ok(Response::new(vipd_api::proto::HaproxyFiles::default()))
+        Ok(Response::new(vipd_api::proto::HaproxyFiles { detection_ms: 2_000, ..Default::default() }))
     }
 
     async fn get_iam_policies(

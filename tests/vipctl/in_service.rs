@@ -37,6 +37,21 @@ async fn in_service_checks_one_member_or_all() {
     assert_eq!(json(&output), json!({"in_service": ["az-a", "az-b", "az-c"], "drained": []}));
 }
 
+/// The fake's checks take two seconds to show a failure, which is longer than plain `in-service` waits.
+#[tokio::test]
+async fn the_gate_after_a_reload_waits_for_a_slow_check() {
+    let fake = Fake::new();
+    let endpoint = fake.on_tcp().await;
+    set_reasons(&fake, "", "");
+    let fails_later = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        set_reasons(&fake, "it is unhealthy", "");
+    };
+    let endpoints = [endpoint.as_str()];
+    let (output, ()) = tokio::join!(vipctl(&endpoints, &["in-service", "--reloaded"]), fails_later);
+    assert_eq!(code(output.status), 4, "{}", text(&output.stdout));
+}
+
 #[tokio::test]
 async fn in_service_marks_a_drained_member() {
     let fake = Fake::new();

@@ -64,6 +64,9 @@ struct Args {
 const USAGE: u8 = 2;
 const FAILURE: u8 = 1;
 
+/// The variable by which vipd tells its next program image that it has paused already.
+const SECOND_TRY: &str = "VIPD_SECOND_TRY";
+
 pub fn main() -> ExitCode {
     let args = Args::parse();
     if args.man {
@@ -131,18 +134,15 @@ pub fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(args.config, config, transport, log, &log_queue));
-    let lack = ended.as_ref().err().filter(|error| is_lack_of_the_host(error) && wait::is_under_systemd());
-    let will_retry = lack.is_some();
-    if let Some(error) = lack {
+    if let Err(error) = &ended
+        && is_lack_of_the_host(error)
+    {
         runtime.block_on(Systemd::of_environment().status(&format!("{CANNOT_START}{error:#}")));
     }
     // Do not wait for threads that are still in a DNS or user lookup, because those may hang for a long time.
     runtime.shutdown_background();
-    let code = exit_code(ended, will_retry);
+    let code = exit_code(ended, &log_queue);
     log_queue.wait_until_written();
-    if will_retry && StopSignals::exit_at_once().is_ok() {
-        std::thread::sleep(wait::RESTART_PAUSE);
-    }
     code
 }
 
@@ -162,20 +162,30 @@ fn check_host(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Logs the error in `ended`, if any, and returns the exit code. On `StartOver`, re-executes vipd instead.
-fn exit_code(ended: anyhow::Result<()>, will_retry: bool) -> ExitCode {
+fn exit_code(ended: anyhow::Result<()>, log_queue: &log::Queue) -> ExitCode {
     let Err(error) = ended else { return ExitCode::SUCCESS };
     if error.is::<StartOver>() {
-        return start_again();
+        return start_again(false);
     }
-    if will_retry {
-        tracing::error!(
-            "{error:#}; vipd exits in {} s, and systemd tries again",
-            wait::RESTART_PAUSE.as_secs()
-        );
+    if !is_lack_of_the_host(&error) || !wait::is_under_systemd() {
+        tracing::error!("{error:#}");
+        return ExitCode::from(if is_wrong_file(&error) || is_lack_of_the_host(&error) {
+            USAGE
+        } else {
+            FAILURE
+        });
+    }
+    // An operator's `systemctl start` joins the start that is under way. So that start fails only right after a try.
+    if std::env::var_os(SECOND_TRY).is_some_and(|value| value == "true")
+        || StopSignals::exit_at_once().is_err()
+    {
+        tracing::error!("{error:#}; systemd tries again");
         return ExitCode::from(FAILURE);
     }
-    tracing::error!("{error:#}");
-    ExitCode::from(if is_wrong_file(&error) || is_lack_of_the_host(&error) { USAGE } else { FAILURE })
+    tracing::error!("{error:#}; vipd tries again in {} s", wait::RESTART_PAUSE.as_secs());
+    log_queue.wait_until_written();
+    std::thread::sleep(wait::RESTART_PAUSE);
+    start_again(true)
 }
 
 /// Returns true if the configuration cannot work on any host.
@@ -201,9 +211,12 @@ fn is_lack_of_the_host(error: &anyhow::Error) -> bool {
 }
 
 /// Restarts vipd with exec(3). The process does not exit, so systemd does not count the restart as a crash.
-fn start_again() -> ExitCode {
+fn start_again(is_second_try: bool) -> ExitCode {
     let error = match std::env::current_exe() {
-        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Ok(program) => Command::new(program)
+            .args(std::env::args_os().skip(1))
+            .env(SECOND_TRY, is_second_try.to_string())
+            .exec(),
         Err(error) => error,
     };
     tracing::error!(%error, "vipd cannot start itself again; whoever started it has to");

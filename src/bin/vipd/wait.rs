@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// has started vipd. The wait must stay below systemd's startup timeout of 90 s.
 const FILE_WAIT: Duration = Duration::from_secs(60);
 
-/// How long vipd stays after a start for which the host lacks something. systemd's own two seconds would flood the journal.
+/// How long vipd waits before its second try, if the host lacks something. systemd's own two seconds would flood the journal.
 /// It is shorter than the unit's watchdog, which is running if vipd has started over.
 pub const RESTART_PAUSE: Duration = Duration::from_secs(8);
 

@@ -190,7 +190,7 @@ pub(super) fn activate(verb: &'static str) -> Result<(), Error> {
     })
 }
 
-/// Runs `systemctl VERB vipd`. Fails as soon as a new vipd says that it cannot start, which is seconds before it exits.
+/// Runs `systemctl VERB vipd`. Fails as soon as a new vipd says that it cannot start, which is seconds before its second try.
 fn start(verb: &'static str) -> Result<(), String> {
     let show =
         || run("systemctl", &["show", "--property=InvocationID,StatusText", "vipd"]).unwrap_or_default();

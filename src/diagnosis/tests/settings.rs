@@ -1,6 +1,6 @@
 //! Tests the advice on HAProxy's settings, and the check of whether HAProxy runs its files.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::host::{Host, haproxy_host};
 use crate::haproxy::{self, Loaded};
@@ -69,11 +69,11 @@ fn only_a_lacking_setting_is_named() {
 #[test]
 fn haproxy_has_to_be_newer_than_its_files() {
     let loaded = |host: &Host, started| haproxy::loaded(&host.root(), &health(), started);
-    let before = SystemTime::now() - Duration::from_secs(1);
+    let (before, later) = (UNIX_EPOCH, UNIX_EPOCH + Duration::from_secs(1 << 40));
     let host = haproxy_host(EXAMPLE, &[]);
     assert_eq!(loaded(&host, before), Loaded::No("/etc/haproxy/haproxy.cfg".to_owned()));
-    assert_eq!(loaded(&host, SystemTime::now()), Loaded::Yes);
+    assert_eq!(loaded(&host, later), Loaded::Yes);
     assert_eq!(loaded(&Host::new(), before), Loaded::Unknown);
     let of_another_haproxy = haproxy_host(&EXAMPLE.replace("admin.sock", "other.sock"), &[]);
-    assert_eq!(loaded(&of_another_haproxy, SystemTime::now()), Loaded::Unknown);
+    assert_eq!(loaded(&of_another_haproxy, later), Loaded::Unknown);
 }

@@ -47,6 +47,8 @@ struct Frontend {
 #[derive(Clone, Copy, Debug)]
 struct Reload {
     at: Time,
+    /// Later than `at` if HAProxy was reloaded again before the frontend had worked.
+    latest: Time,
     /// The frontend's answers in the last [`REJECTION_MEMORY`] before that.
     answered: u64,
     /// The frontend's total of 5xx responses at that time.
@@ -67,8 +69,11 @@ impl Frontend {
 
     fn on_reload(&mut self, now: Time) {
         let before = self.requests.within(REJECTION_MEMORY, now);
-        if self.reload.is_none() && before.answered > before.failed() {
-            self.reload = Some(Reload { at: now, answered: before.answered, errors: self.latest.errors });
+        if let Some(reload) = &mut self.reload {
+            reload.latest = now;
+        } else if before.answered > before.failed() {
+            self.reload =
+                Some(Reload { at: now, latest: now, answered: before.answered, errors: self.latest.errors });
         }
     }
 
@@ -208,7 +213,7 @@ impl Engine {
     /// of a whole window.
     pub fn is_reload_untested(&self) -> bool {
         let mut reloads = self.service_frontends().filter_map(|(_, frontend)| frontend.reload);
-        reloads.any(|reload| self.now.since(reload.at) < RECOVERY_WINDOW + REJECTION_SPAN)
+        reloads.any(|reload| self.now.since(reload.latest) < RECOVERY_WINDOW + REJECTION_SPAN)
     }
 
     /// Returns true if the frontend `name` is part of the declared service, or if vipd cannot tell.

@@ -364,6 +364,7 @@ fn only_a_check_of_the_new_process_is_evidence() {
         (&["shop,UP,0,L4OK,one,,0,4"][..], false, false),
         (&["shop,UP,0,L4OK,one,,0,900"], false, true),
         (&["shop,UP,0,L7OK,one,,0,900,0,0,"], false, true),
+        (&["shop,UP,0,L7OK,one,,0,4,0,0,"], false, false),
         (&["shop,UP,0,* L7OK,one,,0,900,200,0,"], false, false),
         (&["shop,UP,0,L7OK,one,,0,900,0,0,(tcp-check)"], false, false),
         (&["shop,UP,0,L4OK,one,,0,900,,1,"], false, false),
@@ -392,17 +393,19 @@ fn a_required_backend_with_weight_0_is_marked() {
 #[test]
 fn a_running_check_confirms_no_restored_state() {
     let (mut reader, start) = (reader(), Instant::now());
-    for (second, pid, check, idle_at) in [
-        (0, 1, "L4OK", Some(0)),
-        (1, 1, "L4OK", Some(1)),
-        (30, 1, "* L4OK", Some(1)),
-        (31, 1, "L4OK", Some(31)),
-        (32, 2, "* L4OK", None),
-        (90, 2, "L7OK", None),
+    for (second, pid, mode, check, idle_at) in [
+        (0, 1, "tcp", "L4OK", Some(0)),
+        (1, 1, "tcp", "L4OK", Some(1)),
+        (30, 1, "tcp", "* L4OK", Some(1)),
+        (31, 1, "tcp", "L4OK", Some(31)),
+        (32, 2, "http", "* L4OK", None),
+        (90, 2, "http", "L7OK", None),
+        (91, 2, "tcp", "L7OK", Some(59)),
     ] {
         let (info, server) = (format!("Pid: {pid}"), format!("shop,UP,0,{check},one,,0,900"));
         let now = start + Duration::from_secs(second);
-        let backends = reader.sees(now, &info, &["shop,BACKEND,UP,0,1,0,,0,1,0"], &[&server]).down.backends;
+        let backend = format!("shop,BACKEND,UP,0,1,0,,0,1,0{}{mode}", ",".repeat(18));
+        let backends = reader.sees(now, &info, &[&backend], &[&server]).down.backends;
         assert_eq!(backends.restored["shop"], idle_at.map(Duration::from_secs), "second {second}");
     }
 }

@@ -133,11 +133,11 @@ impl<'a, F: Fn(&Server) -> Known<Duration>> Longest<'a, F> {
     }
 
     fn table(&self, pick: impl Fn(ByRole) -> Option<Known<Duration>>) -> Arc<BTreeMap<Arc<str>, Duration>> {
-        let mut table = BTreeMap::new();
-        for (name, backend) in &self.config.backends {
-            let time = backend.as_ref().and_then(|backend| pick(self.by_role(name, backend))?);
-            table.extend(time.map(|time| (Arc::clone(name), time)));
-        }
-        Arc::new(table)
+        let times = self.config.backends.iter().filter_map(|(name, backend)| {
+            let time = pick(self.by_role(name, backend.as_ref()?))??;
+            Some((Arc::clone(name), time))
+        });
+        // A map that is collected takes half the memory of one that is filled in sorted order.
+        Arc::new(times.collect())
     }
 }

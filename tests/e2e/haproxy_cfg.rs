@@ -98,6 +98,6 @@ fn the_model_agrees_with_haproxy_on_every_spelling() {
 #[test]
 fn the_model_agrees_with_haproxy_on_the_example() {
     let example = include_str!("../../cluster/deploy/haproxy/haproxy.cfg");
-    let lines = example.lines().filter(|line| !line.contains("/run/haproxy") && !line.contains("chroot"));
+    let lines = example.lines().filter(|line| !line.contains("/run/haproxy") && !line.contains("maxconn"));
     assert_agree(&Vec::from_iter(lines).join("\n"), &[]);
 }

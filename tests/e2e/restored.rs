@@ -171,8 +171,11 @@ fn a_rebuild_names_the_lost_drain_or_its_failure() {
 
     // A link to a missing directory keeps vipd from creating its marker.
     let marker = data(intact).join("diverged");
-    std::os::unix::fs::symlink("missing/file", &marker).unwrap();
+    lab.ok(&["cut", intact, "--from", "members"]);
     lab.ok(&["start", intact, "--only", "vipd"]);
+    lab.wait_for_status(intact, "it has opened its data", |s| s.state == "no-quorum");
+    std::os::unix::fs::symlink("missing/file", &marker).unwrap();
+    lab.ok(&["heal", intact]);
     lab.wait_for_log(intact, "cannot be rebuilt");
     lab.wait_for_status(drained, "the rebuild fails", |s| s.has_problem("ledger-differs", intact));
     assert_eq!(lab.vipd_log(intact).matches("cannot be rebuilt: ").count(), 1);

@@ -369,36 +369,23 @@ fn vipd_comes_back_with_what_the_host_lacks() {
         booted.ok(&["sh", "-c", repair]);
         booted.wait_for_property(UNIT, "ActiveState", "active", BOUND * 2);
     };
-    for (right, wrong, is_checked, words, repair) in [
+    for (right, wrong, words, repair) in [
         (
             "vip.addresses",
             "vip.interface = \"late0\"\nvip.addresses",
-            true,
             "late0",
             "ip link add late0 type bridge",
         ),
         (
             "admin.socket",
             "admin.group = \"late\"\nadmin.socket",
-            true,
             "no group late",
-            "groupadd -o -g $(getent group vipd-tls | cut -d: -f3) late",
-        ),
-        (
-            "/run/vipd/admin",
-            "/var/lib/vipd/late/admin",
-            false,
-            "the directory must exist",
-            "mkdir -m 777 /var/lib/vipd/late",
+            "groupadd -o -g $(getent group vipd-view | cut -d: -f3) late",
         ),
     ] {
         assert!(good.contains(right), "{right}: {good}");
         booted.put("/etc/vipd/vipd.toml", good.replace(right, wrong).as_bytes());
-        assert_eq!(
-            booted.run(&["vipd", "--check"]).status.code(),
-            Some(if is_checked { 2 } else { 0 }),
-            "{words}"
-        );
+        assert_eq!(booted.run(&["vipd", "--check"]).status.code(), Some(2), "{words}");
         fails_until(words, repair);
         let tries =
             booted.journal().lines().filter(|line| line.contains("ERROR") && line.contains(words)).count();

@@ -24,7 +24,6 @@ use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Incarnation, Term};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
-use vipd_runtime::fault;
 
 /// How long a candidate waits for a vote. The timeout is long because the voter must sync its vote to disk before
 /// responding, possibly after finishing an earlier sync.
@@ -164,7 +163,6 @@ impl Network {
         request.envelope = self.envelope();
         let sent = clock::now();
         let response = self.call(timeout, |mut c| async move { c.append(request).await }).await?;
-        fault!(wait "peer.append.answer", error(e) => return Err(unreachable(e)));
         let sent = if mutant::on(Mutant::SendTime) { clock::now() } else { sent };
         let granted = match response.granted_ms {
             0 => 0,

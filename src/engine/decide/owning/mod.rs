@@ -175,8 +175,8 @@ impl Engine {
             let resource = route.resource();
             let follows_owner =
                 !ledger.assignment.assignees.contains_key(&resource) || mutant::on(Mutant::SwapRightRoutes);
-            // The cluster's first Elastic IPs may be serving somewhere, so they wait for a read.
-            let is_new = route.is_elastic() && ledger.assignment.is_unused();
+            // The cluster's first Elastic IPs may be serving somewhere, so they wait for a read unless an owner was lost.
+            let is_new = route.is_elastic() && ledger.assignment.is_unused() && kind != Kind::Failover;
             let is_unconfirmed = (follows_owner && ledger.is_out_of_sync() && !is_new)
                 || ledger.assignment.unconfirmed.contains_key(&resource);
             if has_moved && follows_owner && !route.is_elastic() {

@@ -66,7 +66,7 @@ check "clients_are_not_tracked" {
   assert {
     condition = var.untracked || var.accept_connection_tracking || length(local.untracking_rules) == 0
     error_message = join(" ", [
-      "The security group tracks the clients' connections, so open connections may hang when the VIP moves.",
+      "The security group tracks the clients' connections, so open connections probably hang when the VIP moves.",
       length(local.exposed_by_arguments) > 0
       ? "Ending the tracking would open service_ports to the internet: ${join("; ", local.exposed_by_arguments)}."
       : "untracked = true ends that, unless it finds a public address. It opens service_ports to every network with a route to the members, and to the clients of an internet-facing load balancer. So first list all present clients in client_cidrs, and add the output haproxy_filter to the frontends that serve those ports.",

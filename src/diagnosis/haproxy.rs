@@ -91,7 +91,7 @@ pub fn service_file(root: &Root) -> service::File {
         for bind in frontend.binds.iter().filter(|bind| bind.is_public()) {
             let Some(ports) = bind.ports.clone() else { continue };
             let ip = bind.ip.filter(|ip| !ip.is_unspecified());
-            binds.push(service::Bind { ip, ports, frontend: frontend.name.to_string() });
+            binds.push(service::Bind { ip, ports, frontend: frontend.name.clone() });
         }
     }
     service::File { binds, check_intervals: files.check_intervals.clone() }

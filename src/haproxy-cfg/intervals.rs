@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::model::longer;
 use crate::{Config, Known, Proxy, Server};
-use vipd_model::CheckIntervals;
+use vipd_model::{CheckIntervals, NameMap};
 
 /// How many `track` options in a row are followed.
 const TRACKING_DEPTH: usize = 4;
@@ -35,7 +35,7 @@ impl Config {
     fn spread(&self) -> Known<Duration> {
         let mut longest = Some(Duration::ZERO);
         let mut certain = None;
-        for backend in self.backends.values() {
+        for (_, backend) in self.backends.iter() {
             for server in &backend.as_ref()?.servers {
                 let range = server.interval_range();
                 longest = longer(longest, range.map(|(_, most)| most));
@@ -95,7 +95,7 @@ impl<'a, F: Fn(&Server) -> Known<Duration>> Longest<'a, F> {
     fn new(config: &'a Config, time_of: F) -> Self {
         let mut longest = Self { config, time_of, tracked: BTreeMap::new() };
         let mut tracked: Vec<(&str, &Proxy)> = Vec::new();
-        for (name, backend) in &config.backends {
+        for (name, backend) in config.backends.iter() {
             let servers = backend.iter().flat_map(|backend| &backend.servers);
             let names = servers.filter_map(|server| server.tracked(name)?);
             tracked.extend(names.filter_map(|(name, _)| Some((name, config.backend(name)?))));
@@ -132,12 +132,9 @@ impl<'a, F: Fn(&Server) -> Known<Duration>> Longest<'a, F> {
         }
     }
 
-    fn table(&self, pick: impl Fn(ByRole) -> Option<Known<Duration>>) -> Arc<BTreeMap<Arc<str>, Duration>> {
-        let times = self.config.backends.iter().filter_map(|(name, backend)| {
-            let time = pick(self.by_role(name, backend.as_ref()?))??;
-            Some((Arc::clone(name), time))
-        });
-        // A map that is collected takes half the memory of one that is filled in sorted order.
-        Arc::new(times.collect())
+    fn table(&self, pick: impl Fn(ByRole) -> Option<Known<Duration>>) -> Arc<NameMap<Duration>> {
+        Arc::new(
+            self.config.backends.filter_map(|name, backend| pick(self.by_role(name, backend.as_ref()?))?),
+        )
     }
 }

@@ -1,10 +1,11 @@
 //! The sections of HAProxy's configuration, as far as vipd depends on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::{Bind, Fallback, Server};
+use vipd_model::NameMap;
 
 /// A value, or `None` if it depends on a `.if`, on an unknown variable, or on a file that was not read.
 pub type Known<T> = Option<T>;
@@ -23,7 +24,7 @@ pub struct Config {
     /// The `frontend` and `listen` sections that are not disabled.
     pub frontends: Vec<Frontend>,
     /// The `backend` and `listen` sections. A backend is unknown if two branches define it differently.
-    pub backends: BTreeMap<Arc<str>, Known<Arc<Proxy>>>,
+    pub backends: NameMap<Known<Arc<Proxy>>>,
     /// The paths of the runtime sockets.
     pub sockets: Vec<String>,
     /// `max-spread-checks`, if it is certainly set.
@@ -32,7 +33,7 @@ pub struct Config {
 
 #[derive(PartialEq, Debug)]
 pub struct Frontend {
-    pub name: Arc<str>,
+    pub name: String,
     pub binds: Vec<Bind>,
     pub proxy: Arc<Proxy>,
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use crate::model::either;
 use crate::section::{Kind, Place, Section};
 use crate::words::{self, Variables};
-use crate::{Config, Frontend, Proxy, Settings};
+use crate::{Config, Frontend, Known, Proxy, Settings};
+use vipd_model::NameMapBuilder;
 
 /// The sections that are no proxies. Some have `bind` and `server` lines, which are not for clients.
 #[rustfmt::skip]
@@ -18,6 +19,7 @@ const OTHER_SECTIONS: [&str; 15] = [
 #[derive(Default)]
 pub(crate) struct Parser {
     config: Config,
+    backends: NameMapBuilder<Known<Arc<Proxy>>>,
     variables: Variables,
     section: Section,
     /// How many `.if` blocks enclose the line.
@@ -101,8 +103,9 @@ impl Parser {
 
     pub(crate) fn finish(mut self) -> Config {
         self.end_section();
+        self.config.backends = self.backends.finish(either);
         if self.has_stray_line {
-            self.config.backends.values_mut().for_each(|backend| *backend = None);
+            self.config.backends = self.config.backends.filter_map(|_, _| Some(None));
             for frontend in &mut self.config.frontends {
                 Arc::make_mut(&mut frontend.proxy).settings = Settings::default();
             }
@@ -177,11 +180,9 @@ impl Parser {
             self.add_defaults(name, proxy.settings, is_conditional);
             return;
         }
-        let (name, proxy) = (Arc::from(name), self.shared(proxy));
+        let proxy = self.shared(proxy);
         if matches!(kind, Kind::Backend | Kind::Listen) {
-            let own = Some(Arc::clone(&proxy));
-            let entry = self.config.backends.entry(Arc::clone(&name));
-            entry.and_modify(|other| *other = either(other, &own)).or_insert(own);
+            self.backends.push(&name, Some(Arc::clone(&proxy)));
         }
         let is_enabled = proxy.settings.is_enabled;
         if matches!(kind, Kind::Frontend | Kind::Listen) && is_enabled != Some(false) && !binds.is_empty() {

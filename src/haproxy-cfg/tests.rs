@@ -41,5 +41,5 @@ fn an_unread_file_may_have_had_defaults() {
     for line in ["backend a", "server a a:1 check", "defaults", "backend b", "server b b:1 check"] {
         parser.line("second.cfg", 1, line);
     }
-    assert_eq!(Vec::from_iter(parser.finish().check_intervals().failure.keys().map(AsRef::as_ref)), ["b"]);
+    assert_eq!(Vec::from_iter(parser.finish().check_intervals().failure.keys()), ["b"]);
 }

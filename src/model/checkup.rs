@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Health, Lack, Part, PartState};
+use super::{Health, Lack, NameMap, Part, PartState};
 
 /// The longest time by which one member may lag behind another in noticing that a backend server is down or has
 /// recovered. HAProxy checks a server every two seconds by default, and vipd reads the result once a second.
@@ -14,11 +14,11 @@ pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CheckIntervals {
     /// The longest time by which one HAProxy may notice the failure of the backend later than another.
-    pub failure: Arc<BTreeMap<Arc<str>, Duration>>,
+    pub failure: Arc<NameMap<Duration>>,
     /// The same for an HAProxy on which the backend runs on backups alone.
-    pub failure_of_backups: Arc<BTreeMap<Arc<str>, Duration>>,
+    pub failure_of_backups: Arc<NameMap<Duration>>,
     /// The time within which a new process begins to check each of the backend's working servers.
-    pub first_check: Arc<BTreeMap<Arc<str>, Duration>>,
+    pub first_check: Arc<NameMap<Duration>>,
 }
 
 /// The assessment of the health checks, and what else is known about HAProxy.

@@ -63,16 +63,17 @@ fn assert_agree(text: &str, other_ports: &[u16]) {
         let of_kind = rows.iter().filter(|row| row["svname"] == kind);
         of_kind.map(|row| (row["pxname"].as_str(), Some(row["mode"] == "http"))).collect()
     };
-    let frontends = model.frontends.iter().map(|frontend| (&*frontend.name, frontend.proxy.settings.is_http));
+    let frontends =
+        model.frontends.iter().map(|frontend| (frontend.name.as_str(), frontend.proxy.settings.is_http));
     assert_eq!(BTreeMap::from_iter(frontends), modes("FRONTEND"));
-    let backends = model.backends.keys().map(|name| (&**name, model.backend(name).unwrap().settings.is_http));
+    let backends = model.backends.keys().map(|name| (name, model.backend(name).unwrap().settings.is_http));
     assert_eq!(BTreeMap::from_iter(backends), modes("BACKEND"));
     let bound = model.binds().flat_map(|bind| bind.ports.clone().unwrap());
     assert_eq!(BTreeSet::from_iter(bound.chain(other_ports.iter().copied())), ports);
 
     for name in model.backends.keys() {
         let reported =
-            rows.iter().filter(|row| row["pxname"] == **name && row["type"] == "2").map(|row| Server {
+            rows.iter().filter(|row| row["pxname"] == name && row["type"] == "2").map(|row| Server {
                 is_backup: row["bck"] == "1",
                 fall: row["check_fall"].parse().ok(),
                 tracked: row["tracked"].clone(),

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use vipd_model::{CheckIntervals, Vip};
+use vipd_model::{CheckIntervals, NameMap, Vip};
 use vipd_net::ports::{Clients, Prober};
 use vipd_net::service::{Bind, File, OwnPorts, Service, Wanted};
 use vipd_net::survey::{Listener, Network};
@@ -152,7 +152,7 @@ fn seat_at(address: SocketAddr) -> Option<usize> {
 impl Prober for SimProber {
     async fn file(&self) -> File {
         let intervals =
-            Arc::new([APP, API].map(|name| (name.into(), self.firewalls.check_interval())).into());
+            Arc::new(NameMap::from_iter([APP, API].map(|name| (name, self.firewalls.check_interval()))));
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
         let ports = self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         File {

@@ -24,7 +24,7 @@ pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
     let mut frontends: Vec<&Frontend> = config.services().collect();
     frontends
         .retain(|of| of.binds.iter().any(|bind| bind.is_public() && is_wanted(bind, &health.service_ports)));
-    let mut backends: Vec<&str> = config.backends.keys().map(AsRef::as_ref).collect();
+    let mut backends: Vec<&str> = config.backends.keys().collect();
     backends.retain(|name| config.backend(name).is_none_or(|backend| !backend.servers.is_empty()));
     if backends.len() > 1 {
         backends.retain(|name| health.required_backends.contains(*name));

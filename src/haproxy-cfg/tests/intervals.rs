@@ -49,7 +49,7 @@ fn a_backend_inherits_from_its_defaults() {
         ("backend x; default-server inter 9s; backend app; server a a:80 check", 2),
         ("global; setenv EVERY 9s; backend app; server a a:80 check inter \"$EVERY\"", 9),
     ] {
-        assert_eq!(parse(text).check_intervals().failure["app"].as_secs(), seconds, "{text}");
+        assert_eq!(parse(text).check_intervals().failure.get("app").unwrap().as_secs(), seconds, "{text}");
     }
 }
 
@@ -74,6 +74,6 @@ fn a_slow_check_elsewhere_delays_a_fast_first_check() {
         (format!("check inter 200; {slow}; global; max-spread-checks 1s"), 1_000),
     ] {
         let intervals = parse(&format!("backend app; server a a:80 {text}")).check_intervals();
-        assert_eq!(intervals.first_check["app"].as_millis(), millis, "{text}");
+        assert_eq!(intervals.first_check.get("app").unwrap().as_millis(), millis, "{text}");
     }
 }

@@ -163,7 +163,7 @@ impl World {
 #[test]
 fn a_restored_state_counts_once_its_first_check_has_ended() {
     let mut w = World::follower_in_service();
-    let first_check = Arc::new([("app".into(), secs(3))].into());
+    let first_check = Arc::new([("app", secs(3))].into_iter().collect());
     let check_intervals = CheckIntervals { first_check, ..CheckIntervals::default() };
     w.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
     for (idle_at, is_in_service) in [(None, false), (Some(ms(2_900)), false), (Some(secs(3)), true)] {

@@ -164,7 +164,7 @@ fn a_lone_check_failure_moves_after_its_spread() {
 impl World {
     /// Gives each of these backends its check interval in seconds.
     pub(super) fn checks_every(&mut self, intervals: &[(&str, u64)]) {
-        let intervals = intervals.iter().map(|(name, seconds)| ((*name).into(), secs(*seconds)));
+        let intervals = intervals.iter().map(|(name, seconds)| (*name, secs(*seconds)));
         let check_intervals =
             CheckIntervals { failure: Arc::new(intervals.collect()), ..CheckIntervals::default() };
         self.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
@@ -209,7 +209,7 @@ fn an_elastic_ip_waits_for_the_standbys_next_check() {
 fn the_checks_of_backups_count_while_the_other_member_runs_on_them() {
     for (is_on_backups, seconds) in [(false, 3), (true, 11)] {
         let mut w = World::checking(1, &[]);
-        let every = |seconds| Arc::new([("app".into(), secs(seconds))].into());
+        let every = |seconds| Arc::new([("app", secs(seconds))].into_iter().collect());
         let check_intervals =
             CheckIntervals { failure: every(1), failure_of_backups: every(10), first_check: every(30) };
         w.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));

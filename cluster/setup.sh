@@ -19,13 +19,13 @@
 #   released   the previous release of vipd, from which the tests upgrade; it is built from the git history
 set -euo pipefail
 
-MOTO_VERSION=5.2.5
-AWSCLI_VERSION=1.45.11
+MOTO_VERSION=5.2.7
+AWSCLI_VERSION=1.46.3
 RUFF_VERSION=0.17.8
 MYPY_VERSION=2.5.0
-CARGO_DENY_VERSION=0.20.2
+CARGO_DENY_VERSION=0.22.3
 CARGO_FUZZ_VERSION=0.13.2
-MDBOOK_VERSION=0.5.2
+MDBOOK_VERSION=0.5.4
 # The previous release and its commit. No older version works in a group with this one.
 declare -gA RELEASED=(
     [0.10]=8c351372694338bb8411e7bb11496f04a190327a
@@ -276,11 +276,9 @@ setup_released() {
 # setup_copy_dependencies FROM TO: copies the compiled dependencies from one target directory to a new one, so that little
 # more than vipd itself has to be compiled there.
 setup_copy_dependencies() {
-    mkdir -p "$2/debug/deps"
-    if [[ ! -d "$1/debug/.fingerprint" ]]; then return 0; fi
-    cp -a "$1/debug/build" "$1/debug/.fingerprint" "$2/debug/"
-    find "$1/debug/deps" -name 'lib*' ! -name '*vipd*' ! -name '*vip_lab*' -exec cp -a -t "$2/debug/deps" {} +
-    rm -rf "$2"/debug/{build,.fingerprint}/vip*
+    mkdir -p "$2/debug/build"
+    if [[ ! -d "$1/debug/build" ]]; then return 0; fi
+    find "$1/debug/build" -mindepth 1 -maxdepth 1 ! -name 'vip*' -exec cp -a -t "$2/debug/build" {} +
 }
 
 # setup_build_commit REPOSITORY COMMIT DIRECTORY: builds vipd and vipctl of that commit in DIRECTORY/target/debug.

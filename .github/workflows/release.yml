@@ -12,7 +12,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     # Programs that are built on Debian 12 run on every supported system.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 150
     steps:
       - uses: actions/checkout@v7

@@ -19,7 +19,7 @@ jobs:
     if: github.event_name == 'push' || github.event.pull_request.head.repo.fork
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create network namespaces, boot systemd, and keep the labs' data in /dev/shm.
       options: --privileged --init --shm-size 2g
     timeout-minutes: 90

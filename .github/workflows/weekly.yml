@@ -12,7 +12,7 @@ permissions:
 jobs:
   advisories:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v7
@@ -25,7 +25,7 @@ jobs:
         steps: [simulation, programs e2e slow-e2e, adapters packages newest-haproxy]
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # test.yml gives the reasons for these options, and for the mount.
       options: --privileged --init --shm-size 2g
     timeout-minutes: 240

@@ -27,7 +27,8 @@ if [[ "$1" == --in-namespace ]]; then
     shift
     umask 022
     shopt -s dotglob
-    programs="$(realpath "$(dirname "$1")/..")"
+    # A test program is PROFILE/build/PACKAGE/HASH/out/NAME, and runs the programs in PROFILE.
+    programs="$(realpath "${1%/build/*}")"
     # The descriptors still lead to both directories when a common parent is covered.
     exec 3<"$checkout" 4<"$programs"
     expose "$checkout" 3

@@ -253,19 +253,27 @@ macro_rules! text_type {
 
 text_type!(
     /// The name of a member, a cluster or a zone.
-    Name, is_label, Name
+    Name,
+    is_label,
+    Name
 );
 text_type!(
     /// The id of a route table, such as `rtb-0a1b2c3d`.
-    RouteTableId, |t| is_id(t, "rtb-"), RouteTable
+    RouteTableId,
+    |t| is_id(t, "rtb-"),
+    RouteTable
 );
 text_type!(
     /// The id of a network interface, such as `eni-0a1b2c3d`.
-    EniId, |t| is_id(t, "eni-"), Eni
+    EniId,
+    |t| is_id(t, "eni-"),
+    Eni
 );
 text_type!(
     /// The allocation id of an Elastic IP, such as `eipalloc-0a1b2c3d`.
-    AllocationId, |t| is_id(t, "eipalloc-"), Allocation
+    AllocationId,
+    |t| is_id(t, "eipalloc-"),
+    Allocation
 );
 
 /// An overlay address. It is a unicast address that EC2 does not reserve for itself.

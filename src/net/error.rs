@@ -3,12 +3,15 @@
 use std::io;
 use std::time::Duration;
 
+use rtnetlink::proto::NetlinkProtoError;
+
 use vipd_model::Vip;
 
 /// Error numbers (errno(3)). They are the same on every Linux architecture that EC2 has.
 const EPERM: i32 = 1;
 const ENOENT: i32 = 2;
 const EACCES: i32 = 13;
+const EBUSY: i32 = 16;
 const EEXIST: i32 = 17;
 const ENODEV: i32 = 19;
 const ERANGE: i32 = 34;
@@ -89,12 +92,14 @@ impl Asked<'_> {
     pub fn failed(self, error: rtnetlink::Error) -> NetError {
         let rtnetlink::Error::NetlinkError(refusal) = error else {
             return match error {
-                rtnetlink::Error::RequestFailed => NetError::Closed,
+                rtnetlink::Error::NetlinkProtoError(
+                    NetlinkProtoError::ConnectionClosed | NetlinkProtoError::SocketIo(_),
+                ) => NetError::Closed,
                 source => NetError::Garbled { what: self.what(), source },
             };
         };
         // The kernel sends errno negated (netlink(7), NLMSG_ERROR).
-        self.refused(refusal.raw_code().saturating_neg())
+        self.refused(refusal.code.saturating_neg())
     }
 
     fn refused(self, errno: i32) -> NetError {
@@ -123,9 +128,19 @@ pub fn is_there(error: &rtnetlink::Error) -> bool {
     is_one_of(error, &[EEXIST])
 }
 
+/// Returns true if a change has interrupted a listing, or the rest of such a listing still occupies the socket.
+pub fn is_interrupted(error: &rtnetlink::Error) -> bool {
+    matches!(error, rtnetlink::Error::IncompleteDump) || is_one_of(error, &[EBUSY])
+}
+
+/// Returns true if rtnetlink cannot decode one entry of a listing.
+pub fn is_undecodable(error: &rtnetlink::Error) -> bool {
+    matches!(error, rtnetlink::Error::NetlinkProtoError(NetlinkProtoError::MalformedMessage { .. }))
+}
+
 fn is_one_of(error: &rtnetlink::Error, numbers: &[i32]) -> bool {
     matches!(error, rtnetlink::Error::NetlinkError(refusal)
-        if numbers.contains(&refusal.raw_code().saturating_neg()))
+        if numbers.contains(&refusal.code.saturating_neg()))
 }
 
 #[cfg(test)]

@@ -215,13 +215,13 @@ impl Rules {
         for attribute in &message.attributes {
             match attribute {
                 RuleAttribute::Destination(ip) => vip = self.vips.iter().find(|v| v.ip() == *ip).copied(),
-                RuleAttribute::Iifname(name) => interface.clone_from(name),
+                RuleAttribute::IifName(name) => interface.clone_from(name),
                 RuleAttribute::Protocol(protocol) => marked = *protocol == PROTOCOL,
                 _ => {}
             }
         }
         let rule = Rule { vip: vip?, interface, priority: priority(message) };
-        (marked && message.header.action == RuleAction::Blackhole).then_some(rule)
+        (marked && message.header.action == RuleAction::BlackHole).then_some(rule)
     }
 }
 

@@ -6,21 +6,21 @@ use std::net::IpAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use futures_util::TryStreamExt as _;
-use rtnetlink::Handle;
-use rtnetlink::packet_route::AddressFamily;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, future};
+use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::address::{
-    AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressHeaderFlags, AddressMessage, AddressScope,
 };
-use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkInfo};
-use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol};
-use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
-use rtnetlink::{IpVersion, RouteMessageBuilder};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkExtMask, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::route::{RouteHeader, RouteMessage, RouteProtocol};
+use rtnetlink::packet_route::rule::{RuleAction, RuleMessage};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::{Handle, RuleMessageBuilder};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
 use super::NetError;
-use super::error::{Asked, is_absent, is_there};
+use super::error::{Asked, is_absent, is_interrupted, is_there, is_undecodable};
 use super::loops::{Family, Link, Rule};
 use vipd_model::Vip;
 use vipd_runtime::fault;
@@ -55,7 +55,8 @@ where
     };
     let send = async {
         fault!("net.send");
-        connection.await;
+        // The waiting request gets the same error.
+        let _ = connection.await;
     };
     // Dropping the `JoinSet` aborts the task, which discards any unsent requests.
     let mut sending = JoinSet::new();
@@ -70,18 +71,38 @@ where
     tokio::time::timeout(NETLINK_TIMEOUT, asked).await.unwrap_or(Err(NetError::Timeout(NETLINK_TIMEOUT)))
 }
 
+/// Collects the listing that `start` requests, and starts again if a change interrupts it. [`ask`] limits the time.
+/// An entry that cannot be decoded is left out, so that an unusual device or route of the host does not hide vipd's own.
+pub async fn dump<T, S>(start: impl Fn() -> S) -> Result<Vec<T>, rtnetlink::Error>
+where
+    S: Stream<Item = Result<T, rtnetlink::Error>>,
+{
+    loop {
+        let entries = start().filter(|entry| future::ready(!entry.as_ref().is_err_and(is_undecodable)));
+        match entries.try_collect().await {
+            Err(error) if is_interrupted(&error) => {}
+            outcome => return outcome,
+        }
+    }
+}
+
 /// The interface's index. The name is looked up for each request, because an interface can be deleted and created again
 /// under the same name.
 pub async fn find_interface(handle: &Handle, name: &str) -> Result<u32, NetError> {
-    let asked = Asked::FindInterface(name);
-    let request = handle
-        .link()
-        .get()
-        .match_name(name)
-        .set_filter_mask(AddressFamily::Unspec, vec![LinkExtentMask::SkipStats])
-        .execute();
-    let found = std::pin::pin!(request).try_next().await.map_err(|e| asked.failed(e))?;
-    found.map(|link| link.header.index).ok_or_else(|| NetError::NoInterface(name.to_owned()))
+    let failed = |error| Asked::FindInterface(name).failed(error);
+    // rtnetlink's `match_name` would discard the kernel's response if `name` is an alternative name.
+    let mut link = LinkMessage::default();
+    link.attributes =
+        vec![LinkAttribute::IfName(name.to_owned()), LinkAttribute::ExtMask(LinkExtMask::SkipStats)];
+    let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(link));
+    request.header.flags = NLM_F_REQUEST;
+    let response =
+        std::pin::pin!(handle.request(request).map_err(failed)?).try_next().await.map_err(failed)?;
+    match response.map(|message| message.payload) {
+        Some(NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link))) => Ok(link.header.index),
+        Some(NetlinkPayload::Error(refusal)) => Err(failed(rtnetlink::Error::NetlinkError(refusal))),
+        _ => Err(NetError::NoInterface(name.to_owned())),
+    }
 }
 
 /// How long the kernel keeps an address without a refresh.
@@ -95,8 +116,7 @@ pub enum Lifetime {
 /// not affect whether the kernel accepts packets for the address.
 pub async fn list(handle: &Handle, index: u32, vips: &[Vip]) -> Result<Vec<(Vip, AddressMessage)>, NetError> {
     let mut found = Vec::new();
-    let mut answers = std::pin::pin!(handle.address().get().set_link_index_filter(index).execute());
-    while let Some(message) = answers.try_next().await.map_err(|e| Asked::List.failed(e))? {
+    for message in addresses(handle, index).await? {
         let Some(ip) = local(&message) else { continue };
         if let Some(vip) = vips.iter().find(|vip| vip.ip() == ip) {
             found.push((*vip, message));
@@ -107,13 +127,16 @@ pub async fn list(handle: &Handle, index: u32, vips: &[Vip]) -> Result<Vec<(Vip,
 
 /// The addresses of global scope on the interface with this index.
 pub async fn list_global(handle: &Handle, index: u32) -> Result<Vec<IpAddr>, NetError> {
-    let answers = handle.address().get().set_link_index_filter(index).execute();
-    let all: Vec<_> = answers.try_collect().await.map_err(|e| Asked::List.failed(e))?;
+    let all = addresses(handle, index).await?;
     Ok(all
         .iter()
         .filter(|message| message.header.scope == AddressScope::Universe)
         .filter_map(local)
         .collect())
+}
+
+async fn addresses(handle: &Handle, index: u32) -> Result<Vec<AddressMessage>, NetError> {
+    dump(|| handle.address().dump().match_ifindex(index).execute()).await.map_err(|e| Asked::List.failed(e))
 }
 
 /// Returns the local address in `message`. On a point-to-point link IFA_ADDRESS is the other end's address, and
@@ -173,14 +196,14 @@ pub async fn set(
     interface: &str,
     lifetime_s: u32,
 ) -> Result<(), NetError> {
-    let mut request = handle.address().add(index, vip.ip(), prefix_len).replace();
+    let mut request = handle.address().replace_ip(index, vip.ip(), prefix_len);
     let message = request.message_mut();
     if vip.ip().is_ipv6() {
         // Skip duplicate address detection, which would keep the address unusable for a second (RFC 4862, section 5.4).
         // The VIP is an overlay address that is not part of any link's subnet, so there is no duplicate to detect.
-        message.header.flags = AddressHeaderFlags::Nodad;
+        message.header.flags = AddressHeaderFlags::NoDad;
     }
-    let mut lifetime = CacheInfo::default();
+    let mut lifetime = AddressCacheInfo::default();
     lifetime.ifa_valid = if lifetime_s == 0 { FOREVER } else { lifetime_s };
     // The VIP must not become the source of the host's own connections, because their responses follow it to the next owner.
     // IPv6 avoids a deprecated address as a source (RFC 6724, rule 3), and still accepts connections to it.
@@ -197,12 +220,16 @@ pub async fn remove(handle: &Handle, found: AddressMessage) -> Result<(), NetErr
     }
 }
 
+/// The kernel's entries for all network interfaces.
+pub async fn links(handle: &Handle) -> Result<Vec<LinkMessage>, rtnetlink::Error> {
+    dump(|| handle.link().dump().set_filter_mask(AddressFamily::Unspec, LinkExtMask::SkipStats).execute())
+        .await
+}
+
 /// Lists all network interfaces.
 pub async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
-    let request = handle.link().get().set_filter_mask(AddressFamily::Unspec, vec![LinkExtentMask::SkipStats]);
-    let mut answers = std::pin::pin!(request.execute());
     let mut found = Vec::new();
-    while let Some(message) = answers.try_next().await.map_err(|e| Asked::ListLinks.failed(e))? {
+    for message in links(handle).await.map_err(|e| Asked::ListLinks.failed(e))? {
         let (mut name, mut is_virtual) = (None, false);
         for attribute in message.attributes {
             match attribute {
@@ -221,34 +248,31 @@ pub async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
 /// Lists the IPv4 and IPv6 routes in all of the kernel's routing tables.
 pub async fn list_routes(handle: &Handle) -> Result<Vec<RouteMessage>, NetError> {
     let mut found = Vec::new();
-    let v4 = RouteMessageBuilder::<std::net::Ipv4Addr>::new().build();
-    let v6 = RouteMessageBuilder::<std::net::Ipv6Addr>::new().build();
-    for message in [v4, v6] {
-        let answers = handle.route().get(message).execute();
-        found.extend(answers.try_collect::<Vec<_>>().await.map_err(|e| Asked::ListRoutes.failed(e))?);
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let routes = dump(|| handle.route().dump().match_family(family).execute()).await;
+        found.extend(routes.map_err(|e| Asked::ListRoutes.failed(e))?);
     }
     Ok(found)
 }
 
 pub async fn list_rules(handle: &Handle, family: Family) -> Result<Vec<RuleMessage>, NetError> {
-    let version = match family {
-        Family::V4 => IpVersion::V4,
-        Family::V6 => IpVersion::V6,
+    let family = match family {
+        Family::V4 => AddressFamily::Inet,
+        Family::V6 => AddressFamily::Inet6,
     };
-    handle.rule().get(version).execute().try_collect().await.map_err(|e| Asked::ListRules.failed(e))
+    dump(|| handle.rule().dump().match_family(family).execute()).await.map_err(|e| Asked::ListRules.failed(e))
 }
 
 /// Adds a routing rule, like `ip rule add iif DEV to VIP blackhole`. Succeeds if the rule already exists.
 pub async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtocol) -> Result<(), NetError> {
-    let mut request = handle.rule().add().input_interface(&rule.interface).priority(rule.priority);
-    let message = request.message_mut();
-    message.header.family = if rule.vip.ip().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    message.header.action = RuleAction::Blackhole;
-    message.header.table = 0;
-    message.header.dst_len = rule.vip.prefix_len();
-    message.attributes.push(RuleAttribute::Destination(rule.vip.ip()));
-    message.attributes.push(RuleAttribute::Protocol(protocol));
-    match request.execute().await {
+    let message = RuleMessageBuilder::<IpAddr>::new()
+        .destination_prefix(rule.vip.ip(), rule.vip.prefix_len())
+        .input_interface(&rule.interface)
+        .priority(rule.priority)
+        .protocol(protocol)
+        .table_id(RouteHeader::RT_TABLE_UNSPEC.into())
+        .action(RuleAction::BlackHole);
+    match handle.rule().add(message.build()).execute().await {
         Err(error) if !is_there(&error) => Err(Asked::AddRule.failed(error)),
         Ok(()) | Err(_) => Ok(()),
     }

@@ -4,13 +4,12 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use netlink_packet_core::{
+    NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
 use netlink_packet_sock_diag::{SockDiagDestroy, SockDiagMessage};
-use rtnetlink::packet_core::{
-    NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
-};
-use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 
 /// The size of the receive buffer. A larger buffer would not help, because the kernel caps each datagram at this size
@@ -20,6 +19,9 @@ const DATAGRAM: usize = 1 << 15;
 /// How long the thread that lists sockets runs before it yields. It has the same real-time priority as the heartbeat
 /// thread, so on a single core no heartbeat is sent until it yields.
 const WORK_SLICE: Duration = Duration::from_millis(5);
+
+/// From linux/netlink.h.
+const NETLINK_SOCK_DIAG: i32 = 4;
 
 /// Constants from linux/inet_diag.h.
 const INET_DIAG_REQ_BYTECODE: u16 = 1;
@@ -70,15 +72,14 @@ fn filter(addresses: &[IpAddr]) -> Vec<u8> {
 }
 
 fn dump(bytes: Vec<u8>, mut each: impl FnMut(&InetResponse)) -> io::Result<()> {
-    let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    let socket = Socket::new(NETLINK_SOCK_DIAG)?;
     socket.bind_auto()?;
     socket.send_to(&bytes, &SocketAddr::new(0, 0), 0)?;
-    let mut bytes = Vec::with_capacity(DATAGRAM);
+    let mut bytes = vec![0; DATAGRAM];
     let mut worked_since = Instant::now();
     loop {
-        bytes.clear();
-        socket.recv(&mut bytes, 0)?;
-        let mut rest = bytes.as_slice();
+        let length = socket.recv(&mut bytes, 0)?;
+        let mut rest = bytes.get(..length).unwrap_or_default();
         while !rest.is_empty() {
             let message = NetlinkMessage::<SockDiagMessage>::deserialize(rest).map_err(io::Error::other)?;
             match message.payload {

@@ -558,7 +558,7 @@ impl Daemon {
         }));
         self.group.send_replace(Some(group.clone()));
         let eni: EniId = eni(index).parse().expect("an ENI's id");
-        let eni = Some(eni).filter(|_| !env.setup.is_witness(index));
+        let eni = (!env.setup.is_witness(index)).then_some(eni);
         let local_host = LocalHost { zone: env.setup.layout.zone_of_seat(index), zone_id: None, eni };
         let (stamp, _) = watch::channel(Stamp::default());
         let (readiness, _) = watch::channel(Readiness::default());

@@ -1,6 +1,6 @@
 //! `vipctl drain`, `undrain`, `pause` and `resume`, and the option `--force`.
 
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::io::BufReader;
 use vipd_api::proto::order_request::Order;
 use vipd_api::proto::{Move, StandingOrders};
 

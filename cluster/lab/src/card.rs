@@ -11,10 +11,13 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST, NLMSG_ERROR};
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink};
 
 use crate::ns;
+
+/// From linux/netlink.h.
+const NLMSG_ERROR: u16 = 2;
 use crate::spec::{LINK, Zone};
 
 /// The time between two polls while packets keep coming. The first packet after a pause is delivered at once.

@@ -11,19 +11,20 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
-use futures_util::TryStreamExt as _;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{
-    AfSpecInet, AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InetDevConf, InfoData, InfoVxlan, LinkAttribute,
-    LinkExtentMask, LinkFlags, LinkInfo, LinkMessage,
+    AfSpecInet, AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InetDevConfRequest, InfoData, InfoVxlan,
+    LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteScope};
-use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
+use rtnetlink::packet_route::route::{
+    RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteMetricLock, RouteScope,
+};
+use rtnetlink::{Handle, LinkUnspec, LinkVxlan, NeighbourMessageBuilder, RouteMessageBuilder};
 
 use super::{Family, Peer, RelayError};
 use vipd_model::Name;
-use vipd_net::request::{ask, find_interface, list_routes};
+use vipd_net::request::{ask, dump, find_interface, links, list_routes};
 
 /// The VXLAN network identifier (VNI). All groups use the same VNI, and are distinguished by their UDP ports.
 pub(super) const NETWORK: u32 = 77;
@@ -33,10 +34,6 @@ const ALIAS: &str = "vipd of cluster ";
 
 /// Large enough for any packet. If an encapsulated packet exceeds the path MTU, the kernel fragments the outer packet.
 const DEVICE_MTU: u32 = 65_000;
-
-/// The flag that locks a route's MTU (bit `RTAX_MTU`, linux/rtnetlink.h). Locking prevents the tunnel from lowering the
-/// MTU.
-const MTU_LOCK: u32 = 1 << 2;
 
 /// The combined size of the VXLAN header, the UDP header and the inner Ethernet header.
 const TUNNEL: u32 = 8 + 8 + 14;
@@ -149,11 +146,7 @@ pub(super) struct Device {
 /// All devices that vipd has made on this host.
 pub(super) async fn all() -> Result<Vec<Device>, RelayError> {
     let routes = ask(|handle| async move { list_routes(&handle).await }).await?;
-    let links = request("listing the interfaces", async |handle| {
-        let links =
-            handle.link().get().set_filter_mask(AddressFamily::Unspec, vec![LinkExtentMask::SkipStats]);
-        links.execute().try_collect::<Vec<_>>().await
-    });
+    let links = request("listing the interfaces", async |handle| links(&handle).await);
     let leads_to =
         |index| routes.iter().filter(move |route| route.attributes.contains(&RouteAttribute::Oif(index)));
     let with_routes = |device: Device| Device { routes: leads_to(device.index).count(), ..device };
@@ -204,16 +197,16 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device
     let what = "creating the forwarding VXLAN device";
     getrandom::fill(&mut random)
         .map_err(|error| RelayError::Io { what, source: std::io::Error::other(error) })?;
-    let link = LinkVxlan::new(&name(port), NETWORK).port(port).learning(false).mtu(DEVICE_MTU);
+    let link = LinkVxlan::new(name(port), NETWORK).port(port).learning(false).mtu(DEVICE_MTU);
     let link = link.address(member.replacement(random).0.to_vec());
     let link = match source {
         IpAddr::V4(ip) => link.local(ip),
         IpAddr::V6(ip) => link.local6(ip),
     };
-    let settings = LinkUnspec::new_with_name(&name(port)).alias(format!("{ALIAS}{cluster}"));
+    let settings = LinkUnspec::new_with_name(name(port)).alias(format!("{ALIAS}{cluster}"));
     request(what, async |handle| {
         handle.link().add(link.build()).execute().await?;
-        handle.link().set(settings.append_extra_attribute(quiet()).build()).execute().await
+        handle.link().set(settings.append_attribute(quiet()).build()).execute().await
     })
     .await?;
     find(port).await?.ok_or_else(|| vipd_net::NetError::NoInterface(name(port)).into())
@@ -222,8 +215,7 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device
 /// Returns link settings that disable address generation, and drop IPv4 packets that arrive in broadcast frames.
 /// Broadcast frames would otherwise bypass the admission rules.
 fn quiet() -> LinkAttribute {
-    let mut inet = InetDevConf::default();
-    inet.drop_unicast_in_l2_multicast = 1;
+    let inet = vec![InetDevConfRequest::DropUnicastInL2Multicast(1)];
     LinkAttribute::AfSpecUnspec(vec![
         AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(inet)]),
         AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]),
@@ -239,12 +231,13 @@ impl Device {
     ) -> Result<(), RelayError> {
         let index = self.index;
         request("setting up the forwarding VXLAN device", async |handle| {
-            handle.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await?;
+            handle.link().set(LinkUnspec::new_with_ifindex(index).up().build()).execute().await?;
             for other in others {
-                let mut entry = handle.neighbours().add_bridge(index, &Mac::of(&other.name).0).replace();
-                entry = entry.destination(other.address.ip()).flags(NeighbourFlags::Own);
-                entry.message_mut().attributes.push(NeighbourAttribute::Port(other.address.port()));
-                entry.execute().await?;
+                let entry = neighbour(index, other.address.ip(), Mac::of(&other.name))
+                    .family(AddressFamily::Bridge)
+                    .flags(NeighbourFlags::Own)
+                    .append_attribute(NeighbourAttribute::Port(other.address.port()));
+                handle.neighbour().replace(entry.build()).execute().await?;
             }
             for family in families {
                 for Peer { name, .. } in others {
@@ -270,10 +263,9 @@ impl Device {
                 handle.route().del(route_to(self.index, gateway)).execute().await?;
             }
             for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
-                let entries = handle.neighbours().get().set_address_family(family).execute();
-                for entry in entries.try_collect::<Vec<_>>().await? {
+                for entry in dump(|| handle.neighbour().dump().match_family(family).execute()).await? {
                     if entry.header.ifindex == self.index && is_of_former_member(&entry, others) {
-                        handle.neighbours().del(key_of(entry)).execute().await?;
+                        handle.neighbour().del(key_of(entry)).execute().await?;
                     }
                 }
             }
@@ -305,20 +297,25 @@ fn key_of(mut entry: NeighbourMessage) -> NeighbourMessage {
 }
 
 async fn add_gateway(handle: &Handle, index: u32, gateway: IpAddr, mac: Mac) -> Result<(), rtnetlink::Error> {
-    handle.neighbours().add(index, gateway).link_layer_address(&mac.0).replace().execute().await?;
-    handle.route().add(route_to(index, gateway)).replace().execute().await
+    handle.neighbour().replace(neighbour(index, gateway, mac).build()).execute().await?;
+    handle.route().replace(route_to(index, gateway)).execute().await
+}
+
+fn neighbour(index: u32, ip: IpAddr, mac: Mac) -> NeighbourMessageBuilder {
+    NeighbourMessageBuilder::new().ifindex(index).destination(ip).link_layer_address(&mac.0)
 }
 
 fn route_to(index: u32, gateway: IpAddr) -> RouteMessage {
     let mut route = match gateway {
-        IpAddr::V4(ip) => {
-            RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(ip, 32).scope(RouteScope::Link).build()
-        }
-        IpAddr::V6(ip) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(ip, 128).build(),
+        IpAddr::V4(ip) => RouteMessageBuilder::<Ipv4Addr>::new_static()
+            .destination_prefix(ip, 32)
+            .scope(RouteScope::Link)
+            .build(),
+        IpAddr::V6(ip) => RouteMessageBuilder::<Ipv6Addr>::new_static().destination_prefix(ip, 128).build(),
     };
-    route
-        .attributes
-        .extend([RouteAttribute::Oif(index), RouteAttribute::Metrics(vec![RouteMetric::Lock(MTU_LOCK)])]);
+    // The lock prevents the tunnel from lowering the route's MTU.
+    let metrics = vec![RouteMetric::Lock(RouteMetricLock::Mtu)];
+    route.attributes.extend([RouteAttribute::Oif(index), RouteAttribute::Metrics(metrics)]);
     route
 }
 
@@ -328,7 +325,7 @@ pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
     match ask(|handle| async move { find_interface(&handle, &name).await }).await {
         Ok(index) => {
             request("removing the forwarding VXLAN device", async |handle| {
-                handle.link().del(index).execute().await
+                handle.link().del_ifindex(index).execute().await
             })
             .await
         }

@@ -61,7 +61,7 @@ impl RelayError {
     pub(super) fn of_device(what: &'static str, error: rtnetlink::Error) -> Self {
         match error {
             // The kernel sends errno negated (netlink(7), NLMSG_ERROR).
-            rtnetlink::Error::NetlinkError(refusal) => match refusal.raw_code().saturating_neg() {
+            rtnetlink::Error::NetlinkError(refusal) => match refusal.code.saturating_neg() {
                 EPERM => RelayError::NotPermitted,
                 EOPNOTSUPP => RelayError::NoModule("vxlan"),
                 EADDRINUSE => RelayError::PortInUse,
@@ -97,8 +97,6 @@ impl RelayError {
 
 #[cfg(test)]
 mod tests {
-    use std::num::NonZeroI32;
-
     use rtnetlink::packet_core::ErrorMessage;
 
     use super::*;
@@ -106,8 +104,7 @@ mod tests {
     #[test]
     fn each_refusal_names_cause_and_consequence() {
         let device = |errno: i32| {
-            let mut refusal = ErrorMessage::default();
-            refusal.code = NonZeroI32::new(-errno);
+            let refusal = ErrorMessage::new(-errno, Vec::new(), Vec::new());
             RelayError::of_device("making the device", rtnetlink::Error::NetlinkError(refusal))
         };
         for (error, words) in [

@@ -3,27 +3,28 @@
 
 use std::net::IpAddr;
 
-use futures_util::{StreamExt as _, TryStreamExt as _};
 use rtnetlink::Handle;
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
-use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 use rtnetlink::packet_route::tc::{
-    TcAction, TcActionAttribute, TcActionMirror, TcActionMirrorOption, TcActionOption, TcActionType,
-    TcAttribute, TcFilterU32, TcFilterU32Option, TcHandle, TcMessage, TcMirror, TcMirrorActionType, TcOption,
-    TcU32Key, TcU32Selector, TcU32SelectorFlags,
+    TcAction, TcActionAttribute, TcActionGeneric, TcActionMirror, TcActionMirrorOption, TcActionOption,
+    TcActionType, TcAttribute, TcFilterU32, TcFilterU32Option, TcHandle, TcMessage, TcMirror,
+    TcMirrorActionType, TcOption, TcU32Key, TcU32Selector, TcU32SelectorFlags,
 };
 
 use super::RelayError;
 use super::device::{Device, Mac, request};
 use vipd_model::Vip;
-use vipd_net::request::{ask, find_interface, list_links};
+use vipd_net::request::{ask, dump, find_interface, list_links};
 
 /// ETH_P_ALL (linux/if_ether.h), in network byte order.
 const EVERY_PROTOCOL: u16 = 3_u16.to_be();
 
+/// The flags of a request that also succeeds if the qdisc, or a filter of that priority, exists already.
+const CREATE: u16 = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
+
 /// The two hooks of the `clsact` queueing discipline that filters attach to.
-const INGRESS: TcHandle = TcHandle { major: 0xffff, minor: TcHandle::MIN_INGRESS };
-const EGRESS: TcHandle = TcHandle { major: 0xffff, minor: TcHandle::MIN_EGRESS };
+const INGRESS: TcHandle = TcHandle::new(0xffff, TcHandle::MIN_INGRESS);
+const EGRESS: TcHandle = TcHandle::new(0xffff, TcHandle::MIN_EGRESS);
 
 /// Matches the reset that the kernel sends for an unknown connection. The value is the fourth 32-bit word of the TCP
 /// header: no options, only the RST flag, and a window of 0.
@@ -62,12 +63,12 @@ pub(super) async fn remove_guards(port: u16, guarded: &[String]) -> Result<(), R
             if delete(&handle, link.index, EGRESS, port).await.is_err() && !guarded.contains(&link.name) {
                 return Ok(());
             }
-            let filters = || handle.traffic_filter(link.index.cast_signed()).get();
-            let others: Vec<_> =
-                filters().ingress().execute().chain(filters().egress().execute()).try_collect().await?;
-            if others.is_empty() {
+            let filters = handle.traffic_filter().dump().dev(link.index)?;
+            let ingress = dump(|| filters.clone().parent_ingress().execute()).await?;
+            let egress = dump(|| filters.clone().parent_egress().execute()).await?;
+            if ingress.is_empty() && egress.is_empty() {
                 // Ignore errors, because the qdisc may not exist.
-                let _ = send(&handle, RouteNetlinkMessage::DelQueueDiscipline(clsact(link.index)), 0).await;
+                let _ = handle.qdisc().del(clsact(link.index)).execute().await;
             }
             Ok(())
         })
@@ -110,13 +111,13 @@ async fn replace(
     filters: Vec<Vec<TcAttribute>>,
 ) -> Result<(), RelayError> {
     let replaced = request("adding the forwarding traffic filter", async |handle| {
-        send(&handle, RouteNetlinkMessage::NewQueueDiscipline(clsact(index)), NLM_F_CREATE).await?;
+        handle.qdisc().add(clsact(index)).set_flags(CREATE).execute().await?;
         // Ignore errors, because there may be no old filters to delete.
         let _ = delete(&handle, index, place, port).await;
         for attributes in filters {
             let mut message = filter_message(index, place, port);
             message.attributes = attributes;
-            send(&handle, RouteNetlinkMessage::NewTrafficFilter(message), NLM_F_CREATE).await?;
+            handle.traffic_filter().add(message).set_flags(CREATE).execute().await?;
         }
         Ok(())
     });
@@ -126,20 +127,19 @@ async fn replace(
 async fn delete(handle: &Handle, index: u32, place: TcHandle, port: u16) -> Result<(), rtnetlink::Error> {
     let mut message = filter_message(index, place, port);
     message.attributes = vec![TcAttribute::Kind(TcFilterU32::KIND.to_owned())];
-    send(handle, RouteNetlinkMessage::DelTrafficFilter(message), 0).await
+    handle.traffic_filter().del(message).execute().await
 }
 
 fn clsact(index: u32) -> TcMessage {
     let mut message = TcMessage::with_index(index.cast_signed());
-    (message.header.parent, message.header.handle) = (TcHandle::CLSACT, TcHandle { major: 0xffff, minor: 0 });
+    (message.header.parent, message.header.handle) = (TcHandle::CLSACT, TcHandle::new(0xffff, 0));
     message.attributes = vec![TcAttribute::Kind("clsact".to_owned())];
     message
 }
 
 fn filter_message(index: u32, place: TcHandle, priority: u16) -> TcMessage {
     let mut message = TcMessage::with_index(index.cast_signed());
-    (message.header.parent, message.header.info) =
-        (place, TcHandle { major: priority, minor: EVERY_PROTOCOL }.into());
+    (message.header.parent, message.header.info) = (place, TcHandle::new(priority, EVERY_PROTOCOL).into());
     message
 }
 
@@ -152,29 +152,18 @@ fn key(offset: i32, mask: u32, value: u32) -> TcU32Key {
 /// `u32 match KEYS action mirred DIRECTION redirect dev TARGET`
 fn filter(keys: Vec<TcU32Key>, direction: TcMirrorActionType, target: u32) -> Vec<TcAttribute> {
     let mut selector = TcU32Selector::default();
-    (selector.flags, selector.nkeys, selector.keys) = (TcU32SelectorFlags::Terminal, keys.len() as u8, keys);
-    let mut mirror = TcMirror::default();
-    (mirror.generic.action, mirror.eaction, mirror.ifindex) = (TcActionType::Stolen, direction, target);
+    (selector.flags, selector.keys) = (TcU32SelectorFlags::Terminal, keys);
+    let mut generic = TcActionGeneric::default();
+    generic.action = TcActionType::Stolen;
+    let mirror = TcMirror::new(generic, direction, target);
     let mut action = TcAction::default();
     action.attributes = vec![
         TcActionAttribute::Kind(TcActionMirror::KIND.to_owned()),
-        TcActionAttribute::Options(vec![TcActionOption::Mirror(TcActionMirrorOption::Parms(mirror))]),
+        TcActionAttribute::Options(vec![TcActionOption::Mirror(TcActionMirrorOption::Params(mirror))]),
     ];
     let options = [TcFilterU32Option::Selector(selector), TcFilterU32Option::Action(vec![action])];
     vec![
         TcAttribute::Kind(TcFilterU32::KIND.to_owned()),
         TcAttribute::Options(options.map(TcOption::U32).into()),
     ]
-}
-
-/// Sends a raw netlink request, because rtnetlink's request builders do not support `clsact`.
-async fn send(handle: &Handle, message: RouteNetlinkMessage, flags: u16) -> Result<(), rtnetlink::Error> {
-    let mut message = NetlinkMessage::from(message);
-    message.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
-    match handle.clone().request(message)?.next().await.map(|answer| answer.payload) {
-        Some(NetlinkPayload::Error(refusal)) if refusal.code.is_some() => {
-            Err(rtnetlink::Error::NetlinkError(refusal))
-        }
-        _ => Ok(()),
-    }
 }

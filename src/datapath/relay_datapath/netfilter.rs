@@ -5,14 +5,17 @@ use std::io;
 use std::time::Duration;
 
 use rtnetlink::packet_core::{
-    DefaultNla, DoneBuffer, Emitable as _, NLA_HEADER_SIZE, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE,
-    NLMSG_ERROR, NetlinkBuffer, NetlinkHeader, NlasIterator,
+    DefaultNla, Emitable as _, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkHeader, NlasIterator,
 };
-use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, Socket, SocketAddr, TokioSocket};
 
 use super::Family;
 use vipd_runtime::fault;
+
+/// Constants from linux/netlink.h.
+const NETLINK_NETFILTER: i32 = 12;
+const NLMSG_ERROR: u16 = 2;
+const NLMSG_DONE: u16 = 3;
 
 /// Constants from linux/netfilter/nfnetlink.h.
 const NFNLGRP_NFTABLES: u32 = 7;
@@ -138,7 +141,7 @@ pub(super) async fn parts(table: String) -> io::Result<Vec<Part>> {
 /// Returns the raw netlink encoding of the rules in all tables named `table`. The result changes whenever a rule
 /// changes.
 pub(super) async fn rules(table: &str) -> io::Result<Vec<u8>> {
-    let name = text_attribute(NFTA_RULE_TABLE, table);
+    let name = text_attribute(NFTA_RULE_TABLE, table)?;
     ask(move |netlink| {
         let mut rules = Vec::new();
         netlink.dump(NFT_MSG_GETRULE, NFPROTO_UNSPEC, &name, |rule| rules.extend(rule))?;
@@ -164,9 +167,9 @@ pub(super) async fn ask<T: Send + 'static>(
 ) -> io::Result<T> {
     let open_and_read = move || {
         fault!("relay.netfilter");
-        let mut socket = Socket::new(NETLINK_NETFILTER)?;
+        let socket = Socket::new(NETLINK_NETFILTER)?;
         socket.bind_auto()?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         read(&Netlink(socket))
     };
     tokio::task::spawn_blocking(open_and_read).await?
@@ -183,7 +186,7 @@ impl Netlink {
         set: &str,
     ) -> io::Result<Vec<(Vec<u8>, Duration)>> {
         let set =
-            [text_attribute(NFTA_SET_ELEM_LIST_TABLE, table), text_attribute(NFTA_SET_ELEM_LIST_SET, set)];
+            [text_attribute(NFTA_SET_ELEM_LIST_TABLE, table)?, text_attribute(NFTA_SET_ELEM_LIST_SET, set)?];
         let read = |element: &[u8]| {
             let key = value(element, &[NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE])?;
             let ms = value(element, &[NFTA_SET_ELEM_EXPIRATION])?.try_into().ok()?;
@@ -207,13 +210,11 @@ impl Netlink {
         mut each: impl FnMut(&[u8]),
     ) -> io::Result<()> {
         let payload = [&[family, 0, 0, 0], attributes].concat();
-        let mut request = vec![0; NetlinkHeader::default().buffer_len() + payload.len()];
-        let length = u32::try_from(request.len()).map_err(io::Error::other)?;
-        let mut message = NetlinkBuffer::new(&mut request);
-        message.set_length(length);
-        message.set_message_type(what);
-        message.set_flags(NLM_F_REQUEST | NLM_F_DUMP);
-        message.payload_mut().copy_from_slice(&payload);
+        let length = u32::try_from(NetlinkHeader::LEN + payload.len()).map_err(io::Error::other)?;
+        let header = NetlinkHeader::from_wire(length, what, NLM_F_REQUEST | NLM_F_DUMP, 0, 0);
+        let mut request = Vec::new();
+        header.emit(&mut request).map_err(io::Error::other)?;
+        request.extend(payload);
         self.0.send_to(&request, &SocketAddr::new(0, 0), 0)?;
         loop {
             let bytes = match self.0.recv_from_full() {
@@ -223,7 +224,7 @@ impl Netlink {
             };
             let mut rest = bytes.as_slice();
             while !rest.is_empty() {
-                let message = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;
+                let message = NetlinkBuffer::new(rest).map_err(io::Error::other)?;
                 if [NLMSG_DONE, NLMSG_ERROR].contains(&message.message_type()) {
                     return end_of_dump(message.payload());
                 }
@@ -236,7 +237,7 @@ impl Netlink {
 
 /// Both NLMSG_DONE and NLMSG_ERROR begin with a negative error number. A table or a set that does not exist is empty.
 fn end_of_dump(payload: &[u8]) -> io::Result<()> {
-    let code = DoneBuffer::new_checked(payload).map_or(0, |end| end.code());
+    let code = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
     let error = io::Error::from_raw_os_error(code.saturating_neg());
     if code >= 0 || error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
@@ -248,18 +249,15 @@ pub(super) fn value<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> 
 
 /// Iterates over the values of all netlink attributes of type `kind`.
 fn values(attributes: &[u8], kind: u16) -> impl Iterator<Item = &[u8]> {
-    let wanted = NlasIterator::new(attributes).flatten().filter(move |attribute| attribute.kind() == kind);
-    wanted.filter_map(|attribute| {
-        let length = usize::from(attribute.length());
-        attribute.into_inner().get(NLA_HEADER_SIZE..length)
-    })
+    let all = NlasIterator::new(attributes).into_iter().flatten();
+    all.filter(move |attribute| attribute.kind_bare() == kind).map(|attribute| attribute.value())
 }
 
-fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
+fn text_attribute(kind: u16, text: &str) -> io::Result<Vec<u8>> {
     let attribute = DefaultNla::new(kind, [text.as_bytes(), &[0]].concat());
-    let mut bytes = vec![0; attribute.buffer_len()];
-    attribute.emit(&mut bytes);
-    bytes
+    let mut bytes = Vec::new();
+    [attribute].emit(&mut bytes).map_err(io::Error::other)?;
+    Ok(bytes)
 }
 
 /// Parses an IP address from `bytes`, which are in network byte order.
@@ -273,23 +271,22 @@ pub(super) struct Changes(TokioSocket);
 
 impl Changes {
     pub(super) fn subscribe() -> io::Result<Self> {
-        let mut socket = TokioSocket::new(NETLINK_NETFILTER)?;
-        socket.socket_mut().bind_auto()?;
-        socket.socket_mut().add_membership(NFNLGRP_NFTABLES)?;
+        let socket = TokioSocket::new(NETLINK_NETFILTER)?;
+        socket.socket_ref().bind_auto()?;
+        socket.socket_ref().add_membership(NFNLGRP_NFTABLES)?;
         Ok(Self(socket))
     }
 
     /// Waits for the next change. A lost message counts as a change (netlink(7), ENOBUFS).
     pub(super) async fn next(&mut self) {
-        let mut message = Vec::with_capacity(1 << 13);
+        let mut message = vec![0; 1 << 13];
         let _ = self.0.recv(&mut message).await;
     }
 
     /// Discards the queued messages.
     pub(super) fn sweep(&mut self) {
-        let mut message = Vec::with_capacity(1 << 13);
+        let mut message = vec![0; 1 << 13];
         for _ in 0..SWEEP {
-            message.clear();
             if self.0.socket_ref().recv(&mut message, 0).is_err() {
                 break;
             }

@@ -251,6 +251,36 @@ fn with_net_admin_addresses_may_be_changed() {
 }
 
 #[test]
+fn an_interface_is_found_by_its_alternative_name() {
+    isolated("an_interface_is_found_by_its_alternative_name", || async {
+        let a = vip("192.168.77.10/32");
+        ip("link property add dev lo altname enp0s5");
+        let (addresses, _shown) = Addresses::open("enp0s5", vec![a], 0).await.unwrap();
+        addresses.add(a, &permit()).await.unwrap();
+        assert!(entry("lo", a).is_some());
+    });
+}
+
+#[test]
+fn a_listing_that_a_change_interrupts_is_repeated() {
+    isolated("a_listing_that_a_change_interrupts_is_repeated", || async {
+        // Only a listing of several datagrams can be interrupted.
+        let shell = |script: &str| Command::new("sh").args(["-c", script]).spawn().unwrap();
+        let mut fill =
+            shell("for n in 1 2 3 4; do seq -f \"addr add 10.$n.0.%g/32 dev lo\" 250; done | ip -batch -");
+        assert!(fill.wait().unwrap().success());
+        let a = vip("192.168.77.10/32");
+        let (addresses, _shown) = Addresses::open("lo", vec![a], 0).await.unwrap();
+        let mut changes = shell("for n in $(seq 100); do ip addr add 10.9.0.$n/32 dev lo; sleep 0.02; done");
+        while changes.try_wait().unwrap().is_none() {
+            addresses.add(a, &permit()).await.unwrap();
+            addresses.remove(a).await.unwrap();
+        }
+        assert_eq!(entry("lo", a), None);
+    });
+}
+
+#[test]
 fn fault_75_a_missing_interface_is_named() {
     isolated("fault_75_a_missing_interface_is_named", || async {
         for name in ["eth7", "a-name-that-is-too-long-for-one"] {

@@ -33,16 +33,16 @@ pub fn netlink(data: &[u8]) {
 
 /// Returns the target, the name and the bytes of each seed. The corpus also contains responses from a real kernel.
 pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
-    use rtnetlink::packet_core::{NLM_F_MULTIPART, NetlinkHeader};
+    use rtnetlink::packet_core::{Emitable as _, NLM_F_MULTIPART, NetlinkHeader};
     use rtnetlink::packet_route::AddressFamily;
-    use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, CacheInfo};
+    use rtnetlink::packet_route::address::{AddressAttribute, AddressCacheInfo, AddressMessage};
 
     let with = |family, len, ip: &str, valid| {
         let mut address = AddressMessage::default();
         (address.header.family, address.header.prefix_len, address.header.index) = (family, len, 1);
         #[allow(clippy::expect_used, reason = "the seeds are literals")]
         let ip = ip.parse().expect("an address");
-        let mut lifetime = CacheInfo::default();
+        let mut lifetime = AddressCacheInfo::default();
         (lifetime.ifa_valid, lifetime.ifa_preferred) = (valid, valid);
         address.attributes = vec![
             AddressAttribute::Address(ip),
@@ -51,10 +51,13 @@ pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ];
         let mut header = NetlinkHeader::default();
         (header.flags, header.sequence_number) = (NLM_F_MULTIPART, 1);
-        let mut message = NetlinkMessage::new(header, RouteNetlinkMessage::NewAddress(address).into());
-        message.finalize();
-        let mut bytes = vec![0; message.buffer_len()];
-        message.serialize(&mut bytes);
+        let message = NetlinkMessage::<RouteNetlinkMessage>::new(
+            header,
+            RouteNetlinkMessage::NewAddress(address).into(),
+        );
+        let mut bytes = Vec::new();
+        #[allow(clippy::expect_used, reason = "the seeds are literals")]
+        message.emit(&mut bytes).expect("a short message");
         bytes
     };
     vec![

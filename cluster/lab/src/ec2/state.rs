@@ -460,16 +460,14 @@ pub mod netlink {
             gateway: Option<IpAddr>,
         ) -> Result<(), String> {
             let Self::Router(handle) = self else { return Ok(()) };
-            let route = RouteMessageBuilder::<IpAddr>::new().table_id(table);
-            let route = route.destination_prefix(cidr.0, cidr.1).map_err(|e| e.to_string())?;
+            let route = RouteMessageBuilder::<IpAddr>::new_static()
+                .table_id(table)
+                .destination_prefix(cidr.0, cidr.1);
             let done = match gateway {
-                Some(gateway) => {
-                    let route = route.gateway(gateway).map_err(|e| e.to_string())?;
-                    handle.route().add(route.build()).replace().execute().await
-                }
+                Some(gateway) => handle.route().replace(route.gateway(gateway).build()).execute().await,
                 None => match handle.route().del(route.build()).execute().await {
                     // ESRCH: there was no such route.
-                    Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -3 => Ok(()),
+                    Err(rtnetlink::Error::NetlinkError(message)) if message.code == -3 => Ok(()),
                     other => other,
                 },
             };

@@ -1,6 +1,7 @@
 //! Tests the relay's rules and devices on a real kernel.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
+#![allow(clippy::single_range_in_vec_init, reason = "HAProxy has a list of port ranges")]
 
 mod forwarding;
 mod group;

@@ -92,6 +92,14 @@ impl Rollout<'_> {
         let prepares = |step: &&Step| matches!(step, Step::Preview(_) | Step::Prepare);
         let (first, rest): (Vec<&Step>, Vec<&Step>) = self.next.iter().partition(prepares);
         let mut plan = Vec::from_iter(first.into_iter().map(|step| (step, tasks_of(step))));
+        // An outdated copy of the directory must be refused before it repeats an old change of the members.
+        if plan.is_empty() && !self.staying.is_empty() {
+            let changes_members =
+                |step: &&Step| matches!(step, Step::Join { .. } | Step::Drain { .. } | Step::Remove { .. });
+            plan.extend(
+                self.unfinished.iter().find(changes_members).map(|step| (step, vec![preview_anywhere()])),
+            );
+        }
         plan.extend(self.unfinished.iter().map(|step| (step, Vec::from_iter(self.task_of_earlier(step)))));
         plan.extend(rest.into_iter().map(|step| (step, tasks_of(step))));
         plan
@@ -166,11 +174,7 @@ impl Rollout<'_> {
 
 fn tasks_of(step: &Step) -> Vec<Task> {
     let mut tasks = match step {
-        // Any member shows whether the directory is outdated.
-        Step::Preview(hosts) if hosts.len() == 1 => {
-            let command = step::install_at(VIA, VIA_NAME, step::DRY_RUN, DIR);
-            vec![Task::new("try the change on one host", VIA_NAME, command)]
-        }
+        Step::Preview(hosts) if hosts.len() == 1 => vec![preview_anywhere()],
         Step::Preview(hosts) => hosts.iter().map(preview).collect(),
         Step::Prepare => vec![Task::new("prepare AWS", "", step.command(DIR))],
         Step::Install(host, replace) => vec![install(host, *replace)],
@@ -194,6 +198,11 @@ fn tasks_of(step: &Step) -> Vec<Task> {
         tasks.push(Task::new(format!("stop vipd on {}", old.name), &word(old), step::stop(old)));
     }
     tasks
+}
+
+/// Any member shows whether the directory is outdated.
+fn preview_anywhere() -> Task {
+    Task::new("try the change on one host", VIA_NAME, step::install_at(VIA, VIA_NAME, step::DRY_RUN, DIR))
 }
 
 fn preview(host: &Host) -> Task {

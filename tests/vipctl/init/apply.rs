@@ -158,7 +158,7 @@ async fn a_join_that_has_failed_survives_further_runs_of_init() {
     machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
     machine.plan("fall = 7", "fall = 6").await;
     assert!(machine.bundle("az-d").key.is_some());
-    assert_eq!(machine.apply(AZ_C_VOTES).short()[..3], ["4.10 install", "1.10 add", "1.10 promote"]);
+    assert_eq!(machine.apply(AZ_C_VOTES).short()[1..4], ["4.10 install", "1.10 add", "1.10 promote"]);
 }
 
 #[tokio::test]
@@ -222,6 +222,16 @@ async fn finished_steps_of_an_earlier_run_are_not_repeated() {
         machine.apply(AZ_D_VOTES).short(),
         ["1.10 try", "1.10 install", "2.10 install", "4.10 install"]
     );
+}
+
+/// The join was done by hand, so this copy cannot know whether a colleague has removed az-d since.
+#[tokio::test]
+async fn a_member_can_refuse_an_outdated_copy_before_an_earlier_join() {
+    let machine = Machine::applied().await;
+    machine.vipctl("init --offline az-d=10.0.4.10");
+    machine.shell("sh edge/aws.sh");
+    machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
+    assert_eq!(machine.apply(AZ_C_VOTES).short()[..2], ["1.10 try", "4.10 install"]);
 }
 
 #[tokio::test]

@@ -21,6 +21,8 @@ pub struct Described {
     pub issuer: String,
     pub serial: String,
     pub serial_bytes: Vec<u8>,
+    /// The public key, without the name of its algorithm.
+    pub public_key: Vec<u8>,
     pub from: WallMs,
     pub until: WallMs,
 }
@@ -56,6 +58,7 @@ fn of_one(der: &[u8]) -> Result<Described, ShowError> {
         issuer: certificate.issuer().to_string(),
         serial: certificate.raw_serial_as_string(),
         serial_bytes: certificate.raw_serial().to_vec(),
+        public_key: certificate.public_key().subject_public_key.data.to_vec(),
         from: wall(certificate.validity().not_before.timestamp()),
         until: wall(certificate.validity().not_after.timestamp()),
     })

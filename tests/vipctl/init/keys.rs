@@ -30,6 +30,17 @@ impl Machine {
     }
 }
 
+/// A bundle keeps its key, so a certificate with a wrong signature would outlast the repair.
+#[tokio::test]
+async fn the_key_of_another_ca_signs_nothing() {
+    let machine = Machine::with_operator().await;
+    machine.vipctl("certs init --cluster edge --dir staging");
+    machine.shell("cp staging/ca.key edge");
+    let (code, page) = machine.init(&[&["--offline", "az-d=10.0.4.10"]]).await;
+    assert!(code == 2 && page.to_string().contains("belongs to another CA"), "{page}");
+    machine.shell("test ! -e edge/az-d.bundle");
+}
+
 #[tokio::test]
 async fn a_fresh_clone_changes_settings_without_the_ca_key() {
     let machine = Machine::with_operator().await;

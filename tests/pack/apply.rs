@@ -77,6 +77,23 @@ fn a_host_without_a_key_names_the_command(operator: &Operator<'_>, host: &Booted
     host.ok(&["mv", "/root/member.key", "/etc/vipd"]);
 }
 
+fn a_kept_key_gets_its_group_back(operator: &Operator<'_>, host: &Booted) {
+    host.ok(&["chown", "root:root", "/etc/vipd/member.key"]);
+    operator.ok("sh edge/apply.sh");
+    assert_eq!(host.ok(&["stat", "-c", "%G %a", "/etc/vipd/member.key"]).trim(), "vipd-tls 640");
+}
+
+/// A vipd that runs does not look the group up again.
+fn a_missing_admin_group_stops_no_reload(operator: &Operator<'_>, hosts: &[Booted]) {
+    let on_all = |command| hosts.iter().for_each(|host| drop(host.ok(&[command, "ops"])));
+    on_all("groupadd");
+    operator.ok("printf '\\n[admin]\\ngroup = \"ops\"\\n' >>edge/group.toml");
+    init_and_apply(operator, "");
+    on_all("groupdel");
+    init_and_apply(operator, "");
+    on_all("groupadd");
+}
+
 fn an_older_bundle_does_not_undo_a_renewal(operator: &Operator<'_>) {
     operator.ok("cp first/ca.key edge; cp -a edge backup");
     init_and_apply(operator, "--renew az-c");
@@ -113,6 +130,8 @@ fn changes_by_init_and_apply_fail_no_request() {
     under_load("apply", "10.0.3.10", |operator, hosts| {
         a_clone_adds_a_port(operator, hosts);
         a_host_without_a_key_names_the_command(operator, &hosts[1]);
+        a_kept_key_gets_its_group_back(operator, &hosts[1]);
+        a_missing_admin_group_stops_no_reload(operator, hosts);
         an_older_bundle_does_not_undo_a_renewal(operator);
         a_lost_host_is_replaced(operator, hosts);
     });

@@ -29,16 +29,25 @@ impl Change {
         Some(copy)
     }
 
-    pub(super) fn key(path: impl Into<PathBuf>, text: &str, group: u32) -> Self {
-        Self { mode: 0o640, group: Some(group), ..Self::public(path, text) }
+    pub(super) fn key(path: impl Into<PathBuf>, bytes: impl Into<Vec<u8>>, group: u32) -> Self {
+        Self { path: path.into(), bytes: bytes.into(), mode: 0o640, group: Some(group) }
     }
 
+    /// The mode counts only for a file that needs a certain group.
     pub(super) fn is_done(&self) -> bool {
-        vipd_config::file::read(&self.path).is_ok_and(|bytes| bytes == self.bytes)
+        let has_rights = |group| {
+            std::fs::metadata(&self.path)
+                .is_ok_and(|file| (file.mode() & 0o7777, file.gid()) == (self.mode, group))
+        };
+        self.has_same_bytes() && self.group.is_none_or(has_rights)
     }
 
     pub(super) fn overwrites(&self) -> bool {
-        !is_blank(&self.path)
+        !is_blank(&self.path) && !self.has_same_bytes()
+    }
+
+    fn has_same_bytes(&self) -> bool {
+        vipd_config::file::read(&self.path).is_ok_and(|bytes| bytes == self.bytes)
     }
 
     /// Returns a change that would restore the file to its current state, or `None` if it is missing.

@@ -176,7 +176,9 @@ pub(super) fn unit() -> Unit {
 /// Checks the installed files, applies them with `systemctl reload` or `restart`, and enables vipd at boot.
 pub(super) fn activate(verb: &'static str) -> Result<(), Error> {
     let steps = || {
-        run("vipd", &["--check"])?;
+        // As in the unit's own check, this variable says that vipd runs and needs nothing new from the host.
+        let main_pid = (verb == "reload").then_some(("MAINPID", "0"));
+        output_of(Command::new("vipd").arg("--check").envs(main_pid))?;
         run("systemctl", &["daemon-reload"])?;
         start(verb)?;
         run("systemctl", &["enable", "vipd"]).map(drop)
@@ -227,11 +229,16 @@ pub(super) fn restore(before: Unit) {
     };
 }
 
-/// Runs `program`, and returns its standard output or an error message.
 fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
-    let failed = |why: &str| format!("{program} {} failed: {}", arguments.join(" "), why.trim());
-    let output =
-        Command::new(program).args(arguments).output().map_err(|error| failed(&error.to_string()))?;
+    output_of(Command::new(program).args(arguments))
+}
+
+/// Runs `command`, and returns its standard output or an error message.
+fn output_of(command: &mut Command) -> Result<String, String> {
+    let line =
+        Vec::from_iter([command.get_program()].into_iter().chain(command.get_args())).join(" ".as_ref());
+    let failed = |why: &str| format!("{} failed: {}", line.display(), why.trim());
+    let output = command.output().map_err(|error| failed(&error.to_string()))?;
     if !output.status.success() {
         return Err(failed(&String::from_utf8_lossy(&output.stderr)));
     }

@@ -9,7 +9,7 @@ use super::changes::Change;
 use super::{host, revocations};
 use crate::error::{Error, Kind};
 
-/// Returns the changes that install the bundle's key, or none if the host keeps its own.
+/// Returns the changes that install the bundle's key. If the host keeps its own, they only let vipd read it.
 pub(super) fn changes(
     bundle: &Bundle,
     config: &Config,
@@ -19,7 +19,7 @@ pub(super) fn changes(
     let has_own = files.cert.exists() && files.key.exists();
     let Some((cert, key)) = bundle.cert.as_ref().zip(bundle.key.as_ref()) else {
         if has_own {
-            return Ok(Vec::new());
+            return keep(files);
         }
         return Err(needs_new(
             bundle,
@@ -31,9 +31,16 @@ pub(super) fn changes(
             "{} was kept, because the bundle's certificate is {flaw}: get the newest copy of the cluster's directory",
             files.cert.display()
         ));
-        return Ok(Vec::new());
+        return keep(files);
     }
-    Ok(vec![Change::public(&files.cert, cert), Change::key(&files.key, key, host::key_group()?)])
+    Ok(vec![Change::public(&files.cert, cert), Change::key(&files.key, key.as_str(), host::key_group()?)])
+}
+
+/// The key can have lost its mode or its group, as in a restore of `/etc/vipd`.
+fn keep(files: &Files) -> Result<Vec<Change>, Error> {
+    let group = host::key_group()?;
+    // The check of the TLS files reports a key that cannot be read.
+    Ok(Vec::from_iter(vipd_config::file::read(&files.key).map(|key| Change::key(&files.key, key, group))))
 }
 
 /// The error for a host that has no usable key after this installation.

@@ -355,7 +355,7 @@ fn tls_files(
         )
     })?;
     let mut changes = key::changes(bundle, config, &files, warnings)?;
-    let keeps_key = changes.is_empty();
+    let keeps_key = changes.iter().all(|change| change.path != files.cert);
     if !keeps_ca || !files.ca.exists() {
         changes.push(Change::public(&files.ca, &bundle.ca));
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use rtnetlink::Handle;
 use tokio::sync::watch;
 
 use super::{Interface, watcher};
@@ -13,7 +12,7 @@ use crate::relay_datapath::sockets;
 use vipd_engine::decide::Permit;
 use vipd_engine::decide::timing::CLOSE_WAIT;
 use vipd_model::Vip;
-use vipd_net::request::{Lifetime, add, ask, find_interface, lifetimes, list, remove, set, valid_s};
+use vipd_net::request::{Handle, Lifetime, add, ask, find_interface, lifetimes, list, remove, set, valid_s};
 use vipd_net::{NetError, monitor};
 
 /// A handle to the overlay addresses on one interface. Cheap to clone.

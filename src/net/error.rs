@@ -11,7 +11,6 @@ use vipd_model::Vip;
 const EPERM: i32 = 1;
 const ENOENT: i32 = 2;
 const EACCES: i32 = 13;
-const EBUSY: i32 = 16;
 const EEXIST: i32 = 17;
 const ENODEV: i32 = 19;
 const ERANGE: i32 = 34;
@@ -126,16 +125,6 @@ pub fn is_absent(error: &rtnetlink::Error) -> bool {
 /// Returns true if an add request failed because the entry already exists.
 pub fn is_there(error: &rtnetlink::Error) -> bool {
     is_one_of(error, &[EEXIST])
-}
-
-/// Returns true if a change has interrupted a listing, or the rest of such a listing still occupies the socket.
-pub fn is_interrupted(error: &rtnetlink::Error) -> bool {
-    matches!(error, rtnetlink::Error::IncompleteDump) || is_one_of(error, &[EBUSY])
-}
-
-/// Returns true if rtnetlink cannot decode one entry of a listing.
-pub fn is_undecodable(error: &rtnetlink::Error) -> bool {
-    matches!(error, rtnetlink::Error::NetlinkProtoError(NetlinkProtoError::MalformedMessage { .. }))
 }
 
 fn is_one_of(error: &rtnetlink::Error, numbers: &[i32]) -> bool {

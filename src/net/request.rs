@@ -1,26 +1,27 @@
 //! Sends rtnetlink requests to the kernel. Each request has its own socket and its own timeout.
 
+mod handle;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, future};
-use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::address::{
     AddressAttribute, AddressCacheInfo, AddressHeaderFlags, AddressMessage, AddressScope,
 };
 use rtnetlink::packet_route::link::{LinkAttribute, LinkExtMask, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::route::{RouteHeader, RouteMessage, RouteProtocol};
 use rtnetlink::packet_route::rule::{RuleAction, RuleMessage};
-use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
-use rtnetlink::{Handle, RuleMessageBuilder};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage as Message};
+use rtnetlink::{AddressMessageBuilder, RuleMessageBuilder};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
+pub use self::handle::Handle;
 use super::NetError;
-use super::error::{Asked, is_absent, is_interrupted, is_there, is_undecodable};
+use super::error::{Asked, is_absent, is_there};
 use super::loops::{Family, Link, Rule};
 use vipd_model::Vip;
 use vipd_runtime::fault;
@@ -51,7 +52,7 @@ where
     // its last handle is dropped, possibly before the response arrives.
     let (connection, handle, _unasked) = {
         let _on_its_reactor = sender.enter();
-        rtnetlink::new_connection().map_err(NetError::Socket)?
+        Handle::open().map_err(NetError::Socket)?
     };
     let send = async {
         fault!("net.send");
@@ -71,38 +72,21 @@ where
     tokio::time::timeout(NETLINK_TIMEOUT, asked).await.unwrap_or(Err(NetError::Timeout(NETLINK_TIMEOUT)))
 }
 
-/// Collects the listing that `start` requests, and starts again if a change interrupts it. [`ask`] limits the time.
-/// An entry that cannot be decoded is left out, so that an unusual device or route of the host does not hide vipd's own.
-pub async fn dump<T, S>(start: impl Fn() -> S) -> Result<Vec<T>, rtnetlink::Error>
-where
-    S: Stream<Item = Result<T, rtnetlink::Error>>,
-{
-    loop {
-        let entries = start().filter(|entry| future::ready(!entry.as_ref().is_err_and(is_undecodable)));
-        match entries.try_collect().await {
-            Err(error) if is_interrupted(&error) => {}
-            outcome => return outcome,
-        }
-    }
-}
-
 /// The interface's index. The name is looked up for each request, because an interface can be deleted and created again
 /// under the same name.
 pub async fn find_interface(handle: &Handle, name: &str) -> Result<u32, NetError> {
-    let failed = |error| Asked::FindInterface(name).failed(error);
-    // rtnetlink's `match_name` would discard the kernel's response if `name` is an alternative name.
-    let mut link = LinkMessage::default();
-    link.attributes =
-        vec![LinkAttribute::IfName(name.to_owned()), LinkAttribute::ExtMask(LinkExtMask::SkipStats)];
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(link));
-    request.header.flags = NLM_F_REQUEST;
-    let response =
-        std::pin::pin!(handle.request(request).map_err(failed)?).try_next().await.map_err(failed)?;
-    match response.map(|message| message.payload) {
-        Some(NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link))) => Ok(link.header.index),
-        Some(NetlinkPayload::Error(refusal)) => Err(failed(rtnetlink::Error::NetlinkError(refusal))),
+    let mut wanted = without_statistics();
+    wanted.attributes.push(LinkAttribute::IfName(name.to_owned()));
+    match handle.get(Message::GetLink(wanted)).await.map_err(|e| Asked::FindInterface(name).failed(e))? {
+        Some(Message::NewLink(link)) => Ok(link.header.index),
         _ => Err(NetError::NoInterface(name.to_owned())),
     }
+}
+
+fn without_statistics() -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.attributes.push(LinkAttribute::ExtMask(LinkExtMask::SkipStats));
+    link
 }
 
 /// How long the kernel keeps an address without a refresh.
@@ -136,7 +120,12 @@ pub async fn list_global(handle: &Handle, index: u32) -> Result<Vec<IpAddr>, Net
 }
 
 async fn addresses(handle: &Handle, index: u32) -> Result<Vec<AddressMessage>, NetError> {
-    dump(|| handle.address().dump().match_ifindex(index).execute()).await.map_err(|e| Asked::List.failed(e))
+    let all = handle.dump(Message::GetAddress(AddressMessage::default())).await;
+    let of_interface = |entry| match entry {
+        Message::NewAddress(address) if address.header.index == index => Some(address),
+        _ => None,
+    };
+    Ok(all.map_err(|e| Asked::List.failed(e))?.into_iter().filter_map(of_interface).collect())
 }
 
 /// Returns the local address in `message`. On a point-to-point link IFA_ADDRESS is the other end's address, and
@@ -196,8 +185,8 @@ pub async fn set(
     interface: &str,
     lifetime_s: u32,
 ) -> Result<(), NetError> {
-    let mut request = handle.address().replace_ip(index, vip.ip(), prefix_len);
-    let message = request.message_mut();
+    let mut message =
+        AddressMessageBuilder::<IpAddr>::new().ifindex(index).address(vip.ip(), prefix_len).build();
     if vip.ip().is_ipv6() {
         // Skip duplicate address detection, which would keep the address unusable for a second (RFC 4862, section 5.4).
         // The VIP is an overlay address that is not part of any link's subnet, so there is no duplicate to detect.
@@ -209,12 +198,12 @@ pub async fn set(
     // IPv6 avoids a deprecated address as a source (RFC 6724, rule 3), and still accepts connections to it.
     lifetime.ifa_preferred = if vip.ip().is_ipv6() { 0 } else { lifetime.ifa_valid };
     message.attributes.push(AddressAttribute::CacheInfo(lifetime));
-    request.execute().await.map_err(|e| Asked::Add(vip, interface).failed(e))
+    handle.replace(Message::NewAddress(message)).await.map_err(|e| Asked::Add(vip, interface).failed(e))
 }
 
 /// Removes an address entry returned by [`list`]. Succeeds if the entry is already gone.
 pub async fn remove(handle: &Handle, found: AddressMessage) -> Result<(), NetError> {
-    match handle.address().del(found).execute().await {
+    match handle.change(Message::DelAddress(found)).await {
         Err(error) if !is_absent(&error) => Err(Asked::Remove.failed(error)),
         Ok(()) | Err(_) => Ok(()),
     }
@@ -222,8 +211,11 @@ pub async fn remove(handle: &Handle, found: AddressMessage) -> Result<(), NetErr
 
 /// The kernel's entries for all network interfaces.
 pub async fn links(handle: &Handle) -> Result<Vec<LinkMessage>, rtnetlink::Error> {
-    dump(|| handle.link().dump().set_filter_mask(AddressFamily::Unspec, LinkExtMask::SkipStats).execute())
-        .await
+    let all = handle.dump(Message::GetLink(without_statistics())).await?;
+    Ok(all
+        .into_iter()
+        .filter_map(|entry| if let Message::NewLink(link) = entry { Some(link) } else { None })
+        .collect())
 }
 
 /// Lists all network interfaces.
@@ -249,18 +241,28 @@ pub async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
 pub async fn list_routes(handle: &Handle) -> Result<Vec<RouteMessage>, NetError> {
     let mut found = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        let routes = dump(|| handle.route().dump().match_family(family).execute()).await;
-        found.extend(routes.map_err(|e| Asked::ListRoutes.failed(e))?);
+        let mut wanted = RouteMessage::default();
+        wanted.header.address_family = family;
+        for entry in handle.dump(Message::GetRoute(wanted)).await.map_err(|e| Asked::ListRoutes.failed(e))? {
+            if let Message::NewRoute(route) = entry {
+                found.push(route);
+            }
+        }
     }
     Ok(found)
 }
 
 pub async fn list_rules(handle: &Handle, family: Family) -> Result<Vec<RuleMessage>, NetError> {
-    let family = match family {
+    let mut wanted = RuleMessage::default();
+    wanted.header.family = match family {
         Family::V4 => AddressFamily::Inet,
         Family::V6 => AddressFamily::Inet6,
     };
-    dump(|| handle.rule().dump().match_family(family).execute()).await.map_err(|e| Asked::ListRules.failed(e))
+    let all = handle.dump(Message::GetRule(wanted)).await.map_err(|e| Asked::ListRules.failed(e))?;
+    Ok(all
+        .into_iter()
+        .filter_map(|entry| if let Message::NewRule(rule) = entry { Some(rule) } else { None })
+        .collect())
 }
 
 /// Adds a routing rule, like `ip rule add iif DEV to VIP blackhole`. Succeeds if the rule already exists.
@@ -272,7 +274,7 @@ pub async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtocol) -> 
         .protocol(protocol)
         .table_id(RouteHeader::RT_TABLE_UNSPEC.into())
         .action(RuleAction::BlackHole);
-    match handle.rule().add(message.build()).execute().await {
+    match handle.create(Message::NewRule(message.build())).await {
         Err(error) if !is_there(&error) => Err(Asked::AddRule.failed(error)),
         Ok(()) | Err(_) => Ok(()),
     }
@@ -280,7 +282,7 @@ pub async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtocol) -> 
 
 /// Removes a rule returned by [`list_rules`]. Succeeds if the rule is already gone.
 pub async fn remove_rule(handle: &Handle, found: RuleMessage) -> Result<(), NetError> {
-    match handle.rule().del(found).execute().await {
+    match handle.change(Message::DelRule(found)).await {
         Err(error) if !is_absent(&error) => Err(Asked::RemoveRule.failed(error)),
         Ok(()) | Err(_) => Ok(()),
     }

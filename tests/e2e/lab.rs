@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use futures_util::TryStreamExt as _;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use vip_lab::control::{self, Request};
@@ -199,9 +200,14 @@ impl Lab {
         let find = async {
             let (connection, netlink, _) = rtnetlink::new_connection().unwrap();
             tokio::spawn(connection);
-            let all = vipd_net::request::dump(|| netlink.address().dump().execute()).await.unwrap();
             let vip = rtnetlink::packet_route::address::AddressAttribute::Address(VIP.parse().unwrap());
-            all.iter().any(|address| address.attributes.contains(&vip))
+            // rtnetlink fails a listing that a change interrupts.
+            loop {
+                match netlink.address().dump().execute().try_collect::<Vec<_>>().await {
+                    Err(rtnetlink::Error::IncompleteDump) => {}
+                    all => break all.unwrap().iter().any(|address| address.attributes.contains(&vip)),
+                }
+            }
         };
         self.in_namespace(member, || block_on(find))
     }

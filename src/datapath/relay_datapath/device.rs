@@ -11,20 +11,22 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
-use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{
     AfSpecInet, AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InetDevConfRequest, InfoData, InfoVxlan,
     LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
-use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
+use rtnetlink::packet_route::neighbour::{
+    NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
+};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteMetricLock, RouteScope,
 };
-use rtnetlink::{Handle, LinkUnspec, LinkVxlan, NeighbourMessageBuilder, RouteMessageBuilder};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage as Message};
+use rtnetlink::{LinkUnspec, LinkVxlan, NeighbourMessageBuilder, RouteMessageBuilder};
 
 use super::{Family, Peer, RelayError};
 use vipd_model::Name;
-use vipd_net::request::{ask, dump, find_interface, links, list_routes};
+use vipd_net::request::{Handle, ask, find_interface, links, list_routes};
 
 /// The VXLAN network identifier (VNI). All groups use the same VNI, and are distinguished by their UDP ports.
 pub(super) const NETWORK: u32 = 77;
@@ -205,8 +207,8 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device
     };
     let settings = LinkUnspec::new_with_name(name(port)).alias(format!("{ALIAS}{cluster}"));
     request(what, async |handle| {
-        handle.link().add(link.build()).execute().await?;
-        handle.link().set(settings.append_attribute(quiet()).build()).execute().await
+        handle.create(Message::NewLink(link.build())).await?;
+        handle.change(Message::SetLink(settings.append_attribute(quiet()).build())).await
     })
     .await?;
     find(port).await?.ok_or_else(|| vipd_net::NetError::NoInterface(name(port)).into())
@@ -231,13 +233,13 @@ impl Device {
     ) -> Result<(), RelayError> {
         let index = self.index;
         request("setting up the forwarding VXLAN device", async |handle| {
-            handle.link().set(LinkUnspec::new_with_ifindex(index).up().build()).execute().await?;
+            handle.change(Message::SetLink(LinkUnspec::new_with_ifindex(index).up().build())).await?;
             for other in others {
                 let entry = neighbour(index, other.address.ip(), Mac::of(&other.name))
                     .family(AddressFamily::Bridge)
                     .flags(NeighbourFlags::Own)
                     .append_attribute(NeighbourAttribute::Port(other.address.port()));
-                handle.neighbour().replace(entry.build()).execute().await?;
+                handle.replace(Message::NewNeighbour(entry.build())).await?;
             }
             for family in families {
                 for Peer { name, .. } in others {
@@ -260,12 +262,15 @@ impl Device {
         let unused: Vec<IpAddr> = own_routes.filter_map(gateway_of).filter(|ip| !is_used(ip)).collect();
         request("cleaning up the forwarding VXLAN device", async |handle| {
             for gateway in unused {
-                handle.route().del(route_to(self.index, gateway)).execute().await?;
+                handle.change(Message::DelRoute(route_to(self.index, gateway))).await?;
             }
             for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
-                for entry in dump(|| handle.neighbour().dump().match_family(family).execute()).await? {
+                let wanted =
+                    NeighbourMessageBuilder::new().family(family).state(NeighbourState::empty()).build();
+                for entry in handle.dump(Message::GetNeighbour(wanted)).await? {
+                    let Message::NewNeighbour(entry) = entry else { continue };
                     if entry.header.ifindex == self.index && is_of_former_member(&entry, others) {
-                        handle.neighbour().del(key_of(entry)).execute().await?;
+                        handle.change(Message::DelNeighbour(key_of(entry))).await?;
                     }
                 }
             }
@@ -297,8 +302,8 @@ fn key_of(mut entry: NeighbourMessage) -> NeighbourMessage {
 }
 
 async fn add_gateway(handle: &Handle, index: u32, gateway: IpAddr, mac: Mac) -> Result<(), rtnetlink::Error> {
-    handle.neighbour().replace(neighbour(index, gateway, mac).build()).execute().await?;
-    handle.route().replace(route_to(index, gateway)).execute().await
+    handle.replace(Message::NewNeighbour(neighbour(index, gateway, mac).build())).await?;
+    handle.replace(Message::NewRoute(route_to(index, gateway))).await
 }
 
 fn neighbour(index: u32, ip: IpAddr, mac: Mac) -> NeighbourMessageBuilder {
@@ -325,7 +330,7 @@ pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
     match ask(|handle| async move { find_interface(&handle, &name).await }).await {
         Ok(index) => {
             request("removing the forwarding VXLAN device", async |handle| {
-                handle.link().del_ifindex(index).execute().await
+                handle.change(Message::DelLink(LinkUnspec::new_with_ifindex(index).build())).await
             })
             .await
         }

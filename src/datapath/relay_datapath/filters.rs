@@ -3,8 +3,7 @@
 
 use std::net::IpAddr;
 
-use rtnetlink::Handle;
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
+use rtnetlink::packet_route::RouteNetlinkMessage as Message;
 use rtnetlink::packet_route::tc::{
     TcAction, TcActionAttribute, TcActionGeneric, TcActionMirror, TcActionMirrorOption, TcActionOption,
     TcActionType, TcAttribute, TcFilterU32, TcFilterU32Option, TcHandle, TcMessage, TcMirror,
@@ -14,13 +13,10 @@ use rtnetlink::packet_route::tc::{
 use super::RelayError;
 use super::device::{Device, Mac, request};
 use vipd_model::Vip;
-use vipd_net::request::{ask, dump, find_interface, list_links};
+use vipd_net::request::{Handle, ask, find_interface, list_links};
 
 /// ETH_P_ALL (linux/if_ether.h), in network byte order.
 const EVERY_PROTOCOL: u16 = 3_u16.to_be();
-
-/// The flags of a request that also succeeds if the qdisc, or a filter of that priority, exists already.
-const CREATE: u16 = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
 
 /// The two hooks of the `clsact` queueing discipline that filters attach to.
 const INGRESS: TcHandle = TcHandle::new(0xffff, TcHandle::MIN_INGRESS);
@@ -63,12 +59,14 @@ pub(super) async fn remove_guards(port: u16, guarded: &[String]) -> Result<(), R
             if delete(&handle, link.index, EGRESS, port).await.is_err() && !guarded.contains(&link.name) {
                 return Ok(());
             }
-            let filters = handle.traffic_filter().dump().dev(link.index)?;
-            let ingress = dump(|| filters.clone().parent_ingress().execute()).await?;
-            let egress = dump(|| filters.clone().parent_egress().execute()).await?;
-            if ingress.is_empty() && egress.is_empty() {
+            let filters = |place| {
+                let mut wanted = TcMessage::with_index(link.index.cast_signed());
+                wanted.header.parent = place;
+                handle.dump(Message::GetFilter(wanted))
+            };
+            if filters(INGRESS).await?.is_empty() && filters(EGRESS).await?.is_empty() {
                 // Ignore errors, because the qdisc may not exist.
-                let _ = handle.qdisc().del(clsact(link.index)).execute().await;
+                let _ = handle.change(Message::DelQdisc(clsact(link.index))).await;
             }
             Ok(())
         })
@@ -111,13 +109,13 @@ async fn replace(
     filters: Vec<Vec<TcAttribute>>,
 ) -> Result<(), RelayError> {
     let replaced = request("adding the forwarding traffic filter", async |handle| {
-        handle.qdisc().add(clsact(index)).set_flags(CREATE).execute().await?;
+        handle.add(Message::NewQdisc(clsact(index))).await?;
         // Ignore errors, because there may be no old filters to delete.
         let _ = delete(&handle, index, place, port).await;
         for attributes in filters {
             let mut message = filter_message(index, place, port);
             message.attributes = attributes;
-            handle.traffic_filter().add(message).set_flags(CREATE).execute().await?;
+            handle.add(Message::NewFilter(message)).await?;
         }
         Ok(())
     });
@@ -127,7 +125,7 @@ async fn replace(
 async fn delete(handle: &Handle, index: u32, place: TcHandle, port: u16) -> Result<(), rtnetlink::Error> {
     let mut message = filter_message(index, place, port);
     message.attributes = vec![TcAttribute::Kind(TcFilterU32::KIND.to_owned())];
-    handle.traffic_filter().del(message).execute().await
+    handle.change(Message::DelFilter(message)).await
 }
 
 fn clsact(index: u32) -> TcMessage {

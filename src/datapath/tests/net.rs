@@ -262,8 +262,8 @@ fn an_interface_is_found_by_its_alternative_name() {
 }
 
 #[test]
-fn a_listing_that_a_change_interrupts_is_repeated() {
-    isolated("a_listing_that_a_change_interrupts_is_repeated", || async {
+fn a_listing_ends_although_changes_keep_interrupting_it() {
+    isolated("a_listing_ends_although_changes_keep_interrupting_it", || async {
         // Only a listing of several datagrams can be interrupted.
         let shell = |script: &str| Command::new("sh").args(["-c", script]).spawn().unwrap();
         let mut fill =
@@ -271,11 +271,14 @@ fn a_listing_that_a_change_interrupts_is_repeated() {
         assert!(fill.wait().unwrap().success());
         let a = vip("192.168.77.10/32");
         let (addresses, _shown) = Addresses::open("lo", vec![a], 0).await.unwrap();
-        let mut changes = shell("for n in $(seq 100); do ip addr add 10.9.0.$n/32 dev lo; sleep 0.02; done");
+        let mut changes = shell(
+            "for n in $(seq 500); do ip addr add 10.9.0.1/32 dev lo; ip addr del 10.9.0.1/32 dev lo; done",
+        );
         while changes.try_wait().unwrap().is_none() {
             addresses.add(a, &permit()).await.unwrap();
             addresses.remove(a).await.unwrap();
         }
+        addresses.remove(a).await.unwrap();
         assert_eq!(entry("lo", a), None);
     });
 }

@@ -85,13 +85,15 @@ fn a_kept_key_gets_its_group_back(operator: &Operator<'_>, host: &Booted) {
 
 /// A vipd that runs does not look the group up again.
 fn a_missing_admin_group_stops_no_reload(operator: &Operator<'_>, hosts: &[Booted]) {
-    let on_all = |command| hosts.iter().for_each(|host| drop(host.ok(&[command, "ops"])));
-    on_all("groupadd");
+    let on_all = |command| hosts.iter().for_each(|host| drop(host.ok(&["sh", "-c", command])));
+    // vipd can give its socket only to a group that it runs with.
+    let add = "groupadd -o -g $(getent group vipd-tls | cut -d: -f3) ops";
+    on_all(add);
     operator.ok("printf '\\n[admin]\\ngroup = \"ops\"\\n' >>edge/group.toml");
     init_and_apply(operator, "");
-    on_all("groupdel");
+    on_all("groupdel ops");
     init_and_apply(operator, "");
-    on_all("groupadd");
+    on_all(add);
 }
 
 fn an_older_bundle_does_not_undo_a_renewal(operator: &Operator<'_>) {

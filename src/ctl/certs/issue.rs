@@ -211,7 +211,10 @@ impl Ca {
         let key = private_key(&read(&key_file)?).map_err(|e| no_key(format!("it {e}")))?;
         let key = KeyPair::try_from(&key).map_err(|e| no_key(e.to_string()))?;
         let described = describe(&certificate.pem).map_err(|e| unfit(dir, &e))?;
-        if described.iter().all(|ca| ca.public_key != key.public_key_raw()) {
+        if !described
+            .iter()
+            .any(|ca| ca.subject == certificate.subject && ca.public_key == key.public_key_raw())
+        {
             return Err(no_key("it belongs to another CA".to_owned()));
         }
         // Use the file's first certificate, which is the one that was checked above.

@@ -66,7 +66,10 @@ async fn runs_before_the_first_install_keep_the_keys() {
 
     machine.remove_ignored_files();
     let page = machine.plan("", "").await;
-    assert!(page["warnings"].to_string().contains("without ca.key, az-a gets no new key"), "{page}");
+    // By the next run, apply.sh may have noted that no host is waiting for a key.
+    for words in ["without ca.key, az-a gets no new key", "vipctl init --renew az-a"] {
+        assert!(page["warnings"].to_string().contains(words), "{page}");
+    }
     machine.shell("mv ca.key edge");
     assert_eq!(machine.issued_by(&[]).await, ["az-a missing", "az-b missing", "az-c missing"]);
 }

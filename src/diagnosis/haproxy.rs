@@ -17,7 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 pub use self::foreign_ports::foreign_ports;
-pub use self::loaded::{Loaded, loaded};
+pub use self::loaded::{Loaded, detection_time, loaded};
 pub use self::settings::lacking_settings;
 use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};

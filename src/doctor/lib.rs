@@ -516,8 +516,11 @@ impl Examiner for Doctor {
                 }
                 Err(UnknownStart::NotReported) => return Err("HAProxy is older than 2.4"),
             };
+            let (config, root) = (self.config(), self.root.clone());
+            let detection =
+                tokio::task::spawn_blocking(move || haproxy::detection_time(&root, &config.health));
             let detection_ms =
-                self.config().health.detection_time().as_millis().try_into().unwrap_or(u64::MAX);
+                detection.await.unwrap_or(Duration::MAX).as_millis().try_into().unwrap_or(u64::MAX);
             Ok(proto::HaproxyFiles { problem, detection_ms })
         })
     }

@@ -30,6 +30,14 @@ impl Config {
         }
     }
 
+    /// The longest interval of an agent check, or zero if there is none.
+    pub fn agent_interval(&self) -> Duration {
+        let servers =
+            self.backends.iter().flat_map(|(_, backend)| backend).flat_map(|backend| &backend.servers);
+        let with_agent = servers.filter(|server| server.has_agent != Some(false));
+        with_agent.filter_map(|server| server.agent_inter).max().unwrap_or_default()
+    }
+
     /// HAProxy spreads the first checks over the shortest interval of the whole file that is at least [`SPREAD_MIN`]. Which
     /// interval a server has depends on its state, so this is an upper bound.
     fn spread(&self) -> Known<Duration> {

@@ -520,6 +520,26 @@ fn the_gate_waits_for_the_first_check_behind_a_state_file() {
     assert!(code == 4 && said.to_string().contains("backend application"), "{said}");
 }
 
+/// The server passes its own check long before HAProxy first asks the agent.
+#[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
+fn the_gate_waits_for_the_first_answer_of_an_agent() {
+    let lab = lab("rcpagent");
+    let sound = recipe(FAILED_SERVERS);
+    let site = Site::start(&lab, sound);
+    let standby = others(&site.first_owner)[0];
+    let agent = lab.in_namespace(standby, || TcpListener::bind("127.0.0.1:9777").unwrap());
+    std::thread::spawn(move || {
+        agent.incoming().flatten().for_each(|mut asker| drop(asker.write_all(b"down\n")))
+    });
+    site.reload(
+        standby,
+        &replaced(sound, "8080 check", "8080 check agent-check agent-port 9777 agent-inter 10s"),
+    );
+    let (code, said) = lab.vipctl_json(standby, &["in-service", "--reloaded", "--wait", "3s"]);
+    assert!(code == 4 && said.to_string().contains("backend application"), "{said}");
+}
+
 /// The server accepts connections and never answers, so its first check takes two seconds to fail.
 #[test]
 #[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]

@@ -1,6 +1,6 @@
 //! Tells whether HAProxy runs its files. If it refuses them in a reload, the old process goes on, and the next restart fails.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use crate::finding::{Finding, Level};
 use crate::host::Root;
@@ -24,6 +24,13 @@ pub fn loaded(root: &Root, health: &HealthConfig, started: SystemTime) -> Loaded
         Some(_) => Loaded::Yes,
         None => Loaded::Unknown,
     }
+}
+
+/// How long vipd's checks and HAProxy's agent checks can take to show that a new process fails. A server counts as
+/// checked before its agent has answered, and `spread-checks` can delay that answer beyond one interval.
+pub fn detection_time(root: &Root, health: &HealthConfig) -> Duration {
+    let agents = files::read_beside(root, health.haproxy_socket.as_deref()).config.agent_interval();
+    health.detection_time().max(agents.saturating_mul(2))
 }
 
 impl Loaded {

@@ -109,7 +109,7 @@ async fn retry<T>(until: Instant, attempt: impl AsyncFn() -> Result<T, Error>) -
     }
 }
 
-/// Fails unless HAProxy runs its files. Returns how long its health checks can take to show a failure.
+/// Fails unless HAProxy runs its files. Returns how long its health checks and agent checks can take to show a failure.
 async fn check_files(client: &Client) -> Result<Duration, Error> {
     let deadline = client.deadline();
     let files = client.connect_to_first(deadline).await?.haproxy_files(deadline).await?;

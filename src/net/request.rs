@@ -48,8 +48,7 @@ where
     F: Future<Output = Result<T, NetError>>,
 {
     let sender = SENDER.as_ref().map_err(|error| NetError::Socket(error.kind().into()))?;
-    // Keep the `_unasked` receiver alive until this function returns. Otherwise the connection would close as soon as
-    // its last handle is dropped, possibly before the response arrives.
+    // `_unasked` keeps the connection open after `work` has dropped the handle.
     let (connection, handle, _unasked) = {
         let _on_its_reactor = sender.enter();
         Handle::open().map_err(NetError::Socket)?

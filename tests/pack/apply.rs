@@ -77,8 +77,10 @@ fn a_host_without_a_key_names_the_command(operator: &Operator<'_>, host: &Booted
     host.ok(&["mv", "/root/member.key", "/etc/vipd"]);
 }
 
-fn a_kept_key_gets_its_group_back(operator: &Operator<'_>, host: &Booted) {
-    host.ok(&["chown", "root:root", "/etc/vipd/member.key"]);
+fn a_kept_key_gets_its_group_back_unless_exposed(operator: &Operator<'_>, host: &Booted) {
+    host.ok(&["chmod", "644", "/etc/vipd/member.key"]);
+    operator.assert_refused(host, "sh edge/apply.sh", "everybody on this host can read it");
+    host.ok(&["sh", "-c", "chmod 600 /etc/vipd/member.key && chown root:root /etc/vipd/member.key"]);
     operator.ok("sh edge/apply.sh");
     assert_eq!(host.ok(&["stat", "-c", "%G %a", "/etc/vipd/member.key"]).trim(), "vipd-tls 640");
 }
@@ -132,7 +134,7 @@ fn changes_by_init_and_apply_fail_no_request() {
     under_load("apply", "10.0.3.10", |operator, hosts| {
         a_clone_adds_a_port(operator, hosts);
         a_host_without_a_key_names_the_command(operator, &hosts[1]);
-        a_kept_key_gets_its_group_back(operator, &hosts[1]);
+        a_kept_key_gets_its_group_back_unless_exposed(operator, &hosts[1]);
         a_missing_admin_group_stops_no_reload(operator, hosts);
         an_older_bundle_does_not_undo_a_renewal(operator);
         a_lost_host_is_replaced(operator, hosts);

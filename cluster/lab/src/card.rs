@@ -15,9 +15,6 @@ use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink};
 
 use crate::ns;
-
-/// From linux/netlink.h.
-const NLMSG_ERROR: u16 = 2;
 use crate::spec::{LINK, Zone};
 
 /// The time between two polls while packets keep coming. The first packet after a pause is delivered at once.
@@ -25,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_micros(50);
 /// After this many empty polls, the link waits for the next packet.
 const EMPTY_POLLS: u32 = 2;
 
+const NLMSG_ERROR: u16 = 2;
 const GENL_ID_CTRL: u16 = 0x10;
 const CTRL_CMD_GETFAMILY: u8 = 3;
 const CTRL_ATTR_FAMILY_ID: u16 = 1;

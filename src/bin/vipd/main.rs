@@ -148,7 +148,7 @@ pub fn main() -> ExitCode {
 
 /// Checks what the host needs whether or not vipd runs. A running vipd has the ports, and systemd creates the directories.
 fn check_host(config: &Config) -> anyhow::Result<()> {
-    // systemd sets this variable for the check before a reload, which needs none of it.
+    // systemd and `vipctl install` set this variable for the check before a reload, which needs none of it.
     if std::env::var_os("MAINPID").is_some() {
         return Ok(());
     }

@@ -174,7 +174,7 @@ impl Keys {
 
     fn warn(&mut self, name: &Name, reason: Reason) {
         self.warnings.push(format!(
-            "without ca.key, {name} gets no new key, although {}: put ca.key beside ca.pem, and run vipctl init --renew {name}",
+            "without a usable ca.key, {name} gets no new key, although {}: put the key of ca.pem beside it, and run vipctl init --renew {name}",
             reason.text()
         ));
     }

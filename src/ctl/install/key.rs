@@ -1,7 +1,9 @@
 //! Decides whether an installation writes the bundle's certificate and key, or keeps those of the host.
 
-use vipd_config::Config;
+use std::os::unix::fs::MetadataExt as _;
+
 use vipd_config::bundle::Bundle;
+use vipd_config::{Config, key_exposure};
 use vipd_runtime::clock::wall;
 use vipd_transport::tls::{Described, Files, describe};
 
@@ -39,8 +41,10 @@ pub(super) fn changes(
 /// The key can have lost its mode or its group, as in a restore of `/etc/vipd`.
 fn keep(files: &Files) -> Result<Vec<Change>, Error> {
     let group = host::key_group()?;
-    // The check of the TLS files reports a key that cannot be read.
-    Ok(Vec::from_iter(vipd_config::file::read(&files.key).map(|key| Change::key(&files.key, key, group))))
+    // The check of the TLS files refuses a key that cannot be read, or that others may have read.
+    let is_private = std::fs::metadata(&files.key).is_ok_and(|file| key_exposure(file.mode()).is_none());
+    let key = vipd_config::file::read(&files.key).ok().filter(|_| is_private);
+    Ok(Vec::from_iter(key.map(|key| Change::key(&files.key, key, group)).filter(|change| !change.is_done())))
 }
 
 /// The error for a host that has no usable key after this installation.

@@ -79,7 +79,9 @@ impl Handle {
                     return Err(Error::NetlinkError(ErrorMessage::new(code, Vec::new(), Vec::new())));
                 }
                 // An unusual device or route of the host must not hide vipd's own.
-                Err(NetlinkProtoError::MalformedMessage { .. }) if flags == NLM_F_DUMP => {}
+                Err(NetlinkProtoError::MalformedMessage { error, .. }) if flags == NLM_F_DUMP => {
+                    tracing::debug!(%error, "an entry of the kernel's listing is not understood");
+                }
                 Err(error) => return Err(Error::NetlinkProtoError(error)),
                 Ok(_) => {}
             }

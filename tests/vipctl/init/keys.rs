@@ -67,7 +67,7 @@ async fn runs_before_the_first_install_keep_the_keys() {
     machine.remove_ignored_files();
     let page = machine.plan("", "").await;
     // By the next run, apply.sh may have noted that no host is waiting for a key.
-    for words in ["without ca.key, az-a gets no new key", "vipctl init --renew az-a"] {
+    for words in ["without a usable ca.key, az-a gets no new key", "vipctl init --renew az-a"] {
         assert!(page["warnings"].to_string().contains(words), "{page}");
     }
     machine.shell("mv ca.key edge");

@@ -88,8 +88,8 @@ fn a_kept_key_gets_its_group_back_unless_exposed(operator: &Operator<'_>, host: 
 /// A vipd that runs does not look the group up again.
 fn a_missing_admin_group_stops_no_reload(operator: &Operator<'_>, hosts: &[Booted]) {
     let on_all = |command| hosts.iter().for_each(|host| drop(host.ok(&["sh", "-c", command])));
-    // vipd can give its socket only to a group that it runs with.
-    let add = "groupadd -o -g $(getent group vipd-tls | cut -d: -f3) ops";
+    // vipd can give its socket only to its primary group.
+    let add = "groupadd -o -g $(getent group vipd-view | cut -d: -f3) ops";
     on_all(add);
     operator.ok("printf '\\n[admin]\\ngroup = \"ops\"\\n' >>edge/group.toml");
     init_and_apply(operator, "");

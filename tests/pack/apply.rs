@@ -93,7 +93,7 @@ fn a_missing_admin_group_stops_no_reload(operator: &Operator<'_>, hosts: &[Boote
     on_all(add);
     operator.ok("printf '\\n[admin]\\ngroup = \"ops\"\\n' >>edge/group.toml");
     init_and_apply(operator, "");
-    on_all("groupdel ops");
+    on_all("groupdel --force ops");
     init_and_apply(operator, "");
     on_all(add);
 }

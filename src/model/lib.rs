@@ -89,6 +89,11 @@ impl std::ops::Add<Duration> for Time {
     }
 }
 
+/// The whole milliseconds of `duration`, as the messages and the ledger carry them.
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// A wall-clock timestamp in milliseconds since 1970, mainly for display. vipd also uses it to distinguish two
 /// handovers in the same term. After a restart, the relay uses it to work out how long ago a former owner lost the VIP.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]

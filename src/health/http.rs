@@ -1,7 +1,6 @@
 //! The HTTP check. Each probe sends one GET over a new connection. Like the runtime socket check, this check also holds
 //! an idle connection open, which closes within a millisecond if the server dies.
 
-use std::error::Error;
 use std::future::pending;
 use std::io::ErrorKind;
 use std::pin::Pin;
@@ -22,6 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::AGAIN_AFTER;
 use super::judge::Probe;
+use vipd_runtime::causes;
 
 /// The maximum size of a response's status line and headers. hyper's default limit is 400 KiB.
 const MAX_HEAD: usize = 16 * 1024;
@@ -121,15 +121,10 @@ struct Answer {
 enum GetError {
     #[error("connecting failed: {0}")]
     Connect(#[source] std::io::Error),
-    #[error("no HTTP answer: {}", with_sources(.0))]
+    #[error("no HTTP answer: {}", causes::describe(.0))]
     Exchange(#[source] hyper::Error),
     #[error("the request could not be made: {0}")]
     Request(#[source] hyper::http::Error),
-}
-
-/// Formats `error` together with its `source()`, because hyper's own message omits the underlying cause.
-fn with_sources(error: &hyper::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))
 }
 
 impl HttpCheck {

@@ -21,8 +21,7 @@ use self::cork::Corked;
 use super::lifeline::{self, Held};
 use vipd_api::proto;
 use vipd_model::Time;
-use vipd_runtime as runtime;
-use vipd_runtime::clock;
+use vipd_runtime::{self as runtime, causes, clock};
 use vipd_transport::conn::max_age::MaxAge;
 use vipd_transport::tls::{ConnectError, ExpectedPeer, Transport};
 
@@ -184,9 +183,9 @@ impl Dial for GrpcDialer {
             }
         }));
         let failed = |e: tonic::transport::Error| {
-            let mut status = tonic::Status::unavailable(in_full(&e));
-            if causes(&e).any(|cause| cause.is::<tonic::ConnectError>()) {
-                let is_refused = causes(&e)
+            let mut status = tonic::Status::unavailable(causes::describe(&e));
+            if causes::find::<tonic::ConnectError>(&e).is_some() {
+                let is_refused = causes::chain(&e)
                     .filter_map(|cause| cause.downcast_ref::<io::Error>())
                     .any(|error| error.kind() == io::ErrorKind::ConnectionRefused);
                 status.set_source(Arc::new(NoConnection { is_refused }));
@@ -210,18 +209,6 @@ impl Dial for GrpcDialer {
             Ok(lifeline::grasp(wire, greeting).await?)
         })
     }
-}
-
-/// The first eight causes of an error. tonic's error chains are shorter, so the limit only guards against a cycle.
-fn causes(error: &tonic::transport::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
-    std::iter::successors(std::error::Error::source(error), |error| error.source()).take(8)
-}
-
-/// Formats `error` with its causes, because tonic's top-level message alone is too vague.
-fn in_full(error: &tonic::transport::Error) -> String {
-    causes(error).map(ToString::to_string).fold(error.to_string(), |words, cause| {
-        if words.contains(&cause) { words } else { format!("{words}: {cause}") }
-    })
 }
 
 /// The connections, by address.

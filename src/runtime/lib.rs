@@ -6,6 +6,7 @@
 #![warn(unreachable_pub)]
 
 pub mod background;
+pub mod causes;
 pub mod change_log;
 pub mod clock;
 pub mod dns;

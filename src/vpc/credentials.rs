@@ -14,9 +14,9 @@ use aws_sdk_ec2::config::{Credentials, ProvideCredentials, SharedCredentialsProv
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::errors::{short, whole_chain};
+use super::errors::short;
 use vipd_model::route::NEEDS_LOGIN;
-use vipd_runtime::clock;
+use vipd_runtime::{causes, clock};
 
 /// The timeout of one fetch. It is needed because a `credential_process` may hang.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -130,7 +130,8 @@ impl Task {
 
     async fn refresh(&mut self) {
         let result = match timeout(FETCH_TIMEOUT, self.source.provide_credentials()).await {
-            Ok(result) => result.map_err(|error| in_words(&whole_chain(&error), &mut self.cause)),
+            // The text must not be truncated yet, because the SDK puts the last provider's error at its very end.
+            Ok(result) => result.map_err(|error| in_words(&causes::describe(&error), &mut self.cause)),
             Err(_) => Err(format!("no credentials within {} s", FETCH_TIMEOUT.as_secs())),
         };
         // This fetch has also served the demands that arrived while it ran.
@@ -321,7 +322,7 @@ mod tests {
         sleep(DELAY).await;
         source.respond(Response::Valid(SIX_HOURS));
         let error = cache.credentials().now_or_never().unwrap().unwrap_err();
-        assert!(whole_chain(&error).contains("no role"), "{error:?}");
+        assert!(causes::describe(&error).contains("no role"), "{error:?}");
         sleep(DELAY * 2).await;
         assert_eq!(key(&cache), "KEY2");
     }

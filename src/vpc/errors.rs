@@ -1,7 +1,6 @@
 //! Classifies the SDK's errors by their cause, and by whether EC2 may have executed the call.
 
 use std::error::Error;
-use std::iter::successors;
 use std::time::Duration;
 
 use aws_sdk_ec2::error::{ProvideErrorMetadata, SdkError};
@@ -12,7 +11,7 @@ use http_body_util::LengthLimitError;
 
 use super::CloudError;
 use vipd_engine::decide::Fenced;
-use vipd_runtime::clock;
+use vipd_runtime::{causes, clock};
 
 /// The maximum length of text quoted from a response. It is enough for an EC2 error message with two ARNs.
 const TEXT_MAX: usize = 400;
@@ -89,12 +88,12 @@ impl Attempt<'_> {
     where
         E: Error + ProvideErrorMetadata + 'static,
     {
-        let effect = match find::<Fenced>(error) {
+        let effect = match causes::find::<Fenced>(error) {
             Some(fenced) if self.nothing_left => Effect::Fenced(*fenced),
             None if self.nothing_left => Effect::Nothing,
             Some(_) | None => said_no(error),
         };
-        let is_too_long = find::<LengthLimitError>(error).is_some();
+        let is_too_long = causes::find::<LengthLimitError>(error).is_some();
         Failure { error: self.meaning(error), effect, is_too_long }
     }
 
@@ -109,14 +108,16 @@ impl Attempt<'_> {
                 let meta = answer.err().meta();
                 self.answered(answer.raw(), meta.code(), meta.message().unwrap_or_default())
             }
-            SdkError::ResponseError(_) => CloudError::Garbled { action, message: chain(error) },
-            _ if !self.signed => CloudError::Credentials { message: chain(error) },
+            SdkError::ResponseError(_) => CloudError::Garbled { action, message: short_causes(error) },
+            _ if !self.signed => CloudError::Credentials { message: short_causes(error) },
             SdkError::TimeoutError(_) => CloudError::Timeout { action, ms },
             SdkError::DispatchFailure(failure) if failure.is_timeout() => CloudError::Timeout { action, ms },
-            SdkError::DispatchFailure(_) => {
-                CloudError::Unreachable { action, endpoint: self.endpoint.to_owned(), message: chain(error) }
-            }
-            _ => CloudError::Other { action, code: "request".to_owned(), message: chain(error) },
+            SdkError::DispatchFailure(_) => CloudError::Unreachable {
+                action,
+                endpoint: self.endpoint.to_owned(),
+                message: short_causes(error),
+            },
+            _ => CloudError::Other { action, code: "request".to_owned(), message: short_causes(error) },
         }
     }
 
@@ -222,33 +223,9 @@ pub(super) fn date(raw: &HttpResponse) -> Option<i64> {
     Some(date.secs())
 }
 
-fn sources<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    // Limit the depth, in case the error sources form a cycle.
-    successors(Some(error), |&error| error.source()).take(32)
-}
-
-pub(super) fn find<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
-    sources(error).find_map(|error| error.downcast_ref::<T>())
-}
-
-/// The error and its sources in one line.
-pub(super) fn chain(error: &(dyn Error + 'static)) -> String {
-    short(&whole_chain(error))
-}
-
-/// Like `chain`, but without truncation. Credential errors need this, because the SDK puts the last provider's error at
-/// the very end of the text.
-pub(super) fn whole_chain(error: &(dyn Error + 'static)) -> String {
-    let mut text = String::new();
-    for part in sources(error).map(ToString::to_string) {
-        if !text.contains(&part) {
-            if !text.is_empty() {
-                text.push_str(": ");
-            }
-            text.push_str(&part);
-        }
-    }
-    text
+/// The error and its causes in one line, truncated to `TEXT_MAX`.
+pub(super) fn short_causes(error: &(dyn Error + 'static)) -> String {
+    short(&causes::describe(error))
 }
 
 /// Collapses `text` into one line and truncates it to `TEXT_MAX`.

@@ -8,7 +8,7 @@ use aws_config::imds::client::error::ImdsError as SdkImdsError;
 use aws_config::provider_config::ProviderConfig;
 
 use super::dns::Resolver;
-use super::errors::chain;
+use super::errors::short_causes;
 use super::http::http_client;
 use ipnet::IpNet;
 use vipd_model::{EniId, ParseError};
@@ -229,7 +229,7 @@ async fn if_any(client: &Client, path: String, question: Question) -> Result<Opt
                 SdkImdsError::ErrorResponse(answer) => {
                     format!("HTTP status {}", answer.response().status().as_u16())
                 }
-                _ => chain(&error),
+                _ => short_causes(&error),
             };
             Err(ImdsError::Read { what: question.what, key: question.key, message })
         }

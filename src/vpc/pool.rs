@@ -29,8 +29,8 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tower::{Service, ServiceExt as _};
 
-use super::errors::find;
 use super::http::{IDLE_MAX, IDLE_TIMEOUT};
+use vipd_runtime::causes;
 use vipd_transport::tls::PublicClient;
 
 type Connection = MaybeHttpsStream<TokioIo<TcpStream>>;
@@ -96,7 +96,7 @@ fn allow_poisoning(request: &mut Request<SdkBody>) {
 }
 
 fn classify(error: Error) -> ConnectorError {
-    if find::<Elapsed>(&error).is_some() {
+    if causes::find::<Elapsed>(&error).is_some() {
         ConnectorError::timeout(error.into())
     } else {
         ConnectorError::io(error.into())

@@ -24,11 +24,12 @@ use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 
 use super::dns::Resolver;
-use super::errors::{chain, find};
+use super::errors::short_causes;
 use super::fence::Over;
 use super::http::{IDLE_MAX, IDLE_TIMEOUT, provider};
 use vipd_cloud::inspect::Reached;
 use vipd_engine::decide::Fenced;
+use vipd_runtime::causes::find;
 
 /// The number of consecutive failures after which vipd abandons a previously working path. One failure is not enough,
 /// because EC2 itself may have caused it.
@@ -266,7 +267,7 @@ fn verdict(answer: &Result<HttpResponse, ConnectorError>) -> Option<Result<(), S
         }
         Ok(_) => Some(Ok(())),
         Err(error) if find::<Fenced>(error).is_some() || find::<Over>(error).is_some() => None,
-        Err(error) => Some(Err(chain(error))),
+        Err(error) => Some(Err(short_causes(error))),
     }
 }
 

@@ -77,7 +77,7 @@ impl Dial for SlowDialer {
             }
         });
         let channel = Endpoint::from_static("http://az-b").connect_with_connector_lazy(connect);
-        let failed = |e: tonic::transport::Error| tonic::Status::unavailable(in_full(&e));
+        let failed = |e: tonic::transport::Error| tonic::Status::unavailable(causes::describe(&e));
         Ok(BoxCloneSyncService::new(tower::ServiceExt::map_err(channel, failed)))
     }
 

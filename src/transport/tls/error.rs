@@ -10,6 +10,7 @@ use super::chain::Flaw;
 use super::identity::IdentityError;
 use super::lists::ListError;
 use super::pem::PemError;
+use vipd_runtime::causes;
 use vipd_runtime::dns::Unresolved;
 
 /// Why the TLS files could not be loaded. If one file is rejected, none of the files is used.
@@ -153,16 +154,7 @@ pub enum Refusal {
 
 /// Searches `error` and its sources for a certificate rejection.
 pub fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
-    let mut next = Some(error);
-    // Limit the depth, in case the error sources form a cycle. tonic nests errors fewer than eight deep.
-    for _ in 0..8 {
-        let error = next?;
-        if let Some(found) = of_one(error) {
-            return Some(found);
-        }
-        next = error.source();
-    }
-    None
+    causes::chain(error).find_map(of_one)
 }
 
 /// If `error` was caused by a rejected certificate, rewrites its message to include the reason. This is needed because

@@ -24,7 +24,7 @@ setup build-essential dpkg-dev
 
 # Prints the path of the .deb.
 build_deb() {
-    cargo build --locked --workspace --profile dist --bins
+    cargo build --locked --package vipd --package vip-lab --profile dist --bins
     cluster/packaging/deb/build.sh dist
 }
 

@@ -45,7 +45,7 @@ use_debians_rust() {
 build() {
     if [[ ! -d "$(rustc --print target-libdir --target "$TRIPLE")" ]]; then use_debians_rust; fi
     export CARGO_BUILD_TARGET="$TRIPLE" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-    RUSTC_WRAPPER='' cargo build --locked --workspace --profile dist --bins
+    RUSTC_WRAPPER='' cargo build --locked --package vipd --package vip-lab --profile dist --bins
     EMULATOR=qemu-aarch64 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu ./cluster/packaging/deb/build.sh dist
 }
 

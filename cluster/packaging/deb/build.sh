@@ -22,7 +22,7 @@ if [[ "$profile" == dev ]]; then built+=/debug; else built+="/$profile"; fi
 for program in vipd vipctl; do
     if [[ ! -x "$built/$program" ]]; then
         echo "error: $built/$program is missing" >&2
-        echo "next: cargo build --workspace --bins --profile $profile" >&2
+        echo "next: cargo build --package vipd --bins --profile $profile" >&2
         exit 1
     fi
     # The package promises this version in cluster/packaging/deb/control.

@@ -6,30 +6,26 @@ use std::time::Duration;
 use vipd_model::Routing;
 use vipd_model::mutant::Mutant;
 
-use crate::chaos;
-use crate::conditions::Conditions;
-use crate::elastic;
-use crate::forwarding::{self, Fault};
-use crate::grace;
-use crate::gray::findings;
-use crate::harm::NO_HARM;
+use crate::checks::harm::NO_HARM;
+use crate::checks::judge::SERVED;
+use crate::checks::verdicts::TRUTH;
 use crate::invariants::associated_once::ASSOCIATED_ONCE;
 use crate::invariants::free_address::FREE_ADDRESS;
 use crate::invariants::no_storm::NO_STORM;
-use crate::judge::SERVED;
-use crate::kernels::LEASED_DIRECTIONS;
-use crate::moves;
-use crate::needless_moves;
-use crate::old_copies::{self, SAME_LEDGERS, Third};
 use crate::routine;
-use crate::runner::{OnViolation, run_seeds};
-use crate::seat::Profile;
-use crate::stale_reads;
-use crate::stories::{self, Storyline};
-use crate::truth::TRUTH;
-use crate::upkeep;
-use crate::world::{Clocks, Faults, Plan, Report};
-use crate::zonal::{self, Story};
+use crate::simulator::chaos;
+use crate::simulator::conditions::Conditions;
+use crate::simulator::kernels::LEASED_DIRECTIONS;
+use crate::simulator::member::Profile;
+use crate::simulator::runner::{OnViolation, is_release_tier, run_seeds};
+use crate::simulator::world::{Clocks, Faults, Plan, Report};
+use crate::stories::forwarding::{self, Fault};
+use crate::stories::restored_backups::{self, SAME_LEDGERS, Third};
+use crate::stories::zonal::{self, Story};
+use crate::stories::{
+    self, Storyline, elastic_ips, gray_failures, needless_moves, periodic_work, planned_moves, silent_hosts,
+    stale_reads,
+};
 
 /// How many seeds it may take to catch a mutant.
 const MAX_SEEDS: u64 = 1_000;
@@ -136,9 +132,9 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::AddressWhileRouted => (chaos::all_faults, &[ROUTED]),
         Mutant::RenewWithoutLease => (stories::none, &["a working owner keeps its address"]),
         Mutant::PresentByAppends => (chaos::closed_peer_port, &["a change of members keeps the quorum"]),
-        Mutant::RenewAtStart => (stories::none, &[upkeep::RENEWED]),
-        Mutant::ReadAfterOutdated => (stories::none, &[upkeep::RELEASED]),
-        Mutant::NotFoundIsChecked => (stories::none, &[upkeep::CHECKED]),
+        Mutant::RenewAtStart => (stories::none, &[periodic_work::RENEWED]),
+        Mutant::ReadAfterOutdated => (stories::none, &[periodic_work::RELEASED]),
+        Mutant::NotFoundIsChecked => (stories::none, &[periodic_work::CHECKED]),
         Mutant::Silence
         | Mutant::LateVote
         | Mutant::LateAcknowledgement
@@ -175,22 +171,24 @@ fn case(mutant: Mutant) -> Option<Case> {
     Some(Case { faults, story: story(mutant), profile, caught_by })
 }
 
-/// The plan and the properties for a guard against gray failures. The plans come from `gray/findings.rs`.
+/// The plan and the properties for a guard against gray failures. The plans come from `gray_failures.rs`.
 fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     Some(match mutant {
-        Mutant::Silence => (findings::slow_leader(), &[SERVED]),
-        Mutant::LateVote => (findings::slow_followers(200), &[SERVED]),
+        Mutant::Silence => (gray_failures::slow_leader(), &[SERVED]),
+        Mutant::LateVote => (gray_failures::slow_followers(200), &[SERVED]),
         Mutant::LateAcknowledgement => {
-            (findings::story_plan(Storyline::SlowRoundTrips), &[findings::KEEPS_LEASE])
+            (gray_failures::story_plan(Storyline::SlowRoundTrips), &[gray_failures::KEEPS_LEASE])
         }
-        Mutant::ElectionPause => (findings::slow_followers(900), &[SERVED]),
-        Mutant::WaitForTarget => (findings::slow_target(findings::DISK_KNOWN_AFTER), &[SERVED]),
-        Mutant::RetryWithoutRead => (findings::throttled_reads(), &[SERVED]),
-        Mutant::DistrustOldRead => (findings::story_plan(Storyline::ThereAndBack), &[SERVED, ROUTED]),
+        Mutant::ElectionPause => (gray_failures::slow_followers(900), &[SERVED]),
+        Mutant::WaitForTarget => (gray_failures::slow_target(gray_failures::DISK_KNOWN_AFTER), &[SERVED]),
+        Mutant::RetryWithoutRead => (gray_failures::throttled_reads(), &[SERVED]),
+        Mutant::DistrustOldRead => (gray_failures::story_plan(Storyline::ThereAndBack), &[SERVED, ROUTED]),
         Mutant::RepairWithoutLease => {
-            (findings::story_plan(Storyline::OwnerIsDeposed), &[findings::NO_REPAIRS])
+            (gray_failures::story_plan(Storyline::OwnerIsDeposed), &[gray_failures::NO_REPAIRS])
         }
-        Mutant::RestoreAddress => (findings::story_plan(Storyline::OwnerReboots), &[findings::ADDS_ADDRESS]),
+        Mutant::RestoreAddress => {
+            (gray_failures::story_plan(Storyline::OwnerReboots), &[gray_failures::ADDS_ADDRESS])
+        }
         _ => return None,
     })
 }
@@ -201,10 +199,10 @@ fn routing_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::SwapRightRoutes => (zonal::plan(Story::LeaderChanges), &[zonal::UNTOUCHED]),
         Mutant::Spare => (zonal::plan(Story::HaproxyIsKilled), &[zonal::SPARED]),
         Mutant::ServeAfterZonal => (zonal::plan(Story::RoutingChanges), &[zonal::SEAMLESS]),
-        Mutant::AssociateAgain => (elastic::plan(Storyline::AssociationsLag), &[ASSOCIATED_ONCE]),
-        Mutant::DisplaceForeignIp => (elastic::plan(Storyline::ForeignIp), &[FREE_ADDRESS]),
-        Mutant::SharedGrace => (grace::plan(Storyline::LinkFlaps, Routing::Zonal), &[SERVED]),
-        Mutant::Diverged => (old_copies::plan(Third::IsDown), &[SAME_LEDGERS]),
+        Mutant::AssociateAgain => (elastic_ips::plan(Storyline::AssociationsLag), &[ASSOCIATED_ONCE]),
+        Mutant::DisplaceForeignIp => (elastic_ips::plan(Storyline::ForeignIp), &[FREE_ADDRESS]),
+        Mutant::SharedGrace => (silent_hosts::plan(Storyline::LinkFlaps, Routing::Zonal), &[SERVED]),
+        Mutant::Diverged => (restored_backups::plan(Third::IsDown), &[SAME_LEDGERS]),
         Mutant::KeepInherited => (stale_reads::inherited_move(), &[NO_HARM]),
         Mutant::CancelOnTrustedRead => (stale_reads::slow_disks(), &[NO_STORM]),
         _ => return None,
@@ -249,12 +247,13 @@ fn trial(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     let newcomers = usize::from([Mutant::JointLease, Mutant::VoterKnowsItIsIn].contains(&mutant));
     let relay_limit = relay_limit(mutant);
     let max_downtime =
-        if story == Storyline::Moves { moves::MAX_DOWNTIME } else { Plan::default().max_downtime };
+        if story == Storyline::Moves { planned_moves::MAX_DOWNTIME } else { Plan::default().max_downtime };
     // A guard of the fence is provoked by the faults, so its runs can end when the group has healed.
     let is_fence =
         caught_by.iter().all(|property| [LEASED, ONE_PERMIT, CLAIMED, PROMISE, FIT, DEAF].contains(property));
     let story = if is_fence { Storyline::HealingOnly } else { story };
-    let route_lag = if matches!(story, Storyline::Forwarding(_)) { moves::ROUTE_LAG } else { Duration::ZERO };
+    let route_lag =
+        if matches!(story, Storyline::Forwarding(_)) { planned_moves::ROUTE_LAG } else { Duration::ZERO };
     let clocks =
         if matches!(mutant, Mutant::SlewedClock | Mutant::EarlyTimer) { Clocks::Slewed } else { Clocks::Off };
     let plan = Plan {
@@ -292,7 +291,7 @@ fn conditions(mutant: Mutant) -> Option<Conditions> {
     match mutant {
         Mutant::OlderCopy => conditions.restored = Some(1),
         Mutant::RenewWithoutLease => conditions.setup.lifetime_s = 2,
-        Mutant::RenewAtStart => conditions.setup.lifetime_s = upkeep::LIFETIME_S,
+        Mutant::RenewAtStart => conditions.setup.lifetime_s = periodic_work::LIFETIME_S,
         _ => return None,
     }
     Some(conditions)
@@ -300,11 +299,11 @@ fn conditions(mutant: Mutant) -> Option<Conditions> {
 
 fn relay_limit(mutant: Mutant) -> Duration {
     match mutant {
-        Mutant::OwnerKeepsLimit => moves::SHORT_LIMIT,
+        Mutant::OwnerKeepsLimit => planned_moves::SHORT_LIMIT,
         // The limit must be longer than clients would wait for their reset.
-        Mutant::ForwardToTheDead => moves::LONG_LIMIT,
-        Mutant::DirectOthers => moves::LONG_LIMIT,
-        Mutant::DirectWithoutLease => moves::LONG_LIMIT,
+        Mutant::ForwardToTheDead => planned_moves::LONG_LIMIT,
+        Mutant::DirectOthers => planned_moves::LONG_LIMIT,
+        Mutant::DirectWithoutLease => planned_moves::LONG_LIMIT,
         _ => Plan::default().relay_limit,
     }
 }
@@ -394,7 +393,7 @@ fn find_violation(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (
     if tally.failed.iter().find_map(of_seed).is_none() {
         let within = if out == [Mutant::VoteShutsGate] { MAX_SEEDS_RARE } else { MAX_SEEDS };
         // `sim.sh --stories` searches only briefly. A mutant that needs more gets a `known_seed`.
-        let within = if is_from_0 || crate::runner::is_release_tier() { within } else { 20 };
+        let within = if is_from_0 || is_release_tier() { within } else { 20 };
         tally = run_seeds(
             0,
             crate::env_number("VIPD_SIM_WITHIN").unwrap_or(within),

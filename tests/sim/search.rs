@@ -7,13 +7,14 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use vipd_model::Routing;
 
-use crate::budget::Class;
-use crate::conditions::{Conditions, Setup};
-use crate::old_copies::{self, Third};
-use crate::runner::{OnViolation, Tally, run_seed_sequence, run_seeds_with};
-use crate::stories::{Storyline, none};
-use crate::world::Plan;
-use crate::{chaos, env_number, needless_moves};
+use crate::checks::budget::Class;
+use crate::env_number;
+use crate::simulator::chaos;
+use crate::simulator::conditions::{Conditions, Setup};
+use crate::simulator::runner::{OnViolation, Tally, run_seed_sequence, run_seeds_with};
+use crate::simulator::world::Plan;
+use crate::stories::restored_backups::{self, Third};
+use crate::stories::{Storyline, needless_moves, none};
 
 /// One seed in eight is an ordinary seed, one in 64 only pauses hosts, and one in 64 restores a majority. The others have
 /// lasting troubles, and two in eight have overlapping faults first.
@@ -22,7 +23,7 @@ fn plan(seed: u64) -> Plan {
         return needless_moves::plan_with_pauses(seed / 64);
     }
     if seed % 64 == 61 {
-        return old_copies::plan(if seed % 256 == 61 { Third::Runs } else { Third::IsDown });
+        return restored_backups::plan(if seed % 256 == 61 { Third::Runs } else { Third::IsDown });
     }
     if seed % 8 == 7 {
         return Plan::of_seed(seed / 8);

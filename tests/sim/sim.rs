@@ -1,61 +1,35 @@
 //! Runs a whole group in virtual time. A seed determines the run. The engine, ledger, transport and fence are the
 //! shipped code, while the disk, network, kernel and EC2 are models (docs/internals/SIMULATION.md).
 //!
-//! `./cluster/scripts/sim.sh` runs it.
+//! ```text
+//!   simulator    the members, the models around them, and the faults
+//!   checks       the referee, and the judges of what clients get
+//!   invariants   the properties that the referee checks, one in each file
+//!   stories      the scenarios and their tests, by subject
+//!   routine      the table of routine work
+//!   mutants      removes each guard, and expects a property to break
+//!   search       looks for violations in further seeds
+//! ```
+//!
+//! This file tests the ordinary seeds. `./cluster/scripts/sim.sh` runs everything.
 
 #![allow(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
-mod budget;
-mod chaos;
-mod choice;
-mod clients;
-mod conditions;
-mod disk;
-mod ec2;
-mod elastic;
-mod faults;
-mod forwarding;
-mod grace;
-mod gray;
-mod haproxy;
-mod harm;
-mod holes;
-mod interface;
+mod checks;
 mod invariants;
-mod judge;
-mod kernels;
-mod layout;
-mod lifelines;
-mod losses;
-mod members;
-mod modes;
-mod moves;
 mod mutants;
-mod needless_moves;
-mod old_copies;
-mod panics;
-mod ports;
-mod previous_release;
-mod referee;
 mod routine;
-mod runner;
 mod search;
-mod seat;
-mod stale_reads;
+mod simulator;
 mod stories;
-mod truth;
-mod upkeep;
-mod wires;
-mod world;
-mod zonal;
 
 use std::ops::Range;
 
-use crate::conditions::{Conditions, PERMISSIONS_KNOWN_AFTER};
-use crate::referee::Transcript;
-use crate::runner::{OnViolation, run_seeds_with, seeds_in_this_tier};
+use crate::checks::referee::Transcript;
+use crate::simulator::conditions::{Conditions, PERMISSIONS_KNOWN_AFTER};
+use crate::simulator::runner::{OnViolation, run_seeds_with, seeds_in_this_tier};
+use crate::simulator::world::{Plan, run};
 use crate::stories::Death;
-use crate::world::{Plan, run};
 
 /// With glibc's allocator, a seed would spend a fifth of its time on allocations.
 #[global_allocator]

@@ -62,7 +62,7 @@ use vipd_model::route::Swap;
 use vipd_model::{Epoch, Incarnation, Name, RouteTableId, Term, Time, Vip};
 use vipd_raft::store::Applied;
 
-use crate::disk::Disk;
+use crate::simulator::disk::Disk;
 
 /// An event that the referee has observed.
 pub enum Observation<'a> {

@@ -64,7 +64,7 @@ mod tests {
     use vipd_raft::store::Applied;
 
     use super::*;
-    use crate::disk::Disk;
+    use crate::simulator::disk::Disk;
 
     fn leads(i: &mut NoFlapping, term: u64) -> bool {
         let seen = Observation::Leads { me: Incarnation(1), life: 0, term: Term(term), disk: &Disk::new(0) };

@@ -32,7 +32,7 @@ mod tests {
 
     use super::super::Call;
     use super::*;
-    use crate::seat::{TABLES, VIPS, eni};
+    use crate::simulator::member::{TABLES, VIPS, eni};
 
     #[test]
     fn a_falling_epoch_is_a_violation() {

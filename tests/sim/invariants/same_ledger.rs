@@ -10,9 +10,8 @@ use vipd_engine::ledger::Ledger;
 use vipd_raft::store::Applied;
 use vipd_raft::types::Entry;
 
-use crate::disk::Disk;
-
 use super::{Invariant, Observation};
+use crate::simulator::disk::Disk;
 
 #[derive(Default)]
 pub struct SameLedger {

@@ -84,7 +84,7 @@ pub fn served(servers: &[Server], routes: &RouteMap) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ec2::route;
+    use crate::simulator::ec2::route;
 
     const TABLE: &str = "rtb-1";
     const VIP: &str = "192.168.77.10/32";
@@ -105,7 +105,7 @@ mod tests {
     }
 
     fn holds(servers: &[Server]) -> bool {
-        served(servers, &crate::ec2::routes(&[TABLE], &[VIP], "eni-0a")).is_ok()
+        served(servers, &crate::simulator::ec2::routes(&[TABLE], &[VIP], "eni-0a")).is_ok()
     }
 
     #[test]

@@ -12,14 +12,14 @@ mod sample;
 
 use std::sync::Mutex;
 
-pub use cells::Cell;
+use crate::checks::referee::Transcript;
+use crate::simulator::world::run;
 use observer::Harm;
-pub use observer::{API, APP, Outcome};
-pub use operator::AS_PLANNED;
 use outcomes::Outcomes;
 
-use crate::referee::Transcript;
-use crate::world::run;
+pub use cells::Cell;
+pub use observer::{API, APP, Outcome};
+pub use operator::AS_PLANNED;
 
 /// Every cell runs with this seed, so that a new row or column changes no other cell.
 const SEED: u64 = 1;

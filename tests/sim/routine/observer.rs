@@ -15,11 +15,11 @@ use vipd_model::{RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
 use super::cells::{Action, Cell, Change, Fault, OWNER, STANDBY, State};
-use crate::haproxy::Backend;
-use crate::kernels::Packet;
-use crate::ports::{SECOND_PORT, SERVICE_PORT, Source};
-use crate::seat::seat_behind;
-use crate::world::World;
+use crate::simulator::haproxy::Backend;
+use crate::simulator::kernels::Packet;
+use crate::simulator::member::seat_behind;
+use crate::simulator::ports::{SECOND_PORT, SERVICE_PORT, Source};
+use crate::simulator::world::World;
 
 /// How long clients may go without service after a fault. vipd compares a backend for 3 s, and packets follow a route
 /// within another 3 s. `losses.rs` has the exact limits.

@@ -6,12 +6,12 @@ use vipd_model::{Health, NoticeKind};
 use vipd_node::rpc::admin_handler::AdminHandler;
 
 use super::{Operator, REBOOT, ensure, secs};
-use crate::chaos::Act;
-use crate::haproxy::Backend;
-use crate::ports::Binding;
 use crate::routine::cells::{Fault, Flaw, Notice, OWNER};
 use crate::routine::observer::{API, APP, Benefit};
-use crate::seat::KILLED;
+use crate::simulator::chaos::Act;
+use crate::simulator::haproxy::Backend;
+use crate::simulator::member::KILLED;
+use crate::simulator::ports::Binding;
 use crate::stories::BrokenProperty;
 
 const STALL: Duration = secs(2);

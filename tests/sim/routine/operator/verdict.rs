@@ -12,10 +12,10 @@ use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::simulated::true_now;
 
 use super::{Operator, secs};
-use crate::ec2::spare_route;
 use crate::routine::cells::{Action, Change, State, THIRD};
 use crate::routine::observer::{API, APP, Benefit};
-use crate::seat::seat_behind;
+use crate::simulator::ec2::spare_route;
+use crate::simulator::member::seat_behind;
 
 /// How long the verdict may be wrong. A backend's counter has to rise for 4 s, and a report takes another second.
 const VERDICT_TIMEOUT: Duration = secs(10);

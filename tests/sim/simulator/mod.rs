@@ -1,0 +1,29 @@
+//! The simulator: a cluster of members that run the shipped code, and models of everything around them.
+//!
+//! | modules | job |
+//! |---|---|
+//! | `world`, `runner`, `panics` | run one seed, or many |
+//! | `conditions`, `layout`, `chaos`, `gray` | draw the set-up and the faults from the seed |
+//! | `member`, `membership` | start, stop, add and remove the members |
+//! | `disk`, `interface`, `kernels`, `haproxy`, `ports` | model a host |
+//! | `network`, `lifelines`, `ec2`, `clients` | model what lies between the hosts |
+
+pub mod chaos;
+pub mod clients;
+pub mod conditions;
+pub mod disk;
+pub mod ec2;
+pub mod gray;
+pub mod haproxy;
+pub mod interface;
+pub mod kernels;
+pub mod layout;
+pub mod lifelines;
+pub mod member;
+pub mod membership;
+pub mod network;
+pub mod panics;
+pub mod ports;
+pub mod previous_release;
+pub mod runner;
+pub mod world;

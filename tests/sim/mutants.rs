@@ -15,6 +15,7 @@ use crate::invariants::no_storm::NO_STORM;
 use crate::routine;
 use crate::simulator::chaos;
 use crate::simulator::conditions::Conditions;
+use crate::simulator::ec2::ROUTE_LAG;
 use crate::simulator::kernels::LEASED_DIRECTIONS;
 use crate::simulator::member::Profile;
 use crate::simulator::runner::{OnViolation, is_release_tier, run_seeds};
@@ -23,7 +24,7 @@ use crate::stories::forwarding::{self, Fault};
 use crate::stories::restored_backups::{self, SAME_LEDGERS, Third};
 use crate::stories::zonal::{self, Story};
 use crate::stories::{
-    self, Storyline, elastic_ips, gray_failures, needless_moves, periodic_work, planned_moves, silent_hosts,
+    Storyline, elastic_ips, gray_failures, needless_moves, periodic_work, planned_moves, silent_hosts,
     stale_reads,
 };
 
@@ -84,7 +85,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::BodyCheck => (chaos::calls_in_flight, &[LEASED, TRANSFERRED]),
         Mutant::DropInAir => (chaos::calls_in_flight, &["no attempt outlives its time or its lease"]),
         // Another guard blocks the call, so the failover never completes.
-        Mutant::OwnClaim => (stories::none, &["another owns within B"]),
+        Mutant::OwnClaim => (chaos::none, &["another owns within B"]),
         // `StillIntended` blocks most repairs, but not one that has to wait for its connection.
         Mutant::Intent => (chaos::calls_in_flight, &[CLAIMED, "after healing route = owner = address"]),
         Mutant::ClosedBeforeTransfer => (chaos::cut_transfers, &[ONE_PERMIT]),
@@ -116,10 +117,10 @@ fn case(mutant: Mutant) -> Option<Case> {
         ),
         Mutant::VoteOvertakesEntries => (chaos::two_leaders_in_one_save, &["what is acknowledged is saved"]),
         Mutant::ReadBack => (chaos::all_faults, &["a wrong route is right again within R"]),
-        Mutant::Stray => (stories::none, &["a late write is repaired within R"]),
+        Mutant::Stray => (chaos::none, &["a late write is repaired within R"]),
         Mutant::RewriteBackoff => (chaos::calls_in_flight, &[NO_STORM]),
         Mutant::ReleaseAddress => (chaos::all_faults, &["after healing route = owner = address"]),
-        Mutant::DrainedLeader => (stories::none, &["a drained leader makes way"]),
+        Mutant::DrainedLeader => (chaos::none, &["a drained leader makes way"]),
         Mutant::OneSawTheEnd | Mutant::ResetIsFin | Mutant::OwnPromise => (chaos::false_ends, &[PROMISE]),
         Mutant::DeafToTheDead => (chaos::false_ends, &[DEAF]),
         Mutant::NoAckToTheDead => (chaos::false_ends_in_saves, &[DEAF]),
@@ -130,11 +131,11 @@ fn case(mutant: Mutant) -> Option<Case> {
         }
         Mutant::OlderCopy => (chaos::manual_route_changes, &["an older copy of a disk starts over"]),
         Mutant::AddressWhileRouted => (chaos::all_faults, &[ROUTED]),
-        Mutant::RenewWithoutLease => (stories::none, &["a working owner keeps its address"]),
+        Mutant::RenewWithoutLease => (chaos::none, &["a working owner keeps its address"]),
         Mutant::PresentByAppends => (chaos::closed_peer_port, &["a change of members keeps the quorum"]),
-        Mutant::RenewAtStart => (stories::none, &[periodic_work::RENEWED]),
-        Mutant::ReadAfterOutdated => (stories::none, &[periodic_work::RELEASED]),
-        Mutant::NotFoundIsChecked => (stories::none, &[periodic_work::CHECKED]),
+        Mutant::RenewAtStart => (chaos::none, &[periodic_work::RENEWED]),
+        Mutant::ReadAfterOutdated => (chaos::none, &[periodic_work::RELEASED]),
+        Mutant::NotFoundIsChecked => (chaos::none, &[periodic_work::CHECKED]),
         Mutant::Silence
         | Mutant::LateVote
         | Mutant::LateAcknowledgement
@@ -160,10 +161,10 @@ fn case(mutant: Mutant) -> Option<Case> {
             unreachable!("{mutant:?} has a cell in `routine_case`")
         }
         Mutant::OwnerKeepsLimit => {
-            (stories::none, &["an owner's address has no limit", "a working owner keeps its address"])
+            (chaos::none, &["an owner's address has no limit", "a working owner keeps its address"])
         }
-        Mutant::ForwardToTheDead => (stories::none, &["clients of a lost host are told so"]),
-        Mutant::DirectOthers => (stories::none, &[forwarding::NO_WAIT]),
+        Mutant::ForwardToTheDead => (chaos::none, &["clients of a lost host are told so"]),
+        Mutant::DirectOthers => (chaos::none, &[forwarding::NO_WAIT]),
         Mutant::DirectWithoutLease => (chaos::all_faults, &[LEASED_DIRECTIONS]),
     };
     // The drift is a hundredth of the lease, so the longest lease shows it best.
@@ -252,8 +253,7 @@ fn trial(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     let is_fence =
         caught_by.iter().all(|property| [LEASED, ONE_PERMIT, CLAIMED, PROMISE, FIT, DEAF].contains(property));
     let story = if is_fence { Storyline::HealingOnly } else { story };
-    let route_lag =
-        if matches!(story, Storyline::Forwarding(_)) { planned_moves::ROUTE_LAG } else { Duration::ZERO };
+    let route_lag = if matches!(story, Storyline::Forwarding(_)) { ROUTE_LAG } else { Duration::ZERO };
     let clocks =
         if matches!(mutant, Mutant::SlewedClock | Mutant::EarlyTimer) { Clocks::Slewed } else { Clocks::Off };
     let plan = Plan {

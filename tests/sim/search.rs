@@ -9,12 +9,12 @@ use vipd_model::Routing;
 
 use crate::checks::budget::Class;
 use crate::env_number;
-use crate::simulator::chaos;
+use crate::simulator::chaos::{self, none};
 use crate::simulator::conditions::{Conditions, Setup};
 use crate::simulator::runner::{OnViolation, Tally, run_seed_sequence, run_seeds_with};
 use crate::simulator::world::Plan;
 use crate::stories::restored_backups::{self, Third};
-use crate::stories::{Storyline, needless_moves, none};
+use crate::stories::{Storyline, needless_moves};
 
 /// One seed in eight is an ordinary seed, one in 64 only pauses hosts, and one in 64 restores a majority. The others have
 /// lasting troubles, and two in eight have overlapping faults first.

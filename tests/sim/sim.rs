@@ -27,9 +27,9 @@ use std::ops::Range;
 
 use crate::checks::referee::Transcript;
 use crate::simulator::conditions::{Conditions, PERMISSIONS_KNOWN_AFTER};
+use crate::simulator::failover::Death;
 use crate::simulator::runner::{OnViolation, run_seeds_with, seeds_in_this_tier};
 use crate::simulator::world::{Plan, run};
-use crate::stories::Death;
 
 /// With glibc's allocator, a seed would spend a fifth of its time on allocations.
 #[global_allocator]

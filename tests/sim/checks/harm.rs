@@ -16,11 +16,11 @@ use std::time::Duration;
 use vipd_model::{RouteKey, Routing, Vip};
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::simulator::kernels::Packet;
 use crate::simulator::member::{TABLES, seat_behind};
 use crate::simulator::ports::Source;
 use crate::simulator::world::World;
-use crate::stories::BrokenProperty;
 
 pub const NO_HARM: &str = "vipd does no harm";
 pub const BUDGET: &str = "a trouble causes few moves";

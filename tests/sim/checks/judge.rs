@@ -6,11 +6,12 @@ use std::time::Duration;
 use vipd_model::{Health, Observed, RouteKey, RouteMap, Routing, Vip};
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::invariants::served::{Server, served};
+use crate::simulator::elastic_ips;
 use crate::simulator::kernels::Packet;
 use crate::simulator::member::{Seat, TABLES, eni, seat_behind};
 use crate::simulator::world::World;
-use crate::stories::{BrokenProperty, elastic_ips};
 
 pub const SERVED: &str = "clients are served";
 pub const AT_REST: &str = "the VIP comes to rest";

@@ -8,11 +8,12 @@ use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::{Observed, RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::checks::budget::{Class, Faults};
 use crate::simulator::conditions::LastFault;
+use crate::simulator::failover::{ELECTIONS_MAX, PROBES_TAKE};
 use crate::simulator::member::seat_behind;
 use crate::simulator::world::World;
-use crate::stories::{BrokenProperty, ELECTIONS_MAX, PROBES_TAKE};
 
 const IN_TIME: &str = "one fault costs no more than the manual says";
 

@@ -7,3 +7,6 @@ pub mod judge;
 pub mod losses;
 pub mod referee;
 pub mod verdicts;
+
+/// A property's name, and how it was broken.
+pub type BrokenProperty = (&'static str, String);

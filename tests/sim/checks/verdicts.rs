@@ -9,9 +9,9 @@ use std::time::Duration;
 use vipd_api::verdict::Verdict;
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::simulator::member::{Seat, seat_behind};
 use crate::simulator::world::World;
-use crate::stories::BrokenProperty;
 
 pub const TRUTH: &str = "status tells the truth";
 

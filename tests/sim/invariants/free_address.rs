@@ -7,8 +7,8 @@ use vipd_model::Observed;
 use vipd_model::route::Verb;
 
 use super::{Invariant, Observation};
+use crate::simulator::elastic_ips::destination;
 use crate::simulator::member::seat_behind;
-use crate::stories::elastic_ips::destination;
 
 pub const FREE_ADDRESS: &str = "an Elastic IP goes to a free secondary address";
 

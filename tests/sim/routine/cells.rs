@@ -9,10 +9,11 @@ use vipd_model::{OnUnreachable, Routing, SERVER_SPREAD};
 
 use super::blocks::{Block, Topic};
 use super::observer::{Benefit, Harm};
+use crate::simulator::chaos::none;
 use crate::simulator::conditions::{Conditions, Setup};
 use crate::simulator::member::Profile;
 use crate::simulator::world::Plan;
-use crate::stories::{Storyline, none};
+use crate::stories::Storyline;
 
 pub const OWNER: usize = 0;
 pub const STANDBY: usize = 1;

@@ -18,7 +18,7 @@ use observer::Harm;
 use outcomes::Outcomes;
 
 pub use cells::Cell;
-pub use observer::{API, APP, Outcome};
+pub use observer::Outcome;
 pub use operator::AS_PLANNED;
 
 /// Every cell runs with this seed, so that a new row or column changes no other cell.

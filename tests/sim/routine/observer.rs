@@ -15,7 +15,7 @@ use vipd_model::{RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
 use super::cells::{Action, Cell, Change, Fault, OWNER, STANDBY, State};
-use crate::simulator::haproxy::Backend;
+use crate::simulator::haproxy::{API, APP, Backend, CANARY};
 use crate::simulator::kernels::Packet;
 use crate::simulator::member::seat_behind;
 use crate::simulator::ports::{SECOND_PORT, SERVICE_PORT, Source};
@@ -27,12 +27,6 @@ const FAILOVER_TIME: Duration = Duration::from_secs(7);
 
 /// How long an empty backend may take to turn its first client away.
 const FIRST_REJECTION: Duration = Duration::from_secs(1);
-
-/// Some requests need the backend `APP`, and others `API`, which is never declared. The server of `CANARY` passes its health
-/// check, but fails its requests.
-pub const APP: &str = "app";
-pub const API: &str = "api";
-pub const CANARY: &str = "canary";
 
 /// Something that a client can get from a member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -18,15 +18,15 @@ use vipd_runtime::simulated::true_now;
 
 use super::blocks::Topic;
 use super::cells::{Action, Cell, Change, Flaw, OWNER, Order, SLOW_CHECK, STANDBY, State, THIRD};
-use super::observer::{API, APP, CANARY, Harm, Observer};
+use super::observer::{Harm, Observer};
+use crate::checks::BrokenProperty;
 use crate::simulator::chaos::Act;
 use crate::simulator::disk::{DiskTrouble, Unsaved};
 use crate::simulator::ec2::spare_route;
-use crate::simulator::haproxy::Backend;
+use crate::simulator::haproxy::{API, APP, Backend, CANARY};
 use crate::simulator::member::{Seat, seat_behind};
 use crate::simulator::ports::{Binding, SECOND_PORT, Source};
 use crate::simulator::world::World;
-use crate::stories::BrokenProperty;
 
 pub const AS_PLANNED: &str = "the cell is played as planned";
 

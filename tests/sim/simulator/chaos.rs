@@ -545,3 +545,8 @@ fn add_random_fault(rng: &mut SmallRng, seats: usize, at: Duration, wiped: &mut 
         _ => s.add(at, Act::DeleteAddress { seat }),
     }
 }
+
+/// A schedule without faults.
+pub fn none(_: &mut rand::rngs::SmallRng, _: usize, _: Duration, _: Duration) -> Schedule {
+    Schedule::default()
+}

@@ -10,10 +10,10 @@ use vipd_model::{OnUnreachable, Routing};
 use crate::checks::budget::{Faults, Part};
 use crate::simulator::chaos::{Act, Schedule};
 use crate::simulator::disk::Unsaved;
+use crate::simulator::elastic_ips::ELASTIC_IPS;
 use crate::simulator::gray::Scenario;
 use crate::simulator::layout::Layout;
 use crate::simulator::member::{TABLES, VIPS};
-use crate::stories::elastic_ips::ELASTIC_IPS;
 
 /// The configuration of the group in one run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -27,8 +27,11 @@ use vipd_runtime::simulated::{Host, Simulation, true_now};
 
 use crate::checks::referee::{Referee, Sent};
 use crate::invariants::Observation;
+use crate::simulator::elastic_ips;
 use crate::simulator::member::VIPS;
-use crate::stories::elastic_ips;
+
+/// The maximum delay from EC2's response until packets follow a route.
+pub const ROUTE_LAG: Duration = Duration::from_secs(30);
 
 /// The latency and the error rates of EC2. Rates are per thousand calls.
 #[derive(Clone, Copy, Debug)]

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use vipd_model::{Health, RouteKey};
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::checks::budget::{self, Class, Faults, Part};
 use crate::checks::losses::{ABSENCE_TAKES, READ_TAKES, THROTTLING_TAKES};
 use crate::simulator::chaos::{Act, OrderKind};
@@ -16,7 +17,6 @@ use crate::simulator::disk::{DiskTrouble, Unsaved};
 use crate::simulator::ec2::{ReadTrouble, SwapTrouble};
 use crate::simulator::network::LinkTrouble;
 use crate::simulator::world::World;
-use crate::stories::BrokenProperty;
 
 /// A member's position when the troubles begin: the owner is 0, and a witness is last.
 pub type Place = usize;

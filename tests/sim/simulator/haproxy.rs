@@ -7,6 +7,12 @@ use vipd_model::{Counters, ProxiesDown, Traffic};
 /// The only frontend.
 pub const FRONTEND: &str = "web";
 
+/// Some requests need the backend `APP`, and others `API`, which is never declared. The server of `CANARY` passes its health
+/// check, but fails its requests.
+pub const APP: &str = "app";
+pub const API: &str = "api";
+pub const CANARY: &str = "canary";
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Backend {
     Up,

@@ -7,10 +7,11 @@ use vipd_model::route::SubnetZones;
 use vipd_model::{RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::simulator::conditions::Trouble;
+use crate::simulator::elastic_ips;
 use crate::simulator::member::{TABLES, seat_behind};
 use crate::simulator::world::World;
-use crate::stories::{BrokenProperty, elastic_ips};
 
 pub const AT_HOME: &str = "each table returns to its own zone";
 

@@ -31,13 +31,13 @@ use crate::simulator::clients::Clients;
 use crate::simulator::conditions::Setup;
 use crate::simulator::disk::{Disk, SimStore, Unsaved};
 use crate::simulator::ec2::{Ec2, SPARE_TABLE};
+use crate::simulator::elastic_ips::private_ip;
 use crate::simulator::haproxy::Backends;
 use crate::simulator::interface::SimInterface;
 use crate::simulator::kernels::Kernels;
 use crate::simulator::layout::Layout;
 use crate::simulator::network::Wires;
 use crate::simulator::ports::{Firewalls, SimProber};
-use crate::stories::elastic_ips::private_ip;
 
 /// The number of log entries between snapshots. It is small, so that each run takes several snapshots.
 const SNAPSHOT_EVERY: u64 = 8;

@@ -1,18 +1,22 @@
 //! The simulator: a cluster of members that run the shipped code, and models of everything around them.
 //!
+//! `world` hands each run to the story that its plan names. No other module here knows the stories.
+//!
 //! | modules | job |
 //! |---|---|
 //! | `world`, `runner`, `panics` | run one seed, or many |
-//! | `conditions`, `layout`, `chaos`, `gray` | draw the set-up and the faults from the seed |
+//! | `conditions`, `layout`, `chaos`, `gray`, `failover` | draw the set-up and the faults from the seed |
 //! | `member`, `membership` | start, stop, add and remove the members |
 //! | `disk`, `interface`, `kernels`, `haproxy`, `ports` | model a host |
-//! | `network`, `lifelines`, `ec2`, `clients` | model what lies between the hosts |
+//! | `network`, `lifelines`, `ec2`, `elastic_ips`, `clients` | model what lies between the hosts |
 
 pub mod chaos;
 pub mod clients;
 pub mod conditions;
 pub mod disk;
 pub mod ec2;
+pub mod elastic_ips;
+pub mod failover;
 pub mod gray;
 pub mod haproxy;
 pub mod interface;

@@ -14,8 +14,7 @@ use vipd_runtime as runtime;
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::referee::Referee;
-use crate::routine::{API, APP};
-use crate::simulator::haproxy::FRONTEND;
+use crate::simulator::haproxy::{API, APP, FRONTEND};
 use crate::simulator::interface::SimInterface;
 use crate::simulator::member::VIPS;
 use crate::simulator::network::Wires;

@@ -12,8 +12,8 @@ use vipd_model::mutant::{self, Mutant};
 use crate::checks::losses::Losses;
 use crate::checks::referee::{Transcript, Violation};
 use crate::simulator::chaos::KINDS;
+use crate::simulator::failover::{Death, Failover};
 use crate::simulator::world::{Plan, Report, run};
-use crate::stories::{Death, Failover};
 
 /// The combined results of many runs.
 #[derive(Default)]

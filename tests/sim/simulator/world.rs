@@ -22,7 +22,9 @@ use crate::simulator::chaos::{Act, Cut, OrderKind, Schedule, all_faults, member_
 use crate::simulator::clients::{Clients, Host, Network};
 use crate::simulator::conditions::{Conditions, LastFault, Trouble};
 use crate::simulator::disk::{DiskQuality, Unsaved};
-use crate::simulator::ec2::{self, Ec2, Ec2Faults, Ec2Quality, Reach};
+use crate::simulator::ec2::{self, Ec2, Ec2Faults, Ec2Quality, ROUTE_LAG, Reach};
+use crate::simulator::elastic_ips;
+use crate::simulator::failover::Failover;
 use crate::simulator::interface::SimInterface;
 use crate::simulator::kernels::Kernels;
 use crate::simulator::member::{Environment, KILLED, Process, Profile, Seat, TABLES, eni, seat_behind};
@@ -30,10 +32,9 @@ use crate::simulator::membership::Changes;
 use crate::simulator::network::{MessageCounts, NetworkQuality, Wires};
 use crate::simulator::panics::{clear, take};
 use crate::simulator::ports::{Firewalls, SECOND_PORT, SERVICE_PORT, Source};
+use crate::stories::Storyline;
 use crate::stories::forwarding::LEAST_LAG;
 use crate::stories::needless_moves::plan_in_turn;
-use crate::stories::planned_moves::ROUTE_LAG;
-use crate::stories::{Failover, Storyline, elastic_ips};
 
 /// The result of one run.
 #[derive(Debug)]

@@ -7,13 +7,15 @@ use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::Observed;
 use vipd_runtime::simulated::true_now;
 
-use crate::simulator::chaos::{Act, OrderKind};
+use crate::checks::BrokenProperty;
+use crate::simulator::chaos::{Act, OrderKind, none};
 use crate::simulator::conditions::{PERMISSIONS_KNOWN_AFTER, Trouble};
 use crate::simulator::disk::Unsaved;
+use crate::simulator::failover::{Death, Failover, PROBES_TAKE};
 use crate::simulator::member::{TABLES, eni};
 use crate::simulator::runner::assert_holds;
 use crate::simulator::world::{CHECK_INTERVAL, Plan, World};
-use crate::stories::{BrokenProperty, Death, Failover, PROBES_TAKE, Storyline, none};
+use crate::stories::Storyline;
 
 const PAUSED: &str = "in a pause nothing moves";
 const STAYS_WITHOUT_EC2: &str = "an owner that needs no call stays without EC2";

@@ -1,59 +1,28 @@
-//! The simulated Elastic IPs, their private addresses, and their stories.
+//! Stories in which Elastic IPs move.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd_model::route::{Destination, ElasticIp};
-use vipd_model::{AllocationId, RouteKey, RouteMap, Routing};
+use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::checks::harm::{BUDGET, NO_HARM};
 use crate::invariants::associated_once::{ASSOCIATED_ONCE, READ_LAG};
-use crate::simulator::chaos::Act;
+use crate::simulator::chaos::{Act, none};
 use crate::simulator::conditions::Conditions;
 use crate::simulator::ec2::{Reach, ReadTrouble};
-use crate::simulator::member::{eni, seat_behind};
+use crate::simulator::elastic_ips::{ELASTIC_IPS, destination, route};
+use crate::simulator::member::seat_behind;
 use crate::simulator::runner::assert_holds;
 use crate::simulator::world::{Plan, World};
-use crate::stories::{BrokenProperty, Storyline, none};
-
-/// A group uses none of these Elastic IPs, or the first one, two or three.
-pub const ELASTIC_IPS: [&str; 3] = ["eipalloc-0a", "eipalloc-0b", "eipalloc-0c"];
-const FOREIGN: &str = "eipalloc-0f";
+use crate::stories::Storyline;
 
 /// The time in which the owner has read the routes: `aws.reconcile_s` plus one second.
 pub const OWNER_HAS_READ: Duration = Duration::from_secs(11);
 
 /// Several times `policy.min_hold_s`.
 const FAILBACK_IS_DONE: Duration = Duration::from_secs(45);
-
-pub fn route(number: usize) -> RouteKey {
-    RouteKey::Elastic { allocation: ELASTIC_IPS[number].parse().expect("an allocation's id") }
-}
-
-/// The secondary address on which `seat` receives an Elastic IP. The primary address ends in 10.
-pub fn private_ip(number: usize, seat: usize) -> Ipv4Addr {
-    Ipv4Addr::new(10, 0, seat as u8, 20 + number as u8)
-}
-
-pub fn destination(route: &RouteKey, seat: usize) -> Destination {
-    let number = ELASTIC_IPS.iter().position(|id| *id == route.id());
-    let private_ip = number.map(|number| private_ip(number, seat));
-    Destination { eni: eni(seat).parse().expect("an ENI's id"), private_ip }
-}
-
-/// What DescribeAddresses shows: the group's Elastic IPs, and a `foreign` one.
-pub fn described(routes: &RouteMap, foreign: Option<Destination>) -> BTreeMap<AllocationId, ElasticIp> {
-    let own = routes.iter().filter(|(route, _)| route.is_elastic());
-    let own = own.map(|(route, seen)| (route.id(), seat_behind(seen).map(|seat| destination(route, seat))));
-    let describe = |((id, association), host): ((&str, _), u8)| {
-        let public_ip = Ipv4Addr::new(203, 0, 113, host);
-        (id.parse().expect("an allocation's id"), ElasticIp { public_ip, association })
-    };
-    own.chain([(FOREIGN, foreign)]).zip(1..).map(describe).collect()
-}
 
 /// A group with Elastic IPs alone.
 pub fn plan(story: Storyline) -> Plan {

@@ -6,15 +6,16 @@ use rand::RngExt as _;
 use vipd_model::{Health, Routing};
 use vipd_runtime::simulated::true_now;
 
-use crate::simulator::chaos::Act;
+use crate::checks::BrokenProperty;
+use crate::simulator::chaos::{Act, none};
 use crate::simulator::clients::ClientStats;
 use crate::simulator::disk::Unsaved;
-use crate::simulator::ec2::{Ec2Quality, Reach};
+use crate::simulator::ec2::{Ec2Quality, ROUTE_LAG, Reach};
 use crate::simulator::member::KILLED;
 use crate::simulator::runner::assert_holds;
 use crate::simulator::world::{Plan, World};
-use crate::stories::planned_moves::{LONG_LIMIT, ROUTE_LAG};
-use crate::stories::{BrokenProperty, Storyline, none};
+use crate::stories::Storyline;
+use crate::stories::planned_moves::LONG_LIMIT;
 
 pub const NO_WAIT: &str = "clients do not wait for EC2";
 const KEPT: &str = "connections outlive their owner's daemon";

@@ -6,10 +6,10 @@ use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
-use crate::checks::budget;
 use crate::checks::judge::{AT_REST, SERVED, SERVED_WITHIN};
 use crate::checks::losses::LOST_AFTER_BAD_LINKS;
-use crate::simulator::chaos::{self, Act, OrderKind};
+use crate::checks::{BrokenProperty, budget};
+use crate::simulator::chaos::{self, Act, OrderKind, none};
 use crate::simulator::conditions::{Conditions, LastFault};
 use crate::simulator::disk::{DiskTrouble, Unsaved};
 use crate::simulator::ec2::{ReadTrouble, SwapTrouble};
@@ -18,8 +18,8 @@ use crate::simulator::member::{Profile, TABLES, seat_behind};
 use crate::simulator::network::{LinkTrouble, NetworkQuality};
 use crate::simulator::runner::{assert_all_seeds_hold, assert_holds, assert_holds_with_effect};
 use crate::simulator::world::{CHECK_INTERVAL, Plan, World};
+use crate::stories::Storyline;
 use crate::stories::planned_moves::LONG_LIMIT;
-use crate::stories::{BrokenProperty, Storyline, none};
 
 pub const ADDS_ADDRESS: &str = "a restarted owner serves without a quorum";
 pub const NO_REPAIRS: &str = "a deposed owner counts no repairs";

@@ -9,6 +9,7 @@ pub mod needless_moves;
 pub mod numbered_faults;
 pub mod periodic_work;
 pub mod planned_moves;
+pub mod rejoining;
 pub mod restored_backups;
 pub mod routing_modes;
 pub mod silent_hosts;
@@ -24,21 +25,20 @@ use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::{Observed, RouteKey, RouteMap, Routing};
 use vipd_runtime::simulated::{Simulation, true_now};
 
+use crate::checks::BrokenProperty;
 use crate::checks::budget::{self, Class};
 use crate::checks::harm::NO_HARM;
 use crate::checks::judge::SERVED;
 use crate::checks::losses::READ_TAKES;
 use crate::invariants::associated_once::READ_LAG;
-use crate::simulator::chaos::{Act, Cut, OrderKind, Schedule};
+use crate::simulator::chaos::{Act, Cut, OrderKind};
 use crate::simulator::conditions::{LastFault, Trouble};
 use crate::simulator::disk::Unsaved;
 use crate::simulator::ec2::Ec2Quality;
+use crate::simulator::failover::{Death, ELECTIONS_MAX, Failover, PROBES_TAKE};
 use crate::simulator::gray::SHORT_REST;
 use crate::simulator::member::{TABLES, eni, seat_behind};
 use crate::simulator::world::{CHECK_INTERVAL, Plan, World};
-
-/// A property's name, and how it was broken.
-pub type BrokenProperty = (&'static str, String);
 
 /// Selects the story of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,7 +91,7 @@ pub enum Storyline {
     AssociationsLag,
     OwnerCannotRead,
     ForeignIp,
-    /// In these two, the leader changes while an emptied member waits to join (`membership.rs`).
+    /// In these two, the leader changes while an emptied member waits to join (`rejoining.rs`).
     ElectionDuringJoin,
     RestartDuringJoin,
     /// These five are in `choice.rs`.
@@ -113,50 +113,6 @@ pub enum Storyline {
     DiskHangs,
     SlowRoundTrips,
 }
-
-/// How the owner is lost without warning at the end of a run.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Death {
-    /// The process dies, and the followers' lifelines close.
-    Process,
-    /// The host loses power, so the lifelines stay open.
-    Power,
-    /// The process freezes, and its connections stay open.
-    Frozen,
-    /// The owner is cut off from the other members in both directions, but still reaches EC2.
-    CutOff,
-}
-
-/// The measurements of one failover.
-#[derive(Clone, Copy, Debug)]
-pub struct Failover {
-    pub death: Death,
-    /// The time from the loss of the owner until the last route has moved.
-    pub took: Duration,
-    /// The number of elections. Each split vote adds one.
-    pub elections: u32,
-}
-
-/// The most elections that a failover may take. Two members that campaign within a round trip of each other split the
-/// vote. That happens in a few per cent of elections, so a longer series points to a bug.
-pub const ELECTIONS_MAX: u32 = 5;
-
-impl Death {
-    pub const ALL: [Self; 4] = [Self::Process, Self::Power, Self::Frozen, Self::CutOff];
-
-    /// The label of this kind of failover in the printed statistics.
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Process => "the death of the owner's process to the last route",
-            Self::Power => "its host's loss of power to the last route",
-            Self::Frozen => "its process's freezing to the last route",
-            Self::CutOff => "its being cut off from the members to the last route",
-        }
-    }
-}
-
-/// How long the probes may need to tell a lost host from one whose HAProxy still serves.
-pub const PROBES_TAKE: Duration = Duration::from_millis(500);
 
 /// How long an owner reads the routes frequently after its claim (FENCING.md, F-c).
 const FAST_READ_PERIOD: Duration = Duration::from_secs(15);
@@ -797,9 +753,4 @@ impl World {
 
 fn points_at(seen: &Observed, eni: &str) -> bool {
     matches!(seen, Observed::Active(Some(target)) if target.as_str() == eni)
-}
-
-/// A schedule without faults.
-pub fn none(_: &mut rand::rngs::SmallRng, _: usize, _: Duration, _: Duration) -> Schedule {
-    Schedule::default()
 }

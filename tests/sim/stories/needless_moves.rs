@@ -11,13 +11,15 @@ use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::{Health, RouteKey, Routing};
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::checks::harm::NO_HARM;
 use crate::checks::judge::{SERVED, SERVED_WITHIN};
 use crate::env_number;
-use crate::simulator::chaos::{self, Act, SHORT_PAUSE_MAX};
+use crate::simulator::chaos::{self, Act, SHORT_PAUSE_MAX, none};
 use crate::simulator::conditions::Conditions;
 use crate::simulator::disk::Unsaved;
-use crate::simulator::ec2::{Reach, ReadTrouble, SwapTrouble};
+use crate::simulator::ec2::{ROUTE_LAG, Reach, ReadTrouble, SwapTrouble};
+use crate::simulator::elastic_ips::{self, ELASTIC_IPS};
 use crate::simulator::member::{KILLED, REJECTS, eni, seat_behind};
 use crate::simulator::network::LinkTrouble;
 use crate::simulator::ports::{SECOND_PORT, Source};
@@ -25,9 +27,8 @@ use crate::simulator::runner::{
     OnViolation, Tally, are_seeds_chosen, assert_all_seeds_hold, run_seed_sequence, seeds_in_this_tier,
 };
 use crate::simulator::world::{Plan, World};
-use crate::stories::elastic_ips::{self, ELASTIC_IPS, OWNER_HAS_READ};
-use crate::stories::planned_moves::ROUTE_LAG;
-use crate::stories::{BrokenProperty, Storyline, none};
+use crate::stories::Storyline;
+use crate::stories::elastic_ips::OWNER_HAS_READ;
 
 pub const RETURNS: &str = "the leadership returns to the Elastic IPs";
 

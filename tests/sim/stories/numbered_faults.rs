@@ -12,7 +12,7 @@ use crate::simulator::network::NetworkQuality;
 use crate::simulator::runner::{Tally, assert_holds, assert_holds_with_effect};
 use crate::simulator::world::{Clocks, Faults, Plan};
 use crate::stories::routing_modes::assert_holds_in_each_mode;
-use crate::stories::{self, Storyline, gray_failures};
+use crate::stories::{Storyline, gray_failures};
 
 const SEEDS: u64 = 40;
 
@@ -233,7 +233,7 @@ fn the_fence_tolerates_false_fins() {
 fn fault_45_a_late_call_is_repaired_in_time() {
     assert_holds_with_effect(
         SEEDS,
-        &Plan { faults: stories::none, story: Storyline::LateCall, ..Plan::default() },
+        &Plan { faults: chaos::none, story: Storyline::LateCall, ..Plan::default() },
         |tally| {
             tally.count("EC2 executes late") >= tally.seeds
                 && tally.count("late write turns a route away") >= tally.seeds
@@ -248,7 +248,7 @@ fn members_without_ipv6_still_serve_the_other_vip() {
     conditions.setup.vips = 2;
     (conditions.troubles, conditions.last) =
         ((0..3).map(|seat| Trouble::Ipv6Off { seat }).collect(), LastFault::Power);
-    let plan = Plan { faults: stories::none, conditions: Some(conditions), ..Plan::default() };
+    let plan = Plan { faults: chaos::none, conditions: Some(conditions), ..Plan::default() };
     assert_holds(SEEDS, &plan);
     assert_holds_in_each_mode(&[plan]);
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::simulator::chaos::Act;
 use crate::simulator::conditions::{Conditions, Trouble};
 use crate::simulator::disk::Unsaved;
@@ -12,9 +13,9 @@ use crate::simulator::ec2::Ec2Quality;
 use crate::simulator::member::TABLES;
 use crate::simulator::runner::assert_holds;
 use crate::simulator::world::{Plan, World};
+use crate::stories::Storyline;
 use crate::stories::gray_failures::story_plan;
 use crate::stories::routing_modes::assert_holds_in_each_mode;
-use crate::stories::{BrokenProperty, Storyline};
 
 /// As docs/RUNBOOK.md promises.
 const PERMISSION_NOTICED_WITHIN: Duration = Duration::from_secs(120);

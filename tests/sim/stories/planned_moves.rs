@@ -6,12 +6,13 @@ use rand::RngExt as _;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
-use crate::simulator::chaos::{Act, OrderKind};
+use crate::simulator::chaos::{Act, OrderKind, none};
 use crate::simulator::disk::Unsaved;
+use crate::simulator::ec2::ROUTE_LAG;
 use crate::simulator::member::Seat;
 use crate::simulator::runner::assert_holds_with_effect;
 use crate::simulator::world::{Plan, World};
-use crate::stories::{Storyline, none};
+use crate::stories::Storyline;
 
 const KEPT: &str = "a planned move resets no connection";
 const TOLD: &str = "clients of a lost host are told so";
@@ -24,9 +25,6 @@ const MOVES: usize = 6;
 /// How long the clients of a lost host may wait for their reset. The owner probes each second, and counts a host as
 /// gone after three unanswered probes.
 const TOLD_WITHIN: Duration = Duration::from_secs(7);
-
-/// The maximum delay from EC2's response until packets follow a route.
-pub const ROUTE_LAG: Duration = Duration::from_secs(30);
 
 /// The maximum downtime of a daemon. It exceeds the time for which a kernel keeps its directions for new connections.
 pub const MAX_DOWNTIME: Duration = Duration::from_secs(8);

@@ -5,12 +5,13 @@ use std::time::Duration;
 use rand::RngExt as _;
 use vipd_runtime::simulated::true_now;
 
-use crate::simulator::chaos::{Act, OrderKind};
+use crate::checks::BrokenProperty;
+use crate::simulator::chaos::{Act, OrderKind, none};
 use crate::simulator::conditions::{Conditions, Setup};
 use crate::simulator::disk::Unsaved;
 use crate::simulator::runner::assert_holds_with_effect;
 use crate::simulator::world::{Plan, World};
-use crate::stories::{BrokenProperty, Storyline, none};
+use crate::stories::Storyline;
 
 pub const SAME_LEDGERS: &str = "all members end with the same ledger";
 const KEEPS_ORDERS: &str = "the member that has its data keeps the orders";

@@ -5,14 +5,14 @@ use std::time::Duration;
 use vipd_model::Routing;
 
 use crate::env_number;
-use crate::simulator::chaos;
+use crate::simulator::chaos::{self, none};
 use crate::simulator::conditions::Conditions;
 use crate::simulator::ec2::SwapTrouble;
+use crate::simulator::elastic_ips::ELASTIC_IPS;
 use crate::simulator::runner::{OnViolation, Tally, are_seeds_chosen, run_seeds_with};
 use crate::simulator::world::Plan;
-use crate::stories::elastic_ips::ELASTIC_IPS;
 use crate::stories::forwarding::{self, Fault};
-use crate::stories::{Storyline, gray_failures, none, planned_moves};
+use crate::stories::{Storyline, gray_failures, planned_moves};
 
 /// The routing and the number of Elastic IPs.
 const MODES: [(Routing, usize); 3] =

@@ -6,14 +6,16 @@ use rand::RngExt as _;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::checks::harm::NO_HARM;
 use crate::checks::judge::SERVED;
 use crate::invariants::associated_once::READ_LAG;
 use crate::simulator::chaos::Act;
+use crate::simulator::elastic_ips::{ELASTIC_IPS, route};
 use crate::simulator::member::seat_behind;
 use crate::simulator::runner::{assert_holds, assert_holds_with_effect};
 use crate::simulator::world::{Plan, World};
-use crate::stories::{BrokenProperty, Storyline, elastic_ips};
+use crate::stories::{Storyline, elastic_ips};
 
 /// One such break fits into the grace, and two do not.
 const BREAK: Duration = Duration::from_millis(1_900);
@@ -68,7 +70,7 @@ impl World {
     async fn settled_server(&mut self) -> Result<usize, BrokenProperty> {
         self.until_home().await?;
         self.run_until(true_now() + READ_LAG).await;
-        let route = elastic_ips::route(self.rng.random_range(0..elastic_ips::ELASTIC_IPS.len()));
+        let route = route(self.rng.random_range(0..ELASTIC_IPS.len()));
         Ok(seat_behind(&self.env.ec2.routes()[&route]).expect("a member"))
     }
 }

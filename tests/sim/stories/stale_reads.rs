@@ -7,19 +7,21 @@ use vipd_engine::decide::timing::SILENCE_GRACE;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
+use crate::checks::BrokenProperty;
 use crate::checks::harm::{BUDGET, NO_HARM};
 use crate::checks::judge::SERVED;
 use crate::checks::losses::READ_TAKES;
 use crate::invariants::associated_once::READ_LAG;
-use crate::simulator::chaos::{Act, OrderKind};
+use crate::simulator::chaos::{Act, OrderKind, none};
 use crate::simulator::conditions::Conditions;
 use crate::simulator::disk::{DiskTrouble, Unsaved};
 use crate::simulator::ec2::ReadTrouble;
+use crate::simulator::elastic_ips::ELASTIC_IPS;
 use crate::simulator::member::TABLES;
 use crate::simulator::runner::assert_holds_with_effect;
 use crate::simulator::world::{Plan, World};
-use crate::stories::elastic_ips::{ELASTIC_IPS, OWNER_HAS_READ};
-use crate::stories::{BrokenProperty, Storyline, none};
+use crate::stories::Storyline;
+use crate::stories::elastic_ips::OWNER_HAS_READ;
 
 const LAG: Duration = Duration::from_secs(12);
 

@@ -8,16 +8,18 @@ use vipd_datapath::relay_datapath::NEW_TARGET_LIFETIME;
 use vipd_model::{Health, Routing};
 use vipd_runtime::simulated::true_now;
 
-use crate::simulator::chaos::{Act, OrderKind};
+use crate::checks::BrokenProperty;
+use crate::simulator::chaos::{Act, OrderKind, none};
 use crate::simulator::conditions::Conditions;
 use crate::simulator::disk::Unsaved;
-use crate::simulator::ec2::Reach;
+use crate::simulator::ec2::{ROUTE_LAG, Reach};
+use crate::simulator::failover::{Death, Failover};
 use crate::simulator::layout::{AT_HOME, Layout};
 use crate::simulator::member::{KILLED, Profile, TABLES, seat_behind};
 use crate::simulator::runner::{assert_all_seeds_hold, assert_holds};
 use crate::simulator::world::{CHECK_INTERVAL, Plan, World};
-use crate::stories::planned_moves::{MAX_DOWNTIME, ROUTE_LAG};
-use crate::stories::{BrokenProperty, Death, Failover, Storyline, none};
+use crate::stories::Storyline;
+use crate::stories::planned_moves::MAX_DOWNTIME;
 
 const LOCAL: &str = "at rest no packet is forwarded";
 const CONTAINED: &str = "the loss of a zone spares the others";

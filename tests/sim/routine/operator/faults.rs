@@ -6,13 +6,13 @@ use vipd_model::{Health, NoticeKind};
 use vipd_node::rpc::admin_handler::AdminHandler;
 
 use super::{Operator, REBOOT, ensure, secs};
+use crate::checks::BrokenProperty;
 use crate::routine::cells::{Fault, Flaw, Notice, OWNER};
-use crate::routine::observer::{API, APP, Benefit};
+use crate::routine::observer::Benefit;
 use crate::simulator::chaos::Act;
-use crate::simulator::haproxy::Backend;
+use crate::simulator::haproxy::{API, APP, Backend};
 use crate::simulator::member::KILLED;
 use crate::simulator::ports::Binding;
-use crate::stories::BrokenProperty;
 
 const STALL: Duration = secs(2);
 

@@ -6,11 +6,12 @@ use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::simulated::true_now;
 
 use super::{Operator, REBOOT, REPORTS, STEP, secs};
+use crate::checks::BrokenProperty;
 use crate::routine::cells::{Change, Flaw, Order};
-use crate::routine::observer::{APP, Harm};
+use crate::routine::observer::Harm;
+use crate::simulator::haproxy::APP;
 use crate::simulator::member::EditableKeys;
 use crate::simulator::ports::SECOND_PORT;
-use crate::stories::BrokenProperty;
 
 /// The gate's `--wait`. It exceeds `policy.min_hold_s`, and the time in which the probes judge a port.
 const GATE_TIMEOUT: Duration = secs(15);

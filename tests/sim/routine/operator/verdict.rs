@@ -13,8 +13,9 @@ use vipd_runtime::simulated::true_now;
 
 use super::{Operator, secs};
 use crate::routine::cells::{Action, Change, State, THIRD};
-use crate::routine::observer::{API, APP, Benefit};
+use crate::routine::observer::Benefit;
 use crate::simulator::ec2::spare_route;
+use crate::simulator::haproxy::{API, APP};
 use crate::simulator::member::seat_behind;
 
 /// How long the verdict may be wrong. A backend's counter has to rise for 4 s, and a report takes another second.

@@ -76,7 +76,7 @@ step_programs() {
     setup released
 }
 
-# The tests themselves limit how many labs run at a time (tests/e2e/machine.rs).
+# The tests themselves limit how many labs run at a time (tests/e2e/harness/machine.rs).
 run_e2e() {
     prepare_lab
     RUST_TEST_THREADS=$((2 * $(nproc))) run_tests --test e2e "$@"
@@ -99,7 +99,7 @@ step_newest-haproxy() {
     RUST_TEST_THREADS=4 run_tests --test health || failure=1
     # run-tests.sh accepts only whole names.
     mapfile -t tests < <(run_tests --test e2e -- --list |
-        sed -nE 's/^((declared|haproxy|haproxy_busy|haproxy_cfg|load_balancer|recipes|verdict)::.*): test$/\1/p')
+        sed -nE 's/^((declared_services|haproxy|haproxy_busy|haproxy_cfg|load_balancer|recipes|verdict)::.*): test$/\1/p')
     run_e2e -- "${tests[@]}"
     return "$failure"
 }

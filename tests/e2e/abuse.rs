@@ -9,6 +9,9 @@ mod wire;
 
 use std::time::{Duration, Instant};
 
+use self::attack::{APPEND, Body, HELLO, JOIN, ORDER, Pace, REFLECTION, Reset, Span};
+use self::ward::Observer;
+use self::wire::{Target, Way};
 use prost::Message as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tonic_reflection::pb::v1::ServerReflectionRequest;
@@ -16,12 +19,9 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use vipd_api::proto::{AppendRequest, Entry, HelloRequest};
 use vipd_raft::lifeline::PREFACE;
 
-use self::attack::{APPEND, Body, HELLO, JOIN, ORDER, Pace, REFLECTION, Reset, Span};
-use self::ward::Observer;
-use self::wire::{Target, Way};
-use crate::lab::Lab;
-use crate::machine;
-use crate::status::others;
+use crate::harness::lab::Lab;
+use crate::harness::machine;
+use crate::harness::status::others;
 
 /// How long each attack lasts.
 const ATTACK_TIME: Duration = Duration::from_secs(3);

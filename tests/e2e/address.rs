@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, print_measurement, until};
-use crate::machine;
-use crate::status::{eni, others};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, VIP, holds, print_measurement, until};
+use crate::harness::machine;
+use crate::harness::status::{eni, others};
 
 /// Runs `ip monitor address` in a member's namespace. Unlike polling, it misses no change.
 struct Monitor {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use vip_lab::control::Request;
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
-use crate::status::{Status, others};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
+use crate::harness::status::{Status, others};
 
 fn has_problem_text(status: &Status, words: &str) -> bool {
     status.problems.iter().any(|p| p.contains(words))

@@ -5,10 +5,10 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 use vip_lab::control::Request;
-
-use crate::lab::{BOUND, Lab, text};
-use crate::status::others;
 use vipd_testkit::verbs::TO_A_MEMBER;
+
+use crate::harness::lab::{BOUND, Lab, text};
+use crate::harness::status::others;
 
 pub const VALID_CONFIG: &str = r#"cluster = "edge"
 member = "az-a"

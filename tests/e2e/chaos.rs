@@ -1,11 +1,11 @@
 //! Runs `vip-lab chaos` for a few minutes, and checks that it notices a missing guard.
 
 use vip_lab::chaos::episode::{Address, Episode, Kind};
-
-use crate::fault::vipd_faults;
-use crate::lab::{SLOW_TIMINGS, programs_dir, text};
-use crate::machine;
 use vipd_testkit::lab_process::{lab_directory, with_priority};
+
+use crate::harness::fault::vipd_faults;
+use crate::harness::lab::{SLOW_TIMINGS, programs_dir, text};
+use crate::harness::machine;
 
 const SEED: u64 = 1;
 

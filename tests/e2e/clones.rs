@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::lab::{BOUND, Lab, holds, until};
-use crate::status::{Status, eni, others};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
+use crate::harness::status::{Status, eni, others};
 
 /// The fourth host, which no member's configuration lists.
 const CLONE: &str = "az-d";
@@ -21,7 +21,7 @@ fn lab_with_a_spare_host(name: &str) -> Lab {
         options.extend(["--set", key]);
     }
     let lab = Lab::up_with(name, &options);
-    for member in crate::lab::MEMBERS {
+    for member in MEMBERS {
         lab.ok(&["start", member, "--only", "vipd"]);
     }
     lab

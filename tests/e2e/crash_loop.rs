@@ -1,6 +1,6 @@
 //! A member crashes repeatedly (FAULTS 7). `tests/pack` checks that systemd keeps restarting it.
 
-use crate::lab::{BOUND, Lab, until};
+use crate::harness::lab::{BOUND, Lab, until};
 
 const STARTS: usize = 10;
 

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
+use crate::harness::status::others;
 
 fn assert_disk_error_terminates_the_owner(name: &str, action: &str, words: &str) {
     let lab = Lab::up_with_fault_points(name);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, text, until};
+use crate::harness::status::{eni, others};
 
 /// A member sends a DryRun once a minute, and the other members send theirs after it. This covers two rounds and the
 /// reaction to them.
@@ -259,14 +259,10 @@ fn vipd_can_disable_the_source_dest_check() {
         lab.calls().into_iter().filter(|c| c.action == "ModifyNetworkInterfaceAttribute").collect::<Vec<_>>()
     };
     until("each member has switched its own off", BOUND, || {
-        let own = |m: &&str| fixes().iter().any(|c| c.is_of(m) && c.eni == Some(crate::status::eni(m)));
+        let own = |m: &&str| fixes().iter().any(|c| c.is_of(m) && c.eni == Some(eni(m)));
         holds(MEMBERS.iter().all(own), || format!("{:?}", fixes()))
     });
-    assert!(
-        fixes().iter().all(|c| c.eni == c.member.as_deref().map(crate::status::eni)),
-        "its own only: {:?}",
-        fixes()
-    );
+    assert!(fixes().iter().all(|c| c.eni == c.member.as_deref().map(eni)), "its own only: {:?}", fixes());
     // A new interface would need the permission again, so the doctor checks it with a DryRun. It sends none shortly
     // after a move.
     let says = |words: &str, level: &str| {

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use serde_json::Value;
 
-use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, VIP, holds, until};
+use crate::harness::status::others;
 
 /// Waits until the doctor has exactly one finding for this member and check, with this level and these words. The
 /// doctor must exit with 1 only if the level is `fail`.

@@ -7,8 +7,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use vip_lab::control::Request;
 
-use crate::lab::{BOUND, Lab, holds, text, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, text, until};
+use crate::harness::status::others;
 
 fn command(lab: &Lab, on: &str, more: &[&str]) -> Command {
     // The host `internet` has to use the unix socket, because the lab's gateway passes only the Elastic IPs.
@@ -128,7 +128,7 @@ fn a_watch_measures_a_fault() {
 fn a_drill_reports_broken_connections() {
     let lab = Lab::up("drillbad");
     lab.relay_is_ready();
-    for member in crate::lab::MEMBERS {
+    for member in MEMBERS {
         let rule =
             "table inet closed { chain in { type filter hook input priority 0; udp dport 7400 drop; }; }";
         lab.exec_in(member, &["nft", rule]);
@@ -201,7 +201,7 @@ fn a_drill_names_an_unreachable_member() {
 
 /// Waits until the cluster is steady and each zone serves itself. Returns the owner.
 fn wait_for_zonal_service(lab: &Lab) -> String {
-    for member in crate::lab::MEMBERS {
+    for member in MEMBERS {
         until(&format!("{member} serves its zone"), BOUND, || {
             let (_, body) = lab.get(&member.replace("az", "client"), "192.168.77.10:8080", "/")?;
             holds(body.trim() == member, || body)
@@ -236,7 +236,7 @@ fn a_zonal_drill_drains_and_undrains() {
         assert!(away["move"]["from"] == member && back["move"]["to"] == member, "{page}");
         assert!(away["held_kept"] == 10 && back["held_kept"] == 10, "{page}");
         assert!(away["ec2_ms"].as_f64().unwrap() >= 200.0, "{page}");
-        crate::lab::print_measurement(&page.to_string());
+        print_measurement(&page.to_string());
         assert_eq!(wait_for_zonal_service(&lab), owner);
     }
 }

@@ -1,9 +1,9 @@
 //! EC2's calls fail, or other programs change the routes.
 
-use crate::clients::Expect as _;
-use crate::lab::{BOUND, Lab, holds, until};
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{BOUND, Lab, holds, until};
+use crate::harness::status::{Status, eni, others};
 use crate::relay::end_later;
-use crate::status::others;
 
 /// Checks the promise F-c of FENCING.md.
 #[test]
@@ -58,7 +58,7 @@ fn fault_40_a_missing_route_is_only_reported() {
         lab.wait_for_status(&owner, "degraded", |s| s.state == "degraded" && !s.route("rtb-0c").in_sync);
     let command = format!(
         "aws ec2 create-route --route-table-id rtb-0c --destination-cidr-block 192.168.77.10/32 --network-interface-id {}, or",
-        crate::status::eni(&owner)
+        eni(&owner)
     );
     assert!(status.route("rtb-0c").error.contains(&command), "{status:?}");
     assert!(status.problems.iter().any(|p| p.contains("rtb-0c") && p.contains(&command)), "{status:?}");
@@ -106,7 +106,7 @@ fn fault_43_repeated_route_changes_are_reported() {
     for n in 1..=5 {
         lab.wait_for_status(&owner, "all routes in sync", |s| s.vips[0].routes.iter().all(|r| r.in_sync));
         lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", wrong]);
-        let repaired = |s: &crate::status::Status| s.route_repairs >= n;
+        let repaired = |s: &Status| s.route_repairs >= n;
         until("the route is repaired", BOUND + BOUND, || {
             let status = lab.status(&owner)?;
             holds(repaired(&status), || format!("{status:?}"))

@@ -2,8 +2,8 @@
 
 use vip_lab::spec::EC2_ADDRESS;
 
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, holds, until};
+use crate::harness::status::others;
 use crate::zonal::client;
 
 /// How long the owner may take to notice a problem. It normally reads every 10 s, and tolerates one failed read.

@@ -2,8 +2,9 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::lab::{BOUND, Lab, holds, until};
 use vipd_testkit::tool::tool;
+
+use crate::harness::lab::{BOUND, Lab, holds, until};
 
 pub const AVAILABLE: &str = "vipd_ena_conntrack_allowance_available";
 pub const EXCEEDED: &str = "vipd_ena_conntrack_allowance_exceeded_total";

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::lab::{BOUND, Lab, holds, until};
-use crate::status::{eni, others};
+use crate::harness::lab::{BOUND, Lab, holds, until};
+use crate::harness::status::{Status, eni, others};
 
 #[test]
 fn fault_01_a_killed_owner_is_replaced() {
@@ -165,7 +165,7 @@ fn fault_83_the_vip_waits_for_a_healthy_member() {
     let owner = lab.steady();
     let epoch = lab.status(&owner).unwrap().epoch;
     let [one, two] = others(&owner)[..] else { unreachable!() };
-    let ill = |s: &crate::status::Status, m: &str| s.has_problem("unhealthy", m);
+    let ill = |s: &Status, m: &str| s.has_problem("unhealthy", m);
     // Kill the owner's HAProxy last. Otherwise the VIP would move to a member that is still healthy.
     lab.ok(&["kill", one, "--only", "haproxy"]);
     lab.ok(&["kill", two, "--only", "haproxy"]);
@@ -204,7 +204,7 @@ fn fault_85_a_handover_waits_for_a_lagging_target() {
     let lab = Lab::up_with_fault_points("lagging");
     let owner = lab.steady();
     let [ill, late] = others(&owner)[..] else { unreachable!() };
-    let is_ill = |s: &crate::status::Status, m: &str| s.has_problem("unhealthy", m);
+    let is_ill = |s: &Status, m: &str| s.has_problem("unhealthy", m);
     lab.ok(&["kill", ill, "--only", "haproxy"]);
     lab.wait_for_status(&owner, "a follower is unhealthy", |s| is_ill(s, ill));
     lab.arm(late, "machine.apply", "pause");

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use memchr::memmem;
 
-use crate::fault::vipd_faults;
-use crate::lab::Lab;
-use crate::status::others;
+use crate::harness::fault::vipd_faults;
+use crate::harness::lab::{BOUND, Lab, holds, until};
+use crate::harness::status::others;
 
 /// Returns the text of all Rust files under `path`, without the comment lines.
 fn read_code(path: &Path) -> String {
@@ -66,9 +66,9 @@ fn fault_actions_work_as_documented() {
     lab.arm(&owner, "loop.look", "pause@1");
     let paused = lab.wait_for_hit(&owner, "loop.look", 1);
     let over_ns = paused.at_boot_ns + 3_000_000_000;
-    crate::lab::until("it was paused for 3 s", crate::lab::BOUND, || {
+    until("it was paused for 3 s", BOUND, || {
         let status = lab.status(&owner)?;
-        crate::lab::holds(lab.now_ns() >= over_ns, || format!("{status:?}"))
+        holds(lab.now_ns() >= over_ns, || format!("{status:?}"))
     });
     assert_eq!(lab.hits(&owner, "loop.look").len(), 1, "the task is still paused");
     let after = lab.status(&owner).unwrap();

@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::process::{Child, Stdio};
 
-use crate::lab::{BOUND, Lab, holds, programs_dir, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, holds, programs_dir, until};
+use crate::harness::status::others;
 
 /// Follows one member, and writes a line for each change to a file in the lab's directory.
 struct Follower {

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use vip_lab::control::Request;
 
-use crate::clients::Expect as _;
-use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
-use crate::machine;
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
+use crate::harness::machine;
+use crate::harness::status::others;
 use crate::relay::end_later;
-use crate::status::others;
 
 const CLIENTS: usize = 200;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::fault::vipd_faults;
-use crate::lab::{BOUND, Lab, VIP, holds, until};
-use crate::status::others;
+use crate::harness::fault::vipd_faults;
+use crate::harness::lab::{BOUND, Lab, VIP, holds, until};
+use crate::harness::status::others;
 
 /// These timings are slower than the profiles, to tolerate a busy machine, but allow several elections within the
 /// timeout.

@@ -4,9 +4,9 @@ use std::io::Write as _;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, holds, text, until};
-use crate::machine;
-use crate::status::others;
+use crate::harness::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, holds, text, until};
+use crate::harness::machine;
+use crate::harness::status::{Status, others};
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
@@ -50,7 +50,7 @@ fn fault_81_unknown_health_still_serves_the_vip() {
     let options: Vec<_> = sets.iter().flat_map(|set| ["--set", set.as_str()]).collect();
     let lab = Lab::up_with("hapunknown", &options);
     let words = [("az-a", "connecting failed"), ("az-b", "connecting failed"), ("az-c", "not HAProxy")];
-    let unknown = |s: &crate::status::Status| {
+    let unknown = |s: &Status| {
         let says = |(m, words): &(&str, &str)| {
             s.members.iter().any(|x| x.name == *m && x.health == "unknown" && x.health_reason.contains(words))
         };

@@ -5,9 +5,9 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use crate::clients::Expect as _;
-use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, until};
-use crate::status::{Status, others};
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, VIP, holds, until};
+use crate::harness::status::{Status, others};
 
 /// A difference between the members counts after three seconds, so the tests watch for longer.
 const WATCH_TIME: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use vipd_haproxy_cfg::Config;
 
-use crate::lab::{BOUND, until};
+use crate::harness::lab::{BOUND, until};
 
 /// A row of `show stat`, by the names of its columns.
 type Row = BTreeMap<String, String>;

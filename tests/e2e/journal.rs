@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat, open};
 
-use crate::fault::vipd_faults;
-use crate::lab::{BOUND, Lab, holds, text, until};
-use crate::status::others;
+use crate::harness::fault::vipd_faults;
+use crate::harness::lab::{BOUND, Lab, holds, text, until};
+use crate::harness::status::others;
 
 /// Restarts `member` with a pipe as its standard error. A full pipe blocks vipd's writes, but not the test's.
 fn log_into_pipe(lab: &Lab, member: &str) -> File {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use vip_lab::control::Request;
 
-use crate::lab::{BOUND, Lab, holds, print_measurement, until};
-use crate::machine;
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, holds, print_measurement, until};
+use crate::harness::machine;
+use crate::harness::status::others;
 
 /// EC2 holds the call for longer than an election, a claim and a swap take with the slow timings.
 const HELD_MS: &str = "12000";

@@ -1,7 +1,7 @@
 //! Lifelines between real processes. A closed lifeline moves the VIP, but a reset one does not.
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, until};
+use crate::harness::status::others;
 
 /// The lease and the election timeout are longer than a test waits, so only a lifeline can move the VIP in time.
 const LONG_ELECTION_TIMINGS: [&str; 6] =
@@ -52,7 +52,7 @@ fn lifelines_detect_a_killed_owner() {
     let second = lab.wait_for_takeover_from(&first);
     let moved = lab.wait_for_status(&second, "the move", |s| s.last_move.is_some()).last_move.unwrap();
     assert_eq!((&moved["kind"], &moved["from"]), (&"failover".into(), &first.as_str().into()));
-    crate::lab::print_measurement(&format!("a lease of 15 s, and vipd killed: {}", moved["phases_ms"]));
+    print_measurement(&format!("a lease of 15 s, and vipd killed: {}", moved["phases_ms"]));
     assert!(lab.swaps_since(killed_ns).iter().all(|c| c.is_of(&second)));
     // The third member opens a lifeline to the new leader, and so does the first one after its restart.
     lab.ok(&["start", &first]);

@@ -1,6 +1,6 @@
 //! The log's filters and targets, as users write and read them.
 
-use crate::lab::{BOUND, Lab, holds, until};
+use crate::harness::lab::{BOUND, Lab, holds, until};
 
 #[test]
 fn log_targets_use_the_library_paths() {

@@ -1,13 +1,7 @@
 //! End-to-end tests with real vipd processes, real HAProxy, and route tables that packets follow.
 //!
-//! ```text
-//!   a test ---> lab ----> vip-lab up, kill, cut, freeze, ec2 ... ---> vipd, HAProxy, EC2, IMDS
-//!          ---> status    the members' status, as in vipctl's JSON
-//!          ---> calls     EC2's log: no call outside the claim (FENCING.md, F-a)
-//!          ---> load      what a client saw
-//!          ---> fault     vipd-faults: injects faults into vipd, and records each hit
-//!          ---> machine   how much of the machine the test needs
-//! ```
+//! `harness/` has what the tests share, and `calls.rs` checks EC2's log for calls outside the claim (FENCING.md, F-a).
+//! Every other file has the tests of one subject.
 //!
 //! The timings are slow, so most tests assert only order and outcome, and print the times that they measure. Each test
 //! has its own lab. `./cluster/test.sh e2e` installs and builds what the tests need, and runs those of the default
@@ -16,47 +10,44 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod calls;
-mod clients;
-mod fault;
-mod lab;
-mod load;
-mod machine;
-mod stalls;
-mod status;
+mod harness;
 
 mod abuse;
 mod address;
-mod admin;
 mod aws_accounts;
+mod aws_commands;
 mod bad_input;
-mod bad_night;
+mod blocking_work;
+mod bootstrap;
 mod chaos;
 mod clones;
-mod compare;
 mod crash_loop;
-mod declared;
+mod declared_services;
 mod disk;
 mod doctor;
 mod doctor_ports;
+mod drain_and_pause;
 mod drill;
 mod ec2;
 mod ec2_access;
-mod elastic;
+mod elastic_ips;
 mod ena;
 mod failover;
 mod fault_points;
 mod firewalls;
 mod follow;
-mod forming;
 mod forwarding;
-mod frozen;
+mod forwarding_comparison;
+mod frozen_owner;
 mod gray_failures;
 mod haproxy;
 mod haproxy_busy;
 mod haproxy_cfg;
 mod health_checks;
+mod health_endpoints;
+mod host_pause;
 mod init;
-mod interrupted;
+mod interrupted_changes;
 mod ipv6;
 mod journal;
 mod late_calls;
@@ -71,23 +62,21 @@ mod monitoring;
 mod moto;
 mod needless_moves;
 mod notices;
-mod orders;
 mod outage;
+mod outage_advice;
 mod panic;
-mod pause;
-mod pilot;
 mod probes;
 mod recipes;
 mod relay;
 mod reload;
 mod rescue;
 mod restart;
-mod restored;
+mod restored_backups;
 mod revocation;
 mod rolling;
 mod routine;
 mod secrets;
-mod sick_host;
+mod stalling_host;
 mod status_screen;
 mod switchover;
 mod tls;
@@ -99,3 +88,6 @@ mod upgrade;
 mod verdict;
 mod warm_connections;
 mod zonal;
+
+// The files in cluster/scripts/unlinted import these two from here.
+use harness::{lab, status};

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
-use crate::status::{Status, others};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
+use crate::harness::status::{Status, others};
 
 /// Returns the options for a lab of four zones, in which only the fourth member's own configuration lists that member.
 fn newcomer_options(more: &[&str]) -> Vec<String> {

@@ -15,7 +15,7 @@ use vip_lab::control::Request;
 use vip_lab::spec::LINK;
 use vipd_testkit::tool::tool;
 
-use crate::lab::{BOUND, Lab, holds, text, until};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, programs_dir, text, until};
 
 const PAGE: &str = include_str!("../../docs/MIGRATION.md");
 
@@ -37,7 +37,7 @@ fn commands(heading: &str) -> Vec<(String, &'static [&'static str])> {
             "on one host" => &["az-a"],
             "on both hosts" => &PAIR,
             "on the witness" => &[WITNESS],
-            "on all three" => &crate::lab::MEMBERS,
+            "on all three" => &MEMBERS,
             _ => panic!("where does this run? {line}"),
         };
         (command.trim().to_owned(), hosts)
@@ -60,7 +60,7 @@ impl Hosts<'_> {
 
     fn command(&self, host: &str, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
-        let environment = crate::pilot::environment(self.lab);
+        let environment = crate::aws_commands::environment(self.lab);
         command.env_clear().envs(environment.iter().map(|pair| pair.split_once('=').unwrap()));
         command.env("VIPCTL_ENDPOINTS", format!("unix:{}/{host}/admin.sock", self.lab.dir.display()));
         command.current_dir(self.dir(host)).stdin(Stdio::null());
@@ -68,7 +68,7 @@ impl Hosts<'_> {
     }
 
     fn configure_keepalived(&self, host: &str, own: &str, peer: &str, priority: u8) {
-        let (script, eni) = (self.dir(host).join("master.sh"), crate::status::eni(host));
+        let (script, eni) = (self.dir(host).join("master.sh"), crate::harness::status::eni(host));
         let call = format!(
             "aws ec2 associate-address --allocation-id $EIP --network-interface-id {eni} --allow-reassociation"
         );
@@ -125,7 +125,7 @@ impl Hosts<'_> {
         let line = line
             .replace("/etc/keepalived", &self.dir(host).to_string_lossy())
             .replace("/etc/vipd", &self.lab.dir.join(host).to_string_lossy());
-        let script = format!("PATH={}:$PATH; {line}", crate::lab::programs_dir().display());
+        let script = format!("PATH={}:$PATH; {line}", programs_dir().display());
         let output =
             self.lab.in_namespace(host, || self.command(host, "sh").args(["-ec", &script]).output().unwrap());
         let said = text(&output.stdout);

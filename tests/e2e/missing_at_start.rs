@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use crate::bad_input::VALID_CONFIG;
-use crate::lab::{BOUND, Lab, text, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, text, until};
+use crate::harness::status::others;
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]

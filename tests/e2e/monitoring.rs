@@ -9,9 +9,10 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
-
-use crate::lab::{BOUND, Lab, holds, until};
 use vipd_testkit::tool::tool;
+
+use crate::harness::lab::{BOUND, Lab, holds, until};
+use crate::harness::status::others;
 
 const CONFIGURATION: &str = include_str!("../../cluster/deploy/prometheus/prometheus.yml");
 const ALERTS: &str = include_str!("../../cluster/deploy/prometheus/vipd-alerts.yml");
@@ -174,7 +175,7 @@ fn a_dead_haproxy_raises_an_alert() {
 fn a_lost_owner_without_ec2_raises_an_alert() {
     let monitor = Monitor::up("monnat", false);
     let owner = monitor.lab.steady();
-    for member in crate::status::others(&owner) {
+    for member in others(&owner) {
         monitor.lab.ok(&["cut", member, "--from", "ec2"]);
     }
     monitor.lab.ok(&["cut", &owner]);
@@ -208,9 +209,9 @@ fn move_phases_include_the_wait_for_ec2() {
     let first = lab.relay_is_ready();
     lab.ok(&["ec2", "error", "InternalError", "--action", "ReplaceRoute"]);
     // Drain the third member, so that it takes no turn and there is only one move.
-    assert_eq!(lab.vipctl_json(&first, &["drain", crate::status::others(&first)[1]]).0, 0);
+    assert_eq!(lab.vipctl_json(&first, &["drain", others(&first)[1]]).0, 0);
     lab.ok(&["kill", &first]);
-    let second = crate::status::others(&first)[0];
+    let second = others(&first)[0];
     lab.gauge_is(second, "vipd_is_owner", Some("1"));
     std::thread::sleep(WAIT);
     lab.ok(&["ec2", "clear"]);

@@ -6,8 +6,9 @@ use std::process::{Child, Stdio};
 use serde_json::Value;
 use vipd_testkit::tool::tool;
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, text, until};
+use crate::harness::machine::whole;
+use crate::harness::status::others;
 
 /// moto listens on the router's loopback beside the lab's own EC2, so every zone reaches it.
 const PORT: &str = "5555";
@@ -184,7 +185,7 @@ fn tagged_tables_get_every_vip() {
 #[ignore = "release: it needs moto"]
 fn an_assumed_role_moves_another_accounts_routes() {
     const ROLE: &str = "arn:aws:iam::210987654321:role/routes";
-    crate::machine::whole("moto has to answer every member's first calls within seconds");
+    whole("moto has to answer every member's first calls within seconds");
     let lab = Lab::up_with("motorole", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let other = ["--role", ROLE];

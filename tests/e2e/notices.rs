@@ -4,11 +4,11 @@ use std::thread::scope;
 
 use vip_lab::control::Request;
 
-use crate::clients::Expect as _;
-use crate::elastic::ELASTIC_IPS;
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
+use crate::elastic_ips::ELASTIC_IPS;
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
+use crate::harness::status::others;
 use crate::relay::end_later;
-use crate::status::others;
 
 /// How a host leaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 //! `status` and the metrics report whether clients are served.
 
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
+use crate::harness::status::others;
 use crate::zonal::client;
 
 const SERVED_GAUGE: &str = "vipd_clients_served";

@@ -1,7 +1,7 @@
 //! A panic in any task terminates the process.
 
-use crate::lab::{BOUND, Lab, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, holds, until};
+use crate::harness::status::others;
 
 #[test]
 #[ignore = "release: it needs vipd-faults"]

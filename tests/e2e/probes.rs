@@ -5,8 +5,8 @@ use std::os::unix::net::UnixStream;
 
 use vipd_engine::decide::timing::PORT_PROBE_INTERVAL;
 
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
+use crate::harness::status::others;
 
 /// Returns what each member in `status` knows about each other member.
 fn contacts(status: &serde_json::Value) -> impl Iterator<Item = &serde_json::Value> {

@@ -16,8 +16,8 @@ use std::time::Duration;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 use crate::haproxy::MasterWorker;
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
+use crate::harness::status::others;
 
 const PAGE: &str =
     concat!(include_str!("../../docs/HAPROXY.md"), "\n## ", include_str!("../../docs/MAINTENANCE.md"));

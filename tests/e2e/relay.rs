@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use vip_lab::load::held::{Clients, Seen};
 
-use crate::clients::Expect as _;
-use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
-use crate::machine;
-use crate::status::others;
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
+use crate::harness::machine;
+use crate::harness::status::others;
 
 /// How many clients each test has.
 const CLIENTS: usize = 200;
@@ -381,7 +381,7 @@ fn the_relay_limit_runs_from_the_move() {
 fn local_clients_are_reset_too() {
     let lab = Lab::up_with("localreset", &["--set", "relay.limit_s=2"]);
     let first = lab.relay_is_ready();
-    let clients = lab.clients_from(first.trim_start_matches("az-"), &format!("{}:8080", crate::lab::VIP), 8);
+    let clients = lab.clients_from(first.trim_start_matches("az-"), &format!("{}:8080", VIP), 8);
     assert!(lab.vipctl(&first, &["drain", &first, "--until-idle"]).status.success());
     lab.wait_for_address_removal(&first);
     end_later(clients).assert_all_were_closed("their source address has gone");

@@ -4,8 +4,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use vip_lab::control::Request;
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
+use crate::harness::status::{Status, others};
 
 /// The log messages of a successful reload and of a refused one.
 const RELOAD_MESSAGES: [&str; 2] = ["the configuration was reloaded", "the old configuration stays in force"];
@@ -81,7 +81,7 @@ fn fault_61_an_invalid_reload_is_refused() {
 #[test]
 fn a_reload_applies_tables_health_and_log() {
     let lab = Lab::up_with("tables", &["--route-table", "rtb-0a", "--route-table", "rtb-0b"]);
-    let all = |s: &crate::status::Status| s.state == "steady" && s.vips[0].routes.len() == 3;
+    let all = |s: &Status| s.state == "steady" && s.vips[0].routes.len() == 3;
     let owner = lab.wait_for_status("az-a", "steady", |s| s.state == "steady").owner.unwrap();
     let other = others(&owner)[0];
     lab.ok(&["ec2", "set-route", "--table", "rtb-0c", "--eni", other]);
@@ -96,7 +96,7 @@ fn a_reload_applies_tables_health_and_log() {
         "metrics.listen=127.0.0.1:9408",
     ]);
     assert!(!lab.vipd_log(&owner).contains("DEBUG"));
-    let ill = |s: &crate::status::Status, m: &str| s.has_problem("unhealthy", m);
+    let ill = |s: &Status, m: &str| s.has_problem("unhealthy", m);
     // Reload the owner last. Otherwise the VIP would move to a member that is still healthy.
     others(&owner).into_iter().for_each(|m| lab.reload(m));
     lab.wait_for_status(other, "a check that fails on the others", |s| {
@@ -199,7 +199,7 @@ fn fault_28_a_reload_ends_a_min_hold_wait() {
     lab.wait_for_address_removal(&first);
     let because = format!("failback: {first} has priority 200");
     let words = format!(" s on {second} (policy.min_hold_s) before it goes back to {first}: {because}");
-    let says = |s: &crate::status::Status, words: &str| s.problems.iter().any(|p| p.contains(words));
+    let says = |s: &Status, words: &str| s.problems.iter().any(|p| p.contains(words));
     let held = lab.wait_for_status(third, "what the VIP waits for", |s| says(s, &words));
     assert_eq!((held.state.as_str(), held.owner.as_deref()), ("degraded", Some(second)), "{held:?}");
     let waiting = &lab.vipctl_json(third, &["status"]).1["waiting"];
@@ -235,7 +235,7 @@ fn a_new_leader_keeps_reloaded_settings() {
     let admin = "10.0.9.9:7401";
     lab.configure(&[&format!("members.{owner}.admin=\"{admin}\"")]);
     lab.reload(&owner);
-    let is_new = |s: &crate::status::Status| s.member(&owner).admin == admin;
+    let is_new = |s: &Status| s.member(&owner).admin == admin;
     lab.wait_for_status(other, "the new address, while that member leads", is_new);
     for to in [other, &owner] {
         lab.move_to(to);

@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, holds, text, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, holds, programs_dir, text, until};
+use crate::harness::status::others;
 
 const PAGE: &str = include_str!("../../docs/RUNBOOK.md");
 
@@ -20,13 +20,14 @@ pub fn run_as_operator(lab: &Lab, survivor: &str, commands: &str) {
     let ssh = format!(
         "#!/bin/sh\nshift 2\nexport PATH={}:/usr/sbin:/usr/bin VIPCTL_ENDPOINTS=unix:{dir}/{survivor}/admin.sock\n\
          exec nsenter --net={namespace} \"$@\"\n",
-        crate::lab::programs_dir().display()
+        programs_dir().display()
     );
     std::fs::write(lab.dir.join("ssh"), ssh).unwrap();
     std::fs::set_permissions(lab.dir.join("ssh"), std::fs::Permissions::from_mode(0o755)).unwrap();
     let script = format!("cd {dir}; PATH={dir}:$PATH\n{commands}");
     let mut inside = lab.command(&["ns", "client", "--", "env", "-i"]);
-    let output = inside.args(crate::pilot::environment(lab)).args(["sh", "-ec", &script]).output().unwrap();
+    let output =
+        inside.args(crate::aws_commands::environment(lab)).args(["sh", "-ec", &script]).output().unwrap();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
 }
 

@@ -1,6 +1,6 @@
 //! The whole cluster restarts (FAULTS 10).
 
-use crate::lab::Lab;
+use crate::harness::lab::Lab;
 
 #[test]
 fn fault_10_a_full_restart_moves_nothing() {

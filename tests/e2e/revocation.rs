@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
-use crate::status::{Status, others};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, text, until};
+use crate::harness::status::{Status, others};
 use crate::tls::vipctl_at;
 
 impl Lab {

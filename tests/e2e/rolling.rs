@@ -1,8 +1,8 @@
 //! The members are replaced or get other timings, one after the other and under load.
 
-use crate::lab::{BOUND, Lab, MEMBERS, until};
-use crate::machine;
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, until};
+use crate::harness::machine;
+use crate::harness::status::others;
 
 /// Returns the members with the owner last, as the runbook recommends.
 pub fn owner_last(owner: &str) -> Vec<&'static str> {

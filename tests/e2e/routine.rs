@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use vip_lab::load::held::Clients;
 
-use crate::clients::Expect as _;
-use crate::elastic::ELASTIC_IPS;
+use crate::elastic_ips::ELASTIC_IPS;
 use crate::haproxy::MasterWorker;
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, text, until};
-use crate::status::others;
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, text, until};
+use crate::harness::status::others;
 
 /// How many connections stay open during the work.
 const HELD: usize = 10;

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
-use crate::machine;
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, text, until};
+use crate::harness::machine;
+use crate::harness::status::others;
 
 /// The secret key and the session token that the lab's IMDS returns for the role, and the prefix of its own tokens
 /// (cluster/lab/src/imds.rs).
@@ -129,7 +129,7 @@ fn logs_and_responses_contain_no_secret() {
     }
     assert!(found.is_empty(), "{} lines, the first: {:#?}", found.len(), &found[..found.len().min(8)]);
     let bytes: usize = said.iter().map(|(_, words)| words.len()).sum();
-    crate::lab::print_measurement(&format!("{bytes} bytes of logs and answers, no secret in them"));
+    print_measurement(&format!("{bytes} bytes of logs and answers, no secret in them"));
 }
 
 #[test]

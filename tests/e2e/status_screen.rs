@@ -2,8 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, holds, text, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, holds, text, until};
+use crate::harness::status::{Status, others};
 
 const ROWS: usize = 40;
 const COLUMNS: usize = 100;
@@ -19,8 +19,7 @@ impl Lab {
     }
 
     fn steady_owner(&self) -> String {
-        let is_calm =
-            |s: &crate::status::Status| s.state == "steady" && s.members.iter().all(|m| !m.quarantined);
+        let is_calm = |s: &Status| s.state == "steady" && s.members.iter().all(|m| !m.quarantined);
         self.wait_for_status("az-a", "steady", is_calm).owner.unwrap()
     }
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::lab::{BOUND, Lab, holds, print_measurement, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, until};
+use crate::harness::status::others;
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
@@ -128,7 +128,7 @@ fn fault_67_a_repeated_request_is_one_move() {
     let epoch = lab.status(&first).unwrap().epoch;
     let answers = std::thread::scope(|scope| {
         let ask = |n: usize| {
-            let (lab, member) = (&lab, crate::lab::MEMBERS[n % 3]);
+            let (lab, member) = (&lab, MEMBERS[n % 3]);
             scope.spawn(move || lab.vipctl_json(member, &["transfer-leader", "--to", to]))
         };
         let all: Vec<_> = (0..9).map(ask).collect();

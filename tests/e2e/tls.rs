@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, text, until};
+use crate::harness::status::{Status, others};
 
 /// Runs vipctl from the client's network against the operators' port of az-a, with the certificate of `who`.
 fn vipctl_as(lab: &Lab, who: &str, verb: &[&str]) -> (i32, Value) {
@@ -114,7 +114,7 @@ fn a_reload_applies_a_renewed_certificate() {
     said("is not the key of the certificate");
     put("key");
     lab.reload(&owner);
-    let is_new = |s: &crate::status::Status| s.member(&owner).certificate_days == Some(7);
+    let is_new = |s: &Status| s.member(&owner).certificate_days == Some(7);
     let status = lab.wait_for_status(other, "the new certificate", is_new);
     assert_eq!((status.state.as_str(), status.term), ("steady", term), "{status:?}");
     let about = |p: &String| p.contains("old configuration") || p.contains("certificate");

@@ -5,10 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::lab::{programs_dir, text};
-use crate::machine;
 use vipd_testkit::lab_process::with_priority;
 use vipd_testkit::tool::tool;
+
+use crate::harness::lab::{programs_dir, text};
+use crate::harness::machine;
 
 const TRACKED: &str = "**Open connections survive a move behind a security group that tracks them**";
 const CALL: &str = "**`ReplaceRoute` is quick**";

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::lab::text;
+use crate::harness::lab::text;
 
 const STAND_INS: [&str; 7] = ["aws", "tofu", "ssh", "ssh-keygen", "curl", "dpkg-deb", "systemd-inhibit"];
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use vip_lab::control::Request;
 
-use crate::clients::Expect as _;
-use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
-use crate::machine;
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
+use crate::harness::machine;
+use crate::harness::status::others;
 use crate::relay::end_later;
-use crate::status::others;
 
 impl Lab {
     /// Opens a connection every 50 ms, and waits up to 5 s for each response. Returns the member that answered each

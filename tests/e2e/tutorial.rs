@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::lab::{Lab, programs_dir, text};
-use crate::machine;
+use crate::harness::lab::{Lab, programs_dir, text};
+use crate::harness::machine;
 
 const PAGE: &str = include_str!("../../docs/TUTORIAL.md");
 const LAB_DIRECTORY: &str = "/run/vip-lab/vip";

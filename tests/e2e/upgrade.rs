@@ -10,10 +10,10 @@ use vip_lab::load::held::Clients;
 use vipd_model::Release;
 use vipd_testkit::tool::tool;
 
-use crate::clients::Expect as _;
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
+use crate::harness::status::others;
 use crate::rolling::owner_last;
-use crate::status::others;
 
 /// How many connections are opened at a time.
 const CLIENTS: usize = 50;

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
+use crate::harness::status::others;
 
 /// The server is HAProxy's own page for health checks. An idle connection would prevent its deletion.
 const SHOP: &str = "frontend second\n bind *:8443\n default_backend shop\nbackend shop\n server one 127.0.0.1:8404 pool-max-conn 0\n";

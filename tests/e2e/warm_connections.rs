@@ -7,7 +7,7 @@ use std::time::Duration;
 use vip_lab::control::Request;
 
 use crate::calls::Call;
-use crate::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, until};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, until};
 
 /// Every member that may become the owner keeps `aws.warm_connections` connections open, and its first swaps use them.
 #[test]

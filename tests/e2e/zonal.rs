@@ -4,13 +4,15 @@ use serde_json::Value;
 use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 
-use crate::clients::Expect as _;
 use crate::doctor::{failed_findings, not_ok};
-use crate::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
-use crate::load::Load;
-use crate::machine;
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{
+    BOUND, DEFAULT_CHECK_TIMEOUT, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until,
+};
+use crate::harness::load::Load;
+use crate::harness::machine;
+use crate::harness::status::{Status, eni, others};
 use crate::relay::end_later;
-use crate::status::others;
 
 /// How many connections each zone's client holds.
 const HELD: usize = 30;
@@ -50,7 +52,7 @@ impl Lab {
 
     fn wait_for_zonal_service(&self) -> String {
         MEMBERS.into_iter().for_each(|member| self.zone_reaches(member, member));
-        let is_ready = |s: &crate::status::Status| {
+        let is_ready = |s: &Status| {
             let is_linked = s
                 .members
                 .iter()
@@ -230,7 +232,7 @@ fn a_frozen_haproxy_is_bypassed_without_ec2() {
     end_later(lost).assert_all_were_closed("HAProxy is frozen");
     lab.ok(&["ec2", "clear"]);
     until("the table moves", BOUND * 2, || {
-        holds(lab.routes().contains(&(table(frozen), Some(crate::status::eni(&substitute)))), || {
+        holds(lab.routes().contains(&(table(frozen), Some(eni(&substitute)))), || {
             format!("{:?}", lab.routes())
         })
     });
@@ -349,10 +351,7 @@ fn a_drain_and_a_restart_fail_no_request() {
     lab.zone_reaches(member, member);
     let held = lab.hold_connections_from(member);
     assert_eq!(lab.json(&["stop", member, "--only", "vipd"])[0]["exit_code"], 0);
-    assert!(
-        !lab.routes().contains(&(table(member), Some(crate::status::eni(member)))),
-        "it waits for its table"
-    );
+    assert!(!lab.routes().contains(&(table(member), Some(eni(member)))), "it waits for its table");
     lab.wait_for_entry_at(member, |entry| entry != member);
     lab.ok(&["start", member, "--only", "vipd"]);
     lab.wait_for_entry_at(member, |entry| entry == member);

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::nice;
+use vipd_testkit::anybody::{config, shown};
 
 use super::attack::{APPEND, STATUS};
 use super::wire::{Target, Way};
 use super::{DESCRIPTORS_MAX, GROWTH_MAX_KIB};
-use crate::lab::{BOUND, Lab, MEMBERS, print_measurement, until};
-use crate::status::Status;
-use vipd_testkit::anybody::{config, shown};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, print_measurement, until};
+use crate::harness::status::Status;
 
 /// How often the lease is read. The metric covers at least the last 15 s, so no minimum is missed
 /// (`src/node/driver/lease_low.rs`).

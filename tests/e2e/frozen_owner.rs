@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::calls::Call;
-use crate::lab::{BOUND, Lab, holds, until};
-use crate::machine;
-use crate::status::{eni, others};
+use crate::harness::lab::{BOUND, Lab, holds, print_measurement, until};
+use crate::harness::machine;
+use crate::harness::status::{eni, others};
 
 fn ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap()
@@ -123,7 +123,7 @@ fn fault_03_a_late_write_is_repaired() {
         repair.ok_or_else(|| format!("{:?}", lab.routes()))
     });
     let wrong = Duration::from_nanos(repair.executed_boot_ns.unwrap() - wrong_ns);
-    crate::lab::print_measurement(&format!("a write from behind the check was wrong for {wrong:?}"));
+    print_measurement(&format!("a write from behind the check was wrong for {wrong:?}"));
     assert!(wrong <= REPAIRED_WITHIN + ROUND_TRIP, "{wrong:?}");
     lab.wait_for_address_removal(&first);
     assert_eq!(lab.steady(), second);

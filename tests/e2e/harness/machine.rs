@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::lab::block_on;
+use crate::harness::lab::block_on;
 
 /// A lab with a client and a waiting test takes up to half a core.
 const SLOTS_PER_CORE: u32 = 2;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::lab::{Lab, holds, until};
-use crate::status::{Status, others};
+use crate::harness::lab::{BOUND, Lab, holds, until};
+use crate::harness::status::{Status, others};
 
 fn drained(status: &Status) -> Vec<&str> {
     status.members.iter().filter(|m| m.drained).map(|m| m.name.as_str()).collect()
@@ -222,7 +222,7 @@ fn fault_69_orders_without_a_majority_exit_3() {
     assert_eq!((code, &json["error"]["kind"]), (5, &"unreachable".into()), "{json}");
     lab.ok(&["start", "all"]);
     lab.steady();
-    until("no refused order is in force", crate::lab::BOUND, || {
+    until("no refused order is in force", BOUND, || {
         let status = lab.status(&owner)?;
         holds(drained(&status).is_empty() && !status.paused, || format!("{status:?}"))
     });

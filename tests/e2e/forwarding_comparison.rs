@@ -16,8 +16,8 @@ use std::ops::Range;
 
 use vip_lab::spec::Routing;
 
-use crate::lab::print_measurement;
-use crate::machine;
+use crate::harness::lab::print_measurement;
+use crate::harness::machine;
 use scene::{Layout, Scene, Setup};
 
 const SMALL: Layout = Layout { members: 3, mtu: 1500 };
@@ -45,7 +45,7 @@ fn forwarding_serves_no_fewer_with_zonal_routing() {
 fn compare(routing: Routing, variant: usize) {
     let (layout, has_nat) = VARIANTS[variant];
     let setup = Setup { routing, has_nat, layout };
-    let test = std::thread::current().name().unwrap_or("compare::").to_owned();
+    let test = std::thread::current().name().unwrap_or("forwarding_comparison::").to_owned();
     let replay =
         format!("to replay: VIPD_COMPARE={variant} cargo test --workspace --test e2e {test} -- --ignored");
     eprintln!("{setup}; {replay}");

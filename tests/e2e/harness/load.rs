@@ -9,7 +9,7 @@ use std::process::{Child, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
-use crate::lab::{BOUND, Lab, VIP, holds, print_measurement, until};
+use crate::harness::lab::{BOUND, Lab, VIP, holds, print_measurement, until};
 
 pub struct Load {
     child: Child,

@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
+use crate::harness::machine::whole;
+use crate::harness::status::others;
 
 const SECOND_FRONTEND: &str = "frontend second\n bind *:8443\n http-request return status 200\n";
 
@@ -75,7 +76,7 @@ fn a_lost_port_fails_in_service_and_clients_return() {
 #[test]
 #[ignore = "release: a unit test proves that the report fits"]
 fn clients_fail_over_with_every_port_declared() {
-    crate::machine::whole("so many ports load the machine");
+    whole("so many ports load the machine");
     let lab = Lab::up_with("allports", &[&["--no-vipd"], &LONG_CHECK_TIMEOUT[..]].concat());
     let ports = format!("[health]\nservice_ports = {:?}\n", Vec::from_iter(1..=u16::MAX));
     for member in MEMBERS {

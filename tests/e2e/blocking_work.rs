@@ -1,7 +1,7 @@
 //! Work that can take longer than a lease runs outside the event loop, so the owner keeps the VIP.
 
-use crate::fault::vipd_faults;
-use crate::lab::{BOUND, Lab, holds, until};
+use crate::harness::fault::vipd_faults;
+use crate::harness::lab::{BOUND, Lab, holds, until};
 
 /// The stall lasts longer than a lease, and longer than three timeouts of requests to the kernel.
 const STALL_NS: u64 = 5_000_000_000;

@@ -9,7 +9,7 @@ use vip_lab::control::Request;
 use vipd_api::proto::StatusRequest;
 use vipd_api::proto::admin_client::AdminClient;
 
-use crate::lab::{BOUND, Lab, MEMBERS, block_on, holds, text, until};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, block_on, holds, text, until};
 
 /// A healthy cluster responds within milliseconds.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use vip_lab::control::Request;
 
-use crate::lab::{BOUND, Lab, holds, programs_dir, until};
+use crate::harness::lab::{BOUND, Lab, holds, programs_dir, until};
 
 /// The record of one hit of an armed fault point.
 #[derive(Clone, Debug, Deserialize)]

@@ -13,7 +13,7 @@ use vip_lab::spec::{Routing, Spec, Zone};
 
 use super::clients::{Client, Frontend, Kind, RESPONSE, Target, read_response};
 use super::fragments;
-use crate::lab::{LONG_CHECK_TIMEOUT, Lab, holds, text, until};
+use crate::harness::lab::{LONG_CHECK_TIMEOUT, Lab, holds, text, until};
 
 pub const VIPS: [IpAddr; 3] = [
     IpAddr::V4(Ipv4Addr::new(192, 168, 77, 10)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use vip_lab::load::held::{Clients, Plan, Seen};
 use vipd_testkit::lab_process::raise_thread_priority;
 
-use crate::lab::{Lab, VIP, print_measurement};
+use crate::harness::lab::{Lab, VIP, print_measurement};
 
 /// How often each connection sends a request.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::elastic::ELASTIC_IPS;
-use crate::lab::{BOUND, Lab, VIP, holds, until};
+use crate::elastic_ips::ELASTIC_IPS;
+use crate::harness::lab::{BOUND, Lab, VIP, holds, until};
 
 /// This covers three of the lab's stalls, and the moments between them in which the host runs.
 const WATCH_TIME: Duration = Duration::from_secs(11);

@@ -11,9 +11,9 @@ use futures_util::TryStreamExt as _;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use vip_lab::control::{self, Request};
-
-use crate::machine;
 use vipd_testkit::lab_process::{lab_directory, with_priority};
+
+use crate::harness::machine;
 
 /// The timeout for every wait. A test that waits longer gives its reason.
 pub const BOUND: Duration = Duration::from_secs(10);

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::fault::vipd_faults;
-use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
-use crate::status::others;
+use crate::harness::fault::vipd_faults;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
+use crate::harness::status::{Member, others};
 
 /// The leader adds a new incarnation once the old one has been silent for 10 s. If that leader dies, the wait starts
 /// again.
@@ -146,7 +146,7 @@ fn fault_53_an_interrupted_replacement_can_be_repeated() {
     lab.wait_for_hit(&old, "member.learner", 1);
     lab.disarm(&old, "member.learner");
     lab.wait_for_status(asked, "another leads, and az-d is a learner", |s| {
-        let learns = |m: &crate::status::Member| m.name == "az-d" && m.role == "learner" && !m.voter;
+        let learns = |m: &Member| m.name == "az-d" && m.role == "learner" && !m.voter;
         s.leader.as_deref().is_some_and(|l| l != old) && s.members.iter().any(learns)
     });
     lab.wait_for_voters(asked, &MEMBERS);

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use vip_lab::control::Request;
 
-use crate::lab::{BOUND, Lab, MEMBERS, until};
+use crate::harness::lab::{BOUND, Lab, MEMBERS, until};
+use crate::harness::status::{eni, others};
 
 /// The leader adds a new incarnation once the old one has been silent for 10 s. The other steps get the usual timeout.
 const JOIN_BOUND: Duration = Duration::from_secs(10).saturating_add(BOUND).saturating_add(BOUND);
@@ -53,7 +54,7 @@ fn ipv4_and_ipv6_vips_move_together() {
         });
         let owner = status.owner.unwrap();
         let routes = lab.ask(&Request::Routes);
-        let to = crate::status::eni(&owner);
+        let to = eni(&owner);
         let all = routes.as_array().unwrap();
         assert!(all.len() == 9 && all.iter().all(|r| r["target"] == to.as_str()), "{routes}");
         for vip in &vips {
@@ -64,7 +65,7 @@ fn ipv4_and_ipv6_vips_move_together() {
         owner
     };
     let first = on("az-a");
-    let second = crate::status::others(&first)[0];
+    let second = others(&first)[0];
     lab.wait_until_accepts_moves(&first, second);
     let (code, moved) = lab.vipctl_json(&first, &["transfer-leader", "--to", second]);
     assert_eq!((code, &moved["to"]), (0, &second.into()), "{moved}");

@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde_json::Value;
 use vip_lab::control::Request;
 
-use crate::lab::{BOUND, Lab, holds, text, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, holds, text, until};
+use crate::harness::status::others;
 
 /// A leader adds no member in the first 10 s of its term. The other steps get the usual timeout.
 const JOIN_BOUND: Duration = Duration::from_secs(20);

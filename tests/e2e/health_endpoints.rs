@@ -12,11 +12,10 @@ use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
-
 use vipd_transport::tls::{Credentials, ExpectedPeer, Files};
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
-use crate::status::others;
+use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
+use crate::harness::status::others;
 
 const ADMIN: &str = "vipd.v1.Admin";
 

@@ -3,7 +3,7 @@
 use vipd_testkit::tool::tool;
 
 use crate::calls::Call;
-use crate::lab::{Lab, MEMBERS, text};
+use crate::harness::lab::{Lab, MEMBERS, text};
 
 const INSTALL: &str = include_str!("../../docs/INSTALL.md");
 const PILOT: &str = include_str!("../../docs/DRILL.md");

@@ -3,10 +3,10 @@
 use serde_json::Value;
 use vip_lab::control::Request;
 
-use crate::clients::Expect as _;
 use crate::doctor::{failed_findings, not_ok};
-use crate::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
-use crate::status::{eni, others};
+use crate::harness::clients::Expect as _;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
+use crate::harness::status::{Status, eni, others};
 
 const FIRST_ALLOCATION: &str = "eipalloc-01";
 pub const ELASTIC_IPS: [&str; 3] = ["203.0.113.10", "203.0.113.11", "203.0.113.12"];
@@ -15,7 +15,7 @@ impl Lab {
     /// Starts a lab with one Elastic IP and no overlay address. Returns the lab and its owner, once the owner answers.
     pub fn with_elastic_ip(name: &str, options: &[&str]) -> (Self, String) {
         let lab = Self::up_with(name, &[&["--elastic-ips", "1", "--no-overlay"], options].concat());
-        let is_claimed = |s: &crate::status::Status| s.state != "moving" && s.vips[0].routes[0].in_sync;
+        let is_claimed = |s: &Status| s.state != "moving" && s.vips[0].routes[0].in_sync;
         let owner = lab.wait_for_status("az-a", "the Elastic IP is associated", is_claimed).owner.unwrap();
         lab.reaches("internet", ELASTIC_IPS[0], &owner);
         (lab, owner)

@@ -5,10 +5,10 @@ use std::time::Duration;
 use vip_lab::control::Request;
 use vip_lab::load::held::Seen;
 
-use crate::elastic::ELASTIC_IPS;
-use crate::lab::{Lab, VIP, print_measurement};
-use crate::machine;
-use crate::status::others;
+use crate::elastic_ips::ELASTIC_IPS;
+use crate::harness::lab::{Lab, VIP, print_measurement};
+use crate::harness::machine;
+use crate::harness::status::others;
 use crate::zonal::client;
 
 /// The longest pause that costs no connection.

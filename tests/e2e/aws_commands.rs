@@ -1,8 +1,7 @@
 //! Runs the AWS CLI commands of docs/INSTALL.md and docs/DRILL.md verbatim against the lab's EC2.
 
-use vipd_testkit::tool::tool;
-
 use crate::calls::Call;
+use crate::harness::aws_cli::environment;
 use crate::harness::lab::{Lab, MEMBERS, text};
 
 const INSTALL: &str = include_str!("../../docs/INSTALL.md");
@@ -13,21 +12,6 @@ fn commands(page: &str) -> Vec<String> {
     let blocks = page.split("```console\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let commands = blocks.filter(|block| block.contains("aws ec2 "));
     commands.map(|block| block.trim().trim_start_matches("$ ").to_owned()).collect()
-}
-
-/// Returns an environment that confines the AWS CLI to the lab. It has fake credentials, and none of the user's files.
-pub fn environment(lab: &Lab) -> Vec<String> {
-    let aws = tool("aws");
-    vec![
-        format!("PATH={}:/usr/bin:/bin", aws.parent().unwrap().display()),
-        format!("HOME={}", lab.dir.display()),
-        "AWS_ENDPOINT_URL=http://10.0.0.2:5000".to_owned(),
-        "AWS_ACCESS_KEY_ID=AKIDLAB".to_owned(),
-        "AWS_SECRET_ACCESS_KEY=lab-secret".to_owned(),
-        "AWS_DEFAULT_REGION=eu-west-1".to_owned(),
-        "AWS_DEFAULT_OUTPUT=json".to_owned(),
-        "AWS_EC2_METADATA_DISABLED=true".to_owned(),
-    ]
 }
 
 #[test]

@@ -7,32 +7,9 @@ use serde_json::Value;
 use vip_lab::control::Request;
 use vipd_testkit::verbs::TO_A_MEMBER;
 
+use crate::harness::config::VALID_CONFIG;
 use crate::harness::lab::{BOUND, Lab, text};
 use crate::harness::status::others;
-
-pub const VALID_CONFIG: &str = r#"cluster = "edge"
-member = "az-a"
-data_dir = "DIR"
-
-[peer]
-listen = "127.0.0.1:7400"
-
-[[members]]
-name = "az-a"
-peer = "127.0.0.1:7400"
-
-[vip]
-addresses = ["192.168.77.10/32"]
-interface = "lo"
-
-[aws]
-region = "eu-west-1"
-route_tables = ["rtb-0a"]
-eni = "eni-0a"
-
-[tls]
-insecure = true
-"#;
 
 fn check(file: &Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_vipd")).arg("--check").arg("--config").arg(file).output().unwrap()

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::harness::doctor::{failed_findings, not_ok};
 use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 use crate::harness::status::{eni, others};
 
@@ -18,22 +19,6 @@ impl Lab {
             self.wait_for_status(member, "it has heard of its group", |s| s.owner.is_some());
         }
     }
-
-    /// Runs `vipctl doctor`, and returns its exit code and its findings.
-    pub fn doctor(&self, asked: &str) -> (i32, Vec<Value>) {
-        let (code, page) = self.vipctl_json(asked, &["doctor"]);
-        (code, page["findings"].as_array().unwrap_or_else(|| panic!("{page}")).clone())
-    }
-}
-
-/// Returns the findings of one member and check that are not ok.
-pub fn not_ok<'a>(found: &'a [Value], member: &str, check: &str) -> Vec<&'a Value> {
-    let fits = |f: &&Value| f["member"] == member && f["check"] == check && f["level"] != "ok";
-    found.iter().filter(fits).collect()
-}
-
-pub fn failed_findings(found: &[Value]) -> Vec<&Value> {
-    found.iter().filter(|f| f["level"] == "fail").collect()
 }
 
 #[test]

@@ -1,9 +1,8 @@
 //! EC2's calls fail, or other programs change the routes.
 
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, end_later};
 use crate::harness::lab::{BOUND, Lab, holds, until};
 use crate::harness::status::{Status, eni, others};
-use crate::relay::end_later;
 
 /// Checks the promise F-c of FENCING.md.
 #[test]

@@ -4,7 +4,7 @@ use vip_lab::spec::EC2_ADDRESS;
 
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, holds, until};
 use crate::harness::status::others;
-use crate::zonal::client;
+use crate::harness::zonal::client;
 
 /// How long the owner may take to notice a problem. It normally reads every 10 s, and tolerates one failed read.
 const DETECTION_TIME: std::time::Duration = BOUND.saturating_add(BOUND);

@@ -3,35 +3,22 @@
 use serde_json::Value;
 use vip_lab::control::Request;
 
-use crate::doctor::{failed_findings, not_ok};
 use crate::harness::clients::Expect as _;
+use crate::harness::doctor::{failed_findings, not_ok};
+use crate::harness::elastic_ips::ELASTIC_IPS;
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
-use crate::harness::status::{Status, eni, others};
+use crate::harness::moves::owner_last;
+use crate::harness::status::{eni, others};
 
 const FIRST_ALLOCATION: &str = "eipalloc-01";
-pub const ELASTIC_IPS: [&str; 3] = ["203.0.113.10", "203.0.113.11", "203.0.113.12"];
 
 impl Lab {
-    /// Starts a lab with one Elastic IP and no overlay address. Returns the lab and its owner, once the owner answers.
-    pub fn with_elastic_ip(name: &str, options: &[&str]) -> (Self, String) {
-        let lab = Self::up_with(name, &[&["--elastic-ips", "1", "--no-overlay"], options].concat());
-        let is_claimed = |s: &Status| s.state != "moving" && s.vips[0].routes[0].in_sync;
-        let owner = lab.wait_for_status("az-a", "the Elastic IP is associated", is_claimed).owner.unwrap();
-        lab.reaches("internet", ELASTIC_IPS[0], &owner);
-        (lab, owner)
-    }
-
     /// Waits until a member other than `old` answers at `address`, and returns that member.
     fn wait_for_other_server(&self, address: &str, old: &str) -> String {
         until(&format!("{address} leaves {old}"), BOUND * 2, || {
             let (_, body) = self.get("internet", &format!("{address}:8080"), "/")?;
             holds(body.trim() != old, || format!("{old} answers")).map(|()| body.trim().to_owned())
         })
-    }
-
-    pub fn wait_until_in_service(&self, member: &str) {
-        self.wait_for_status(member, "it answers", |_| true);
-        self.ok(&["vipctl", member, "--", "in-service", "--wait", "20s"]);
     }
 
     /// Points an Elastic IP at the first secondary address of `member`, without vipd.
@@ -326,7 +313,7 @@ fn removing_an_elastic_ip_leaves_the_other_alone() {
     lab.reaches("internet", ELASTIC_IPS[1], &owner);
     let clients = lab.clients_from("internet", &format!("{}:8080", ELASTIC_IPS[1]), 10);
     let since = lab.now_ns();
-    for member in crate::rolling::owner_last(&owner) {
+    for member in owner_last(&owner) {
         let has_first = || lab.exec_in(member, &["ip", "address", "show", "lo"]).contains(&secondary(member));
         assert!(has_first());
         let path = lab.dir.join(member).join("vipd.toml");

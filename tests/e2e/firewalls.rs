@@ -13,11 +13,10 @@ use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 use vipd_testkit::tool::tool;
 
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, end_later};
 use crate::harness::lab::{BOUND, Lab, MEMBERS, VIP, holds, print_measurement, text, until};
 use crate::harness::machine;
 use crate::harness::status::others;
-use crate::relay::end_later;
 
 const SERVICES: [&str; 2] = ["192.168.77.10:8080", "[fd00:77::10]:8080"];
 

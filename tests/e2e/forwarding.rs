@@ -10,22 +10,14 @@ use std::time::Duration;
 
 use vip_lab::control::Request;
 
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, end_later};
 use crate::harness::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::harness::machine;
 use crate::harness::status::others;
-use crate::relay::end_later;
 
 const CLIENTS: usize = 200;
 
 impl Lab {
-    /// Sets how many milliseconds a change of each table needs to take effect. The first table is the client's.
-    pub fn set_route_lags(&self, lags_ms: &[u64; 3]) {
-        for (table, lag) in ["rtb-0a", "rtb-0b", "rtb-0c"].into_iter().zip(lags_ms) {
-            self.ok(&["ec2", "lag", &lag.to_string(), "--table", table]);
-        }
-    }
-
     /// Starts a lab in which changed routes do not take effect. Returns the lab and its owner.
     fn with_stuck_routes(name: &str, options: &[&str]) -> (Self, String) {
         let lab = Self::up_with(name, options);

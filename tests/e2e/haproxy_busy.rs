@@ -1,30 +1,12 @@
 //! HAProxy runs, but is full or cannot serve.
 
-use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant};
 
 use crate::harness::clients::Expect as _;
-use crate::harness::lab::{BOUND, Lab, MEMBERS, VIP, holds, until};
+use crate::harness::lab::{Lab, MEMBERS, VIP};
 use crate::harness::status::{Status, others};
 
-/// A difference between the members counts after three seconds, so the tests watch for longer.
-const WATCH_TIME: Duration = Duration::from_secs(5);
-
 impl Lab {
-    pub fn haproxy_command(&self, member: &str, command: &str) {
-        assert_eq!(self.haproxy_response(member, command), "", "{command}");
-    }
-
-    pub fn haproxy_response(&self, member: &str, command: &str) -> String {
-        let mut socket = UnixStream::connect(self.dir.join(member).join("haproxy.sock")).unwrap();
-        socket.write_all(format!("{command}\n").as_bytes()).unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).unwrap();
-        answer.trim().to_owned()
-    }
-
     /// Makes every HAProxy answer through a backend with one server. The restarts move the VIP, so this returns the new
     /// owner.
     fn add_backend(&self) -> String {
@@ -49,17 +31,6 @@ impl Lab {
             self.steady();
         }
         self.steady()
-    }
-
-    /// Asserts for some seconds that no member has claimed the VIP since `before`.
-    pub fn assert_nothing_moves(&self, before: &Status) {
-        let (owner, begun) = (before.owner.as_deref().unwrap(), Instant::now());
-        until("the watch ends", BOUND + WATCH_TIME, || {
-            let status = self.status(owner)?;
-            assert_eq!(status.epoch, before.epoch, "{status:?}");
-            holds(begun.elapsed() >= WATCH_TIME, || "not yet".into())
-        });
-        self.routes_point_to(owner).unwrap();
     }
 }
 

@@ -5,10 +5,9 @@ use std::process::{Child, Command, Stdio};
 
 use vip_lab::load::held::Clients;
 
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, end_later};
 use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, programs_dir, until};
 use crate::harness::status::{Status, others};
-use crate::relay::end_later;
 
 /// A checker whose command fails while the file `MEMBER.down` is in the lab's directory.
 struct Checker(Child);

@@ -5,11 +5,11 @@ use std::time::Duration;
 use vip_lab::control::Request;
 use vip_lab::load::held::Seen;
 
-use crate::elastic_ips::ELASTIC_IPS;
+use crate::harness::elastic_ips::ELASTIC_IPS;
 use crate::harness::lab::{Lab, VIP, print_measurement};
 use crate::harness::machine;
 use crate::harness::status::others;
-use crate::zonal::client;
+use crate::harness::zonal::client;
 
 /// The longest pause that costs no connection.
 const PAUSE: Duration = Duration::from_millis(1_500);

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::lab::{Lab, text};
-use crate::moto::{ENDPOINT, Moto};
-use crate::upgrade::released;
+use crate::harness::aws_cli::environment;
+use crate::harness::lab::{Lab, released, text};
+use crate::harness::moto::{ENDPOINT, Moto};
 
 const HOSTS: [&str; 3] = ["10.0.1.10", "10.0.2.10", "10.0.3.10"];
 const INIT: [&str; 2] = [env!("CARGO_BIN_EXE_vipctl"), "init"];
@@ -12,7 +12,7 @@ const INIT: [&str; 2] = [env!("CARGO_BIN_EXE_vipctl"), "init"];
 /// Runs a command on the operator's machine, and returns what it printed.
 fn run_as_operator(lab: &Lab, command: &[&str]) -> String {
     let mut inside = lab.command(&["ns", "router", "--", "env", "-i"]);
-    inside.args(crate::aws_commands::environment(lab)).arg(format!("AWS_ENDPOINT_URL={ENDPOINT}"));
+    inside.args(environment(lab)).arg(format!("AWS_ENDPOINT_URL={ENDPOINT}"));
     let output = inside.args(command).current_dir(&lab.dir).output().unwrap();
     assert!(output.status.success(), "{command:?}: {}", text(&output.stderr));
     text(&output.stdout)

@@ -1,9 +1,8 @@
 //! An IPv6 VIP beside an IPv4 one. These tests check a client's packets as well as the routes.
 
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, end_later};
 use crate::harness::lab::{BOUND, Lab, VIP, holds, until};
 use crate::harness::status::{eni, others};
-use crate::relay::end_later;
 
 const VIP_V6: &str = "fd00:77::10";
 const VIP_V6_BRACKETED: &str = "[fd00:77::10]";

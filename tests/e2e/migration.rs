@@ -60,7 +60,7 @@ impl Hosts<'_> {
 
     fn command(&self, host: &str, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
-        let environment = crate::aws_commands::environment(self.lab);
+        let environment = crate::harness::aws_cli::environment(self.lab);
         command.env_clear().envs(environment.iter().map(|pair| pair.split_once('=').unwrap()));
         command.env("VIPCTL_ENDPOINTS", format!("unix:{}/{host}/admin.sock", self.lab.dir.display()));
         command.current_dir(self.dir(host)).stdin(Stdio::null());

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use crate::bad_input::VALID_CONFIG;
+use crate::harness::config::VALID_CONFIG;
 use crate::harness::lab::{BOUND, Lab, text, until};
 use crate::harness::status::others;
 

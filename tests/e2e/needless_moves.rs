@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use crate::elastic_ips::ELASTIC_IPS;
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, end_later};
+use crate::harness::elastic_ips::ELASTIC_IPS;
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, holds, until};
 use crate::harness::status::others;
-use crate::relay::end_later;
 
 /// The default of `policy.min_hold_s`. The wait after one failed failback is twice as long.
 const MIN_HOLD: Duration = Duration::from_secs(10);

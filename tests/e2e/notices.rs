@@ -4,11 +4,10 @@ use std::thread::scope;
 
 use vip_lab::control::Request;
 
-use crate::elastic_ips::ELASTIC_IPS;
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, end_later};
+use crate::harness::elastic_ips::ELASTIC_IPS;
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::harness::status::others;
-use crate::relay::end_later;
 
 /// How a host leaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,7 +57,7 @@ fn owner_leaves(name: &str, how: Departure) -> (Lab, String) {
 fn zone_member_leaves(name: &str, how: Departure, is_owner: bool) {
     let (lab, owner) = Lab::zonal(name, &LONG_CHECK_TIMEOUT);
     let host = if is_owner { &owner } else { others(&owner)[0] };
-    leaves(&lab, how, host, &crate::zonal::client(host));
+    leaves(&lab, how, host, &crate::harness::zonal::client(host));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::harness::status::others;
-use crate::zonal::client;
+use crate::harness::zonal::client;
 
 const SERVED_GAUGE: &str = "vipd_clients_served";
 

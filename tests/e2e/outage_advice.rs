@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
 
-use crate::elastic_ips::ELASTIC_IPS;
+use crate::harness::aws_cli::{run_as_operator, run_recovery_commands};
+use crate::harness::elastic_ips::ELASTIC_IPS;
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::harness::status::others;
-use crate::rescue::{run_as_operator, run_recovery_commands};
 
 const LONGER_THAN_A_TURN: Duration = Duration::from_secs(7);
 

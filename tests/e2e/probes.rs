@@ -8,49 +8,7 @@ use vipd_engine::decide::timing::PORT_PROBE_INTERVAL;
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::harness::status::others;
 
-/// Returns what each member in `status` knows about each other member.
-fn contacts(status: &serde_json::Value) -> impl Iterator<Item = &serde_json::Value> {
-    let members = status["members"].as_array().into_iter().flatten();
-    members.flat_map(|member| member["contacts"].as_array().into_iter().flatten())
-}
-
 impl Lab {
-    /// Waits until every member has reached the service port of every other one.
-    pub fn wait_for_all_probes(&self) {
-        until("all probes are answered", BOUND, || {
-            let (_, status) = self.vipctl_json("az-a", &["status"]);
-            holds(contacts(&status).filter(|contact| contact["open_ports"][0] == 8080).count() == 6, || {
-                status.to_string()
-            })
-        });
-    }
-
-    pub fn drop_arriving(&self, member: &str, packets: &str) {
-        let chain = format!(
-            "chain input {{ type filter hook input priority 0; iifname eth0 {packets} counter drop; }}"
-        );
-        self.exec_in(member, &["nft", &format!("table inet host {{ {chain}; }}")]);
-    }
-
-    /// Appends `lines` to each `haproxy.cfg`, restarts HAProxy, and calls `before` for each member. Then starts vipd,
-    /// which must not be running yet.
-    pub fn start_with_frontends(&self, lines: &str, before: impl Fn(&str)) {
-        for member in MEMBERS {
-            let path = self.dir.join(member).join("haproxy.cfg");
-            std::fs::write(&path, std::fs::read_to_string(&path).unwrap() + lines).unwrap();
-            self.ok(&["kill", member, "--only", "haproxy"]);
-            self.ok(&["start", member, "--only", "haproxy"]);
-            before(member);
-        }
-        MEMBERS.iter().for_each(|member| drop(self.ok(&["start", member, "--only", "vipd"])));
-    }
-
-    /// Returns how many packets the rule of [`drop_arriving`](Self::drop_arriving) has dropped.
-    fn dropped_by(&self, member: &str) -> u64 {
-        let rules = self.exec_in(member, &["nft", "list table inet host"]);
-        rules.split_once("counter packets ").unwrap().1.split(' ').next().unwrap().parse().unwrap()
-    }
-
     /// Returns how many sessions the clients' frontend has had.
     fn sessions(&self, member: &str) -> u64 {
         let mut socket = UnixStream::connect(self.dir.join(member).join("haproxy.sock")).unwrap();

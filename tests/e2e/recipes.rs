@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
-use crate::haproxy::MasterWorker;
+use crate::harness::haproxy::MasterWorker;
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
 use crate::harness::status::others;
 

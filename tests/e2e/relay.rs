@@ -4,9 +4,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use vip_lab::load::held::{Clients, Seen};
-
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, SETTLE_TIME, end_later};
 use crate::harness::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::harness::machine;
 use crate::harness::status::others;
@@ -14,72 +12,9 @@ use crate::harness::status::others;
 /// How many clients each test has.
 const CLIENTS: usize = 200;
 
-/// In this time each client sends several requests after the last move.
-const SETTLE_TIME: Duration = Duration::from_millis(1_500);
-
 /// Every client gets its reset within this time. The owner notices lost packets after three probes, one a second, and a
 /// client retransmits 3 s and 6.2 s after its first packet.
 const RESET_WITHIN: Duration = Duration::from_secs(8);
-
-impl Lab {
-    /// Transfers the VIP to `to`, and asserts that the routes point there.
-    pub fn move_to(&self, to: &str) {
-        self.transfer_to(to);
-        self.routes_point_to(to).unwrap();
-    }
-
-    /// Transfers the VIP to `to`, and retries while that is refused as too early. The cluster allows one transfer a
-    /// second (FAULTS 67), and a member that has just started cannot lead.
-    pub fn transfer_to(&self, to: &str) {
-        until(&format!("the VIP moves to {to}"), BOUND, || {
-            let (code, answer) = self.vipctl_json(to, &["transfer-leader", "--to", to]);
-            let passes = ["one transfer a second", "has just started"];
-            let too_soon =
-                answer["error"]["cause"].as_str().is_some_and(|c| passes.iter().any(|p| c.contains(p)));
-            assert!(code == 0 || (code == 4 && too_soon), "{answer}");
-            holds(code == 0, || answer.to_string())
-        });
-    }
-
-    /// Waits until `member` has set up its relay. A new cluster is steady before that, and refuses a move to the
-    /// member.
-    pub fn wait_until_accepts_moves(&self, owner: &str, member: &str) {
-        self.wait_for_status(owner, &format!("{member} accepts a move"), |s| !s.member(member).quarantined);
-    }
-
-    /// Waits until the cluster is steady and a move to any member would keep the connections. Returns the owner.
-    pub fn relay_is_ready(&self) -> String {
-        let owner = self.steady();
-        self.wait_until_moves_keep_connections(&owner);
-        self.wait_for_status(&owner, "every member accepts a move", |s| {
-            s.members.iter().all(|m| !m.reachable || !m.quarantined)
-        });
-        self.wait_for_status(&owner, "every host forwards to the owner", |s| {
-            let mut relays = s.members.iter().filter(|m| m.name != owner).filter_map(|m| m.relay.as_ref());
-            relays.all(|relay| relay.forwards_to.as_ref() == Some(&owner))
-        });
-        owner
-    }
-
-    pub fn wait_until_moves_keep_connections(&self, owner: &str) {
-        self.wait_for_status(owner, "every target keeps connections", |s| {
-            let targets = s.members.iter().filter(|m| m.name != owner);
-            targets.map(|m| m.resets_connections.as_deref()).all(|why| why == Some(""))
-        });
-    }
-
-    /// Waits until `asked` reports that `member` still serves this many connections.
-    pub fn wait_for_relayed_connections(&self, asked: &str, member: &str, connections: usize) {
-        self.wait_for_status(asked, &format!("{member} still serves {connections}"), |s| {
-            s.member(member).relay.as_ref().is_some_and(|relay| relay.connections == connections)
-        });
-    }
-}
-
-pub fn end_later(clients: Clients) -> Seen {
-    std::thread::sleep(SETTLE_TIME);
-    clients.end().unwrap()
-}
 
 #[test]
 fn a_transfer_resets_no_connection() {

@@ -1,46 +1,11 @@
 //! Reloads by SIGHUP: which settings a running member applies, and how it treats an invalid file.
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-use vip_lab::control::Request;
 
+use crate::harness::config::RELOAD_MESSAGES;
 use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::harness::status::{Status, others};
-
-/// The log messages of a successful reload and of a refused one.
-const RELOAD_MESSAGES: [&str; 2] = ["the configuration was reloaded", "the old configuration stays in force"];
-
-impl Lab {
-    pub fn pid(&self, member: &str) -> Pid {
-        let status = self.ask(&Request::Status);
-        let all = status["processes"].as_array().unwrap();
-        let vipd = all.iter().find(|p| p["member"] == member && p["process"] == "vipd").unwrap();
-        Pid::from_raw(i32::try_from(vipd["pid"].as_i64().unwrap()).unwrap()).unwrap()
-    }
-
-    fn reload_count(&self, member: &str) -> usize {
-        let log = self.vipd_log(member);
-        RELOAD_MESSAGES.iter().map(|words| log.matches(words).count()).sum()
-    }
-
-    fn send_sighup(&self, member: &str) {
-        kill_process(self.pid(member), Signal::HUP).unwrap();
-    }
-
-    /// Sends SIGHUP, and waits until the member has reloaded or refused its configuration.
-    pub fn reload(&self, member: &str) {
-        let before = self.reload_count(member);
-        self.send_sighup(member);
-        until(&format!("{member} has reloaded"), BOUND, || {
-            holds(self.reload_count(member) == before + 1, || self.vipd_log(member))
-        });
-    }
-
-    pub fn configure(&self, sets: &[&str]) {
-        let sets = sets.iter().flat_map(|s| ["--set", s]);
-        self.ok(&["config"].into_iter().chain(sets).collect::<Vec<_>>());
-    }
-}
 
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]

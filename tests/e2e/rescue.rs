@@ -1,35 +1,8 @@
 //! The commands of docs/RUNBOOK.md make the last healthy host serve without a majority.
 
-use std::os::unix::fs::PermissionsExt as _;
-
-use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, holds, programs_dir, text, until};
+use crate::harness::aws_cli::run_recovery_commands;
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, holds, until};
 use crate::harness::status::others;
-
-const PAGE: &str = include_str!("../../docs/RUNBOOK.md");
-
-/// Runs the page's commands on the client's host. `ssh` connects to the survivor, whichever host the page names.
-pub fn run_recovery_commands(lab: &Lab, survivor: &str) {
-    let block = PAGE.split_once("```console\n").unwrap().1.split_once("```").unwrap().0;
-    assert!(block.lines().count() <= 4, "{block}");
-    run_as_operator(lab, survivor, &block.replace("$ ", ""));
-}
-
-/// Runs `commands` on a host that has the AWS CLI, and whose `ssh` connects to `survivor`.
-pub fn run_as_operator(lab: &Lab, survivor: &str, commands: &str) {
-    let (namespace, dir) = (lab.namespace(survivor), lab.dir.display());
-    let ssh = format!(
-        "#!/bin/sh\nshift 2\nexport PATH={}:/usr/sbin:/usr/bin VIPCTL_ENDPOINTS=unix:{dir}/{survivor}/admin.sock\n\
-         exec nsenter --net={namespace} \"$@\"\n",
-        programs_dir().display()
-    );
-    std::fs::write(lab.dir.join("ssh"), ssh).unwrap();
-    std::fs::set_permissions(lab.dir.join("ssh"), std::fs::Permissions::from_mode(0o755)).unwrap();
-    let script = format!("cd {dir}; PATH={dir}:$PATH\n{commands}");
-    let mut inside = lab.command(&["ns", "client", "--", "env", "-i"]);
-    let output =
-        inside.args(crate::aws_commands::environment(lab)).args(["sh", "-ec", &script]).output().unwrap();
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
-}
 
 /// The cluster takes over again when the majority returns.
 #[test]

@@ -2,14 +2,8 @@
 
 use crate::harness::lab::{BOUND, Lab, MEMBERS, until};
 use crate::harness::machine;
+use crate::harness::moves::owner_last;
 use crate::harness::status::others;
-
-/// Returns the members with the owner last, as the runbook recommends.
-pub fn owner_last(owner: &str) -> Vec<&'static str> {
-    let mut order = MEMBERS.to_vec();
-    order.sort_by_key(|m| *m == owner);
-    order
-}
 
 impl Lab {
     /// Starts the member like a new instance with the same network interface: without data and without the VIP.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use vip_lab::load::held::Clients;
 
-use crate::elastic_ips::ELASTIC_IPS;
-use crate::haproxy::MasterWorker;
 use crate::harness::clients::Expect as _;
+use crate::harness::elastic_ips::ELASTIC_IPS;
+use crate::harness::haproxy::MasterWorker;
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, VIP, text, until};
 use crate::harness::status::others;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::elastic_ips::ELASTIC_IPS;
+use crate::harness::elastic_ips::ELASTIC_IPS;
 use crate::harness::lab::{BOUND, Lab, VIP, holds, until};
 
 /// This covers three of the lab's stalls, and the moments between them in which the host runs.

@@ -1,12 +1,7 @@
 //! With any one fault of RUNBOOK.md, `vipctl status` fits one screen, and begins with the result and the cause.
 
-use std::process::{Command, Stdio};
-
-use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, holds, text, until};
+use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, holds, until};
 use crate::harness::status::{Status, others};
-
-const ROWS: usize = 40;
-const COLUMNS: usize = 100;
 
 const TABLES: [&str; 4] = ["rtb-0a", "rtb-0b", "rtb-0c", "rtb-003"];
 
@@ -21,20 +16,6 @@ impl Lab {
     fn steady_owner(&self) -> String {
         let is_calm = |s: &Status| s.state == "steady" && s.members.iter().all(|m| !m.quarantined);
         self.wait_for_status("az-a", "steady", is_calm).owner.unwrap()
-    }
-
-    /// Returns what `vipctl status` prints on a terminal, including standard error. Asserts that it fits one screen.
-    pub fn screen(&self, member: &str) -> String {
-        let vipctl = self.command(&["vipctl", member, "--", "status"]);
-        let words = std::iter::once(vipctl.get_program()).chain(vipctl.get_args());
-        let words: Vec<_> = words.map(|word| format!("'{}'", word.display())).collect();
-        let line = format!("stty cols {COLUMNS}; exec {}", words.join(" "));
-        let mut script = Command::new("script");
-        script.args(["--quiet", "--command", &line, "/dev/null"]).env("NO_COLOR", "1").stdin(Stdio::null());
-        let screen = text(&script.output().unwrap().stdout).replace('\r', "");
-        let fits = screen.lines().count() <= ROWS && screen.lines().all(|row| row.chars().count() <= COLUMNS);
-        assert!(fits, "{screen}");
-        screen
     }
 
     /// Waits until the headline contains `result` and the first problem contains `cause`. Every screen until then must

@@ -2,26 +2,13 @@
 
 use serde_json::Value;
 
+use crate::harness::certificates::vipctl_at;
 use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 use crate::harness::status::{Status, others};
 
 /// Runs vipctl from the client's network against the operators' port of az-a, with the certificate of `who`.
 fn vipctl_as(lab: &Lab, who: &str, verb: &[&str]) -> (i32, Value) {
     vipctl_at(lab, "az-a", who, verb)
-}
-
-pub fn vipctl_at(lab: &Lab, member: &str, who: &str, verb: &[&str]) -> (i32, Value) {
-    let zone = MEMBERS.iter().position(|m| *m == member).unwrap() + 1;
-    let endpoint = format!("https://10.0.{zone}.10:7401");
-    let file = |name: &str| lab.dir.join(name).display().to_string();
-    let (ca, cert, key) = (file("pki/ca.pem"), file(&format!("{who}.pem")), file(&format!("{who}.key")));
-    let mut command = vec!["ns", "client", "--", env!("CARGO_BIN_EXE_vipctl"), "-o", "json"];
-    command.extend(["--endpoint", &endpoint, "--ca", &ca, "--cert", &cert, "--key", &key]);
-    command.extend(verb);
-    let output = lab.run(&command);
-    let json =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {}", text(&output.stderr)));
-    (output.status.code().unwrap(), json)
 }
 
 #[test]

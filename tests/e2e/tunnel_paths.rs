@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use vip_lab::control::Request;
 
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, end_later};
 use crate::harness::lab::{BOUND, DEFAULT_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until};
 use crate::harness::machine;
 use crate::harness::status::others;
-use crate::relay::end_later;
 
 impl Lab {
     /// Opens a connection every 50 ms, and waits up to 5 s for each response. Returns the member that answered each

@@ -1,6 +1,6 @@
 //! The previous release and this version run in one cluster, as they do during a rolling upgrade or downgrade.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -8,24 +8,18 @@ use serde_json::Value;
 use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 use vipd_model::Release;
-use vipd_testkit::tool::tool;
 
 use crate::harness::clients::Expect as _;
-use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
+use crate::harness::lab::{
+    BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, released, text, until,
+};
+use crate::harness::moves::owner_last;
 use crate::harness::status::others;
-use crate::rolling::owner_last;
 
 /// How many connections are opened at a time.
 const CLIENTS: usize = 50;
 /// How late the routes take effect during a rolling upgrade.
 const LAG_MS: &str = "1500";
-
-/// Returns the path at which `cluster/setup.sh released` has put `program` of the previous release.
-pub fn released(program: &str) -> PathBuf {
-    let path = tool("released").join(Release::PREVIOUS.to_string()).join(program);
-    assert!(path.exists(), "{} is missing: ./cluster/setup.sh released", path.display());
-    path
-}
 
 impl Lab {
     fn up_with_program(name: &str, vipd: &Path, options: &[&str]) -> Self {

@@ -1,31 +1,17 @@
 //! With zonal routing every zone serves itself. Each zone has a client, which sees which member's HAProxy answers.
 
 use serde_json::Value;
-use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 
-use crate::doctor::{failed_findings, not_ok};
-use crate::harness::clients::Expect as _;
+use crate::harness::clients::{Expect as _, end_later};
+use crate::harness::doctor::{failed_findings, not_ok};
 use crate::harness::lab::{
     BOUND, DEFAULT_CHECK_TIMEOUT, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, text, until,
 };
 use crate::harness::load::Load;
 use crate::harness::machine;
-use crate::harness::status::{Status, eni, others};
-use crate::relay::end_later;
-
-/// How many connections each zone's client holds.
-const HELD: usize = 30;
-
-const SHORT_HOLD: [&str; 2] = ["--set", "policy.min_hold_s=2"];
-
-pub fn client(member: &str) -> String {
-    member.replace("az-", "client-")
-}
-
-fn table(member: &str) -> String {
-    member.replace("az-", "rtb-0")
-}
+use crate::harness::status::{eni, others};
+use crate::harness::zonal::{HELD, SHORT_HOLD, client, table};
 
 /// New and held connections from one zone.
 struct Traffic {
@@ -43,29 +29,6 @@ impl Traffic {
 }
 
 impl Lab {
-    /// Starts a lab with zonal routing, and waits until it is at rest. Returns the lab and its owner.
-    pub fn zonal(name: &str, options: &[&str]) -> (Self, String) {
-        let lab = Self::up_with(name, &[&["--routing", "zonal"], &SHORT_HOLD[..], options].concat());
-        let owner = lab.wait_for_zonal_service();
-        (lab, owner)
-    }
-
-    fn wait_for_zonal_service(&self) -> String {
-        MEMBERS.into_iter().for_each(|member| self.zone_reaches(member, member));
-        let is_ready = |s: &Status| {
-            let is_linked = s
-                .members
-                .iter()
-                .all(|m| !m.quarantined && m.resets_connections.as_deref().is_none_or(str::is_empty));
-            s.state == "steady" && s.routing == "zonal" && s.warnings.is_empty() && is_linked
-        };
-        self.wait_for_status("az-a", "zonal routing is at rest", is_ready).owner.unwrap()
-    }
-
-    pub fn zone_reaches(&self, zone: &str, server: &str) {
-        self.reaches(&client(zone), VIP, server);
-    }
-
     /// Waits until another member answers the clients in the zone of `member`, and returns it.
     fn substitute_for(&self, member: &str) -> String {
         until(&format!("another member serves the zone of {member}"), BOUND * 2, || {
@@ -74,26 +37,12 @@ impl Lab {
         })
     }
 
-    pub fn hold_connections_from(&self, zone: &str) -> Clients {
-        self.clients_from(&client(zone), &format!("{VIP}:8080"), HELD)
-    }
-
     fn traffic(&self, zone: &str, server: &str) -> Traffic {
         Traffic {
             zone: zone.to_owned(),
             load: self.load_from(&client(zone), VIP, server),
             held: self.hold_connections_from(zone),
         }
-    }
-
-    /// Waits until the packets of a zone enter at a member that is `wanted`.
-    pub fn wait_for_entry_at(&self, zone: &str, wanted: impl Fn(&str) -> bool) {
-        until(&format!("the packets of {zone} follow the route"), BOUND, || {
-            let routes = self.ask(&Request::Routes);
-            let route =
-                routes.as_array().unwrap().iter().find(|route| route["table"] == table(zone)).unwrap();
-            holds(wanted(route["effective_member"].as_str().unwrap()), || route.to_string())
-        });
     }
 
     fn tables_swapped_since(&self, since: u64) -> Vec<String> {

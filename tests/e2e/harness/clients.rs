@@ -10,6 +10,9 @@ use crate::harness::lab::{Lab, VIP, print_measurement};
 /// How often each connection sends a request.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 
+/// In this time each client sends several requests after the last move.
+pub const SETTLE_TIME: Duration = Duration::from_millis(1_500);
+
 impl Lab {
     /// Opens `count` connections to the VIP, and returns when each has carried a request.
     pub fn clients(&self, count: usize) -> Clients {
@@ -61,4 +64,9 @@ impl Expect for Seen {
     fn assert_senders_were_reset(&self, what: &str) {
         assert!(self.broken.values().sum::<usize>() == self.opened && self.hung == 0, "{what}: {self:?}");
     }
+}
+
+pub fn end_later(clients: Clients) -> Seen {
+    std::thread::sleep(SETTLE_TIME);
+    clients.end().unwrap()
 }

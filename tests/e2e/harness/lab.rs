@@ -8,10 +8,13 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt as _;
+use rustix::process::Pid;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use vip_lab::control::{self, Request};
+use vipd_model::Release;
 use vipd_testkit::lab_process::{lab_directory, with_priority};
+use vipd_testkit::tool::tool;
 
 use crate::harness::machine;
 
@@ -79,6 +82,13 @@ pub fn print_measurement(words: &str) {
 /// The directory of the programs that were built with this test.
 pub fn programs_dir() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_vipd")).parent().unwrap()
+}
+
+/// Returns the path at which `cluster/setup.sh released` has put `program` of the previous release.
+pub fn released(program: &str) -> PathBuf {
+    let path = tool("released").join(Release::PREVIOUS.to_string()).join(program);
+    assert!(path.exists(), "{} is missing: ./cluster/setup.sh released", path.display());
+    path
 }
 
 pub fn text(bytes: &[u8]) -> String {
@@ -251,6 +261,13 @@ impl Lab {
             eprintln!("{call}");
         }
         eprintln!("--- all of it is in {}", self.dir.display());
+    }
+
+    pub fn pid(&self, member: &str) -> Pid {
+        let status = self.ask(&Request::Status);
+        let all = status["processes"].as_array().unwrap();
+        let vipd = all.iter().find(|p| p["member"] == member && p["process"] == "vipd").unwrap();
+        Pid::from_raw(i32::try_from(vipd["pid"].as_i64().unwrap()).unwrap()).unwrap()
     }
 }
 

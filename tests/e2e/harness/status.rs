@@ -1,7 +1,7 @@
 //! Reads the members' status and the routes in EC2, and waits for them to change.
 
-use std::process::Output;
-use std::time::Duration;
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -13,6 +13,12 @@ use crate::harness::lab::{BOUND, Lab, MEMBERS, block_on, holds, text, until};
 
 /// A healthy cluster responds within milliseconds.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A difference between the members counts after three seconds, so the tests watch for longer.
+const WATCH_TIME: Duration = Duration::from_secs(5);
+
+const SCREEN_ROWS: usize = 40;
+const SCREEN_COLUMNS: usize = 100;
 
 /// The fields of `vipctl status -o json` that the tests use.
 #[derive(Debug, Deserialize)]
@@ -206,6 +212,42 @@ impl Lab {
     /// Returns the members whose hosts have the VIP.
     pub fn members_with_address(&self) -> Vec<&'static str> {
         MEMBERS.into_iter().filter(|m| self.has_address(m)).collect()
+    }
+
+    pub fn wait_for_service(&self) {
+        let (code, said) = self.vipctl_json("az-a", &["in-service", "--all", "--wait", "30s"]);
+        assert_eq!(code, 0, "{said}");
+    }
+
+    pub fn wait_until_in_service(&self, member: &str) {
+        self.wait_for_status(member, "it answers", |_| true);
+        self.ok(&["vipctl", member, "--", "in-service", "--wait", "20s"]);
+    }
+
+    /// Asserts for some seconds that no member has claimed the VIP since `before`.
+    pub fn assert_nothing_moves(&self, before: &Status) {
+        let (owner, begun) = (before.owner.as_deref().unwrap(), Instant::now());
+        until("the watch ends", BOUND + WATCH_TIME, || {
+            let status = self.status(owner)?;
+            assert_eq!(status.epoch, before.epoch, "{status:?}");
+            holds(begun.elapsed() >= WATCH_TIME, || "not yet".into())
+        });
+        self.routes_point_to(owner).unwrap();
+    }
+
+    /// Returns what `vipctl status` prints on a terminal, including standard error. Asserts that it fits one screen.
+    pub fn screen(&self, member: &str) -> String {
+        let vipctl = self.command(&["vipctl", member, "--", "status"]);
+        let words = std::iter::once(vipctl.get_program()).chain(vipctl.get_args());
+        let words: Vec<_> = words.map(|word| format!("'{}'", word.display())).collect();
+        let line = format!("stty cols {SCREEN_COLUMNS}; exec {}", words.join(" "));
+        let mut script = Command::new("script");
+        script.args(["--quiet", "--command", &line, "/dev/null"]).env("NO_COLOR", "1").stdin(Stdio::null());
+        let screen = text(&script.output().unwrap().stdout).replace('\r', "");
+        let fits = screen.lines().count() <= SCREEN_ROWS
+            && screen.lines().all(|row| row.chars().count() <= SCREEN_COLUMNS);
+        assert!(fits, "{screen}");
+        screen
     }
 }
 

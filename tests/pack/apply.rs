@@ -4,12 +4,14 @@ use std::net::TcpListener;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
-use crate::booted::Booted;
-use crate::setup::Operator;
-use crate::tools::{BOUND, holds, text, until};
-use crate::walk::{APPLICATION, MEMBERS, StopOnDrop, Vpc, run_application, run_client, wait_for_responses};
-use crate::year::{
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, text, until};
+use crate::init_and_install::Operator;
+use crate::maintenance::{
     RELAXED_TIMEOUTS, boot, certificate, init_and_apply, revokes, wait_for_response, wait_until_steady,
+};
+use crate::manual_setup::{
+    APPLICATION, MEMBERS, StopOnDrop, Vpc, run_application, run_client, wait_for_responses,
 };
 
 /// Sets up az-a, az-b and `third`, and asserts that no request fails during `tasks`. az-a is the owner. `tasks` also gets

@@ -3,11 +3,11 @@
 use std::net::TcpListener;
 use std::sync::atomic::AtomicBool;
 
-use crate::setup::Operator;
-use crate::walk::{APPLICATION, StopOnDrop, Vpc, run_application};
-use crate::year::{
+use crate::init_and_install::Operator;
+use crate::maintenance::{
     RELAXED_TIMEOUTS, boot, documented_command, init_and_apply, wait_for_response, wait_until_steady,
 };
+use crate::manual_setup::{APPLICATION, StopOnDrop, Vpc, run_application};
 
 const PAGE: &str = "docs/RUNBOOK.md";
 

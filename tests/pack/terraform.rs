@@ -4,7 +4,7 @@ use std::process::Command;
 
 use vipd_config::Config;
 
-use crate::tools::{ROOT, ok, read};
+use crate::harness::tools::{ROOT, ok, read};
 
 #[test]
 fn the_current_module_was_applied() {

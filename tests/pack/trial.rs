@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::booted::Booted;
-use crate::package::package;
-use crate::tools::{BOUND, holds, read, text, until};
+use crate::deb::package;
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, read, text, until};
 
 const APT_GET: &str = "#!/bin/sh\ncase $* in *install*) exec dpkg --install /tmp/vipd.deb ;; esac\n";
 

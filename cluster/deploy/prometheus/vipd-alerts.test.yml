@@ -986,7 +986,7 @@ tests:
       - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-a"}', values: '0 1 0x18'}
       - {series: 'vipd_has_leader{job="vipd-edge",instance="az-a"}', values: '1x20'}
     promql_expr_test:
-      # tests/pack/files.rs checks that this is the dashboard's query.
+      # tests/pack/shipped_files.rs checks that this is the dashboard's query.
       - eval_time: 0s
         expr: &served 'min(probe_success{job="probe-vipd-edge"}) == 0 or min(1 - vipd_outage_suspected{job="vipd-edge"} and vipd_has_leader{job="vipd-edge"} == scalar(max(vipd_has_leader{job="vipd-edge"}))) == 0 or min(vipd_clients_served{job="vipd-edge"}) or min(min_over_time(vipd_clients_served{job="vipd-edge"}[30s])) == 0 or min(1 - max_over_time(vipd_outage_suspected{job="vipd-edge"}[30s]) and vipd_has_leader{job="vipd-edge"} == scalar(max(vipd_has_leader{job="vipd-edge"}))) == 0'
         exp_samples: [{labels: '{}', value: 1}]

@@ -7,7 +7,7 @@
 //! - The lab provides EC2, IMDS and the role's credentials, so the example also gets `endpoint_url`.
 //! - `vip-lab ec2` stands in for the administrator's `aws ec2` commands.
 //! - dpkg installs the package, because apt has no network.
-//! - HAProxy's maxconn is smaller, as in package.rs.
+//! - HAProxy's maxconn is smaller, as in `deb.rs`.
 //!
 //! The only other edits are those that every user makes: the route tables, the application servers, and the operators'
 //! port, which is off by default.
@@ -23,12 +23,12 @@ use std::time::Duration;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
-
-use crate::boot::{boot, wait_for_termination_hook};
-use crate::booted::Booted;
-use crate::package::package;
-use crate::tools::{BOUND, holds, ok, run, text, until};
 use vipd_testkit::lab_process::{lab_directory, with_priority};
+
+use crate::deb::package;
+use crate::harness::auto_scaling::{boot, wait_for_termination_hook};
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, ok, run, text, until};
 
 pub const MEMBERS: [&str; 3] = ["az-a", "az-b", "az-c"];
 const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];
@@ -337,7 +337,7 @@ pub fn wait_until_served_by(member: &str) {
 }
 
 #[test]
-#[ignore = "release: it boots four hosts; `setup` covers the README's commands"]
+#[ignore = "release: it boots four hosts; `init_and_install` covers the README's commands"]
 fn the_manual_steps_set_up_a_cluster() {
     let vpc = Vpc::up("walk");
     prepare_aws(&vpc);

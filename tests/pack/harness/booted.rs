@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-
-use crate::tools::{BOUND, holds, run, text, until};
 use vipd_testkit::tool::tool;
+
+use crate::harness::tools::{BOUND, holds, run, text, until};
 
 /// Boots the container. `$0` is an empty directory, and `$@` are nspawn's network options. The mounts are in this
 /// shell's own namespace, so they disappear when it exits. The boot target starts none of this machine's units.

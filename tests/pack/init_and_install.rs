@@ -1,7 +1,7 @@
 //! Runs the README's commands exactly as written. They lead from three hosts with HAProxy and the package to a VIP that
 //! responds and survives a move.
 //!
-//! The hosts are the same as in `walk`. A stand-in for `ssh` enters them as root. The real AWS CLI calls the lab's EC2,
+//! The hosts are the same as in `manual_setup.rs`. A stand-in for `ssh` enters them as root. The real AWS CLI calls the lab's EC2,
 //! which has no security groups and no IAM. tests/e2e/init.rs tests those calls against moto.
 
 use std::net::TcpListener;
@@ -12,16 +12,16 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 use serde_json::Value;
+use vipd_testkit::tool::tool;
 
-use crate::booted::Booted;
-use crate::package::package;
-use crate::tools::{BOUND, holds, read, text, until};
-use crate::walk::{
+use crate::deb::package;
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, read, text, until};
+use crate::maintenance::{edit_and_apply, remove_cluster};
+use crate::manual_setup::{
     APPLICATION, MEMBERS, StopOnDrop, Vpc, install_haproxy, ip, run_application, run_client,
     wait_for_responses, wait_until_served_by,
 };
-use crate::year::{edit_and_apply, remove_cluster};
-use vipd_testkit::tool::tool;
 
 /// A wrapper for the AWS CLI, which takes seconds to start. If `~/answers` exists, the wrapper caches the descriptions
 /// of interfaces there. Only a test that changes no interface may create that directory.

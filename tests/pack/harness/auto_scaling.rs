@@ -1,8 +1,8 @@
 //! A host that Auto Scaling launches to replace a lost one. It runs the boot script of cluster/terraform
 //! (docs/TERRAFORM.md). Only the AWS CLI is a stand-in.
 
-use crate::booted::Booted;
-use crate::tools::{BOUND, holds, read, until};
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, read, until};
 
 const SECRET: &str = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:vipd/member-AbCdEf";
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use serde_json::Value;
-
-use crate::tools::{ok, read, repo};
 use vipd_testkit::tool::tool;
+
+use crate::harness::tools::{ok, read, repo};
 
 fn promtool(arguments: &[&str]) -> String {
     ok(Command::new(tool("promtool")).args(arguments).current_dir(repo("cluster/deploy/prometheus")))

@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
-use crate::tools::{ok, read, repo};
 use vipd_testkit::tool::tool;
+
+use crate::harness::tools::{ok, read, repo};
 
 const UNIT: &str = "cluster/packaging/systemd/vipd.service";
 

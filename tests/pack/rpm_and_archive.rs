@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::booted::Booted;
-use crate::package::{configure, package};
-use crate::tools::{BOUND, holds, ok, repo, text, until};
 use vipd_testkit::tool::tool;
+
+use crate::deb::{configure, package};
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, ok, repo, text, until};
 
 /// Runs the script on the Debian package, and returns the path of the result.
 fn build(script: &str) -> PathBuf {

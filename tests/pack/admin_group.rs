@@ -1,8 +1,8 @@
 //! `admin.group` under the shipped unit, which has a dynamic user. Also checks that a purge names the keys that it
 //! leaves.
 
-use crate::booted::Booted;
-use crate::tools::{BOUND, holds, read, text, until};
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, read, text, until};
 
 const UNIT: &str = "vipd.service";
 

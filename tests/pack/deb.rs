@@ -8,10 +8,10 @@ use std::sync::OnceLock;
 
 use serde_json::Value;
 
-use crate::booted::Booted;
-use crate::notify::config;
-use crate::stall::stall;
-use crate::tools::{BOUND, holds, ok, read, repo, text, until};
+use crate::harness::booted::Booted;
+use crate::harness::stall::stall;
+use crate::harness::tools::{BOUND, holds, ok, read, repo, text, until};
+use crate::sd_notify::config;
 
 const UNIT: &str = "vipd.service";
 

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use crate::booted::Booted;
-use crate::package::configured;
-use crate::tools::{BOUND, holds, read, text, until};
+use crate::deb::configured;
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, read, text, until};
 
 const UNIT: &str = "vipd-check@host-1.service";
 

@@ -3,11 +3,11 @@
 use serde_json::Value;
 
 use crate::apply::{terminate, under_load};
-use crate::booted::Booted;
-use crate::setup::Operator;
-use crate::tools::{BOUND, holds, read, until};
-use crate::walk::{MEMBERS, ip};
-use crate::year::{certificate, init_and_apply, revokes, wait_until_steady};
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, read, until};
+use crate::init_and_install::Operator;
+use crate::maintenance::{certificate, init_and_apply, revokes, wait_until_steady};
+use crate::manual_setup::{MEMBERS, ip};
 
 /// Returns the numbered steps below a heading of the manual.
 fn documented_steps(page: &str, heading: &str) -> Vec<String> {

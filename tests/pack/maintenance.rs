@@ -1,4 +1,4 @@
-//! Runs the manual's maintenance tasks under load, on a cluster that is installed as in `setup.rs`. Each task has three
+//! Runs the manual's maintenance tasks under load, on a cluster that is installed as in `init_and_install.rs`. Each task has three
 //! parts: an edit of `group.toml` or a command from the docs, `vipctl init`, and `apply.sh`.
 
 use std::net::TcpListener;
@@ -9,10 +9,10 @@ use std::time::Duration;
 use serde_json::Value;
 use vipd_transport::tls::{describe, revoked};
 
-use crate::booted::Booted;
-use crate::setup::{Operator, with_package};
-use crate::tools::{BOUND, holds, read, text, until};
-use crate::walk::{APPLICATION, StopOnDrop, Vpc, install_haproxy, run_application, run_client};
+use crate::harness::booted::Booted;
+use crate::harness::tools::{BOUND, holds, read, text, until};
+use crate::init_and_install::{Operator, with_package};
+use crate::manual_setup::{APPLICATION, StopOnDrop, Vpc, install_haproxy, run_application, run_client};
 
 const ZONES: [&str; 4] = ["az-a", "az-b", "az-c", "az-d"];
 const SECOND_VIP: &str = "192.168.77.11";

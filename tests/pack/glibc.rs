@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
-use crate::tools::ok;
 use vipd_testkit::tool::tool;
+
+use crate::harness::tools::ok;
 
 /// RHEL 9 and Amazon Linux 2023 have this version, and Ubuntu 22.04 has 2.35.
 const GLIBC: (u32, u32) = (2, 34);

@@ -1,7 +1,7 @@
 //! The unit `vipd-notify`, and the Unix group that may read vipd's status.
 
-use crate::package::configured;
-use crate::tools::{BOUND, holds, read, text, until};
+use crate::deb::configured;
+use crate::harness::tools::{BOUND, holds, read, text, until};
 
 /// Logs its arguments, its user, and the exit code of a command that needs the operator role.
 const SCRIPT: &str = "#!/bin/sh\n\

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::stall::stall;
-use crate::tools::{BOUND, holds, until};
+use crate::harness::stall::stall;
+use crate::harness::tools::{BOUND, holds, until};
 
 /// The value of `WatchdogSec=` in these tests. vipd pings three times within it.
 const WATCHDOG_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -1,0 +1,6 @@
+//! What the tests share: booted hosts, the package, and a cluster of such hosts with its operator and its client.
+
+pub mod auto_scaling;
+pub mod booted;
+pub mod stall;
+pub mod tools;

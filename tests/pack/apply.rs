@@ -1,60 +1,10 @@
 //! Changes a cluster of booted hosts with `vipctl init` and `apply.sh`, while a client sends requests.
 
-use std::net::TcpListener;
-use std::sync::Mutex;
-use std::sync::atomic::AtomicBool;
-
 use crate::harness::booted::Booted;
+use crate::harness::cluster::{certificate, revokes, terminate, under_load, wait_until_steady};
+use crate::harness::operator::{Operator, init_and_apply};
 use crate::harness::tools::{BOUND, holds, text, until};
-use crate::init_and_install::Operator;
-use crate::maintenance::{
-    RELAXED_TIMEOUTS, boot, certificate, init_and_apply, revokes, wait_for_response, wait_until_steady,
-};
-use crate::manual_setup::{
-    APPLICATION, MEMBERS, StopOnDrop, Vpc, run_application, run_client, wait_for_responses,
-};
-
-/// Sets up az-a, az-b and `third`, and asserts that no request fails during `tasks`. az-a is the owner. `tasks` also gets
-/// a spare host in zone d.
-pub fn under_load(name: &str, third: &str, tasks: impl FnOnce(&Operator<'_>, &[Booted])) {
-    let vpc = Vpc::up_with(name, &["--zones", "4"]);
-    let hosts = std::thread::scope(|scope| {
-        let vpc = &vpc;
-        ["az-a", "az-b", "az-c", "az-d"]
-            .map(|zone| scope.spawn(move || boot(vpc, zone)))
-            .map(|host| host.join().unwrap())
-    });
-    let operator = Operator::new(&vpc, &hosts);
-    let (over, seen) = (AtomicBool::new(false), Mutex::default());
-    let listener = vpc.on_client(|| TcpListener::bind(APPLICATION).unwrap());
-    listener.set_nonblocking(true).unwrap();
-    std::thread::scope(|scope| {
-        let _ends = StopOnDrop([&over, &over]);
-        scope.spawn(|| run_application(&listener, &over));
-        operator.ok(&format!(
-            "mkdir answers; vipctl init 10.0.1.10 10.0.2.10 {third} --port 80 --route-table rtb-0a --operators 10.0.9.0/24"
-        ));
-        operator.ok(&format!("echo '{RELAXED_TIMEOUTS}' >>edge/group.toml"));
-        init_and_apply(&operator, "");
-        until("az-a leads", BOUND * 3, || {
-            hosts[0].run(&["vipctl", "transfer-leader", "--to", "az-a"]);
-            let said = hosts[0].show("vipd", "StatusText");
-            holds(said == "owns the VIP", || said)
-        });
-        wait_for_response(&vpc, "client", "192.168.77.10");
-        scope.spawn(|| vpc.on_client(|| run_client(&over, &seen)));
-        wait_for_responses(&seen, "az-a");
-        tasks(&operator, &hosts);
-        let seen = seen.lock().unwrap().clone();
-        let failed: Vec<_> = seen.iter().filter(|answer| answer.is_err()).collect();
-        assert!(failed.is_empty(), "of {}: {failed:?}", seen.len());
-    });
-}
-
-/// Stops everything that makes `host` a member, as if the instance were terminated.
-pub fn terminate(host: &Booted) {
-    host.ok(&["sh", "-c", "systemctl kill --signal KILL vipd; systemctl stop vipd haproxy"]);
-}
+use crate::harness::vpc::MEMBERS;
 
 fn a_clone_adds_a_port(operator: &Operator<'_>, hosts: &[Booted]) {
     let frontend =

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::deb::configured;
 use crate::harness::booted::Booted;
+use crate::harness::package::configured;
 use crate::harness::tools::{BOUND, holds, read, text, until};
 
 const UNIT: &str = "vipd-check@host-1.service";

@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
 
 use serde_json::Value;
 
 use crate::harness::booted::Booted;
+use crate::harness::package::{configure, configured, installed, package};
 use crate::harness::stall::stall;
-use crate::harness::tools::{BOUND, holds, ok, read, repo, text, until};
-use crate::sd_notify::config;
+use crate::harness::tools::{BOUND, holds, ok, read, text, until};
 
 const UNIT: &str = "vipd.service";
 
@@ -25,38 +23,6 @@ const RELEASED_CONFFILE: &str = "\
 #   systemctl enable --now vipd
 # Every key: /usr/share/doc/vipd/docs/CONFIGURATION.md
 ";
-
-/// Returns the path of the package, which is built once per run.
-pub fn package() -> &'static Path {
-    static PATH: OnceLock<PathBuf> = OnceLock::new();
-    PATH.get_or_init(|| {
-        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("deb");
-        let target = Path::new(env!("CARGO_BIN_EXE_vipd")).ancestors().nth(2).unwrap();
-        let mut build = Command::new(repo("cluster/packaging/deb/build.sh"));
-        let said = ok(build.arg("dev").arg(dir).env("CARGO_TARGET_DIR", target).current_dir(repo("")));
-        said.lines().last().unwrap().into()
-    })
-}
-
-/// Boots a host and installs the package.
-pub fn installed() -> Booted {
-    let booted = Booted::up();
-    booted.put("/root/vipd.deb", &std::fs::read(package()).unwrap());
-    booted.ok(&["dpkg", "--install", "/root/vipd.deb"]);
-    booted
-}
-
-pub fn configured(more: &str) -> Booted {
-    let booted = installed();
-    configure(&booted, more);
-    booted
-}
-
-pub fn configure(booted: &Booted, more: &str) {
-    let text =
-        config(Path::new("/var/lib/vipd"), &["az-a"]).replace("/var/lib/vipd/admin", "/run/vipd/admin");
-    booted.put("/etc/vipd/vipd.toml", (text + more).as_bytes());
-}
 
 /// Adds a drop-in to the unit. Tests use it to shorten systemd's timeouts.
 fn drop_in(booted: &Booted, lines: &str) {

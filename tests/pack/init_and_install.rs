@@ -5,56 +5,25 @@
 //! which has no security groups and no IAM. tests/e2e/init.rs tests those calls against moto.
 
 use std::net::TcpListener;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
-use std::process::Output;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 use serde_json::Value;
-use vipd_testkit::tool::tool;
 
-use crate::deb::package;
 use crate::harness::booted::Booted;
+use crate::harness::cluster::{install_haproxy, remove_cluster, with_package};
+use crate::harness::operator::{Operator, edit_and_apply};
 use crate::harness::tools::{BOUND, holds, read, text, until};
-use crate::maintenance::{edit_and_apply, remove_cluster};
-use crate::manual_setup::{
-    APPLICATION, MEMBERS, StopOnDrop, Vpc, install_haproxy, ip, run_application, run_client,
-    wait_for_responses, wait_until_served_by,
+use crate::harness::traffic::{
+    APPLICATION, StopOnDrop, run_application, run_client, wait_for_responses, wait_until_served_by,
 };
-
-/// A wrapper for the AWS CLI, which takes seconds to start. If `~/answers` exists, the wrapper caches the descriptions
-/// of interfaces there. Only a test that changes no interface may create that directory.
-const AWS: &str = r#"#!/bin/sh
-if [ "$2" = describe-network-interfaces ] && [ -d ~/answers ]; then
-    answer=~/answers/$(echo "$*" | md5sum | cut -c1-32)
-    [ -s "$answer" ] || "$REAL_AWS" "$@" >"$answer" || exit
-    exec cat "$answer"
-fi
-case $2 in
-describe-route-tables | describe-network-interfaces | describe-subnets | describe-addresses | create-route | delete-route | modify-network-interface-attribute) exec "$REAL_AWS" "$@" ;;
-*) echo stand-in ;;
-esac
-"#;
-
-/// Makes vipd call the lab's EC2.
-const LAB_EC2: (&str, &str) = (
-    "/etc/systemd/system/vipd.service.d/lab.conf",
-    "[Service]\nEnvironment=AWS_ENDPOINT_URL_EC2=http://10.0.0.2:5000\n",
-);
+use crate::harness::vpc::{MEMBERS, Vpc, ip};
 
 fn readme_lines() -> Vec<String> {
     let readme = read("README.md");
     let section = readme.split_once("\n## Set up a cluster\n").unwrap().1;
     let block = section.split_once("```console\n").unwrap().1.split_once("```").unwrap().0;
     block.lines().map(|line| line.strip_prefix("$ ").unwrap().to_owned()).collect()
-}
-
-pub fn with_package(host: Booted) -> Booted {
-    host.put("/root/vipd.deb", &std::fs::read(package()).unwrap());
-    host.ok(&["dpkg", "--install", "/root/vipd.deb"]);
-    host.put(LAB_EC2.0, LAB_EC2.1.as_bytes());
-    host
 }
 
 fn boot_members(vpc: &Vpc) -> Vec<Booted> {
@@ -65,76 +34,6 @@ fn boot_members(vpc: &Vpc) -> Vec<Booted> {
         };
         MEMBERS.map(boot).into_iter().map(|host| host.join().unwrap()).collect()
     })
-}
-
-/// The operator's machine, which is a client too.
-pub struct Operator<'a> {
-    vpc: &'a Vpc,
-    home: PathBuf,
-}
-
-impl<'a> Operator<'a> {
-    /// `hosts` are in the zones a, b, c and so on.
-    pub fn new(vpc: &'a Vpc, hosts: &[Booted]) -> Self {
-        let operator = Self { vpc, home: vpc.dir.join("operator") };
-        std::fs::create_dir(&operator.home).unwrap();
-        operator.set_ssh_hosts(hosts);
-        operator.put_program("aws", AWS);
-        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_vipctl"), operator.home.join("vipctl")).unwrap();
-        operator
-    }
-
-    /// Makes the stand-in for `ssh` connect to these hosts.
-    pub fn set_ssh_hosts(&self, hosts: &[Booted]) {
-        let entry = |(host, zone): (&Booted, u8)| format!("10.0.{zone}.10) pid={} ;;\n", host.init());
-        let entries: String = hosts.iter().zip(1..).map(entry).collect();
-        let enter = "exec nsenter --target $pid --mount --uts --ipc --net --pid --root --wd env -i PATH=/usr/sbin:/usr/bin";
-        let ssh = format!(
-            "#!/bin/sh\ncase $1 in\n{entries}esac\n[ $2 = sudo ] && shift 2 && {enter} sh -c \"$*\"\n"
-        );
-        self.put_program("ssh", &ssh);
-    }
-
-    fn put_program(&self, name: &str, script: &str) {
-        std::fs::write(self.home.join(name), script).unwrap();
-        std::fs::set_permissions(self.home.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
-    }
-
-    pub fn run(&self, line: &str) -> Output {
-        let home = self.home.display();
-        let (path, aws) = (format!("PATH={home}:/usr/bin"), tool("aws"));
-        let (own, aws) = (format!("HOME={home}"), format!("REAL_AWS={}", aws.display()));
-        let lab = [
-            "AWS_ENDPOINT_URL=http://10.0.0.2:5000",
-            "AWS_ACCESS_KEY_ID=AKIDLAB",
-            "AWS_SECRET_ACCESS_KEY=lab-secret",
-            "AWS_DEFAULT_REGION=eu-west-1",
-            "AWS_EC2_METADATA_DISABLED=true",
-        ];
-        let script = format!("cd; {line}");
-        self.vpc.run(
-            &[&["ns", "client", "--", "env", "-i", &path, &own, &aws], &lab[..], &["sh", "-ec", &script]]
-                .concat(),
-        )
-    }
-
-    pub fn ok(&self, line: &str) -> String {
-        let output = self.run(line);
-        assert!(output.status.success(), "{line}: {}{}", text(&output.stdout), text(&output.stderr));
-        text(&output.stdout)
-    }
-
-    /// Asserts that the command fails with `words` in its error, and changes no file in /etc/vipd on `host`.
-    pub fn assert_refused(&self, host: &Booted, line: &str, words: &str) {
-        let files = || host.ok(&["sh", "-c", "cd /etc/vipd; stat -c '%n %a %G' *; cksum *; ls -A"]);
-        let (before, output) = (files(), self.run(line));
-        assert!(
-            !output.status.success() && text(&output.stderr).contains(words),
-            "{line}: {}",
-            text(&output.stderr)
-        );
-        assert_eq!(files(), before, "{line}");
-    }
 }
 
 const INSTALL: &str = "ssh 10.0.1.10 sudo vipctl install";

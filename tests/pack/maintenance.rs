@@ -7,12 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
-use vipd_transport::tls::{describe, revoked};
 
 use crate::harness::booted::Booted;
-use crate::harness::tools::{BOUND, holds, read, text, until};
-use crate::init_and_install::{Operator, with_package};
-use crate::manual_setup::{APPLICATION, StopOnDrop, Vpc, install_haproxy, run_application, run_client};
+use crate::harness::cluster::{
+    RELAXED_TIMEOUTS, boot, certificate, remove_cluster, revokes, wait_until_steady,
+};
+use crate::harness::operator::{Operator, documented_command, edit_and_apply, init_and_apply};
+use crate::harness::tools::{BOUND, holds, text, until};
+use crate::harness::traffic::{
+    APPLICATION, StopOnDrop, request, run_application, run_client, wait_for_response,
+};
+use crate::harness::vpc::Vpc;
 
 const ZONES: [&str; 4] = ["az-a", "az-b", "az-c", "az-d"];
 const SECOND_VIP: &str = "192.168.77.11";
@@ -21,53 +26,10 @@ const PUBLIC: &str = "203.0.113.10";
 /// The pause between requests to the Elastic IP. It is long because each request starts two processes.
 const PUBLIC_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Longer timeouts, because four booted hosts share this machine's processors.
-pub const RELAXED_TIMEOUTS: &str =
-    "[raft]\nheartbeat_ms = 100\nelection_ms = [600, 1200]\n[health]\ntimeout_ms = 5000\n";
-
-pub fn boot(vpc: &Vpc, zone: &str) -> Booted {
-    let host = with_package(vpc.host(zone));
-    install_haproxy(&host);
-    host
-}
-
-/// Runs `init` with these arguments, and then `apply.sh`. Returns the output of the script.
-pub fn init_and_apply(operator: &Operator<'_>, arguments: &str) -> String {
-    operator.ok(&format!("vipctl init {arguments}"));
-    operator.ok("sh edge/apply.sh")
-}
-
 /// Runs `init`, and then each step that it prints. Returns the output of the steps.
 fn init_and_take_steps(operator: &Operator<'_>) -> String {
     let page: Value = serde_json::from_str(&operator.ok("vipctl init -o json")).unwrap();
     page["next"].as_array().unwrap().iter().map(|step| operator.ok(step.as_str().unwrap())).collect()
-}
-
-pub fn edit_and_apply(operator: &Operator<'_>, script: &str) -> String {
-    operator.ok(&format!("sed -i '{script}' edge/group.toml"));
-    init_and_apply(operator, "")
-}
-
-/// Returns the first command on a page of the manual that begins with `start`.
-pub fn documented_command(page: &str, start: &str) -> String {
-    let page = read(page);
-    page.lines()
-        .filter_map(|line| line.trim_start().strip_prefix("$ "))
-        .find(|line| line.starts_with(start))
-        .unwrap()
-        .to_owned()
-}
-
-/// Waits until the cluster is steady and has exactly these members.
-pub fn wait_until_steady(host: &Booted, members: &[&str]) {
-    until("the cluster is steady", BOUND * 3, || {
-        let output = host.run(&["vipctl", "-o", "json", "status"]);
-        let status: Value = serde_json::from_slice(&output.stdout).map_err(|_| text(&output.stderr))?;
-        let mut names: Vec<_> =
-            status["members"].as_array().into_iter().flatten().filter_map(|m| m["name"].as_str()).collect();
-        names.sort_unstable();
-        holds(status["state"] == "steady" && names == members, || status.to_string())
-    });
 }
 
 fn tables_and_checks_need_no_restart(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
@@ -112,15 +74,6 @@ fn an_edit_on_a_host_is_not_lost(operator: &Operator<'_>, host: &Booted) {
     operator.ok(&install("--discard-edits"));
     let having = host.ok(&["grep", "-rl", "fall = 7", "/etc/vipd"]);
     assert!(having.starts_with("/etc/vipd/vipd.toml.edited-") && having.lines().count() == 1, "{having}");
-}
-
-fn request(vpc: &Vpc, from: &str, address: &str) -> Result<(), String> {
-    let output = vpc.run(&["ns", from, "--", "curl", "-fsS", "--noproxy", "*", "-m", "2", address]);
-    holds(output.status.success(), || text(&output.stderr))
-}
-
-pub fn wait_for_response(vpc: &Vpc, from: &str, address: &str) {
-    until(&format!("{address} answers"), BOUND * 2, || request(vpc, from, address));
 }
 
 /// Asserts that no request to the Elastic IP fails during `tasks`. The tasks must not move the Elastic IP, because a
@@ -205,15 +158,6 @@ fn all_members_are_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
     assert_eq!(term(), before);
 }
 
-pub fn revokes(list: &str, certificate: &str) -> bool {
-    let serial = &describe(certificate.as_bytes()).unwrap()[0].serial_bytes;
-    revoked(list.as_bytes()).unwrap().iter().any(|one| one.serial == *serial)
-}
-
-pub fn certificate(host: &Booted) -> String {
-    host.ok(&["cat", "/etc/vipd/member.pem"])
-}
-
 fn assert_revoked(hosts: &[Booted], certificate: &str) {
     assert!(hosts.iter().all(|host| revokes(&host.ok(&["cat", "/etc/vipd/crl.pem"]), certificate)));
 }
@@ -280,19 +224,6 @@ fn a_member_with_another_name_takes_over(vpc: &Vpc, operator: &Operator<'_>, hos
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-e"]);
     assert_eq!(hosts[2].show("vipd", "ActiveState"), "inactive");
     wait_for_response(vpc, "internet", PUBLIC);
-}
-
-pub fn remove_cluster(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
-    // A killed vipd leaves the most behind.
-    hosts[1].ok(&["sh", "-c", "systemctl kill --signal KILL vipd; systemctl stop vipd"]);
-    for host in hosts {
-        host.ok(&["dpkg", "--purge", "vipd"]);
-        let kernel = host.ok(&["sh", "-ec", "ip address; ip rule; ip -6 rule; nft list ruleset"]);
-        assert!(!kernel.contains("192.168.77.") && !kernel.contains("vipd"), "{kernel}");
-    }
-    operator.ok(&format!("echo yes | {}", documented_command("docs/MAINTENANCE.md", "sh edge/aws-undo.sh")));
-    let routes = vpc.json(&["routes"]);
-    assert!(routes.as_array().unwrap().iter().all(|route| !route["target"].is_string()), "{routes}");
 }
 
 #[test]

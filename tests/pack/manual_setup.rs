@@ -12,168 +12,27 @@
 //! The only other edits are those that every user makes: the route tables, the application servers, and the operators'
 //! port, which is off by default.
 
-use std::io::{BufRead as _, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::AsFd as _;
-use std::path::{Path, PathBuf};
+use std::io::{BufRead as _, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
-use vipd_testkit::lab_process::{lab_directory, with_priority};
 
-use crate::deb::package;
 use crate::harness::auto_scaling::{boot, wait_for_termination_hook};
 use crate::harness::booted::Booted;
-use crate::harness::tools::{BOUND, holds, ok, run, text, until};
+use crate::harness::cluster::install_haproxy;
+use crate::harness::package::package;
+use crate::harness::tools::{BOUND, holds, ok, text, until};
+use crate::harness::traffic::{
+    APPLICATION, SERVICE, StopOnDrop, run_application, run_client, wait_for_responses, wait_until_served_by,
+};
+use crate::harness::vpc::{MEMBERS, Vpc, ip, letter};
 
-pub const MEMBERS: [&str; 3] = ["az-a", "az-b", "az-c"];
 const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];
-/// The address that clients connect to.
-const SERVICE: &str = "192.168.77.10:80";
-/// The address of the application, which runs on a host that is not a member.
-pub const APPLICATION: &str = "10.0.9.10:8080";
-
-fn letter(member: &str) -> char {
-    member.chars().last().unwrap()
-}
-
-pub fn ip(member: &str) -> String {
-    format!("10.0.{}.10", 1 + u32::from(letter(member)) - u32::from('a'))
-}
-
-/// The lab's VPC, with subnets, route tables, EC2 and IMDS. Dropping it takes the lab down, even after a panic.
-pub struct Vpc {
-    name: String,
-    pub dir: PathBuf,
-}
-
-impl Vpc {
-    pub fn up(name: &str) -> Self {
-        Self::up_with(name, &[])
-    }
-
-    pub fn up_with(name: &str, options: &[&str]) -> Self {
-        let name = format!("{name}{}", std::process::id() % 100_000);
-        let dir = lab_directory(&format!("vipd-{name}"));
-        let vpc = Self { name, dir };
-        vpc.ok(&[&["up", "--no-vipd", "--initial-route", "none"], options].concat());
-        // Stop the lab's HAProxy, because each booted host runs its own.
-        vpc.ok(&["kill", "all", "--only", "haproxy"]);
-        vpc
-    }
-
-    pub fn run(&self, verb: &[&str]) -> Output {
-        let program = Path::new(env!("CARGO_BIN_EXE_vipd")).with_file_name("vip-lab");
-        run(with_priority(&program).args(["--name", &self.name, "--dir"]).arg(&self.dir).args(verb))
-    }
-
-    pub fn ok(&self, verb: &[&str]) -> String {
-        let output = self.run(verb);
-        assert!(output.status.success(), "vip-lab {verb:?}: {}", text(&output.stderr));
-        text(&output.stdout)
-    }
-
-    pub fn json(&self, verb: &[&str]) -> Value {
-        serde_json::from_str(&self.ok(verb)).unwrap()
-    }
-
-    /// Runs `work` on a new thread on the host `client`, which is not a member.
-    pub fn on_client<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        let ns = format!("/run/netns/{}-client", self.name);
-        std::thread::scope(|scope| {
-            let inside = scope.spawn(move || {
-                let file = std::fs::File::open(&ns).unwrap();
-                move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
-                work()
-            });
-            inside.join().unwrap()
-        })
-    }
-
-    pub fn host(&self, member: &str) -> Booted {
-        Booted::up_in(&format!("{}-{}", self.name, letter(member)), member)
-    }
-
-    fn routes_are_on(&self, member: &str) -> Result<(), String> {
-        let routes = self.json(&["routes"]);
-        let eni = format!("eni-0{}", letter(member));
-        let all = routes.as_array().unwrap();
-        holds(all.len() == 3 && all.iter().all(|r| r["target"] == eni.as_str()), || routes.to_string())
-    }
-}
-
-impl Drop for Vpc {
-    fn drop(&mut self) {
-        let down = self.run(&["down"]);
-        if !std::thread::panicking() {
-            assert!(down.status.success(), "{}", text(&down.stderr));
-            let _ = std::fs::remove_dir_all(&self.dir);
-        }
-    }
-}
-
-/// Runs the service behind HAProxy. It responds with the caller's address, which identifies the member that proxied the
-/// request.
-pub fn run_application(listener: &TcpListener, over: &AtomicBool) {
-    while !over.load(Ordering::Relaxed) {
-        let Ok((mut stream, from)) = listener.accept() else {
-            std::thread::sleep(Duration::from_millis(2));
-            continue;
-        };
-        std::thread::spawn(move || {
-            let mut request = [0; 4096];
-            let _ = stream.set_nonblocking(false);
-            let _ = stream.set_read_timeout(Some(Duration::from_secs(2)));
-            if stream.read(&mut request).is_ok() {
-                let body = from.ip().to_string();
-                let length = body.len();
-                let answer =
-                    format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
-                let _ = stream.write_all(answer.as_bytes());
-            }
-        });
-    }
-}
-
-/// Sends one request to the VIP. Returns the address of the member that served it.
-fn request_vip() -> Result<String, String> {
-    let address: SocketAddr = SERVICE.parse().unwrap();
-    let wait = Duration::from_secs(1);
-    let exchange = || {
-        let mut stream = TcpStream::connect_timeout(&address, wait)?;
-        stream.set_read_timeout(Some(wait))?;
-        stream.write_all(b"GET / HTTP/1.0\r\nHost: service\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).map(|_| answer)
-    };
-    let answer = exchange().map_err(|error: std::io::Error| error.to_string())?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("no head")?;
-    holds(head.contains(" 200 "), || head.to_owned())?;
-    Ok(body.to_owned())
-}
-
-/// Sends a request on a new connection every 10 ms, and records the results in `seen`.
-pub fn run_client(over: &AtomicBool, seen: &Mutex<Vec<Result<String, String>>>) {
-    while !over.load(Ordering::Relaxed) {
-        let answer = request_vip();
-        seen.lock().unwrap().push(answer);
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-/// Waits until `member` has served 50 more of the client's requests.
-pub fn wait_for_responses(seen: &Mutex<Vec<Result<String, String>>>, member: &str) {
-    let before = seen.lock().unwrap().len();
-    until(&format!("{member} serves the client"), BOUND, || {
-        let seen = seen.lock().unwrap();
-        let answered = seen[before..].iter().filter(|answer| answer.as_ref() == Ok(&ip(member))).count();
-        holds(answered >= 50, || format!("{answered} of {}", seen.len() - before))
-    });
-}
 
 /// The administrator's machine. It is the host `client`, with the vipctl from the package.
 struct Admin<'a> {
@@ -215,16 +74,6 @@ impl<'a> Admin<'a> {
     fn copy(&self, file: &str, host: &Booted, to: &str) {
         host.put(to, &std::fs::read(self.dir.join("pki").join(file)).unwrap());
     }
-}
-
-/// Starts HAProxy with the package's example configuration, pointed at the application.
-pub fn install_haproxy(host: &Booted) {
-    let script = format!(
-        "sed -e 's|10.0.[123].20:8080|{APPLICATION}|' -e 's|maxconn 20000|maxconn 200|' \
-         /usr/share/doc/vipd/examples/haproxy.cfg >/etc/haproxy/haproxy.cfg"
-    );
-    host.ok(&["sh", "-ec", &script]);
-    host.ok(&["systemctl", "enable", "--now", "haproxy.service"]);
 }
 
 /// Follows docs/INSTALL.md.
@@ -327,13 +176,6 @@ fn start_all(hosts: &[Booted]) {
     for host in &hosts[1..] {
         host.ok(&["systemctl", "enable", "--now", "vipd"]);
     }
-}
-
-pub fn wait_until_served_by(member: &str) {
-    until(&format!("the client is served by {member}"), BOUND, || {
-        let answer = request_vip()?;
-        holds(answer == ip(member), || answer)
-    });
 }
 
 #[test]
@@ -446,15 +288,6 @@ fn assert_stays_open(connection: TcpStream, time: Duration) {
         let status = lines.find(|line| line.as_ref().map_or(true, |line| line.contains("HTTP/1.1 ")));
         assert!(status.unwrap().unwrap().contains("HTTP/1.1 200"));
         std::thread::sleep(pause);
-    }
-}
-
-/// Sets both stop flags when dropped, so that a failed test does not wait for ever for its own threads.
-pub struct StopOnDrop<'a>(pub [&'a AtomicBool; 2]);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|over| over.store(true, Ordering::Relaxed));
     }
 }
 

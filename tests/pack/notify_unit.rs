@@ -1,6 +1,6 @@
 //! The unit `vipd-notify`, and the Unix group that may read vipd's status.
 
-use crate::deb::configured;
+use crate::harness::package::configured;
 use crate::harness::tools::{BOUND, holds, read, text, until};
 
 /// Logs its arguments, its user, and the exit code of a command that needs the operator role.

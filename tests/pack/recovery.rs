@@ -3,11 +3,10 @@
 use std::net::TcpListener;
 use std::sync::atomic::AtomicBool;
 
-use crate::init_and_install::Operator;
-use crate::maintenance::{
-    RELAXED_TIMEOUTS, boot, documented_command, init_and_apply, wait_for_response, wait_until_steady,
-};
-use crate::manual_setup::{APPLICATION, StopOnDrop, Vpc, run_application};
+use crate::harness::cluster::{RELAXED_TIMEOUTS, boot, wait_until_steady};
+use crate::harness::operator::{Operator, documented_command, init_and_apply};
+use crate::harness::traffic::{APPLICATION, StopOnDrop, run_application, wait_for_response};
+use crate::harness::vpc::Vpc;
 
 const PAGE: &str = "docs/RUNBOOK.md";
 

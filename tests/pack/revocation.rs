@@ -1,13 +1,12 @@
-//! Ends access by the manual's steps, on the booted hosts of `apply.rs`.
+//! Ends access by the manual's steps, on booted hosts and under load.
 
 use serde_json::Value;
 
-use crate::apply::{terminate, under_load};
 use crate::harness::booted::Booted;
+use crate::harness::cluster::{certificate, revokes, terminate, under_load, wait_until_steady};
+use crate::harness::operator::{Operator, init_and_apply};
 use crate::harness::tools::{BOUND, holds, read, until};
-use crate::init_and_install::Operator;
-use crate::maintenance::{certificate, init_and_apply, revokes, wait_until_steady};
-use crate::manual_setup::{MEMBERS, ip};
+use crate::harness::vpc::{MEMBERS, ip};
 
 /// Returns the numbered steps below a heading of the manual.
 fn documented_steps(page: &str, heading: &str) -> Vec<String> {

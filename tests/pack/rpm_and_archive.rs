@@ -6,8 +6,8 @@ use std::process::Command;
 
 use vipd_testkit::tool::tool;
 
-use crate::deb::{configure, package};
 use crate::harness::booted::Booted;
+use crate::harness::package::{configure, package};
 use crate::harness::tools::{BOUND, holds, ok, repo, text, until};
 
 /// Runs the script on the Debian package, and returns the path of the result.

@@ -1,13 +1,13 @@
 //! vipd against a socket that plays systemd.
 
 use std::os::unix::net::UnixDatagram;
-use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use crate::harness::package::config;
 use crate::harness::stall::stall;
 use crate::harness::tools::{BOUND, holds, until};
 
@@ -19,36 +19,6 @@ struct Member {
     dir: TempDir,
     vipd: Child,
     socket: UnixDatagram,
-}
-
-/// Returns the configuration of az-a. Its EC2 endpoint is a closed port, because these tests need no EC2.
-pub fn config(dir: &Path, members: &[&str]) -> String {
-    let dir = dir.display();
-    let listed: String = (1..)
-        .zip(members)
-        .map(|(n, name)| {
-            format!("[[members]]\nname = \"{name}\"\npeer = \"127.0.0.{n}:7400\"\nzone = \"eu-west-1a\"\n")
-        })
-        .collect();
-    format!(
-        r#"
-cluster = "edge"
-member = "az-a"
-data_dir = "{dir}/data"
-peer.listen = "127.0.0.1:7400"
-admin.socket = "{dir}/admin.sock"
-vip.addresses = ["192.168.77.10/32"]
-tls.insecure = true
-metrics.listen = "127.0.0.1:9407"
-{listed}
-[aws]
-region = "eu-west-1"
-route_tables = ["rtb-0a"]
-eni = "eni-0a"
-endpoint_url = "http://127.0.0.1:9"
-source_dest_check = "ignore"
-"#
-    )
 }
 
 impl Member {

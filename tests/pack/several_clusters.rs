@@ -4,10 +4,9 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::deb::installed;
 use crate::harness::booted::Booted;
+use crate::harness::package::{config, installed};
 use crate::harness::tools::{BOUND, holds, read, text, until};
-use crate::sd_notify::config;
 
 const GROUPS: [(&str, &str, u16); 2] =
     [("edge", "192.168.77.10/32", 7400), ("blue", "192.168.77.11/32", 7410)];

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::deb::package;
 use crate::harness::booted::Booted;
+use crate::harness::package::package;
 use crate::harness::tools::{BOUND, holds, read, text, until};
 
 const APT_GET: &str = "#!/bin/sh\ncase $* in *install*) exec dpkg --install /tmp/vipd.deb ;; esac\n";

@@ -2,5 +2,10 @@
 
 pub mod auto_scaling;
 pub mod booted;
+pub mod cluster;
+pub mod operator;
+pub mod package;
 pub mod stall;
 pub mod tools;
+pub mod traffic;
+pub mod vpc;

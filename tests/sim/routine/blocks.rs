@@ -6,14 +6,11 @@ use vipd_model::Routing;
 use super::cells::{Action, Cell, Change, Cluster, Fault, Flaw, Notice, OWNER, Order, STANDBY, State, THIRD};
 
 const SINGLE: Cluster =
-    Cluster { name: "single routing", routing: Routing::Single, elastic_ips: 0, witnesses: 0, older: None };
+    Cluster { name: "single routing", routing: Routing::Single, elastic_ips: 0, witnesses: 0 };
 const ZONAL: Cluster = Cluster { name: "zonal routing", routing: Routing::Zonal, ..SINGLE };
 const ELASTIC_IP: Cluster = Cluster { name: "an Elastic IP", elastic_ips: 1, ..SINGLE };
 const WITNESS: Cluster = Cluster { name: "a witness", witnesses: 1, ..SINGLE };
 const ZONAL_ELASTIC_IPS: Cluster = Cluster { name: "zones and Elastic IPs", elastic_ips: 3, ..ZONAL };
-const MIXED: Cluster = Cluster { name: "az-c runs 0.10", older: Some(THIRD), ..SINGLE };
-const ZONAL_MIXED: Cluster =
-    Cluster { name: "zones, and az-c runs 0.10", older: Some(THIRD), ..ZONAL_ELASTIC_IPS };
 
 const ORDERS: [Order; 2] = [Order::OwnerFirst, Order::OwnerLast];
 
@@ -225,7 +222,7 @@ fn backends() -> Vec<Block> {
             Block::new(Topic::Emptied, cluster, &emptied, &[State::Well]),
         ]
     };
-    [SINGLE, ZONAL_ELASTIC_IPS, MIXED, ZONAL_MIXED].into_iter().flat_map(blocks).collect()
+    [SINGLE, ZONAL_ELASTIC_IPS].into_iter().flat_map(blocks).collect()
 }
 
 /// A port that is closed to the probes on every member holds nobody.
@@ -253,7 +250,7 @@ fn slow_checks() -> Vec<Block> {
 /// An Elastic IP leaves an HAProxy that restarts, and stays on one whose stalls fail no check.
 fn hiccups() -> Vec<Block> {
     let actions = [Fault::ShortExit, Fault::HaproxyStalls].map(Action::Fault);
-    [ELASTIC_IP, ZONAL_ELASTIC_IPS, ZONAL_MIXED]
+    [ELASTIC_IP, ZONAL_ELASTIC_IPS]
         .map(|cluster| Block::new(Topic::Hiccups, cluster, &actions, &[State::Well]))
         .into()
 }

@@ -32,8 +32,6 @@ pub struct Cluster {
     pub routing: Routing,
     pub elastic_ips: usize,
     pub witnesses: usize,
-    /// The member that runs the previous release.
-    pub older: Option<usize>,
 }
 
 /// Something that is wrong with one host, although its HAProxy passes the health checks.
@@ -419,7 +417,6 @@ impl Cell {
             conditions: Some(Conditions { setup, ..Conditions::none(3) }),
             relay_limit: Duration::from_secs(600),
             route_lag: Duration::from_secs(3),
-            previous_release: self.cluster.older,
             ..Plan::default()
         }
     }

@@ -36,7 +36,7 @@ const NAMES: [&str; 38] = [
     "rollouts: a witness / remove a required backend, az-a last / all is well",
     "rollouts: single routing / an image that does not bind the VIP, az-a last / all is well",
     "rollouts: single routing / an image that has a required backend empty, az-a first / all is well",
-    "lost servers: zones, and az-c runs 0.10 / az-a gets a required backend empty / all is well",
+    "lost servers: zones and Elastic IPs / az-a gets a required backend empty / all is well",
     "empty backends: single routing / no action / all have a required backend empty",
     "firewall: single routing / az-a loses a required backend / a firewall has shut out the probes host by host",
     "slow checks: an Elastic IP / a required backend stops for all / the servers are checked every six seconds",

@@ -28,6 +28,5 @@ pub mod membership;
 pub mod network;
 pub mod panics;
 pub mod ports;
-pub mod previous_release;
 pub mod runner;
 pub mod world;

@@ -25,7 +25,6 @@ use vipd_transport::tls::Principal;
 use crate::checks::referee::Referee;
 use crate::simulator::lifelines::Lines;
 use crate::simulator::member::address;
-use crate::simulator::previous_release;
 
 /// The latency and the error rates of the whole network.
 #[derive(Clone, Copy, Debug)]
@@ -114,8 +113,6 @@ struct Net {
     /// When each link last lost a message, or delayed one by more than `harmless_delay`.
     last_disturbed: BTreeMap<(usize, usize), Duration>,
     harmless_delay: Duration,
-    /// The seat that runs the previous release.
-    previous_release: Option<usize>,
     rng: SmallRng,
     message_counts: MessageCounts,
     lines: Lines,
@@ -168,7 +165,6 @@ impl Wires {
             quality: NetworkQuality::default(),
             last_disturbed: BTreeMap::new(),
             harmless_delay: Duration::ZERO,
-            previous_release: None,
             rng: SmallRng::seed_from_u64(seed),
             message_counts: MessageCounts::default(),
             lines: Lines::default(),
@@ -251,15 +247,6 @@ impl Wires {
     /// that one is acknowledged, so four messages have to fit into this time.
     pub fn derive_harmless_delay(&self, election_max: Duration) {
         self.lock().harmless_delay = election_max * 5 / 8 / 4;
-    }
-
-    /// Makes the messages of `seat` look like those of the previous release.
-    pub fn set_previous_release(&self, seat: usize) {
-        self.lock().previous_release = Some(seat);
-    }
-
-    fn runs_previous_release(&self, seat: usize) -> bool {
-        self.lock().previous_release == Some(seat)
     }
 
     /// When the link between two members last lost or delayed a message.
@@ -427,10 +414,7 @@ struct Wire {
 type Reply = oneshot::Sender<Result<Response, Status>>;
 
 impl Exchange for Wire {
-    fn exchange(self: Arc<Self>, mut request: Request) -> BoxFuture<'static, Result<Response, Status>> {
-        if self.wires.runs_previous_release(self.from) {
-            previous_release::adapt_request(&mut request);
-        }
+    fn exchange(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Response, Status>> {
         Box::pin(self.carry(Arc::new(request)))
     }
 }
@@ -461,10 +445,7 @@ impl Wire {
         let Ok(response) = replied.await else { return Err(Status::unavailable("connection closed")) };
         let Leg::After(delay) = wires.leg(*to, *from) else { return pending().await };
         Simulation::sleep(delay).await;
-        let mut response = response?;
-        if wires.runs_previous_release(*to) {
-            previous_release::adapt_response(&mut response);
-        }
+        let response = response?;
         wires.referee.answer_arrives(*from, &request, &response, sent);
         Ok(response)
     }

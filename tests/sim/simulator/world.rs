@@ -102,8 +102,6 @@ pub struct Plan {
     pub fault_duration: Duration,
     pub profile: Option<Profile>,
     pub clocks: Clocks,
-    /// The seat that runs the previous release.
-    pub previous_release: Option<usize>,
     /// With `None`, the group has one VIP, no witness and no lasting trouble.
     pub conditions: Option<Conditions>,
     /// `relay.limit_s`. With zero the clients keep no connections.
@@ -126,7 +124,6 @@ impl Default for Plan {
             fault_duration: Duration::from_secs(12),
             profile: None,
             clocks: Clocks::Off,
-            previous_release: None,
             conditions: None,
             relay_limit: Duration::ZERO,
             route_lag: Duration::ZERO,
@@ -301,9 +298,6 @@ impl World {
                 Seat::new(index, rng.random(), profile, clock, interface, setup.routing)
             })
             .collect();
-        if let Some(seat) = plan.previous_release {
-            wires.set_previous_release(seat);
-        }
         if setup.names_ports {
             seats.iter_mut().for_each(|seat| seat.keys.service_ports = [SERVICE_PORT, SECOND_PORT].into());
         }

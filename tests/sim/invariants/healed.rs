@@ -49,9 +49,6 @@ pub fn healed(
     if members.iter().any(|m| m.applied.ledger.assignment.version != ledger.assignment.version) {
         return Err("the members know different assignments".to_owned());
     }
-    if routes.keys().any(RouteKey::is_elastic) && !ledger.all_upgraded {
-        return Err("a member of 0.10 would ignore the Elastic IPs".to_owned());
-    }
     for (route, seen) in routes {
         let name = ledger.assignee_of(&route.resource()).unwrap_or(&claim.member);
         let server = members.iter().find(|m| m.name == name.as_str());

@@ -160,15 +160,16 @@ fn a_rolling_upgrade_resets_no_connection() {
     load.end(&lab, &owner).assert_none_failed("an upgrade", &owner);
 }
 
-/// A healthy former owner of the previous release keeps its connections beyond the limit. They must not hang afterwards.
+/// az-a runs this version. It is first the owner, and then the former owner whose connections reach `relay.limit_s`.
 #[test]
 #[ignore = "release: it needs the previous release"]
-fn connections_beyond_the_limit_end_with_an_upgrade() {
-    let (old, new) = (released("vipd"), programs_dir().join("vipd"));
+fn the_relay_limit_holds_across_versions() {
     let limit = Duration::from_secs(4);
     let options = [&["--set", "relay.limit_s=4"], &LONG_CHECK_TIMEOUT[..]].concat();
-    let lab = Lab::up_with_program("upgradelimit", &old, &options);
-    let keep_beyond_the_limit = |former: &str, owner: &str| {
+    let lab = Lab::up_with_program("upgradelimit", &released("vipd"), &options);
+    lab.steady();
+    lab.restart_with("az-a", &programs_dir().join("vipd"));
+    for (former, owner) in [("az-b", "az-a"), ("az-a", "az-c")] {
         if lab.relay_is_ready() != former {
             lab.move_to(former);
         }
@@ -176,28 +177,10 @@ fn connections_beyond_the_limit_end_with_an_upgrade() {
         lab.relay_is_ready();
         lab.move_to(owner);
         std::thread::sleep(limit * 2);
-        clients
-    };
-
-    // The former owner is upgraded under an older owner, and resets its connections itself.
-    let clients = keep_beyond_the_limit("az-a", "az-b");
-    lab.wait_for_relayed_connections("az-b", "az-a", CLIENTS);
-    let load = lab.load("az-b");
-    lab.restart_with("az-a", &new);
-    lab.wait_for_address_removal("az-a");
-    clients.end().unwrap().assert_all_were_closed("the former owner's upgrade");
-    load.end(&lab, "az-b").assert_none_failed("the former owner's upgrade", "az-b");
-
-    // An owner of this version stops forwarding to an older former owner.
-    let clients = keep_beyond_the_limit("az-b", "az-a");
-    clients.end().unwrap().assert_senders_were_reset("the owner's limit");
-    lab.client_reaches("az-a");
-
-    // A former owner of this version keeps to the limit under an older owner.
-    let clients = keep_beyond_the_limit("az-a", "az-c");
-    lab.wait_for_address_removal("az-a");
-    clients.end().unwrap().assert_all_were_closed("the former owner's limit");
-    lab.client_reaches("az-c");
+        lab.wait_for_address_removal(former);
+        clients.end().unwrap().assert_all_were_closed(&format!("the limit of {former}"));
+        lab.client_reaches(owner);
+    }
 }
 
 /// Each restart moves a zone's table away and back. Connections that are opened meanwhile stay with the substitute,

@@ -150,7 +150,7 @@ fn all_members_are_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
     assert_eq!(said.matches("are not in force yet").count(), 2, "{said}");
     for host in &hosts[..3] {
         until("the list has spread", BOUND, || {
-            let list = host.ok(&["cat", "/var/lib/vipd/revocation-lists.pem"]);
+            let list = host.ok(&["cat", "/var/lib/vipd/revocation-history.pem"]);
             holds(old.iter().all(|certificate| revokes(&list, certificate)), || list)
         });
     }

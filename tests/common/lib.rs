@@ -8,3 +8,4 @@ pub mod pair;
 pub mod random;
 pub mod tool;
 pub mod verbs;
+pub mod wait;

@@ -1,11 +1,10 @@
 //! Starts a lab for one test with the vip-lab program, and takes it down even if the test fails.
 
-use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use rustix::process::Pid;
@@ -15,22 +14,13 @@ use vip_lab::control::{self, Request};
 use vipd_model::Release;
 use vipd_testkit::lab_process::{lab_directory, with_priority};
 use vipd_testkit::tool::tool;
+use vipd_testkit::wait::note_program_start;
+pub use vipd_testkit::wait::{holds, until};
 
 use crate::harness::machine;
 
 /// The timeout for every wait. A test that waits longer gives its reason.
 pub const BOUND: Duration = Duration::from_secs(10);
-
-/// The polling interval of [`until`] grows from this value to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
-
-/// The polling interval after a check that has started a program. Such checks take processor time from the labs.
-const PAUSE_AFTER_PROGRAM: Duration = Duration::from_millis(500);
-
-thread_local! {
-    static HAS_STARTED_PROGRAM: Cell<bool> = const { Cell::new(false) };
-}
 
 /// These timings are slow enough for the labs of several tests to share a busy machine.
 pub const SLOW_TIMINGS: [&str; 6] =
@@ -51,27 +41,8 @@ pub struct Lab {
 /// than the default allows. A killed HAProxy is still noticed at once.
 pub const LONG_CHECK_TIMEOUT: [&str; 2] = ["--set", "health.timeout_ms=5000"];
 
-/// Polls `ready` until it returns `Ok`. Panics with its last error once `bound` has passed.
-pub fn until<T>(what: &str, bound: Duration, mut ready: impl FnMut() -> Result<T, String>) -> T {
-    let start = Instant::now();
-    loop {
-        HAS_STARTED_PROGRAM.set(false);
-        match ready() {
-            Ok(value) => return value,
-            Err(why) if start.elapsed() > bound => panic!("{what}: not within {bound:?}: {why}"),
-            Err(_) if HAS_STARTED_PROGRAM.get() => std::thread::sleep(PAUSE_AFTER_PROGRAM),
-            Err(_) => std::thread::sleep((start.elapsed() / 4).clamp(FIRST_PAUSE, LONGEST_PAUSE)),
-        }
-    }
-}
-
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
-}
-
-/// Returns `Ok` if `condition` is true, and otherwise the error message from `words`.
-pub fn holds(condition: bool, words: impl FnOnce() -> String) -> Result<(), String> {
-    if condition { Ok(()) } else { Err(words()) }
 }
 
 /// Prints a measurement directly to standard error, because the harness captures the output of a passing test.
@@ -146,7 +117,7 @@ impl Lab {
 
     /// Builds a vip-lab command without starting it, so that a test can run it in the background.
     pub fn command(&self, verb: &[&str]) -> Command {
-        HAS_STARTED_PROGRAM.set(true);
+        note_program_start();
         let program = programs_dir().join("vip-lab");
         // The lab's daemon passes its priority on to vipd and HAProxy.
         let has_priority = matches!(verb.first(), Some(&("up" | "load")));

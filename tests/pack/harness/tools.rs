@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use vipd_testkit::wait::note_program_start;
+pub use vipd_testkit::wait::{holds, until};
 
 /// The usual limit for a wait.
 pub const BOUND: Duration = Duration::from_secs(10);
-
-/// The pause between two checks of a condition. It is long because nearly every check starts a program.
-const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -33,22 +33,6 @@ pub fn ok(command: &mut Command) -> String {
 }
 
 pub fn run(command: &mut Command) -> Output {
+    note_program_start();
     command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"))
-}
-
-/// Polls `ready` until it returns `Ok`. After `bound`, panics with its last error.
-pub fn until<T>(what: &str, bound: Duration, mut ready: impl FnMut() -> Result<T, String>) -> T {
-    let start = Instant::now();
-    loop {
-        match ready() {
-            Ok(value) => return value,
-            Err(why) if start.elapsed() > bound => panic!("{what}: not within {bound:?}: {why}"),
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
-        }
-    }
-}
-
-/// Turns a condition into a result for [`until`]. `words` builds the error.
-pub fn holds(condition: bool, words: impl FnOnce() -> String) -> Result<(), String> {
-    if condition { Ok(()) } else { Err(words()) }
 }

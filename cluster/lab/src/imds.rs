@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State as Shared};
@@ -42,9 +42,9 @@ pub struct Imds {
     pub credentials: AtomicBool,
     /// How long the next credentials last.
     pub lifetime_s: AtomicU64,
-    issued: std::sync::Mutex<Vec<Issued>>,
+    issued: parking_lot::Mutex<Vec<Issued>>,
     /// Each member's notice, and the announced time of the interruption.
-    notices: std::sync::Mutex<BTreeMap<String, (Notice, u64)>>,
+    notices: parking_lot::Mutex<BTreeMap<String, (Notice, u64)>>,
     tokens: Mutex<VecDeque<Token>>,
     next: AtomicU64,
 }
@@ -72,8 +72,8 @@ impl Imds {
             on: AtomicBool::new(true),
             credentials: AtomicBool::new(true),
             lifetime_s: AtomicU64::new(3_600),
-            issued: std::sync::Mutex::default(),
-            notices: std::sync::Mutex::default(),
+            issued: parking_lot::Mutex::default(),
+            notices: parking_lot::Mutex::default(),
             tokens: Mutex::default(),
             next: AtomicU64::new(boot_ns()),
         })
@@ -86,17 +86,17 @@ impl Imds {
 
     /// Returns the credentials that were issued so far, the oldest first.
     pub fn issued(&self) -> Vec<Issued> {
-        self.issued.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.issued.lock().clone()
     }
 
     /// Shows `notice` to the member in `zone` from now on.
     pub fn announce(&self, zone: &Zone, notice: Notice, in_s: u32) {
         let at = unix_ms() / 1_000 + u64::from(in_s);
-        self.notices.lock().unwrap_or_else(PoisonError::into_inner).insert(zone.member.clone(), (notice, at));
+        self.notices.lock().insert(zone.member.clone(), (notice, at));
     }
 
     fn notice(&self, zone: &Zone, path: &str) -> Option<String> {
-        let notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+        let notices = self.notices.lock();
         let (notice, at) = notices.get(&zone.member).copied().unwrap_or_default();
         notice.metadata(path, at)
     }
@@ -160,7 +160,7 @@ impl Imds {
             "iam/security-credentials/vipd" if self.credentials.load(Ordering::Relaxed) => {
                 let lifetime_s = self.lifetime_s.load(Ordering::Relaxed);
                 let issued = Issued { member: zone.member.clone(), at_boot_ns: boot_ns(), lifetime_s };
-                self.issued.lock().unwrap_or_else(PoisonError::into_inner).push(issued);
+                self.issued.lock().push(issued);
                 let token = format!("{SESSION_TOKEN}{}", (unix_ms() / 1_000).saturating_add(lifetime_s));
                 serde_json::json!({
                     "Code": "Success", "LastUpdated": time_from_now(0), "Type": "AWS-HMAC",

@@ -10,7 +10,7 @@ mod operator;
 mod outcomes;
 mod sample;
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use crate::checks::referee::Transcript;
 use crate::simulator::world::run;
@@ -45,18 +45,18 @@ fn play(cell: Cell, transcript: Transcript) -> Outcome {
 /// Plays the cells on all cores, and returns them in the order of the table.
 fn play_all(cells: impl Iterator<Item = Cell> + Send) -> Vec<(Cell, Outcome)> {
     let (queue, played) = (Mutex::new(cells.enumerate()), Mutex::new(Vec::new()));
-    let next = || queue.lock().expect("no panic while it is held").next();
+    let next = || queue.lock().next();
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 while let Some((place, cell)) = next() {
                     let outcome = play(cell, Transcript::None);
-                    played.lock().expect("no panic while it is held").push((place, cell, outcome));
+                    played.lock().push((place, cell, outcome));
                 }
             });
         }
     });
-    let mut played = played.into_inner().expect("no panic while it is held");
+    let mut played = played.into_inner();
     played.sort_by_key(|(place, ..)| *place);
     played.into_iter().map(|(_, cell, outcome)| (cell, outcome)).collect()
 }

@@ -2,10 +2,11 @@
 //! models `src/datapath/relay_datapath/rules/`, which `src/datapath/tests/relay` checks on a real kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use vipd_datapath::relay_datapath::{
     ANSWER_LIFETIME, HOLDER_LIFETIME, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Peer, Probes, Relay, RelayError,
     TRAFFIC_LIFETIME,
@@ -121,7 +122,7 @@ impl Kernels {
 
     /// Locks the kernels, and first delivers every message that is due.
     fn lock(&self) -> MutexGuard<'_, Hosts> {
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.lock();
         while let Some(first) = hosts.in_flight.first_entry().filter(|first| first.key().0 <= true_now()) {
             let ((at, _), (to, message)) = first.remove_entry();
             hosts.kernels[to].receive(at, message);

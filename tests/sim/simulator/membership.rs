@@ -1,9 +1,10 @@
 //! Tracks the membership, and changes it through the shipped commands as an operator would.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use vipd_api::proto::{MembersRequest, Newcomer, members_request::Change};
 use vipd_engine::decide::{RaftView, Role};
 use vipd_model::Routing;
@@ -21,11 +22,11 @@ pub struct Changes(Arc<Mutex<BTreeMap<&'static str, u64>>>);
 
 impl Changes {
     fn add(&self, kind: &'static str) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(kind).or_default() += 1;
+        *self.0.lock().entry(kind).or_default() += 1;
     }
 
     pub fn made(&self) -> BTreeMap<&'static str, u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 

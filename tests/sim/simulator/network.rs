@@ -9,10 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::oneshot;
@@ -173,7 +174,7 @@ impl Wires {
     }
 
     fn lock(&self) -> MutexGuard<'_, Net> {
-        self.net.lock().unwrap_or_else(PoisonError::into_inner)
+        self.net.lock()
     }
 
     pub fn set_quality(&self, quality: NetworkQuality) {

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use vipd_model::{CheckIntervals, NameMap, Vip};
 use vipd_net::ports::{Clients, Prober};
 use vipd_net::service::{Bind, File, OwnPorts, Service, Wanted};
@@ -77,7 +78,7 @@ pub struct Firewalls(Arc<Mutex<Rules>>);
 
 impl Firewalls {
     fn rules(&self) -> MutexGuard<'_, Rules> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds [`SECOND_PORT`] to the HAProxy of `seat`, or removes it. Clients use that port where it exists.

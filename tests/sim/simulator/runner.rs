@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{IsTerminal as _, Write as _};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use vipd_model::mutant::{self, Mutant};
 
 use crate::checks::losses::Losses;
@@ -151,7 +151,7 @@ pub fn run_seed_sequence(
             scope.spawn(|| {
                 mutant::set(guards_out);
                 while !stop.load(Ordering::Relaxed) {
-                    let Some(seed) = seeds.lock().expect("no panic while it is held").next() else { return };
+                    let Some(seed) = seeds.lock().next() else { return };
                     let report = run(seed, &plan(seed), Transcript::None);
                     if let Some(first) = report.violations.first().filter(|_| after == OnViolation::Continue)
                     {
@@ -160,7 +160,7 @@ pub fn run_seed_sequence(
                     if after.stops(&report.violations) {
                         stop.store(true, Ordering::Relaxed);
                     }
-                    let mut tally = tally.lock().expect("no panic while it is held");
+                    let mut tally = tally.lock();
                     tally.add(report);
                     if progress && tally.seeds % 100 == 0 {
                         let (done, bad) = (tally.seeds, tally.failed.len());
@@ -170,7 +170,7 @@ pub fn run_seed_sequence(
             });
         }
     });
-    let tally = tally.into_inner().expect("no panic while it is held");
+    let tally = tally.into_inner();
     if progress && tally.seeds >= 100 {
         eprintln!();
     }

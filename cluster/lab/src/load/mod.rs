@@ -7,12 +7,13 @@ mod spread;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -20,12 +21,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-pub use report::{Outage, Report};
-pub use spread::Spread;
-
 use crate::clock::boot_ns;
 use crate::ns;
 use crate::spec::{Spec, VIP_PORT};
+
+pub use report::{Outage, Report};
+pub use spread::Spread;
 
 /// How long a connect may take. The kernel retransmits a lost SYN after a second, so a lost SYN counts as a failure.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -151,8 +152,8 @@ impl Samples {
         self.lock().push(sample);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Sample>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Vec<Sample>> {
+        self.0.lock()
     }
 }
 

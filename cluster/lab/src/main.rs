@@ -182,7 +182,7 @@ fn chaos(name: &str, dir: &Path, mut options: Chaos) -> anyhow::Result<ExitCode>
     let owner = options.owner.map(|owner| spec.zone(&owner).map(|zone| zone.member.clone())).transpose()?;
     let plan = chaos::Plan {
         owner,
-        seed: options.seed.unwrap_or_else(|| fastrand::u64(..1_000_000)),
+        seed: options.seed.unwrap_or_else(|| rand::random_range(0..1_000_000)),
         first: options.from.into(),
         lasting: Duration::from_secs(options.minutes * 60),
         hold: options.hold.map(Duration::from_secs),

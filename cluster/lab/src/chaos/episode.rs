@@ -3,7 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use fastrand::Rng;
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt as _, SeedableRng as _};
 
 /// The maximum number of faults in one episode.
 const FAULTS_MAX: usize = 3;
@@ -149,17 +150,28 @@ pub struct Fault {
 }
 
 impl Fault {
-    fn draw(rng: &mut Rng, kinds: &[Kind], members: usize) -> Self {
-        let kind = kinds[rng.usize(..kinds.len())];
+    fn draw(rng: &mut Xoshiro256PlusPlus, kinds: &[Kind], members: usize) -> Self {
+        let kind = kinds[rng.random_range(0..kinds.len())];
         // Half of the faults hit the owner.
-        let seat = if rng.bool() || kind == Kind::Transfer { 0 } else { rng.usize(1..members) };
-        let at = Duration::from_millis(rng.u64(..3_000));
+        let seat =
+            if rng.random_bool(0.5) || kind == Kind::Transfer { 0 } else { rng.random_range(1..members) };
+        let at = Duration::from_millis(rng.random_range(0..3_000));
         if kind == Kind::HostPauses {
-            return Self { kind, seat, at, lasts: Some(Duration::from_millis(rng.u64(300..=PAUSE_MAX_MS))) };
+            return Self {
+                kind,
+                seat,
+                at,
+                lasts: Some(Duration::from_millis(rng.random_range(300..=PAUSE_MAX_MS))),
+            };
         }
         // A drain never ends early, because the undrain needs a majority, which the other faults may have broken.
-        let ends_early = rng.bool() && kind != Kind::Drain;
-        Self { kind, seat, at, lasts: ends_early.then(|| Duration::from_millis(rng.u64(100..4_000))) }
+        let ends_early = rng.random_bool(0.5) && kind != Kind::Drain;
+        Self {
+            kind,
+            seat,
+            at,
+            lasts: ends_early.then(|| Duration::from_millis(rng.random_range(100..4_000))),
+        }
     }
 
     fn clashes_with(&self, other: &Self) -> bool {
@@ -197,20 +209,22 @@ impl Episode {
     /// Draws an episode. It depends only on the arguments, so it can be replayed on its own. `members` must be at least
     /// 2.
     pub fn draw(seed: u64, number: u64, members: usize) -> Self {
-        let mut rng = Rng::with_seed(Rng::with_seed(seed).u64(..) ^ number).fork();
+        // Unlike `SmallRng`, a named generator draws the same numbers on every platform.
+        let base: u64 = Xoshiro256PlusPlus::seed_from_u64(seed).random();
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(base ^ number);
         let mut kinds = Kind::ALL.to_vec();
-        if rng.bool() {
+        if rng.random_bool(0.5) {
             kinds.retain(|kind| kind.keeps_connections(Address::Overlay));
         }
         let mut faults: Vec<Fault> = Vec::new();
-        for _ in 0..rng.usize(2..=FAULTS_MAX) {
+        for _ in 0..rng.random_range(2..=FAULTS_MAX) {
             let fault = Fault::draw(&mut rng, &kinds, members);
             if !faults.iter().any(|other| other.clashes_with(&fault)) {
                 faults.push(fault);
             }
         }
         faults.sort_by_key(|fault| fault.at);
-        Self { faults, hold: Duration::from_millis(rng.u64(2_000..8_000)), members }
+        Self { faults, hold: Duration::from_millis(rng.random_range(2_000..8_000)), members }
     }
 
     /// Returns true if no request to `address` may fail.

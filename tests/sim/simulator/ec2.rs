@@ -21,7 +21,7 @@ use vipd_engine::decide::{Gate, Permit};
 use vipd_model::route::{
     CloudError, Destination, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, Verb,
 };
-use vipd_model::{EniId, Epoch, Observed, Resource, RouteKey, RouteMap, RouteTableId};
+use vipd_model::{EniId, Epoch, Observed, Resource, RouteKey, RouteMap, RouteTableId, millis};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
 use vipd_runtime::simulated::{Host, Simulation, true_now};
@@ -636,7 +636,7 @@ impl Drop for ShutOnDrop {
 
 impl SimCloud {
     fn timed_out(&self, action: &'static str) -> CloudError {
-        let ms = u64::try_from(self.attempt_timeout.as_millis()).unwrap_or(u64::MAX);
+        let ms = millis(self.attempt_timeout);
         CloudError::Timeout { action, ms }
     }
 

@@ -10,7 +10,9 @@ use vipd_config::{Config, InForce};
 use vipd_datapath::probes;
 use vipd_engine::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, RelayPlan, RelayView, Stop};
 use vipd_model::route::Stamp;
-use vipd_model::{Checkup, EniId, Health, HostNotice, NoSlot, NoticeKind, Observed, Routing, Vip, WallMs};
+use vipd_model::{
+    Checkup, EniId, Health, HostNotice, NoSlot, NoticeKind, Observed, Routing, Vip, WallMs, millis,
+};
 use vipd_node::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
 use vipd_node::metrics::Metrics;
 use vipd_node::relay_task;
@@ -454,7 +456,7 @@ impl Seat {
     /// Gives the running daemon a notice from AWS, which takes effect after `lead_time` if that is known.
     pub fn give_notice(&self, kind: NoticeKind, lead_time: Option<Duration>) {
         let process = self.process.as_ref().expect("a running daemon");
-        let time = lead_time.map(|lead_time| WallMs(process.host.wall().0 + lead_time.as_millis() as u64));
+        let time = lead_time.map(|lead_time| WallMs(process.host.wall().0 + millis(lead_time)));
         let event = Event::HostNotices(vec![HostNotice::new(kind, time)]);
         process.events.try_send(event).expect("room for an event");
     }

@@ -9,7 +9,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc;
 use vipd_api::proto::{self, TransferLeaderRequest};
 use vipd_engine::decide::Stop;
-use vipd_model::{EniId, Health, Observed, RouteKey, Routing, Vip};
+use vipd_model::{EniId, Health, Observed, RouteKey, Routing, Vip, millis};
 use vipd_runtime::simulated::{HostClock, Simulation, true_now};
 
 use crate::checks::harm::Comparison;
@@ -433,7 +433,7 @@ impl World {
                 self.env.referee.log(&format!("{} has ended", self.env.names[index]));
                 self.env.wires.process_ends(index);
                 seat.kill(&self.env, Unsaved::Lost);
-                let away = self.rng.random_range(100..self.max_downtime.as_millis() as u64);
+                let away = self.rng.random_range(100..millis(self.max_downtime));
                 let at = true_now() + Duration::from_millis(away);
                 self.schedule.add(at, Act::Start { seat: index });
             }

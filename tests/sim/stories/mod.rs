@@ -22,7 +22,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use vipd_api::proto;
 use vipd_engine::decide::timing::SILENCE_GRACE;
-use vipd_model::{Observed, RouteKey, RouteMap, Routing};
+use vipd_model::{Observed, RouteKey, RouteMap, Routing, millis};
 use vipd_runtime::simulated::{Simulation, true_now};
 
 use crate::checks::BrokenProperty;
@@ -487,7 +487,7 @@ impl World {
             return Err((broken, "nobody owns".to_owned()));
         }
         let most = (FAST_READ_PERIOD - REPAIR_TIME) / 2;
-        let wait = Duration::from_millis(self.rng.random_range(1_000..=most.as_millis() as u64));
+        let wait = Duration::from_millis(self.rng.random_range(1_000..=millis(most)));
         self.run_until(claimed + wait).await;
         let (changed, within) = (true_now(), self.misdirect_a_route(REPAIR_TIME));
         *self.faults.entry("route changed by hand, read fast").or_default() += 1;

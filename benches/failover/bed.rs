@@ -161,7 +161,10 @@ impl Testbed {
             .map(|route| route.get(field).and_then(Value::as_str))
             .collect();
         let first = members.first().copied().flatten();
-        Ok(first.filter(|_| members.iter().all(|m| *m == first)).map(str::to_owned))
+        if members.iter().any(|member| *member != first) {
+            return Ok(None);
+        }
+        Ok(first.map(str::to_owned))
     }
 
     /// Returns the calls that EC2 has received since `since_ns`.

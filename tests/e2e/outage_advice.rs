@@ -107,7 +107,10 @@ impl Lab {
             let is_calm = status.state == "steady"
                 && status.clients == "served"
                 && status.members.iter().all(|m| !m.quarantined);
-            status.owner.clone().filter(|_| is_calm).ok_or_else(|| format!("{:?}", status.problems))
+            match status.owner {
+                Some(owner) if is_calm => Ok(owner),
+                _ => Err(format!("{:?}", status.problems)),
+            }
         })
     }
 }

@@ -32,7 +32,8 @@ fn a_rescued_member_serves_without_a_majority() {
     lab.ok(&["heal", "all"]);
     let owner = until("the cluster has taken over", BOUND * 3, || {
         let status = lab.status(survivor)?;
-        let owner = status.owner.clone().filter(|_| status.state == "steady").ok_or(status.state)?;
+        holds(status.state == "steady", || status.state.clone())?;
+        let owner = status.owner.ok_or("no owner")?;
         lab.routes_point_to(&owner)?;
         holds(lab.members_with_address() == [owner.as_str()], || format!("{:?}", lab.members_with_address()))
             .map(|()| owner)

@@ -233,7 +233,10 @@ async fn serve(imds: Shared<Arc<Imds>>, source: ConnectInfo<SocketAddr>, request
     let (kind, text) =
         if status.is_success() { ("text/plain", text) } else { ("text/html", error_page(status)) };
     let mut response = (status, [(header::CONTENT_TYPE, kind)], text).into_response();
-    if let Some(ttl) = ttl.filter(|_| token && response.status() == StatusCode::OK) {
+    if let Some(ttl) = ttl
+        && token
+        && response.status() == StatusCode::OK
+    {
         response.headers_mut().insert(TTL, ttl);
     }
     response

@@ -151,7 +151,7 @@ impl Supervisor {
             let process = self.processes.get(&(member.clone(), program));
             let exit = process.and_then(|p| *p.exit.borrow());
             let running = process.is_some() && exit.is_none();
-            let pid = process.map(|p| p.pid.as_raw_nonzero().get()).filter(|_| running);
+            let pid = if running { process.map(|p| p.pid.as_raw_nonzero().get()) } else { None };
             let frozen = pid.is_some_and(is_stopped);
             let started_boot_ns = process.map(|p| p.started_boot_ns);
             View { member, process: program, pid, running, frozen, started_boot_ns, exit }

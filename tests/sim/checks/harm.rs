@@ -116,8 +116,12 @@ impl World {
                 });
             }
         }
-        let is_within_limit = true_now() < comparison.began + self.env.relay_limit;
-        for reset in self.env.clients.take_resets().into_iter().filter(|_| is_within_limit) {
+        let mut resets = self.env.clients.take_resets();
+        if true_now() >= comparison.began + self.env.relay_limit {
+            // Past `relay.limit_s`, vipd may reset the connections of a former server.
+            resets.clear();
+        }
+        for reset in resets {
             let route =
                 RouteKey::Overlay { table: TABLES[reset.table].parse().expect("an id"), vip: reset.vip };
             let Some(followed) = comparison.routes.get_mut(&route) else { continue };
@@ -189,8 +193,10 @@ impl World {
     /// Returns true if an HAProxy accepts a new connection on `route` whose packets enter at the host `entry`.
     pub fn is_accepted_behind(&self, route: &RouteKey, entry: usize) -> bool {
         let Some(vip) = route.vip() else { return self.accepts(entry) };
-        let end =
-            self.env.kernels.path(entry, Packet::Opening).seat().filter(|_| self.seats[entry].has_power);
+        if !self.seats[entry].has_power {
+            return false;
+        }
+        let end = self.env.kernels.path(entry, Packet::Opening).seat();
         end.is_some_and(|end| self.accepts(end) && self.seats[end].interface.present().contains(&vip))
     }
 

@@ -118,8 +118,10 @@ impl World {
     /// Returns true if a pause keeps this route on a dead HAProxy, which needs that member's daemon to be running. With
     /// single routing, all routes must lead to that member.
     pub fn is_held_by_pause(&self, seen: &Observed) -> bool {
+        if !self.is_paused {
+            return false;
+        }
         let holder = if self.routing == Routing::Zonal { seat_behind(seen) } else { self.routed_to() };
-        let holder = holder.filter(|_| self.is_paused);
         holder.is_some_and(|seat| self.seats[seat].process.is_some() && !self.has_haproxy(&self.seats[seat]))
     }
 
@@ -127,7 +129,7 @@ impl World {
     pub fn routed_to(&self) -> Option<usize> {
         let routes = self.env.ec2.routes();
         let first = routes.values().next()?;
-        seat_behind(first).filter(|_| routes.values().all(|seen| seen == first))
+        if routes.values().all(|seen| seen == first) { seat_behind(first) } else { None }
     }
 
     /// Whether some member could own the VIP and serve all of it, if `lost` were gone.

@@ -170,8 +170,10 @@ impl World {
             (_, 1..) => ", Elastic IPs",
         };
         let beside = if faults.has_circumstance { ", beside a pause or a slow EC2" } else { "" };
-        let name = faults.names.first().filter(|_| faults.class == Class::One);
-        let kind = name.map(|name| format!("{name}{mode}{beside}")).unwrap_or_default();
+        let kind = match faults.names.first() {
+            Some(name) if faults.class == Class::One => format!("{name}{mode}{beside}"),
+            _ => String::new(),
+        };
         self.losses.add(faults.class, kind, loss);
         let elections = self.env.referee.newest_term() - first_term;
         for (route, loss) in &routes {

@@ -631,19 +631,19 @@ impl Referee {
         let is_claim_unseen = claim.is_some_and(|c| c.term > life.view.term);
         let before = applied.ledger.moves.iter().rev().nth(1);
         let had_moved = before.is_some_and(|moved| moved.in_sync && moved.to.as_str() != name);
-        let read = read.filter(|_| !(is_claim_unseen && had_moved));
+        let read = if is_claim_unseen && had_moved { None } else { read };
         let here = Observed::Active(Some(eni(seat).parse().expect("an ENI's id")));
         let leads_here = |(route, seen): (&RouteKey, &Observed)| {
-            table_of(route).filter(|_| route.vip() == Some(vip) && *seen == here).cloned()
+            if route.vip() == Some(vip) && *seen == here { table_of(route).cloned() } else { None }
         };
         // Excuse routes that were pointed here after this member lost the VIP, because it cannot learn of them in time.
         let is_owner = book.owner_eni.as_ref().is_some_and(|target| target.as_str() == eni(seat));
-        let owned_until = match book.lost.get(&seat).filter(|_| !owns) {
-            Some(lost) => *lost,
-            None if owns || is_owner => book.owned_since,
+        let owned_until = match book.lost.get(&seat) {
+            Some(lost) if !owns => *lost,
+            _ if owns || is_owner => book.owned_since,
             // The member has never been the owner, and has the address because of zonal routing. Its initial routes
             // count.
-            None => Duration::from_nanos(1),
+            _ => Duration::from_nanos(1),
         };
         let (me, (assignment, assigned_since)): (Name, _) = (name.parse().expect("a name"), &book.assignment);
         let served_until = |resource: Resource| match assignment.assignees.get(&resource) {
@@ -652,7 +652,7 @@ impl Referee {
         };
         let has_stayed = |(route, (target, since)): (&RouteKey, &(EniId, Duration))| {
             let is_here = route.vip() == Some(vip) && target.as_str() == eni(seat);
-            table_of(route).filter(|_| is_here && *since < served_until(route.resource())).cloned()
+            if is_here && *since < served_until(route.resource()) { table_of(route).cloned() } else { None }
         };
         let is_assignee = applied.ledger.assignment.version == assignment.version
             && assignment.is_zonal
@@ -782,7 +782,9 @@ impl Book {
 
     /// Adds a message to the transcript, if every message is wanted.
     fn log_message(&mut self, what: &str, seat: usize, method: &str, bytes: impl FnOnce() -> Vec<u8>) {
-        if let Some(lines) = self.lines.as_mut().filter(|_| self.messages) {
+        if self.messages
+            && let Some(lines) = &mut self.lines
+        {
             let mut line =
                 format!("{:>16.9} {} {what} {method} ", true_now().as_secs_f64(), self.names[seat]);
             for byte in bytes() {

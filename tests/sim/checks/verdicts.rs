@@ -103,7 +103,7 @@ impl World {
     }
 
     fn serves_only_partly(&self, seat: &Seat) -> bool {
-        let ports = |seat: &Seat| self.env.firewalls.ports_of(seat.index).count();
+        let ports = |seat: &Seat| self.env.firewalls.ports_of(seat.index).len();
         seat.interface.is_full()
             || seat.backends.has_turned_clients_away()
             || seat.keys.required_backends.iter().any(|name| !seat.backends.is_up(name))

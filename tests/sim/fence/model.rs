@@ -432,10 +432,10 @@ impl World {
     /// Models `engine/decide/handover.rs`.
     fn transfer(&mut self, bounds: &Bounds, from: Seat, to: Seat) -> Option<()> {
         let member = &mut self.members[from];
-        let reign = member
-            .reign
-            .as_mut()
-            .filter(|_| member.role == Role::Leader && self.transfers < bounds.transfers)?;
+        if member.role != Role::Leader || self.transfers >= bounds.transfers {
+            return None;
+        }
+        let reign = member.reign.as_mut()?;
         self.network.insert(Message::Transfer { from, to, term: reign.term });
         self.transfers += 1;
         // The engine closes the gate when the handover begins, and marks the term as spent only when it triggers the

@@ -260,8 +260,10 @@ fn due_benefits(world: &World, cell: Cell, key: &RouteKey, route: &Route) -> BTr
         _ => return world.benefits_at(route.first_server),
     };
     let others = || eligible_seats(world, cell).filter(|seat| *seat != route.first_server);
-    let can_move = others().any(|seat| world.env.ec2.may_change(seat, &key.resource()));
-    let offers = others().filter(|_| can_move).map(|seat| &world.benefits_at(seat) & had);
+    if !others().any(|seat| world.env.ec2.may_change(seat, &key.resource())) {
+        return BTreeSet::new();
+    }
+    let offers = others().map(|seat| &world.benefits_at(seat) & had);
     offers.max_by_key(BTreeSet::len).unwrap_or_default()
 }
 
@@ -306,8 +308,10 @@ impl World {
     /// The host that accepts a new connection on the route `key`, if its packets enter at `entry`.
     pub(super) fn end_of_path(&self, key: &RouteKey, entry: usize) -> Option<usize> {
         let Some(vip) = key.vip() else { return Some(entry) };
-        let end =
-            self.env.kernels.path(entry, Packet::Opening).seat().filter(|_| self.seats[entry].has_power);
+        if !self.seats[entry].has_power {
+            return None;
+        }
+        let end = self.env.kernels.path(entry, Packet::Opening).seat();
         end.filter(|end| self.seats[*end].interface.present().contains(&vip))
     }
 
@@ -328,7 +332,7 @@ impl World {
             && firewalls.admits_to(seat, SERVICE_PORT, Source::Clients);
         let all = [
             (Benefit::Connection, true),
-            (Benefit::SecondPort, firewalls.ports_of(seat).any(|port| port == SECOND_PORT)),
+            (Benefit::SecondPort, firewalls.ports_of(seat).contains(&SECOND_PORT)),
             (Benefit::App, host.backends.is_up(APP)),
             (Benefit::RealServers, host.backends.get(APP) != Some(Backend::OnBackups)),
             (Benefit::Api, host.backends.is_up(API)),

@@ -158,7 +158,7 @@ impl SimInterface {
     fn change(&self, change: impl FnOnce(&mut BTreeMap<Vip, Duration>) -> bool) -> bool {
         let mut kernel = self.lock();
         let changed = change(&mut kernel.present);
-        if let Some(shown) = kernel.shown.as_ref().filter(|_| changed) {
+        if changed && let Some(shown) = &kernel.shown {
             shown.send_replace(kernel.vips());
         }
         changed
@@ -177,7 +177,9 @@ impl SimInterface {
         if before.is_none() {
             kernel.added_at = true_now();
         }
-        if let Some(shown) = kernel.shown.as_ref().filter(|_| before.is_none()) {
+        if before.is_none()
+            && let Some(shown) = &kernel.shown
+        {
             shown.send_replace(kernel.vips());
         }
         if end != FOREVER && before != Some(end) {

@@ -172,9 +172,13 @@ impl Kernels {
         };
         let new = kernel.members(|switches| switches.new).next();
         let Packet::Following { socket, is_noted } = packet else {
-            let spare = kernel.members(|switches| switches.spare).next();
-            let new = new.filter(|_| kernel.is_searching());
-            return send(new.or(spare.filter(|_| !self.interfaces[entry].has_listener())));
+            if new.is_some() && kernel.is_searching() {
+                return send(new);
+            }
+            if self.interfaces[entry].has_listener() {
+                return Fate::Arrives(entry);
+            }
+            return send(kernel.members(|switches| switches.spare).next());
         };
         if socket == Some(entry) {
             return Fate::Arrives(entry);
@@ -271,7 +275,8 @@ impl SimRelay {
         if from == to {
             return Some(Duration::ZERO);
         }
-        self.kernels.wires.datagram(from, to).filter(|_| hosts.kernels[to].switches.contains_key(&from))
+        let delay = self.kernels.wires.datagram(from, to)?;
+        hosts.kernels[to].switches.contains_key(&from).then_some(delay)
     }
 
     /// Sends one message about each member. Each can be lost or delayed separately.

@@ -424,10 +424,11 @@ impl Seat {
             },
             busy: self.interface.is_full().then(|| "it has reached its global maxconn".to_owned()),
             no_slot: self.interface.is_full().then_some(NoSlot::Anywhere).into_iter().collect(),
-            proxies_down: self
-                .backends
-                .reading(&self.keys.required_backends)
-                .filter(|_| self.interface.has_listener()),
+            proxies_down: if self.interface.has_listener() {
+                self.backends.reading(&self.keys.required_backends)
+            } else {
+                None
+            },
             process: Some(self.haproxy_process),
             is_frozen: matches!(&self.health, Health::Unhealthy(why) if why != KILLED && why != REJECTS),
             ..self.health.clone().into()
@@ -470,7 +471,7 @@ impl Seat {
     /// Sets `vip.routing` in the member's file, and reloads the daemon if the value has changed.
     pub fn reload(&mut self, routing: Routing) {
         let has_changed = std::mem::replace(&mut self.routing, routing) != routing;
-        if let Some(process) = self.process.as_ref().filter(|_| has_changed) {
+        if has_changed && let Some(process) = &self.process {
             process.config.send_modify(|in_force| {
                 let mut newer = Config::clone(&in_force.config);
                 newer.vip.routing = routing;

@@ -105,10 +105,14 @@ impl Firewalls {
         self.rules().bindings.get(&seat).copied().unwrap_or_default()
     }
 
-    pub fn ports_of(&self, seat: usize) -> impl Iterator<Item = u16> + use<> {
-        let has_frontend = self.binding(seat) != Binding::Nothing;
-        let second = self.rules().with_second_port.contains(&seat).then_some(SECOND_PORT);
-        [SERVICE_PORT].into_iter().chain(second).filter(move |_| has_frontend)
+    pub fn ports_of(&self, seat: usize) -> Vec<u16> {
+        if self.binding(seat) == Binding::Nothing {
+            Vec::new()
+        } else if self.rules().with_second_port.contains(&seat) {
+            vec![SERVICE_PORT, SECOND_PORT]
+        } else {
+            vec![SERVICE_PORT]
+        }
     }
 
     pub fn close(&self, seat: usize, to: impl IntoIterator<Item = Source>) {
@@ -126,7 +130,7 @@ impl Firewalls {
     /// Whether `source` reaches every port.
     pub fn admits(&self, seat: usize, source: Source) -> bool {
         self.binding(seat) != Binding::Nothing
-            && self.ports_of(seat).all(|port| self.admits_to(seat, port, source))
+            && self.ports_of(seat).into_iter().all(|port| self.admits_to(seat, port, source))
     }
 
     pub fn admits_to(&self, seat: usize, port: u16, source: Source) -> bool {
@@ -149,12 +153,21 @@ fn seat_at(address: SocketAddr) -> Option<usize> {
     Some(ip.octets()[2].into())
 }
 
+impl SimProber {
+    fn listening_ports(&self) -> Vec<u16> {
+        if !self.interfaces[self.seat].has_listener() {
+            return Vec::new();
+        }
+        self.firewalls.ports_of(self.seat)
+    }
+}
+
 impl Prober for SimProber {
     async fn file(&self) -> File {
         let intervals =
             Arc::new(NameMap::from_iter([APP, API].map(|name| (name, self.firewalls.check_interval()))));
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
-        let ports = self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
+        let ports = self.listening_ports().into_iter();
         File {
             binds: ports.map(|port| Bind { ip, ports: port..=port, frontend: FRONTEND.to_owned() }).collect(),
             check_intervals: CheckIntervals {
@@ -174,13 +187,12 @@ impl Prober for SimProber {
     }
 
     async fn own_ports(&self, wanted: Wanted, binds: &[Bind]) -> OwnPorts {
-        let ports =
-            || self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
         let bound = ip.unwrap_or(IpAddr::from([0_u8; 4]));
         let listener =
             |port| Listener { address: SocketAddr::new(bound, port), v6only: false, interface: None };
-        let network = Network { listeners: ports().map(listener).collect(), ..Network::default() };
+        let listeners = self.listening_ports().into_iter().map(listener).collect();
+        let network = Network { listeners, ..Network::default() };
         let vips = [VIPS[0].parse().expect("a VIP")];
         let service = Service { vips: &vips, has_elastic_ips: false, binds };
         service.own_ports(&wanted, host_ip(self.seat), &network)
@@ -192,14 +204,15 @@ impl Prober for SimProber {
         if !is_admitted {
             self.referee.count("probe of a closed port");
         }
-        let there = self.wires.datagram(self.seat, to).filter(|_| is_admitted);
-        let Some((there, back)) = there.zip(self.wires.datagram(to, self.seat)) else {
+        let delays = self.wires.datagram(self.seat, to).zip(self.wires.datagram(to, self.seat));
+        let Some((there, back)) = delays else { return pending().await };
+        if !is_admitted {
             return pending().await;
-        };
+        }
         runtime::sleep(there + back).await;
         self.interfaces[to].has_listener()
             && self.firewalls.binding(to).ip(to).is_none_or(|ip| ip == address.ip())
-            && self.firewalls.ports_of(to).any(|port| port == address.port())
+            && self.firewalls.ports_of(to).contains(&address.port())
     }
 
     async fn is_answered(&self, address: SocketAddr, patience: Duration) -> Option<bool> {
@@ -223,6 +236,7 @@ impl Prober for SimProber {
         let has_clients = !self.interfaces[self.seat].present().is_empty();
         let is_used = |port: &u16| has_clients && self.firewalls.admits_to(self.seat, *port, Source::Clients);
         let newest = SocketAddr::from(([192, 0, 2, 1], true_now().as_millis() as u16));
-        Some(self.firewalls.ports_of(self.seat).filter(is_used).map(|port| (port, [newest].into())).collect())
+        let used = self.firewalls.ports_of(self.seat).into_iter().filter(is_used);
+        Some(used.map(|port| (port, [newest].into())).collect())
     }
 }

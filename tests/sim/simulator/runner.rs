@@ -153,7 +153,8 @@ pub fn run_seed_sequence(
                 while !stop.load(Ordering::Relaxed) {
                     let Some(seed) = seeds.lock().next() else { return };
                     let report = run(seed, &plan(seed), Transcript::None);
-                    if let Some(first) = report.violations.first().filter(|_| after == OnViolation::Continue)
+                    if after == OnViolation::Continue
+                        && let Some(first) = report.violations.first()
                     {
                         println!("failed: seed {seed}: {}", first.property);
                     }

@@ -141,8 +141,8 @@ impl Plan {
         }
         let mut plan = Self::single_of_seed(seed);
         // That story keeps single routing, because its late call has to hit a route that follows the owner.
-        if let Some(conditions) =
-            plan.conditions.as_mut().filter(|_| plan.story != Storyline::HealingThenLate)
+        if plan.story != Storyline::HealingThenLate
+            && let Some(conditions) = &mut plan.conditions
         {
             conditions.draw_routing(seed, plan.newcomers);
             if conditions.setup.vips == 0 {
@@ -452,7 +452,9 @@ impl World {
     }
 
     pub fn act(&mut self, act: Act) {
-        if let Some(kind) = act.kind().filter(|_| self.has_effect(&act)) {
+        if let Some(kind) = act.kind()
+            && self.has_effect(&act)
+        {
             *self.faults.entry(kind).or_default() += 1;
         }
         self.env.referee.log(&format!("{act:?}"));

@@ -190,8 +190,12 @@ impl fmt::Display for Fault {
             seat => write!(f, " (follower {seat})")?,
         }
         write!(f, " at {:.1} s", self.at.as_secs_f64())?;
-        let lasts = self.lasts.filter(|_| self.kind != Kind::Transfer);
-        lasts.map_or(Ok(()), |lasts| write!(f, " for {:.1} s", lasts.as_secs_f64()))
+        if let Some(lasts) = self.lasts
+            && self.kind != Kind::Transfer
+        {
+            write!(f, " for {:.1} s", lasts.as_secs_f64())?;
+        }
+        Ok(())
     }
 }
 

@@ -98,8 +98,10 @@ impl Addresses {
             });
         }
         let has_gateway = spec.has_internet();
-        let public = spec.zones.iter().filter(|_| has_gateway);
-        let automatic: PublicIps = public.map(|zone| (zone.ip, automatic_ip(zone.ip, 0))).collect();
+        let mut automatic = PublicIps::new();
+        if has_gateway {
+            automatic.extend(spec.zones.iter().map(|zone| (zone.ip, automatic_ip(zone.ip, 0))));
+        }
         let published = watch::Sender::new(automatic.clone());
         Self { allocations, automatic, has_gateway, lag, last_serial: 0, published }
     }

@@ -99,8 +99,11 @@ impl State {
     /// Creates the state that the spec describes, and installs its initial routes in the kernel.
     pub async fn new(spec: Spec, fib: Fib, now_ns: u64) -> Result<Self, Refusal> {
         // An overlay address needs the source/dest check off. Without one, the check is on, as on a new instance.
-        let checked =
-            spec.zones.iter().filter(|_| spec.vips.is_empty()).map(|zone| zone.eni.clone()).collect();
+        let checked = if spec.vips.is_empty() {
+            spec.zones.iter().map(|zone| zone.eni.clone()).collect()
+        } else {
+            Vec::new()
+        };
         let mut state = Self {
             addresses: Addresses::new(&spec),
             gateway: (spec.has_internet() && matches!(fib, Fib::Router(_))).then(Gateway::default),
@@ -128,8 +131,10 @@ impl State {
 
     /// The ENI's zone, unless the ENI was deleted.
     pub fn eni(&self, id: &str) -> Result<&Zone, Refusal> {
-        let known = self.spec.zones.iter().find(|z| z.eni == id);
-        known.filter(|_| !self.gone.iter().any(|g| g == id)).ok_or_else(|| Refusal::NoEni(id.into()))
+        match self.spec.zones.iter().find(|zone| zone.eni == id) {
+            Some(zone) if !self.gone.iter().any(|gone| gone == id) => Ok(zone),
+            _ => Err(Refusal::NoEni(id.into())),
+        }
     }
 
     /// Runs the checks of `set` without changing anything.

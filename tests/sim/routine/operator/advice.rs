@@ -26,11 +26,11 @@ type Benefits = BTreeMap<RouteKey, BTreeSet<Benefit>>;
 
 impl Operator<'_> {
     pub(super) async fn try_advice(&mut self, status: &Status, outcome: &mut Outcome) {
-        let first = status.problem_details.first().filter(|_| Verdict::of(status) != Verdict::Served);
-        let Some(remedy) = first.map(|first| &first.remedy).filter(|remedy| !commands(remedy).is_empty())
-        else {
+        let Some(first) = status.problem_details.first() else { return };
+        let remedy = &first.remedy;
+        if Verdict::of(status) == Verdict::Served || commands(remedy).is_empty() {
             return;
-        };
+        }
         outcome.has_tried_advice = true;
         self.world.env.referee.log(&format!("the operator follows the advice: {remedy}"));
         if let Err(words) = self.follow(remedy, status).await {

@@ -118,7 +118,7 @@ impl Operator<'_> {
         if !matches!(self.cell.action, Action::Rollout(Change::RemoveRequiredBackend, _)) {
             wanted.insert(Benefit::App);
         }
-        if self.world.seats.iter().any(|seat| self.world.env.firewalls.ports_of(seat.index).count() > 1) {
+        if self.world.seats.iter().any(|seat| self.world.env.firewalls.ports_of(seat.index).len() > 1) {
             wanted.insert(Benefit::SecondPort);
         }
         wanted

@@ -4,6 +4,7 @@
 //! would cost nothing.
 #![allow(clippy::expect_used, clippy::panic, reason = "nothing is measured where anything here fails")]
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
 use std::sync::Arc;
@@ -207,7 +208,7 @@ fn step_owner_acknowledged(bencher: Bencher<'_, '_>, tables: usize) {
         // Two followers answer a heartbeat every 30 ms.
         owner.now = owner.now + Duration::from_millis(15);
         let effects = owner.step(black_box(owner.acknowledgement()));
-        assert!(matches!(effects.first(), Some(Effect::Gate(Some(_)))), "each one prolongs the permit");
+        assert_matches!(effects.first(), Some(Effect::Gate(Some(_))), "each one prolongs the permit");
         effects
     });
 }

@@ -23,12 +23,12 @@ use crate::{held, size, zones};
 /// How often the client opens a new connection.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
 /// The client's maximum lifetime. Every run stops the client earlier.
-const CLIENT_LIFETIME: Duration = Duration::from_secs(300);
+const CLIENT_LIFETIME: Duration = Duration::from_mins(5);
 /// The client counts as served after this many consecutive responses, which take a fifth of a second.
 const SERVED_STREAK: usize = 40;
 /// A move that takes longer than this is stuck. The AWS CLI needs about twenty seconds for fifty route tables on two
 /// cores.
-pub const MOVE_TIMEOUT: Duration = Duration::from_secs(180);
+pub const MOVE_TIMEOUT: Duration = Duration::from_mins(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The name and directory of a lab, and the programs that it runs.
@@ -343,7 +343,7 @@ pub fn pids(bed: &Testbed, member: &str, name: &str) -> anyhow::Result<Vec<i32>>
     let is_named = |pid: &i32| stat(*pid).split_once('(').is_some_and(|(_, rest)| rest.starts_with(name));
     let parent = |pid: i32| {
         let stat = stat(pid);
-        let fields = stat.rsplit_once(") ").map(|(_, rest)| rest.split(' ').nth(1)).unwrap_or_default();
+        let fields = stat.rsplit_once(") ").map_or_default(|(_, rest)| rest.split(' ').nth(1));
         fields.and_then(|field| field.parse::<i32>().ok())
     };
     let all = ns::processes(&bed.spec.namespace(member)?);

@@ -20,7 +20,7 @@ use crate::run::ms;
 /// How often a connection carries a request.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The request interval in a crowd (see [`CROWD`]), whose connections are mostly idle.
-const CROWD_REQUEST_INTERVAL: Duration = Duration::from_secs(60);
+const CROWD_REQUEST_INTERVAL: Duration = Duration::from_mins(1);
 /// The number of client processes that share a crowd, because many systems limit a process to 20 000 open files. Each
 /// client process has its own HAProxy and port.
 const CROWD_PROCESSES: u16 = 8;

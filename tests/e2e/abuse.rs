@@ -55,7 +55,7 @@ const CLOSED_CONNECTIONS: u64 = 2_000;
 /// Each of the two ports gets this many streams, a million in all. The timeout allows for a machine that also runs the
 /// lab.
 const STREAMS: u64 = 500_000;
-const FLOOD_TIMEOUT: Duration = Duration::from_secs(120);
+const FLOOD_TIMEOUT: Duration = Duration::from_mins(2);
 const MILLION: Span = Span { time: Duration::ZERO, least: STREAMS, bound: FLOOD_TIMEOUT };
 
 /// `MANY` applies to streams that are left open or reset, and `MANY_WHOLE` to streams that the server completes.

@@ -101,7 +101,7 @@ fn a_route_changes_after_the_first_credentials_have_expired() {
     sleep(expiry.duration_since(Instant::now()) + Duration::from_secs(2));
     lab.ok(&["kill", &first, "--only", "vipd"]);
     lab.wait_for_takeover_from(&first);
-    until("EC2 refuses the last credentials too", Duration::from_secs(120), || {
+    until("EC2 refuses the last credentials too", Duration::from_mins(2), || {
         let calls = lab.calls();
         holds(calls.iter().any(|call| call.outcome.contains("RequestExpired")), || {
             format!("{:?}", calls.last())

@@ -175,7 +175,7 @@ fn doctor_works_before_the_cluster_forms() {
     let found = until("it waits for both of the others", BOUND, || {
         let (code, page) = lab.vipctl_json("az-a", &["doctor"]);
         let found = page["findings"].as_array().cloned().unwrap_or_default();
-        let words = not_ok(&found, "", "group").first().map(|f| f["finding"].to_string()).unwrap_or_default();
+        let words = not_ok(&found, "", "group").first().map_or_default(|f| f["finding"].to_string());
         let waits = ["az-b (10.0.2.10:7400) does not answer", "az-c (10.0.3.10:7400) does not answer"];
         let well =
             found.iter().any(|f| f["member"] == "az-a" && f["check"] == "haproxy" && f["level"] == "ok");

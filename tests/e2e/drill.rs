@@ -282,7 +282,7 @@ fn an_elastic_ip_drill_needs_force() {
             refusal(&lab, "internet", &["--port", "8080"]).contains("connections are reset: 203.0.113.10")
         );
         let (code, page) = drill(&lab, "internet", &["--port", "8080", "--force"]);
-        let legs = page["moves"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let legs = page["moves"].as_array().map_or_default(Vec::as_slice);
         // With zonal routing a single Elastic IP has no reason to return.
         assert_eq!((code, legs.len()), (Some(0), moves), "{page}");
         for leg in legs {

@@ -84,8 +84,7 @@ fn assert_agree(text: &str, other_ports: &[u16]) {
             tracked: server
                 .tracked(name)
                 .unwrap()
-                .map(|(backend, name)| format!("{backend}/{name}"))
-                .unwrap_or_default(),
+                .map_or_default(|(backend, name)| format!("{backend}/{name}")),
         });
         assert_eq!(BTreeSet::from_iter(parsed), BTreeSet::from_iter(reported), "backend {name}");
     }

@@ -9,7 +9,7 @@ fn log_targets_use_the_library_paths() {
     let vipd = [env!("CARGO_BIN_EXE_vipd"), "--log-format", "json", "--config", config.to_str().unwrap()];
     let start = ["ns", "az-a", "--", "env", "VIPD_LOG=error,vipd_raft=debug", "timeout", "-s", "KILL", "3"];
     let output = lab.run(&[&start[..], &vipd].concat());
-    let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let log = String::from_utf8_lossy_owned([output.stdout, output.stderr].concat());
     let lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let found: Vec<String> = lines.map(|line| line["target"].as_str().unwrap().to_owned()).collect();
     // The log is not empty, because a member that runs alone warns that it has no cluster yet.

@@ -35,7 +35,7 @@ use watcher::Watcher;
 const STEADY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long keepalived may take to become steady after a start, which includes a run of the notify script. Fifty tables
 /// take half a minute on two cores.
-const START_TIMEOUT: Duration = Duration::from_secs(180);
+const START_TIMEOUT: Duration = Duration::from_mins(3);
 /// How long keepalived may take to exit. It only sends a last advert and removes the address, so this is generous.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 

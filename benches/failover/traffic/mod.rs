@@ -30,7 +30,7 @@ const ROUNDS: usize = 32;
 /// The cost of forwarding is far above the noise, so it needs fewer rounds.
 const FORWARDED_ROUNDS: usize = 6;
 /// The estimated duration of one set of labs.
-pub const ESTIMATED_RUN_TIME: Duration = Duration::from_secs(120);
+pub const ESTIMATED_RUN_TIME: Duration = Duration::from_mins(2);
 /// The wait before measuring. A new group has just moved the routes, and the hosts stay set up to forward that
 /// move's connections for a while.
 const SETTLING_TIME: Duration = Duration::from_secs(16);

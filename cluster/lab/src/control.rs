@@ -15,7 +15,7 @@ use crate::notice::Notice;
 use crate::topology::{Part, Way};
 
 /// How long to wait for a reply. The slowest command is `stop`, which waits for a process, but never for 10 minutes.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
+const REPLY_TIMEOUT: Duration = Duration::from_mins(10);
 /// The size limit of a reply. The largest is the whole call log: about 100 000 calls of half a KiB each.
 const MAX_REPLY_BYTES: u64 = 128 << 20;
 

@@ -220,7 +220,7 @@ fn namespaces(name: &str) -> anyhow::Result<Vec<String>> {
 
 /// Returns true if a lab can have a host of this name.
 fn is_host(name: &str) -> bool {
-    let letter = name.strip_prefix("client-").unwrap_or(name);
+    let letter = name.trim_prefix("client-");
     matches!(name, "router" | "client" | "internet") || matches!(letter.as_bytes(), [b'a'..=b'h'])
 }
 

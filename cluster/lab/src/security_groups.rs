@@ -113,7 +113,7 @@ fn ruleset(spec: &Spec, tracking: Tracking) -> String {
 /// The sets, counters and chains of one member's interface.
 fn group(letter: &str, tracking: Tracking) -> String {
     let mut text = String::new();
-    let timeout = tracking.idle_timeout_s.map(|seconds| format!("timeout {seconds}s;")).unwrap_or_default();
+    let timeout = tracking.idle_timeout_s.map_or_default(|seconds| format!("timeout {seconds}s;"));
     for (ip, address) in FAMILIES {
         let _ = writeln!(
             text,

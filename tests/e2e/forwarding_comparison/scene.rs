@@ -1,5 +1,6 @@
 //! One lab of a comparison, with its frontends and with helpers that move its routes and fill its queues.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use std::io::Write as _;
@@ -33,7 +34,7 @@ const TIMINGS: &str =
 /// The pause between two runs of vipctl, which also take much processor time.
 const VIPCTL_INTERVAL: Duration = Duration::from_millis(250);
 /// These timings need a longer timeout than the other tests have.
-const BOUND: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Copy)]
 pub struct Layout {
@@ -274,7 +275,7 @@ impl Scene {
     fn order(&self, command: &[&str]) {
         until(&command.join(" "), BOUND, || {
             let output = self.lab.vipctl("az-a", command);
-            assert!(matches!(output.status.code(), Some(0 | 4)), "{command:?}: {output:?}");
+            assert_matches!(output.status.code(), Some(0 | 4), "{command:?}: {output:?}");
             holds(output.status.success(), || text(&output.stdout))
                 .inspect_err(|_| std::thread::sleep(VIPCTL_INTERVAL))
         });

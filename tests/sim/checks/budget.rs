@@ -15,7 +15,7 @@ pub enum Class {
     Many,
 }
 
-pub const SERVED_WITHIN: Duration = Duration::from_secs(60);
+pub const SERVED_WITHIN: Duration = Duration::from_mins(1);
 
 /// One component of a run's trouble, with its name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -384,7 +384,7 @@ impl Referee {
                 book.invariants.newest_epoch = epoch;
                 book.epochs += 1;
                 book.owned_since = true_now();
-                let owner = applied.ledger.owner().map_or_else(String::new, ToString::to_string);
+                let owner = applied.ledger.owner().map_or_default(ToString::to_string);
                 let why = applied.ledger.last_move().map_or("", |one| one.reason.as_str());
                 book.log(&format!("{owner} owns, epoch {epoch}: {why}"));
                 let seat = book.names.iter().position(|name| *name == owner);
@@ -559,7 +559,7 @@ impl Referee {
         };
         let now = life.host.now();
         let (view, timing, me) = (life.view.clone(), life.timing, life.me);
-        let applied = life.applied.as_ref().map(|rx| rx.borrow().clone()).unwrap_or_default();
+        let applied = life.applied.as_ref().map_or_default(|rx| rx.borrow().clone());
         let name = book.names[seat].clone();
         let checked = gate.check(&permit, now);
         book.see(&Observation::Called(Call {
@@ -617,7 +617,7 @@ impl Referee {
         let name = book.names[seat].clone();
         book.log(&format!("{name} loses {vip}: {how:?}"));
         let Some(life) = book.lives.get(&seat) else { return };
-        let applied = life.applied.as_ref().map(|rx| rx.borrow().clone()).unwrap_or_default();
+        let applied = life.applied.as_ref().map_or_default(|rx| rx.borrow().clone());
         let claim = applied.ledger.claim.as_ref();
         let newest = book.invariants.newest_epoch;
         let owns = claim.is_some_and(|c| c.member.as_str() == name && c.epoch.0 == newest);

@@ -77,7 +77,7 @@ impl Model for Fence {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(ONE_PERMIT, |fence: &Self, world: &World| {
-                fence.calls(world).windows(2).all(|two| two[0].0 == two[1].0)
+                fence.calls(world).array_windows().all(|[one, next]| one.0 == next.0)
             }),
             Property::always(CLAIMED, |fence: &Self, world: &World| {
                 fence.calls(world).iter().all(|(_, epoch)| world.committed.contains(epoch))

@@ -415,7 +415,7 @@ impl Cell {
             story: Storyline::Routine(self),
             profile: Some(Profile::Steady),
             conditions: Some(Conditions { setup, ..Conditions::none(3) }),
-            relay_limit: Duration::from_secs(600),
+            relay_limit: Duration::from_mins(10),
             route_lag: Duration::from_secs(3),
             ..Plan::default()
         }

@@ -171,7 +171,7 @@ impl Observer {
                 continue;
             }
             let end = seat_behind(&effective[key]).and_then(|entry| world.end_of_path(key, entry));
-            let got = end.map(|seat| world.benefits_at(seat)).unwrap_or_default();
+            let got = end.map_or_default(|seat| world.benefits_at(seat));
             let due = due_benefits(world, self.cell, key, route);
             for lost in due.difference(&got).filter(|lost| self.cell.withdrawn_benefit() != Some(**lost)) {
                 let words =

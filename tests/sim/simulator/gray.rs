@@ -80,10 +80,10 @@ pub struct Scenario {
 pub const SHORT_REST: Duration = Duration::from_secs(16);
 
 /// Long enough to notice a VIP that keeps moving slowly. Few seeds use it, because it is expensive.
-const LONG_REST: Duration = Duration::from_secs(60);
+const LONG_REST: Duration = Duration::from_mins(1);
 
 /// A failback waits `policy.min_hold_s`, and longer after each time that it has failed.
-const FAILS_BACK_WITHIN: Duration = Duration::from_secs(120);
+const FAILS_BACK_WITHIN: Duration = Duration::from_mins(2);
 
 /// In a group of five, one member is down and the owner reaches only one of the others.
 pub const ONE_LINK: [Gray; 3] = [Gray::Down(4), Gray::Cut(0, 2), Gray::Cut(0, 3)];

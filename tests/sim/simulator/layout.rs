@@ -19,7 +19,7 @@ pub const AT_HOME: &str = "each table returns to its own zone";
 const RETURNS_WITHIN: Duration = Duration::from_secs(100);
 
 /// Members ask EC2 about one table a minute, so they learn late that a denial has ended.
-const LEARNT_WITHIN: Duration = Duration::from_secs(300);
+const LEARNT_WITHIN: Duration = Duration::from_mins(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layout {

@@ -148,7 +148,7 @@ impl World {
                 && let Some(name) = self.former_member_with_address(&self.members())
             {
                 let process = self.seat_of(name).and_then(|seat| self.seats[seat].process.as_ref());
-                let started = process.map(|process| process.started).unwrap_or_default();
+                let started = process.map_or_default(|process| process.started);
                 end = end.max(self.env.ec2.settles_at().max(started) + bound);
             }
             match self.healed() {

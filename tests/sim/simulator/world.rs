@@ -409,7 +409,7 @@ impl World {
         let leads_to =
             |table, vip| targets.iter().find(|(route, _)| *route == (table, vip)).map(|(_, seat)| *seat);
         // Some outlast the limit.
-        let longest = relay_limit.mul_f64(1.5).min(Duration::from_secs(60));
+        let longest = relay_limit.mul_f64(1.5).min(Duration::from_mins(1));
         clients.send_traffic(&Network { hosts: &hosts, kernels, referee, route: &leads_to }, &vips, longest);
     }
 
@@ -714,7 +714,7 @@ impl World {
         };
         let request = proto::OrderRequest {
             order: order.into(),
-            member: member.map_or_else(String::new, |seat| self.env.names[seat].clone()),
+            member: member.map_or_default(|seat| self.env.names[seat].clone()),
             force: false,
             wait_ms: 3_000,
         };

@@ -402,7 +402,7 @@ impl World {
     /// that was ordered during the faults can delay that start by ten seconds.
     fn owner_started(&self) -> Duration {
         let process = self.owner().and_then(|seat| self.seats[seat].process.as_ref());
-        process.map(|process| process.started).unwrap_or_default()
+        process.map_or_default(|process| process.started)
     }
 
     async fn until_rejoined(

@@ -141,7 +141,7 @@ fn fault_28_a_flapping_link_moves_nothing() {
         }
         s
     }
-    let fault_duration = Duration::from_secs(300);
+    let fault_duration = Duration::from_mins(5);
     assert_holds_with_effect(
         6,
         &Plan { faults: flap, story: Storyline::Unmoved, fault_duration, ..Plan::default() },

@@ -18,7 +18,7 @@ use crate::stories::gray_failures::story_plan;
 use crate::stories::routing_modes::assert_holds_in_each_mode;
 
 /// As docs/RUNBOOK.md promises.
-const PERMISSION_NOTICED_WITHIN: Duration = Duration::from_secs(120);
+const PERMISSION_NOTICED_WITHIN: Duration = Duration::from_mins(2);
 
 const NOTICED: &str = "a new permission is noticed";
 pub const RENEWED: &str = "an owner that restarts keeps its address";

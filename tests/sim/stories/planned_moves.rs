@@ -50,7 +50,7 @@ pub fn plan(relay_limit: Duration) -> Plan {
 pub const SHORT_LIMIT: Duration = Duration::from_secs(4);
 
 /// A `relay.limit_s` that does not expire during the moves.
-pub const LONG_LIMIT: Duration = Duration::from_secs(60);
+pub const LONG_LIMIT: Duration = Duration::from_mins(1);
 
 impl World {
     /// The VIP moves for every reason that leaves HAProxy running, and daemons restart. Then a former owner's host

@@ -19,7 +19,7 @@ const MODES: [(Routing, usize); 3] =
     [(Routing::Zonal, 0), (Routing::Single, ELASTIC_IPS.len()), (Routing::Zonal, ELASTIC_IPS.len())];
 
 /// The default of `relay.limit_s`.
-const RELAY_LIMIT: Duration = Duration::from_secs(600);
+const RELAY_LIMIT: Duration = Duration::from_mins(10);
 
 /// A follower's failing swaps matter only if the owner is lost and that follower is elected. With zonal routing that is
 /// one seed in six.

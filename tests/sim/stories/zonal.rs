@@ -31,7 +31,7 @@ pub const UNTOUCHED: &str = "a table that is right stays untouched";
 const SEEDS: u64 = 8;
 
 /// The default of `relay.limit_s`. No story lasts that long.
-const RELAY_LIMIT: Duration = Duration::from_secs(600);
+const RELAY_LIMIT: Duration = Duration::from_mins(10);
 
 /// The default of `policy.min_hold_s`.
 const MIN_HOLD: Duration = Duration::from_secs(10);

@@ -17,7 +17,7 @@ const NEW_CONNECTION_INTERVAL: Duration = Duration::from_millis(40);
 const HELD_CONNECTIONS: usize = 10;
 const HELD_REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 /// The clients' maximum lifetime. No episode takes longer, because each of its waits has a limit.
-const LIFETIME: Duration = Duration::from_secs(600);
+const LIFETIME: Duration = Duration::from_mins(10);
 /// Every request has succeeded or failed within this time.
 const RESULT_DELAY_NS: u64 = 1_500_000_000;
 /// A client counts as served if all its requests in a window of this length succeeded.

@@ -37,14 +37,14 @@ use usage::Usage;
 
 /// After a member's port was closed, the member backs off for about this long before it gives up its clients again
 /// (docs/HAPROXY.md).
-const PORT_BACKOFF_PERIOD: Duration = Duration::from_secs(300);
+const PORT_BACKOFF_PERIOD: Duration = Duration::from_mins(5);
 /// For this long, a host's silence shortens the time for which its Elastic IPs tolerate the next one (docs/HOW-IT-WORKS.md).
-const GRACE_MEMORY: Duration = Duration::from_secs(60);
+const GRACE_MEMORY: Duration = Duration::from_mins(1);
 /// How long the group may take to become steady again. This covers the backoff after a member's second failure.
-const STEADY_LIMIT: Duration = Duration::from_secs(120);
+const STEADY_LIMIT: Duration = Duration::from_mins(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Runs of at least this length begin with a warm-up, and also check vipd's memory use.
-const LONG_RUN: Duration = Duration::from_secs(3_600);
+const LONG_RUN: Duration = Duration::from_hours(1);
 /// This many moves fill vipd's history of 256 moves, and cause two snapshots of the full history.
 const WARM_UP_MOVES: u32 = 520;
 /// vipd accepts one transfer a second.

@@ -28,7 +28,7 @@ const MAX_BODY_BYTES: usize = 64 * 1024;
 /// How long to wait for a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call that gets no response stays open. Every caller times out earlier.
-const HANG_DURATION: Duration = Duration::from_secs(900);
+const HANG_DURATION: Duration = Duration::from_mins(15);
 
 /// The state of EC2, its faults and its log. The locks are taken one at a time, never one inside the other.
 pub struct Ec2 {

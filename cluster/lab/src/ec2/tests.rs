@@ -44,7 +44,7 @@ async fn post(address: SocketAddr, form: &str) -> Option<(u16, String)> {
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
     timeout(Duration::from_millis(300), stream.read_to_end(&mut answer)).await.ok()?.unwrap();
-    let answer = String::from_utf8_lossy(&answer).into_owned();
+    let answer = String::from_utf8_lossy_owned(answer);
     let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
     Some((status, answer.split_once("\r\n\r\n").unwrap().1.into()))
 }

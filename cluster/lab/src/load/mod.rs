@@ -283,6 +283,8 @@ fn member(answer: &[u8]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -317,6 +319,6 @@ mod tests {
         assert_eq!(request(target).await, Ok("az-b".into()));
         assert_eq!(request(target).await, Err(Failure::Reset));
         assert_eq!(request(target).await, Err(Failure::BadAnswer));
-        assert!(matches!(request(target).await, Err(Failure::Refused | Failure::Reset)));
+        assert_matches!(request(target).await, Err(Failure::Refused | Failure::Reset));
     }
 }

@@ -105,7 +105,7 @@ impl Lab {
     fn http(&self, who: &str, ip: &str, port: u16, request: &str) -> String {
         let script = format!("exec 3<>/dev/tcp/{ip}/{port}; printf '{request}' >&3; timeout 2 cat <&3");
         let output = self.run(&["ns", who, "--", "timeout", "3", "bash", "-c", &script]);
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        String::from_utf8_lossy_owned(output.stdout)
     }
 
     fn owner(&self) -> String {
@@ -162,7 +162,7 @@ impl Drop for Lab {
         let _ = std::fs::remove_dir_all(&self.dir);
         if !std::thread::panicking() {
             assert!(output.status.success(), "down: {}", String::from_utf8_lossy(&output.stderr));
-            let left = String::from_utf8_lossy(&left.stdout).into_owned();
+            let left = String::from_utf8_lossy_owned(left.stdout);
             assert!(!left.contains(&format!("{}-", self.name)), "{left}");
         }
     }

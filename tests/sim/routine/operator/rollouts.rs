@@ -118,7 +118,7 @@ impl Operator<'_> {
 }
 
 async fn check_all_in_service(asked: AdminHandler) -> Result<(), String> {
-    let members = asked.status(false).await.map(|status| status.members).unwrap_or_default();
+    let members = asked.status(false).await.map_or_default(|status| status.members);
     if members.len() != 3 {
         return Err(format!("the status has {} members", members.len()));
     }

@@ -91,8 +91,7 @@ impl Operator<'_> {
     }
 
     pub(super) fn benefits_of_clients(&self) -> BTreeMap<RouteKey, BTreeSet<Benefit>> {
-        let benefits =
-            |server: Option<usize>| server.map(|seat| self.world.benefits_at(seat)).unwrap_or_default();
+        let benefits = |server: Option<usize>| server.map_or_default(|seat| self.world.benefits_at(seat));
         self.servers_of_clients().into_iter().map(|(key, server)| (key, benefits(server))).collect()
     }
 

@@ -5,7 +5,7 @@ use crate::harness::aws_cli::environment;
 use crate::harness::lab::{Lab, MEMBERS, text};
 
 const INSTALL: &str = include_str!("../../docs/INSTALL.md");
-const PILOT: &str = include_str!("../../docs/DRILL.md");
+const DRILL: &str = include_str!("../../docs/DRILL.md");
 
 /// Returns the blocks of a page that call `aws ec2`, without their prompts.
 fn commands(page: &str) -> Vec<String> {
@@ -17,7 +17,7 @@ fn commands(page: &str) -> Vec<String> {
 #[test]
 #[ignore = "release: it starts the AWS CLI dozens of times"]
 fn the_documented_aws_commands_work() {
-    let lab = Lab::up_with("pilot", &["--no-vipd", "--initial-route", "none"]);
+    let lab = Lab::up_with("awscli", &["--no-vipd", "--initial-route", "none"]);
     for member in MEMBERS {
         lab.ok(&["ec2", "eni", member, "--source-dest-check", "on"]);
     }
@@ -28,7 +28,7 @@ fn the_documented_aws_commands_work() {
         assert!(output.status.success(), "{command}: {}", text(&output.stderr));
         text(&output.stdout).split_whitespace().collect::<String>()
     };
-    let commands = [commands(INSTALL), commands(PILOT)].concat();
+    let commands = [commands(INSTALL), commands(DRILL)].concat();
     let said: Vec<String> = commands.iter().map(run).collect();
     let [created, _, route] = said.as_slice() else { panic!("{commands:#?}") };
     assert_eq!(created, r#"{"Return":true}"#);

@@ -233,11 +233,15 @@ fn the_previous_releases_directory_is_taken_over() {
         "$OLD" certs revoke member az-b --dir edge
         "$OLD" init --offline
         mv edge/ca.key ."#);
-    let files = "cd edge; cat *.bundle ca.pem crl.pem operator.pem group.toml revisions";
+    // A bundle's first line names its format, which `init` may raise.
+    let files = "cd edge; tail -qn +2 *.bundle; cat ca.pem crl.pem operator.pem group.toml revisions";
     let before = run(files);
     let page = init("");
     assert_eq!((&page["issued"], &page["keyless"]), (&json!([]), &json!([])), "{page}");
-    assert!(run(files) == before, "the previous release can still install these bundles");
+    assert!(run(files) == before, "init has changed the contents of a bundle, or another file");
+    // The previous release needs no CA's key either, so it has read the members' keys from the new bundles.
+    let page: Value = serde_json::from_str(&run(r#""$OLD" -o json init --offline"#)).unwrap();
+    assert_eq!((&page["issued"], &page["keyless"]), (&json!([]), &json!([])), "{page}");
 
     run("mv ca.key edge; mv edge/issued .; rm edge/*.bundle");
     assert!(run(r#""$NEW" certs revoke operator alice --dir edge"#).contains("revoked 1 of"));

@@ -26,7 +26,7 @@ use vipd_engine::ledger::Ledger;
 use vipd_model::Incarnation;
 use vipd_model::mutant::{self, Mutant};
 use vipd_runtime::lasting_fault::LastingFault;
-use vipd_runtime::{self as runtime, causes, clock};
+use vipd_runtime::{self as runtime, clock};
 
 /// A report does not wait longer for a Raft task that is busy with the disk.
 const STATE_TIMEOUT: Duration = Duration::from_millis(5);
@@ -215,7 +215,8 @@ impl Shared {
             return;
         }
         if let Err(error) = self.store.drop_log() {
-            return self.rebuild.fail(causes::describe(&error));
+            let cause = std::error::Error::source(&error).map_or_default(|source| format!(": {source}"));
+            return self.rebuild.fail(format!("{error}{cause}"));
         }
         tracing::error!(
             index,

@@ -1,6 +1,8 @@
 //! The fence for one attempt to change a route. It checks the permit each time request bytes are about to be sent.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::mutant::{self, Mutant};
@@ -37,7 +39,7 @@ impl AttemptFence {
 
     /// Checks whether more bytes may be passed to the HTTP client. On an error, the caller must not send them.
     pub fn pass(&self) -> Result<(), BoxError> {
-        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stage = self.stage.lock();
         if stage.over {
             return Err(Over.into());
         }
@@ -50,7 +52,7 @@ impl AttemptFence {
 
     /// Ends the attempt, so that no more bytes can be sent. Returns true if nothing was sent at all.
     pub fn shut(&self) -> bool {
-        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stage = self.stage.lock();
         stage.over = true;
         !stage.left
     }

@@ -24,10 +24,11 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
 use self::blockers::Checks;
@@ -283,7 +284,7 @@ impl Doctor {
                 continue;
             }
             if matches!(result, Err(CloudError::DryRunIgnored { .. })) {
-                *self.last_dry_runs.lock().unwrap_or_else(PoisonError::into_inner) = Some(Time::MAX);
+                *self.last_dry_runs.lock() = Some(Time::MAX);
             }
             if let Some(right) = right(&table, &result) {
                 me.rights.retain(|old| old.route_table != table.as_str());
@@ -311,7 +312,7 @@ impl Doctor {
             return false;
         }
         let now = clock::now();
-        let mut last = self.last_dry_runs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_dry_runs.lock();
         // If `last` is `Time::MAX`, this condition is always true, so DryRuns stay disabled.
         if last.is_some_and(|at| now.since(at) < DRY_RUN_PAUSE) {
             return false;

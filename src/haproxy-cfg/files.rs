@@ -5,8 +5,10 @@
 use std::collections::VecDeque;
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
+
+use parking_lot::Mutex;
 
 use crate::Config;
 use crate::launch::{self, Launch};
@@ -90,7 +92,7 @@ fn has_socket(root: &Root, config: &Config, socket: Option<&Path>) -> bool {
 /// Parses the files, unless they are unchanged. Callers wait for each other, so that a large file is parsed only once.
 fn read_once(root: &Root, launch: Launch) -> Arc<Files> {
     let versions: Vec<_> = launch.files.iter().take(FILES_MAX).map(|file| root.version(file)).collect();
-    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut recent = RECENT.lock();
     if let Some((.., files)) = recent.iter().find(|(known, of, _)| *known == launch && *of == versions) {
         return Arc::clone(files);
     }

@@ -1,9 +1,10 @@
 //! Combines the health check assessments and the readings of HAProxy's state into one `Checkup`, and publishes it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -133,7 +134,7 @@ impl Board {
     }
 
     pub(super) fn show(&self, place: usize, entry: Entry) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Some(own) = state.entries.get_mut(place) {
             *own = entry;
         }
@@ -142,7 +143,7 @@ impl Board {
 
     /// Records the PID of the process that has just responded to the health check on the runtime socket.
     pub(super) fn show_checked_process(&self, process: Option<u32>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let before = (state.processes.both, state.processes.is_reading_outdated);
         state.processes.on_probe(process, Instant::now());
         if (state.processes.both, state.processes.is_reading_outdated) != before {
@@ -154,7 +155,7 @@ impl Board {
     /// kept until they expire, because a failed reading alone proves nothing. But if the health checks also show that
     /// HAProxy is down, the proxy count and the PID are cleared.
     pub(super) fn show_reading(&self, reading: Option<Reading>, is_too_large: bool) {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         state.is_too_large = is_too_large;
         if let Some(Reading { load, delay, no_slot, is_idle, down, process }) = reading {
             state.unread_since = None;
@@ -178,20 +179,20 @@ impl Board {
 
     /// Records the load of a reading that is not complete yet.
     pub(super) fn show_load(&self, load: Load) {
-        self.lock().load = Some((Instant::now(), load));
+        self.state.lock().load = Some((Instant::now(), load));
     }
 
     /// Returns false before the first reading, and after HAProxy has died.
     pub(super) fn knows_proxies(&self) -> bool {
-        self.lock().proxies_down.is_some()
+        self.state.lock().proxies_down.is_some()
     }
 
     pub(super) fn was_idle_within(&self, age: Duration) -> bool {
-        self.lock().idle_at.is_some_and(|at| at.elapsed() <= age)
+        self.state.lock().idle_at.is_some_and(|at| at.elapsed() <= age)
     }
 
     pub(super) fn load(&self) -> Option<Load> {
-        self.lock().load().cloned()
+        self.state.lock().load().cloned()
     }
 
     /// Spawns `task`, and cancels it once all receivers of the results have been dropped.
@@ -203,10 +204,6 @@ impl Board {
                 () = task => {}
             }
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn publish(&self, state: &mut State) {
@@ -322,7 +319,7 @@ mod tests {
             let (tx, checkups) = watch::channel(Checkup::default());
             let assessment = Assessment { health: Health::Healthy, is_weak: false };
             let board = Board::new(Arc::new(tx), vec![assessment], true);
-            board.lock().entries[0].busy = busy.map(str::to_owned);
+            board.state.lock().entries[0].busy = busy.map(str::to_owned);
             for _ in 0..seconds {
                 board.show_reading(None, false);
                 tokio::time::advance(Duration::from_secs(1)).await;

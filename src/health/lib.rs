@@ -40,9 +40,10 @@ pub use socket::fuzz;
 
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -284,7 +285,7 @@ async fn read_proxies(path: PathBuf, reader: Reader, board: Board, is_due: Arc<N
         let attempt = proxies::read(&reader, &path, |load| board.show_load(load)).await;
         board.show_reading(attempt.reading, attempt.is_too_large);
         if !board.knows_proxies() {
-            reader.lock().unwrap_or_else(PoisonError::into_inner).on_haproxy_lost();
+            reader.lock().on_haproxy_lost();
         }
         sleep(READING_GAP).await;
         tokio::select! {

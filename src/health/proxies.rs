@@ -7,9 +7,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::first_checks::{self, Evidence, Restored};
@@ -90,9 +91,7 @@ pub(super) async fn read(reader: &Arc<Mutex<Reader>>, path: &Path, on_load: impl
     let mut attempt = Attempt::default();
     let Some(answer) = attempt.count(ask(path, COMMANDS).await) else { return attempt };
     let shared = Arc::clone(reader);
-    let look = query::parse(answer.len(), move || {
-        shared.lock().unwrap_or_else(PoisonError::into_inner).look(answer)
-    });
+    let look = query::parse(answer.len(), move || shared.lock().look(answer));
     attempt.reading = match look.await {
         None => None,
         Some(FirstLook::Complete(reading)) => Some(*reading),
@@ -107,7 +106,7 @@ pub(super) async fn read(reader: &Arc<Mutex<Reader>>, path: &Path, on_load: impl
             query::parse(bytes, move || {
                 let (answer, table) = (String::from_utf8_lossy(&answer), String::from_utf8_lossy(&table));
                 let (info, proxies) = stat::split(&answer)?;
-                let mut reader = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut reader = shared.lock();
                 reader.interpret(Instant::now(), &info, proxies, stat::servers(&table).as_deref())
             })
             .await

@@ -22,9 +22,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Shared;
@@ -112,10 +112,6 @@ impl Clones {
         Self { began, is_clone: AtomicBool::new(false), changed: Notify::new(), hosts: Mutex::default() }
     }
 
-    fn hosts(&self) -> MutexGuard<'_, Hosts> {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn own_process(&self) -> u64 {
         self.began.as_nanos()
     }
@@ -126,20 +122,20 @@ impl Clones {
 
     /// Records that `process` answered a request at the address of `member`. `asked` is when the request was sent.
     pub(super) fn note_answer(&self, member: Incarnation, process: u64, asked: Time) {
-        let mut hosts = self.hosts();
+        let mut hosts = self.hosts.lock();
         let source = hosts.residents.get(&member).and_then(|resident| resident.source);
         hosts.residents.insert(member, Resident { process, asked, source });
     }
 
     /// Returns when we sent the last report that `member` has answered.
     pub(super) fn last_answer(&self, member: Incarnation) -> Option<Time> {
-        self.hosts().residents.get(&member).map(|resident| resident.asked)
+        self.hosts.lock().residents.get(&member).map(|resident| resident.asked)
     }
 
     /// Returns `Some` if the last response from the address of `member` did not come from `process`. The value is the
     /// time since we sent the request that the other process answered.
     pub(super) fn other_answered(&self, member: Incarnation, process: u64, now: Time) -> Option<Duration> {
-        let resident = *self.hosts().residents.get(&member)?;
+        let resident = *self.hosts.lock().residents.get(&member)?;
         (resident.process != process).then(|| now.since(resident.asked))
     }
 
@@ -151,7 +147,7 @@ impl Clones {
         source: Option<IpAddr>,
         now: Time,
     ) -> bool {
-        let mut hosts = self.hosts();
+        let mut hosts = self.hosts.lock();
         let is_own = match hosts.residents.get_mut(&id) {
             _ if request.is_clone => false,
             Some(resident) if resident.process == request.process => {
@@ -177,11 +173,11 @@ impl Clones {
 
     /// Records a refused request to join. The host used the name `member`, but lacks that member's data directory.
     pub(super) fn note_refused(&self, member: &str, source: Option<IpAddr>, kind: StrayKind, now: Time) {
-        self.hosts().note(Stray { member: member.to_owned(), source, kind }, now);
+        self.hosts.lock().note(Stray { member: member.to_owned(), source, kind }, now);
     }
 
     pub(super) fn strays(&self, now: Time) -> Vec<Stray> {
-        let hosts = self.hosts();
+        let hosts = self.hosts.lock();
         let recent = hosts.strays.values().filter(|(at, _)| now.since(*at) < STRAY_MEMORY);
         recent.map(|(_, stray)| stray.clone()).collect()
     }
@@ -189,7 +185,7 @@ impl Clones {
     /// Forgets the members that have left the cluster.
     pub(super) fn keep_only(&self, members: &[(Incarnation, Node)]) {
         let is_member = |known: &Incarnation| members.iter().any(|(id, _)| id == known);
-        let mut hosts = self.hosts();
+        let mut hosts = self.hosts.lock();
         hosts.residents.retain(|known, _| is_member(known));
         hosts.accepted.retain(|known, _| is_member(known));
     }

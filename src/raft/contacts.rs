@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use vipd_engine::decide::{Elections, RaftView, Role};
 use vipd_model::{Incarnation, Term, Time};
@@ -51,16 +52,12 @@ impl Contacts {
         self.started
     }
 
-    fn elections(&self) -> MutexGuard<'_, Elections> {
-        self.elections.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn note_vote_saved(&self, term: Term) {
-        self.elections().on_vote_saved(term, clock::now(), runtime::random_u64());
+        self.elections.lock().on_vote_saved(term, clock::now(), runtime::random_u64());
     }
 
     pub(super) fn note_transfer(&self, targets_sync: Duration) {
-        self.elections().on_transfer(clock::now(), targets_sync);
+        self.elections.lock().on_transfer(clock::now(), targets_sync);
     }
 
     /// Records that the leader of `term` has asked this member to take over. Returns false if the request is a repeat.
@@ -69,21 +66,21 @@ impl Contacts {
     }
 
     pub(super) fn may_ask_for_election(&self, voters_sync: Duration) -> bool {
-        self.elections().may_ask(clock::now(), voters_sync)
+        self.elections.lock().may_ask(clock::now(), voters_sync)
     }
 
     pub(super) fn fall_silent(&self, term: Term, until: Time) {
-        *self.silence.lock().unwrap_or_else(PoisonError::into_inner) = (term, until);
+        *self.silence.lock() = (term, until);
     }
 
     pub(super) fn is_silent_in(&self, term: Term) -> bool {
-        let (silent_term, until) = *self.silence.lock().unwrap_or_else(PoisonError::into_inner);
+        let (silent_term, until) = *self.silence.lock();
         term == silent_term && clock::now() < until
     }
 
     pub(super) fn note_heard(&self, leader: Incarnation) {
         self.heard_from.store(leader.0, Ordering::Relaxed);
-        self.elections().on_leader_known();
+        self.elections.lock().on_leader_known();
         self.heard.store(clock::now().as_nanos(), Ordering::Relaxed);
     }
 
@@ -122,20 +119,20 @@ impl Contacts {
         if !led(view) {
             self.led_since.store(u64::MAX, Ordering::Relaxed);
         } else if !led(before) || before.term != view.term {
-            self.elections().on_leader_known();
+            self.elections.lock().on_leader_known();
             self.led_since.store(clock::now().as_nanos(), Ordering::Relaxed);
         }
     }
 
     pub(super) fn note_answer(&self, of: Incarnation) {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner).insert(of, clock::now());
+        self.answers.lock().insert(of, clock::now());
     }
 
     pub(super) fn last_answer(&self, of: Incarnation) -> Option<Time> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner).get(&of).copied()
+        self.answers.lock().get(&of).copied()
     }
 
     pub(super) fn forget_answer(&self, of: Incarnation) {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner).remove(&of);
+        self.answers.lock().remove(&of);
     }
 }

@@ -12,10 +12,10 @@
 //! The member keeps its identity and its vote, so it can rebuild even if the others have no majority without it. It sets its
 //! ledger aside, and restarts without its log. Once it has the leader's, it logs which of the operators' orders differ.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 
 use super::Shared;
 use super::types::{LogId, Raft, Vote};
@@ -50,17 +50,17 @@ impl Rebuild {
         Self(Mutex::new(Progress { is_unconfirmed: has_dropped_log, failure: None, log_limit }))
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn is_unconfirmed(&self) -> bool {
+        self.0.lock().is_unconfirmed
     }
 
     /// Why this member's ledger stays different from the leader's.
     pub(super) fn failure(&self) -> Option<String> {
-        self.progress().failure.clone()
+        self.0.lock().failure.clone()
     }
 
     fn fail(&self, why: String) {
-        let mut progress = self.progress();
+        let mut progress = self.0.lock();
         if progress.log_limit.failed(&why) {
             tracing::error!("this member's ledger differs from the owner's, and cannot be rebuilt: {why}");
         }
@@ -69,7 +69,7 @@ impl Rebuild {
 
     /// Records that the ledger matches the leader's. Returns true if that completes a rebuild.
     fn confirm(&self) -> bool {
-        let mut progress = self.progress();
+        let mut progress = self.0.lock();
         progress.failure = None;
         std::mem::take(&mut progress.is_unconfirmed)
     }
@@ -203,7 +203,7 @@ impl Shared {
             Comparison::Same if self.rebuild.confirm() => self.log_lost_orders(&own.ledger),
             Comparison::Same | Comparison::Unknown => {}
             // Another rebuild would change nothing.
-            Comparison::Different if self.rebuild.progress().is_unconfirmed => {
+            Comparison::Different if self.rebuild.is_unconfirmed() => {
                 self.rebuild.fail("the owner's log leads to another ledger here".to_owned());
             }
             Comparison::Different => self.rebuild_ledger(&own),
@@ -227,7 +227,7 @@ impl Shared {
              backups. It drops its log, and rebuilds its ledger from the owner's"
         );
         // A ledger that is still being rebuilt must not replace the evidence.
-        if !self.rebuild.progress().is_unconfirmed
+        if !self.rebuild.is_unconfirmed()
             && let Err(error) = self.store.set_ledger_aside(ledger)
         {
             tracing::warn!(%error, "the ledger cannot be set aside, so compare the line above with vipctl status");

@@ -45,13 +45,14 @@ pub mod types;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftLogStorage;
 use openraft::{ServerState, SnapshotPolicy, StepDownPolicy};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
 pub use clones::{Stray, StrayKind};
@@ -178,13 +179,9 @@ impl Shared {
         self.members.first().is_some_and(|m| m.name == self.name)
     }
 
-    fn promise(&self) -> MutexGuard<'_, Promise> {
-        self.promise.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Calls `decide` with what the fence needs to know for a vote or a campaign.
     fn as_voter<T>(&self, decide: impl FnOnce(&Voter<'_>) -> T) -> T {
-        let (permit, promise) = (self.gate.current(), self.promise());
+        let (permit, promise) = (self.gate.current(), self.promise.lock());
         decide(&Voter {
             now: clock::now(),
             promise: &promise,

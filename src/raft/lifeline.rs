@@ -14,14 +14,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, pending};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::TransferLeaderRequest;
+use parking_lot::Mutex;
 use prost::Message as _;
 use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -269,7 +270,7 @@ impl Registry {
     /// because that member has more than `HELD_MAX` lifelines.
     fn add(&self, from: Incarnation) -> impl Future<Output = ()> + Send + use<> {
         let (give_up, given_up) = oneshot::channel();
-        let mut all = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.others.lock();
         all.retain(|_, lines| {
             lines.retain(|line| !line.is_closed());
             !lines.is_empty()
@@ -290,7 +291,7 @@ impl Registry {
 
     /// Returns true if the given incarnation has an open lifeline to this member.
     fn holds(&self, of: Incarnation) -> bool {
-        let all = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.others.lock();
         all.get(&of).is_some_and(|lines| lines.iter().any(|line| !line.is_closed()))
     }
 
@@ -300,7 +301,7 @@ impl Registry {
 
     /// The number of lifelines.
     pub(super) fn count(&self) -> usize {
-        let all = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.others.lock();
         let of_others = all.values().flatten().filter(|line| !line.is_closed()).count();
         of_others + usize::from(self.has_own.load(Ordering::Relaxed))
     }
@@ -430,7 +431,7 @@ impl Shared {
         let term = Term(metrics.vote.leader_id.term);
         // A clone must not open a lifeline. The leader would take it for the real member's, and so would not notice
         // when the real member exits.
-        if self.promise().knows_end_of(term) || self.clones.is_clone() {
+        if self.promise.lock().knows_end_of(term) || self.clones.is_clone() {
             return None;
         }
         Some(Followed { term, leader: Incarnation(leader), node: node.clone() })
@@ -442,7 +443,7 @@ impl Shared {
         let Some(raft) = self.raft.get() else { return };
         let Some(leader) = self.followed().filter(|f| f.term == term).map(|f| f.leader) else { return };
         let now = clock::now();
-        if now < self.quarantine.until() || !self.promise().see_end(term, now) {
+        if now < self.quarantine.until() || !self.promise.lock().see_end(term, now) {
             return;
         }
         tracing::warn!(%term, %leader, "the owner's vipd has exited");
@@ -491,7 +492,7 @@ impl Shared {
             let barred = now < self.quarantine.until()
                 || self.inclusion.removed_at().is_some()
                 || !self.copies.may_campaign();
-            if !still || now >= until || barred || self.promise().ended_term(now) != term {
+            if !still || now >= until || barred || self.promise.lock().ended_term(now) != term {
                 return;
             }
             if raft.trigger().elect(true).await.is_err() {

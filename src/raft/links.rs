@@ -8,11 +8,12 @@ pub mod direct;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tonic::codegen::http;
 use tonic::transport::Endpoint;
 use tower::util::BoxCloneSyncService;
@@ -285,7 +286,7 @@ impl Links {
 
     fn client(&self, member: &str, address: &str) -> Result<Client, CallError> {
         let now = clock::now();
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         if let Some(slot) = slots.get_mut(address).filter(|slot| slot.member == member) {
             let dead = slot.silent_since.is_some_and(|at| now.since(at) >= SILENCE_LIMIT);
             if dead {
@@ -314,7 +315,7 @@ impl Links {
         if !matches!(runtime::timeout(RENEW_DEADLINE, client.hello(greeting)).await, Ok(Ok(_))) {
             return tracing::debug!(%member, "an old connection could not be renewed");
         }
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         let certificates = slots.remove(&address).and_then(|old| old.certificates);
         slots.insert(address, Slot { certificates, ..slot });
     }
@@ -322,7 +323,7 @@ impl Links {
     /// Replaces the connection to `address` soon if either end has a new certificate. The old certificate may be revoked
     /// next, or its CA removed. That would end the connection, and the next heartbeat would wait for a handshake.
     pub(super) fn note_certificates(&self, address: &str, certificates: Certificates) {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         let Some(slot) = slots.get_mut(address) else { return };
         if slot.certificates.as_ref().is_some_and(|before| *before != certificates) {
             slot.renew = clock::now();
@@ -339,7 +340,7 @@ impl Links {
                 CallError::Timeout(_) | CallError::Address(_) | CallError::Connect(_) | CallError::Broken(_),
             ) => false,
         };
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         if let Some(slot) = slots.get_mut(address) {
             slot.silent_since =
                 if answered { None } else { slot.silent_since.or_else(|| Some(clock::now())) };

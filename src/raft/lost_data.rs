@@ -1,8 +1,9 @@
 //! Tracks the members that have lost their data, from their requests to join.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::types::Node;
 use vipd_model::{Incarnation, MEMBERS_MAX, Name, Time};
@@ -24,7 +25,7 @@ pub(super) struct LostData(Mutex<BTreeMap<Incarnation, (DataLoss, Time)>>);
 impl LostData {
     /// `member` is the incarnation that the membership lists.
     pub(super) fn note(&self, member: Incarnation, loss: DataLoss, now: Time) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, (_, at)| now.since(*at) < REQUEST_MEMORY);
         if all.len() < MEMBERS_MAX || all.contains_key(&member) {
             all.insert(member, (loss, now));
@@ -37,7 +38,7 @@ impl LostData {
         now: Time,
         members: &BTreeMap<Incarnation, Node>,
     ) -> BTreeMap<Name, DataLoss> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         let recent = all.iter().filter(|(_, (_, at))| now.since(*at) < REQUEST_MEMORY);
         recent.filter_map(|(id, (loss, _))| Some((members.get(id)?.name.parse().ok()?, *loss))).collect()
     }

@@ -222,7 +222,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         // This member has now voted for itself, and openraft has saved the vote. Stop acknowledging appends from
         // leaders of earlier terms.
         let term = Term(rpc.vote.leader_id.term);
-        self.shared.promise().vote(term);
+        self.shared.promise.lock().vote(term);
         self.shared.contacts.note_vote_saved(term);
         let request = self.to_vote_request(&rpc, false)?;
         let timeout = if mutant::on(Mutant::LateVote) {

@@ -12,10 +12,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 
 use super::Shared;
 use super::codec::MAX_NUMBER;
@@ -107,10 +107,6 @@ impl Inclusion {
         }
         is_removal
     }
-
-    fn rosters(&self) -> MutexGuard<'_, Rosters> {
-        self.rosters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Shared {
@@ -151,7 +147,7 @@ impl Shared {
         let leads = self.gate.current().is_some_and(|permit| now < permit.deadline());
         // The response does not say whether the peer has seen the leader exit, so pass `Term(0)` for "no exit seen".
         // `may_vote` releases the promise early only if both members have seen the exit.
-        let bound = !self.promise().may_vote(now, Term(0));
+        let bound = !self.promise.lock().may_vote(now, Term(0));
         if leads || bound || at > MAX_NUMBER {
             tracing::debug!(at, leads, bound, "ignoring a report that the cluster has removed this member");
         } else {
@@ -219,14 +215,14 @@ impl Shared {
         let hears_other_leader = self.contacts.last_leader() != sender
             && clock::now().since(self.contacts.last_heard()) < LEADERLESS_LIMIT;
         let removed = (am_in || hears_other_leader) && self.applied.borrow().ledger.removed.contains(name);
-        included || (listed && !removed) || self.inclusion.rosters().has(name, committed_at, &members)
+        included || (listed && !removed) || self.inclusion.rosters.lock().has(name, committed_at, &members)
     }
 
     /// Stores the member list reported by the member `from`. Drops any lists reported by members that have since left
     /// the cluster.
     pub(super) fn keep_roster(&self, from: Incarnation, position: u64, names: &[String]) {
         let members = self.nodes().into_keys().collect();
-        let mut rosters = self.inclusion.rosters();
+        let mut rosters = self.inclusion.rosters.lock();
         rosters.insert(from, position, names);
         rosters.keep_only(&members);
     }

@@ -28,10 +28,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, pending};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::join::{JoinError, JoinRefusals};
@@ -76,7 +77,7 @@ impl Copies {
         if saved == 0 {
             return;
         }
-        let mut counts = self.saved_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.saved_counts.lock();
         if !counts.contains_key(&of) && counts.len() >= 2 * MEMBERS_MAX {
             let members = members();
             counts.retain(|id, _| members.contains_key(id));
@@ -88,7 +89,7 @@ impl Copies {
     /// Returns the highest count of saved changes that the given incarnation has reported, or 0 if it has reported
     /// none.
     pub(super) fn saved_count(&self, of: Incarnation) -> u64 {
-        self.saved_counts.lock().unwrap_or_else(PoisonError::into_inner).get(&of).copied().unwrap_or(0)
+        self.saved_counts.lock().get(&of).copied().unwrap_or(0)
     }
 
     /// Marks this directory as an older copy if `known` exceeds `saved`. `saved` is our current count of saved changes,

@@ -203,7 +203,7 @@ impl PeerService {
     /// `saved` and `known` are used to detect a rolled-back directory (`reverted.rs`).
     fn vote_answer(&self, answer: proto::VoteResponse, candidate: &Vote) -> proto::VoteResponse {
         proto::VoteResponse {
-            ended_term: self.0.promise().ended_term(clock::now()).0,
+            ended_term: self.0.promise.lock().ended_term(clock::now()).0,
             saved: self.0.store.saved_changes(),
             known: self.0.copies.saved_count(Incarnation(candidate.leader_id.voted_for)),
             ..answer
@@ -225,7 +225,7 @@ impl PeerService {
     /// lifeline has signalled its exit.
     fn hears(&self, vote: &Vote) -> Result<(), Status> {
         let term = Term(vote.leader_id.term);
-        let hearing = self.0.promise().hear(term, clock::now());
+        let hearing = self.0.promise.lock().hear(term, clock::now());
         match hearing {
             Hearing::Heard => Ok(()),
             Hearing::Ended => Err(Status::unavailable(format!("the leader of term {term} has ended"))),
@@ -300,7 +300,7 @@ impl Peer for PeerService {
         let accepted = response.is_ok();
         if accepted {
             let until = came + Duration::from_millis(self.0.lease_ms);
-            if !self.0.promise().acknowledge(term, until) {
+            if !self.0.promise.lock().acknowledge(term, until) {
                 return Err(Status::unavailable(format!("no longer bound to the leader of term {term}")));
             }
             self.0.contacts.note_heard(leader);
@@ -337,7 +337,7 @@ impl Peer for PeerService {
         if response.vote_granted {
             let term = Term(response.vote.leader_id.term);
             self.0.gate.voted(term);
-            self.0.promise().vote(term);
+            self.0.promise.lock().vote(term);
             self.0.contacts.note_vote_saved(term);
             // Check again: this member may have renewed its promise by acknowledging an append while openraft handled
             // the vote.
@@ -383,7 +383,7 @@ impl Peer for PeerService {
         }
         let targets_sync = Duration::from_millis(request.target_sync_ms.into());
         let rpc = TransferLeaderRequest::from_proto(request).map_err(garbled)?;
-        self.0.promise().release(Term(rpc.from_leader().leader_id.term));
+        self.0.promise.lock().release(Term(rpc.from_leader().leader_id.term));
         self.expect_takeover(&rpc, targets_sync);
         let answer = raft.handle_transfer_leader(rpc).await.map_err(internal)?;
         Ok(Response::new(TransferAnswer::from(answer).to_proto().map_err(internal)?))

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// How long a caller waits for a lookup before it falls back to the cached result. The wait is short because a VPC's
@@ -67,7 +67,7 @@ pub async fn lookup_with_port(address: &str) -> Result<Vec<SocketAddr>, Unresolv
 
 /// Returns the names whose last lookup failed recently, including those that still have cached addresses.
 pub fn failures() -> Vec<Unresolved> {
-    let mut names = names();
+    let mut names = NAMES.lock();
     let failure = |(name, entry): (&String, &mut Entry)| {
         entry.fail_if_overdue(name);
         let is_recent = entry.ended.is_some_and(|at| at.elapsed() < FAILURE_MEMORY);
@@ -76,12 +76,8 @@ pub fn failures() -> Vec<Unresolved> {
     names.iter_mut().filter_map(failure).collect()
 }
 
-fn names() -> MutexGuard<'static, BTreeMap<String, Entry>> {
-    NAMES.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn with_entry<T>(name: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
-    change(names().entry(name.to_owned()).or_default())
+    change(NAMES.lock().entry(name.to_owned()).or_default())
 }
 
 fn ask_system(name: &str) -> io::Result<Vec<IpAddr>> {

@@ -63,8 +63,10 @@ mod armed {
     use std::collections::BTreeMap;
     use std::io::{self, Write as _};
     use std::path::PathBuf;
-    use std::sync::{LazyLock, Mutex, PoisonError};
+    use std::sync::LazyLock;
     use std::time::Duration;
+
+    use parking_lot::Mutex;
 
     use crate as runtime;
     use crate::clock;
@@ -92,7 +94,7 @@ mod armed {
     /// The action for this hit of the place, if there is one.
     fn armed(name: &'static str) -> Option<Action> {
         let text = std::fs::read_to_string(DIR.as_ref()?.join(name)).ok();
-        let mut hits = HITS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hits = HITS.lock();
         let Some(text) = text else {
             hits.remove(name);
             return None;

@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::num::NonZeroU64;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::clock;
 use vipd_model::Time;
@@ -52,7 +53,7 @@ impl Refusals {
 /// Counts an event, and returns `None` if it must be suppressed. Otherwise returns the number of events suppressed
 /// since the last logged one.
 fn left_out(window: &Mutex<Window>, most: u32, now: Time) -> Option<u64> {
-    let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut window = window.lock();
     if now.since(window.since) >= WINDOW {
         (window.since, window.count) = (now, 0);
     }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns, ResolveDnsError};
+use parking_lot::Mutex;
 
 use vipd_runtime::dns::{self, Unresolved};
 
@@ -17,7 +18,7 @@ pub struct Resolver {
 impl Resolver {
     /// Resolves every cached name again. If a lookup fails, the name keeps its previous addresses.
     pub async fn refresh(&self) {
-        let names: Vec<String> = self.lock().keys().cloned().collect();
+        let names: Vec<String> = self.known.lock().keys().cloned().collect();
         for name in names {
             // Ignore the error, because the `dns` module already logs and reports it.
             let _ = self.look_up(&name).await;
@@ -26,19 +27,15 @@ impl Resolver {
 
     async fn look_up(&self, name: &str) -> Result<Vec<IpAddr>, Unresolved> {
         let found = dns::lookup(name).await?;
-        self.lock().insert(name.to_owned(), found.clone());
+        self.known.lock().insert(name.to_owned(), found.clone());
         Ok(found)
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Vec<IpAddr>>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl ResolveDns for Resolver {
     fn resolve_dns<'a>(&'a self, name: &'a str) -> DnsFuture<'a> {
         // Rotate the addresses, so that connections do not all start with the same, possibly unresponsive, address.
-        let known = self.lock().get_mut(name).map(|addresses| {
+        let known = self.known.lock().get_mut(name).map(|addresses| {
             addresses.rotate_left(1);
             addresses.clone()
         });
@@ -64,7 +61,7 @@ mod tests {
         let endpoint = "ec2.invalid";
         assert!(resolver.resolve_dns(endpoint).await.is_err());
         let address = IpAddr::from([192, 0, 2, 1]);
-        resolver.lock().insert(endpoint.to_owned(), vec![address]);
+        resolver.known.lock().insert(endpoint.to_owned(), vec![address]);
         assert_eq!(resolver.resolve_dns(endpoint).await.ok(), Some(vec![address]));
         resolver.refresh().await;
         assert_eq!(
@@ -78,7 +75,7 @@ mod tests {
     async fn connections_rotate_through_the_addresses() {
         let resolver = Resolver::default();
         let [a, b] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
-        resolver.lock().insert("ec2.invalid".to_owned(), vec![a, b]);
+        resolver.known.lock().insert("ec2.invalid".to_owned(), vec![a, b]);
         let first = resolver.resolve_dns("ec2.invalid").await.expect("known")[0];
         let second = resolver.resolve_dns("ec2.invalid").await.expect("known")[0];
         assert_eq!([first, second], [b, a]);
@@ -89,7 +86,7 @@ mod tests {
     async fn calls_to_ec2_use_the_known_addresses() {
         let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let resolver = Resolver::default();
-        resolver.lock().insert("ec2.invalid".to_owned(), vec![IpAddr::from([127, 0, 0, 1])]);
+        resolver.known.lock().insert("ec2.invalid".to_owned(), vec![IpAddr::from([127, 0, 0, 1])]);
         let port = server.local_addr().expect("its address").port();
         let config = aws_sdk_ec2::Config::builder()
             .behavior_version(crate::behavior_version())
@@ -112,7 +109,7 @@ mod tests {
     #[tokio::test]
     async fn a_refresh_replaces_the_addresses() {
         let resolver = Resolver::default();
-        resolver.lock().insert("localhost".to_owned(), vec![IpAddr::from([192, 0, 2, 1])]);
+        resolver.known.lock().insert("localhost".to_owned(), vec![IpAddr::from([192, 0, 2, 1])]);
         resolver.refresh().await;
         let found = resolver.resolve_dns("localhost").await.expect("an address");
         assert!(found.iter().all(IpAddr::is_loopback), "{found:?}");

@@ -5,7 +5,7 @@ mod inspect;
 mod zones;
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aws_config::identity::IdentityCache;
@@ -20,6 +20,7 @@ use aws_sdk_ec2::operation::RequestId;
 use aws_sdk_ec2::operation::describe_route_tables::DescribeRouteTablesOutput;
 use aws_sdk_ec2::types::{AttributeBooleanValue, Filter, NetworkInterface, RouteTable};
 use futures_util::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 
 use super::call::{Call, ClockOffset};
 use super::credentials::Cache;
@@ -207,11 +208,11 @@ impl Ec2 {
 
     /// Changes which tables are read. Other changes in `config` are ignored.
     pub fn set_tables(&self, config: &AwsConfig) {
-        *self.tables.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(Tables::of(config));
+        *self.tables.lock() = Arc::new(Tables::of(config));
     }
 
     fn tables_now(&self) -> Arc<Tables> {
-        Arc::clone(&self.tables.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.tables.lock())
     }
 
     /// Sets the callback that runs after each request completes.

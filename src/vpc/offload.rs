@@ -7,9 +7,10 @@
 
 use std::future::pending;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Polls futures on a thread of the blocking pool.
@@ -52,7 +53,7 @@ struct Task<F> {
 
 impl<F: Future> Task<F> {
     fn poll(&self, waker: &Waker) -> Poll<F::Output> {
-        let mut future = self.future.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut future = self.future.lock();
         future.as_mut().map_or(Poll::Pending, |future| future.as_mut().poll(&mut Context::from_waker(waker)))
     }
 }
@@ -63,7 +64,7 @@ struct CancelOnDrop<'a, F>(&'a Task<F>);
 
 impl<F> Drop for CancelOnDrop<'_, F> {
     fn drop(&mut self) {
-        self.0.future.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.0.future.lock().take();
     }
 }
 

@@ -5,10 +5,11 @@
 //! even if it is in another VPC, so that the configuration error is reported.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use aws_sdk_ec2::types::RouteTable;
+use parking_lot::Mutex;
 
 use vipd_cloud::inspect::ForeignTables;
 use vipd_model::{RouteTableId, Time};
@@ -41,7 +42,7 @@ impl OwnVpc {
 
     /// Returns the tables that were excluded from the last tag lookup because they are in another VPC.
     pub(super) fn foreign(&self) -> ForeignTables {
-        self.foreign.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.foreign.lock().clone()
     }
 
     /// Removes the tables of other VPCs from `found`, except the `listed` ones. `ask` looks up this member's VPC, and
@@ -69,7 +70,7 @@ impl OwnVpc {
                 _ => managed.push(table),
             }
         }
-        let mut known = self.foreign.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.foreign.lock();
         for (table, vpc) in foreign.iter().filter(|(table, _)| !known.contains_key(table)) {
             tracing::warn!(%table, %vpc, own_vpc = %own, "a route table of another VPC has the tag: vipd leaves it alone");
         }

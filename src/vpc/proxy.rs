@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aws_sdk_ec2::config::{HttpClient, RuntimeComponents, SharedHttpClient};
@@ -22,6 +22,7 @@ use aws_smithy_runtime_api::client::orchestrator::{HttpRequest, HttpResponse};
 use aws_smithy_runtime_api::client::result::ConnectorError;
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
+use parking_lot::Mutex;
 
 use super::dns::Resolver;
 use super::errors::short_causes;
@@ -101,7 +102,7 @@ impl Proxy {
 
     /// The current path to each host that was called. Hosts without a configured proxy are left out.
     pub fn reached(&self) -> Vec<Reached> {
-        let ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        let ways = self.ways.lock();
         let reached = |(host, now): (&String, &Progress)| Reached {
             host: host.clone(),
             proxy: now.proxy.clone(),
@@ -117,7 +118,7 @@ impl Proxy {
     }
 
     fn begin(&self, host: String, proxy: String) -> Progress {
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ways = self.ways.lock();
         let first = || Progress {
             proxy,
             way: Way::Proxy,
@@ -132,7 +133,7 @@ impl Proxy {
     /// Records the result of an attempt, and switches the path if necessary. `begun` is the state when the attempt
     /// started. If the path failed, `result` holds the reason.
     fn ended(&self, host: &str, begun: &Progress, result: Result<(), String>) {
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ways = self.ways.lock();
         let Some(now) = ways.get_mut(host).filter(|now| now.change == begun.change) else { return };
         match result {
             Ok(()) => (now.has_worked, now.failures) = (true, 0),
@@ -184,7 +185,7 @@ impl HttpClient for ProxyClient {
                 builder.tls_provider(provider()).build_with_resolver(self.resolver.clone()),
             )
         };
-        let mut connectors = self.connectors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connectors = self.connectors.lock();
         SharedHttpConnector::new(EitherWay {
             longest: settings.connect_timeout(),
             direct: self.direct.http_connector(settings, components),

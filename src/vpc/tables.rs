@@ -1,9 +1,10 @@
 //! Selects the route tables that vipd manages, and builds the EC2 filters that find them.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use aws_sdk_ec2::types::{Filter, RouteTable};
+use parking_lot::Mutex;
 
 use vipd_config::AwsConfig;
 use vipd_model::{RouteTableId, Time};
@@ -42,7 +43,7 @@ impl Tables {
 
     pub(super) fn page_size(&self) -> i32 {
         let [largest, ..] = PAGE_SIZES;
-        let small = *self.small_pages.lock().unwrap_or_else(PoisonError::into_inner);
+        let small = *self.small_pages.lock();
         small
             .filter(|(_, since)| clock::now().since(*since) < SMALL_PAGES_PERIOD)
             .map_or(largest, |(size, _)| size)
@@ -53,7 +54,7 @@ impl Tables {
         let Some(next) = PAGE_SIZES.into_iter().find(|known| *known < size) else { return false };
         // A concurrent read may already have reduced the page size further, so never increase it here.
         if next < self.page_size() {
-            *self.small_pages.lock().unwrap_or_else(PoisonError::into_inner) = Some((next, clock::now()));
+            *self.small_pages.lock() = Some((next, clock::now()));
         }
         true
     }
@@ -93,7 +94,7 @@ impl Tables {
     /// and by tag takes two requests, because EC2 combines the filters of one request with AND.
     pub(super) fn whole_vpc(&self) -> Option<Filter> {
         let takes_two_requests = self.tag.is_some() && !self.listed.is_empty();
-        let avoid_until = *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner);
+        let avoid_until = *self.avoid_vpc.lock();
         if !takes_two_requests || avoid_until.is_some_and(|until| clock::now() < until) {
             return None;
         }
@@ -113,14 +114,13 @@ impl Tables {
     /// Disables whole-VPC reads until the configuration is reloaded. Retrying is not worthwhile, because a VPC rarely
     /// shrinks and each failed attempt delays a read.
     pub(super) fn note_vpc_too_large(&self) {
-        *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) = Some(Time::MAX);
+        *self.avoid_vpc.lock() = Some(Time::MAX);
     }
 
     /// Disables whole-VPC reads, but only for `SMALL_PAGES_PERIOD`. Any request can time out, so a timeout does not
     /// prove that the VPC is too large.
     pub(super) fn note_vpc_too_slow(&self) {
-        *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(clock::now() + SMALL_PAGES_PERIOD);
+        *self.avoid_vpc.lock() = Some(clock::now() + SMALL_PAGES_PERIOD);
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::device::{self, Mac};
 use super::message::{BY_OWNER, Messenger};
@@ -38,11 +40,11 @@ impl KernelRelay {
     }
 
     fn messenger(&self) -> Option<Arc<Messenger>> {
-        self.messenger.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.messenger.lock().clone()
     }
 
     fn set_messenger(&self, messenger: Option<Arc<Messenger>>) {
-        *self.messenger.lock().unwrap_or_else(PoisonError::into_inner) = messenger;
+        *self.messenger.lock() = messenger;
     }
 }
 

@@ -2,10 +2,11 @@
 //! them in a random order, so a run could not be reproduced with it.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 pub struct OrderedWatch;
 
@@ -33,21 +34,11 @@ struct State {
     waiting: Vec<Waker>,
 }
 
-impl<T> Channel<T> {
-    fn value(&self) -> RwLockReadGuard<'_, T> {
-        self.value.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 pub struct Sender<T>(Arc<Channel<T>>);
 
 impl<T: Send + Sync> WatchSender<OrderedWatch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
-        let has_receiver = Arc::strong_count(&self.0) > self.0.state().senders;
+        let has_receiver = Arc::strong_count(&self.0) > self.0.state.lock().senders;
         if !has_receiver {
             return Err(SendError(value));
         }
@@ -59,9 +50,9 @@ impl<T: Send + Sync> WatchSender<OrderedWatch, T> for Sender<T> {
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        let is_modified = modify(&mut self.0.value.write().unwrap_or_else(PoisonError::into_inner));
+        let is_modified = modify(&mut self.0.value.write());
         if is_modified {
-            let mut state = self.0.state();
+            let mut state = self.0.state.lock();
             state.version += 1;
             state.waiting.drain(..).for_each(Waker::wake);
         }
@@ -69,24 +60,24 @@ impl<T: Send + Sync> WatchSender<OrderedWatch, T> for Sender<T> {
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.0.value()
+        self.0.value.read()
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        Receiver { channel: Arc::clone(&self.0), seen: self.0.state().version }
+        Receiver { channel: Arc::clone(&self.0), seen: self.0.state.lock().version }
     }
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        self.0.state().senders += 1;
+        self.0.state.lock().senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.senders -= 1;
         if state.senders == 0 {
             state.waiting.drain(..).for_each(Waker::wake);
@@ -102,7 +93,7 @@ pub struct Receiver<T> {
 impl<T: Send + Sync> WatchReceiver<OrderedWatch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         poll_fn(|context| {
-            let mut state = self.channel.state();
+            let mut state = self.channel.state.lock();
             if state.version != self.seen {
                 self.seen = state.version;
                 return Poll::Ready(Ok(()));
@@ -119,12 +110,12 @@ impl<T: Send + Sync> WatchReceiver<OrderedWatch, T> for Receiver<T> {
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.channel.value()
+        self.channel.value.read()
     }
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        self.seen = self.channel.state().version;
-        self.channel.value()
+        self.seen = self.channel.state.lock().version;
+        self.channel.value.read()
     }
 }
 

@@ -3,8 +3,10 @@
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+use parking_lot::Mutex;
 
 use vipd_model::Name;
 
@@ -44,11 +46,6 @@ pub(super) struct Core {
     on_fatal: OnFatal,
     // Declared last, so that the lock is released after sled's files are closed.
     _lock: File,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Ignore poisoning. Each value is replaced by a single assignment, so a panic cannot leave it half updated.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Core {
@@ -160,7 +157,7 @@ impl Core {
 
     /// Returns a copy of the current head.
     pub(super) fn head(&self) -> Head {
-        locked(&self.head).clone()
+        self.head.lock().clone()
     }
 
     /// Updates the head by calling the closure `change`. Anything that the closure writes to sled is logged before the
@@ -170,7 +167,7 @@ impl Core {
         change: impl FnOnce(&mut Head) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         self.alive()?;
-        let mut head = locked(&self.head);
+        let mut head = self.head.lock();
         let mut next = head.clone();
         let out = change(&mut next)?;
         next.change = next.change.saturating_add(1);
@@ -214,11 +211,11 @@ impl Core {
     }
 
     pub(super) fn forming(&self) -> Option<Vec<u8>> {
-        locked(&self.forming).clone()
+        self.forming.lock().clone()
     }
 
     pub(super) fn set_forming(&self, bytes: Option<Vec<u8>>) {
-        *locked(&self.forming) = bytes;
+        *self.forming.lock() = bytes;
     }
 
     /// Returns the highest value of `Head::change` that is known to be durable.

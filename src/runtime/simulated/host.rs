@@ -2,10 +2,12 @@
 
 use std::cell::RefCell;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::executor::{spawn_on, true_nanos};
 use super::{JoinHandle, nanos};
@@ -141,11 +143,11 @@ impl Host {
     }
 
     pub(super) fn wake_at_thaw(&self, waker: &Waker) {
-        self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner).push(waker.clone());
+        self.0.waiting.lock().push(waker.clone());
     }
 
     fn wake_all(&self) {
-        let waiting = std::mem::take(&mut *self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner));
+        let waiting = std::mem::take(&mut *self.0.waiting.lock());
         waiting.into_iter().for_each(Waker::wake);
     }
 

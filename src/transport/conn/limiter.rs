@@ -6,7 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The connection limits of one listener.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +66,7 @@ impl ConnectionSlot {
     pub fn leaves_room(&self) -> bool {
         let ConnectionLimits { others_total, per_other_address, half_for_operators, .. } =
             self.limiter.0.limits;
-        let counts = self.limiter.0.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.limiter.0.counts.lock();
         let taken = counts.taken.get(&self.address).copied().unwrap_or_default();
         let leaves_half = |taken: usize, all: usize| taken <= all - all / 2;
         !half_for_operators
@@ -94,14 +96,14 @@ impl ConnectionLimiter {
     /// Replaces the members' addresses.
     pub fn set_member_addresses(&self, members: impl IntoIterator<Item = IpAddr>) {
         let members = members.into_iter().map(plain).collect();
-        self.0.counts.lock().unwrap_or_else(PoisonError::into_inner).members = members;
+        self.0.counts.lock().members = members;
     }
 
     /// Takes a slot for a connection from `address`. `None` if no slot is left for it.
     pub fn admit(&self, address: IpAddr) -> Option<ConnectionSlot> {
         let ConnectionLimits { others_total, per_other_address, per_member_address, .. } = self.0.limits;
         let address = plain(address);
-        let mut counts = self.0.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.counts.lock();
         let is_members = counts.members.contains(&address);
         let taken = counts.taken.get(&address).copied().unwrap_or_default();
         let free = if is_members {
@@ -120,13 +122,13 @@ impl ConnectionLimiter {
     /// The number of open connections.
     #[cfg(test)]
     fn taken(&self) -> usize {
-        self.0.counts.lock().unwrap_or_else(PoisonError::into_inner).taken.values().sum()
+        self.0.counts.lock().taken.values().sum()
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut counts = self.limiter.0.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.limiter.0.counts.lock();
         counts.others -= usize::from(!self.is_members);
         if let Some(taken) = counts.taken.get_mut(&self.address) {
             *taken -= 1;

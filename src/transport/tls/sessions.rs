@@ -4,10 +4,11 @@
 //! they are verified again whenever the CAs or the revocation lists change.
 
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Context;
 
 use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 
@@ -90,7 +91,7 @@ pub(super) struct Sessions(Mutex<Vec<Weak<Session>>>);
 
 impl Sessions {
     pub(super) fn add(&self, session: &Arc<Session>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|open| open.strong_count() > 0);
         all.push(Arc::downgrade(session));
     }
@@ -98,7 +99,7 @@ impl Sessions {
     /// Ends every connection whose certificate `issued` refuses.
     pub(super) fn verify_again(&self, issued: &Issued) {
         // Work on a copy, so that new handshakes do not wait for the verifications.
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let all = self.0.lock().clone();
         for session in all.iter().filter_map(Weak::upgrade) {
             session.verify_again(issued);
         }

@@ -7,8 +7,10 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use vipd_node::metrics::Metrics;
 
@@ -63,23 +65,20 @@ impl Queue {
     /// Enqueues a final `message` before the process exits, and flushes the queue. The message is accepted even if the
     /// queue is full.
     pub fn write_last(&self, message: &str) {
-        self.push(self.state(), format!("{message}\n").into_bytes());
+        self.push(self.0.state.lock(), format!("{message}\n").into_bytes());
         self.wait_until_written();
     }
 
     /// Waits until every line is written, for [`FLUSH_TIMEOUT`] at most.
     pub fn wait_until_written(&self) {
-        drop(self.0.emptied.wait_timeout_while(self.state(), FLUSH_TIMEOUT, |state| state.bytes > 0));
+        self.0.emptied.wait_while_for(&mut self.0.state.lock(), |state| state.bytes > 0, FLUSH_TIMEOUT);
     }
 
     fn run(&self, mut sink: impl Write, on_resumed: impl Fn(u64)) {
         loop {
-            let state = self.0.filled.wait_while(self.state(), |state| state.lines.is_empty());
-            let Some(line) = state.unwrap_or_else(PoisonError::into_inner).lines.pop_front() else {
-                continue;
-            };
+            let line = self.next_line();
             let is_written = sink.write_all(&line).is_ok();
-            let mut state = self.state();
+            let mut state = self.0.state.lock();
             state.bytes -= line.len();
             if !is_written {
                 self.count_dropped(&mut state);
@@ -97,6 +96,17 @@ impl Queue {
         }
     }
 
+    /// Waits for a line, and takes it from the queue.
+    fn next_line(&self) -> Vec<u8> {
+        let mut state = self.0.state.lock();
+        loop {
+            match state.lines.pop_front() {
+                Some(line) => return line,
+                None => self.0.filled.wait(&mut state),
+            }
+        }
+    }
+
     fn push(&self, mut state: MutexGuard<'_, State>, line: Vec<u8>) {
         state.bytes += line.len();
         state.lines.push_back(line);
@@ -110,16 +120,12 @@ impl Queue {
             metrics.log_lines_dropped.inc();
         }
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Write for Queue {
     /// Enqueues `line`, or drops it if the queue is full. Never waits for the sink.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         if state.bytes + line.len() > QUEUE_MAX_BYTES {
             self.count_dropped(&mut state);
         } else {

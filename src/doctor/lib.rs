@@ -47,7 +47,7 @@ use vipd_diagnosis::{address, cluster, disk, health, host, of_the_host, own_port
 use vipd_engine::decide::Event;
 use vipd_health::UnknownStart;
 use vipd_model::route::{CloudError, Stamp, Swap, Verb};
-use vipd_model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Time, Vip};
+use vipd_model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Time, Vip, millis};
 use vipd_net::survey::{self, Network};
 use vipd_node::rpc::admin_handler::Examiner;
 use vipd_runtime::clock;
@@ -304,8 +304,7 @@ impl Doctor {
     fn may_dry_run(&self, status: &proto::Status) -> bool {
         let claimed = status.last_move.as_ref().and_then(|m| m.at.parse::<jiff::Timestamp>().ok());
         let claimed = claimed.and_then(|at| u64::try_from(at.as_millisecond()).ok());
-        let quiet = u64::try_from(QUIET_PERIOD.as_millis()).unwrap_or(u64::MAX);
-        if claimed.is_some_and(|at| clock::wall().0.saturating_sub(at) < quiet) {
+        if claimed.is_some_and(|at| clock::wall().0.saturating_sub(at) < millis(QUIET_PERIOD)) {
             return false;
         }
         if status.state() == ClusterState::Moving || !status.has_quorum() {
@@ -520,8 +519,7 @@ impl Examiner for Doctor {
             let (config, root) = (self.config(), self.root.clone());
             let detection =
                 tokio::task::spawn_blocking(move || haproxy::detection_time(&root, &config.health));
-            let detection_ms =
-                detection.await.unwrap_or(Duration::MAX).as_millis().try_into().unwrap_or(u64::MAX);
+            let detection_ms = millis(detection.await.unwrap_or(Duration::MAX));
             Ok(proto::HaproxyFiles { problem, detection_ms })
         })
     }

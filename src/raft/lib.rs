@@ -80,7 +80,7 @@ use vipd_config::{Config, Member, Timing};
 use vipd_engine::decide::{Change, Event, Gate, Promise, RaftView, Refusal, Role, Voter};
 use vipd_engine::ledger::Command;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Incarnation, Name, Term, Time};
+use vipd_model::{Incarnation, Name, Term, Time, millis};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
 use vipd_runtime::log_limit::Refusals;
@@ -274,7 +274,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             name: config.member.clone(),
             me: store.incarnation(),
             members: config.members.clone(),
-            lease_ms: ms(config.timing.lease()),
+            lease_ms: millis(config.timing.lease()),
             round_trip_limit: config.timing.round_trip_limit(),
             rebuild: diverged::Rebuild::new(store.has_dropped_log()),
             store,
@@ -374,16 +374,12 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
     }
 }
 
-fn ms(d: Duration) -> u64 {
-    u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
-}
-
 fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<openraft::Config, StartError> {
     let settings = openraft::Config {
         cluster_name: shared.cluster.to_string(),
-        heartbeat_interval: ms(timing.heartbeat),
-        election_timeout_min: ms(timing.election_min),
-        election_timeout_max: ms(timing.election_max),
+        heartbeat_interval: millis(timing.heartbeat),
+        election_timeout_min: millis(timing.election_min),
+        election_timeout_max: millis(timing.election_max),
         enable_pre_vote: Some(true),
         // Disabled, because a restarted leader would otherwise campaign during its quarantine (FENCING.md, hole 2).
         enable_leader_restore: Some(false),

@@ -19,7 +19,7 @@ use vipd_api::proto;
 use vipd_api::proto::peer_server::Peer;
 use vipd_engine::decide::{Abstention, Ballot, Hearing};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{GroupId, Incarnation, Name, Term};
+use vipd_model::{GroupId, Incarnation, Name, Term, millis};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
 use vipd_runtime::fault;
@@ -423,7 +423,7 @@ impl Peer for PeerService {
             members,
             known: self.0.copies.saved_count(from),
             process: clones.own_process(),
-            other_answered_ms: clones.other_answered(from, request.process, now).map(super::ms),
+            other_answered_ms: clones.other_answered(from, request.process, now).map(millis),
             tunnel_secret: self.0.reports.secrets.field(),
             leader: self.0.leaders_state().await,
         };

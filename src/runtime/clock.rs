@@ -89,7 +89,7 @@ impl KernelClock {
 #[allow(clippy::disallowed_methods, reason = "the one reader of time")]
 pub fn wall() -> WallMs {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    WallMs(vipd_model::millis(since))
 }
 
 /// Returns the time on the current simulated member's clock. If called outside a simulated member, returns the

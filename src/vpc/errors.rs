@@ -11,6 +11,7 @@ use http_body_util::LengthLimitError;
 
 use super::CloudError;
 use vipd_engine::decide::Fenced;
+use vipd_model::millis;
 use vipd_runtime::{causes, clock};
 
 /// The maximum length of text quoted from a response. It is enough for an EC2 error message with two ARNs.
@@ -102,7 +103,7 @@ impl Attempt<'_> {
         E: Error + ProvideErrorMetadata + 'static,
     {
         let action = self.action;
-        let ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
+        let ms = millis(self.timeout);
         match error {
             SdkError::ServiceError(answer) => {
                 let meta = answer.err().meta();

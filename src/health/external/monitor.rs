@@ -14,7 +14,7 @@ use super::listener::Checker;
 use super::protocol::{Outcome, Refusal, Request, printable};
 use crate::judge::{Judge, Probe};
 use vipd_config::ExternalCheck;
-use vipd_model::{Checkup, Health};
+use vipd_model::{Checkup, Health, millis};
 
 /// A check fails once it has had no checker for this long. This leaves enough time to restart the checker or vipd.
 const CHECKER_GRACE: Duration = Duration::from_secs(5);
@@ -202,7 +202,7 @@ impl Monitor {
     }
 
     async fn start_run(&mut self, mut checker: Checker) {
-        let timeout_ms = u64::try_from(self.check.timeout.as_millis()).unwrap_or(u64::MAX);
+        let timeout_ms = millis(self.check.timeout);
         let request = Request::Run { name: self.check.name.clone(), timeout_ms };
         // The send blocks only if the checker has left earlier requests unread and the socket buffer is full.
         if let Ok(Ok(())) = timeout(REPORT_TIMEOUT, checker.connection.send(&request)).await {

@@ -1,13 +1,12 @@
 //! Keeps a value that flaps from flooding the log.
 
 use std::num::NonZeroU32;
-use std::time::Duration;
 
+use crate::log_window::Window;
 use vipd_model::Time;
 
-/// The most lines about one value within a [`WINDOW`]. That covers a rollout, a mistake and its repair.
+/// The most lines about one value within a minute. That covers a rollout, a mistake and its repair.
 const LINES_MAX: u32 = 6;
-const WINDOW: Duration = Duration::from_secs(60);
 
 /// Decides which changes of a value are logged. A change beyond the limit is logged late, so the log always ends with the
 /// value's present state, provided that the caller keeps calling [`Self::observe`].
@@ -17,8 +16,7 @@ pub struct ChangeLog<T> {
     seen: T,
     /// How often the value has changed since the last line.
     changes: u32,
-    window_start: Time,
-    lines: u32,
+    window: Window,
 }
 
 /// A change that is due for the log.
@@ -46,20 +44,17 @@ impl<T: Clone + PartialEq + Default> ChangeLog<T> {
         if *value != self.seen {
             (self.seen, self.changes) = (value.clone(), self.changes.saturating_add(1));
         }
-        if now.since(self.window_start) >= WINDOW {
-            (self.window_start, self.lines) = (now, 0);
-        }
-        if self.changes == 0 || self.lines >= lines_max {
+        self.window.advance(now);
+        if self.changes == 0 || !self.window.admit(now, lines_max) {
             return None;
         }
-        self.lines += 1;
         let left_out = NonZeroU32::new(std::mem::take(&mut self.changes) - 1);
         Some(Change { from: std::mem::replace(&mut self.logged, value.clone()), left_out })
     }
 
     /// Returns true if a new `ChangeLog` would behave the same, so that the caller may drop this one.
     pub fn is_unused(&self) -> bool {
-        self.seen == T::default() && self.changes == 0 && self.lines == 0
+        self.seen == T::default() && self.changes == 0 && self.window.is_empty()
     }
 }
 

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use crate::clock;
+use crate::log_window::Window;
 use vipd_model::Time;
 
 /// How often the log repeats a fault that has not changed.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+const REMINDER_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The most lines about one fault within [`REMINDER_INTERVAL`]. Only a fault that comes and goes reaches this limit.
+/// The most lines about one fault within a minute. Only a fault that comes and goes reaches this limit.
 const LINES_MAX: u32 = 4;
 
 /// Decides which outcomes of a repeated operation are logged: the begin of a fault, a change of its cause, its end, and
@@ -17,8 +18,7 @@ const LINES_MAX: u32 = 4;
 pub struct LastingFault {
     /// The cause in the last line, and when that line was written. `None` if it was the end of a fault.
     logged: Option<(String, Time)>,
-    /// When the current minute began, and how many lines it has had.
-    minute: Option<(Time, u32)>,
+    window: Window,
 }
 
 impl LastingFault {
@@ -38,12 +38,9 @@ impl LastingFault {
             (Some((logged, at)), Some(cause)) => logged != cause || now.since(*at) >= REMINDER_INTERVAL,
             (logged, cause) => logged.is_some() != cause.is_some(),
         };
-        let (start, lines) =
-            self.minute.filter(|(start, _)| now.since(*start) < REMINDER_INTERVAL).unwrap_or((now, 0));
-        if !is_due || lines >= LINES_MAX {
+        if !is_due || !self.window.admit(now, LINES_MAX) {
             return false;
         }
-        self.minute = Some((start, lines + 1));
         self.logged = cause.map(|cause| (cause.to_owned(), now));
         true
     }

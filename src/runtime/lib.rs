@@ -13,6 +13,7 @@ pub mod dns;
 pub mod fault;
 pub mod lasting_fault;
 pub mod log_limit;
+mod log_window;
 #[cfg(not(vipd_sim))]
 mod real;
 #[cfg(vipd_sim)]

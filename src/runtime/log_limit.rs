@@ -2,30 +2,28 @@
 
 use std::fmt;
 use std::num::NonZeroU64;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::clock;
+use crate::log_window::Window;
 use vipd_model::Time;
 
-/// How many refusals are logged within a [`WINDOW`]. Ten lines are enough to show who is attempting what.
+/// How many refusals are logged within a minute. Ten lines are enough to show who is attempting what.
 const REFUSALS_MAX: u32 = 10;
-/// How many operator commands are logged within a [`WINDOW`]. This is enough for both manual and scripted use.
+/// How many operator commands are logged within a minute. This is enough for both manual and scripted use.
 const ORDERS_MAX: u32 = 60;
-const WINDOW: Duration = Duration::from_secs(60);
 
 /// The log rate limits of one listening port: one for refused requests and one for operator commands.
 #[derive(Default, Debug)]
 pub struct Refusals {
-    refused: Mutex<Window>,
-    orders: Mutex<Window>,
+    refused: Mutex<Limit>,
+    orders: Mutex<Limit>,
 }
 
 #[derive(Default, Debug)]
-struct Window {
-    since: Time,
-    count: u32,
+struct Limit {
+    window: Window,
     /// The number of events suppressed since the last logged one.
     left_out: u64,
 }
@@ -35,7 +33,8 @@ impl Refusals {
     /// limit, so a flood from one caller can hide the attempts of others. To make that gap visible, the next warning
     /// includes the number of suppressed lines.
     pub fn log(&self, from: &dyn fmt::Display, what: fmt::Arguments<'_>) {
-        match left_out(&self.refused, REFUSALS_MAX, clock::now()) {
+        let left_out = self.refused.lock().admit(clock::now(), REFUSALS_MAX);
+        match left_out {
             Some(0) => tracing::warn!(%from, "{what}"),
             Some(left_out) => tracing::warn!(%from, left_out, "{what}"),
             None => tracing::debug!(%from, "{what}"),
@@ -46,35 +45,33 @@ impl Refusals {
     /// caller should log at debug level only. Otherwise returns `Some(n)`, where `n` is the number of commands
     /// suppressed since the last logged one, if any.
     pub fn count_order(&self) -> Option<Option<NonZeroU64>> {
-        left_out(&self.orders, ORDERS_MAX, clock::now()).map(NonZeroU64::new)
+        self.orders.lock().admit(clock::now(), ORDERS_MAX).map(NonZeroU64::new)
     }
 }
 
-/// Counts an event, and returns `None` if it must be suppressed. Otherwise returns the number of events suppressed
-/// since the last logged one.
-fn left_out(window: &Mutex<Window>, most: u32, now: Time) -> Option<u64> {
-    let mut window = window.lock();
-    if now.since(window.since) >= WINDOW {
-        (window.since, window.count) = (now, 0);
+impl Limit {
+    /// Counts an event, and returns `None` if it must be suppressed. Otherwise returns the number of events suppressed
+    /// since the last logged one.
+    fn admit(&mut self, now: Time, lines_max: u32) -> Option<u64> {
+        if !self.window.admit(now, lines_max) {
+            self.left_out += 1;
+            return None;
+        }
+        Some(std::mem::take(&mut self.left_out))
     }
-    if window.count >= most {
-        window.left_out += 1;
-        return None;
-    }
-    window.count += 1;
-    Some(std::mem::take(&mut window.left_out))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log_window::WINDOW;
 
     #[test]
     fn the_next_line_counts_suppressed_lines() {
-        let window = Mutex::default();
+        let mut limit = Limit::default();
         let begun = Time::default() + 2 * WINDOW;
-        let all =
-            |at: Time, many: u32| (0..many).map(|_| left_out(&window, REFUSALS_MAX, at)).collect::<Vec<_>>();
+        let mut all =
+            |at: Time, many: u32| (0..many).map(|_| limit.admit(at, REFUSALS_MAX)).collect::<Vec<_>>();
         let of_it = usize::try_from(REFUSALS_MAX).unwrap();
         assert_eq!(all(begun, REFUSALS_MAX), vec![Some(0); of_it]);
         assert_eq!(all(begun + WINDOW / 2, 7), vec![None; 7]);

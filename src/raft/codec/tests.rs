@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use prost::Message;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::samples::*;
 use super::*;
@@ -372,25 +374,9 @@ fn an_oversized_command_is_refused() {
     assert!(command_bytes(&moved).is_ok());
 }
 
-/// An xorshift64 generator, which yields the same numbers in each run.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    fn below(&mut self, n: usize) -> usize {
-        (self.next() % n.max(1) as u64) as usize
-    }
-}
-
 /// Decodes random bytes, and copies of `good` with bytes changed, cut off or repeated. Returns how many inputs both
 /// prost and the codec accepted.
-fn count_accepted_mutations<T>(random: &mut Random, good: &T) -> usize
+fn count_accepted_mutations<T>(random: &mut StdRng, good: &T) -> usize
 where
     T: Wire,
     T::Message: Message + Default,
@@ -400,16 +386,16 @@ where
     for round in 0..20_000 {
         let mut bytes = good.clone();
         if round % 4 == 0 {
-            bytes = (0..random.below(200)).map(|_| random.next() as u8).collect();
+            bytes = (0..random.random_range(0..200)).map(|_| random.random()).collect();
         }
-        for _ in 0..random.below(4) {
-            let at = random.below(bytes.len());
-            match random.below(4) {
+        for _ in 0..random.random_range(0..4) {
+            let at = random.random_range(0..bytes.len().max(1));
+            match random.random_range(0..4) {
                 0 => bytes.truncate(at),
                 1 => bytes.extend_from_within(at..),
                 _ => {
                     if let Some(byte) = bytes.get_mut(at) {
-                        *byte = random.next() as u8;
+                        *byte = random.random();
                     }
                 }
             }
@@ -427,8 +413,7 @@ where
 
 #[test]
 fn fault_68_random_bytes_never_panic() {
-    let mut random = Random(0x9e37_79b9_7f4a_7c15);
-    let r = &mut random;
+    let r = &mut StdRng::seed_from_u64(68);
     let accepted = [
         count_accepted_mutations(r, &id(5, 6)),
         count_accepted_mutations(r, &Vote::new_committed(9, 4)),

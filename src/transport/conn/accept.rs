@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::caller::{Age, Caller, Known, Origin};
-use super::detect::{Protocol, Rewound, detect};
+use super::detect::{Protocol, detect};
 use super::limiter::{ConnectionLimiter, ConnectionSlot, Crowded};
 use super::limits;
 use super::socket::SocketAuthenticator;
@@ -160,19 +160,19 @@ pub fn members<F: Future<Output = ()> + Send>(
     limiter: ConnectionLimiter,
     on_lifeline: impl FnOnce(Wire, Principal) -> F + Clone + Send + Sync + 'static,
     age: Age,
-) -> Connections<Rewound> {
+) -> Connections<Wire> {
     let acceptor = Acceptor::new(transport, Port::Peer, limiter);
     let (sender, calls) = mpsc::channel(CALLS_MAX);
     tokio::spawn(accept(Port::Peer, listener, move |stream, from| {
         let (acceptor, sender, on_lifeline) = (acceptor.clone(), sender.clone(), on_lifeline.clone());
         async move {
-            let Some((wire, principal)) = acceptor.handshake(stream, from).await else { return };
-            match detect(wire).await {
-                Some(Protocol::Http2(wire)) => {
+            let Some((mut wire, principal)) = acceptor.handshake(stream, from).await else { return };
+            match detect(&mut wire).await {
+                Some(Protocol::Http2) => {
                     let Some(caller) = acceptor.reserve(from, principal) else { return };
-                    let _ = sender.send(Ok(Known::new(wire, caller, age))).await;
+                    let _ = sender.send(Ok(Known::new(wire, caller, age).replaying_preface())).await;
                 }
-                Some(Protocol::Lifeline(wire)) => on_lifeline(wire, principal).await,
+                Some(Protocol::Lifeline) => on_lifeline(wire, principal).await,
                 None => tracing::debug!(%from, "closed a connection that is neither HTTP/2 nor a lifeline"),
             }
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
+use super::detect::HTTP2;
 use super::limiter::{ConnectionSlot, Crowded};
 use crate::conn::max_age::MaxAge;
 use crate::tls::Principal;
@@ -80,6 +81,8 @@ impl fmt::Display for Origin {
 /// flight.
 #[derive(Debug)]
 pub struct Known<S> {
+    /// Bytes that have been taken from `stream` already, and that are read first.
+    unread: &'static [u8],
     stream: MaxAge<S>,
     caller: Caller,
     age: Age,
@@ -89,7 +92,12 @@ pub struct Known<S> {
 
 impl<S> Known<S> {
     pub fn new(stream: S, caller: Caller, age: Age) -> Self {
-        Self { stream: MaxAge::new(stream, FIRST_BYTE), caller, age, spoken: false }
+        Self { unread: &[], stream: MaxAge::new(stream, FIRST_BYTE), caller, age, spoken: false }
+    }
+
+    /// Replays the preface to the HTTP/2 server, because `detect` has consumed it.
+    pub(super) fn replaying_preface(self) -> Self {
+        Self { unread: &HTTP2, ..self }
     }
 }
 
@@ -108,7 +116,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Known<S> {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, into);
+        let read = if self.unread.is_empty() {
+            Pin::new(&mut self.stream).poll_read(cx, into)
+        } else {
+            Pin::new(&mut self.unread).poll_read(cx, into)
+        };
         if !self.spoken && into.filled().len() > before {
             self.spoken = true;
             // The first byte arrived in time, so replace the `FIRST_BYTE` timeout with the maximum age.

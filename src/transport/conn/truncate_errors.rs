@@ -3,13 +3,12 @@
 //! can triple its size. Without truncation, the whole encoded message would stay in memory until the client reads the
 //! response.
 
-use futures_util::TryFutureExt as _;
-use futures_util::future::MapOk;
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderMap, Request, Response};
+use tonic::codegen::http::{HeaderMap, Response};
+use tower::util::MapResponse;
 
 use super::limits::HEADERS_MAX_BYTES;
 use vipd_model::{WORDS_MAX, truncate};
@@ -22,31 +21,10 @@ const DETAILS: &str = "grpc-status-details-bin";
 pub struct TruncateErrorsLayer;
 
 impl<S> tower::Layer<S> for TruncateErrorsLayer {
-    type Service = TruncateErrors<S>;
+    type Service = MapResponse<S, fn(Response<Body>) -> Response<Body>>;
 
-    fn layer(&self, inner: S) -> TruncateErrors<S> {
-        TruncateErrors(inner)
-    }
-}
-
-/// Wraps a service and truncates its error messages.
-#[derive(Clone, Debug)]
-pub struct TruncateErrors<S>(S);
-
-impl<S, B> tower::Service<Request<B>> for TruncateErrors<S>
-where
-    S: tower::Service<Request<B>, Response = Response<Body>>,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = MapOk<S::Future, fn(Response<Body>) -> Response<Body>>;
-
-    fn poll_ready(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), S::Error>> {
-        self.0.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: Request<B>) -> Self::Future {
-        self.0.call(request).map_ok(shorten)
+    fn layer(&self, inner: S) -> Self::Service {
+        MapResponse::new(inner, shorten)
     }
 }
 

@@ -103,7 +103,8 @@ pub(super) fn own_key_flaw(chain: &[CertificateDer<'_>]) -> Option<Flaw> {
     key_flaw(parse_all(chain).iter().find(|certificate| !certificate.is_ca())?, RSA_BITS_MAX_OWN)
 }
 
-fn parse_all<'a>(all: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
+/// Leaves out the certificates that cannot be parsed.
+pub(super) fn parse_all<'a>(all: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
     all.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect()
 }
 

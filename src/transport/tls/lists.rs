@@ -12,6 +12,7 @@ use x509_parser::prelude::FromDer as _;
 use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
+use super::chain::parse_all;
 use super::material::{FILE_MAX, wall};
 use vipd_api::proto::ListVersion;
 use vipd_model::{WallMs, truncate};
@@ -190,9 +191,8 @@ impl Ca {
 /// Identifies a set of CAs by their names and keys. A CA that is renewed with the same key issues the same certificates,
 /// so it counts as the same CA.
 pub(super) fn fingerprint_of_cas(cas: &[CertificateDer<'_>]) -> String {
-    let parsed = cas.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1));
     let mut each: Vec<String> =
-        parsed.map(|ca| fingerprint([ca.subject().as_raw(), ca.public_key().raw])).collect();
+        parse_all(cas).iter().map(|ca| fingerprint([ca.subject().as_raw(), ca.public_key().raw])).collect();
     each.sort();
     each.dedup();
     fingerprint(each.iter().map(String::as_bytes))

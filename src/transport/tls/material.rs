@@ -13,7 +13,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
-use super::chain::{Flaw, flaw, own_key_flaw};
+use super::chain::{Flaw, flaw, own_key_flaw, parse_all};
 use super::error::{LoadError, Refusal, refusal};
 use super::expiry::Lifetime;
 use super::identity::{Identity, IdentityError};
@@ -260,7 +260,7 @@ fn is_ca(der: &CertificateDer<'_>) -> bool {
 /// error, because renewing the member's certificate would not help.
 fn expired(path: &Path, chain: &[CertificateDer<'_>], until: WallMs, now: WallMs) -> LoadError {
     let (path, at) = (path.to_owned(), until.rfc3339());
-    let mut parsed = chain.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1));
+    let mut parsed = parse_all(chain).into_iter();
     match parsed.find(|certificate| wall(certificate.validity().not_after.timestamp()) == until) {
         Some(ca) if ca.is_ca() => LoadError::ExpiredCa { path, subject: ca.subject().to_string(), at },
         _ => LoadError::Expired { path, at, ago: Duration::from_millis(now.0 - until.0) },
@@ -281,13 +281,10 @@ pub(super) fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs),
 /// Returns the lifetime of the CA that issued `chain`. If `cas` holds both the old and the renewed certificate of that
 /// CA, uses the one that expires later.
 fn issuer_lifetime(chain: &[CertificateDer<'_>], cas: &[CertificateDer<'_>]) -> Option<Lifetime> {
-    let issuers: Vec<Vec<u8>> = chain
-        .iter()
-        .filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1.issuer().as_raw().to_vec()))
-        .collect();
+    let chain = parse_all(chain);
     let is_issuer = |der: &&CertificateDer<'_>| {
         X509Certificate::from_der(der)
-            .is_ok_and(|(_, ca)| issuers.iter().any(|name| name == ca.subject().as_raw()))
+            .is_ok_and(|(_, ca)| chain.iter().any(|issued| issued.issuer().as_raw() == ca.subject().as_raw()))
     };
     let lifetimes = cas.iter().filter(is_issuer).filter_map(|ca| validity(std::slice::from_ref(ca)).ok());
     lifetimes.map(|(from, until)| Lifetime { from, until }).max_by_key(|lifetime| lifetime.until)

@@ -87,7 +87,7 @@ pub fn describe_lists(pem: &[u8]) -> Result<Vec<DescribedList>, ShowError> {
             serials: list.iter_revoked_certificates().map(|one| one.raw_serial_as_string()).collect(),
             number: list.crl_number().and_then(|number| number.try_into().ok()),
             from: wall(list.last_update().timestamp()),
-            until: next_list(der),
+            until: list.next_update().map(|at| wall(at.timestamp())),
         })
     };
     lists.iter().map(describe).collect()
@@ -98,12 +98,6 @@ pub fn describe_lists(pem: &[u8]) -> Result<Vec<DescribedList>, ShowError> {
 pub struct Revoked {
     pub serial: Vec<u8>,
     pub at: WallMs,
-}
-
-/// Returns the time at which a revocation list is due to be replaced, or `None` if it has no `nextUpdate` field.
-fn next_list(der: &[u8]) -> Option<WallMs> {
-    let (_, list) = CertificateRevocationList::from_der(der).ok()?;
-    list.next_update().map(|at| wall(at.timestamp()))
 }
 
 /// Parses the revocation lists in a PEM file, and returns all of their entries.

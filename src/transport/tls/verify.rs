@@ -144,6 +144,15 @@ impl Issued {
     }
 }
 
+/// Returns the identity in `leaf`, unless it is of another cluster.
+fn identity_in(cluster: &Name, leaf: &CertificateDer<'_>) -> Result<Identity, Unwanted> {
+    let identity = Identity::of_certificate(leaf)?;
+    if identity.cluster != *cluster {
+        return Err(Unwanted::Cluster(identity, cluster.clone()));
+    }
+    Ok(identity)
+}
+
 fn unix_time(at: WallMs) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(at.0))
 }
@@ -170,10 +179,7 @@ impl ClientCertVerifier for Clients {
     ) -> Result<ClientCertVerified, Error> {
         // Verify the chain first, so that we never parse the identity in an untrusted certificate.
         let verified = self.issued.is_client(leaf, rest, now)?;
-        let identity = Identity::of_certificate(leaf).map_err(Unwanted::from)?;
-        if identity.cluster != self.cluster {
-            return Err(Unwanted::Cluster(identity, self.cluster.clone()).into());
-        }
+        let identity = identity_in(&self.cluster, leaf)?;
         if !self.port.takes(identity.role) {
             return Err(Unwanted::Role(identity, self.port.into_str()).into());
         }
@@ -226,10 +232,7 @@ impl ServerCertVerifier for Server {
         // is also valid as a client certificate.
         self.issued.is_client(leaf, rest, now)?;
         self.issued.is_server(leaf, rest, now)?;
-        let identity = Identity::of_certificate(leaf).map_err(Unwanted::from)?;
-        if identity.cluster != self.cluster {
-            return Err(Unwanted::Cluster(identity, self.cluster.clone()).into());
-        }
+        let identity = identity_in(&self.cluster, leaf)?;
         let meant = match &self.whom {
             ExpectedPeer::Member(name) => identity.name == *name,
             ExpectedPeer::AnyMember => true,

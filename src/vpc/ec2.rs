@@ -64,13 +64,6 @@ pub struct Request {
 /// A callback that runs on the caller's task after each request completes. It must not block.
 pub type OnRequest = Arc<dyn Fn(Request) + Send + Sync>;
 
-/// Why an [`Ec2`] cannot be created.
-#[derive(Debug, thiserror::Error)]
-pub enum ConnectError {
-    #[error(transparent)]
-    Region(#[from] imds::ImdsError),
-}
-
 /// An EC2 client for one region and one set of credentials.
 ///
 /// Reads and swaps use one client with one set of timeouts, so that they share their warm connections. The SDK's
@@ -117,7 +110,7 @@ impl Ec2 {
         cluster: &Name,
         member: &Name,
         vips: &[Vip],
-    ) -> Result<Ec2, ConnectError> {
+    ) -> Result<Ec2, imds::ImdsError> {
         Self::connect_with(aws_config::defaults(super::behavior_version()), config, cluster, member, vips)
             .await
     }
@@ -129,7 +122,7 @@ impl Ec2 {
         cluster: &Name,
         member: &Name,
         vips: &[Vip],
-    ) -> Result<Ec2, ConnectError> {
+    ) -> Result<Ec2, imds::ImdsError> {
         let region = match &config.region {
             Some(region) => region.clone(),
             None => imds::region(None).await?,

@@ -13,7 +13,6 @@ use vipd_config::{ConfigError, Mistake, Reason};
 use vipd_node::systemd::{Pulse, Systemd};
 use vipd_raft::store::{Store, StoreError};
 use vipd_transport::tls::LoadError;
-use vipd_vpc::ec2::ConnectError;
 use vipd_vpc::imds::ImdsError;
 
 /// The interval between retries.
@@ -138,7 +137,7 @@ where
     let mut told = false;
     loop {
         match ask().await {
-            Err(error) if error.chain().any(|e| e.is::<ImdsError>() || e.is::<ConnectError>()) => {
+            Err(error) if error.chain().any(|e| e.is::<ImdsError>()) => {
                 waits.send_replace(format!("{error:#}"));
                 if !std::mem::replace(&mut told, true) {
                     tracing::error!(

@@ -266,7 +266,7 @@ impl Ec2 {
         let call = self.call(DESCRIBE_INTERFACES, stamp);
         let request = self.own.describe_network_interfaces().network_interface_ids(eni.as_str());
         let send = request.customize().interceptor(call.clone()).send();
-        let output = self.run(&call, send).await.map_err(|failure| failure.error)?;
+        let output = self.run(&call, send).await?;
         let mut found = output.network_interfaces.into_iter().flatten();
         let missing = || CloudError::Garbled {
             action: call.action,
@@ -278,12 +278,16 @@ impl Ec2 {
     /// Disables the source/dest check on `eni`. No permit is needed, because a member only ever does this to its own
     /// interface (FENCING.md, F-a).
     pub async fn fix_source_dest_check(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError> {
+        Ok(self.switch_check_off(eni, DryRun::No, stamp).await?)
+    }
+
+    async fn switch_check_off(&self, eni: &EniId, dry: DryRun, stamp: Stamp) -> Result<(), Failure> {
         let call = self.call("ModifyNetworkInterfaceAttribute", stamp);
         let off = AttributeBooleanValue::builder().value(false).build();
-        let request = self.own.modify_network_interface_attribute();
+        let request = self.own.modify_network_interface_attribute().set_dry_run(dry.parameter());
         let request = request.network_interface_id(eni.as_str()).source_dest_check(off);
         let send = request.customize().interceptor(call.clone()).send();
-        self.run(&call, send).await.map(drop).map_err(|failure| failure.error)
+        self.run(&call, send).await.map(drop)
     }
 
     fn call(&self, action: &'static str, stamp: Stamp) -> Call {
@@ -394,7 +398,7 @@ impl Ec2 {
             Some(vip) if vip.ip().is_ipv4() => (Some(vip.to_string()), None),
             vip => (None, vip.map(|vip| vip.to_string())),
         };
-        let dry = matches!(dry, DryRun::Yes).then_some(true);
+        let dry = dry.parameter();
         match swap.verb {
             Verb::Replace => {
                 let request = self.client.replace_route().route_table_id(id);
@@ -565,6 +569,13 @@ impl Drop for ShutOnDrop<'_> {
 enum DryRun {
     Yes,
     No,
+}
+
+impl DryRun {
+    /// A real request leaves the parameter out.
+    fn parameter(self) -> Option<bool> {
+        matches!(self, Self::Yes).then_some(true)
+    }
 }
 
 fn client(sdk: &SdkConfig, config: &AwsConfig, http: SharedHttpClient) -> Client {

@@ -44,6 +44,12 @@ pub(super) enum Effect {
     Unknown,
 }
 
+impl From<Failure> for CloudError {
+    fn from(failure: Failure) -> Self {
+        failure.error
+    }
+}
+
 impl Failure {
     /// Wraps an error that was detected after EC2's response had been read in full.
     pub(super) fn of(error: CloudError) -> Self {

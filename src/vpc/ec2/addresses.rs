@@ -17,7 +17,7 @@ impl Ec2 {
         let call = self.call("DescribeAddresses", stamp);
         let request = self.own.describe_addresses().set_filters(filter.map(|filter| vec![filter]));
         let send = request.customize().interceptor(call.clone()).send();
-        let output = self.run(&call, self.offload.run(send)).await.map_err(|failure| failure.error)?;
+        let output = self.run(&call, self.offload.run(send)).await?;
         Ok(output.addresses().iter().filter_map(elastic_ip).collect())
     }
 }

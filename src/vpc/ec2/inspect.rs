@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use aws_sdk_ec2::types::{
-    AttributeBooleanValue, Filter, NetworkInterface, NetworkInterfacePrivateIpAddress,
-    NetworkInterfaceStatus, Route, RouteState,
+    Filter, NetworkInterface, NetworkInterfacePrivateIpAddress, NetworkInterfaceStatus, Route, RouteState,
 };
 use vipd_cloud::Cloud as _;
 use vipd_cloud::inspect::{
@@ -14,7 +13,7 @@ use vipd_model::route::{CloudError, ElasticIp, Stamp, Swap};
 use vipd_model::{AllocationId, EniId};
 
 use super::addresses::any_of;
-use super::{DESCRIBE_INTERFACES, Ec2, zones};
+use super::{DESCRIBE_INTERFACES, DryRun, Ec2, zones};
 use crate::routes;
 use crate::tables::literal;
 
@@ -77,7 +76,7 @@ impl Inspect for Ec2 {
         let of_instance = Filter::builder().name("attachment.instance-id").values(literal(instance)).build();
         let request = self.own.describe_network_interfaces().filters(of_instance);
         let send = request.customize().interceptor(call.clone()).send();
-        let output = self.run(&call, send).await.map_err(|failure| failure.error)?;
+        let output = self.run(&call, send).await?;
         let one = |found: &NetworkInterface| {
             Some(InstanceEni {
                 eni: found.network_interface_id()?.parse().ok()?,
@@ -89,13 +88,8 @@ impl Inspect for Ec2 {
     }
 
     async fn dry_run_fix(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError> {
-        let call = self.call("ModifyNetworkInterfaceAttribute", stamp);
-        let off = AttributeBooleanValue::builder().value(false).build();
-        let request = self.own.modify_network_interface_attribute().dry_run(true);
-        let request = request.network_interface_id(eni.as_str()).source_dest_check(off);
-        let send = request.customize().interceptor(call.clone()).send();
-        match self.run(&call, send).await {
-            Ok(_) => Ok(()),
+        match self.switch_check_off(eni, DryRun::Yes, stamp).await {
+            Ok(()) => Ok(()),
             Err(failure) if failure.is_dry_run_yes() => Ok(()),
             Err(failure) => Err(failure.error),
         }

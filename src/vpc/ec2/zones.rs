@@ -26,7 +26,7 @@ impl Ec2 {
             let call = self.call(ACTION, stamp);
             let request = self.client.describe_subnets().filters(of_vpc(vpc)).max_results(PAGE_SIZE);
             let send = request.set_next_token(token).customize().interceptor(call.clone()).send();
-            let page = self.run(&call, self.offload.run(send)).await.map_err(|failure| failure.error)?;
+            let page = self.run(&call, self.offload.run(send)).await?;
             token = page.next_token.filter(|token| !token.is_empty());
             subnets.extend(page.subnets.unwrap_or_default());
             if token.is_none() {

@@ -2,7 +2,6 @@
 //! response.
 
 use std::mem;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use aws_sdk_ec2::config::interceptors::{
@@ -12,15 +11,14 @@ use aws_sdk_ec2::config::{ConfigBag, Intercept, RuntimeComponents};
 use aws_sdk_ec2::error::BoxError;
 use aws_smithy_runtime_api::client::interceptors::dyn_dispatch_hint;
 use aws_smithy_runtime_api::client::orchestrator::{HttpRequest, HttpResponse};
-use aws_smithy_types::DateTime;
 use aws_smithy_types::body::SdkBody;
-use aws_smithy_types::date_time::Format;
 use http_body::Body;
+use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use super::errors;
 use super::fence::AttemptFence;
 use super::fenced_body::FencedBody;
-use vipd_runtime::clock;
 
 /// The root element of an XML response must start within this many bytes. The XML declaration comes before it.
 const ROOT_WITHIN: usize = 512;
@@ -33,43 +31,24 @@ pub(super) struct Call {
     tail: String,
     fence: Option<Arc<AttemptFence>>,
     access_key: Arc<OnceLock<String>>,
-    signed_at: Arc<AtomicI64>,
-    clock: Arc<ClockOffset>,
+    signed_at: Arc<Mutex<Option<i64>>>,
+    clock: Arc<Mutex<ClockOffset>>,
 }
 
 /// How many seconds EC2's clock is ahead of ours, according to the `Date` header of the latest response.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ClockOffset {
     /// EC2's time minus this machine's wall-clock time.
-    ahead: AtomicI64,
+    pub(super) ahead: Option<i64>,
     /// EC2's time minus the timestamp in the request's signature.
-    signature_behind: AtomicI64,
-}
-
-/// The sentinel for an unknown time or offset, for example before EC2 has sent a response with a `Date` header.
-const UNKNOWN: i64 = i64::MIN;
-
-impl Default for ClockOffset {
-    fn default() -> Self {
-        Self { ahead: AtomicI64::new(UNKNOWN), signature_behind: AtomicI64::new(UNKNOWN) }
-    }
+    pub(super) signature_behind: Option<i64>,
 }
 
 impl ClockOffset {
-    pub(super) fn ahead(&self) -> Option<i64> {
-        Some(self.ahead.load(Ordering::Relaxed)).filter(|s| *s != UNKNOWN)
-    }
-
-    pub(super) fn signature_behind(&self) -> Option<i64> {
-        Some(self.signature_behind.load(Ordering::Relaxed)).filter(|s| *s != UNKNOWN)
-    }
-
-    fn note(&self, answer: &HttpResponse, signed_at: Option<i64>) {
+    fn note(&mut self, answer: &HttpResponse, signed_at: Option<i64>) {
         if let Some(theirs) = errors::date(answer) {
-            let mine = i64::try_from(clock::wall().0 / 1000).unwrap_or(i64::MAX);
-            self.ahead.store(theirs.saturating_sub(mine), Ordering::Relaxed);
-            let behind = signed_at.map_or(UNKNOWN, |at| theirs.saturating_sub(at));
-            self.signature_behind.store(behind, Ordering::Relaxed);
+            self.ahead = Some(theirs.saturating_sub(errors::wall_seconds()));
+            self.signature_behind = signed_at.map(|at| theirs.saturating_sub(at));
         }
     }
 }
@@ -88,10 +67,16 @@ impl Call {
         action: &'static str,
         tail: String,
         fence: Option<Arc<AttemptFence>>,
-        clock: &Arc<ClockOffset>,
+        clock: &Arc<Mutex<ClockOffset>>,
     ) -> Self {
-        let signed_at = Arc::new(AtomicI64::new(UNKNOWN));
-        Self { action, tail, fence, access_key: Arc::default(), signed_at, clock: Arc::clone(clock) }
+        Self {
+            action,
+            tail,
+            fence,
+            access_key: Arc::default(),
+            signed_at: Arc::default(),
+            clock: Arc::clone(clock),
+        }
     }
 
     /// Returns the id of the access key that signed the request, or `None` if the request was not signed.
@@ -101,7 +86,7 @@ impl Call {
 
     /// Returns the timestamp in the request's signature, in seconds since 1970.
     pub(super) fn signed_at(&self) -> Option<i64> {
-        Some(self.signed_at.load(Ordering::Relaxed)).filter(|at| *at != UNKNOWN)
+        *self.signed_at.lock()
     }
 
     /// Ends the attempt. Returns true if it is certain that nothing was sent and nothing will be.
@@ -123,11 +108,7 @@ fn access_key(authorization: &str) -> Option<&str> {
 
 /// Parses `20261217T224800Z` into seconds since 1970.
 fn signature_time(text: &str) -> Option<i64> {
-    let part = |from: usize, to: usize| text.get(from..to);
-    let (date, time) =
-        ([part(0, 4)?, part(4, 6)?, part(6, 8)?], [part(9, 11)?, part(11, 13)?, part(13, 15)?]);
-    let text = format!("{}T{}Z", date.join("-"), time.join(":"));
-    Some(DateTime::from_str(&text, Format::DateTime).ok()?.secs())
+    text.parse().ok().map(Timestamp::as_second)
 }
 
 #[dyn_dispatch_hint]
@@ -156,8 +137,7 @@ impl Intercept for Call {
         let request = context.request_mut();
         let access_key = request.headers().get("authorization").and_then(access_key);
         self.access_key.get_or_init(|| access_key.unwrap_or_default().to_owned());
-        let signed_at = request.headers().get("x-amz-date").and_then(signature_time).unwrap_or(UNKNOWN);
-        self.signed_at.store(signed_at, Ordering::Relaxed);
+        *self.signed_at.lock() = request.headers().get("x-amz-date").and_then(signature_time);
         self.append_tail(request, "user-agent")?;
         if let Some(fence) = &self.fence {
             // If the body is empty, hyper sends the request without polling the body, which would bypass the fence.
@@ -179,7 +159,7 @@ impl Intercept for Call {
         _: &RuntimeComponents,
         _: &mut ConfigBag,
     ) -> Result<(), BoxError> {
-        self.clock.note(context.response(), self.signed_at());
+        self.clock.lock().note(context.response(), self.signed_at());
         if context.output_or_error().is_err() {
             return Ok(());
         }

@@ -98,7 +98,7 @@ pub struct Ec2 {
     timeout: Duration,
     read_deadline: Duration,
     on_request: OnRequest,
-    clock: Arc<ClockOffset>,
+    clock: Arc<Mutex<ClockOffset>>,
 }
 
 impl Ec2 {
@@ -247,7 +247,7 @@ impl Ec2 {
     /// response. Returns `None` before the first response. The value is about 0 while calls are accepted, even if this
     /// machine's clock is wrong: the SDK detects the skew from EC2's first response, and then signs with EC2's time.
     pub fn signature_behind(&self) -> Option<i64> {
-        self.clock.signature_behind()
+        self.clock.lock().signature_behind
     }
 
     /// The VPC of the managed tables. `None` if no managed table exists.

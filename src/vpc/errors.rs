@@ -181,8 +181,7 @@ impl Attempt<'_> {
     /// Returns true if the skew between the response's `Date` and the signature's timestamp exceeds EC2's limit. That
     /// timestamp may differ from the local clock, because the SDK compensates for skew after the first response.
     fn clock_is_off(&self, raw: &HttpResponse) -> bool {
-        let wall = i64::try_from(clock::wall().0 / 1000).unwrap_or(i64::MAX);
-        let signed_at = self.signed_at.unwrap_or(wall);
+        let signed_at = self.signed_at.unwrap_or_else(wall_seconds);
         date(raw).is_some_and(|theirs| theirs.abs_diff(signed_at) > SKEW_MAX.as_secs())
     }
 }
@@ -228,6 +227,11 @@ fn said_no<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Effect {
 pub(super) fn date(raw: &HttpResponse) -> Option<i64> {
     let date = DateTime::from_str(raw.headers().get("date")?, Format::HttpDate).ok()?;
     Some(date.secs())
+}
+
+/// This machine's time in seconds since 1970.
+pub(super) fn wall_seconds() -> i64 {
+    i64::try_from(clock::wall().0 / 1000).unwrap_or(i64::MAX)
 }
 
 /// The error and its causes in one line, truncated to `TEXT_MAX`.

@@ -28,7 +28,7 @@ impl Inspect for Ec2 {
     }
 
     fn clock_ahead(&self) -> Option<i64> {
-        self.clock.ahead()
+        self.clock.lock().ahead
     }
 
     async fn survey(&self, stamp: Stamp) -> Result<Vec<TableFacts>, CloudError> {

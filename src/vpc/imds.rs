@@ -64,6 +64,12 @@ struct Question {
     max_bytes: usize,
 }
 
+impl Question {
+    fn failed(self, message: impl Into<String>) -> ImdsError {
+        ImdsError::Read { what: self.what, key: self.key, message: message.into() }
+    }
+}
+
 const REGION: Question = Question { what: "the region", key: "aws.region", max_bytes: ANSWER_MAX_BYTES };
 const ZONE: Question =
     Question { what: "the zone", key: "this member's zone in [[members]]", max_bytes: ANSWER_MAX_BYTES };
@@ -164,8 +170,7 @@ impl Reader {
 async fn interface_path(client: &Client) -> Result<String, ImdsError> {
     let mac = ask(client, "/latest/meta-data/mac".to_owned(), ENI).await?;
     if !is_mac(&mac) {
-        let message = "its MAC address is none".to_owned();
-        return Err(ImdsError::Read { what: ENI.what, key: ENI.key, message });
+        return Err(ENI.failed("its MAC address is none"));
     }
     Ok(format!("{INTERFACES}/{mac}"))
 }
@@ -196,42 +201,28 @@ fn client(endpoint: Option<&str>, question: Question) -> Result<Client, ImdsErro
         .operation_timeout(READ_TIMEOUT);
     let builder = match endpoint {
         None => builder,
-        Some(url) => builder.endpoint(url).map_err(|error| ImdsError::Read {
-            what: question.what,
-            key: question.key,
-            message: format!("{url}: {error}"),
-        })?,
+        Some(url) => builder.endpoint(url).map_err(|error| question.failed(format!("{url}: {error}")))?,
     };
     Ok(builder.build())
 }
 
 async fn ask(client: &Client, path: String, question: Question) -> Result<String, ImdsError> {
     let answer = if_any(client, path, question).await?;
-    answer.filter(|text| !text.is_empty()).ok_or_else(|| ImdsError::Read {
-        what: question.what,
-        key: question.key,
-        message: "it knows none".to_owned(),
-    })
+    answer.filter(|text| !text.is_empty()).ok_or_else(|| question.failed("it knows none"))
 }
 
 /// Reads `path` from IMDS. Returns `None` on a 404 response.
 async fn if_any(client: &Client, path: String, question: Question) -> Result<Option<String>, ImdsError> {
     match client.get(path).await {
         Ok(text) if text.as_ref().len() > question.max_bytes => {
-            let message = format!("an answer of {} bytes is none", text.as_ref().len());
-            Err(ImdsError::Read { what: question.what, key: question.key, message })
+            Err(question.failed(format!("an answer of {} bytes is none", text.as_ref().len())))
         }
         Ok(text) => Ok(Some(text.as_ref().trim().to_owned())),
         Err(SdkImdsError::ErrorResponse(answer)) if answer.response().status().as_u16() == 404 => Ok(None),
-        Err(error) => {
-            let message = match &error {
-                // Show only the status, because the error's own text contains the whole response.
-                SdkImdsError::ErrorResponse(answer) => {
-                    format!("HTTP status {}", answer.response().status().as_u16())
-                }
-                _ => short_causes(&error),
-            };
-            Err(ImdsError::Read { what: question.what, key: question.key, message })
+        // Show only the status, because the error's own text contains the whole response.
+        Err(SdkImdsError::ErrorResponse(answer)) => {
+            Err(question.failed(format!("HTTP status {}", answer.response().status().as_u16())))
         }
+        Err(error) => Err(question.failed(short_causes(&error))),
     }
 }

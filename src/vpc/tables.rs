@@ -131,12 +131,5 @@ pub(super) fn of_vpc(vpc: &str) -> Filter {
 /// Escapes `value` so that an EC2 filter matches it literally. `*` and `?` are wildcards, and `\` escapes them (EC2
 /// User Guide, "Filter resources using the CLI").
 pub(super) fn literal(value: &str) -> String {
-    let mut text = String::with_capacity(value.len());
-    for c in value.chars() {
-        if matches!(c, '*' | '?' | '\\') {
-            text.push('\\');
-        }
-        text.push(c);
-    }
-    text
+    value.replace('\\', r"\\").replace('*', r"\*").replace('?', r"\?")
 }

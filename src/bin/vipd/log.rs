@@ -69,21 +69,9 @@ struct Lines<W>(W);
 impl<W: Write> Write for Lines<W> {
     /// Relies on `tracing_subscriber::fmt` passing a whole event in each call, including the trailing newline.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let (line, end) = event.split_at(event.len() - usize::from(event.ends_with(b"\n")));
-        if line.iter().any(|byte| b"\n\r".contains(byte)) {
-            let mut one = Vec::with_capacity(event.len() + 8);
-            for byte in line {
-                match byte {
-                    b'\n' => one.extend(b"\\n"),
-                    b'\r' => one.extend(b"\\r"),
-                    other => one.push(*other),
-                }
-            }
-            one.extend(end);
-            self.0.write_all(&one)?;
-        } else {
-            self.0.write_all(event)?;
-        }
+        let text = String::from_utf8_lossy(event);
+        let line = text.trim_suffix('\n').replace('\n', r"\n").replace('\r', r"\r");
+        self.0.write_all((line + "\n").as_bytes())?;
         Ok(event.len())
     }
 

@@ -12,7 +12,7 @@ use crate::relay_datapath::sockets;
 use vipd_engine::decide::Permit;
 use vipd_engine::decide::timing::CLOSE_WAIT;
 use vipd_model::Vip;
-use vipd_net::request::{Handle, Lifetime, add, ask, find_interface, lifetimes, list, remove, set, valid_s};
+use vipd_net::request::{FOREVER, Handle, ask, find_interface, list, remove, set, valid_s};
 use vipd_net::{NetError, monitor};
 
 /// A handle to the overlay addresses on one interface. Cheap to clone.
@@ -111,17 +111,15 @@ impl Addresses {
     pub(super) async fn look(&self) -> Result<Seen, NetError> {
         ask(|handle| async move {
             let found = match self.locate(&handle).await? {
-                Some(index) => lifetimes(&list(&handle, index, &self.0.vips).await?),
-                None => Default::default(),
+                Some(index) => list(&handle, index, &self.0.vips).await?,
+                None => Vec::new(),
             };
-            let forever =
-                |(vip, lifetime): (&Vip, &Lifetime)| (*lifetime == Lifetime::Forever).then_some(*vip);
-            let without_lifetime = if self.0.lifetime_s == 0 {
-                BTreeSet::new()
-            } else {
-                found.iter().filter_map(forever).collect()
-            };
-            Ok(Seen { vips: found.into_keys().collect(), without_lifetime })
+            let without_lifetime =
+                found.iter().filter(|(_, entry)| self.0.lifetime_s > 0 && valid_s(entry) == FOREVER);
+            Ok(Seen {
+                vips: found.iter().map(|(vip, _)| *vip).collect(),
+                without_lifetime: without_lifetime.map(|(vip, _)| *vip).collect(),
+            })
         })
         .await
     }
@@ -147,6 +145,33 @@ impl Addresses {
             Err(other) => Err(other),
         }
     }
+
+    /// Sets the lifetime of those entries of `vip` whose remaining seconds satisfy `applies`.
+    ///
+    /// Checks first that the address exists, because the netlink request that renews an address also adds a missing
+    /// one. If the address is deleted between the check and the renewal, this call adds it back.
+    async fn set_lifetime(
+        &self,
+        vip: Vip,
+        lifetime_s: u32,
+        applies: impl Fn(u32) -> bool,
+    ) -> Result<(), NetError> {
+        ask(|handle| async move {
+            let Some(index) = self.locate(&handle).await? else {
+                return Ok(());
+            };
+            let mut outcome = Ok(());
+            for (_, found) in list(&handle, index, &[vip]).await? {
+                if applies(valid_s(&found)) {
+                    let prefix_len = found.header.prefix_len;
+                    let set = set(&handle, index, vip, prefix_len, &self.0.interface, lifetime_s).await;
+                    outcome = outcome.and(set);
+                }
+            }
+            outcome
+        })
+        .await
+    }
 }
 
 impl Interface for Addresses {
@@ -159,47 +184,18 @@ impl Interface for Addresses {
     async fn restore(&self, vip: Vip) -> Result<(), NetError> {
         ask(|handle| async move {
             let index = find_interface(&handle, &self.0.interface).await?;
-            add(&handle, index, vip, &self.0.interface, self.0.lifetime_s).await
+            set(&handle, index, vip, vip.prefix_len(), &self.0.interface, self.0.lifetime_s).await
         })
         .await
     }
 
-    /// Checks first that the address exists, because the netlink request that renews an address also adds a missing
-    /// one. If the address is deleted between the check and the renewal, this call adds it back.
     async fn renew(&self, vip: Vip) -> Result<(), NetError> {
-        ask(|handle| async move {
-            let Some(index) = self.locate(&handle).await? else {
-                return Ok(());
-            };
-            let mut outcome = Ok(());
-            for (_, found) in list(&handle, index, &[vip]).await? {
-                let (prefix_len, lifetime_s) = (found.header.prefix_len, self.0.lifetime_s);
-                let renewed = set(&handle, index, vip, prefix_len, &self.0.interface, lifetime_s).await;
-                outcome = outcome.and(renewed);
-            }
-            outcome
-        })
-        .await
+        self.set_lifetime(vip, self.0.lifetime_s, |_| true).await
     }
 
-    /// Checks first that the address exists, for the same reason as [`renew`](Interface::renew).
     async fn limit(&self, vip: Vip, lifetime: Duration) -> Result<(), NetError> {
         let lifetime_s = u32::try_from(lifetime.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
-        ask(|handle| async move {
-            let Some(index) = self.locate(&handle).await? else {
-                return Ok(());
-            };
-            let mut outcome = Ok(());
-            for (_, found) in list(&handle, index, &[vip]).await? {
-                if valid_s(&found) > lifetime_s {
-                    let prefix_len = found.header.prefix_len;
-                    let set = set(&handle, index, vip, prefix_len, &self.0.interface, lifetime_s).await;
-                    outcome = outcome.and(set);
-                }
-            }
-            outcome
-        })
-        .await
+        self.set_lifetime(vip, lifetime_s, |left_s| left_s > lifetime_s).await
     }
 
     /// Resets the address's connections, and then removes it regardless of its prefix length, even if the interface was

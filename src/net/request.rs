@@ -2,7 +2,6 @@
 
 mod handle;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::LazyLock;
@@ -32,7 +31,7 @@ use vipd_runtime::fault;
 const NETLINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lifetime that never ends (INFINITY_LIFE_TIME in net/addrconf.h).
-const FOREVER: u32 = u32::MAX;
+pub const FOREVER: u32 = u32::MAX;
 
 /// The thread that sends the requests. The kernel executes a request within `sendmsg`, and waits there for the RTNL
 /// lock even if the socket is non-blocking. Blocking the main thread there would stop the heartbeats. Using a single
@@ -88,13 +87,6 @@ fn without_statistics() -> LinkMessage {
     link
 }
 
-/// How long the kernel keeps an address without a refresh.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lifetime {
-    Forever,
-    Ends,
-}
-
 /// Returns the kernel's address entries for `vips` on interface `index`. The prefix length is ignored, because it does
 /// not affect whether the kernel accepts packets for the address.
 pub async fn list(handle: &Handle, index: u32, vips: &[Vip]) -> Result<Vec<(Vip, AddressMessage)>, NetError> {
@@ -147,35 +139,8 @@ pub fn valid_s(message: &AddressMessage) -> u32 {
     message.attributes.iter().find_map(valid).unwrap_or(FOREVER)
 }
 
-/// Returns the lifetime of each VIP in `found`. A VIP with several entries is `Forever` if any entry is `Forever`.
-pub fn lifetimes(found: &[(Vip, AddressMessage)]) -> BTreeMap<Vip, Lifetime> {
-    let mut seen = BTreeMap::new();
-    for (vip, message) in found {
-        let lifetime = if valid_s(message) == FOREVER { Lifetime::Forever } else { Lifetime::Ends };
-        seen.entry(*vip)
-            .and_modify(|known| {
-                if lifetime == Lifetime::Forever {
-                    *known = lifetime;
-                }
-            })
-            .or_insert(lifetime);
-    }
-    seen
-}
-
 /// Adds the address, or renews it if it exists. A `lifetime_s` of 0 makes the address permanent, even if it already
 /// exists with a finite lifetime.
-pub async fn add(
-    handle: &Handle,
-    index: u32,
-    vip: Vip,
-    interface: &str,
-    lifetime_s: u32,
-) -> Result<(), NetError> {
-    set(handle, index, vip, vip.prefix_len(), interface, lifetime_s).await
-}
-
-/// Like [`add`], but with an explicit `prefix_len`.
 pub async fn set(
     handle: &Handle,
     index: u32,

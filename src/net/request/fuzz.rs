@@ -3,22 +3,15 @@
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 
-use super::{lifetimes, local};
+use super::{local, valid_s};
 use crate::error::{Asked, is_absent};
-use vipd_model::Vip;
 
 /// Interprets one kernel message in the same way as the code that lists, adds and removes addresses.
 pub fn netlink(data: &[u8]) {
     let Ok(message) = NetlinkMessage::<RouteNetlinkMessage>::deserialize(data) else { return };
     match message.payload {
         NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(address)) => {
-            let vip = local(&address).and_then(|ip| {
-                let len = if ip.is_ipv4() { 32 } else { 128 };
-                format!("{ip}/{len}").parse::<Vip>().ok()
-            });
-            if let Some(vip) = vip {
-                assert_eq!(lifetimes(&[(vip, address)]).len(), 1);
-            }
+            let _ = (local(&address), valid_s(&address));
         }
         NetlinkPayload::Error(refusal) => {
             let error = || rtnetlink::Error::NetlinkError(refusal.clone());

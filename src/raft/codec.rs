@@ -197,10 +197,7 @@ impl Wire for Node {
     type Message = proto::RaftNode;
 
     fn to_proto(&self) -> Result<proto::RaftNode, CodecError> {
-        short("a name", self.name.len(), MAX_TEXT_BYTES)?;
-        short("an address", self.peer.len(), MAX_TEXT_BYTES)?;
-        short("an address", self.admin.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
-        short("a zone", self.zone.as_ref().map_or(0, String::len), MAX_ZONE_BYTES)?;
+        check_lengths(self)?;
         Ok(proto::RaftNode {
             name: self.name.clone(),
             peer: self.peer.clone(),
@@ -212,19 +209,24 @@ impl Wire for Node {
     }
 
     fn from_proto(message: proto::RaftNode) -> Result<Self, CodecError> {
-        short("a name", message.name.len(), MAX_TEXT_BYTES)?;
-        short("an address", message.peer.len(), MAX_TEXT_BYTES)?;
-        short("an address", message.admin.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
-        short("a zone", message.zone.as_ref().map_or(0, String::len), MAX_ZONE_BYTES)?;
-        Ok(Node {
+        let node = Node {
             name: message.name,
             peer: message.peer,
             admin: message.admin,
             zone: message.zone,
             priority: message.priority,
             witness: message.witness,
-        })
+        };
+        check_lengths(&node)?;
+        Ok(node)
     }
+}
+
+fn check_lengths(node: &Node) -> Result<(), CodecError> {
+    short("a name", node.name.len(), MAX_TEXT_BYTES)?;
+    short("an address", node.peer.len(), MAX_TEXT_BYTES)?;
+    short("an address", node.admin.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
+    short("a zone", node.zone.as_ref().map_or(0, String::len), MAX_ZONE_BYTES)
 }
 
 impl Wire for Entry {

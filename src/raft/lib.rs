@@ -223,7 +223,6 @@ impl Shared {
 pub struct Consensus {
     shared: Arc<Shared>,
     raft: Raft,
-    applied: watch::Receiver<Applied>,
 }
 
 /// A member that has not found its cluster yet. It serves the peer port, so that the members find each other.
@@ -236,7 +235,6 @@ pub struct Starting<S> {
     /// granted a lease any later.
     began: Time,
     machine: LedgerStateMachine,
-    applied: watch::Receiver<Applied>,
 }
 
 impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
@@ -263,7 +261,6 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
     ) -> Result<Self, StartError> {
         let store: Arc<dyn DurableState> = Arc::new(log.clone());
         let machine = LedgerStateMachine::new(Arc::clone(&store))?;
-        let applied = machine.applied();
         let greeting = proto::HelloRequest {
             cluster: config.cluster.to_string(),
             member: config.member.to_string(),
@@ -288,7 +285,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             lifelines: Registry::default(),
             quarantine: Quarantine::new(config.timing.quarantine()),
             inclusion: removed::Inclusion::default(),
-            applied: applied.clone(),
+            applied: machine.applied(),
             review: Notify::new(),
             copies: reverted::Copies::default(),
             lost_data: LostData::default(),
@@ -305,7 +302,6 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             timing: config.timing,
             began: clock::now(),
             machine,
-            applied,
         })
     }
 
@@ -370,7 +366,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         runtime::spawn(reports::run(Arc::clone(&shared)));
         runtime::spawn(store::monitor_disk(Arc::clone(&shared.store), shared.events.clone()));
         runtime::spawn(lifeline::keep(Arc::clone(&shared)));
-        Ok(Consensus { shared, raft, applied: self.applied })
+        Ok(Consensus { shared, raft })
     }
 }
 
@@ -425,7 +421,7 @@ impl Consensus {
 
     /// Returns a receiver for the ledger, which is updated after each batch of entries is applied.
     pub fn applied(&self) -> watch::Receiver<Applied> {
-        self.applied.clone()
+        self.shared.applied.clone()
     }
 
     /// Appends `command` to the log, if this member is the leader. The ledger reflects the command once it is applied.

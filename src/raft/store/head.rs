@@ -23,7 +23,7 @@ pub(super) struct BlobRef {
     pub last: Option<LogId>,
 }
 
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Head {
     pub cluster: String,
     pub member: String,
@@ -116,21 +116,7 @@ fn read_blob_ref(stored: Option<StoredBlobRef>) -> Result<Option<BlobRef>, Damag
 impl Head {
     /// The head of a new incarnation.
     pub(super) fn new(cluster: String, member: String, incarnation: u64) -> Self {
-        Self {
-            cluster,
-            member,
-            incarnation,
-            group: None,
-            longest_lease_ms: 0,
-            vote: None,
-            purged: None,
-            purged_link: 0,
-            last: None,
-            link: 0,
-            snapshot: None,
-            forming: None,
-            change: 0,
-        }
+        Self { cluster, member, incarnation, ..Self::default() }
     }
 
     /// Encodes the head for storage, prefixed with a checksum.

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
+use openraft::LogIdOptionExt as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use prost::Message as _;
@@ -34,10 +35,6 @@ pub(super) fn log_key(index: u64) -> [u8; 8] {
 /// Extracts the log index from a cell's key.
 pub(super) fn index_of(key: &[u8]) -> Option<u64> {
     key.first_chunk().map(|index| u64::from_be_bytes(*index))
-}
-
-fn after(id: Option<LogId>) -> u64 {
-    id.map_or(0, |id| id.index + 1)
 }
 
 /// Reads the log and the vote. There may be any number of readers.
@@ -87,7 +84,7 @@ impl Core {
             (head.last, head.link) = (keep, link);
             Ok(())
         })?;
-        for key in self.log.range(log_key(after(keep))..).keys() {
+        for key in self.log.range(log_key(keep.next_index())..).keys() {
             let key = self.write(key)?;
             self.write(self.log.remove(key))?;
         }
@@ -119,7 +116,7 @@ impl Core {
 
     /// Removes the cells of purged entries, at most `keys` cells per call. Returns true if more may remain.
     pub(super) fn sweep_purged(&self, keys: usize) -> bool {
-        let end = after(self.head().purged);
+        let end = self.head().purged.next_index();
         let mut left = keys;
         for key in self.log.range(..log_key(end)).keys().take(keys) {
             let removed = key.and_then(|key| self.log.remove(key));
@@ -142,8 +139,8 @@ impl Core {
     /// Returns the log entries in `start..end`. Stops early once their total size exceeds `max_bytes`.
     fn entries(&self, start: u64, end: u64, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
         let head = self.head();
-        let start = start.max(after(head.purged));
-        let end = end.min(after(head.last));
+        let start = start.max(head.purged.next_index());
+        let end = end.min(head.last.next_index());
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         let mut index = start;
@@ -164,7 +161,7 @@ impl Core {
     /// Returns true if the missing entry at `index` is a hole in the log. It is not a hole if the entry has just been
     /// purged, or if the log starts at a later index.
     fn is_hole(&self, index: u64) -> Result<bool, StoreError> {
-        if index < after(self.head().purged) {
+        if index < self.head().purged.next_index() {
             return Ok(false);
         }
         let first = self.log.first()?;

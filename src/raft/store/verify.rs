@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use openraft::LogIdOptionExt as _;
+
 use vipd_model::Name;
 
 use super::blob::{Kind, prefix};
@@ -75,7 +77,7 @@ fn sweep(core: &Core, head: &Head) -> Result<(), sled::Error> {
     if let Some(purged) = head.purged {
         remove(&core.log, core.log.range(..log_key(purged.index + 1)))?;
     }
-    let end = head.last.map_or(0, |last| last.index + 1);
+    let end = head.last.next_index();
     remove(&core.log, core.log.range(log_key(end)..))?;
     let kept: Vec<Vec<u8>> = [(Kind::Snapshot, head.snapshot), (Kind::Forming, head.forming)]
         .into_iter()
@@ -99,10 +101,10 @@ fn remove(tree: &sled::Tree, range: sled::Iter) -> Result<(), sled::Error> {
 
 /// Checks that the log entries form an unbroken chain of checksums, from the last purged entry to `head.last`.
 fn chain(core: &Core, head: &Head) -> Result<(), StoreError> {
-    let mut next = head.purged.map_or(0, |purged| purged.index + 1);
+    let mut next = head.purged.next_index();
     let mut link = head.purged_link;
     let mut last = head.purged;
-    let end = head.last.map_or(0, |last| last.index + 1);
+    let end = head.last.next_index();
     while next < end {
         let bytes = cells::get(&core.log, &next.to_be_bytes());
         let bytes = bytes.map_err(|e| core.damaged(Damage::Database(e)))?;

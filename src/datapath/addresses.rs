@@ -14,6 +14,7 @@ use vipd_engine::decide::timing::CLOSE_WAIT;
 use vipd_model::Vip;
 use vipd_net::request::{FOREVER, Handle, ask, find_interface, list, remove, set, valid_s};
 use vipd_net::{NetError, monitor};
+use vipd_runtime::send_if_changed;
 
 /// A handle to the overlay addresses on one interface. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -124,21 +125,17 @@ impl Addresses {
         .await
     }
 
-    fn found(&self, now: bool) {
-        self.0.present.send_if_modified(|before| std::mem::replace(before, now) != now);
-    }
-
     /// Returns the index of the configured interface. If no interface has that name now, returns the last known index,
     /// because the interface may have been renamed. Returns `None` if the interface was never found.
     async fn locate(&self, handle: &Handle) -> Result<Option<u32>, NetError> {
         match find_interface(handle, &self.0.interface).await {
             Ok(index) => {
                 self.0.last_index.store(index, Ordering::Relaxed);
-                self.found(true);
+                send_if_changed(&self.0.present, true);
                 Ok(Some(index))
             }
             Err(NetError::NoInterface(_)) => {
-                self.found(false);
+                send_if_changed(&self.0.present, false);
                 let last = self.0.last_index.load(Ordering::Relaxed);
                 Ok((last != 0).then_some(last))
             }

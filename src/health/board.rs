@@ -13,6 +13,7 @@ use super::liveness::Liveness;
 use super::load::Load;
 use super::proxies::{FIRST_CHECKS, Reading};
 use vipd_model::{Checkup, Health, NoSlot, ProxiesDown};
+use vipd_runtime::send_if_changed;
 
 /// How often to repeat the warning that one check is inconclusive while another check passes.
 const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);
@@ -215,11 +216,7 @@ impl Board {
             tracing::warn!("{why}; HAProxy counts as healthy by the other check alone");
             state.doubted = Some(Instant::now());
         }
-        self.tx.send_if_modified(|told| {
-            let changed = *told != checkup;
-            *told = checkup;
-            changed
-        });
+        send_if_changed(&self.tx, checkup);
     }
 }
 

@@ -62,6 +62,7 @@ use self::traffic::Meter;
 use vipd_config::{HealthConfig, InForce};
 use vipd_model::Checkup;
 use vipd_runtime::fault;
+use vipd_runtime::send_if_changed;
 
 /// Starts the checks in `config`. Must be called inside a tokio runtime. The checks stop when the last receiver is
 /// dropped. If no check is configured, the result stays `NotChecked`. Otherwise it is `Unknown` until the first
@@ -121,7 +122,7 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> 
                 () = tx.closed() => return,
                 Ok(()) = assessments.changed() => {
                     let assessment = assessments.borrow_and_update().clone();
-                    tx.send_if_modified(|shown| std::mem::replace(shown, assessment.clone()) != assessment);
+                    send_if_changed(&tx, assessment);
                 }
                 Ok(()) = config.changed() => {
                     let newer = config.borrow_and_update().config.health.clone();

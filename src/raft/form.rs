@@ -127,12 +127,7 @@ pub(super) async fn find_cluster(shared: &Shared, log_is_empty: bool) -> Result<
 
 /// Logs `words` as the reason why there is no cluster yet, unless the reason is unchanged.
 fn log_once(shared: &Shared, words: &str) {
-    let is_new = shared.waits.send_if_modified(|last| {
-        let is_new = last != words;
-        words.clone_into(last);
-        is_new
-    });
-    if is_new {
+    if runtime::send_if_changed(&shared.waits, words.to_owned()) {
         tracing::warn!("no cluster yet: {words}");
     }
 }

@@ -83,6 +83,11 @@ pub async fn until<T: Send + Sync>(
     }
 }
 
+/// Sends `value`, unless the channel holds an equal one. Returns true if it was sent.
+pub fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) -> bool {
+    sender.send_if_modified(|held| std::mem::replace(held, value) != *held)
+}
+
 #[cfg(all(test, not(vipd_sim)))]
 mod tests {
     use super::*;

@@ -10,6 +10,7 @@ use super::{Stamp, UnmanagedRoute};
 use vipd_cloud::inspect::Inspect as _;
 use vipd_config::InForce;
 use vipd_engine::decide::Gate;
+use vipd_runtime::send_if_changed;
 
 /// How often the owner reads the VPC's tables. Reloading the configuration triggers an immediate read.
 const READ_INTERVAL: Duration = Duration::from_secs(600);
@@ -38,7 +39,7 @@ pub async fn watch(
         let is_clean = read.as_ref().is_ok_and(|routes| !routes.iter().any(|route| for_the_vip(&route)));
         match read {
             Ok(routes) => {
-                let is_new = found.send_if_modified(|old| std::mem::replace(old, routes.clone()) != routes);
+                let is_new = send_if_changed(&found, routes.clone());
                 for UnmanagedRoute { table, vip, target, .. } in
                     routes.iter().filter(for_the_vip).filter(|_| is_new)
                 {

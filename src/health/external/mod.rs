@@ -22,6 +22,7 @@ use self::monitor::{Assessments, MonitorHandle};
 use super::judge::combine_spreads;
 use vipd_config::{ExternalCheck, InForce, MAX_CHECKS};
 use vipd_model::{Checkup, Health};
+use vipd_runtime::send_if_changed;
 use vipd_transport::conn::socket::{SocketError, listen_for_everybody};
 
 /// Starts serving the checkers, and returns a receiver for the member's overall health. That health combines vipd's own
@@ -54,7 +55,7 @@ pub fn serve(
                 Some(checker) = checkers.recv() => monitors.attach(checker),
             }
             let health = together(&own.borrow_and_update(), &assessments.borrow_and_update());
-            tx.send_if_modified(|shown| std::mem::replace(shown, health.clone()) != health);
+            send_if_changed(&tx, health);
         }
     });
     Ok(rx)

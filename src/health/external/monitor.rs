@@ -15,6 +15,7 @@ use super::protocol::{Outcome, Refusal, Request, printable};
 use crate::judge::{Judge, Probe};
 use vipd_config::ExternalCheck;
 use vipd_model::{Checkup, Health, millis};
+use vipd_runtime::send_if_changed;
 
 /// A check fails once it has had no checker for this long. This leaves enough time to restart the checker or vipd.
 const CHECKER_GRACE: Duration = Duration::from_secs(5);
@@ -63,7 +64,7 @@ impl MonitorHandle {
     }
 
     pub(super) fn configure(&self, check: &ExternalCheck) {
-        self.check.send_if_modified(|old| std::mem::replace(old, check.clone()) != *check);
+        send_if_changed(&self.check, check.clone());
     }
 
     pub(super) fn attach(&self, checker: Checker) {

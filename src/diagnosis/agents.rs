@@ -57,12 +57,12 @@ pub fn agents(root: &Root, interface: &str) -> Vec<Finding> {
     let names = AGENTS.iter().filter(is_here).map(|agent| agent.name).chain(services);
     let mut found: Vec<_> = names
         .map(|name| match interface {
-            "lo" => match lo_of_networkd(root).filter(|_| name == "systemd-networkd") {
-                Some(file) => managed_lo(&file),
-                None => {
-                    Finding::ok(CHECK, format!("{name} is here; the VIP is on lo, which it leaves alone"))
-                }
-            },
+            "lo" if name == "systemd-networkd"
+                && let Some(file) = lo_of_networkd(root) =>
+            {
+                managed_lo(&file)
+            }
+            "lo" => Finding::ok(CHECK, format!("{name} is here; the VIP is on lo, which it leaves alone")),
             _ => Finding::new(
                 Level::Warn,
                 CHECK,

@@ -56,7 +56,10 @@ pub fn judge(
     status: &proto::Status,
     examined: &BTreeMap<String, proto::Findings>,
 ) -> Vec<Finding> {
-    let Some(own) = examined.get(&member.name).filter(|_| !member.witness) else { return vec![] };
+    if member.witness {
+        return vec![];
+    }
+    let Some(own) = examined.get(&member.name) else { return vec![] };
     let Some(listed) = &own.service_ports else { return vec![] };
     // A member that listens on no port is already reported by the check `haproxy-bind`.
     if listed.ports.is_empty() && member.service_ports.is_empty() {

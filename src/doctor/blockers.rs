@@ -112,10 +112,11 @@ impl Doctor {
         let is_news =
             checks == Checks::Ec2 || (config.health.haproxy_serving && may_listen(&self.health.borrow()));
         let vips = &config.vip.addresses;
-        let found = findings.iter().filter(|_| is_news).filter_map(|finding| blocker(finding, vips));
         self.blockers.send_if_modified(|blockers| {
             let mut next: Vec<_> = blockers.iter().filter(|old| Checks::of(old) != checks).cloned().collect();
-            next.extend(found.take(BLOCKERS_MAX));
+            if is_news {
+                next.extend(findings.iter().filter_map(|finding| blocker(finding, vips)).take(BLOCKERS_MAX));
+            }
             next.sort_by(|one, other| one.check.cmp(&other.check));
             std::mem::replace(blockers, next) != *blockers
         });

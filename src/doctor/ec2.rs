@@ -418,8 +418,11 @@ fn way_back(seen: &Seen) -> Option<Finding> {
 /// Warns if forwarded packets and routed packets arrive on different interfaces. Forwarded packets arrive on the
 /// interface of the default route, unless `vip.interface` names another one.
 fn forwarded_way_in(config: &Config, seen: &Seen) -> Option<Finding> {
+    if config.relay_limit.is_zero() {
+        return None;
+    }
     let (name, _) = seen.answers_by.as_ref().filter(|(_, eni)| Some(&eni.eni) != seen.eni.as_ref())?;
-    let eni = seen.eni.as_ref().filter(|_| !config.relay_limit.is_zero())?;
+    let eni = seen.eni.as_ref()?;
     [name, "lo"].contains(&config.vip.interface.as_str()).then(|| {
         Finding::new(
             Level::Warn,

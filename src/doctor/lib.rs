@@ -145,7 +145,11 @@ impl Doctor {
         // Restrict the policy to the members' interfaces only if all of them are known. An incomplete list would make
         // EC2 deny the calls for the omitted interfaces.
         let is_complete = status.members.iter().all(|member| member.witness || !member.eni.is_empty());
-        let enis = status.members.iter().filter(|_| is_complete).filter_map(|m| m.eni.parse().ok()).collect();
+        let enis = if is_complete {
+            status.members.iter().filter_map(|m| m.eni.parse().ok()).collect()
+        } else {
+            Vec::new()
+        };
         let region = self.place.get().and_then(|place| place.cloud.region()).map(str::to_owned);
         self.config().iam_policies(&Whereabouts { region, account, host_account, enis })
     }
@@ -184,7 +188,10 @@ impl Doctor {
     ) -> (ec2::Seen, Vec<Finding>) {
         let config = self.config();
         let read_elastic_ips = async {
-            let eni = place.eni.as_ref().filter(|_| !config.vip.elastic_ips.is_empty())?;
+            if config.vip.elastic_ips.is_empty() {
+                return None;
+            }
+            let eni = place.eni.as_ref()?;
             Some(elastic::read(&config, &*place.cloud, eni, self.stamp()).await)
         };
         let (seen, of_elastic_ips) = tokio::join!(look, read_elastic_ips);
@@ -257,7 +264,10 @@ impl Doctor {
         resources: &[Resource],
     ) -> DryRunResults {
         let mut results = DryRunResults::default();
-        let Some(eni) = place.eni.as_ref().filter(|_| self.may_dry_run(status)) else { return results };
+        let Some(eni) = &place.eni else { return results };
+        if !self.may_dry_run(status) {
+            return results;
+        }
         let config = self.config();
         let age = |id: &Resource| {
             let right = me.rights.iter().find(|r| r.route_table == id.as_str());

@@ -112,7 +112,7 @@ impl Processes {
         let known = self.older.filter(|(older, _)| Some(*older) == checked);
         self.older = pair.map(|(older, _)| known.unwrap_or((older, now)));
         let has_lasted = self.older.is_some_and(|(_, since)| now - since >= OVERLAP_MAX);
-        self.both = pair.filter(|_| has_lasted).map(Into::into);
+        self.both = if has_lasted { pair.map(Into::into) } else { None };
     }
 }
 
@@ -210,7 +210,8 @@ impl Board {
     fn publish(&self, state: &mut State) {
         let checkup = state.checkup();
         let doubt = state.entries.iter().find_map(|entry| entry.assessment.doubt());
-        if let Some(why) = doubt.filter(|_| checkup.health == Health::Healthy)
+        if let Some(why) = doubt
+            && checkup.health == Health::Healthy
             && state.doubted.is_none_or(|at| at.elapsed() >= DOUBT_LOG_INTERVAL)
         {
             tracing::warn!("{why}; HAProxy counts as healthy by the other check alone");
@@ -261,7 +262,7 @@ impl State {
             are_rows_unread,
             are_statistics_too_large: are_rows_unread && self.is_too_large,
             // An unknown health has that reason already.
-            blind_check: blind.filter(|_| !health.is_unknown()).map(str::to_owned),
+            blind_check: if health.is_unknown() { None } else { blind.map(str::to_owned) },
             has_only_lost_socket: health.is_unhealthy() && failing().all(|entry| entry.has_lost_socket),
             is_frozen: health.is_unhealthy() && liveness.is_some_and(Liveness::is_frozen),
             spread,

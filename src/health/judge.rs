@@ -217,7 +217,7 @@ pub(super) struct Assessment {
 impl Assessment {
     /// Returns the reason why this check has run, and cannot tell whether HAProxy works.
     pub(super) fn blindness(&self) -> Option<&str> {
-        self.doubt().filter(|_| !self.health.is_unhealthy())
+        if self.health.is_unhealthy() { None } else { self.doubt() }
     }
 
     /// Returns the reason why this check is not passing. Returns `None` if it passes or has not run yet.

@@ -301,7 +301,9 @@ fn gateways(routes: &[RouteMessage]) -> BTreeSet<u32> {
                 _ => {}
             }
         }
-        found.extend(by.filter(|_| behind));
+        if behind {
+            found.extend(by);
+        }
     }
     found
 }

@@ -99,8 +99,7 @@ pub(super) enum Found {
 /// Waits until this member has discovered or founded a cluster. If the store has a founding record but the log is empty,
 /// this member crashed while founding the cluster. It then founds the same cluster again.
 pub(super) async fn find_cluster(shared: &Shared, log_is_empty: bool) -> Result<Found, StoreError> {
-    let founding = read_founding(shared);
-    if let Some(founding) = founding.filter(|_| log_is_empty) {
+    if log_is_empty && let Some(founding) = read_founding(shared) {
         return found(shared, founding).await;
     }
     while shared.store.group().is_none() {

@@ -71,7 +71,7 @@ pub fn failures() -> Vec<Unresolved> {
     let failure = |(name, entry): (&String, &mut Entry)| {
         entry.fail_if_overdue(name);
         let is_recent = entry.ended.is_some_and(|at| at.elapsed() < FAILURE_MEMORY);
-        entry.failure.clone().filter(|_| is_recent || entry.pending.is_some())
+        if is_recent || entry.pending.is_some() { entry.failure.clone() } else { None }
     };
     names.iter_mut().filter_map(failure).collect()
 }

@@ -208,7 +208,7 @@ impl HttpConnector for EitherWay {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         // Only POST requests, which go to EC2 and STS, may use the proxy. No proxy can reach IMDS or a container's
         // endpoint.
-        let uri: Option<Uri> = request.uri().parse().ok().filter(|_| request.method() == "POST");
+        let uri: Option<Uri> = if request.method() == "POST" { request.uri().parse().ok() } else { None };
         let Some((host, proxy)) = uri.as_ref().and_then(|uri| self.proxy.proxy_of(uri)) else {
             return self.direct.call(request);
         };

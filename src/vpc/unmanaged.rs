@@ -39,14 +39,13 @@ pub async fn watch(
         let is_clean = read.as_ref().is_ok_and(|routes| !routes.iter().any(|route| for_the_vip(&route)));
         match read {
             Ok(routes) => {
-                let is_new = send_if_changed(&found, routes.clone());
-                for UnmanagedRoute { table, vip, target, .. } in
-                    routes.iter().filter(for_the_vip).filter(|_| is_new)
-                {
-                    tracing::warn!(
-                        %table, %vip, %target,
-                        "a route table that vipd does not manage has a route for the VIP: it stays as it is when the VIP moves"
-                    );
+                if send_if_changed(&found, routes.clone()) {
+                    for UnmanagedRoute { table, vip, target, .. } in routes.iter().filter(for_the_vip) {
+                        tracing::warn!(
+                            %table, %vip, %target,
+                            "a route table that vipd does not manage has a route for the VIP: it stays as it is when the VIP moves"
+                        );
+                    }
                 }
             }
             Err(error) => tracing::debug!(%error, "the VPC's route tables cannot be read"),

@@ -47,7 +47,9 @@ pub async fn who_am_i(config: &Config) -> anyhow::Result<LocalHost> {
 /// Fetches this member's zone ID from IMDS if `aws.assume_role_arn` is set. In that case the route tables may belong to
 /// another account, which may use different names for the same zones.
 async fn zone_id(config: &Config) -> Option<String> {
-    config.aws.assume_role_arn.as_ref().filter(|_| !config.is_witness())?;
+    if config.aws.assume_role_arn.is_none() || config.is_witness() {
+        return None;
+    }
     tokio::time::timeout(OPTIONAL_IMDS_WAIT, imds::zone_id(None)).await.ok()?.ok()
 }
 

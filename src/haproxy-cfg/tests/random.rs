@@ -24,7 +24,7 @@ fn write(rng: &mut StdRng, depth: u32, whole: &mut String, mut taken: Option<&mu
             let chosen = rng.random_range(0..if branches.contains(&".else") { 2 } else { 3 });
             for (index, branch) in branches.iter().enumerate() {
                 *whole += &format!("{branch};");
-                write(rng, depth + 1, whole, taken.as_deref_mut().filter(|_| index == chosen));
+                write(rng, depth + 1, whole, if index == chosen { taken.as_deref_mut() } else { None });
             }
             *whole += ".endif;";
             continue;

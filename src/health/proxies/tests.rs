@@ -13,7 +13,7 @@ impl Reader {
             format!("Name: HAProxy\n{info}\n\n# {},\n{}\n\n", Proxy::COLUMNS.join(","), rows.join("\n"));
         let table = format!("# {}\n{}\n\n", Server::COLUMNS.join(","), servers.join("\n"));
         let (info, proxies) = stat::split(&answer).unwrap();
-        let servers = stat::servers(&table).filter(|_| self.needs_servers(now, &info, &proxies));
+        let servers = if self.needs_servers(now, &info, &proxies) { stat::servers(&table) } else { None };
         self.interpret(now, &info, proxies, servers.as_deref()).unwrap()
     }
 }

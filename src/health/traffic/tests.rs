@@ -33,7 +33,8 @@ impl Meter {
         let answer = format!("Pid: 1\n\n{}\n\n", table(&Proxy::COLUMNS, &[&frontend, &backend], count));
         let servers = table(&Server::COLUMNS, &[&format!("pxname=app {}", second.server)], count) + "\n\n";
         let now = start + Duration::from_secs(count);
-        let servers = stat::servers(&servers).filter(|_| self.wants_servers(now)).unwrap_or_default();
+        let servers =
+            if self.wants_servers(now) { stat::servers(&servers).unwrap_or_default() } else { Vec::new() };
         let all = self.add(now, pid, &stat::split(&answer).unwrap().1, &servers);
         let Traffic { requests, answered, denied, .. } = all.get("web").copied().unwrap_or_default();
         [requests, answered, denied]

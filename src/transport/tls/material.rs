@@ -226,7 +226,7 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
         return Err(LoadError::Swapped { path: path.to_owned() });
     }
     let mode = meta.permissions().mode() & 0o7777;
-    if let Some(who) = key_exposure(mode).filter(|_| has_key) {
+    if has_key && let Some(who) = key_exposure(mode) {
         return Err(LoadError::Exposed { path: path.to_owned(), mode, who });
     }
     key.map_err(unread)

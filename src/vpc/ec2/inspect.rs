@@ -48,8 +48,9 @@ impl Inspect for Ec2 {
     }
 
     async fn unmanaged_tables(&self, stamp: Stamp) -> Result<UnmanagedTables, CloudError> {
-        let Some(vpc) = self.vpc_of_tables(stamp).await?.filter(|_| !self.vips.is_empty()) else {
-            return Ok(UnmanagedTables::default());
+        let vpc = match self.vpc_of_tables(stamp).await? {
+            Some(vpc) if !self.vips.is_empty() => vpc,
+            Some(_) | None => return Ok(UnmanagedTables::default()),
         };
         let (chosen, found) = (self.tables_now(), self.tables_of(vpc, stamp).await?);
         Ok(routes::unmanaged_tables(found.iter().filter(|table| !chosen.has(table)), &self.vips))

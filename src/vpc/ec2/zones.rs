@@ -47,7 +47,10 @@ fn zones(tables: &[RouteTable], subnets: &[Subnet], by_id: bool) -> SubnetZones 
     let mut zones: SubnetZones = tables.iter().filter_map(id).map(|id| (id, Default::default())).collect();
     for subnet in subnets {
         let table = subnet.subnet_id().and_then(|subnet| table_of(subnet, tables)).and_then(id);
-        let zone = subnet.availability_zone_id().filter(|_| by_id).or(subnet.availability_zone());
+        let zone = match subnet.availability_zone_id() {
+            Some(zone_id) if by_id => Some(zone_id),
+            Some(_) | None => subnet.availability_zone(),
+        };
         if let (Some(table), Some(zone)) = (table, zone.and_then(|zone| zone.parse().ok())) {
             zones.entry(table).or_default().insert(zone);
         }

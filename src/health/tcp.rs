@@ -71,6 +71,8 @@ impl TcpCheck {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -78,11 +80,11 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let check = TcpCheck::new(&format!("localhost:{}", address.port()), Duration::from_secs(5), false);
-        assert!(matches!(check.probe().await, Probe::Passed));
+        assert_matches!(check.probe().await, Probe::Passed);
         // If the check had left a connection in the accept queue, it would come before this one.
         let client = std::net::TcpStream::connect(address).unwrap();
         assert_eq!(listener.accept().unwrap().1, client.local_addr().unwrap());
         drop(listener);
-        assert!(matches!(check.probe().await, Probe::Refused(_)));
+        assert_matches!(check.probe().await, Probe::Refused(_));
     }
 }

@@ -54,6 +54,7 @@ impl Body for FencedBody {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::future::poll_fn;
     use std::time::Duration;
 
@@ -108,7 +109,7 @@ mod tests {
     #[tokio::test]
     async fn each_frame_is_fenced() {
         let (gate, mut body) = body();
-        assert!(matches!(poll(&mut body).await, Some(Ok(_))));
+        assert_matches!(poll(&mut body).await, Some(Ok(_)));
         gate.set(None);
         let error = poll(&mut body).await.expect("a frame").expect_err("fenced");
         assert_eq!(error.downcast_ref::<Fenced>(), Some(&Fenced::Closed));

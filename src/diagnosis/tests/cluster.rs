@@ -1,5 +1,6 @@
 //! Tests the checks of a cluster's status.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use crate::address;
@@ -95,7 +96,7 @@ fn a_former_owner_may_keep_the_address() {
 #[test]
 fn an_unjoined_host_gets_one_finding() {
     let told = judge(&status(Vec::new()), &BTreeSet::new());
-    assert!(matches!(&told[..], [only] if only.mend.contains("vipctl member add NAME")), "{told:?}");
+    assert_matches!(&told[..], [only] if only.mend.contains("vipctl member add NAME"));
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
@@ -316,7 +318,7 @@ async fn the_load_does_not_wait_for_the_servers() {
         stream.write_all(format!("{info}\n\n# {columns}\nweb,FRONTEND,OPEN\n\n").as_bytes()).await.unwrap();
         drop(stream);
         let _request_for_servers = listener.accept().await.unwrap();
-        assert!(matches!(load.get(), Some(Load::Full(_))), "{load:?}");
+        assert_matches!(load.get(), Some(Load::Full(_)));
     };
     let reader = Arc::new(Mutex::new(reader()));
     tokio::join!(haproxy, read(&reader, &path, |early| load.set(early).unwrap()));

@@ -1,5 +1,6 @@
 //! Tests that values survive encoding and decoding, and that invalid messages are refused.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
@@ -364,7 +365,7 @@ fn an_oversized_command_is_refused() {
     let fits = handover_command(&"x".repeat(MAX_COMMAND_BYTES - 120));
     assert!(command_bytes(&fits).is_ok());
     let long = handover_command(&"x".repeat(MAX_COMMAND_BYTES));
-    assert!(matches!(command_bytes(&long), Err(CodecError::TooLong { .. })));
+    assert_matches!(command_bytes(&long), Err(CodecError::TooLong { .. }));
     assert!(entry(1, 1, EntryPayload::Normal(long)).to_proto().is_err());
     // The longest `Moved` command must fit. It has 64 request ids of 64 bytes each.
     let ids = vec!["r".repeat(64); vipd_engine::ledger::REQUEST_IDS_KEPT];

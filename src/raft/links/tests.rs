@@ -1,5 +1,6 @@
 //! Tests the links against servers that never respond, that limit a connection's age, or that never close a connection.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -47,7 +48,7 @@ async fn fault_31_a_half_open_connection_is_replaced() {
     );
     let began = clock::now();
     while accepted.load(Ordering::SeqCst) < 2 {
-        assert!(matches!(hello(&links, &address).await, Err(CallError::Timeout(_))));
+        assert_matches!(hello(&links, &address).await, Err(CallError::Timeout(_)));
         let waited = clock::now().since(began);
         assert!(waited < Duration::from_secs(10), "not replaced after {waited:?}");
     }
@@ -126,7 +127,7 @@ async fn renewing_a_connection_delays_no_call() {
     while connected.load(Ordering::SeqCst) < 5 {
         assert!(clock::now() < until, "{} connections", connected.load(Ordering::SeqCst));
         let answer = hello_within(&links, &address, CALL_TIMEOUT).await;
-        assert!(matches!(answer, Ok(_) | Err(CallError::Status(_))), "call {calls}: {answer:?}");
+        assert_matches!(answer, Ok(_) | Err(CallError::Status(_)), "call {calls}");
         calls += 1;
     }
 }

@@ -6,6 +6,7 @@ mod formats;
 mod kill;
 mod suite;
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -171,7 +172,7 @@ async fn saved_data_survives_reopening() {
     assert_eq!((last, *membership.log_id()), (Some(id(1, 7)), Some(id(1, 0))));
     store.set_forming(&[]).await.unwrap();
     assert_eq!(store.forming(), None);
-    assert!(matches!(store.set_group(GroupId(8)).await, Err(StoreError::OtherGroup { .. })));
+    assert_matches!(store.set_group(GroupId(8)).await, Err(StoreError::OtherGroup { .. }));
 }
 
 /// Applying a removal takes a snapshot, so the removal is known immediately after a restart.

@@ -204,6 +204,7 @@ fn is_listed(uid: Uid, group: Gid) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::mpsc;
 
     use super::*;
@@ -218,7 +219,7 @@ mod tests {
         let authenticator = SocketAuthenticator::new(None).unwrap();
         let first = authenticator.listen(&path, None).unwrap();
         let refused = authenticator.listen(&path, None).unwrap_err();
-        assert!(matches!(refused, SocketError::InUse(_)), "{refused}");
+        assert_matches!(refused, SocketError::InUse(_));
         // The socket of a dead process is replaced.
         drop(first);
         assert!(path.exists());

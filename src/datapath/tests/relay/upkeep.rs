@@ -1,5 +1,7 @@
 //! Creating, restoring and removing the relay's device and rules.
 
+use std::assert_matches;
+
 use vipd_datapath::relay_datapath::{self, KernelRelay, Peer, Relay as _, RelayError};
 
 use crate::group::Group;
@@ -223,7 +225,7 @@ fn prepare_error() -> RelayError {
 fn a_missing_nft_is_reported() {
     isolated_with(&["env", "PATH=/nowhere"], "upkeep::a_missing_nft_is_reported", || {
         let error = prepare_error();
-        assert!(matches!(error, RelayError::NoNft), "{error}");
+        assert_matches!(error, RelayError::NoNft);
     });
 }
 
@@ -232,7 +234,7 @@ fn a_missing_net_admin_is_reported() {
     let drop = ["setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin"];
     isolated_with(&drop, "upkeep::a_missing_net_admin_is_reported", || {
         let error = prepare_error();
-        assert!(matches!(error, RelayError::NotPermitted), "{error}");
+        assert_matches!(error, RelayError::NotPermitted);
     });
 }
 
@@ -241,7 +243,7 @@ fn a_port_in_use_is_reported() {
     isolated("upkeep::a_port_in_use_is_reported", || {
         let _other = std::net::UdpSocket::bind(("0.0.0.0", PEER_PORT)).unwrap();
         let error = prepare_error();
-        assert!(matches!(error, RelayError::PortInUse), "{error}");
+        assert_matches!(error, RelayError::PortInUse);
     });
 }
 

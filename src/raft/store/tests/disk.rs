@@ -1,5 +1,6 @@
 //! Tests the store with disks that are slow, full, read-only or broken, and with directories that belong to others.
 
+use std::assert_matches;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
@@ -65,7 +66,7 @@ fn fault_08_a_locked_directory_names_its_holder() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
     let error = Store::open(dir.path(), &name("edge"), &name("az-b"), panic_on_fatal()).err().unwrap();
-    assert!(matches!(error, StoreError::Held { .. }));
+    assert_matches!(error, StoreError::Held { .. });
     let holder = format!("in use by pid {} of az-a;", std::process::id());
     assert!(error.to_string().contains(&holder), "{error}");
     drop(store);
@@ -226,7 +227,7 @@ fn fault_18_a_foreign_directory_is_refused() {
     for (cluster, member, what) in [("core", "az-a", "cluster \"edge\""), ("edge", "az-b", "member \"az-a\"")]
     {
         let error = Store::open(dir.path(), &name(cluster), &name(member), panic_on_fatal()).err().unwrap();
-        assert!(matches!(error, StoreError::Stranger { .. }));
+        assert_matches!(error, StoreError::Stranger { .. });
         assert!(error.to_string().contains(what), "{error}");
     }
     open(dir.path()).unwrap();
@@ -236,7 +237,7 @@ fn fault_18_a_foreign_directory_is_refused() {
 fn fault_16_an_uncreatable_directory_is_named() {
     let path = Path::new("/proc/vipd");
     let error = refusal(path);
-    assert!(matches!(error, StoreError::Unwritable { .. }));
+    assert_matches!(error, StoreError::Unwritable { .. });
     assert!(error.to_string().contains("/proc/vipd"), "{error}");
 }
 
@@ -281,7 +282,7 @@ fn fault_16_a_read_only_directory_is_named() {
 fn read_only_child() {
     let dir = child_dir();
     let error = refusal(&dir);
-    assert!(matches!(error, StoreError::Unwritable { .. }));
+    assert_matches!(error, StoreError::Unwritable { .. });
     let text = error.to_string();
     assert!(text.contains(&dir.display().to_string()) && text.contains("Read-only"), "{text}");
 }

@@ -1,5 +1,7 @@
 //! EC2's responses to a swap, and the outcome that vipd derives from each.
 
+use std::assert_matches;
+
 use aws_config::profile::ProfileFileCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;
 use aws_smithy_types::DateTime;
@@ -110,7 +112,7 @@ async fn fault_38_a_denial_suggests_a_policy() {
     let body = error("UnauthorizedOperation", &message);
     let fake = Fake::start(move |_| status(403, body.clone())).await;
     let Outcome::Refused(error) = try_swap(&ec2(&fake)).await else { panic!("EC2 said no") };
-    assert!(matches!(&error, CloudError::Unauthorized { resource, .. } if resource == arn), "{error:?}");
+    assert_matches!(&error, CloudError::Unauthorized { resource, .. } if resource == arn);
     let text = error.to_string();
     assert!(text.contains("not allowed to call ec2:ReplaceRoute on"), "{text}");
     let line = format!(r#"{{"Effect": "Allow", "Action": "ec2:ReplaceRoute", "Resource": "{arn}"}}"#);
@@ -150,7 +152,7 @@ async fn fault_35_a_throttled_table_stops_no_other() {
     let (throttled, done) = tokio::join!(try_swap(&ec2), ec2.swap(other, permit, gate));
     let action = "ReplaceRoute";
     assert_eq!(throttled, Outcome::Refused(CloudError::Throttled { action }));
-    assert!(matches!(done, Outcome::Done { .. }), "{done:?}");
+    assert_matches!(done, Outcome::Done { .. });
     assert_eq!(fake.asked().len(), 2, "the SDK must not retry");
 }
 
@@ -180,11 +182,11 @@ async fn fault_22_corrected_skew_is_not_blamed() {
     let ec2 = ec2(&fake);
     assert_eq!((ec2.clock_ahead(), ec2.signature_behind()), (None, None));
     let first = try_swap(&ec2).await;
-    assert!(matches!(first, Outcome::Refused(CloudError::Clock { .. })), "{first:?}");
+    assert_matches!(first, Outcome::Refused(CloudError::Clock { .. }));
     let about = |seconds: Option<i64>, expected: i64| (seconds.unwrap() - expected).abs() < 60;
     assert!(about(ec2.signature_behind(), AHEAD_S), "{:?}", ec2.signature_behind());
     let second = try_swap(&ec2).await;
-    assert!(matches!(second, Outcome::Refused(CloudError::Credentials { .. })), "{second:?}");
+    assert_matches!(second, Outcome::Refused(CloudError::Credentials { .. }));
     assert!(about(ec2.signature_behind(), 0), "{:?}", ec2.signature_behind());
     assert!(about(ec2.clock_ahead(), AHEAD_S), "{:?}", ec2.clock_ahead());
 }
@@ -251,7 +253,7 @@ async fn fault_44_missing_credentials_are_reported() {
         panic!("{outcome:?}");
     };
     assert!(message.contains("credential provider"), "{message}");
-    assert!(matches!(ec2.read_routes(&[], STAMP).await, Err(CloudError::Credentials { .. })));
+    assert_matches!(ec2.read_routes(&[], STAMP).await, Err(CloudError::Credentials { .. }));
     assert_eq!(fake.connections(), 0);
 }
 
@@ -266,7 +268,7 @@ async fn fault_46_an_html_response_is_garbled() {
             panic!("{http}: {outcome:?}");
         };
         let look = ec2.read_routes(&[], STAMP).await;
-        assert!(matches!(look, Err(CloudError::Garbled { .. })), "{http}: {look:?}");
+        assert_matches!(look, Err(CloudError::Garbled { .. }), "{http}");
     }
 }
 
@@ -276,9 +278,9 @@ async fn fault_46_invalid_xml_is_garbled() {
         let fake = Fake::start(move |_| xml(body)).await;
         let ec2 = ec2(&fake);
         let outcome = try_swap(&ec2).await;
-        assert!(matches!(outcome, Outcome::Unknown(CloudError::Garbled { .. })), "{outcome:?}");
+        assert_matches!(outcome, Outcome::Unknown(CloudError::Garbled { .. }));
         let look = ec2.read_routes(&[], STAMP).await;
-        assert!(matches!(look, Err(CloudError::Garbled { .. })), "{body:?}: {look:?}");
+        assert_matches!(look, Err(CloudError::Garbled { .. }), "{body:?}");
     }
 }
 
@@ -292,7 +294,7 @@ async fn fault_46_an_endless_response_is_cut_off() {
     };
     assert!(message.contains("length limit"), "{message}");
     let look = ec2.read_routes(&[], STAMP).await;
-    assert!(matches!(look, Err(CloudError::Garbled { .. })), "{look:?}");
+    assert_matches!(look, Err(CloudError::Garbled { .. }));
 }
 
 /// The request id is stored in the Raft log with the move. An oversized entry would keep the move from completing.

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
+use std::assert_matches;
+
 use vipd_vpc::http::Network;
 use vipd_vpc::proxy::Proxy;
 
@@ -30,7 +32,7 @@ async fn proxied_calls_are_authenticated_and_fenced() {
     let proxy_server = Fake::start(|_| xml(REPLACED)).await;
     let settings = proxy(&proxy_server, "");
     let client = ec2_through(&settings, format!("http://{}", ec2.addr));
-    assert!(matches!(try_swap(&client).await, Outcome::Done { .. }));
+    assert_matches!(try_swap(&client).await, Outcome::Done { .. });
     let request = &proxy_server.asked()[0];
     assert_eq!(request.path, format!("http://{}/", ec2.addr));
     assert!(request.header("proxy-authorization").starts_with("Basic "), "{request:?}");
@@ -39,7 +41,7 @@ async fn proxied_calls_are_authenticated_and_fenced() {
     // A closed gate stops the request, and that does not count as a failure of the proxy.
     let (permit, gate) = open();
     gate.set(None);
-    assert!(matches!(client.swap(swap(), permit, gate).await, Outcome::Fenced(_)));
+    assert_matches!(client.swap(swap(), permit, gate).await, Outcome::Fenced(_));
     assert_eq!((proxy_server.asked().len(), bypass_reasons(&settings)), (1, vec![None]));
 }
 
@@ -56,7 +58,7 @@ async fn a_failing_proxy_is_bypassed() {
         let first = try_swap(&client).await;
         assert!(!matches!(first, Outcome::Done { .. }), "{first:?}");
         for _ in 0..3 {
-            assert!(matches!(try_swap(&client).await, Outcome::Done { .. }));
+            assert_matches!(try_swap(&client).await, Outcome::Done { .. });
         }
         assert_eq!((proxy_server.asked().len(), ec2.asked().len()), (1, 3));
         assert!(bypass_reasons(&settings)[0].is_some());
@@ -68,10 +70,10 @@ async fn no_proxy_is_respected() {
     let ec2 = Fake::start(|_| xml(REPLACED)).await;
     let proxy_server = Fake::start(|_| Reply::Close).await;
     let settings = proxy(&proxy_server, "example.com, 127.0.0.0/8");
-    assert!(matches!(
+    assert_matches!(
         try_swap(&ec2_through(&settings, format!("http://{}", ec2.addr))).await,
         Outcome::Done { .. }
-    ));
+    );
     assert_eq!((proxy_server.connections(), bypass_reasons(&settings)), (0, vec![]));
 }
 
@@ -101,7 +103,7 @@ async fn three_direct_failures_restore_the_proxy() {
     let network = Network::new(Some(proxy(&proxy_server, "")), config.attempt_timeout);
     let client = ec2_with(&sdk().into_builder().http_client(network.ec2_client()).build(), &config);
     try_swap(&client).await;
-    assert!(matches!(try_swap(&client).await, Outcome::Done { .. }));
+    assert_matches!(try_swap(&client).await, Outcome::Done { .. });
     let through_proxy = proxy_server.connections();
     ec2.answer(|_| Reply::Close);
     for _ in 0..3 {

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::assert_matches;
+
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
@@ -44,7 +46,7 @@ async fn https_server() -> (String, PublicClient) {
 
 async fn assert_swaps(ec2: &Ec2) {
     let outcome = try_swap(ec2).await;
-    assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Done { .. });
 }
 
 #[tokio::test]
@@ -57,14 +59,14 @@ async fn a_trusted_certificate_is_accepted() {
 async fn a_hanging_dial_times_out() {
     let ec2 = client("http://ec2.test".to_owned(), public_client(), 0, Duration::from_millis(20));
     let outcome = tokio::time::timeout(LONG_TIMEOUT / 2, try_swap(&ec2)).await.unwrap();
-    assert!(matches!(outcome, Outcome::Refused(CloudError::Timeout { .. })), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Refused(CloudError::Timeout { .. }));
 }
 
 #[tokio::test]
 async fn a_server_error_discards_the_connection() {
     let fake = Fake::start(|_| status(500, error("InternalError", "try again"))).await;
     let ec2 = ec2(&fake);
-    assert!(matches!(try_swap(&ec2).await, Outcome::Unknown(_)));
+    assert_matches!(try_swap(&ec2).await, Outcome::Unknown(_));
     fake.answer(|_| xml(REPLACED));
     assert_swaps(&ec2).await;
     assert_eq!(fake.connections(), 2);
@@ -75,8 +77,5 @@ async fn an_untrusted_certificate_is_refused() {
     let (url, _) = https_server().await;
     let ec2 = client(url, public_client(), 1, LONG_TIMEOUT);
     let outcome = try_swap(&ec2).await;
-    assert!(
-        matches!(&outcome, Outcome::Refused(why) if why.to_string().contains("UnknownIssuer")),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, Outcome::Refused(why) if why.to_string().contains("UnknownIssuer"));
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use aws_config::imds::credentials::ImdsCredentialsProvider;
@@ -90,7 +91,7 @@ impl Aws {
         let client = Ec2::connect_with(loader, &config, &cluster, &member, &[]).await.unwrap();
 
         let first = try_swap(&client).await;
-        assert!(matches!(first, Outcome::Done { .. }), "{first:?}");
+        assert_matches!(first, Outcome::Done { .. });
         Self { metadata, sts, ec2, client }
     }
 

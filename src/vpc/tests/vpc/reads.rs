@@ -1,5 +1,6 @@
 //! Reading routes, interfaces and Elastic IPs; warm connections; and the headers that every request carries.
 
+use std::assert_matches;
 use std::sync::Mutex;
 
 use tokio::sync::Barrier;
@@ -126,7 +127,7 @@ async fn a_read_finds_listed_and_tagged_tables() {
 async fn endless_pages_are_an_error() {
     let fake = Fake::start(|_| tables(&[], "<nextToken>again</nextToken>")).await;
     let look = ec2(&fake).read_routes(&[], STAMP).await;
-    assert!(matches!(look, Err(CloudError::Garbled { .. })), "{look:?}");
+    assert_matches!(look, Err(CloudError::Garbled { .. }));
     assert_eq!(fake.asked().len(), 100);
 }
 
@@ -373,7 +374,7 @@ async fn fault_48_the_source_dest_check_is_read_and_switched_off() {
 
     fake.answer(|_| status(400, error("InvalidNetworkInterfaceID.NotFound", "no such one")));
     let facts = ec2.eni_facts(&eni, STAMP).await;
-    assert!(matches!(facts, Err(CloudError::NotFound { .. })), "{facts:?}");
+    assert_matches!(facts, Err(CloudError::NotFound { .. }));
 }
 
 /// EC2 still describes a detached interface, but drops the packets that a route sends to it.

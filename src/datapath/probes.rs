@@ -27,7 +27,7 @@ use vipd_runtime::{self as runtime, until};
 
 /// The probe interval for an address that has never answered and is not expected to. It is far longer than the time over
 /// which a jail for port scans counts.
-const GIVEN_UP_INTERVAL: Duration = Duration::from_secs(3_600);
+const GIVEN_UP_INTERVAL: Duration = Duration::from_hours(1);
 
 /// How often this member's own ports are listed. The interval is shorter at first, because HAProxy may still be
 /// starting.
@@ -35,7 +35,7 @@ const LIST_INTERVAL: Duration = Duration::from_secs(32);
 const FIRST_LIST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long to keep the probe results for a port that its member no longer advertises, for example during a restart.
-const UNLISTED_MEMORY: Duration = Duration::from_secs(600);
+const UNLISTED_MEMORY: Duration = Duration::from_mins(10);
 
 /// The initial pause between two listings of the client connections. vipd lists them repeatedly while no other member
 /// can reach one of the local ports. The pause grows up to `LONGEST_SAMPLE_INTERVAL`. Listing 100 000 connections is

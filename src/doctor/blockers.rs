@@ -26,8 +26,8 @@ const BLOCKED_EC2_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often they are repeated otherwise. Elastic IPs depend on a route that somebody else manages. The other checks concern
 /// only the host's own interfaces, which rarely change.
-const GATEWAY_INTERVAL: Duration = Duration::from_secs(60);
-const INTERFACES_INTERVAL: Duration = Duration::from_secs(600);
+const GATEWAY_INTERVAL: Duration = Duration::from_mins(1);
+const INTERFACES_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The limits keep a report small. `doctor` prints all findings in full.
 const BLOCKERS_MAX: usize = 4;

@@ -16,7 +16,7 @@ use vipd_model::{Checkup, Health, NoSlot, ProxiesDown};
 use vipd_runtime::send_if_changed;
 
 /// How often to repeat the warning that one check is inconclusive while another check passes.
-const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);
+const DOUBT_LOG_INTERVAL: Duration = Duration::from_mins(10);
 
 /// How long HAProxy counts as busy after a reading has shown it under load. This keeps the state from flapping if one
 /// reading is late, or happens to find a free connection slot.

@@ -28,7 +28,7 @@ const COMMANDS: &[u8] = b"show info; show stat -1 3 -1\n";
 const SERVERS_COMMAND: &[u8] = b"show stat -1 4 -1\n";
 
 /// How long a new HAProxy process may take to check its servers for the first time.
-pub(super) const FIRST_CHECKS: Duration = Duration::from_secs(120);
+pub(super) const FIRST_CHECKS: Duration = Duration::from_mins(2);
 
 /// How many bytes of statistics vipd asks for in a second, because writing them takes HAProxy's time.
 const BYTES_PER_SECOND: u32 = 8 << 20;

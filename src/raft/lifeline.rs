@@ -45,7 +45,7 @@ const HELD: u8 = 6;
 /// The idle time before TCP sends keepalive probes. A lifeline is silent, so without probes a host that lost its power
 /// would count as connected for ever. Followers replace their lifelines before the probes start. So probes lost in a
 /// network outage do not close a lifeline that is still in use.
-const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE_TIME: Duration = Duration::from_mins(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const PROBES: u32 = 3;
 

@@ -51,15 +51,15 @@ pub struct Renewal {
 impl Renewal {
     /// The renewal ages used in production.
     pub const USUAL: Self = Self {
-        calls: Duration::from_secs(50 * 60),
+        calls: Duration::from_mins(50),
         lifeline: Duration::from_secs(45),
-        ends: Duration::from_secs(60 * 60),
+        ends: Duration::from_hours(1),
     };
 }
 
 /// At this age a connection is closed, even with calls in progress. New calls stop using it six minutes earlier. The
 /// other end allows the same grace period (`conn/caller.rs`).
-const CLOSING_AGE: Duration = Duration::from_secs(66 * 60);
+const CLOSING_AGE: Duration = Duration::from_mins(66);
 
 /// The delay before retrying a failed attempt to replace a connection.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(30);

@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// How long [`failures`] keeps listing a failed lookup. Only unused names expire, because a name that is in use is
 /// looked up again within this time.
-const FAILURE_MEMORY: Duration = Duration::from_secs(60);
+const FAILURE_MEMORY: Duration = Duration::from_mins(1);
 
 /// The state of each name. The table stays small, because names come only from the configuration, the membership and
 /// the environment.

@@ -74,7 +74,7 @@ mod armed {
     /// How often a waiting place checks whether it may continue.
     const POLL_INTERVAL: Duration = Duration::from_millis(2);
     /// The longest wait, in case a test forgets to release a place. No test needs more.
-    const PATIENCE: Duration = Duration::from_secs(300);
+    const PATIENCE: Duration = Duration::from_mins(5);
 
     static DIR: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::var_os("VIPD_FAULTS").map(Into::into));
     /// How often each armed place was hit since it was armed.

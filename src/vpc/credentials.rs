@@ -24,10 +24,10 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Credentials are refreshed after a sixth of their remaining life, within these limits. The instance metadata has new ones
 /// every hour, and each is good for six.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(10);
-const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(30 * 60);
+const REFRESH_INTERVAL_MAX: Duration = Duration::from_mins(30);
 
 /// The refresh interval of credentials that have no expiry. A `credential_process` may rotate such keys.
-const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const KEY_REFRESH_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The shortest time between two fetches that refusals cause. A role that lacks a permission is refused again and again.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
@@ -196,7 +196,7 @@ mod tests {
 
     /// How long the source takes for each response. The tests' clock is paused, so `sleep` takes no real time.
     const DELAY: Duration = Duration::from_secs(1);
-    const SIX_HOURS: Duration = Duration::from_secs(6 * 3600);
+    const SIX_HOURS: Duration = Duration::from_hours(6);
 
     #[derive(Clone, Copy, Debug)]
     enum Response {

@@ -22,7 +22,7 @@ const TEXT_MAX: usize = 400;
 const DENIAL_MAX: usize = 1000;
 
 /// EC2 refuses a signature whose time is more than five minutes off.
-const SKEW_MAX: Duration = Duration::from_secs(300);
+const SKEW_MAX: Duration = Duration::from_mins(5);
 
 /// A failed call.
 #[derive(Debug)]

@@ -72,7 +72,7 @@ mod tests {
 
     /// Returns an open gate, and a body of two frames that the gate fences.
     fn body() -> (Arc<Gate>, FencedBody) {
-        let deadline = clock::now() + Duration::from_secs(3600);
+        let deadline = clock::now() + Duration::from_hours(1);
         let permit = Permit::for_tests(Term(7), Epoch(93), deadline);
         let gate = Arc::new(Gate::new(Duration::from_millis(5)));
         gate.set(Some(permit));

@@ -134,7 +134,7 @@ pub fn ec2(data: &[u8]) {
 /// Checks the outcome of a swap. `Done` needs a complete success response, and `Refused` needs a 4xx status or
 /// throttling. After any other response, the swap may have taken effect.
 async fn check_swap(response: &FixedResponse, ec2: &Ec2, verb: Verb) {
-    let permit = Permit::for_tests(Term(7), Epoch(93), clock::now() + Duration::from_secs(3600));
+    let permit = Permit::for_tests(Term(7), Epoch(93), clock::now() + Duration::from_hours(1));
     let gate = Arc::new(Gate::new(Duration::from_millis(5)));
     gate.set(Some(permit));
     let root = if verb == Verb::Replace { "ReplaceRouteResponse" } else { "CreateRouteResponse" };

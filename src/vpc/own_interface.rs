@@ -16,7 +16,7 @@ use vipd_model::route::Explanation;
 /// The interface is read every `aws.reconcile_s`, within these limits. With the shortest interval, seven members use 14 % of
 /// the calls that EC2 allows an account.
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(5);
-const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
+const LONGEST_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Polls the attributes of `eni` until the process exits, and reports whether this member may own the VIP. A reload
 /// and `read_now` trigger an immediate read.

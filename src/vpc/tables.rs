@@ -16,7 +16,7 @@ use vipd_runtime::clock;
 pub(super) const PAGE_SIZES: [i32; 3] = [100, 25, 5];
 /// How long a reduced page size stays in effect. The reduction expires because smaller pages need more calls, and EC2
 /// may have been slow only briefly.
-const SMALL_PAGES_PERIOD: Duration = Duration::from_secs(600);
+const SMALL_PAGES_PERIOD: Duration = Duration::from_mins(10);
 /// The maximum number of table ids in one filter. EC2 accepts up to 200 values.
 const IDS_MAX: usize = 100;
 /// If the unmanaged tables have more than this many routes in total (about 300 KiB of XML), vipd stops fetching all of

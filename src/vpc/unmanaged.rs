@@ -13,10 +13,10 @@ use vipd_engine::decide::Gate;
 use vipd_runtime::send_if_changed;
 
 /// How often the owner reads the VPC's tables. Reloading the configuration triggers an immediate read.
-const READ_INTERVAL: Duration = Duration::from_secs(600);
+const READ_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The shorter interval used if the last read failed or found a VIP route in an unmanaged table.
-const REREAD_INTERVAL: Duration = Duration::from_secs(60);
+const REREAD_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How often a non-owner checks whether it has become the owner and should start reading the tables.
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The polling interval on a host without the counters. It is long because the counters can appear only after a new
 /// driver or ethtool is installed.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(600);
+const SEARCH_INTERVAL: Duration = Duration::from_mins(10);
 
 pub async fn export(metrics: Metrics) {
     let (mut has_counters, mut problem) = (false, None);

@@ -21,7 +21,7 @@ use super::leftovers;
 
 /// The interval between reads of the interface's addresses. While there is a problem, `RETRY_PAUSE` applies instead. A
 /// reload triggers an immediate read.
-const READ_INTERVAL: Duration = Duration::from_secs(60);
+const READ_INTERVAL: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long startup waits for the first lookup of the secondary addresses. Without the result, a restarted owner would

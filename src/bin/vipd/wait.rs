@@ -20,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long vipd waits for a missing file. cloud-init or a secrets agent may write it some seconds after the package
 /// has started vipd. The wait must stay below systemd's startup timeout of 90 s.
-const FILE_WAIT: Duration = Duration::from_secs(60);
+const FILE_WAIT: Duration = Duration::from_mins(1);
 
 /// How long vipd waits before its second try, if the host lacks something. systemd's own two seconds would flood the journal.
 /// It is shorter than the unit's watchdog, which is running if vipd has started over.
@@ -178,7 +178,7 @@ mod tests {
     fn a_partly_written_file_gets_one_retry() {
         let read = |found: &[Result<(), LoadError>]| {
             let mut found = found.iter().cloned();
-            appear(|| found.next().expect("one more"), Duration::from_secs(60), Duration::ZERO, &mut false)
+            appear(|| found.next().expect("one more"), Duration::from_mins(1), Duration::ZERO, &mut false)
         };
         assert_eq!(
             read(&[Err(LoadError::Missing), Err(LoadError::Missing), Err(LoadError::Text), Ok(())]),

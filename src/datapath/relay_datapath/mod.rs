@@ -61,7 +61,7 @@ pub const HANDSHAKE_GRACE: Duration = Duration::from_millis(500);
 
 /// How long a kernel remembers that forwarded handshakes did not complete. Forwarding is tried again afterwards, and
 /// each failed attempt delays some clients by a second.
-pub const STALL_LIFETIME: Duration = Duration::from_secs(60);
+pub const STALL_LIFETIME: Duration = Duration::from_mins(1);
 
 /// The relay's settings for this host.
 #[derive(Clone, Debug)]

@@ -35,7 +35,7 @@ const HANDSHAKE_LIFETIME: Duration = Duration::from_secs(5);
 pub(super) const QUEUED_LIFETIME: Duration = Duration::from_secs(64);
 
 /// How long the kernel accepts a SYN cookie.
-const COOKIE_LIFETIME: Duration = Duration::from_secs(120);
+const COOKIE_LIFETIME: Duration = Duration::from_mins(2);
 
 /// How long an idle connection stays in the set `elsewhere`. This is more than a minute, because many protocols send a
 /// heartbeat once a minute.
@@ -43,7 +43,7 @@ const ELSEWHERE_LIFETIME: Duration = Duration::from_secs(75);
 
 /// How long a connection stays in `elsewhere` after the rules have suppressed a reset for it. The timeout is long
 /// because the client's next packet may be a keepalive, minutes later.
-pub(super) const RETRY_LIFETIME: Duration = Duration::from_secs(300);
+pub(super) const RETRY_LIFETIME: Duration = Duration::from_mins(5);
 
 /// How long the rules let the kernel reset a connection after a search has found no other member to take it. This is
 /// also how long newly loaded rules suppress all resets of unknown connections while they wait for directions.

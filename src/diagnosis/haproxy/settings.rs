@@ -13,7 +13,7 @@ use vipd_haproxy_cfg::files::{self, Files};
 use vipd_haproxy_cfg::{Config, Frontend, Known, Page, Proxy, Server, Settings};
 
 /// Keepalives that begin later than this leave connections hanging for longer than clients wait.
-const KEEPALIVE_IDLE_MAX: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE_MAX: Duration = Duration::from_mins(1);
 
 /// Judges the service's frontends, and the backends whose failure moves clients: the required ones, or the only one.
 pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {

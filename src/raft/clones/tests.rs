@@ -40,7 +40,7 @@ fn reports_from_another_host_are_ignored() {
         let mut observer = Observer::of(peer);
         assert!(observer.accepts(&observer.report(17), HOME));
         assert!(!observer.accepts(&observer.report(42), ELSEWHERE));
-        observer.now = observer.now + Duration::from_secs(3600);
+        observer.now = observer.now + Duration::from_hours(1);
         assert!(!observer.accepts(&observer.report(42), ELSEWHERE));
         assert!(!observer.reports_a_clone(), "the member may have moved");
     }

@@ -179,7 +179,7 @@ async fn single_connection_proxy() -> (String, tokio::sync::oneshot::Receiver<()
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A duration that no test reaches.
-const NEVER: Duration = Duration::from_secs(3600);
+const NEVER: Duration = Duration::from_hours(1);
 
 #[tokio::test]
 async fn an_old_connection_closes_without_a_replacement() {

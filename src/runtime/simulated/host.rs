@@ -65,7 +65,7 @@ impl HostClock {
     /// Converts a span on `clock` to true time, rounded up. The span is capped at a day.
     fn in_true_time(&self, clock: KernelClock, span: Duration) -> Duration {
         let ppm = self.ppm_of(clock);
-        let span = nanos(span.min(Duration::from_secs(86_400)));
+        let span = nanos(span.min(Duration::from_hours(24)));
         let ahead = span.cast_signed() * ppm / (MILLION + ppm);
         Duration::from_nanos(span.saturating_add_signed(2 - ahead))
     }

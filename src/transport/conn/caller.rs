@@ -19,11 +19,11 @@ use crate::tls::Principal;
 /// When a connection reaches this age, vipd asks the client to close it (HTTP/2 GOAWAY). This prevents a member from
 /// staying connected with an expired certificate. Members replace their connections before they reach this
 /// age (`raft/links.rs`).
-const AGE_MAX: Duration = Duration::from_secs(3600);
+const AGE_MAX: Duration = Duration::from_hours(1);
 
 /// How long requests in flight may continue after `AGE_MAX`. This covers the slowest request, a switchover, which may
 /// take 300 s (`rpc/admin_handler.rs`).
-const GRACE: Duration = Duration::from_secs(360);
+const GRACE: Duration = Duration::from_mins(6);
 
 /// How long a connection may last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -105,7 +105,7 @@ pub const REQUEST_DEADLINE: Duration = Duration::from_secs(330);
 
 /// How often the members' names are resolved. If a member's address changes, the limiter treats it as a non-member
 /// until the next lookup.
-const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
+const LOOKUP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The timeout for a DNS lookup.
 const LOOK_UP_DEADLINE: Duration = Duration::from_secs(5);

@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(aged.flush().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert_eq!(aged.shutdown().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         let (mine, _theirs) = tokio::io::duplex(8);
-        let mut aged = MaxAge::new(mine, Duration::from_secs(3600));
+        let mut aged = MaxAge::new(mine, Duration::from_hours(1));
         aged.lasts(Duration::from_millis(50));
         let read = tokio::time::timeout(Duration::from_secs(10), aged.read(&mut [0])).await.unwrap();
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);

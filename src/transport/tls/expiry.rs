@@ -22,10 +22,10 @@ use vipd_runtime::clock;
 const WARNINGS: [(i64, i64); 3] = [(30, 3), (7, 12), (1, 90)];
 
 /// How often expiry is checked. A warning can be delayed by up to this interval.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The minimum time before a warning is repeated, even if the wall clock or the revocation lists change in between.
-const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
+const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
 const STALE: &str = "tls.crl should have been renewed: what it names is refused as before, and what was revoked since \
     is not known here; put the CA's new list there (vipctl certs revoke), reload";

@@ -9,7 +9,6 @@ pub mod fence;
 pub mod inspect;
 pub mod private_ips;
 
-use std::future::Future;
 use std::sync::Arc;
 
 use vipd_engine::decide::{Gate, Permit};

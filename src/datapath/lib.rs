@@ -20,7 +20,6 @@ pub mod probes;
 pub mod relay_datapath;
 mod watcher;
 
-use std::future::Future;
 use std::time::Duration;
 
 use vipd_engine::decide::Permit;

@@ -86,7 +86,7 @@ impl Port {
         } else {
             PORT_PROBE_INTERVAL
         };
-        (!self.is_in_flight).then(|| self.asked.map_or(Time::default(), |asked| asked + pause))
+        (!self.is_in_flight).then(|| self.asked.map_or_default(|asked| asked + pause))
     }
 }
 
@@ -171,7 +171,7 @@ impl<P: Prober> Task<P> {
             let found = summary(ports.iter().filter(|(key, _)| is_listed(key)), expected_ports);
             let mut next = None;
             for (name, (addresses, is_urgent)) in &targets {
-                let open = found.get(name).map(|ports| ports.open).unwrap_or_default();
+                let open = found.get(name).map_or_default(|ports| ports.open);
                 for address in addresses {
                     // One answering address is enough. A firewall may admit the members for one IP version only.
                     let is_expected =

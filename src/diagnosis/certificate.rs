@@ -21,7 +21,7 @@ pub fn tls(root: &Root, config: &Config, now: WallMs) -> Vec<Finding> {
         )];
     }
     let read = |path: &Path| root.read(path.display().to_string().trim_start_matches('/'));
-    let shown = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
+    let shown = |path: Option<&PathBuf>| path.map_or_default(|path| path.display().to_string());
     let pem = config.tls.cert.as_deref().and_then(read);
     // The first certificate in the file is the member's own. The rest are the chain to the CA.
     let own = pem.and_then(|pem| describe(pem.as_bytes()).ok()?.into_iter().next());

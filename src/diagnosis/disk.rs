@@ -11,7 +11,7 @@ pub fn judge(me: &proto::Member) -> Option<Finding> {
     let check = "disk";
     let disk = read_disk(me)?;
     let Some(problem) = disk.problem() else {
-        let free = disk.free_bytes.map(|free| format!(", {} MiB are free", free >> 20)).unwrap_or_default();
+        let free = disk.free_bytes.map_or_default(|free| format!(", {} MiB are free", free >> 20));
         return Some(Finding::ok(check, format!("a sync takes {} ms{free}", disk.sync.as_millis())));
     };
     let (level, why) = match problem {

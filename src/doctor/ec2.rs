@@ -196,7 +196,7 @@ fn unrouted(config: &Config, tables: &UnmanagedTables) -> Option<Finding> {
         format!(
             "the VIP has no route in {names}, which {} subnets{}",
             names.pick("has", "have"),
-            main.map(|main| format!(", nor in {main}")).unwrap_or_default()
+            main.map_or_default(|main| format!(", nor in {main}"))
         ),
         "clients in those subnets do not reach the VIP",
         format!(

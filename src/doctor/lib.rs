@@ -226,7 +226,7 @@ impl Doctor {
         let interface = async {
             let eni = place.eni.as_ref()?;
             let facts = place.cloud.eni_facts(eni, stamp).await;
-            let instance = facts.as_ref().map(|facts| facts.instance.as_str()).unwrap_or_default();
+            let instance = facts.as_ref().map_or_default(|facts| facts.instance.as_str());
             let all = if instance.is_empty() {
                 Vec::new()
             } else {

@@ -125,7 +125,7 @@ impl Parser {
                     words::millis(time).filter(|time| self.depth == 0 && !time.is_zero());
             }
             ["stats", "socket", address, ..] => {
-                let path = address.strip_prefix("unix@").unwrap_or(address);
+                let path = address.trim_prefix("unix@");
                 self.config.sockets.extend(path.starts_with('/').then(|| path.to_owned()));
             }
             _ => {}

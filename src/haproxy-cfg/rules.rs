@@ -37,7 +37,7 @@ impl Test {
         let backend = match fetch.strip_prefix("nbsrv") {
             None => return (*fetch == "path" && !patterns.contains(&"-m")).then_some(Self::Path),
             Some("" | "()") => section,
-            Some(argument) => argument.strip_prefix('(')?.strip_suffix(')')?,
+            Some(argument) => argument.strip_circumfix('(', ')')?,
         };
         let (number, before) = patterns.split_last()?;
         let is_zero = number.parse::<u32>().ok()? == 0;

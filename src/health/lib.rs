@@ -229,7 +229,7 @@ impl Runner {
             let liveness = Liveness::of(&self.check, &probe);
             self.judge.note(probe);
             failing_since = self.judge.assessment().is_unhealthy().then(|| failing_since.unwrap_or(started));
-            let failing = failing_since.map(|since| since.elapsed()).unwrap_or_default();
+            let failing = failing_since.map_or_default(|since| since.elapsed());
             let (assessment, spread) =
                 (self.check.assessment(&self.judge, failing), self.judge.spread(self.interval));
             let has_lost_socket = matches!(self.check, Check::Socket(_)) && self.judge.is_dead();

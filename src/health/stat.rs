@@ -52,7 +52,7 @@ impl Info<'_> {
 
     /// Returns the value of the field `name`, or 0 if this version of HAProxy does not report it.
     pub(super) fn number(&self, name: &str) -> u64 {
-        self.text(name).map(number).unwrap_or_default()
+        self.text(name).map_or_default(number)
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {

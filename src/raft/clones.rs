@@ -273,7 +273,7 @@ impl Shared {
 
     /// Returns the message that a clone shows in its log and in `status` to explain why it is not a member.
     pub(super) fn clone_reason(&self) -> String {
-        let address = self.node(self.me).map(|node| node.peer).unwrap_or_default();
+        let address = self.node(self.me).map_or_default(|node| node.peer);
         format!(
             "this host is a clone of {0}: another host with the same name and data directory has answered at {address}. \
              Stop vipd here (systemctl disable --now vipd), or, if that host is gone for good, run vipctl member replace \

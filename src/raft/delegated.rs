@@ -33,7 +33,7 @@ pub enum Unanswered {
 
 impl From<&Principal> for Who {
     fn from(principal: &Principal) -> Self {
-        let role = principal.role().map(|role| role.into_str()).unwrap_or_default();
+        let role = principal.role().map_or_default(|role| role.into_str());
         Self { name: principal.to_string(), role: role.to_owned() }
     }
 }

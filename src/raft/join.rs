@@ -161,7 +161,7 @@ impl Shared {
     pub(super) fn join_request(&self, reverted: bool) -> proto::JoinRequest {
         proto::JoinRequest {
             cluster: self.cluster.to_string(),
-            group: self.store.group().map(GroupId::to_bytes).unwrap_or_default(),
+            group: self.store.group().map_or_default(GroupId::to_bytes),
             member: self.name.to_string(),
             incarnation: self.me.0,
             reverted,

@@ -44,7 +44,6 @@ mod takeover;
 pub mod types;
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -155,7 +154,7 @@ impl Shared {
     fn envelope(&self, to: Incarnation) -> proto::Envelope {
         proto::Envelope {
             cluster: self.cluster.to_string(),
-            group: self.store.group().map(|g| g.to_bytes()).unwrap_or_default(),
+            group: self.store.group().map_or_default(|g| g.to_bytes()),
             from: self.me.0,
             to: to.0,
             saved: self.store.saved_changes(),
@@ -168,7 +167,7 @@ impl Shared {
             cluster: self.cluster.to_string(),
             member: self.name.to_string(),
             incarnation: self.me.0,
-            group: self.store.group().map(|g| g.to_bytes()).unwrap_or_default(),
+            group: self.store.group().map_or_default(|g| g.to_bytes()),
             members: form::list(&self.members),
             // Members exchange `Hello` before Raft has started, so only the stored log can show that a cluster exists.
             founded: !self.store.log_is_empty(),

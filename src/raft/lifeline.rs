@@ -386,7 +386,7 @@ fn first_pause(members: usize) -> Duration {
 /// or lost lifeline, and the earliest time to retry. Each pair is ignored if its term differs from `term`.
 fn due(term: Term, held: Option<(Term, Time)>, not_before: (Term, Time)) -> Time {
     let of_term = |it: &(Term, Time)| it.0 == term;
-    let wait = Some(not_before).filter(of_term).map_or(Time::default(), |(_, until)| until);
+    let wait = Some(not_before).filter(of_term).map_or_default(|(_, until)| until);
     held.filter(of_term).map_or(wait, |(_, renew)| renew.max(wait))
 }
 

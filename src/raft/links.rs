@@ -6,7 +6,6 @@ mod cork;
 pub mod direct;
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,10 +113,10 @@ pub type Carrier =
     BoxCloneSyncService<http::Request<tonic::body::Body>, http::Response<tonic::body::Body>, tonic::Status>;
 
 /// The gRPC client for one member's peer port.
-#[cfg(not(vipd_sim))]
-pub(super) type Client = proto::peer_client::PeerClient<Carrier>;
-#[cfg(vipd_sim)]
-pub(super) type Client = direct::Client;
+pub(super) type Client = cfg_select! {
+    vipd_sim => { direct::Client }
+    _ => { proto::peer_client::PeerClient<Carrier> }
+};
 
 /// Opens connections to other members, over either the real or the simulated network.
 pub trait Dial: Send + Sync + 'static {

@@ -1,7 +1,6 @@
 //! Sends openraft's requests to the other members over gRPC. The leader's lease is measured from the time an append is
 //! sent. Only the response to that same append can grant the lease (FENCING.md, hole 4).
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -293,7 +292,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let mut request = rpc.to_proto().map_err(unreachable)?;
         request.envelope = self.envelope();
         let target = self.shared.node(Incarnation(*rpc.to_node_id()));
-        let sync = target.map(|node| self.shared.reports.sync_time(&node.name)).unwrap_or_default();
+        let sync = target.map_or_default(|node| self.shared.reports.sync_time(&node.name));
         request.target_sync_ms = u32::try_from(sync.as_millis()).unwrap_or(u32::MAX);
         let response = self.call(option.hard_ttl(), |mut c| async move { c.transfer(request).await }).await?;
         match TransferAnswer::from_proto(response).map_err(unreachable)? {

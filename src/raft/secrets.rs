@@ -36,7 +36,7 @@ impl Secrets {
     /// Returns the value for the `tunnel_secret` field of an outgoing message. It is empty until the secret is
     /// published.
     pub(super) fn field(&self) -> Option<Vec<u8>> {
-        Some(self.own.get().map_or_else(Vec::new, |own| own.to_bytes().to_vec()))
+        Some(self.own.get().map_or_default(|own| own.to_bytes().to_vec()))
     }
 
     /// Updates the secret of `member` from the `tunnel_secret` field of its message.

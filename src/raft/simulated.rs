@@ -4,7 +4,6 @@ mod watch;
 
 use std::convert::Infallible;
 use std::fmt;
-use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::pin::Pin;
 use std::task::{Context, Poll};

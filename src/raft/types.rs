@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use vipd_engine::ledger::Command;
 use vipd_model::{Member, USUAL_PRIORITY};
 
-#[cfg(not(vipd_sim))]
-type Runtime = openraft_rt_tokio::TokioRuntime;
-#[cfg(vipd_sim)]
-type Runtime = super::simulated::Runtime;
+type Runtime = cfg_select! {
+    vipd_sim => { super::simulated::Runtime }
+    _ => { openraft_rt_tokio::TokioRuntime }
+};
 
 openraft::declare_raft_types!(
     /// `leader_id_std` guarantees at most one leader per term, so the term alone is a sufficient fencing token

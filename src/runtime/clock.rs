@@ -211,7 +211,7 @@ mod tests {
             .args(["clock::tests::print_clock_child", "--exact", "--ignored", "--nocapture"])
             .output()
             .unwrap();
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let text = String::from_utf8_lossy(&output.stdout);
         let told = text.lines().find_map(|line| line.strip_prefix("NOW "));
         let told: u64 = told.unwrap_or_else(|| panic!("{output:?}")).parse().unwrap();
         let ahead_s = (told - before.as_nanos()) / 1_000_000_000;

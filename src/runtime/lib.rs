@@ -14,10 +14,6 @@ pub mod fault;
 pub mod lasting_fault;
 pub mod log_limit;
 mod log_window;
-#[cfg(not(vipd_sim))]
-mod real;
-#[cfg(vipd_sim)]
-pub mod simulated;
 
 use std::future::pending;
 use std::pin::pin;
@@ -26,14 +22,18 @@ use std::time::Duration;
 use tokio::sync::watch;
 use vipd_model::mutant::{self, Mutant};
 
-#[cfg(not(vipd_sim))]
-use real::slewed_timeout;
-#[cfg(not(vipd_sim))]
-pub use real::{random_u64, spawn};
-#[cfg(vipd_sim)]
-use simulated::slewed_timeout;
-#[cfg(vipd_sim)]
-pub use simulated::{random_u64, spawn};
+cfg_select! {
+    vipd_sim => {
+        pub mod simulated;
+        use simulated::slewed_timeout;
+        pub use simulated::{random_u64, spawn};
+    }
+    _ => {
+        mod real;
+        use real::slewed_timeout;
+        pub use real::{random_u64, spawn};
+    }
+}
 
 /// The error returned when a [`timeout`] expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

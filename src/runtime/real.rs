@@ -1,6 +1,5 @@
 //! The production runtime: tasks and timers come from tokio, and random numbers from the kernel.
 
-use std::future::Future;
 use std::time::Duration;
 
 use super::Elapsed;

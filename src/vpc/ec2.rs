@@ -4,7 +4,7 @@ mod addresses;
 mod inspect;
 mod zones;
 
-use std::future::Future;
+use std::mem::DropGuard;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -444,7 +444,10 @@ impl Ec2 {
     where
         E: std::error::Error + ProvideErrorMetadata + 'static,
     {
-        let _shut = ShutOnDrop(call);
+        // Shut the call's `AttemptFence` on drop, so that no more bytes are sent if the call is cancelled.
+        let _shut = DropGuard::new(call, |call| {
+            call.shut();
+        });
         let started = clock::now();
         let answer = send.await;
         let took = clock::now().since(started);
@@ -554,15 +557,6 @@ const REQUEST_ID_MAX: usize = 64;
 
 fn request_id(text: &str) -> Option<String> {
     (text.len() <= REQUEST_ID_MAX).then(|| text.to_owned())
-}
-
-/// Shuts a call's `AttemptFence` on drop, so that no more bytes are sent if the call is cancelled.
-struct ShutOnDrop<'a>(&'a Call);
-
-impl Drop for ShutOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.shut();
-    }
 }
 
 #[derive(Clone, Copy)]

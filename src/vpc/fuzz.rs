@@ -184,7 +184,7 @@ async fn check_dry_run(response: &FixedResponse, ec2: &Ec2) {
 
 /// Asserts that the error's text is short, because it goes into logs and reports.
 fn assert_short(error: Option<&CloudError>) {
-    let text = error.map(ToString::to_string).unwrap_or_default();
+    let text = error.map_or_default(ToString::to_string);
     assert!(text.len() < TEXT_MAX, "{text}");
 }
 

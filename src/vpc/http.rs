@@ -68,7 +68,7 @@ impl Network {
     /// Reports whether EC2 and STS are currently reached through the proxy or directly. Omits hosts for which no proxy
     /// is configured.
     pub(super) fn reached(&self) -> Vec<Reached> {
-        self.proxy.as_ref().map(|proxy| proxy.reached()).unwrap_or_default()
+        self.proxy.as_ref().map_or_default(|proxy| proxy.reached())
     }
 
     fn with_proxy(&self, direct: SharedHttpClient) -> SharedHttpClient {

@@ -6,6 +6,7 @@
 //! are therefore still written by the same thread that closes the gate.
 
 use std::future::pending;
+use std::mem::DropGuard;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -27,7 +28,9 @@ impl Offload {
         F: Future<Output: Send> + Send + 'static,
     {
         let task = Arc::new(Task { future: Mutex::new(Some(Box::pin(future))) });
-        let _cancel = CancelOnDrop(&task);
+        // On drop, wait for a poll in progress and prevent further ones. Otherwise a poll could outlive the runtime, and
+        // a timer panics if it is polled after its runtime has shut down.
+        let _cancel = DropGuard::new(&task, |task| *task.future.lock() = None);
         let woken = Arc::new(Woken::default());
         loop {
             let (task, waker) = (Arc::clone(&task), Waker::from(Arc::clone(&woken)));
@@ -55,16 +58,6 @@ impl<F: Future> Task<F> {
     fn poll(&self, waker: &Waker) -> Poll<F::Output> {
         let mut future = self.future.lock();
         future.as_mut().map_or(Poll::Pending, |future| future.as_mut().poll(&mut Context::from_waker(waker)))
-    }
-}
-
-/// When dropped, waits for a poll in progress and prevents further ones. Otherwise a poll could outlive the runtime,
-/// and a timer panics if it is polled after its runtime has shut down.
-struct CancelOnDrop<'a, F>(&'a Task<F>);
-
-impl<F> Drop for CancelOnDrop<'_, F> {
-    fn drop(&mut self) {
-        self.0.future.lock().take();
     }
 }
 

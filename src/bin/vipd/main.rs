@@ -102,7 +102,7 @@ pub fn main() -> ExitCode {
             eprintln!("error: {error:#}");
             return ExitCode::from(USAGE);
         }
-        let of_certificate = transport.credentials().map(|c| c.warnings()).unwrap_or_default();
+        let of_certificate = transport.credentials().map_or_default(|c| c.warnings());
         let warnings = config.warnings().into_iter().chain(of_certificate);
         let warnings: String = warnings.map(|warning| format!("warning: {warning}\n")).collect();
         return print(&format!("{}{warnings}{} is fine\n", config.timeline(), args.config.display()));

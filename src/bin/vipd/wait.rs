@@ -106,8 +106,7 @@ pub async fn for_room(
         match open() {
             Err(error) if error.is_disk_full() => {
                 if feeds.is_none() {
-                    let cause =
-                        std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+                    let cause = std::error::Error::source(&error).map_or_default(ToString::to_string);
                     tracing::error!(
                         "the disk of data_dir is full ({cause}): free some space on that disk; vipd tries again every {} s, and \
                          this member takes no part until then",

@@ -12,7 +12,6 @@
 //! here decides which switches are on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -14,7 +14,7 @@ fn health() -> vipd_config::HealthConfig {
 
 fn lacking(cfg: &str, kernel_idle: &str) -> String {
     let host = haproxy_host(cfg, &[]).with("proc/sys/net/ipv4/tcp_keepalive_time", kernel_idle);
-    haproxy::lacking_settings(&host.root(), &health()).map(|found| found.finding).unwrap_or_default()
+    haproxy::lacking_settings(&host.root(), &health()).map_or_default(|found| found.finding)
 }
 
 /// Each case replaces one text of the example, in which a semicolon ends a line. An empty result means that nothing is lacking.

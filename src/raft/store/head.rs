@@ -126,7 +126,7 @@ impl Head {
             cluster: self.cluster.clone(),
             member: self.member.clone(),
             incarnation: self.incarnation,
-            group: self.group.map(GroupId::to_bytes).unwrap_or_default(),
+            group: self.group.map_or_default(GroupId::to_bytes),
             longest_lease_ms: self.longest_lease_ms,
             vote: self.vote.map(|v| proto::RaftVote {
                 term: v.leader_id.term,

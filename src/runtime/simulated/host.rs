@@ -1,7 +1,6 @@
 //! A virtual member's process: its clock, and whether it runs.
 
 use std::cell::RefCell;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::task::Waker;

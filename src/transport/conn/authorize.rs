@@ -75,7 +75,7 @@ where
                 Either::Left(self.0.call(request))
             }
             Err(denied) => {
-                let from = caller.map(|c| c.from.to_string()).unwrap_or_default();
+                let from = caller.map_or_default(|c| c.from.to_string());
                 self.1.log(&from, format_args!("refused: {denied}"));
                 Either::Right(ready(Ok(refuse(&denied).into_http())))
             }

@@ -4,7 +4,6 @@
 //! (`conn/caller.rs`). The expiry of a member's certificate is checked only during the handshake
 //! (`tls/sessions.rs`). Without a limit, a member whose certificate has expired would keep its connection.
 
-use std::future::Future as _;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -47,8 +47,7 @@ pub enum Denied {
 /// Checks a request that another member has delegated. `role` is the original caller's role, as reported by the
 /// delegating member. An empty role is refused. Without TLS, `rpc/delegated.rs` skips this check.
 pub fn check_role(who: &str, role: &str, method: &'static str) -> Result<(), Denied> {
-    let roles =
-        TABLE.iter().find(|(listed, _)| *listed == method).map(|(_, roles)| *roles).unwrap_or_default();
+    let roles = TABLE.iter().find(|(listed, _)| *listed == method).map_or_default(|(_, roles)| *roles);
     if roles.iter().any(|listed| listed.into_str() == role) {
         return Ok(());
     }

@@ -92,7 +92,7 @@ impl Identity {
             return Err(IdentityError::Garbled);
         }
         let names = certificate.subject_alternative_name().map_err(|_| IdentityError::Garbled)?;
-        let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
+        let names = names.map_or_default(|names| names.value.general_names.as_slice());
         if names.iter().any(|name| matches!(name, GeneralName::Invalid(..))) {
             return Err(IdentityError::Garbled);
         }

@@ -138,7 +138,7 @@ fn version(list: &CertificateRevocationList<'_>) -> ListVersion {
     let part = list.tbs_cert_list.find_extension(&OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
     ListVersion {
         id: fingerprint([list.issuer().as_raw(), part.map_or(&[], |extension| extension.value)]),
-        number: list.crl_number().map(ToString::to_string).unwrap_or_default(),
+        number: list.crl_number().map_or_default(ToString::to_string),
         issued: wall(list.last_update().timestamp()).rfc3339(),
     }
 }

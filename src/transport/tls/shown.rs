@@ -46,7 +46,7 @@ fn of_one(der: &[u8]) -> Result<Described, ShowError> {
     use x509_parser::extensions::GeneralName;
     let (_, certificate) = X509Certificate::from_der(der).map_err(|_| ShowError::Garbled)?;
     let names = certificate.subject_alternative_name().ok().flatten();
-    let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
+    let names = names.map_or_default(|names| names.value.general_names.as_slice());
     let uris = names.iter().filter_map(|name| match name {
         GeneralName::URI(uri) => Some((*uri).to_owned()),
         _ => None,

@@ -92,7 +92,7 @@ impl Table<'_> {
         // Rewrite the destination to a VIP from this member's own configuration. While a VIP is being added or removed,
         // the probe may be addressed to a VIP that is not configured here.
         let own_vip = self.rules.vips.iter().map(|vip| vip.ip()).find(|vip| Family::of(*vip) == self.family);
-        let mut rules = own_vip.map_or(String::new(), |vip| format!("{} daddr set {vip}\n", self.ip));
+        let mut rules = own_vip.map_or_default(|vip| format!("{} daddr set {vip}\n", self.ip));
         for bits in 0..1 << Finding::ALL.len() {
             let conditions: String =
                 Finding::ALL.iter().filter(|finding| bits & **finding as u16 != 0).map(condition).collect();

@@ -45,7 +45,7 @@ fn with_tag(fake: &Fake) -> AwsConfig {
 /// Reads the routes once. Returns the filters of its requests, and the tables that it found.
 async fn read(ec2: &Ec2, fake: &Fake) -> (Vec<String>, Vec<String>) {
     let before = fake.asked().len();
-    let found = ec2.read_routes(&[], STAMP).await.map(|observed| observed.tables).unwrap_or_default();
+    let found = ec2.read_routes(&[], STAMP).await.map_or_default(|observed| observed.tables);
     let asked = fake.asked().into_iter().skip(before);
     let mut filters: Vec<_> = asked.map(|asked| asked.field("Filter.1.Name").to_owned()).collect();
     filters.sort();

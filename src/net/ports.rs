@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use netlink_packet_sock_diag::inet::{SocketId, StateFlags};
+use netlink_packet_sock_diag::inet::StateFlags;
 use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
@@ -116,11 +116,9 @@ async fn ask(address: SocketAddr, patience: Duration) -> Option<bool> {
 /// The receive queue of a listening socket holds the connections that wait to be accepted.
 fn has_queue() -> io::Result<bool> {
     let mut found = false;
-    for family in [SocketId::new_v4(), SocketId::new_v6()] {
-        sock_diag::list(family, StateFlags::LISTEN, |socket| {
-            found |= socket.header.recv_queue > 0 && !socket.header.socket_id.source_address.is_loopback();
-        })?;
-    }
+    sock_diag::list(StateFlags::LISTEN, |socket| {
+        found |= socket.header.recv_queue > 0 && !socket.header.socket_id.source_address.is_loopback();
+    })?;
     Ok(found)
 }
 
@@ -132,16 +130,14 @@ pub async fn is_connected(client: SocketAddr, service: SocketAddr) -> io::Result
 
 fn clients(served: &[IpAddr]) -> io::Result<Clients> {
     let mut found = Clients::new();
-    for family in [SocketId::new_v4(), SocketId::new_v6()] {
-        let states = StateFlags::all() - StateFlags::LISTEN - StateFlags::SYN_RECV - StateFlags::CLOSE;
-        sock_diag::list(family, states, |socket| {
-            let id = &socket.header.socket_id;
-            let (local, remote) = (id.source_address.to_canonical(), id.destination_address.to_canonical());
-            if served.contains(&local) && remote != local && !remote.is_loopback() {
-                found.entry(id.source_port).or_default().insert(SocketAddr::new(remote, id.destination_port));
-            }
-        })?;
-    }
+    let states = StateFlags::all() - StateFlags::LISTEN - StateFlags::SYN_RECV - StateFlags::CLOSE;
+    sock_diag::list(states, |socket| {
+        let id = &socket.header.socket_id;
+        let (local, remote) = (id.source_address.to_canonical(), id.destination_address.to_canonical());
+        if served.contains(&local) && remote != local && !remote.is_loopback() {
+            found.entry(id.source_port).or_default().insert(SocketAddr::new(remote, id.destination_port));
+        }
+    })?;
     Ok(found)
 }
 

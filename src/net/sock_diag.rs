@@ -29,23 +29,26 @@ const INET_DIAG_BC_JMP: u8 = 1;
 const INET_DIAG_BC_S_COND: u8 = 7;
 const ANY_PORT: i32 = -1;
 
-/// Calls `each` for every TCP socket that has the address family of `id` and is in one of `states`.
-pub fn list(id: SocketId, states: StateFlags, each: impl FnMut(&InetResponse)) -> io::Result<()> {
-    dump(encode(request(id, states), NLM_F_DUMP, &[]), each)
+/// Calls `each` for every TCP socket that is in one of `states`.
+pub fn list(states: StateFlags, each: impl FnMut(&InetResponse)) -> io::Result<()> {
+    list_with(&[], states, each)
 }
 
 /// Like [`list`], but the kernel skips the sockets whose local address is not among `addresses`. That is many times
 /// cheaper than decoding them. An IPv4 address also matches its IPv4-mapped form.
-pub fn list_at(
-    addresses: &[IpAddr],
-    id: SocketId,
-    states: StateFlags,
-    each: impl FnMut(&InetResponse),
-) -> io::Result<()> {
+pub fn list_at(addresses: &[IpAddr], states: StateFlags, each: impl FnMut(&InetResponse)) -> io::Result<()> {
     let filter = filter(addresses);
     let length = u16::try_from(4 + filter.len()).map_err(io::Error::other)?;
     let attribute = [&length.to_ne_bytes()[..], &INET_DIAG_REQ_BYTECODE.to_ne_bytes(), &filter].concat();
-    dump(encode(request(id, states), NLM_F_DUMP, &attribute), each)
+    list_with(&attribute, states, each)
+}
+
+fn list_with(attributes: &[u8], states: StateFlags, mut each: impl FnMut(&InetResponse)) -> io::Result<()> {
+    // Always list both families, because a program that listens on [::] serves its IPv4 clients on IPv6 sockets.
+    for family in [SocketId::new_v4(), SocketId::new_v6()] {
+        dump(encode(request(family, states.clone()), NLM_F_DUMP, attributes), &mut each)?;
+    }
+    Ok(())
 }
 
 /// Returns a program that accepts the sockets with one of these local addresses. Each instruction says how many bytes to
@@ -153,7 +156,7 @@ mod tests {
         let listed = |addresses: &[IpAddr]| {
             let mut found = Vec::new();
             let note = |socket: &InetResponse| found.push(socket.header.socket_id.source_address);
-            list_at(addresses, SocketId::new_v4(), StateFlags::ESTABLISHED, note).unwrap();
+            list_at(addresses, StateFlags::ESTABLISHED, note).unwrap();
             found.sort();
             found
         };

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_sock_diag::inet::nlas::Nla;
-use netlink_packet_sock_diag::inet::{InetResponse, SocketId, StateFlags};
+use netlink_packet_sock_diag::inet::{InetResponse, StateFlags};
 use rustix::net::{AddressFamily, SocketType, netdevice};
 
 use super::loops::outside_interfaces;
@@ -69,9 +69,7 @@ async fn addresses(interfaces: &[String]) -> Result<Vec<IpAddr>, NetError> {
 pub async fn listeners() -> io::Result<Vec<Listener>> {
     let list = || {
         let mut found = Vec::new();
-        for id in [SocketId::new_v4(), SocketId::new_v6()] {
-            sock_diag::list(id, StateFlags::LISTEN, |socket| found.push(listener(socket)))?;
-        }
+        sock_diag::list(StateFlags::LISTEN, |socket| found.push(listener(socket)))?;
         Ok(found)
     };
     tokio::task::spawn_blocking(list).await?

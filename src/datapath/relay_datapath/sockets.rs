@@ -10,19 +10,16 @@ use vipd_net::sock_diag;
 
 /// Lists the connections to `vips`, including half-open and half-closed ones, but not those in TIME-WAIT.
 pub(crate) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {
-    let states = || StateFlags::all() - StateFlags::LISTEN - StateFlags::TIME_WAIT - StateFlags::CLOSE;
+    let states = StateFlags::all() - StateFlags::LISTEN - StateFlags::TIME_WAIT - StateFlags::CLOSE;
     let is_of_vip = |id: &SocketId| vips.iter().any(|vip| vip.ip() == id.source_address.to_canonical());
     let addresses: Vec<_> = vips.iter().map(|vip| vip.ip()).collect();
     let mut found = Vec::new();
-    // Always list both families, because a program that listens on [::] serves its IPv4 clients on IPv6 sockets.
-    for family in [SocketId::new_v4(), SocketId::new_v6()] {
-        let listed = sock_diag::list_at(&addresses, family, states(), |socket| {
-            if is_of_vip(&socket.header.socket_id) {
-                found.push(socket.header.socket_id.clone());
-            }
-        });
-        listed.map_err(RelayError::of_sockets)?;
-    }
+    let listed = sock_diag::list_at(&addresses, states, |socket| {
+        if is_of_vip(&socket.header.socket_id) {
+            found.push(socket.header.socket_id.clone());
+        }
+    });
+    listed.map_err(RelayError::of_sockets)?;
     Ok(found)
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::StreamExt as _;
 use rtnetlink::MulticastGroup;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -10,7 +9,8 @@ use tracing::{info, warn};
 use super::Addresses;
 use super::addresses::Seen;
 use vipd_model::Vip;
-use vipd_net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
+use vipd_net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, wait_for_change};
+use vipd_runtime::send_if_changed;
 
 /// The netlink multicast groups that announce address changes and deleted or renamed interfaces.
 pub(super) const GROUPS: [MulticastGroup; 3] =
@@ -39,27 +39,19 @@ async fn follow(
     tell(addresses, &BTreeSet::new(), &last.without_lifetime);
     let mut wait = LISTING_INTERVAL;
     loop {
-        match tokio::time::timeout(wait, monitor.next()).await {
-            Ok(Some(())) => sweep(&mut monitor),
-            Ok(None) => {
-                warn!("the netlink monitor broke, opening it again");
-                tokio::time::sleep(RETRY_PAUSE).await;
-                match subscribe(&GROUPS) {
-                    Ok(new) => monitor = new,
-                    Err(error) => warn!(%error, "the netlink monitor could not be opened"),
-                }
+        if !wait_for_change(&mut monitor, wait).await {
+            warn!("the netlink monitor broke, opening it again");
+            tokio::time::sleep(RETRY_PAUSE).await;
+            match subscribe(&GROUPS) {
+                Ok(new) => monitor = new,
+                Err(error) => warn!(%error, "the netlink monitor could not be opened"),
             }
-            Err(_elapsed) => {}
         }
         let mut have_vips_changed = false;
         wait = match addresses.look().await {
             Ok(seen) => {
                 tell(addresses, &last.without_lifetime, &seen.without_lifetime);
-                have_vips_changed = tx.send_if_modified(|shown| {
-                    let changed = *shown != seen.vips;
-                    shown.clone_from(&seen.vips);
-                    changed
-                });
+                have_vips_changed = send_if_changed(tx, seen.vips.clone());
                 last = seen;
                 LISTING_INTERVAL
             }

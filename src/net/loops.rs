@@ -13,9 +13,7 @@
 //! The rules stay installed at all times, so a move never has to wait for them (docs/internals/decisions/0027).
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
@@ -24,7 +22,7 @@ use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use super::NetError;
-use super::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
+use super::monitor::{LISTING_INTERVAL, LISTING_PAUSE, RETRY_PAUSE, subscribe, wait_for_change};
 use super::request::{add_rule, ask, list_links, list_routes, list_rules, remove_rule};
 use vipd_model::Vip;
 
@@ -139,7 +137,7 @@ impl Rules {
                     Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
                 },
                 Some(open) => {
-                    if !news(open, wait).await {
+                    if !wait_for_change(open, wait).await {
                         monitor = None;
                     }
                     tokio::time::sleep(LISTING_PAUSE).await;
@@ -222,18 +220,6 @@ impl Rules {
         }
         let rule = Rule { vip: vip?, interface, priority: priority(message) };
         (marked && message.header.action == RuleAction::BlackHole).then_some(rule)
-    }
-}
-
-/// Waits up to `wait` for a change notification. Returns false if the monitor socket has failed.
-async fn news(monitor: &mut Monitor, wait: Duration) -> bool {
-    match tokio::time::timeout(wait, monitor.next()).await {
-        Ok(Some(())) => {
-            sweep(monitor);
-            true
-        }
-        Ok(None) => false,
-        Err(_elapsed) => true,
     }
 }
 

@@ -48,6 +48,18 @@ pub fn subscribe(groups: &[MulticastGroup]) -> Result<Monitor, NetError> {
     })))
 }
 
+/// Waits up to `wait` for a change notification. Returns false if the monitor socket has failed.
+pub async fn wait_for_change(monitor: &mut Monitor, wait: Duration) -> bool {
+    match tokio::time::timeout(wait, monitor.next()).await {
+        Ok(Some(())) => {
+            sweep(monitor);
+            true
+        }
+        Ok(None) => false,
+        Err(_elapsed) => true,
+    }
+}
+
 /// Discards the queued notifications. They are redundant, because the next listing reads the current state.
 pub fn sweep(monitor: &mut Monitor) {
     for _ in 0..SWEEP {

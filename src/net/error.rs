@@ -3,18 +3,11 @@
 use std::io;
 use std::time::Duration;
 
+use rtnetlink::packet_core::ErrorMessage;
 use rtnetlink::proto::NetlinkProtoError;
+use rustix::io::Errno;
 
 use vipd_model::Vip;
-
-/// Error numbers (errno(3)). They are the same on every Linux architecture that EC2 has.
-const EPERM: i32 = 1;
-const ENOENT: i32 = 2;
-const EACCES: i32 = 13;
-const EEXIST: i32 = 17;
-const ENODEV: i32 = 19;
-const ERANGE: i32 = 34;
-const EADDRNOTAVAIL: i32 = 99;
 
 /// Why a request to the kernel failed. Each message tells the operator what to do next.
 #[derive(Debug, thiserror::Error)]
@@ -97,39 +90,42 @@ impl Asked<'_> {
                 source => NetError::Garbled { what: self.what(), source },
             };
         };
-        // The kernel sends errno negated (netlink(7), NLMSG_ERROR).
-        self.refused(refusal.code.saturating_neg())
+        self.refused(cause_of(&refusal))
     }
 
-    fn refused(self, errno: i32) -> NetError {
-        match (errno, self) {
-            (EPERM, _) => NetError::NotPermitted,
+    fn refused(self, source: io::Error) -> NetError {
+        match (Errno::from_io_error(&source), self) {
+            (Some(Errno::PERM), _) => NetError::NotPermitted,
             // ERANGE means that the name exceeds the maximum length of an interface name (IFNAMSIZ).
-            (ENODEV | ERANGE, Asked::FindInterface(name)) | (ENODEV, Asked::Add(_, name)) => {
-                NetError::NoInterface(name.to_owned())
-            }
+            (Some(Errno::NODEV | Errno::RANGE), Asked::FindInterface(name))
+            | (Some(Errno::NODEV), Asked::Add(_, name)) => NetError::NoInterface(name.to_owned()),
             // The kernel returns EACCES while disable_ipv6 is set (addrconf_add_dev in net/ipv6/addrconf.c).
-            (EACCES, Asked::Add(vip, name)) if vip.ip().is_ipv6() => {
+            (Some(Errno::ACCESS), Asked::Add(vip, name)) if vip.ip().is_ipv6() => {
                 NetError::Ipv6Off { vip, interface: name.to_owned() }
             }
-            _ => NetError::Refused { what: self.what(), source: io::Error::from_raw_os_error(errno) },
+            _ => NetError::Refused { what: self.what(), source },
         }
     }
 }
 
+/// The kernel sends errno negated (netlink(7), NLMSG_ERROR).
+pub fn cause_of(refusal: &ErrorMessage) -> io::Error {
+    io::Error::from_raw_os_error(refusal.code.saturating_neg())
+}
+
 /// Returns true if a removal failed only because the address, rule or interface is already gone.
 pub fn is_absent(error: &rtnetlink::Error) -> bool {
-    is_one_of(error, &[EADDRNOTAVAIL, ENODEV, ENOENT])
+    is_one_of(error, &[Errno::ADDRNOTAVAIL, Errno::NODEV, Errno::NOENT])
 }
 
 /// Returns true if an add request failed because the entry already exists.
 pub fn is_there(error: &rtnetlink::Error) -> bool {
-    is_one_of(error, &[EEXIST])
+    is_one_of(error, &[Errno::EXIST])
 }
 
-fn is_one_of(error: &rtnetlink::Error, numbers: &[i32]) -> bool {
+fn is_one_of(error: &rtnetlink::Error, numbers: &[Errno]) -> bool {
     matches!(error, rtnetlink::Error::NetlinkError(refusal)
-        if numbers.contains(&refusal.code.saturating_neg()))
+        if Errno::from_io_error(&cause_of(refusal)).is_some_and(|errno| numbers.contains(&errno)))
 }
 
 #[cfg(test)]
@@ -141,15 +137,15 @@ mod tests {
         let v4: Vip = "192.168.77.10/32".parse().unwrap();
         let v6: Vip = "fd00:77::10/128".parse().unwrap();
         for (errno, asked, words) in [
-            (EPERM, Asked::Add(v4, "lo"), "CAP_NET_ADMIN"),
-            (EPERM, Asked::Remove, "CAP_NET_ADMIN"),
-            (ENODEV, Asked::FindInterface("eth7"), "interface eth7 does not exist"),
-            (ENODEV, Asked::Add(v4, "eth7"), "interface eth7 does not exist"),
-            (EACCES, Asked::Add(v6, "lo"), "net.ipv6.conf.lo.disable_ipv6=0"),
-            (EACCES, Asked::Add(v4, "lo"), "setting an address was refused"),
-            (105, Asked::List, "listing the addresses was refused"),
+            (Errno::PERM, Asked::Add(v4, "lo"), "CAP_NET_ADMIN"),
+            (Errno::PERM, Asked::Remove, "CAP_NET_ADMIN"),
+            (Errno::NODEV, Asked::FindInterface("eth7"), "interface eth7 does not exist"),
+            (Errno::NODEV, Asked::Add(v4, "eth7"), "interface eth7 does not exist"),
+            (Errno::ACCESS, Asked::Add(v6, "lo"), "net.ipv6.conf.lo.disable_ipv6=0"),
+            (Errno::ACCESS, Asked::Add(v4, "lo"), "setting an address was refused"),
+            (Errno::NOBUFS, Asked::List, "listing the addresses was refused"),
         ] {
-            let said = asked.refused(errno).to_string();
+            let said = asked.refused(errno.into()).to_string();
             assert!(said.contains(words), "{errno} {asked:?}: {said}");
         }
     }

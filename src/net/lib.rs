@@ -7,6 +7,7 @@
 mod capability;
 pub mod error;
 pub mod ethtool;
+mod family;
 pub mod loops;
 pub mod monitor;
 mod nat;
@@ -18,6 +19,7 @@ pub mod survey;
 
 pub use capability::may_configure;
 pub use error::NetError;
+pub use family::Family;
 pub use loops::LoopGuard;
 #[cfg(debug_assertions)]
 pub use request::fuzz;

@@ -21,6 +21,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
+use super::Family;
 use super::NetError;
 use super::monitor::{LISTING_INTERVAL, LISTING_PAUSE, RETRY_PAUSE, subscribe, wait_for_change};
 use super::request::{add_rule, ask, list_links, list_routes, list_rules, remove_rule};
@@ -190,11 +191,11 @@ impl Rules {
     }
 
     fn families(&self) -> BTreeSet<Family> {
-        self.vips.iter().map(|vip| Family::of(*vip)).collect()
+        self.vips.iter().map(|vip| Family::of(vip.ip())).collect()
     }
 
     fn wanted(&self, family: Family, priority: u32, outside: &[String]) -> BTreeSet<Rule> {
-        let vips = self.vips.iter().filter(|vip| Family::of(**vip) == family);
+        let vips = self.vips.iter().filter(|vip| Family::of(vip.ip()) == family);
         let on = |vip: &Vip| {
             let vip = *vip;
             outside.iter().map(move |name| Rule { vip, interface: name.clone(), priority })
@@ -220,18 +221,6 @@ impl Rules {
         }
         let rule = Rule { vip: vip?, interface, priority: priority(message) };
         (marked && message.header.action == RuleAction::BlackHole).then_some(rule)
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Family {
-    V4,
-    V6,
-}
-
-impl Family {
-    fn of(vip: Vip) -> Self {
-        if vip.ip().is_ipv4() { Family::V4 } else { Family::V6 }
     }
 }
 

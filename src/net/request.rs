@@ -19,9 +19,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
 pub use self::handle::Handle;
+use super::Family;
 use super::NetError;
 use super::error::{Asked, is_absent, is_there};
-use super::loops::{Family, Link, Rule};
+use super::loops::{Link, Rule};
 use vipd_model::Vip;
 use vipd_runtime::fault;
 

@@ -2,14 +2,10 @@
 
 use std::io;
 
-use vipd_model::Name;
-use vipd_net::NetError;
+use rustix::io::Errno;
 
-/// Error numbers from errno(3).
-const EPERM: i32 = 1;
-const ENOENT: i32 = 2;
-const EOPNOTSUPP: i32 = 95;
-const EADDRINUSE: i32 = 98;
+use vipd_model::Name;
+use vipd_net::error::{NetError, cause_of};
 
 /// Why a relay operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -59,15 +55,15 @@ pub enum RelayError {
 impl RelayError {
     /// Converts an error from a netlink request for the VXLAN device.
     pub(super) fn of_device(what: &'static str, error: rtnetlink::Error) -> Self {
-        match error {
-            // The kernel sends errno negated (netlink(7), NLMSG_ERROR).
-            rtnetlink::Error::NetlinkError(refusal) => match refusal.code.saturating_neg() {
-                EPERM => RelayError::NotPermitted,
-                EOPNOTSUPP => RelayError::NoModule("vxlan"),
-                EADDRINUSE => RelayError::PortInUse,
-                errno => RelayError::Io { what, source: io::Error::from_raw_os_error(errno) },
-            },
-            other => RelayError::Io { what, source: io::Error::other(other) },
+        let source = match error {
+            rtnetlink::Error::NetlinkError(refusal) => cause_of(&refusal),
+            other => io::Error::other(other),
+        };
+        match Errno::from_io_error(&source) {
+            Some(Errno::PERM) => RelayError::NotPermitted,
+            Some(Errno::OPNOTSUPP) => RelayError::NoModule("vxlan"),
+            Some(Errno::ADDRINUSE) => RelayError::PortInUse,
+            _ => RelayError::Io { what, source },
         }
     }
 
@@ -75,7 +71,7 @@ impl RelayError {
     /// action.
     pub(super) fn of_filter(self) -> Self {
         match self {
-            RelayError::Io { source, .. } if source.raw_os_error() == Some(ENOENT) => {
+            RelayError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
                 RelayError::NoModule("sch_ingress cls_u32 act_mirred")
             }
             other => other,
@@ -84,8 +80,8 @@ impl RelayError {
 
     /// Converts an error from listing the open connections.
     pub(super) fn of_sockets(error: io::Error) -> Self {
-        match error.raw_os_error() {
-            Some(ENOENT) => RelayError::NoModule("tcp_diag"),
+        match error.kind() {
+            io::ErrorKind::NotFound => RelayError::NoModule("tcp_diag"),
             _ => RelayError::Io { what: "listing the open connections", source: error },
         }
     }
@@ -103,17 +99,17 @@ mod tests {
 
     #[test]
     fn each_refusal_names_cause_and_consequence() {
-        let device = |errno: i32| {
-            let refusal = ErrorMessage::new(-errno, Vec::new(), Vec::new());
+        let device = |errno: Errno| {
+            let refusal = ErrorMessage::new(-errno.raw_os_error(), Vec::new(), Vec::new());
             RelayError::of_device("making the device", rtnetlink::Error::NetlinkError(refusal))
         };
         for (error, words) in [
-            (device(EPERM), "CAP_NET_ADMIN is missing"),
-            (device(EOPNOTSUPP), "no module vxlan"),
-            (device(EADDRINUSE), "peer port of UDP"),
-            (device(22), "making the device failed"),
-            (device(ENOENT).of_filter(), "no module sch_ingress"),
-            (RelayError::of_sockets(io::Error::from_raw_os_error(ENOENT)), "no module tcp_diag"),
+            (device(Errno::PERM), "CAP_NET_ADMIN is missing"),
+            (device(Errno::OPNOTSUPP), "no module vxlan"),
+            (device(Errno::ADDRINUSE), "peer port of UDP"),
+            (device(Errno::INVAL), "making the device failed"),
+            (device(Errno::NOENT).of_filter(), "no module sch_ingress"),
+            (RelayError::of_sockets(Errno::NOENT.into()), "no module tcp_diag"),
         ] {
             let said = error.to_string();
             assert!(said.contains(words) && said.contains("resets connections"), "{said}");

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use vipd_engine::decide::{Directions, HostState, Permit};
 use vipd_model::{Name, Secret, Vip};
+use vipd_net::Family;
 
 mod conntrack;
 mod device;
@@ -142,27 +143,6 @@ pub trait Relay: Clone + Send + Sync + 'static {
 
     /// Removes the device and all rules. [`prepare`](Self::prepare) creates them again.
     fn close(&self) -> impl Future<Output = Result<(), RelayError>> + Send;
-}
-
-/// An IP version. Each one has its own table, because nftables can forward a packet only from a table of the family
-/// `ip` or `ip6`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Family {
-    V4,
-    V6,
-}
-
-impl Family {
-    fn of(ip: std::net::IpAddr) -> Self {
-        if ip.is_ipv4() { Self::V4 } else { Self::V6 }
-    }
-
-    fn ether_type(self) -> u16 {
-        match self {
-            Self::V4 => 0x0800,
-            Self::V6 => 0x86dd,
-        }
-    }
 }
 
 /// Runs `work` on tokio's blocking thread pool.

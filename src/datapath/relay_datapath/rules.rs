@@ -111,7 +111,8 @@ impl Rules {
     }
 }
 
-/// Generates the table for one IP version, and holds the nftables expressions that its rules share.
+/// Generates the table for one IP version, and holds the nftables expressions that its rules share. Each version has
+/// its own table, because nftables can forward a packet only from a table of the family `ip` or `ip6`.
 struct Table<'a> {
     rules: &'a Rules,
     family: Family,

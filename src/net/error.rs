@@ -30,11 +30,7 @@ pub enum NetError {
     #[error("the kernel did not answer within {} ms, whether it acted is unknown: vipd lists the addresses again", .0.as_millis())]
     Timeout(Duration),
     #[error("{what} was refused by the kernel ({source}): see the kernel's log (dmesg)")]
-    Refused {
-        what: &'static str,
-        #[source]
-        source: io::Error,
-    },
+    Refused { what: &'static str, source: io::Error },
     #[error("a netlink socket could not be opened ({0}): see the limit on open files (ulimit -n)")]
     Socket(#[source] io::Error),
     #[error(
@@ -42,11 +38,7 @@ pub enum NetError {
     )]
     Closed,
     #[error("the kernel's answer to {what} is not understood ({source}): see the kernel's log (dmesg)")]
-    Garbled {
-        what: &'static str,
-        #[source]
-        source: rtnetlink::Error,
-    },
+    Garbled { what: &'static str, source: rtnetlink::Error },
     #[error("/proc/self/status could not be read ({0}), so CAP_NET_ADMIN could not be checked: mount /proc")]
     Capabilities(#[source] io::Error),
 }

@@ -120,14 +120,13 @@ impl Shared {
     /// Checks that the message is meant for this cluster name, cluster id and incarnation. Returns the sender's incarnation.
     fn is_meant(&self, envelope: Option<&proto::Envelope>) -> Result<Incarnation, Status> {
         let envelope = envelope.ok_or_else(|| refused("the message has no envelope"))?;
-        let s = self;
-        s.is_ours(&envelope.cluster)?;
+        self.is_ours(&envelope.cluster)?;
         let group = GroupId::from_bytes(&envelope.group);
-        if group.is_none() || group != s.store.group() {
+        if group.is_none() || group != self.store.group() {
             return Err(refused("this member is of another cluster, or of none yet"));
         }
-        if Incarnation(envelope.to) != s.me && !mutant::on(Mutant::TargetIncarnation) {
-            return Err(refused(format!("this data directory is {}, not {:016x}", s.me, envelope.to)));
+        if Incarnation(envelope.to) != self.me && !mutant::on(Mutant::TargetIncarnation) {
+            return Err(refused(format!("this data directory is {}, not {:016x}", self.me, envelope.to)));
         }
         Ok(Incarnation(envelope.from))
     }
@@ -154,10 +153,6 @@ impl Shared {
 }
 
 impl PeerService {
-    fn admit(&self, principal: &Principal, envelope: Option<&proto::Envelope>) -> Result<&Raft, Status> {
-        self.0.admit(principal, envelope)
-    }
-
     /// Like [`admit`](Self::admit), but also checks that the sender is the leader or candidate named in `vote`.
     fn admit_from(
         &self,
@@ -165,7 +160,7 @@ impl PeerService {
         envelope: Option<&proto::Envelope>,
         vote: Option<&proto::RaftVote>,
     ) -> Result<&Raft, Status> {
-        let raft = self.admit(principal, envelope)?;
+        let raft = self.0.admit(principal, envelope)?;
         if let (Some(envelope), Some(vote)) = (envelope, vote)
             && envelope.from != vote.voted_for
         {
@@ -401,7 +396,7 @@ impl Peer for PeerService {
             let told = proto::ReportResponse { removed_at: Some(at), ..Default::default() };
             return Ok(Response::new(told));
         }
-        self.admit(&principal, request.envelope.as_ref())?;
+        self.0.admit(&principal, request.envelope.as_ref())?;
         let Some(node) = self.0.node(from).filter(|node| node.name == member.name) else {
             return Err(refused(format!("{from} is not {} in this cluster", member.name)));
         };
@@ -432,7 +427,7 @@ impl Peer for PeerService {
 
     async fn forward(&self, request: Request<proto::ForwardRequest>) -> Answer<proto::ForwardResponse> {
         let (principal, request) = open(request)?;
-        self.admit(&principal, request.envelope.as_ref())?;
+        self.0.admit(&principal, request.envelope.as_ref())?;
         let verb = request.verb.ok_or_else(|| garbled("no command in it"))?;
         let delegation_handler =
             self.0.delegation_handler.get().ok_or_else(|| Status::unavailable("this member is starting"))?;

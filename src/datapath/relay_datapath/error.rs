@@ -43,11 +43,7 @@ pub enum RelayError {
     )]
     Crashed { signal: i32, version: String },
     #[error("{what} failed, so a planned move resets connections: {source}")]
-    Io {
-        what: &'static str,
-        #[source]
-        source: io::Error,
-    },
+    Io { what: &'static str, source: io::Error },
     #[error("the kernel could not be asked, so a planned move resets connections: {0}")]
     Net(#[from] NetError),
 }

@@ -12,11 +12,7 @@ use vipd_model::GroupId;
 pub enum StoreError {
     /// The data directory is not writable (FAULTS 16).
     #[error("the data directory {} cannot be written: {source}; it must be a directory that vipd may create files in", path.display())]
-    Unwritable {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Unwritable { path: PathBuf, source: io::Error },
     /// Another vipd has locked the data directory (FAULTS 8).
     #[error("the data directory {} is in use by {holder}; stop that one, or give this one a directory of its own", path.display())]
     Held { path: PathBuf, holder: String },

@@ -16,7 +16,8 @@ const LEGACY_TABLES: [(&str, &str); 2] = [
     ("/proc/net/ip6_tables_names", "/sys/module/ip6table_nat"),
 ];
 
-/// How `nft` prints a destination NAT, also one that iptables has added.
+/// How `nft` prints a destination NAT, also one that iptables has added. The JSON of `nft` does not do: for such a
+/// rule, older versions print only `{"xt": null}`, where their text has the target and the port.
 const STATEMENTS: [&str; 6] =
     ["redirect to ", "dnat to ", "dnat ip to ", "dnat ip6 to ", "target \"dnat\"", "target \"redirect\""];
 

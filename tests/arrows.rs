@@ -381,8 +381,8 @@ fn every_crate_forbids_unsafe_code_and_a_release_checks_for_overflow() {
 fn only_the_step_and_the_stages_change_the_engine() {
     let allowed = ["step.rs", "dispatch.rs", "claiming.rs", "handover.rs"];
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine/decide");
-    let files = directory.read_dir().expect("a directory");
-    for path in files.map(|entry| entry.expect("an entry").path()).filter(|path| path.is_file()) {
+    for path in files(&directory).into_iter().filter(|path| !path.starts_with(directory.join("lead/owning")))
+    {
         let text = std::fs::read_to_string(&path).expect("a source file");
         let mut blocks = text.split("\nimpl Engine {").skip(1).filter_map(|rest| rest.split("\n}\n").next());
         let changes = blocks.any(|block| block.contains("&mut self"));
@@ -397,8 +397,7 @@ fn the_parts_do_not_know_the_engine() {
     let entries = |directory: PathBuf| {
         directory.read_dir().expect("a directory").map(|entry| entry.expect("an entry").path())
     };
-    let parts =
-        entries(decide).filter(|path| path.is_dir() && !path.ends_with("tests") && !path.ends_with("owning"));
+    let parts = ["choice", "fence", "relay_plan", "swaps"].into_iter().map(|part| decide.join(part));
     let files = |path: PathBuf| if path.is_dir() { entries(path).collect() } else { vec![path] };
     for path in parts.flat_map(entries).flat_map(files) {
         assert!(

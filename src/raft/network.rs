@@ -242,7 +242,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         // Do not campaign while leading. openraft starts a campaign if a transfer has not completed within an election
-        // timeout, but this leader is trying to step down. `decide/handover.rs` tries the next target instead.
+        // timeout, but this leader is trying to step down. `decide/lead/handover.rs` tries the next target instead.
         if self.shared.contacts.leads() {
             return Err(unreachable("this member is transferring its leadership"));
         }

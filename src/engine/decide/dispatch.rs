@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::choice::evidence::strikes::LedgerChange;
-use super::claiming::Claiming;
 use super::fence::lease::Lease;
-use super::membership::Next;
-use super::stop::Stopping;
+use super::lead::claiming::Claiming;
+use super::lead::stop::Stopping;
+use super::operator::membership::Next;
 use super::swaps::plan::in_sync;
 use super::{
     Effect, Engine, Event, Notice, Now, Peer, RaftView, Request, Requested, Role, Stage, TransferMode,

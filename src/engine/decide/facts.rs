@@ -9,7 +9,7 @@ use super::choice::place::owner::{OwnerState, Waits};
 use super::choice::place::reasons::Staying;
 use super::choice::stuck::stranded::{RouteState, Target};
 use super::choice::{Facts, Local};
-use super::owning::Owning;
+use super::lead::owning::Owning;
 use super::swaps::plan::is_missing;
 use super::swaps::record::Progress;
 use super::timing::READ_LAG;

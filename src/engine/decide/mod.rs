@@ -15,7 +15,8 @@
 //!
 //! [`Engine::step`] uses no clock, IO or randomness. The driver carries out its [`Effect`]s.
 //!
-//! `owning/` is the stage of that name. The modules in the other subdirectories do not depend on the engine:
+//! The files in this directory are the frame: the events, the step, the settings and the timings. Four directories
+//! decide without knowing the engine:
 //!
 //! | directory | what it decides |
 //! |---|---|
@@ -24,126 +25,107 @@
 //! | `swaps/` | which calls to EC2 an owner makes, and when |
 //! | `relay_plan/` | where the kernels send packets that they cannot serve |
 //!
-//! The files in this directory make up the engine. Most define a struct with private fields, plus read-only `Engine`
-//! methods for queries that span several parts. Only `step.rs`, `dispatch.rs` and the three stages mutate the engine.
+//! The other directories make up the engine:
+//!
+//! | directory | its job |
+//! |---|---|
+//! | `lead/` | the stages above, and the end of a leadership |
+//! | `operator/` | orders, and changes of the members |
+//! | `host/` | whether this host can serve, and its addresses |
+//! | `peers/` | what is known of the other members |
+//! | `ec2/` | what is known of the routes and the permissions |
+//! | `explain/` | what operators are told. Nothing there moves a client |
+//!
+//! Most of their files define a struct with private fields, plus read-only `Engine` methods for queries that span
+//! several parts. Only `step.rs`, `dispatch.rs` and the three stages mutate the engine.
 
-mod address;
-mod advice;
-mod answers;
-mod assigning;
 mod backoff;
 mod choice;
-mod claiming;
-mod contacts;
-mod declared;
 mod dispatch;
-mod doubts;
-mod ec2_access;
-mod elastic;
-mod elections;
+mod ec2;
 mod event;
+mod explain;
 mod facts;
-mod failure_series;
 mod fence;
-mod handover;
-mod held_moves;
-mod host_notices;
-mod in_service;
-mod inherited;
-mod leader_died;
-mod membership;
-mod move_times;
-mod new_process;
+mod host;
+mod lead;
 mod notice;
-mod orders;
-mod own_sockets;
-mod owning;
-mod peer;
-mod permissions;
-mod presence;
-mod proposal;
+mod operator;
+mod peers;
 mod raft_view;
-mod refusal;
-mod rejections;
 mod relay_plan;
-mod relay_status;
-mod request;
-mod routes;
+mod report;
 mod settings;
-mod shared_failure;
-mod silence;
-mod stalls;
 mod step;
-mod stop;
-mod streak;
 mod swaps;
 #[cfg(test)]
 mod tests;
 pub mod timing;
-mod what_if;
-mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use advice::{Advice, Force, Step, WayOut};
-pub use answers::WithoutServers;
 pub use choice::evidence::members::Members;
 pub use choice::evidence::reachability::PortFinding;
 pub use choice::evidence::reception::Reception;
 pub use choice::place::motives::Rationale;
 pub use choice::place::owner::Waits;
 pub use choice::place::reasons::{Hold, Staying};
-pub use contacts::{Contact, Ports, ProbePlan, ProbeView};
-pub use elections::Elections;
+pub use ec2::permissions::{Denied, Permission};
 pub use event::{Effect, Event, Now};
+pub use explain::advice::{Advice, Force, Step, WayOut};
+pub use explain::answers::WithoutServers;
 pub use fence::leader::Leader;
 pub use fence::lease::Lease;
 pub use fence::permit::{Gate, Permit};
 pub use fence::promise::{Hearing, Promise};
 pub use fence::voter::{Abstention, Ballot, Voter};
-pub use membership::{Change, MemberChange};
+pub use host::own_sockets::OwnSockets;
+pub use host::relay_status::RelayStatus;
+pub use host::streak::Tally;
+pub use lead::elections::Elections;
+pub use lead::stop::{Exit, Stop};
 pub use notice::Notice;
-pub use own_sockets::OwnSockets;
-pub use peer::Peer;
-pub use permissions::{Denied, Permission};
-pub use presence::absent_after;
+pub use operator::membership::{Change, MemberChange};
+pub use operator::refusal::Refusal;
+pub use operator::request::{
+    Answer, Directive, Request, RequestId, Requested, RequestedBy, TransferMode, WhilePaused,
+};
+pub use peers::contacts::{Contact, Ports, ProbePlan, ProbeView};
+pub use peers::presence::absent_after;
+pub use peers::stalls::Stalls;
 pub use raft_view::{RaftView, Role};
-pub use refusal::Refusal;
 pub use relay_plan::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayView, Sockets};
-pub use relay_status::RelayStatus;
-pub use request::{Answer, Directive, Request, RequestId, Requested, RequestedBy, TransferMode, WhilePaused};
+pub use report::Peer;
 pub use settings::{Settings, Tunable};
-pub use stalls::Stalls;
-pub use stop::{Exit, Stop};
-pub use streak::Tally;
 pub use vipd_model::route::Fenced;
 
 use crate::ledger::Ledger;
-use address::Addresses;
-use answers::Answers;
 use choice::evidence::losses::Losses;
 use choice::evidence::reachability::Reachability;
 use choice::evidence::standing::Standings;
 use choice::evidence::strikes::Strikes;
-use claiming::Claiming;
-use contacts::Contacts;
-use ec2_access::Ec2Access;
-use elastic::PrivateIps;
-use handover::{HandingOver, Transfers};
-use host_notices::HostNotices;
-use membership::Changing;
-use new_process::NewProcess;
-use orders::Orders;
-use owning::Owning;
-use permissions::Permissions;
-use presence::PastLeaders;
-use rejections::Rejections;
+use ec2::ec2_access::Ec2Access;
+use ec2::elastic::PrivateIps;
+use ec2::permissions::Permissions;
+use ec2::routes::Routes;
+use ec2::zones::Zones;
+use explain::answers::Answers;
+use explain::new_process::NewProcess;
+use host::address::Addresses;
+use host::host_notices::HostNotices;
+use host::rejections::Rejections;
+use host::shared_failure::Outdone;
+use lead::claiming::Claiming;
+use lead::handover::{HandingOver, Transfers};
+use lead::owning::Owning;
+use lead::silence::Silence;
+use lead::stop::Stopping;
+use operator::membership::Changing;
+use operator::orders::Orders;
+use peers::contacts::Contacts;
+use peers::presence::PastLeaders;
 use relay_plan::Relay;
-use routes::Routes;
-use shared_failure::Outdone;
-use silence::Silence;
-use stop::Stopping;
 use timing::{BUSY_TICK, IDLE_TICK, REST_TICK};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::Explanation;
@@ -151,7 +133,6 @@ use vipd_model::{
     Checkup, Declared, Disk, Epoch, Health, HostNotice, Incarnation, Ineligible, Name, Routing, Term, Time,
     Vip,
 };
-use zones::Zones;
 
 /// Makes the decisions of one member.
 #[derive(Debug)]
@@ -212,7 +193,7 @@ pub struct Engine {
 
 #[allow(clippy::large_enum_variant, reason = "one is held, and it moves a few times a second")]
 #[derive(Debug)]
-enum Stage {
+pub(crate) enum Stage {
     /// Another member leads, or none does.
     Idle,
     /// This member is the leader, but has not yet claimed the VIP in this term.

@@ -4,10 +4,10 @@
 //! Anything else that it needs is computed by a `&self` method of the engine and passed in as an argument.
 
 use super::choice::evidence::standing::Standings;
+use super::ec2::zones::Zones;
+use super::lead::stop::STOP_REQUEST;
 use super::relay_plan::Situation;
-use super::stop::STOP_REQUEST;
 use super::timing::{BUSY_TICK, RELEASE_READ_DELAY, REST_TICK};
-use super::zones::Zones;
 use super::{Answer, Effect, Engine, Event, Notice, Now, Peer, Refusal, RequestId, Stage};
 use vipd_model::{Incarnation, Name, Routing, Time};
 

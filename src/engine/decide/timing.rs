@@ -59,7 +59,7 @@ pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The maximum time to wait for the target of a leadership transfer to take over. The cluster has no leader meanwhile.
 pub const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
 
-/// How long a leader may go without a lease before it pauses its appends (`silence.rs`). This is longer than a few slow
+/// How long a leader may go without a lease before it pauses its appends (`lead/silence.rs`). This is longer than a few slow
 /// disk syncs in a row.
 pub(super) const LEASELESS_LIMIT: Duration = Duration::from_secs(3);
 

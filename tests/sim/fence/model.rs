@@ -429,7 +429,7 @@ impl World {
         Some(())
     }
 
-    /// Models `engine/decide/handover.rs`.
+    /// Models `engine/decide/lead/handover.rs`.
     fn transfer(&mut self, bounds: &Bounds, from: Seat, to: Seat) -> Option<()> {
         let member = &mut self.members[from];
         if member.role != Role::Leader || self.transfers >= bounds.transfers {

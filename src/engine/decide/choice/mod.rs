@@ -8,7 +8,7 @@
 //! | What does an owner do that cannot call EC2? | [`stuck`] |
 //!
 //! The *owner* is the leader with a claim. Only the owner changes routes in EC2. A route leads to the owner, unless the
-//! ledger assigns the route to a specific member. `decide/assigning.rs` collects the state of each resource, and
+//! ledger assigns the route to a specific member. `decide/lead/assigning.rs` collects the state of each resource, and
 //! proposes the result to the ledger.
 
 pub(super) mod eligible;
@@ -20,13 +20,13 @@ use self::evidence::losses::Losses;
 use self::evidence::members::Members;
 use self::evidence::service::Service;
 use self::evidence::strikes::Strikes;
-use super::permissions::Permissions;
+use super::ec2::permissions::Permissions;
 use super::{RaftView, Settings};
 use crate::ledger::Ledger;
 use vipd_model::{Health, Ineligible, Name, Time};
 
 /// All inputs to the decisions in this module.
-pub(super) struct Facts<'a> {
+pub(crate) struct Facts<'a> {
     pub now: Time,
     pub settings: &'a Settings,
     pub raft: &'a RaftView,
@@ -38,7 +38,7 @@ pub(super) struct Facts<'a> {
 }
 
 /// Facts about the local member that are not in its report.
-pub(super) struct Local<'a> {
+pub(crate) struct Local<'a> {
     /// Why the local member must not own the VIP. Unlike `Peer::ineligible`, this is also set if the member is drained.
     pub ineligible: Option<Ineligible>,
     /// The result of the health checks, ignoring any other problem that the member has.

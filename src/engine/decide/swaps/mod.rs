@@ -27,7 +27,7 @@ use vipd_model::{Observed, Resource, RouteKey, Time};
 type Unsettled = BTreeMap<RouteKey, u64>;
 
 #[derive(Debug)]
-pub(super) struct Swaps {
+pub(crate) struct Swaps {
     records: BTreeMap<RouteKey, RouteRecord>,
     intent: Option<Intent>,
     claimed: Time,

@@ -269,7 +269,7 @@ impl<'a> Members<'a> {
         self.others.iter().find(|member| member.name() == name)
     }
 
-    /// Returns true if the cluster used to serve `part` (`decide/declared.rs`).
+    /// Returns true if the cluster used to serve `part` (`decide/host/declared.rs`).
     pub fn is_expected(&self, part: &Part) -> bool {
         self.iter().filter_map(MemberState::declared).any(|declared| declared.expects(part))
     }

@@ -25,7 +25,7 @@ use super::service::Service;
 use crate::decide::Ports;
 use crate::decide::Role;
 use crate::decide::choice::Facts;
-use crate::decide::presence::sync_allowance;
+use crate::decide::peers::presence::sync_allowance;
 use crate::decide::timing::{
     OWNER_RESTART_WAIT, OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING, STALL_MEMORY, UNATTENDED_LIMIT,
 };

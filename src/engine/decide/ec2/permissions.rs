@@ -1,0 +1,277 @@
+//! Whether EC2 lets this member change the routes. The member learns this from the responses to its swaps, and from one
+//! DryRun a minute. The DryRuns check the tables in rotation, and are suspended during and just after a move.
+//!
+//! If the owner cannot correct a route, the other members check that table at once, even during a move. The owner gives a
+//! turn only to a member that has proved its permission (`choice/stuck/turns.rs`).
+//!
+//! In this module, "table" also covers Elastic IPs, because EC2 grants permissions per Elastic IP just as it does per
+//! table.
+//!
+//! A denial lowers a member's rank, but does not make the member ineligible (docs/internals/decisions/0025). A member that may
+//! change two of three tables is a better owner than nobody.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use crate::decide::timing::{DENIAL_RECHECK_INTERVAL, DRY_RUN_INTERVAL, DRY_RUN_QUIET_PERIOD};
+use crate::decide::{Effect, Engine, Notice, Now, Stage};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::route::{CloudError, Explanation, Swap};
+use vipd_model::{Resource, RouteKey, Time};
+
+/// The latest result from EC2 on whether this member may change one table.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Permission {
+    pub at: Time,
+    pub denied: Option<Denied>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Denied {
+    pub why: Explanation,
+    /// When EC2 first said so.
+    pub since: Time,
+}
+
+#[derive(Debug)]
+pub(crate) struct Permissions {
+    known: BTreeMap<Resource, Permission>,
+    /// For each table, when a DryRun last failed with `NotFound`. The table then counts as checked, although EC2 has
+    /// neither allowed nor denied the change.
+    not_found: BTreeMap<Resource, Time>,
+    /// The tables whose routes the owner cannot correct, each with the time at which this member learned that.
+    in_question: BTreeMap<Resource, Time>,
+    /// The earliest time for the next DryRun on such a table.
+    next_proof: Time,
+    /// When the next DryRun is due.
+    next: Time,
+    /// When the DryRun in progress was sent.
+    asked: Option<Time>,
+    /// When a move was last seen under way.
+    moved: Time,
+    /// True if the last DryRun jumped the queue to check a denied table (denied to this member or to the
+    /// owner). If so, the next DryRun picks the least recently checked of all tables.
+    hurried: bool,
+    /// True if the EC2 endpoint has ignored the DryRun flag and executed the call for real. If so, no further DryRun is
+    /// sent (FENCING.md, section 4).
+    ignored: bool,
+}
+
+/// A DryRun that is due.
+pub(crate) struct DryRun {
+    swap: Swap,
+    /// The next value of [`Permissions::hurried`].
+    is_hurried: bool,
+}
+
+impl Permissions {
+    pub(crate) fn new(now: Time) -> Self {
+        Self {
+            known: BTreeMap::new(),
+            not_found: BTreeMap::new(),
+            in_question: BTreeMap::new(),
+            next_proof: now,
+            next: now,
+            asked: None,
+            moved: now,
+            hurried: false,
+            ignored: false,
+        }
+    }
+
+    pub(crate) fn record_allowed(&mut self, now: Time, table: &Resource) {
+        if self.is_denied(table) {
+            // The policy has been corrected, so the other denials have probably ended too.
+            (self.next, self.hurried) = (self.next.min(now + DENIAL_RECHECK_INTERVAL), false);
+        }
+        self.known.insert(table.clone(), Permission { at: now, denied: None });
+    }
+
+    /// Records that EC2 denied us permission to change `table`. Returns true if the table was not already denied.
+    pub(crate) fn record_denied(&mut self, now: Time, table: &Resource, why: Explanation) -> bool {
+        let before = self.denied_during(table).map(|period| *period.start());
+        let denied = Some(Denied { why, since: before.unwrap_or(now) });
+        self.known.insert(table.clone(), Permission { at: now, denied });
+        before.is_none()
+    }
+
+    /// Records a DryRun that failed with `NotFound`. If the table was already denied, treats the denial as confirmed at
+    /// `now`.
+    fn record_not_found(&mut self, now: Time, table: &Resource) {
+        self.not_found.insert(table.clone(), now);
+        if let Some(right) = self.known.get_mut(table).filter(|right| right.denied.is_some()) {
+            right.at = now;
+        }
+    }
+
+    /// Returns when EC2 last responded to a DryRun or a swap for `table`.
+    fn checked_at(&self, table: &Resource) -> Option<Time> {
+        self.known.get(table).map(|right| right.at).max(self.not_found.get(table).copied())
+    }
+
+    pub(crate) fn is_denied(&self, table: &Resource) -> bool {
+        self.denied_during(table).is_some()
+    }
+
+    /// Returns the time from EC2's first denial of `table` to its latest.
+    pub(crate) fn denied_during(&self, table: &Resource) -> Option<RangeInclusive<Time>> {
+        let permission = self.known.get(table)?;
+        Some(permission.denied.as_ref()?.since..=permission.at)
+    }
+
+    /// Replaces the tables whose routes the owner cannot correct.
+    pub(crate) fn set_in_question(&mut self, now: Time, tables: Vec<Resource>) {
+        let known = std::mem::take(&mut self.in_question);
+        self.in_question.extend(tables.into_iter().map(|table| {
+            let since = known.get(&table).copied().unwrap_or(now);
+            (table, since)
+        }));
+    }
+
+    /// Returns true if the owner waits for this member to check `table`.
+    fn needs_proof(&self, table: &Resource) -> bool {
+        self.in_question.get(table).is_some_and(|since| self.checked_at(table) < Some(*since))
+    }
+
+    /// Describes the permissions that this member lacks, or returns `None` if no denial is known.
+    pub(crate) fn denial(&self) -> Option<String> {
+        let (_, first) = self.denials().next()?;
+        let more = self.denials().count() - 1;
+        let more = if more > 0 { format!(" (and {more} more denied)") } else { String::new() };
+        Some(format!("{}{more}", first.why))
+    }
+
+    pub(crate) fn denials(&self) -> impl Iterator<Item = (&Resource, &Denied)> {
+        self.known.iter().filter_map(|(table, right)| Some((table, right.denied.as_ref()?)))
+    }
+
+    pub(crate) fn on_dry_run_ended(
+        &mut self,
+        now: Now,
+        swap: &Swap,
+        result: Result<(), CloudError>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.asked = None;
+        match result {
+            Ok(()) => self.record_allowed(now.time, &swap.route.resource()),
+            Err(error @ CloudError::Unauthorized { .. }) => {
+                let table = swap.route.resource();
+                if self.record_denied(now.time, &table, error.explain()) {
+                    out.push(Effect::Report(Notice::Denied { resource: table, why: error.to_string() }));
+                }
+            }
+            Err(error @ CloudError::DryRunIgnored { .. }) => {
+                self.ignored = true;
+                let table = swap.route.resource();
+                out.push(Effect::Report(Notice::Denied { resource: table, why: error.to_string() }));
+            }
+            // EC2 did not find the resource to change, so the response does not show whether we have permission.
+            Err(CloudError::NotFound { .. }) if !mutant::on(Mutant::NotFoundIsChecked) => {
+                self.record_not_found(now.time, &swap.route.resource())
+            }
+            // Other errors say nothing about permissions.
+            Err(_) => {}
+        }
+    }
+
+    /// Postpones DryRuns, because a move is in progress or may be about to start.
+    pub(crate) fn on_move(&mut self, now: Time) {
+        self.moved = now;
+    }
+
+    pub(crate) fn send(&mut self, now: Time, dry_run: DryRun) -> Effect {
+        self.next = now + DRY_RUN_INTERVAL;
+        if self.needs_proof(&dry_run.swap.route.resource()) {
+            self.next_proof = now + DENIAL_RECHECK_INTERVAL;
+        }
+        (self.asked, self.hurried) = (Some(now), dry_run.is_hurried);
+        Effect::DryRun(dry_run.swap)
+    }
+
+    /// Forgets what EC2 said about tables that the cluster no longer manages.
+    pub(crate) fn retain(&mut self, managed: &[Resource]) {
+        self.known.retain(|table, _| managed.contains(table));
+        self.not_found.retain(|table, _| managed.contains(table));
+    }
+}
+
+impl Engine {
+    /// Returns the latest known permission for each table.
+    pub fn permissions(&self) -> &BTreeMap<Resource, Permission> {
+        &self.permissions.known
+    }
+
+    /// Returns true if a move is in progress or may be about to start. DryRuns are suspended during that time, because
+    /// they share an EC2 rate limit with the move's swaps.
+    pub(crate) fn may_move(&self) -> bool {
+        let claimed = self.ledger.claim.as_ref().is_some_and(|claim| !claim.done);
+        let is_changing_owner =
+            matches!(self.stage, Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. });
+        // No move will happen if this leader is ineligible and no other member can own the VIP.
+        let will_move = is_changing_owner && self.nobody_may_own().is_none();
+        claimed || will_move || self.raft.leader.is_none() || self.ledger.handover.is_some()
+    }
+
+    /// The DryRun to send now, if it is time for one.
+    pub(crate) fn due_dry_run(&self, now: Time) -> Option<DryRun> {
+        let permissions = &self.permissions;
+        // Wait for the DryRun in progress, but not forever, in case its result was lost. A DryRun normally finishes
+        // within `attempt_timeout`.
+        let is_waiting =
+            permissions.asked.is_some_and(|at| now.since(at) < self.settings.attempt_timeout * 2);
+        if is_waiting || permissions.ignored || self.is_witness(&self.settings.me) {
+            return None;
+        }
+        let is_near_move = now.since(permissions.moved) < DRY_RUN_QUIET_PERIOD;
+        let is_due = now >= permissions.next && !is_near_move;
+        self.dry_run_for_proof(now).or_else(|| is_due.then(|| self.dry_run_in_turn())?)
+    }
+
+    /// The tables with a wrong route that the owner cannot correct, because EC2 denies it that table or does not answer it.
+    pub(crate) fn tables_beyond_owner(&self) -> Vec<Resource> {
+        let Some(owner) =
+            self.ledger.owner().and_then(|owner| self.peers.get(owner)).filter(|owner| owner.reachable)
+        else {
+            return Vec::new();
+        };
+        let denied = owner
+            .wrong_routes
+            .keys()
+            .map(RouteKey::resource)
+            .filter(|table| owner.denied.contains_key(table));
+        let unread =
+            self.wrong_routes().filter(|_| owner.cut_off.is_some()).map(|(route, _)| route.resource());
+        denied.chain(unread).collect()
+    }
+
+    fn dry_run_for_proof(&self, now: Time) -> Option<DryRun> {
+        let permissions = &self.permissions;
+        if permissions.in_question.is_empty() || now < permissions.next_proof {
+            return None;
+        }
+        let routes =
+            self.managed_routes().into_iter().filter(|route| permissions.needs_proof(&route.resource()));
+        let swap = routes.filter_map(|route| self.swap_to(&route, &self.settings.me)).next()?;
+        Some(DryRun { swap, is_hurried: true })
+    }
+
+    /// Returns a DryRun for the least recently checked table. One in every two DryRuns gives priority to denied tables.
+    /// This includes the owner's denied tables as well as our own.
+    fn dry_run_in_turn(&self) -> Option<DryRun> {
+        let mut routes = self.managed_routes();
+        routes.retain(|route| self.swap_to(route, &self.settings.me).is_some());
+        let owners = self.ledger.owner().and_then(|owner| self.peers.get(owner));
+        let urgent = |table: &Resource| {
+            self.permissions.is_denied(table) || owners.is_some_and(|peer| peer.denied.contains_key(table))
+        };
+        // EC2 grants permissions per table, so checking one VIP per table is enough. Ties go to the first route in the
+        // list.
+        let oldest = |hurry: bool| {
+            let fits = routes.iter().filter(|route| !hurry || urgent(&route.resource()));
+            fits.min_by_key(|route| self.permissions.checked_at(&route.resource()))
+        };
+        let is_hurried = !self.permissions.hurried && oldest(true).is_some();
+        Some(DryRun { swap: self.swap_to(oldest(is_hurried)?, &self.settings.me)?, is_hurried })
+    }
+}

@@ -1,0 +1,280 @@
+//! The `Owning` stage. The owner changes the routes immediately, reads them back, and corrects any that are wrong
+//! (FENCING.md, F-c).
+
+mod calls;
+mod corrections;
+mod records;
+
+use std::collections::BTreeSet;
+
+use super::assigning::Assigner;
+use super::proposal::Proposal;
+use crate::decide::choice::Facts;
+use crate::decide::choice::place::owner::{FitSince, HandoverPlan};
+use crate::decide::choice::stuck::turns::StrandedTimers;
+use crate::decide::ec2::inherited::InheritedMoves;
+use crate::decide::explain::move_times::MoveTimes;
+use crate::decide::swaps::Swaps;
+use crate::decide::swaps::record::Progress;
+use crate::decide::swaps::refusals::RefusedTargets;
+use crate::decide::timing::{HANDOVER_RETRY, MOVE_READ_LAG, SIGNATURE_LIFETIME, STRANDED_LIMIT};
+use crate::decide::{Effect, Engine, Now, Stage};
+use crate::ledger::{Claim, Command, Kind};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::route::Swap;
+use vipd_model::{Epoch, Name, Resource, RouteKey, Term, Time, WallMs};
+
+/// The owner's state. It is created afresh for each claim.
+#[derive(Debug)]
+pub(crate) struct Owning {
+    epoch: Epoch,
+    term: Term,
+    since: Time,
+    move_times: MoveTimes,
+    swaps: Swaps,
+    inherited: InheritedMoves,
+    assigner: Assigner,
+    stranded: StrandedTimers,
+    refused: RefusedTargets,
+    /// Retry state for the log entry that records the end of the move.
+    moved: Proposal,
+    /// Retry state for the log entry that records finished EC2 calls.
+    outcome: Proposal,
+    /// Retry state for the log entry that withdraws a cancelled handover.
+    recall: Proposal,
+    /// The latest time at which an EC2 call with an unknown outcome could still take effect.
+    calm_at: Time,
+    /// The earliest time at which the owner may start an automatic handover.
+    leave_at: Time,
+    /// How many handovers were called off under this claim.
+    call_offs: u32,
+    fit_since: FitSince,
+    request_ids: Vec<String>,
+    in_sync: bool,
+    has_to_correct: bool,
+}
+
+impl Owning {
+    pub(crate) fn begin(now: Now, claim: &Claim, mut move_times: MoveTimes, engine: &Engine) -> Self {
+        move_times.claimed = now.time;
+        Self {
+            epoch: claim.epoch,
+            term: claim.term,
+            since: now.time,
+            move_times,
+            swaps: engine.first_swaps(now.time, claim.kind),
+            inherited: InheritedMoves::at_claim(now.time, &engine.ledger.assignment),
+            assigner: Assigner::begin(now.time, claim, &engine.ledger, engine.settings.tunable.failback),
+            stranded: StrandedTimers::default(),
+            refused: RefusedTargets::default(),
+            moved: Proposal::new(now.time),
+            outcome: Proposal::new(now.time),
+            recall: Proposal::new(now.time),
+            calm_at: now.time + SIGNATURE_LIFETIME,
+            leave_at: now.time,
+            call_offs: 0,
+            fit_since: FitSince::default(),
+            request_ids: Vec::new(),
+            in_sync: false,
+            has_to_correct: true,
+        }
+    }
+
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub(crate) fn term(&self) -> Term {
+        self.term
+    }
+
+    /// When the claim was applied.
+    pub(crate) fn since(&self) -> Time {
+        self.since
+    }
+
+    pub(crate) fn swaps(&self) -> &Swaps {
+        &self.swaps
+    }
+
+    pub(crate) fn swaps_mut(&mut self) -> &mut Swaps {
+        &mut self.swaps
+    }
+
+    pub(crate) fn inherited(&self) -> &InheritedMoves {
+        &self.inherited
+    }
+
+    pub(crate) fn assigner(&self) -> &Assigner {
+        &self.assigner
+    }
+
+    pub(crate) fn assigner_mut(&mut self) -> &mut Assigner {
+        &mut self.assigner
+    }
+
+    pub(crate) fn refused(&self) -> &RefusedTargets {
+        &self.refused
+    }
+
+    pub(crate) fn stranded(&self) -> &StrandedTimers {
+        &self.stranded
+    }
+
+    pub(crate) fn fit_since(&self) -> &FitSince {
+        &self.fit_since
+    }
+
+    /// Returns true if this member may still have to correct a route. Ignores problems that only an operator can fix: a
+    /// table that does not exist, or a missing route while `aws.create_missing` is off.
+    pub(crate) fn has_to_correct(&self) -> bool {
+        self.has_to_correct
+    }
+
+    pub(crate) fn had_address(&self) -> bool {
+        self.move_times.address.is_some()
+    }
+
+    pub(crate) fn proposal_failed(&mut self, now: Now, command: &Command) {
+        if let Command::Intent { epoch, serial, routes } = command
+            && *epoch == self.epoch
+        {
+            self.swaps.on_proposal_failed(*serial, routes);
+        }
+        for proposal in [&mut self.moved, &mut self.outcome, &mut self.recall] {
+            proposal.failed(now.time, command);
+        }
+        self.assigner.proposal_failed(now.time, command);
+    }
+
+    /// Proposes to withdraw a handover of this term from the ledger. `at` is the timestamp that identifies the
+    /// handover.
+    pub(crate) fn recall(&mut self, now: Now, at: WallMs) -> Effect {
+        self.recall.propose(now.time, Command::Recall { term: self.term, at })
+    }
+
+    /// Delays the next automatic handover after one has been cancelled. The wait for a return starts over.
+    pub(crate) fn delay_next_handover(&mut self, now: Now) {
+        self.call_offs = self.call_offs.saturating_add(1);
+        self.fit_since = FitSince::default();
+        self.leave_at = now.time + HANDOVER_RETRY.after(self.call_offs);
+    }
+}
+
+impl Engine {
+    /// Plans the first swaps of a new claim. Routes that move with the ownership are swapped immediately if the owner
+    /// has changed. The other routes are probably correct already, so they are read first.
+    fn first_swaps(&self, now: Time, kind: Kind) -> Swaps {
+        let ledger = &self.ledger;
+        let mut swaps = Swaps::new(now, self.routes.earlier_move_within(now, MOVE_READ_LAG));
+        let has_moved = matches!(kind, Kind::Failover | Kind::Switchover);
+        // The claim doubles as the first intent (the log entry that announces swaps), with serial number 0.
+        let intended = ledger.unsettled.iter().filter(|(_, serial)| **serial == 0);
+        let mut intended: BTreeSet<&RouteKey> = intended.map(|(route, _)| route).collect();
+        for route in self.managed_routes() {
+            let resource = route.resource();
+            let follows_owner =
+                !ledger.assignment.assignees.contains_key(&resource) || mutant::on(Mutant::SwapRightRoutes);
+            // The cluster's first Elastic IPs may be serving somewhere, so they wait for a read unless an owner was lost.
+            let is_new = route.is_elastic() && ledger.assignment.is_unused() && kind != Kind::Failover;
+            let is_unconfirmed = (follows_owner && ledger.is_out_of_sync() && !is_new)
+                || ledger.assignment.unconfirmed.contains_key(&resource);
+            if has_moved && follows_owner && !route.is_elastic() {
+                if intended.remove(&route) {
+                    swaps.enqueue(self.swap_to_assignee(&route));
+                }
+            } else if is_unconfirmed {
+                // No read has confirmed this route since it last moved, so swap it even if all reads fail.
+                let record = swaps.record_mut(&route);
+                record.needs_swap();
+                record.set_urgent(route.is_elastic());
+            }
+        }
+        intended.into_iter().for_each(|route| swaps.record_mut(route).settle());
+        swaps
+    }
+
+    fn swap_to_assignee(&self, route: &RouteKey) -> Option<Swap> {
+        self.swap_to(route, self.assignee_of(route))
+    }
+
+    pub(crate) fn own(&mut self, now: Now, mut o: Box<Owning>, out: &mut Vec<Effect>) -> Stage {
+        if o.move_times.address.is_none() && self.has_addresses(now) {
+            o.move_times.address = Some(now.time);
+        }
+        o.swaps.follow_ledger(&self.ledger.unsettled);
+        self.follow_assignment(now.time, &mut o, out);
+        // Decide on a handover before sending any swaps. A handover closes the gate immediately, which would block the
+        // swaps sent in the same step.
+        let facts = self.facts();
+        if let Some(plan) = self.due_handover(&facts, &mut o) {
+            return self.begin_handover(now, o, plan, out);
+        }
+        self.review_assignment(now, &facts, &mut o, out);
+        self.reopen_inherited_moves(&facts, &mut o);
+        self.repeat_failed_swaps(now, &mut o, out);
+        self.swap(now, &mut o, out);
+        self.record_what_ended(now, &mut o, out);
+        Stage::Owning(o)
+    }
+
+    /// Updates the owner's timers, and returns the handover to start now, if any.
+    fn due_handover(&self, facts: &Facts<'_>, o: &mut Owning) -> Option<HandoverPlan> {
+        let now = facts.now;
+        let (routes, is_advancing) = (self.route_states(facts, o), o.swaps.is_advancing(now, STRANDED_LIMIT));
+        o.stranded.follow(facts, &routes, is_advancing);
+        o.fit_since.follow(facts);
+        if now < o.leave_at || !self.has_lease(now) {
+            return None;
+        }
+        facts.due_handover(&Self::owner_state(o, routes))
+    }
+
+    /// Resets the swap state of each route whose assigned assignee has changed in the ledger.
+    fn follow_assignment(&mut self, now: Time, o: &mut Owning, out: &mut Vec<Effect>) {
+        let Some(changed) = o.assigner.follow(now, &self.ledger.assignment, &self.settings.me, out) else {
+            return;
+        };
+        o.swaps.cancel(&changed);
+        for route in self.managed_routes().into_iter().filter(|route| changed.contains(&route.resource())) {
+            let destination = self.destination(&route, self.assignee_of(&route));
+            o.swaps.record_mut(&route).on_reassigned(now, destination.as_ref().map(|to| &to.eni));
+            // If the route may already be correct, wait for a read before swapping it. This also applies if its table
+            // was added after the last read.
+            let observed = self.routes.observed_from(o.since).zip(destination);
+            let may_be_right = observed.is_some_and(|(observed, to)| {
+                let is_unread = !route.is_elastic() && !observed.routes.contains_key(&route);
+                is_unread || observed.leads_to(&route, &to)
+            });
+            let is_doubtful = o.swaps.distrusts_read_of(&route, now);
+            let record = o.swaps.record_mut(&route);
+            let needs_call = !may_be_right || is_doubtful || record.is_in_flight();
+            if needs_call && record.progress() == Some(Progress::NotAccepted) {
+                record.set_urgent(true);
+            }
+        }
+        (o.in_sync, o.has_to_correct) = (false, true);
+        self.routes.restart_read(now);
+    }
+
+    /// Schedules a swap for the routes that the previous owner may have left on a member that fails or departs.
+    fn reopen_inherited_moves(&self, facts: &Facts<'_>, o: &mut Owning) {
+        // A swap can reset connections, so it waits for the reads wherever the choice would leave the clients alone.
+        let should_leave = |resource: &Resource, holder: &Name, assignee: &Name| {
+            let is_kept = self.standings.get(holder).is_some_and(|record| {
+                (facts.is_paused() && record.stays_in_pause())
+                    || (matches!(resource, Resource::ElasticIp(_)) && facts.keeps_elastic_ips(holder, record))
+            });
+            !is_kept && self.standings.gives_way(holder, assignee)
+        };
+        let doubtful = o.inherited.take_doubtful(facts.now, &self.ledger.assignment, should_leave);
+        if doubtful.is_empty() {
+            return;
+        }
+        for route in self.managed_routes().iter().filter(|route| doubtful.contains(&route.resource())) {
+            if o.swaps.record_mut(route).reopen(o.since) {
+                (o.in_sync, o.has_to_correct) = (false, true);
+            }
+        }
+    }
+}

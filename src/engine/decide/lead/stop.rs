@@ -1,0 +1,234 @@
+//! Graceful shutdown: the member hands over, waits until clients no longer need it, and exits.
+//!
+//! If only vipd stops, the kernel keeps forwarding and HAProxy keeps serving. If the whole host shuts down, forwarding
+//! and HAProxy stop too, so vipd delays its exit until no client needs the host. This works because the service manager
+//! stops HAProxy and the network only after vipd has exited.
+
+use std::time::Duration;
+
+use crate::decide::timing::{ADDRESS_LINGER, LAST_ROUTE_WAIT, STOP_DEADLINE, STOP_RETRY};
+use crate::decide::{
+    Answer, Effect, Engine, Notice, Refusal, Request, RequestId, Requested, RequestedBy, TransferMode,
+    WhilePaused,
+};
+use crate::ledger::Cause;
+use vipd_model::route::ASSOCIATION_LAG;
+use vipd_model::{Routing, Time};
+
+/// The request id for the handover at shutdown. It cannot collide with the driver's ids, which count up from 0.
+pub(crate) const STOP_REQUEST: RequestId = RequestId(u64::MAX);
+
+/// What is about to stop.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Stop {
+    Daemon,
+    Host,
+}
+
+/// Why the process exits now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exit {
+    Complete,
+    AllHostsStop,
+    /// The deadline has passed. The routes have moved, but the address is still on the interface.
+    WithAddress,
+    /// The deadline has passed, and routes may still lead here.
+    WithRoutes,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stopping {
+    what: Stop,
+    pub(crate) since: Time,
+    /// Until this time, client packets may still arrive here, because a route or an Elastic IP recently pointed at this
+    /// host.
+    routed_until: Time,
+    handover: Handover,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Handover {
+    Due(Time),
+    Requested,
+    /// The handover is done, not needed, or refused for good.
+    Ended,
+}
+
+impl Stopping {
+    /// Returns the shutdown state after a stop signal. A repeated signal changes nothing, except that it can escalate
+    /// `Stop::Daemon` to `Stop::Host`.
+    pub(crate) fn on_signal(before: Option<Self>, now: Time, what: Stop) -> Self {
+        let first = Self { what, since: now, routed_until: now, handover: Handover::Due(now) };
+        before.map_or(first, |before| Self { what: before.what.max(what), ..before })
+    }
+
+    pub(crate) fn take_due_handover(&mut self, now: Time) -> bool {
+        let is_due = matches!(self.handover, Handover::Due(at) if now >= at);
+        if is_due {
+            self.handover = Handover::Requested;
+        }
+        is_due
+    }
+}
+
+impl Engine {
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.is_some()
+    }
+
+    pub fn is_host_stopping(&self) -> bool {
+        self.stopping.is_some_and(|stopping| stopping.what == Stop::Host)
+    }
+
+    pub(crate) fn stop_request(&self) -> Request {
+        let reason = Cause::Stop.reason(&self.settings.me, "");
+        let what = Requested::Transfer { to: None, reason, mode: TransferMode::Do, by: RequestedBy::Member };
+        Request {
+            id: STOP_REQUEST,
+            what,
+            while_paused: WhilePaused::Move,
+            // If only vipd stops, its HAProxy goes on serving, so the clients need not settle for less.
+            is_forced: self.is_host_stopping(),
+            deadline: self.now + STOP_DEADLINE,
+        }
+    }
+
+    /// Returns the shutdown state after a step. `answer` is the response to the handover request, if the step produced
+    /// one.
+    pub(crate) fn next_stopping(
+        &self,
+        stopping: Stopping,
+        answer: Option<Result<Answer, Refusal>>,
+        out: &mut Vec<Effect>,
+    ) -> Stopping {
+        let handover = match answer {
+            Some(Err(refusal)) if self.is_temporary(&refusal) => {
+                if let Refusal::UnderWay(to) = refusal {
+                    out.push(Effect::Report(Notice::StopWaits { to }));
+                }
+                Handover::Due(self.now + STOP_RETRY)
+            }
+            Some(answer) => {
+                out.push(Effect::Report(Notice::StopHandover(answer.map(drop))));
+                Handover::Ended
+            }
+            // Hand over again if this member has become the owner again. That can happen if its successor fails while
+            // this member is still waiting for its last clients.
+            None if stopping.handover == Handover::Ended
+                && self.is_last_owner()
+                && self.serves_last_clients() =>
+            {
+                Handover::Due(self.now)
+            }
+            None => stopping.handover,
+        };
+        Stopping { handover, ..stopping }
+    }
+
+    /// Returns true if a stopping member should retry its handover after `refusal`.
+    fn is_temporary(&self, refusal: &Refusal) -> bool {
+        match refusal {
+            // `NoClaim` means that this member has just been elected or has just begun to hand over. In both cases a
+            // member will claim the VIP soon.
+            Refusal::UnderWay(_) | Refusal::NoClaim => true,
+            Refusal::NotLeader => self.is_last_owner(),
+            // Retry if the other members have just restarted, because one of them will soon be able to take over.
+            Refusal::Nobody(_) | Refusal::NobodyFit(_) if self.facts().expects_candidate() => true,
+            Refusal::NotInSync(_) => false,
+            _ => self.is_last_owner() && self.serves_last_clients(),
+        }
+    }
+
+    pub(crate) fn due_exit(&self) -> Option<Exit> {
+        let stopping = self.stopping?;
+        if self.do_all_hosts_stop() {
+            return Some(Exit::AllHostsStop);
+        }
+        if self.serves_last_clients() {
+            return None;
+        }
+        let has_handed_over = stopping.handover == Handover::Ended;
+        let may_leave_address = self.addresses().is_empty() || self.may_end_with_address(self.now);
+        if has_handed_over && (self.is_last_owner() || (may_leave_address && !self.needs_substitute())) {
+            return Some(Exit::Complete);
+        }
+        // If every route has moved, extend the deadline, because the address is kept for another `ADDRESS_LINGER`.
+        let has_moved_away = has_handed_over && !self.ledger.is_out_of_sync() && !self.needs_substitute();
+        let (extension, exit) = if has_moved_away {
+            (ADDRESS_LINGER * 2, Exit::WithAddress)
+        } else {
+            (Duration::ZERO, Exit::WithRoutes)
+        };
+        (self.now >= stopping.since + STOP_DEADLINE + extension).then_some(exit)
+    }
+
+    /// Returns true if this member made the latest claim, even if it is no longer the leader.
+    fn is_last_owner(&self) -> bool {
+        self.ledger.owner() == Some(&self.settings.me)
+    }
+
+    /// Returns the shutdown state, with `routed_until` extended if a route or an Elastic IP may still point at this
+    /// host.
+    pub(crate) fn with_extended_route_wait(&self) -> Option<Stopping> {
+        let (stopping, me) = (self.stopping?, &self.settings.me);
+        let has_route = self.ledger.possibly_routed().any(|owner| owner == me)
+            || self.ledger.assignment.may_have_table(me);
+        let lag = if self.may_have_elastic_ip() {
+            Some(ASSOCIATION_LAG)
+        } else {
+            has_route.then_some(LAST_ROUTE_WAIT)
+        };
+        let until = lag.map_or(stopping.routed_until, |lag| stopping.routed_until.max(self.now + lag));
+        Some(Stopping { routed_until: until, ..stopping })
+    }
+
+    /// Returns true if this host and all other hosts that could serve are shutting down. In that case, delaying the
+    /// exit would not help any client.
+    fn do_all_hosts_stop(&self) -> bool {
+        if !self.is_host_stopping() {
+            return false;
+        }
+        let others =
+            self.raft.members().map(|(_, member)| member).filter(|member| member.name != self.settings.me);
+        let mut proxies = others.filter(|member| !member.witness);
+        proxies.all(|member| self.peers.get(&member.name).is_some_and(|peer| peer.is_host_stopping))
+    }
+
+    fn may_have_elastic_ip(&self) -> bool {
+        let (me, ledger) = (&self.settings.me, &self.ledger);
+        let follows_owner =
+            !self.elastic_ips().is_empty() && ledger.possibly_routed().any(|owner| owner == me);
+        ledger.assignment.may_have_elastic_ip(me) || (follows_owner && !ledger.assignment.has_elastic_ips())
+    }
+
+    /// Returns true if this member should delay its exit because its routes are about to be reassigned.
+    fn needs_substitute(&self) -> bool {
+        let (me, assignment) = (&self.settings.me, &self.ledger.assignment);
+        let keeps =
+            || self.standings.get(me).is_some_and(|record| self.facts().keeps_elastic_ips(me, record));
+        let has_to_move = assignment.may_have_table(me) || (assignment.may_have_elastic_ip(me) && !keeps());
+        has_to_move && self.standings.iter().any(|(other, _)| self.standings.gives_way(me, other))
+    }
+
+    /// Returns true if the host is shutting down but should wait for its remaining clients. The wait lets them move
+    /// to another member, so it is skipped if no such member stays up.
+    ///
+    /// An owner whose handover has failed waits too, because a retry may succeed.
+    fn serves_last_clients(&self) -> bool {
+        let Some(stopping) = self.stopping.filter(|stopping| stopping.what == Stop::Host) else {
+            return false;
+        };
+        let (now, facts) = (self.now, self.facts());
+        let has_successor = facts
+            .members
+            .others
+            .iter()
+            .any(|member| member.is_reporting() && !member.is_host_stopping() && !member.agreed.witness);
+        let relay = self.relay_status(now, &self.settings.me);
+        let is_uncounted =
+            self.routing() == Routing::Zonal && self.is_forwarding_ready() && !self.has_counted_connections();
+        let is_needed =
+            relay.has_traffic || relay.remaining.is_some() || is_uncounted || now < stopping.routed_until;
+        is_needed && has_successor && now.since(stopping.since) < self.settings.tunable.shutdown_wait
+    }
+}

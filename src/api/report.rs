@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::words::HealthState;
 use crate::proto;
-use vipd_model::{Backends, Declared, DeclaredPart, Disk, Health, Lack, Part, PartState, ProxiesDown};
+use vipd_model::{Declared, DeclaredPart, Disk, Health, Lack, Part, PartState};
 
 /// How many declared ports get an entry of their own. An entry takes six times the space of a number.
 const PORT_ENTRIES_MAX: usize = 64;
@@ -30,23 +30,6 @@ pub fn read_health(member: &proto::Member) -> Health {
         HealthState::Healthy => Health::Healthy,
         HealthState::Unhealthy => Health::Unhealthy(member.health_reason.clone()),
         HealthState::Unknown => Health::Unknown(member.health_reason.clone()),
-    }
-}
-
-pub fn backends(down: &ProxiesDown) -> proto::Backends {
-    let Backends { has_server, up, down: failed, missing, on_backups, others_down, are_some_unknown, .. } =
-        down.backends.clone();
-    let [up, failed, missing, on_backups] = [up, failed, missing, on_backups].map(Vec::from_iter);
-    proto::Backends {
-        has_server,
-        up,
-        down: failed,
-        missing,
-        on_backups,
-        others_down: Vec::from_iter(others_down),
-        some_unknown: are_some_unknown,
-        // A change of this field sends the report at once, and with it the reason why the member is not in service.
-        required_unchecked: !down.backends.unchecked.is_empty() || !down.backends.restored.is_empty(),
     }
 }
 

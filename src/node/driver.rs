@@ -40,9 +40,10 @@ use self::lease_low::LeaseLow;
 use self::log::Lasting;
 use self::parts::Parts;
 use crate::metrics::Metrics;
-use crate::report::{LastExit, Report};
+use crate::report::Received;
 use crate::rpc::admin_handler::Query;
 use crate::rpc::http::Readiness;
+use crate::rpc::status::LastExit;
 use crate::rpc::status::{LocalHost, View};
 use crate::systemd::Pulse;
 use vipd_api::proto;
@@ -110,7 +111,7 @@ pub struct Driver<C, N> {
     waiting: BTreeMap<RequestId, oneshot::Sender<Result<Answer, Refusal>>>,
     next_request: u64,
     /// Each member's last report, as it arrived and as the engine got it.
-    last_reports: BTreeMap<Name, Report>,
+    last_reports: BTreeMap<Name, Received>,
     heard: Heard,
     /// The last exit of each other member's process.
     exits: BTreeMap<Name, LastExit>,

@@ -3,11 +3,12 @@
 mod size;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 pub use self::size::{REPORT_MAX_BYTES, truncate_report};
@@ -30,29 +31,6 @@ pub type Heard = BTreeMap<Name, (Time, Arc<proto::Member>)>;
 /// packet.
 const RECENT: usize = 3;
 
-/// Whether the member still serves connections as a former owner.
-fn has_connections(report: &proto::Member) -> bool {
-    report.relay.as_ref().is_some_and(|relay| relay.connections > 0)
-}
-
-/// Whether the report has changed in a field that affects the other members' decisions.
-fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
-    let fitness = |m: &proto::Member| {
-        (m.haproxy_absent, m.socket_moved, m.serves_some_vips, m.proxies_down, m.failure_spread_ms)
-    };
-    let state = |m: &proto::Member| {
-        (m.vip_local, m.has_other_vips, m.quarantined, m.stopping, m.host_stopping, has_connections(m))
-    };
-    (fitness(old), state(old)) != (fitness(new), state(new))
-        || (&old.health, &old.not_eligible, &old.cloud_error, &old.routing)
-            != (&new.health, &new.not_eligible, &new.cloud_error, &new.routing)
-        || (&old.backends, &old.declared, &old.blockers) != (&new.backends, &new.declared, &new.blockers)
-        || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
-            != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
-        || (&old.revocation_lists, &old.revocation_digest, &old.certificate_serial)
-            != (&new.revocation_lists, &new.revocation_digest, &new.certificate_serial)
-}
-
 fn missed(report: &proto::Member) -> impl Iterator<Item = &String> {
     report.contacts.iter().filter(|contact| contact.missed).map(|contact| &contact.member)
 }
@@ -69,15 +47,14 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// Replaces this member's report. The report is sent at once if the change affects other members' decisions.
-    pub fn set(&self, mine: proto::Member) {
+    /// Replaces this member's report. The report is sent at once if `is_news` holds for the old one and the new one.
+    pub fn set(&self, mine: proto::Member, is_news: fn(&proto::Member, &proto::Member) -> bool) {
         let mine = truncate_report(mine);
-        let mut old = self.mine.lock().unwrap_or_else(PoisonError::into_inner);
-        let urgent = is_news(&old, &mine);
-        *old = mine;
-        if urgent {
+        let mut old = self.mine.lock();
+        if is_news(&old, &mine) {
             self.changed.notify_one();
         }
+        *old = mine;
     }
 
     /// Sends this member's report without waiting for the next round.
@@ -118,7 +95,7 @@ impl Reports {
     }
 
     pub(super) fn mine(&self) -> proto::Member {
-        self.mine.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.mine.lock().clone()
     }
 
     /// Stores a member's report. The caller must have verified the sender. If the report arrived as the response to our
@@ -155,14 +132,16 @@ impl Reports {
 impl Reports {
     /// Records a round trip. Returns the shortest of the last `RECENT` round trips, once there are that many.
     fn least(&self, name: &Name, took: Duration) -> Option<f64> {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         let of_this = recent.entry(name.clone()).or_default();
         of_this.push_back(millis(took));
         if of_this.len() > RECENT {
             of_this.pop_front();
         }
-        let least = of_this.iter().copied().reduce(f64::min);
-        least.filter(|_| of_this.len() == RECENT)
+        if of_this.len() < RECENT {
+            return None;
+        }
+        of_this.iter().copied().reduce(f64::min)
     }
 
     /// Clears a member's round-trip time after a failed request. Otherwise `status` would conclude that the member's
@@ -195,7 +174,7 @@ impl Reports {
             heard.retain(|member, _| stays(member));
             heard.len() != before
         });
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner).retain(|member, _| stays(member));
+        self.recent.lock().retain(|member, _| stays(member));
     }
 }
 

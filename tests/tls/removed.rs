@@ -48,7 +48,10 @@ impl Process {
         // What the daemon does, which is not there.
         runtime.spawn(running.group.watch());
         // Without a name nobody takes its reports.
-        running.group.reports().set(proto::Member { name: NAMES[at].into(), ..Default::default() });
+        running
+            .group
+            .reports()
+            .set(proto::Member { name: NAMES[at].into(), ..Default::default() }, |_, _| false);
         Self { runtime: Some(runtime), running }
     }
 

@@ -1,9 +1,9 @@
 //! Collects the engine state that the decisions in `choice/` need, and exposes their results to `status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::eligible::objections::TargetFilter;
-use super::choice::evidence::members::{Access, MemberState, Members, Report, is_healthy};
+use super::choice::evidence::members::{Access, MemberState, Members, PeerRef, is_healthy};
 use super::choice::evidence::strikes::Failure;
 use super::choice::place::owner::{OwnerState, Waits};
 use super::choice::place::reasons::Staying;
@@ -44,14 +44,14 @@ impl Engine {
         let me = &self.settings.me;
         let others = self.raft.members().filter(|(_, member)| member.name != *me);
         let others = others.map(|(id, member)| {
-            self.member_state(id, member, self.peers.get(&member.name).map(Report::Received))
+            self.member_state(id, member, self.peers.get(&member.name).map(PeerRef::Received))
         });
         let own = self.raft.member(me).unwrap_or(&self.settings.tunable.own);
         Members {
             local: self.member_state(
                 self.settings.my_incarnation,
                 own,
-                Some(Report::Own(Box::new(self.own_report()))),
+                Some(PeerRef::Own(Box::new(self.own_state()))),
             ),
             others: others.collect(),
         }
@@ -61,7 +61,7 @@ impl Engine {
         &self,
         id: Incarnation,
         agreed: &'a Member,
-        report: Option<Report<'a>>,
+        report: Option<PeerRef<'a>>,
     ) -> MemberState<'a> {
         let name = &agreed.name;
         MemberState {
@@ -80,46 +80,6 @@ impl Engine {
             knows_private_ips: self.elastic_ips().iter().any(|ip| self.private_ip(name, ip).is_some()),
             contact: self.contact_with(name),
             refuses_probes: self.contacts.view().refusing.contains(name),
-        }
-    }
-
-    /// This member's own report, with only the fields that are used to judge a member.
-    fn own_report(&self) -> Peer {
-        Peer {
-            reachable: true,
-            health: self.fitness(),
-            applied: self.applied,
-            ineligible: self.ineligible_apart_from_drain().map(|why| why.to_string()),
-            has_addresses: self.has_other_vips(),
-            serves_some: self.serves_some(),
-            refused: self.refused_vips(),
-            cut_off: self.cut_off().map(ToString::to_string),
-            denied: self
-                .permissions
-                .denials()
-                .map(|(table, denied)| (table.clone(), denied.why.to_string()))
-                .collect(),
-            disk: self.disk.problem(),
-            is_stopping: self.is_stopping(),
-            port_finding: self.closed_port().map(|(_, finding)| finding),
-            is_host_stopping: self.is_host_stopping(),
-            notice: self.host_notice(),
-            failure_spread: self.failure_spread(),
-            proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
-            has_unknown_backends: self.checkup.proxies_down.iter().any(|down| down.backends.are_some_unknown),
-            on_backups: self
-                .checkup
-                .proxies_down
-                .iter()
-                .flat_map(|down| down.backends.on_backups.clone())
-                .collect(),
-            are_all_proxies_down: self.checkup.proxies_down.as_ref().is_some_and(|down| down.is_total),
-            has_server: self.checkup.proxies_down.as_ref().and_then(|down| down.backends.has_server),
-            declared: self.declared.clone(),
-            is_full: self.checkup.busy.is_some(),
-            has_socket_moved: self.has_socket_moved(),
-            service_ports: self.service_ports().to_vec(),
-            ..Peer::default()
         }
     }
 
@@ -296,11 +256,17 @@ impl Engine {
     }
 
     /// The other members that report to this one, are healthy, and may own the VIP.
-    pub fn healthy_peers(&self) -> Vec<&Name> {
+    pub(super) fn healthy_peers(&self) -> BTreeSet<Name> {
         let may_own = |name: &&Name| **name != self.settings.me && !self.ledger.drained.contains(*name);
         let reports_health = |name: &&Name| {
             self.peers.get(*name).is_some_and(|report| is_healthy(report, self.reported_access(report)))
         };
-        self.raft.members().map(|(_, member)| &member.name).filter(may_own).filter(reports_health).collect()
+        self.raft
+            .members()
+            .map(|(_, member)| &member.name)
+            .filter(may_own)
+            .filter(reports_health)
+            .cloned()
+            .collect()
     }
 }

@@ -96,7 +96,7 @@ pub use peers::presence::absent_after;
 pub use peers::stalls::Stalls;
 pub use raft_view::{RaftView, Role};
 pub use relay_plan::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayView, Sockets};
-pub use report::Peer;
+pub use report::{Aws, Forwarding, Haproxy, Peer, Report, Requests};
 pub use settings::{Settings, Tunable};
 pub use vipd_model::route::Fenced;
 
@@ -129,10 +129,7 @@ use relay_plan::Relay;
 use timing::{BUSY_TICK, IDLE_TICK, REST_TICK};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::Explanation;
-use vipd_model::{
-    Checkup, Declared, Disk, Epoch, Health, HostNotice, Incarnation, Ineligible, Name, Routing, Term, Time,
-    Vip,
-};
+use vipd_model::{Checkup, Declared, Disk, Epoch, Health, Ineligible, Name, Routing, Term, Time, Vip};
 
 /// Makes the decisions of one member.
 #[derive(Debug)]
@@ -319,16 +316,6 @@ impl Engine {
 
 /// Read access for `status` and the metrics.
 impl Engine {
-    /// AWS's most urgent notice for this host.
-    pub fn host_notice(&self) -> Option<HostNotice> {
-        self.host_notices.worst()
-    }
-
-    /// The id of this member's data directory.
-    pub fn incarnation(&self) -> Incarnation {
-        self.settings.my_incarnation
-    }
-
     pub fn raft(&self) -> &RaftView {
         &self.raft
     }
@@ -342,10 +329,6 @@ impl Engine {
         if self.ledger.assignment.is_zonal { Routing::Zonal } else { Routing::Single }
     }
 
-    pub fn applied(&self) -> u64 {
-        self.applied
-    }
-
     pub fn health(&self) -> &Health {
         &self.checkup.health
     }
@@ -354,15 +337,11 @@ impl Engine {
         &self.checkup
     }
 
-    pub fn disk(&self) -> &Disk {
-        &self.disk
-    }
-
     pub fn peers(&self) -> &BTreeMap<Name, Peer> {
         &self.peers
     }
 
-    pub fn addresses(&self) -> &BTreeSet<Vip> {
+    fn addresses(&self) -> &BTreeSet<Vip> {
         self.addresses.present()
     }
 
@@ -399,7 +378,7 @@ impl Engine {
     }
 
     /// Why this member must not own the VIP, apart from an operator's drain.
-    pub fn ineligible_apart_from_drain(&self) -> Option<Ineligible> {
+    fn ineligible_apart_from_drain(&self) -> Option<Ineligible> {
         if self.is_witness(&self.settings.me) {
             return Some(Ineligible::Witness);
         }
@@ -420,7 +399,7 @@ impl Engine {
     }
 
     /// What is wrong with the network interface, if that is why this member must not own the VIP.
-    pub fn interface_problem(&self) -> Option<&Explanation> {
+    fn interface_problem(&self) -> Option<&Explanation> {
         self.eni_problem
             .as_ref()
             .filter(|_| matches!(self.ineligible_apart_from_drain(), Some(Ineligible::Host(_))))

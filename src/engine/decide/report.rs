@@ -1,16 +1,31 @@
-//! What the engine knows about another member from its reports.
+//! How a member describes itself. [`Engine::report`] is the only such description: the other members get it, `status` and
+//! the gauges explain it, and the choice judges the local member by it as it judges the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use super::{Contact, PortFinding, RelayReport};
+use super::{Contact, Engine, PortFinding, RelayReport, RelayStatus, Tally, WithoutServers};
+use vipd_model::route::Explanation;
 use vipd_model::{
-    AllocationId, Declared, DiskProblem, EniId, Health, HostNotice, Incarnation, Member, Name, Release,
+    AllocationId, Declared, Disk, DiskProblem, EniId, Health, HostNotice, Incarnation, Member, Name, Release,
     Resource, RouteKey, Routing, Time, Vip,
 };
 
-/// The last report from another member, and whether that member is still sending reports.
+/// What a member reports. The engine decides by `peer` alone, and the other fields explain it to operators.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Report {
+    pub peer: Peer,
+    pub haproxy: Haproxy,
+    pub requests: Requests,
+    pub aws: Aws,
+    pub forwarding: Forwarding,
+    pub disk: Disk,
+    /// True if every VIP is on the interface. In a cluster without VIPs, true if the member has an Elastic IP.
+    pub has_vip: bool,
+}
+
+/// The part of a report by which the engine decides, and whether its sender is still sending reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Peer {
     pub reachable: bool,
@@ -94,6 +109,219 @@ pub struct Peer {
     pub port_finding: Option<PortFinding>,
     /// The most urgent AWS notice for the peer's host.
     pub notice: Option<HostNotice>,
+}
+
+/// The details of a member's health.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Haproxy {
+    /// A check of HAProxy itself does not pass.
+    pub is_blamed: bool,
+    /// The limit that keeps new clients waiting.
+    pub busy: Option<String>,
+    /// Why a health check cannot look at HAProxy.
+    pub blind_check: Option<String>,
+    /// Describes the frontends and backends that do not work.
+    pub why_down: Option<String>,
+    /// The older and the newer process, while two accept clients.
+    pub two_processes: Option<[u32; 2]>,
+    /// The service port that no other member reaches.
+    pub closed_port: Option<u16>,
+    /// The required backends, by the state that HAProxy shows.
+    pub backends_up: BTreeSet<String>,
+    pub backends_down: BTreeSet<String>,
+    pub backends_missing: BTreeSet<String>,
+    /// The newest process has not checked the servers of a required backend yet.
+    pub has_unchecked_backend: bool,
+}
+
+/// What HAProxy's counters say about the clients' requests. `Rejections` in `admin.proto` describes each field.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Requests {
+    pub stays_full: bool,
+    pub delay: Option<String>,
+    pub serves_nobody: bool,
+    pub idle_without_servers: bool,
+    pub failing_backends: u32,
+    pub turning_away: Vec<String>,
+    pub broken: Vec<String>,
+    pub failing_in_a_row: Vec<String>,
+    pub failing_frontends: Vec<(String, Tally)>,
+    pub fails_kept_connections: bool,
+    pub broken_by_reload: Option<String>,
+    pub reload_untested: bool,
+    pub rows_unread: bool,
+    pub statistics_too_large: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Aws {
+    /// Explains [`Peer::ineligible`], if the network interface is the reason.
+    pub interface_problem: Option<Explanation>,
+    /// Explains [`Peer::cut_off`].
+    pub cut_off: Option<Explanation>,
+    /// The latest error, if EC2 answers only with errors.
+    pub failure: Option<Explanation>,
+    /// Explains [`Peer::denied`], and says when EC2 last denied each resource.
+    pub denials: BTreeMap<Resource, (Explanation, Time)>,
+    /// `vip.elastic_ips`, in the order of the file.
+    pub elastic_ips: Vec<AllocationId>,
+    /// The clients of an Elastic IP may arrive, also just after it has left.
+    pub gets_elastic_ip_clients: bool,
+}
+
+/// The details of [`Peer::relay`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Forwarding {
+    pub status: RelayStatus,
+    /// With zonal routing: the member has counted its connections since it lost its last route.
+    pub has_counted: bool,
+    /// How long packets kept arriving after EC2 had shown the last move away. `None` until a move with traffic.
+    pub route_lag: Option<Duration>,
+}
+
+impl Engine {
+    /// Describes this member. The engine does not know of the quarantine, so the caller sets [`Peer::quarantined`].
+    pub fn report(&self, now: Time) -> Report {
+        let me = &self.settings.me;
+        let requests = self.own_requests();
+        let allowed = self.permissions().iter().filter(|(_, permission)| permission.denied.is_none());
+        let peer = Peer {
+            heard: now,
+            says: Some((self.settings.my_incarnation, self.settings.tunable.own.clone())),
+            eni: self.settings.eni.clone(),
+            zone_id: self.settings.zone_id.clone(),
+            routing: Some(self.settings.tunable.routing),
+            private_ips: self.private_ips.known(),
+            others_down: self.own_proxies().map_or_default(|proxies| proxies.others_down.clone()),
+            fails_clients: requests.failing_backends > 0,
+            reached: self.reached(),
+            allowed: allowed.map(|(resource, permission)| (resource.clone(), permission.at)).collect(),
+            wrong_routes: self
+                .wrong_routes()
+                .map(|(route, target)| (route.clone(), target.clone()))
+                .collect(),
+            relay: self.relay_report(now),
+            leads_without_quorum: self.leads_without_quorum(now),
+            healthy_peers: self.healthy_peers(),
+            contacts: self.contacts(),
+            ..self.own_state()
+        };
+        let forwarding = Forwarding {
+            status: self.relay_status(now, me),
+            has_counted: self.has_counted_connections(),
+            route_lag: self.relay.route_lag(),
+        };
+        let has_vip = match self.settings.vips.as_slice() {
+            [] => self.is_assignee(),
+            vips => vips.iter().all(|vip| self.addresses().contains(vip)),
+        };
+        Report {
+            peer,
+            haproxy: self.own_haproxy(),
+            requests,
+            aws: self.own_aws(),
+            forwarding,
+            disk: self.disk.clone(),
+            has_vip,
+        }
+    }
+
+    /// The fields of the report by which the choice judges the local member. Each step needs them several times, so the
+    /// other fields are left at their defaults.
+    pub(super) fn own_state(&self) -> Peer {
+        let down = self.checkup.proxies_down.as_ref();
+        let proxies = self.own_proxies();
+        let denials = self.permissions.denials();
+        Peer {
+            reachable: true,
+            // `fitness` covers more than HAProxy's health. For example, a member that cannot add the VIP to its interface
+            // is as useless as a member whose HAProxy is dead.
+            health: self.fitness(),
+            applied: self.applied,
+            // All members know from the ledger who is drained.
+            ineligible: self.ineligible_apart_from_drain().map(|why| why.to_string()),
+            has_addresses: self.has_other_vips(),
+            serves_some: self.serves_some(),
+            refused: self.refused_vips(),
+            cut_off: self.cut_off().map(ToString::to_string),
+            denied: denials.map(|(resource, denied)| (resource.clone(), denied.why.to_string())).collect(),
+            disk: self.disk.problem(),
+            is_stopping: self.is_stopping(),
+            is_host_stopping: self.is_host_stopping(),
+            notice: self.host_notices.worst(),
+            failure_spread: self.failure_spread(),
+            proxies_down: down.map(|down| down.count),
+            has_unknown_backends: down.is_some_and(|down| down.backends.are_some_unknown),
+            on_backups: proxies.map_or_default(|proxies| proxies.on_backups.clone()),
+            are_all_proxies_down: proxies.is_some_and(|proxies| proxies.are_all_down),
+            has_server: proxies.and_then(|proxies| proxies.has_server),
+            declared: self.declared.clone(),
+            is_full: self.checkup.busy.is_some(),
+            has_socket_moved: self.has_socket_moved(),
+            service_ports: self.service_ports().to_vec(),
+            port_finding: self.closed_port().map(|(_, finding)| finding),
+            ..Peer::default()
+        }
+    }
+
+    fn own_haproxy(&self) -> Haproxy {
+        let why_down = self.why_proxies_fail();
+        let backends = self.checkup.proxies_down.as_ref().map(|down| &down.backends);
+        Haproxy {
+            is_blamed: self.checkup.blames_haproxy,
+            busy: self.checkup.busy.clone(),
+            blind_check: self.checkup.blind_check.clone(),
+            why_down: (!why_down.is_empty()).then_some(why_down),
+            two_processes: self.checkup.two_processes,
+            closed_port: self.closed_port().map(|(port, _)| port),
+            backends_up: backends.map_or_default(|all| all.up.clone()),
+            backends_down: backends.map_or_default(|all| all.down.clone()),
+            backends_missing: backends.map_or_default(|all| all.missing.clone()),
+            has_unchecked_backend: backends
+                .is_some_and(|all| !all.unchecked.is_empty() || !all.restored.is_empty()),
+        }
+    }
+
+    fn own_requests(&self) -> Requests {
+        Requests {
+            stays_full: self.stays_full(),
+            delay: self.lasting_delay().map(str::to_owned),
+            serves_nobody: self.is_haproxy_useless(),
+            idle_without_servers: self.without_servers() == Some(WithoutServers::Unknown),
+            failing_backends: u32::try_from(self.failing_backends().len()).unwrap_or(u32::MAX),
+            turning_away: self.rejecting_backends().cloned().collect(),
+            broken: self.broken_backends().cloned().collect(),
+            failing_in_a_row: self.backends_failing_in_a_row().cloned().collect(),
+            failing_frontends: self.failing_frontends().map(|(name, tally)| (name.clone(), tally)).collect(),
+            fails_kept_connections: self.fails_kept_connections(),
+            broken_by_reload: self.broken_by_reload().cloned(),
+            reload_untested: self.is_reload_untested(),
+            rows_unread: self.checkup.are_rows_unread,
+            statistics_too_large: self.checkup.are_statistics_too_large,
+        }
+    }
+
+    fn own_aws(&self) -> Aws {
+        let denials = self.permissions().iter().filter_map(|(resource, permission)| {
+            Some((resource.clone(), (permission.denied.as_ref()?.why.clone(), permission.at)))
+        });
+        Aws {
+            interface_problem: self.interface_problem().cloned(),
+            cut_off: self.cut_off().cloned(),
+            failure: self.ec2_failure().cloned(),
+            denials: denials.collect(),
+            elastic_ips: self.settings.elastic_ips.clone(),
+            gets_elastic_ip_clients: self.gets_elastic_ip_clients(),
+        }
+    }
+}
+
+impl Report {
+    /// Explains [`Peer::ineligible`].
+    pub fn ineligibility(&self) -> Explanation {
+        let reason = self.peer.ineligible.as_deref().unwrap_or_default();
+        self.aws.interface_problem.clone().unwrap_or_else(|| Explanation::of_text(reason))
+    }
 }
 
 impl Peer {

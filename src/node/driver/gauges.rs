@@ -10,7 +10,7 @@ use vipd_api::proto::{Member, RelayState, Route, Status};
 use vipd_api::relay::{forwarding, has_relay, targets};
 use vipd_api::routes::is_leftover;
 use vipd_api::verdict::Verdict;
-use vipd_engine::decide::{Engine, Role};
+use vipd_engine::decide::{Engine, PortFinding, Report, Role};
 use vipd_model::{DiskProblem, NoticeKind, Routing};
 use vipd_runtime::clock;
 use vipd_transport::tls::Lifetime;
@@ -18,6 +18,7 @@ use vipd_transport::tls::Lifetime;
 /// What the gauges are read from.
 pub(super) struct Snapshot<'a> {
     pub(super) view: View<'a>,
+    pub(super) report: Report,
     pub(super) lifelines: usize,
     pub(super) lease_lowest: Duration,
     pub(super) status: Status,
@@ -87,7 +88,7 @@ const ROWS: &[Row] = &[
         name: "vipd_haproxy_healthy",
         help: "0 where HAProxy is known to be unhealthy",
         read: IfKnown(|s| {
-            Some((!s.engine().health().is_unhealthy() || s.engine().has_socket_moved()).into())
+            Some((!s.engine().health().is_unhealthy() || s.report.peer.has_socket_moved).into())
         }),
     },
     Row {
@@ -98,12 +99,12 @@ const ROWS: &[Row] = &[
     Row {
         name: "vipd_haproxy_busy",
         help: "1 while a limit of HAProxy, such as maxconn, keeps new clients waiting",
-        read: Always(|s| s.engine().checkup().busy.is_some().into()),
+        read: Always(|s| s.report.peer.is_full.into()),
     },
     Row {
         name: "vipd_haproxy_proxies_down",
         help: "Frontends that accept no connection, and backends without a server that is up",
-        read: Always(|s| s.engine().checkup().proxies_down.as_ref().map_or(0, |down| down.count).into()),
+        read: Always(|s| s.report.peer.proxies_down.unwrap_or(0).into()),
     },
     Row {
         name: "vipd_haproxy_backends_failing",
@@ -114,17 +115,17 @@ const ROWS: &[Row] = &[
     Row {
         name: "vipd_haproxy_frontends_failing",
         help: "Frontends of the service on which most HTTP requests have been getting a 5xx or no response for 15 s",
-        read: Always(|s| s.engine().failing_frontends().count() as f64),
+        read: Always(|s| s.report.requests.failing_frontends.len() as f64),
     },
     Row {
         name: "vipd_declared_parts_lost",
         help: "Declared ports, backends and addresses that this member lacks, although the cluster used to serve them",
-        read: Always(|s| s.engine().declared().lost().count() as f64),
+        read: Always(|s| s.report.peer.declared.lost().count() as f64),
     },
     Row {
         name: "vipd_service_port_closed",
         help: "1 while neither another member nor a client is seen to connect to one of this member's service ports",
-        read: Always(|s| s.engine().closed_port().is_some_and(|(_, verdict)| verdict.is_risk()).into()),
+        read: Always(|s| s.report.peer.port_finding.is_some_and(PortFinding::is_risk).into()),
     },
     Row {
         name: "vipd_may_own",
@@ -176,12 +177,12 @@ const ROWS: &[Row] = &[
     Row {
         name: "vipd_disk_sync_seconds",
         help: "How long a sync of the data directory takes: the shortest of the last three",
-        read: Always(|s| s.engine().disk().sync.as_secs_f64()),
+        read: Always(|s| s.report.disk.sync.as_secs_f64()),
     },
     Row {
         name: "vipd_disk_free_bytes",
         help: "The free space for the data directory",
-        read: IfKnown(|s| s.engine().disk().free_bytes.map(|bytes| bytes as f64)),
+        read: IfKnown(|s| s.report.disk.free_bytes.map(|bytes| bytes as f64)),
     },
     Row {
         name: "vipd_disk_problem",
@@ -295,8 +296,8 @@ impl Snapshot<'_> {
     }
 
     fn is_blind(&self) -> bool {
-        let engine = self.engine();
-        engine.health().is_unknown() || engine.checkup().blind_check.is_some() || engine.has_socket_moved()
+        let Report { peer, haproxy, .. } = &self.report;
+        self.engine().health().is_unknown() || haproxy.blind_check.is_some() || peer.has_socket_moved
     }
 
     pub(super) fn gauges(&self) -> Vec<Gauge> {
@@ -328,7 +329,7 @@ fn seconds_left(lifetime: Lifetime) -> f64 {
 }
 
 fn disk_problems(snapshot: &Snapshot<'_>) -> Vec<Sample> {
-    let problem = snapshot.engine().disk().problem();
+    let problem = snapshot.report.peer.disk;
     vec![
         sample(["slow"], matches!(problem, Some(DiskProblem::Slow(_))).into()),
         sample(["full"], matches!(problem, Some(DiskProblem::Full(_))).into()),
@@ -337,7 +338,7 @@ fn disk_problems(snapshot: &Snapshot<'_>) -> Vec<Sample> {
 }
 
 fn host_notices(snapshot: &Snapshot<'_>) -> Vec<Sample> {
-    let worst = snapshot.engine().host_notice().map(|notice| notice.kind);
+    let worst = snapshot.report.peer.notice.map(|notice| notice.kind);
     NoticeKind::VARIANTS.iter().map(|kind| sample([kind.into_str()], (worst == Some(*kind)).into())).collect()
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Driver;
 use super::gauges::Snapshot;
 use crate::metrics::Gauge;
+use crate::report::is_news;
 use crate::rpc::http::Readiness;
 use vipd_api::proto;
 use vipd_cloud::Cloud;
@@ -15,7 +16,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Updates the report to the other members, and the answers to health checks.
     pub(super) fn publish(&mut self) {
         let choices = self.choices.recent(clock::now());
-        self.adapters.consensus.reports().set(proto::Member { choices, ..self.view().me() });
+        self.adapters.consensus.reports().set(proto::Member { choices, ..self.view().me() }, is_news);
         let readiness = Readiness {
             ready: self.view().has_quorum(),
             owner: self.engine.owns(clock::now()),
@@ -55,6 +56,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     pub(super) fn gauges(&self) -> Vec<Gauge> {
         let snapshot = Snapshot {
             view: self.view(),
+            report: self.engine.report(clock::now()),
             lifelines: self.adapters.consensus.lifelines(),
             lease_lowest: self.lease_low.lowest().unwrap_or_default(),
             status: self.view().status(),

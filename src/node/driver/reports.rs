@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::Driver;
-use crate::report::{LastExit, Report};
+use crate::report::Received;
+use crate::rpc::status::LastExit;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
@@ -23,7 +24,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             if let Some(last) = self.last_reports.remove(&name) {
                 let certificate_serial = last.wire.certificate_serial.clone();
                 self.exits.insert(name.clone(), LastExit { at: now, certificate_serial });
-                changed.push(Event::Peer(name, Peer { reachable: false, has_exited: true, ..last.peer }));
+                changed
+                    .push(Event::Peer(name, Peer { reachable: false, has_exited: true, ..last.report.peer }));
             }
         }
         for (name, (at, wire)) in &self.heard {
@@ -32,7 +34,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             if last.is_some_and(|last| Arc::ptr_eq(&last.wire, wire) && last.peer.reachable == reachable) {
                 continue;
             }
-            let report = Report::parse(Arc::clone(wire), *at, reachable);
+            let report = Received::new(Arc::clone(wire), *at, reachable);
             if last.is_none_or(|last| last.peer != report.peer) {
                 changed.push(Event::Peer(name.clone(), report.peer.clone()));
             }

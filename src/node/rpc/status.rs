@@ -10,23 +10,21 @@ mod history;
 mod hosts;
 mod members;
 mod outage;
-mod own_report;
 mod ports;
 mod problems;
-mod relay;
 mod revocations;
 mod routes;
+mod set_up;
 mod targets;
 pub mod unmanaged;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use tokio::sync::watch;
 
 pub use self::history::a_move;
 use self::members::Seen;
-use crate::report::{LastExit, Report};
+use crate::report::Received;
 use vipd_api::problem::{Kind, Severity};
 use vipd_api::proto;
 use vipd_api::verdict::Verdict;
@@ -34,7 +32,7 @@ use vipd_api::words::ClusterState;
 use vipd_config::Config;
 use vipd_engine::decide::{Engine, Role, Waits};
 use vipd_model::route::UnmanagedRoute;
-use vipd_model::{EniId, Name, Time, WallMs};
+use vipd_model::{EniId, Name, Time, WallMs, millis};
 use vipd_raft::{DataLoss, Heard, Stray};
 use vipd_runtime::dns::Unresolved;
 use vipd_transport::tls::Credentials;
@@ -45,6 +43,14 @@ pub struct LocalHost {
     pub zone: String,
     pub zone_id: Option<String>,
     pub eni: Option<EniId>,
+}
+
+/// What remains of a member's last report after its process has exited.
+#[derive(Clone, Debug)]
+pub struct LastExit {
+    pub at: Time,
+    /// By this, `vipctl install` can tell whether the key of a terminated host is revoked.
+    pub certificate_serial: String,
 }
 
 /// The data from which a status is built.
@@ -60,7 +66,7 @@ pub struct View<'a> {
     pub engine: &'a Engine,
     pub heard: &'a Heard,
     /// The reports in `heard`, parsed.
-    pub reports: &'a BTreeMap<Name, Report>,
+    pub reports: &'a BTreeMap<Name, Received>,
     /// The last exit of each member's process. A member's report is removed from `heard` when its process exits.
     pub exits: &'a BTreeMap<Name, LastExit>,
     /// When this member last received an append from another leader.
@@ -259,10 +265,6 @@ impl View<'_> {
             reason,
         }
     }
-}
-
-fn millis(d: Duration) -> u64 {
-    u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

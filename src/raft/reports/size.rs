@@ -202,7 +202,7 @@ mod tests {
             let refused = reports.exchange(member.clone()).unwrap_err().to_string();
             assert!(refused.contains("an honest one has 16384"), "{refused}");
             assert!(reports.heard().borrow().is_empty());
-            reports.set(member);
+            reports.set(member, |_, _| false);
             let mine = reports.exchange(proto::Member::default()).unwrap();
             assert_eq!((check(&mine), mine.name.as_str()), (Ok(()), "az-b"));
         }
@@ -216,7 +216,7 @@ mod tests {
             m.config_refused = "x".repeat(2000);
         });
         let reports = Reports::default();
-        reports.set(honest.clone());
+        reports.set(honest.clone(), |_, _| false);
         assert_eq!(reports.exchange(honest.clone()).unwrap(), honest, "the report is not truncated");
     }
 

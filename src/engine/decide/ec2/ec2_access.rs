@@ -115,20 +115,20 @@ impl Ec2Access {
 
 impl Engine {
     /// Why this member cannot reach EC2; `None` if it can, as far as is known.
-    pub fn cut_off(&self) -> Option<&Explanation> {
+    pub(crate) fn cut_off(&self) -> Option<&Explanation> {
         self.ec2_access.cut_off().map(|lost| &lost.why)
     }
 
     /// The latest error, if EC2 answers this member only with errors. No decision reads this, because another member would
     /// get the same errors.
-    pub fn ec2_failure(&self) -> Option<&Explanation> {
+    pub(crate) fn ec2_failure(&self) -> Option<&Explanation> {
         let errors = self.ec2_access.errors.as_ref()?;
         let span = if errors.is_throttled { EC2_THROTTLING_SPAN } else { EC2_FAILURE_SPAN };
         (errors.latest.since(errors.since) >= span).then_some(&errors.why)
     }
 
     /// Returns when this member last read from EC2 successfully.
-    pub fn reached(&self) -> Option<Time> {
+    pub(crate) fn reached(&self) -> Option<Time> {
         self.ec2_access.seen
     }
 }

@@ -25,6 +25,10 @@ impl Default for PrivateIps {
 }
 
 impl PrivateIps {
+    pub(crate) fn known(&self) -> BTreeMap<AllocationId, Ipv4Addr> {
+        self.0.clone().unwrap_or_default()
+    }
+
     pub(crate) fn on_found(&mut self, found: Result<Vec<Ipv4Addr>, String>, elastic_ips: &[AllocationId]) {
         self.0 = found.map(|addresses| elastic_ips.iter().cloned().zip(addresses).collect());
     }

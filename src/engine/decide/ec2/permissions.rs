@@ -198,7 +198,7 @@ impl Permissions {
 
 impl Engine {
     /// Returns the latest known permission for each table.
-    pub fn permissions(&self) -> &BTreeMap<Resource, Permission> {
+    pub(crate) fn permissions(&self) -> &BTreeMap<Resource, Permission> {
         &self.permissions.known
     }
 

@@ -231,9 +231,9 @@ impl Engine {
 
     /// Returns the routes that need a correction according to this member's latest read. Returns none if that read
     /// has failed, or if routes have moved since.
-    pub fn wrong_routes(&self) -> impl Iterator<Item = (&RouteKey, &Option<EniId>)> {
+    pub(crate) fn wrong_routes(&self) -> impl Iterator<Item = (&RouteKey, &Option<EniId>)> {
         let is_current = self.is_observed_current() && self.read_error().is_none();
-        self.routes.wrong.iter().filter(move |_| is_current)
+        is_current.then_some(&self.routes.wrong).into_iter().flatten()
     }
 
     /// When the read in progress began.

@@ -190,7 +190,7 @@ impl Engine {
     }
 
     /// Returns true if most HTTP requests keep failing on the connections that this member has kept as a former owner.
-    pub fn fails_kept_connections(&self) -> bool {
+    pub(crate) fn fails_kept_connections(&self) -> bool {
         let http = self.service_frontends().filter(|(_, frontend)| frontend.latest.is_http);
         let mut failures =
             http.filter_map(|(_, frontend)| frontend.kept.has_failed_for(REJECTION_SPAN, self.now));
@@ -204,14 +204,14 @@ impl Engine {
     }
 
     /// Returns a service frontend that worked before HAProxy's last reload, and fails most requests since then.
-    pub fn broken_by_reload(&self) -> Option<&String> {
+    pub(crate) fn broken_by_reload(&self) -> Option<&String> {
         let mut frontends = self.service_frontends();
         frontends.find(|(_, frontend)| frontend.is_broken_by_reload(self.now)).map(|(name, _)| name)
     }
 
     /// Returns true while it is too early for [`Self::broken_by_reload`] to show. The failures first have to outweigh the answers
     /// of a whole window.
-    pub fn is_reload_untested(&self) -> bool {
+    pub(crate) fn is_reload_untested(&self) -> bool {
         let mut reloads = self.service_frontends().filter_map(|(_, frontend)| frontend.reload);
         reloads.any(|reload| self.now.since(reload.latest) < RECOVERY_WINDOW + REJECTION_SPAN)
     }
@@ -231,7 +231,7 @@ impl Engine {
     }
 
     /// The service's frontends on which most HTTP requests keep getting a 5xx or no response, with the counts since that began.
-    pub fn failing_frontends(&self) -> impl Iterator<Item = (&String, Tally)> {
+    pub(crate) fn failing_frontends(&self) -> impl Iterator<Item = (&String, Tally)> {
         let http = self.service_frontends().filter(|(_, frontend)| frontend.latest.is_http);
         let failing = http.filter_map(|(name, frontend)| {
             Some((name, frontend.requests.has_failed_for(SUSPICION_SPAN, self.now)?))
@@ -241,7 +241,7 @@ impl Engine {
     }
 
     /// Returns `None` while a server is up.
-    pub fn without_servers(&self) -> Option<WithoutServers> {
+    pub(crate) fn without_servers(&self) -> Option<WithoutServers> {
         self.checkup.proxies_down.as_ref().filter(|down| down.are_all_servers_down)?;
         let frontends = || self.service_frontends().map(|(_, frontend)| frontend);
         if frontends().any(|of| of.without_servers.has_failed_for(REJECTION_SPAN, self.now).is_some()) {

@@ -429,7 +429,7 @@ impl Engine {
     /// Returns true if this member is unhealthy but could still serve some clients. That is the case if its only
     /// problems are partial: the kernel refuses some VIPs, the member cannot receive the Elastic IPs, or some of
     /// HAProxy's proxies or ports are down.
-    pub fn serves_some(&self) -> bool {
+    pub(crate) fn serves_some(&self) -> bool {
         self.shortfall().is_some()
             && !self.health().is_unhealthy()
             && (self.why_unreachable().is_none() || self.reachability.has_open_port())
@@ -442,19 +442,19 @@ impl Engine {
     }
 
     /// The VIPs that the kernel refuses. Empty unless this member can still serve some clients.
-    pub fn refused_vips(&self) -> BTreeSet<Vip> {
+    pub(crate) fn refused_vips(&self) -> BTreeSet<Vip> {
         let refused = self.settings.vips.iter().filter(|vip| self.serves_some() && self.is_refused(vip));
         refused.copied().collect()
     }
 
     /// Whether every VIP is on the interface, apart from those that the kernel refuses.
-    pub fn has_other_vips(&self) -> bool {
+    pub(crate) fn has_other_vips(&self) -> bool {
         let refused = self.refused_vips();
         self.settings.vips.iter().all(|vip| refused.contains(vip) || self.addresses.present.contains(vip))
     }
 
     /// Returns the result of the health checks, downgraded to `Unhealthy` if `shortfall` finds a problem.
-    pub fn fitness(&self) -> Health {
+    pub(crate) fn fitness(&self) -> Health {
         match self.shortfall() {
             Some(why) if !self.health().is_unhealthy() => Health::Unhealthy(why),
             Some(_) | None => self.health().clone(),

@@ -195,7 +195,7 @@ impl History {
 impl Engine {
     /// Returns true if a limit that concerns the declared service has had no free slot for some seconds, and clients may be
     /// waiting for one.
-    pub fn stays_full(&self) -> bool {
+    pub(crate) fn stays_full(&self) -> bool {
         let mut limits = self.rejections.full_since.iter();
         limits
             .any(|(limit, since)| self.now.since(*since) >= REJECTION_SPAN && self.may_hold_clients_up(limit))
@@ -215,7 +215,7 @@ impl Engine {
     }
 
     /// Describes a rate limit or a queue that keeps delaying clients.
-    pub fn lasting_delay(&self) -> Option<&str> {
+    pub(crate) fn lasting_delay(&self) -> Option<&str> {
         if self.now.since(self.rejections.delayed_since?) < DELAY_SPAN {
             return None;
         }
@@ -223,18 +223,18 @@ impl Engine {
     }
 
     /// The backends that would turn a client away, because they are down or have no server.
-    pub fn broken_backends(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn broken_backends(&self) -> impl Iterator<Item = &String> {
         let all = self.rejections.backends.iter();
         all.filter(|(_, history)| history.condition != Condition::Up).map(|(name, _)| name)
     }
 
     /// The backends that keep turning clients away.
-    pub fn rejecting_backends(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn rejecting_backends(&self) -> impl Iterator<Item = &String> {
         self.rejections.rejecting(self.now).map(|(name, _)| name)
     }
 
     /// The required backends that are up, but whose last requests have all failed.
-    pub fn backends_failing_in_a_row(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn backends_failing_in_a_row(&self) -> impl Iterator<Item = &String> {
         let up = self.rejections.backends.iter().filter(|(_, history)| history.condition == Condition::Up);
         up.filter(|(_, history)| history.series.is_some_and(|series| series.is_suspicious(self.now)))
             .map(|(name, _)| name)
@@ -242,7 +242,7 @@ impl Engine {
 
     /// The backends that do not work and matter, because they are required or keep turning clients away. Only the counters tell
     /// whether servers of weight 0 get the clients.
-    pub fn failing_backends(&self) -> BTreeSet<&String> {
+    pub(crate) fn failing_backends(&self) -> BTreeSet<&String> {
         let mut failing: BTreeSet<&String> = self.down_as_empty().chain(self.rejecting_backends()).collect();
         if let Some(ProxiesDown { backends, .. }) = &self.checkup.proxies_down {
             failing.extend(backends.down.difference(&backends.weightless).chain(&backends.unpublished));
@@ -262,7 +262,7 @@ impl Engine {
     }
 
     /// Describes the frontends and backends that do not work, whatever HAProxy calls them. Empty if there is none.
-    pub fn why_proxies_fail(&self) -> String {
+    pub(crate) fn why_proxies_fail(&self) -> String {
         let Some(down) = &self.checkup.proxies_down else { return String::new() };
         let mut hidden = BTreeMap::new();
         for (name, history) in self.rejections.rejecting(self.now) {
@@ -289,7 +289,7 @@ impl Engine {
     }
 
     /// Returns true if HAProxy runs, but probably serves nobody.
-    pub fn is_haproxy_useless(&self) -> bool {
+    pub(crate) fn is_haproxy_useless(&self) -> bool {
         let Some(down) = &self.checkup.proxies_down else { return false };
         if !down.is_total {
             return false;

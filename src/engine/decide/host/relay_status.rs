@@ -59,7 +59,7 @@ impl Engine {
     }
 
     /// Returns the relay state to report to the other members, or `None` if the relay is disabled on this member.
-    pub fn relay_report(&self, now: Time) -> Option<RelayReport> {
+    pub(crate) fn relay_report(&self, now: Time) -> Option<RelayReport> {
         let open = self.remaining(now, &self.settings.me).map_or(0, |(connections, _)| connections);
         let view = self.relay.view();
         let silent = view.probed.iter().filter(|(_, probed)| probed.is_silent());
@@ -72,18 +72,23 @@ impl Engine {
         (!self.settings.relay_limit.is_zero()).then_some(report)
     }
 
+    /// Returns true if both this member and `name` have a relay, so that this one probes the other.
+    pub fn watches_relay_of(&self, name: &Name) -> bool {
+        !self.settings.relay_limit.is_zero() && self.peers.get(name).is_some_and(|peer| peer.relay.is_some())
+    }
+
     /// Whether this host's kernel has the relay's rules.
     pub(crate) fn is_forwarding_ready(&self) -> bool {
         self.relay.view().has_started && self.relay.view().problem.is_none()
     }
 
     /// Returns true if the routing is zonal and this member has counted its connections since losing its last route.
-    pub fn has_counted_connections(&self) -> bool {
+    pub(crate) fn has_counted_connections(&self) -> bool {
         self.routing() == Routing::Zonal && self.relay.zonal_connections().is_some()
     }
 
     /// Returns true if the clients of an Elastic IP may arrive here, also just after it has left.
-    pub fn gets_elastic_ip_clients(&self) -> bool {
+    pub(crate) fn gets_elastic_ip_clients(&self) -> bool {
         self.has_had_elastic_ip_within(ELASTIC_IP_LAG) || self.contacts.view().has_arrivals
     }
 
@@ -103,12 +108,6 @@ impl Engine {
             forwards_to: self.forwarding_target(name).cloned(),
             is_stalled: self.relay.has_stalled(name),
         }
-    }
-
-    /// Returns how long packets kept arriving here after EC2 showed that the routes had moved away. This lag is
-    /// measured whenever this member loses ownership while it has traffic. Returns `None` until the first measurement.
-    pub fn route_lag(&self) -> Option<Duration> {
-        self.relay.route_lag()
     }
 
     fn remaining(&self, now: Time, name: &Name) -> Option<(u64, Option<Time>)> {
@@ -185,7 +184,7 @@ impl Engine {
     /// Returns the member to which `host` forwards new connections, as far as we know. If vipd on `host` is silent, we
     /// assume that the host forwards only while a leader sends directions to its kernel. With single routing, that
     /// leader must also be the forwarding target.
-    pub fn forwarding_target(&self, host: &Name) -> Option<&Name> {
+    pub(crate) fn forwarding_target(&self, host: &Name) -> Option<&Name> {
         if self.routing() == Routing::Zonal {
             return self.relay.substitute_for(host);
         }

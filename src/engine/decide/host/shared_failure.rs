@@ -40,12 +40,12 @@ impl Outdone {
 
 /// What one member's HAProxy serves.
 #[derive(Clone, Copy)]
-struct Proxies<'a> {
-    are_all_down: bool,
-    has_server: Option<bool>,
+pub(crate) struct Proxies<'a> {
+    pub are_all_down: bool,
+    pub has_server: Option<bool>,
     declared: &'a Declared,
-    others_down: &'a BTreeSet<String>,
-    on_backups: &'a BTreeSet<String>,
+    pub others_down: &'a BTreeSet<String>,
+    pub on_backups: &'a BTreeSet<String>,
 }
 
 impl<'a> Proxies<'a> {
@@ -140,7 +140,7 @@ impl Engine {
 
     /// Returns how much later the other members may notice what has failed this member's health check. A health page that
     /// tests `nbsrv` fails with a required backend, and then has that backend's spread.
-    pub fn failure_spread(&self) -> Duration {
+    pub(crate) fn failure_spread(&self) -> Duration {
         let spread = self.checkup.spread;
         if spread.is_zero() || self.settings.elastic_ips.is_empty() {
             return spread;
@@ -206,7 +206,7 @@ impl Engine {
             || ours.is_some_and(|ours| proxies.fall_short_of(ours) && counts_itself())
     }
 
-    fn own_proxies(&self) -> Option<Proxies<'_>> {
+    pub(crate) fn own_proxies(&self) -> Option<Proxies<'_>> {
         let down = self.checkup.proxies_down.as_ref()?;
         Some(Proxies {
             are_all_down: down.is_total,

@@ -76,7 +76,7 @@ impl Engine {
         self.stopping.is_some()
     }
 
-    pub fn is_host_stopping(&self) -> bool {
+    pub(crate) fn is_host_stopping(&self) -> bool {
         self.stopping.is_some_and(|stopping| stopping.what == Stop::Host)
     }
 

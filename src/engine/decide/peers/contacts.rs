@@ -198,7 +198,7 @@ impl Engine {
     }
 
     /// This member's view of each other member, omitting empty entries.
-    pub fn contacts(&self) -> BTreeMap<Name, Contact> {
+    pub(crate) fn contacts(&self) -> BTreeMap<Name, Contact> {
         let others =
             self.raft.nodes.values().map(|member| &member.name).filter(|name| **name != self.settings.me);
         let contacts = others.map(|name| (name.clone(), self.contact_with(name)));
@@ -287,7 +287,7 @@ impl Engine {
     }
 
     /// Where the others can probe this member.
-    pub fn service_ports(&self) -> &[SocketAddr] {
+    pub(crate) fn service_ports(&self) -> &[SocketAddr] {
         if self.settings.tunable.on_unreachable == OnUnreachable::Off {
             &[]
         } else {
@@ -296,13 +296,13 @@ impl Engine {
     }
 
     /// Returns the local service port that no other member can reach, if any, with the finding on that port.
-    pub fn closed_port(&self) -> Option<(u16, PortFinding)> {
+    pub(crate) fn closed_port(&self) -> Option<(u16, PortFinding)> {
         self.reachability.finding()
     }
 
     /// Returns true if HAProxy's socket is gone although the probes still reach all its ports. The member stays unhealthy, because
     /// another program may have those ports. Only `status` and the metrics read this.
-    pub fn has_socket_moved(&self) -> bool {
+    pub(crate) fn has_socket_moved(&self) -> bool {
         let reports = self.peers.values().filter(|report| report.reachable);
         let mut probed = reports.filter_map(|report| report.contacts.get(&self.settings.me));
         self.checkup.has_only_lost_socket

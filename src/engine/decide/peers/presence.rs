@@ -101,7 +101,7 @@ impl Engine {
     /// Returns true if this member is the leader, but either cannot commit or has had no lease for a while. A new
     /// leader that is waiting for its first lease does not count, because the other members get a grace period to
     /// respond.
-    pub fn leads_without_quorum(&self, now: Time) -> bool {
+    pub(crate) fn leads_without_quorum(&self, now: Time) -> bool {
         let is_unanswered = || !self.has_lease(now) && !self.is_majority(|name| self.acknowledges(name));
         self.raft.role == Role::Leader && (is_unanswered() || self.depends_on_hung_disk())
     }

@@ -306,17 +306,21 @@ fn route_lag_ends_with_the_last_packet() {
     let mut w = owner();
     let confirmed = w.now;
     w.moves_to_b();
-    assert_eq!(w.engine.route_lag(), None, "no packet has entered here");
+    assert_eq!(w.engine.report(w.now).forwarding.route_lag, None, "no packet has entered here");
     w.run(secs(5));
     w.relay_finds(|view| (view.entered, view.has_traffic) = (Some(confirmed + secs(4)), true));
     w.relay_finds(|view| view.entered = Some(confirmed + secs(4)));
-    assert_eq!(w.engine.route_lag(), Some(secs(4)));
+    assert_eq!(w.engine.report(w.now).forwarding.route_lag, Some(secs(4)));
     assert_eq!(w.stories(|notice| *notice == Notice::TrafficEnded { lag: secs(4) }), 1);
     w.run_by(secs(200), ms(100));
     let now = w.now;
     w.relay_finds(|view| (view.entered, view.has_traffic) = (Some(now), true));
     w.relay_finds(|view| view.entered = Some(now));
-    assert_eq!(w.engine.route_lag(), Some(secs(4)), "such late traffic comes from a manual route change");
+    assert_eq!(
+        w.engine.report(w.now).forwarding.route_lag,
+        Some(secs(4)),
+        "such late traffic comes from a manual route change"
+    );
     assert_eq!(w.stories(|notice| matches!(notice, Notice::TrafficEnded { .. })), 1);
 }
 

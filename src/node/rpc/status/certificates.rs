@@ -8,7 +8,7 @@ use vipd_transport::tls::Lifetime;
 
 /// Warns of a certificate that expires soon, relative to its lifetime. `ca` is the lifetime of the local member's CA.
 pub(super) fn expiry(member: &Seen<'_>, ca: Option<Lifetime>, is_set_up_by_init: bool) -> Option<Problem> {
-    let lifetime = member.host.certificate?;
+    let lifetime = member.certificate()?;
     let now = clock::wall();
     lifetime.warning(now)?;
     let summary = format!("the certificate of {} {}", member.name, lifetime.ending(now));

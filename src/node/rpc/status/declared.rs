@@ -42,13 +42,13 @@ fn wrong_bind(m: &Seen<'_>, who: &Names) -> Option<Problem> {
 /// Returns true if every address that needs `part` has a blocker. That problem says more, and names the `bind` line.
 fn is_behind_blockers(m: &Seen<'_>, declared: &Declared, part: &Part) -> bool {
     let is_blocked = |address: &Part| {
-        m.blockers.iter().any(|blocker| match address {
-            Part::Vip(vip) => blocker.vips.contains(vip),
-            _ => blocker.blocks_elastic_ips,
+        m.wire.blockers.iter().any(|blocker| match address {
+            Part::Vip(vip) => blocker.vips.contains(&vip.to_string()),
+            _ => blocker.elastic_ips,
         })
     };
     let addresses = declared.iter().map(|entry| &entry.part).filter(|other| other.is_address());
-    !m.blockers.is_empty()
+    !m.wire.blockers.is_empty()
         && addresses.filter(|address| !part.is_address() || *address == part).all(is_blocked)
 }
 

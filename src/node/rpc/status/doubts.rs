@@ -3,7 +3,8 @@
 use super::members::Seen;
 use vipd_api::advice::{GO_BACK, IF_MAINTENANCE};
 use vipd_api::problem::{Kind, Names, per_member};
-use vipd_api::proto::{self, Problem};
+use vipd_api::proto::Problem;
+use vipd_engine::decide::Tally;
 use vipd_model::{DeclaredPart, Part, PartState};
 
 /// The kinds of problem that give the reason for a doubt.
@@ -14,7 +15,7 @@ pub(super) const REASONS: [Kind; 4] =
 pub(super) fn is_in_doubt(member: &Seen<'_>) -> bool {
     let rejections = &member.requests;
     !rejections.failing_frontends.is_empty()
-        || !rejections.broken_by_reload.is_empty()
+        || rejections.broken_by_reload.is_some()
         || !rejections.failing_in_a_row.is_empty()
         || rejections.idle_without_servers
         || rejections.rows_unread
@@ -77,19 +78,17 @@ fn failing_in_a_row(m: &Seen<'_>, who: &Names) -> Option<Problem> {
 }
 
 fn broken_by_reload(m: &Seen<'_>, who: &Names) -> Option<Problem> {
-    let frontend = &m.requests.broken_by_reload;
-    (!frontend.is_empty()).then(|| {
-        let summary = format!(
-            "frontend {frontend} on {who} worked before HAProxy's last reload, and now fails most requests"
-        );
-        Problem::new(Kind::FrontendFails, summary).with_remedy(GO_BACK).with_remark(IF_MAINTENANCE)
-    })
+    let frontend = m.requests.broken_by_reload.as_ref()?;
+    let summary = format!(
+        "frontend {frontend} on {who} worked before HAProxy's last reload, and now fails most requests"
+    );
+    Some(Problem::new(Kind::FrontendFails, summary).with_remedy(GO_BACK).with_remark(IF_MAINTENANCE))
 }
 
 fn failing_frontends(m: &Seen<'_>, who: &Names) -> Option<Problem> {
     let frontends = &m.requests.failing_frontends;
     let counts =
-        |of: &proto::FailingFrontend| format!("{} of {} to frontend {}", of.failed, of.requests, of.name);
+        |(name, tally): &(String, Tally)| format!("{} of {} to frontend {name}", tally.failed(), tally.asked);
     (!frontends.is_empty()).then(|| {
         let counts = Names::of(frontends.iter().map(counts));
         Problem::new(Kind::FrontendFails, format!("most requests on {who} get a 5xx or no response: {counts}"))
@@ -99,12 +98,8 @@ fn failing_frontends(m: &Seen<'_>, who: &Names) -> Option<Problem> {
 }
 
 fn delay(m: &Seen<'_>, who: &Names) -> Option<Problem> {
-    let delay = &m.requests.delay;
-    (!delay.is_empty()).then(|| {
-        Problem::new(Kind::HaproxyDelays, format!("clients keep waiting in a queue of HAProxy on {who}"))
-            .because(delay)
-            .with_remedy(
-                "unless that is intended, raise the limit in haproxy.cfg, or see why the servers are slow",
-            )
-    })
+    let delay = m.requests.delay.as_ref()?;
+    let summary = format!("clients keep waiting in a queue of HAProxy on {who}");
+    let remedy = "unless that is intended, raise the limit in haproxy.cfg, or see why the servers are slow";
+    Some(Problem::new(Kind::HaproxyDelays, summary).because(delay).with_remedy(remedy))
 }

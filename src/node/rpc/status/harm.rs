@@ -2,7 +2,6 @@
 
 use super::members::Seen;
 use super::problems::blocker_problem;
-use crate::report::Blocker;
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
 use vipd_api::verdict::Verdict;
@@ -136,11 +135,11 @@ fn harm(problem: &Problem, member: &Seen<'_>, vip: &proto::VipRoutes) -> Option<
 
 /// The member's problem names only its first blocker, which may concern another address.
 fn blocked(member: &Seen<'_>, vip: &proto::VipRoutes) -> Option<Harm> {
-    let applies = |blocker: &&Blocker| match vip.allocation {
-        Some(_) => blocker.blocks_elastic_ips,
-        None => blocker.vips.iter().any(|blocked| blocked.to_string() == vip.address),
+    let applies = |blocker: &&proto::Blocker| match vip.allocation {
+        Some(_) => blocker.elastic_ips,
+        None => blocker.vips.contains(&vip.address),
     };
-    let problem = blocker_problem(member.blockers.iter().find(applies)?, &Names::default());
+    let problem = blocker_problem(member.wire.blockers.iter().find(applies)?, &Names::default());
     Some(Harm {
         verdict: Verdict::ProbablyNotServed,
         clause: "which does not answer them".to_owned(),
@@ -149,9 +148,9 @@ fn blocked(member: &Seen<'_>, vip: &proto::VipRoutes) -> Option<Harm> {
 }
 
 fn failing_backend(member: &Seen<'_>) -> Option<(Verdict, String)> {
-    let proto::Rejections { ref backends, failing_backends, .. } = member.requests;
+    let proto::Rejections { backends, failing_backends, .. } = member.wire.rejections.as_ref()?;
     if backends.is_empty() {
-        (failing_backends > 0)
+        (*failing_backends > 0)
             .then(|| (Verdict::ProbablyNotServed, "where a required backend is down".to_owned()))
     } else {
         Some((Verdict::PartlyServed, format!("where requests for {} fail", truncate(backends))))

@@ -1,21 +1,20 @@
 //! Reports problems with the members' hosts in `status`: cloned hosts, members whose address has changed, and host
 //! names that do not resolve.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::View;
 use super::members::Seen;
 use super::problems::open_port;
-use crate::report::SecondHost;
 use vipd_api::problem::{Kind, Names, per_member};
-use vipd_api::proto::{self, Problem};
+use vipd_api::proto::{Problem, SecondHost};
 use vipd_raft::{Stray, StrayKind};
 
 impl View<'_> {
     /// Returns the duplicate hosts that the local member has seen, for its report. A duplicate host connects to us
     /// under a member name that belongs to another host.
-    pub(super) fn second_hosts(&self) -> Vec<proto::SecondHost> {
-        let report = |stray: &Stray| proto::SecondHost {
+    pub(super) fn second_hosts(&self) -> Vec<SecondHost> {
+        let report = |stray: &Stray| SecondHost {
             member: stray.member.clone(),
             source: stray.source.map(|ip| ip.to_string()).unwrap_or_default(),
             is_clone: stray.kind == StrayKind::Clone,
@@ -81,7 +80,7 @@ impl View<'_> {
         members: &'m [Seen<'m>],
     ) -> impl Iterator<Item = &'m SecondHost> {
         let current = members.iter().filter(|m| self.reports(&m.name));
-        current.flat_map(|m| &m.host.second_hosts).filter(|host| host.member == original.name)
+        current.flat_map(|m| &m.wire.second_hosts).filter(|host| host.member == original.name)
     }
 
     /// Returns a problem if a wrong or unresolved address explains why `m` is unreachable.
@@ -122,19 +121,19 @@ impl View<'_> {
     /// Reports the host names that `m` cannot resolve. Open connections and cached addresses mask the DNS failure until
     /// `m` restarts.
     fn unresolved_names(&self, m: &Seen<'_>, who: &Names) -> Option<Problem> {
-        (self.reports(&m.name) && !m.host.unresolved.is_empty()).then(|| {
+        (self.reports(&m.name) && !m.wire.unresolved.is_empty()).then(|| {
             let summary =
                 format!("after a restart, vipd on {who} could not connect to every host that it needs");
             Problem::new(Kind::NameUnresolved, summary)
-                .because(&m.host.unresolved.join("; "))
+                .because(&m.wire.unresolved.join("; "))
                 .with_remedy("getent hosts NAME there")
         })
     }
 }
 
 fn in_words(host: &SecondHost) -> String {
-    match host.source {
-        Some(source) => format!("a second host at {source}"),
-        None => "a second host".to_owned(),
+    match host.source.parse::<IpAddr>() {
+        Ok(source) => format!("a second host at {source}"),
+        Err(_) => "a second host".to_owned(),
     }
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{View, millis};
-use crate::report::Report;
+use crate::report::{Received, with_relay_status};
 use vipd_api::problem::Named;
 use vipd_api::proto;
 use vipd_api::report::health;
 use vipd_api::words::MemberRole;
 use vipd_engine::decide::{RelayStatus, Role};
-use vipd_model::{Health, Incarnation, Member, cut};
+use vipd_model::{Health, Incarnation, Member, WallMs, cut};
+use vipd_transport::tls::Lifetime;
 
 /// The maximum length of a member's `unfit` reason. It is sized for an IAM denial, which includes EC2's message
 /// (`WORDS_MAX`), the ARN, and the line to add to the policy.
@@ -35,13 +36,13 @@ pub(super) struct Seen<'a> {
     pub health: Health,
     /// The local member's own knowledge where it has any, because a silent member's kernel still answers the probes.
     pub forwarding: RelayStatus,
-    report: Cow<'a, Report>,
+    report: Cow<'a, Received>,
 }
 
 impl Deref for Seen<'_> {
-    type Target = Report;
+    type Target = Received;
 
-    fn deref(&self) -> &Report {
+    fn deref(&self) -> &Received {
         &self.report
     }
 }
@@ -61,6 +62,19 @@ impl Seen<'_> {
             Health::Unhealthy(_) => self.peer.serves_some,
             Health::Unknown(_) | Health::Absent(_) => self.is_reachable,
         }
+    }
+
+    pub(super) fn certificate(&self) -> Option<Lifetime> {
+        // A certificate whose start is unknown counts as long-lived.
+        let from = WallMs::of_rfc3339(self.wire.certificate_from()).unwrap_or(WallMs(0));
+        Some(Lifetime { from, until: WallMs::of_rfc3339(self.wire.certificate_expires())? })
+    }
+
+    /// Returns `None` if the name is missing, or unsafe in a shell command.
+    pub(super) fn vip_interface(&self) -> Option<&str> {
+        let name = &self.wire.vip_interface;
+        let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        (is_plain && !name.is_empty()).then_some(name)
     }
 }
 
@@ -83,9 +97,9 @@ impl<'a> View<'a> {
         let is_me = *name == self.config.member;
         let last = self.reports.get(name);
         let report = match last {
-            _ if is_me => Cow::Owned(Report::parse(Arc::new(self.me()), self.now, true)),
+            _ if is_me => Cow::Owned(Received::new(Arc::new(self.me()), self.now, true)),
             Some(report) => Cow::Borrowed(report),
-            None => Cow::Owned(Report::parse(Arc::default(), self.now, false)),
+            None => Cow::Owned(Received::new(Arc::default(), self.now, false)),
         };
         let is_silent = !is_me && (last.is_none() || !self.reports(name.as_str()));
         let last_heard = last.map(|report| report.peer.heard).or(self.exits.get(name).map(|exit| exit.at));
@@ -104,10 +118,10 @@ impl<'a> View<'a> {
             } else {
                 report.peer.health.clone()
             },
-            forwarding: if self.watches_relay_of(name) {
+            forwarding: if self.engine.watches_relay_of(name) {
                 self.engine.relay_status(self.now, name)
             } else {
-                report.relay.clone()
+                report.forwarding.status.clone()
             },
             report,
         }
@@ -161,10 +175,12 @@ impl<'a> View<'a> {
             entry.health = state.into();
             entry.health_reason = reason.to_owned();
         }
-        if self.watches_relay_of(name) {
-            entry.relay = Some(self.with_own_knowledge(name, entry.relay.unwrap_or_default()));
+        if self.engine.watches_relay_of(name) {
+            entry.relay = Some(with_relay_status(entry.relay.unwrap_or_default(), &m.forwarding, self.now));
         }
-        entry.resets_connections = self.resets_connections(name);
+        if self.engine.is_owner() {
+            entry.resets_connections = Some(self.engine.resets_connections(name).unwrap_or_default());
+        }
         let raft = self.engine.raft();
         entry.unfit = (raft.role == Role::Leader)
             .then(|| cut(&self.engine.unfit(name).unwrap_or_default(), DENIAL_MAX));

@@ -120,7 +120,7 @@ impl View<'_> {
             Reception::NoAddress => at("which lacks the address").with_remedy(format!(
                 "run there: ip address add {} dev {}{}",
                 judged.vip.address,
-                m.host.vip_interface.as_ref().unwrap_or(&self.config.vip.interface),
+                m.vip_interface().unwrap_or(&self.config.vip.interface),
                 if judged.vip.address.contains(':') { " nodad preferred_lft 0" } else { "" }
             )),
             Reception::Silent if self.keeps_table_while_silent(m, judged.route) => {
@@ -128,7 +128,7 @@ impl View<'_> {
             }
             Reception::Silent => at("which is silent"),
             Reception::Ineligible => {
-                at("which is not allowed to become the owner").because_of(&m.aws.ineligibility)
+                at("which is not allowed to become the owner").because_of(&m.ineligibility())
             }
         })
     }

@@ -3,7 +3,7 @@
 use super::certificates::{expired_certificates, expiry};
 use super::members::Seen;
 use super::{View, declared, doubts, ports, unmanaged};
-use crate::report::Blocker;
+use crate::report::text;
 use vipd_api::advice::{
     FEWER_SERVERS, NO_QUORUM, PROXIES_MAY_DIFFER, READ_ROWS, disk_remedy, held, lingering, too_old,
     two_haproxys, without_declared_parts,
@@ -16,7 +16,7 @@ use vipd_api::{relay, routes};
 use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::{PortFinding, Staying};
 use vipd_model::route::Explanation;
-use vipd_model::{DiskProblem, Health, Name, truncate};
+use vipd_model::{DiskProblem, Health, Name, Resource, truncate};
 use vipd_raft::DataLoss;
 use vipd_runtime::clock;
 use vipd_transport::tls::Credentials;
@@ -94,11 +94,10 @@ impl View<'_> {
         let summary = "no member is allowed to own the VIP, so the routes stay as they are";
         let problem = Problem::new(Kind::NoEligibleOwner, summary);
         // The problems of the members list each one's reason.
-        vec![
-            self.engine
-                .interface_problem()
-                .map_or(problem.clone().because(&why), |own| problem.because_of(own)),
-        ]
+        match self.engine.report(self.now).aws.interface_problem {
+            Some(own) => vec![problem.because_of(&own)],
+            None => vec![problem.because(&why)],
+        }
     }
 
     /// Returns a problem if this member has been removed, has not been added yet, or has no quorum.
@@ -139,7 +138,7 @@ impl View<'_> {
                 "no majority: the owner removes the VIP (policy.on_quorum_loss), and the routes stay as they are"
             }
         };
-        let has_expired = |m: &&Seen<'_>| m.host.certificate.is_some_and(|of| of.until <= clock::wall());
+        let has_expired = |m: &&Seen<'_>| m.certificate().is_some_and(|of| of.until <= clock::wall());
         let expired: Vec<&String> = members.iter().filter(has_expired).map(|m| &m.name).collect();
         let is_valid = |name: &Name| !expired.iter().any(|expired| *expired == name.as_str());
         if !expired.is_empty() && (!is_valid(&self.config.member) || !self.engine.is_majority(is_valid)) {
@@ -202,8 +201,8 @@ impl View<'_> {
                 Kind::NotEligible,
                 format!("{who} {} not allowed to become the owner", who.pick("is", "are")),
             )
-            .because_of(&m.aws.ineligibility);
-            if m.aws.has_interface_problem && who.are_several() {
+            .because_of(&m.ineligibility());
+            if m.aws.interface_problem.is_some() && who.are_several() {
                 return problem.with_remark("vipctl doctor prints the step for each of them");
             }
             problem
@@ -227,9 +226,9 @@ impl View<'_> {
         if m.peer.ineligible.is_some() && !m.agreed.witness {
             return Some(may_not_own());
         }
-        if m.peer.cut_off.is_some() {
+        if let Some(error) = &m.aws.cut_off {
             let summary = format!("{who} {} not reach EC2", who.pick("does", "do"));
-            return Some(Problem::new(Kind::Ec2Unreachable, summary).because_of(&m.aws.cut_off));
+            return Some(Problem::new(Kind::Ec2Unreachable, summary).because_of(error));
         }
         if let Some(error) = &m.aws.failure {
             let problem = Problem::new(Kind::Ec2Unreachable, format!("EC2 answers {who} only with errors"));
@@ -237,7 +236,7 @@ impl View<'_> {
         }
         let denials = self.denials_that_matter(m);
         let (_, error) = denials.first()?;
-        let tables: Vec<_> = denials.iter().map(|(id, _)| truncate(id)).collect();
+        let tables: Vec<_> = denials.iter().map(|(resource, _)| truncate(&resource.to_string())).collect();
         let summary = format!(
             "{who} {} a permission for {}, so {} the last choice as the owner",
             who.pick("lacks", "lack"),
@@ -248,14 +247,16 @@ impl View<'_> {
     }
 
     /// Leaves out a table that has lost its tag, because a standby learns of that only with its next read.
-    fn denials_that_matter<'m>(&self, m: &'m Seen<'_>) -> Vec<&'m (String, Explanation)> {
-        let mut denials = Vec::from_iter(&m.aws.denials);
+    fn denials_that_matter<'m>(&self, m: &'m Seen<'_>) -> Vec<(&'m Resource, &'m Explanation)> {
+        let mut denials = Vec::from_iter(m.aws.denials.iter().map(|(resource, (why, _))| (resource, why)));
         if !denials.is_empty()
             && self.engine.observed().is_some()
             && m.wire.configured_tables == self.configured_tables()
         {
             let managed = self.engine.managed_tables();
-            denials.retain(|(id, _)| id.parse().ok().is_none_or(|table| managed.contains(&table)));
+            denials.retain(
+                |(resource, _)| !matches!(resource, Resource::Table(table) if !managed.contains(table)),
+            );
         }
         denials
     }
@@ -291,7 +292,7 @@ impl View<'_> {
     /// includes the most likely cause.
     fn not_acknowledging(&self, m: &Seen<'_>) -> Problem {
         // A measured round trip means that `m` answers our reports, so its peer port is open.
-        let (cause, remedy) = match (m.round_trip_ms, self.delay(m)) {
+        let (cause, remedy) = match (m.wire.round_trip_ms, self.delay(m)) {
             (None, _) => ("its peer port does not answer".to_owned(), open_port(&m.agreed.peer)),
             (Some(_), Some(delay)) => (delay.summary, delay.remedy),
             (Some(round_trip), None) => (
@@ -334,7 +335,7 @@ impl View<'_> {
     /// arrive too late to count towards the local member's quorum.
     fn too_far(&self, m: &Seen<'_>) -> Option<Problem> {
         let limit = self.config.timing.round_trip_limit().as_secs_f64() * 1000.0;
-        let round_trip = m.least_round_trip_ms.filter(|round_trip| *round_trip >= limit)?;
+        let round_trip = m.wire.round_trip_least_ms.filter(|round_trip| *round_trip >= limit)?;
         let summary = format!(
             "a round trip from {} to {} takes {round_trip:.0} ms, and the timings wait {limit:.0} ms for an answer",
             self.config.member, m.name
@@ -385,10 +386,10 @@ pub(super) fn not_healthy(m: &Seen<'_>, who: &Names) -> Problem {
 }
 
 fn other_ledger(m: &Seen<'_>, who: &Names) -> Option<Problem> {
-    let why = m.host.ledger_problem.as_ref()?;
+    let why = text(&m.wire.ledger_problem)?;
     let summary = format!("the ledger of {who} differs from the owner's, and cannot be rebuilt");
     let remedy = "repair its disk, if that is the cause. Otherwise: RUNBOOK.md, \"Empty a data directory\"";
-    Some(Problem::new(Kind::LedgerDiffers, summary).because(why).with_remedy(remedy))
+    Some(Problem::new(Kind::LedgerDiffers, summary).because(&why).with_remedy(remedy))
 }
 
 fn blind_check(m: &Seen<'_>, who: &Names) -> Option<Problem> {
@@ -434,14 +435,14 @@ fn refused_file(m: &Seen<'_>, who: &Names, is_set_up_by_init: bool) -> Option<Pr
     } else {
         "correct the file there, then systemctl reload vipd"
     };
-    let why = m.host.refused_file.as_ref()?;
+    let why = text(&m.wire.config_refused)?;
     let summary = format!("{who} {} old configuration", who.pick("keeps its", "keep their"));
-    Some(Problem::new(Kind::ConfigRefused, summary).because(why).with_remedy(remedy))
+    Some(Problem::new(Kind::ConfigRefused, summary).because(&why).with_remedy(remedy))
 }
 
 fn needs_restart(m: &Seen<'_>, who: &Names) -> Option<Problem> {
-    (!m.host.restart_for.is_empty()).then(|| {
-        let keys = truncate(&m.host.restart_for.join(", "));
+    (!m.wire.restart_for.is_empty()).then(|| {
+        let keys = truncate(&m.wire.restart_for.join(", "));
         Problem::new(
             Kind::RestartNeeded,
             format!("{who} {} a restart to apply {keys}", who.pick("needs", "need")),
@@ -477,11 +478,11 @@ fn host_notice(member: &Seen<'_>, who: &Names) -> Option<Problem> {
 }
 
 fn blocked(m: &Seen<'_>, who: &Names) -> Option<Problem> {
-    let blocker = m.blockers.first()?;
+    let blocker = m.wire.blockers.first()?;
     (m.may_serve() && !m.requests.serves_nobody).then(|| blocker_problem(blocker, who))
 }
 
-pub(super) fn blocker_problem(blocker: &Blocker, who: &Names) -> Problem {
+pub(super) fn blocker_problem(blocker: &proto::Blocker, who: &Names) -> Problem {
     let summary = format!("clients would get no answer from {who}");
     Problem::new(Kind::CannotAnswer, summary).because(&blocker.reason).with_remedy(&blocker.remedy)
 }

@@ -24,7 +24,7 @@ pub(super) fn problems(members: &[Seen<'_>]) -> Vec<Problem> {
 }
 
 fn unverified(member: &Seen<'_>, who: &Names) -> Option<Problem> {
-    let proto::UnverifiedList { member: user, issuer } = member.host.unverified_list.as_ref()?;
+    let proto::UnverifiedList { member: user, issuer } = member.wire.unverified_list.as_ref()?;
     let summary = format!(
         "{who} still {} certificates that {user} refuses, because {} cannot verify a revocation list of the CA \"{issuer}\"",
         who.pick("admits", "admit"),
@@ -36,7 +36,7 @@ fn unverified(member: &Seen<'_>, who: &Names) -> Option<Problem> {
 }
 
 fn over_limit(member: &Seen<'_>, who: &Names) -> Option<Problem> {
-    if !member.host.keeps_too_many_lists {
+    if !member.wire.too_many_lists {
         return None;
     }
     let summary = format!("the revocation lists on {who} exceed the limit of {KEPT_MAX_MIB} MiB");

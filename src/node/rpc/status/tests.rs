@@ -8,6 +8,7 @@ mod largest_file;
 mod way_out;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use prost::Message as _;
 
@@ -69,7 +70,7 @@ struct Scene {
     engine: Engine,
     now: Time,
     heard: Heard,
-    reports: BTreeMap<Name, Report>,
+    reports: BTreeMap<Name, Received>,
     exits: BTreeMap<Name, LastExit>,
     unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
     blockers: watch::Receiver<Vec<proto::Blocker>>,
@@ -182,7 +183,7 @@ impl Scene {
 
     /// Delivers another member's report.
     fn receive_report(&mut self, name: &str, says: proto::Member) {
-        let report = Report::parse(says.into(), self.now, true);
+        let report = Received::new(says.into(), self.now, true);
         let name: Name = name.parse().unwrap();
         self.step(Event::Peer(name.clone(), report.peer.clone()));
         self.reports.insert(name, report);
@@ -506,7 +507,7 @@ fn expiry_warnings_scale_with_the_lifetime() {
     let member = scene.view().members().remove(1);
     let remedy = |ca| expiry(&member, ca, true).unwrap().remedy;
     assert!(remedy(None).starts_with("run vipctl init --renew az-b"));
-    assert!(remedy(member.host.certificate).starts_with("replace the CA"));
+    assert!(remedy(member.certificate()).starts_with("replace the CA"));
 }
 
 #[test]

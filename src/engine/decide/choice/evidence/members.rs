@@ -37,7 +37,7 @@ pub struct MemberState<'a> {
     pub is_voter: bool,
     pub is_drained: bool,
     /// Its last report, however old. `None` if it has not reported since this process started.
-    pub report: Option<Report<'a>>,
+    pub report: Option<PeerRef<'a>>,
     /// True if `report` shows a failure of the member's HAProxy or service port.
     pub reports_failure: bool,
     pub access: Access,
@@ -61,12 +61,12 @@ pub struct MemberState<'a> {
 }
 
 /// A member's report. The local one is boxed, because a `Peer` is much larger than the rest of a `MemberState`.
-pub enum Report<'a> {
+pub enum PeerRef<'a> {
     Received(&'a Peer),
     Own(Box<Peer>),
 }
 
-impl Deref for Report<'_> {
+impl Deref for PeerRef<'_> {
     type Target = Peer;
 
     fn deref(&self) -> &Peer {

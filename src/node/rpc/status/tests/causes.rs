@@ -154,7 +154,7 @@ fn a_silent_member_is_not_healthy() {
     let mut scene = Scene::steady();
     let name: Name = "az-c".parse().unwrap();
     let since = scene.now.before(Duration::from_secs(12));
-    scene.reports.get_mut(&name).unwrap().peer.heard = since;
+    scene.reports.get_mut(&name).unwrap().report.peer.heard = since;
     scene.silence("az-c");
     assert_eq!(scene.only_problem().summary, "az-c does not answer: silent for 12 s");
     assert_eq!(scene.view().status().members[2].health, "unknown");

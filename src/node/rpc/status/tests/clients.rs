@@ -47,7 +47,10 @@ impl Scene {
     pub(super) fn change_ledger(&mut self, change: impl FnOnce(&mut Ledger)) {
         let mut ledger = self.engine.ledger().clone();
         change(&mut ledger);
-        self.step(Event::Applied { ledger: Arc::new(ledger), index: self.engine.applied() + 1 });
+        self.step(Event::Applied {
+            ledger: Arc::new(ledger),
+            index: self.engine.report(self.now).peer.applied + 1,
+        });
     }
 
     pub(super) fn silence(&mut self, name: &str) {
@@ -241,7 +244,7 @@ fn failed_follower() -> Scene {
 #[test]
 fn a_lagging_member_claims_no_outage() {
     let mut scene = failed_follower();
-    scene.receive_report("az-b", proto::Member { applied: scene.engine.applied() + 1, ..standby("az-b") });
+    scene.receive_report("az-b", proto::Member { applied: scene.view().me().applied + 1, ..standby("az-b") });
     assert_eq!(scene.follower_view().status().clients, "unknown");
     scene.change_ledger(|_| {});
     assert_eq!(scene.follower_view().status().clients, "not-served");

@@ -101,7 +101,7 @@ fn servers_of_weight_0_matter_once_a_rule_turns_the_clients_away() {
     for (each, is_failing) in [(ANSWERED, false), (NOBODY, false), (DENIED, true)] {
         let mut scene = Scene::with_frontend();
         scene.serve(8, "web", each, &weightless);
-        assert_eq!(!scene.engine.failing_backends().is_empty(), is_failing, "{each:?}");
+        assert_eq!(scene.engine.report(scene.now).requests.failing_backends > 0, is_failing, "{each:?}");
     }
 }
 

@@ -45,10 +45,16 @@ fn a_backend_matters_once_it_turns_clients_away() {
     for (is_total, clients) in [(false, "partly-served"), (true, "unknown")] {
         let mut scene = Scene::steady();
         (0..6).for_each(|_| scene.check(app_is_down(0, is_total)));
-        assert_eq!((scene.first_problem("served").as_str(), scene.engine.failing_backends().len()), ("", 0));
+        assert_eq!(
+            (
+                scene.first_problem("served").as_str(),
+                scene.engine.report(scene.now).requests.failing_backends
+            ),
+            ("", 0)
+        );
         (1..6).for_each(|count| scene.check(app_is_down(count, is_total)));
         assert!(scene.first_problem(clients).contains("backend app has no server that is up"));
-        assert_eq!(scene.engine.failing_backends().len(), 1);
+        assert_eq!(scene.engine.report(scene.now).requests.failing_backends, 1);
     }
 }
 

@@ -60,7 +60,7 @@ fn many_ports_displace_nothing_else() {
 fn another_member_learns_which_backends_are_down() {
     let scene = scene(1, 2, 1, 1);
     let sent = truncate_report(scene.view().me());
-    let received = crate::report::Report::parse(sent.into(), vipd_model::Time::default(), true);
+    let received = crate::report::Received::new(sent.into(), vipd_model::Time::default(), true);
     let down = scene.engine.checkup().proxies_down.clone().unwrap().backends.others_down;
     assert_eq!((down.len(), &received.peer.others_down), (2, &down));
 }

@@ -5,7 +5,7 @@ use vipd_model::route::Explanation;
 
 /// The text of `error`, which is empty if there is none.
 pub fn text(error: Option<&Explanation>) -> String {
-    error.map(ToString::to_string).unwrap_or_default()
+    error.map_or_default(ToString::to_string)
 }
 
 pub fn parts(error: Option<&Explanation>) -> Option<ErrorParts> {

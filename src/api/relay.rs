@@ -13,7 +13,7 @@ pub fn targets(members: &[proto::Member]) -> impl Iterator<Item = (&proto::Membe
 /// Returns the member to which `member` is forwarding client traffic. Returns `None` if `member` receives no client
 /// traffic, or serves the traffic itself.
 pub fn forwarding(member: &proto::Member) -> Option<&str> {
-    forwards_to(member).filter(|_| member.relay.as_ref().is_some_and(|relay| relay.has_traffic))
+    if member.relay.as_ref()?.has_traffic { forwards_to(member) } else { None }
 }
 
 /// Like `forwarding`, but returns the target even if `member` is not receiving any client traffic.

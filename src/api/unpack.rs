@@ -55,8 +55,8 @@ fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &Shape) -> Result<bool
         *left = less;
         let (tag, kind) = decode_key(&mut bytes)?;
         let inner = shape.0.iter().find(|(looked_into, _)| *looked_into == tag);
-        match inner.filter(|_| kind == WireType::LengthDelimited) {
-            Some((_, inner)) => {
+        match inner {
+            Some((_, inner)) if kind == WireType::LengthDelimited => {
                 let length = usize::try_from(decode_varint(&mut bytes)?).unwrap_or(usize::MAX);
                 // It is safe to accept a truncated field here, because the decoder fails when it reaches that field.
                 let Some((field, rest)) = bytes.split_at_checked(length) else { return Ok(true) };
@@ -65,7 +65,7 @@ fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &Shape) -> Result<bool
                 }
                 bytes = rest;
             }
-            None => skip_field(kind, tag, &mut bytes, DecodeContext::default())?,
+            _ => skip_field(kind, tag, &mut bytes, DecodeContext::default())?,
         }
     }
     Ok(true)

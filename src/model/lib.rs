@@ -103,12 +103,12 @@ pub struct WallMs(pub u64);
 impl WallMs {
     /// RFC 3339, in UTC.
     pub fn rfc3339(self) -> String {
-        self.timestamp().map(|time| time.to_string()).unwrap_or_default()
+        self.timestamp().map_or_default(|time| time.to_string())
     }
 
     /// Like [`rfc3339`](Self::rfc3339), but always with three decimals, so that times line up and sort as text.
     pub fn rfc3339_ms(self) -> String {
-        self.timestamp().map(|time| format!("{time:.3}")).unwrap_or_default()
+        self.timestamp().map_or_default(|time| format!("{time:.3}"))
     }
 
     fn timestamp(self) -> Option<jiff::Timestamp> {

@@ -85,7 +85,7 @@ impl ObservedRoutes {
 
     /// Returns the error that prevented `route` from being read, if any.
     pub fn error_of(&self, route: &RouteKey) -> Option<&Explanation> {
-        self.elastic_ip_error.as_ref().filter(|_| route.is_elastic())
+        if route.is_elastic() { self.elastic_ip_error.as_ref() } else { None }
     }
 
     /// Returns true if `route` refers to a route table or an Elastic IP that does not exist.

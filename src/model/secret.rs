@@ -20,10 +20,8 @@ impl Secret {
     }
 
     pub fn from_hex(text: &str) -> Option<Self> {
-        u128::from_str_radix(text, 16)
-            .ok()
-            .filter(|_| text.len() == 32)
-            .map(|number| Self(number.to_be_bytes()))
+        let number = u128::from_str_radix(text, 16).ok()?;
+        (text.len() == 32).then_some(Self(number.to_be_bytes()))
     }
 
     pub fn to_hex(self) -> String {

@@ -158,13 +158,11 @@ pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
         min_hold: config.policy.min_hold,
         on_unreachable: config.policy.on_unreachable,
         service_ports: config.health.service_ports.clone(),
-        required_backends: config
-            .health
-            .required_backends
-            .iter()
-            .filter(|_| config.health.reads_backends())
-            .cloned()
-            .collect(),
+        required_backends: if config.health.reads_backends() {
+            config.health.required_backends.clone()
+        } else {
+            BTreeSet::new()
+        },
         shutdown_wait: config.policy.shutdown_wait,
     }
 }
@@ -499,7 +497,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     }
 
     fn stamp(&self) -> Stamp {
-        let epoch = self.engine.ledger().claim.as_ref().map(|c| c.epoch).unwrap_or_default();
+        let epoch = self.engine.ledger().claim.as_ref().map_or_default(|c| c.epoch);
         Stamp { term: self.engine.raft().term, epoch }
     }
 
@@ -632,7 +630,7 @@ async fn lease_ends(gate: &Gate, permit: Permit) {
     loop {
         // Cap the sleep. In a cluster with a single voter the lease never expires, and its deadline would overflow the
         // timer.
-        let nap = until.since(clock::now()).min(Duration::from_secs(60));
+        let nap = until.since(clock::now()).min(Duration::from_mins(1));
         runtime::sleep(nap).await;
         match gate.current() {
             Some(open)

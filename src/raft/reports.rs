@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn a_late_response_replaces_no_newer_report() {
         let report = |stopping| proto::Member { name: "az-b".into(), stopping, ..proto::Member::default() };
-        for (took, is_replaced) in [(Duration::from_secs(60), false), (Duration::ZERO, true)] {
+        for (took, is_replaced) in [(Duration::from_mins(1), false), (Duration::ZERO, true)] {
             let reports = Reports::default();
             reports.exchange(report(true)).unwrap();
             reports.keep(report(false), Some(took)).unwrap();

@@ -70,7 +70,10 @@ impl Engine {
 
     fn on_applied(&mut self, now: Now, ledger: Arc<Ledger>, index: u64, out: &mut Vec<Effect>) {
         // After a start, the member applies its own log again, or gets a snapshot. Neither changes anything in the cluster.
-        let known_until = self.first_log_end.filter(|_| self.ledger.claim.is_some()).unwrap_or(u64::MAX);
+        let known_until = match self.first_log_end {
+            Some(end) if self.ledger.claim.is_some() => end,
+            _ => u64::MAX,
+        };
         if index > known_until
             && (&ledger.drained, ledger.paused) != (&self.ledger.drained, self.ledger.paused)
         {

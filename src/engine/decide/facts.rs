@@ -208,7 +208,7 @@ impl Engine {
     fn earlier_assignees(&self, route: &RouteKey) -> impl Iterator<Item = &Name> + use<'_> {
         let (assignment, resource) = (&self.ledger.assignment, route.resource());
         let follows_owner = !assignment.assignees.contains_key(&resource);
-        let owners = self.ledger.possibly_routed().filter(move |_| follows_owner);
+        let owners = follows_owner.then(|| self.ledger.possibly_routed()).into_iter().flatten();
         owners.chain(assignment.unconfirmed.get(&resource).into_iter().flatten())
     }
 }
@@ -218,9 +218,11 @@ impl Engine {
     /// The move that this owner would make now if `policy.min_hold_s` did not delay it.
     pub fn waits(&self, now: Time) -> Option<Waits> {
         let Stage::Owning(owning) = &self.stage else { return None };
+        if !self.has_lease(now) {
+            return None;
+        }
         let facts = Facts { now, ..self.facts() };
-        let state = Self::owner_state(owning, self.route_states(&facts, owning));
-        facts.waiting_move(&state).filter(|_| self.has_lease(now))
+        facts.waiting_move(&Self::owner_state(owning, self.route_states(&facts, owning)))
     }
 
     /// The clients that this owner leaves where they are, although they have a motive to move.
@@ -231,7 +233,7 @@ impl Engine {
         }
         let facts = Facts { now, ..self.facts() };
         let state = Self::owner_state(owning, self.route_states(&facts, owning));
-        let vip = facts.staying_vip(&state).filter(|_| self.do_clients_follow_owner());
+        let vip = if self.do_clients_follow_owner() { facts.staying_vip(&state) } else { None };
         vip.into_iter().chain(owning.assigner().staying().iter().cloned()).collect()
     }
 
@@ -245,7 +247,10 @@ impl Engine {
     /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if
     /// this member is not the leader.
     pub fn nobody_may_own(&self) -> Option<String> {
-        let mine = self.ineligible().filter(|_| self.raft.role == Role::Leader)?;
+        if self.raft.role != Role::Leader {
+            return None;
+        }
+        let mine = self.ineligible()?;
         let why = self.facts().owner_instead().err()?;
         Some(format!("{}: {mine}; {why}", self.settings.me))
     }

@@ -392,7 +392,7 @@ impl Engine {
         let here = in_ec2.or_else(|| self.without_interface.clone());
         // A problem with the Elastic IPs makes the member ineligible only if the cluster has no overlay VIPs. Otherwise
         // the problem just lowers the member's rank (see `shortfall`).
-        let serves_nothing = || self.private_ip_problem().filter(|_| self.settings.vips.is_empty());
+        let serves_nothing = || if self.settings.vips.is_empty() { self.private_ip_problem() } else { None };
         here.or_else(|| self.ec2_access.no_interface().map(str::to_owned))
             .or_else(serves_nothing)
             .map(Ineligible::Host)
@@ -400,9 +400,8 @@ impl Engine {
 
     /// What is wrong with the network interface, if that is why this member must not own the VIP.
     fn interface_problem(&self) -> Option<&Explanation> {
-        self.eni_problem
-            .as_ref()
-            .filter(|_| matches!(self.ineligible_apart_from_drain(), Some(Ineligible::Host(_))))
+        let problem = self.eni_problem.as_ref()?;
+        matches!(self.ineligible_apart_from_drain(), Some(Ineligible::Host(_))).then_some(problem)
     }
 
     /// Returns true if the configuration, the operators' orders and the membership allow this member to own the VIP.

@@ -147,16 +147,16 @@ pub(super) const TURN_WAIT: Duration = Duration::from_secs(10);
 
 /// Replaces [`TURN_WAIT`] after a failed turn, if the next one would move clients that are still being served, or if the
 /// member reports that it cannot reach EC2.
-pub(super) const COSTLY_TURN_WAIT: Duration = Duration::from_secs(600);
+pub(super) const COSTLY_TURN_WAIT: Duration = Duration::from_mins(10);
 
 /// A member's strikes (`choice/evidence/strikes.rs`) lapse when it has not failed for twice its wait, and this much more.
-pub(super) const PROBATION: Duration = Duration::from_secs(60);
+pub(super) const PROBATION: Duration = Duration::from_mins(1);
 
 /// The wait for a return doubles from `policy.min_hold_s`, or from this if that setting is zero.
 pub(super) const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 
 /// No wait grows beyond this.
-pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(3_600);
+pub(super) const LONGEST_WAIT: Duration = Duration::from_hours(1);
 
 const _: () = {
     assert!(ms(ASSOCIATION_TIMEOUT) < ms(MOVE_LIMIT), "a slow association ends within its move");
@@ -188,7 +188,7 @@ pub(super) const ASSIGNMENT_REVIEW_INTERVAL: Duration = Duration::from_millis(25
 pub(super) const TARGET_RETRY: Duration = Duration::from_secs(30);
 
 /// How often the owner reads the subnets from EC2. A configuration reload triggers an immediate read.
-pub(super) const ZONE_READ_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const ZONE_READ_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The pause after a read of the subnets has failed.
 pub(super) const ZONE_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -204,7 +204,7 @@ const _: () = {
 pub const SILENCE_GRACE: Duration = Duration::from_secs(2);
 
 /// For this long after a host's silence, the part of [`SILENCE_GRACE`] that it has used is not available to the next one.
-pub(super) const GRACE_MEMORY: Duration = Duration::from_secs(60);
+pub(super) const GRACE_MEMORY: Duration = Duration::from_mins(1);
 
 /// The start of a silence that uses no grace if nobody probes the host. The probes would need about as long to notice it.
 pub(super) const UNPROBED_ALLOWANCE: Duration = Duration::from_millis(350);
@@ -225,7 +225,7 @@ pub const TEMPLATE_SPREAD: Duration = Duration::from_secs(30);
 pub(super) const READING_DELAY: Duration = Duration::from_secs(1);
 
 /// The longest spread of a backend, and its spread if HAProxy's configuration does not tell the interval.
-pub(super) const LONGEST_SPREAD: Duration = Duration::from_secs(60);
+pub(super) const LONGEST_SPREAD: Duration = Duration::from_mins(1);
 pub(super) const UNKNOWN_SPREAD: Duration = Duration::from_secs(5);
 
 /// How long a host delays its shutdown after EC2 shows that its last route has moved away. The host waits even if no
@@ -234,11 +234,11 @@ pub(super) const LAST_ROUTE_WAIT: Duration = Duration::from_secs(5);
 
 /// A member hands over its clients ahead of an EC2 scheduled event. The lead time is `relay.limit_s`, in which most open
 /// connections end, plus this margin. The margin allows for slow EC2 calls and clock errors.
-pub(super) const SCHEDULED_EVENT_MARGIN: Duration = Duration::from_secs(300);
+pub(super) const SCHEDULED_EVENT_MARGIN: Duration = Duration::from_mins(5);
 
 /// How long before a scheduled event the clients stop waiting for a member without a drawback. A Spot interruption gives
 /// the same time.
-pub(super) const SCHEDULED_EVENT_LAST_CALL: Duration = Duration::from_secs(120);
+pub(super) const SCHEDULED_EVENT_LAST_CALL: Duration = Duration::from_mins(2);
 const _: () = assert!(SCHEDULED_EVENT_LAST_CALL.as_secs() < SCHEDULED_EVENT_MARGIN.as_secs());
 
 /// How long `in-service` waits for the checks of an HAProxy that is reloaded again and again.
@@ -294,7 +294,7 @@ const _: () = {
 
 /// How long an unanswered call may still take effect: EC2 accepts a signature for 15 minutes (AWS SigV4, request
 /// expiry). The owner reads the routes more often while any such call may be outstanding.
-pub(super) const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
+pub(super) const SIGNATURE_LIFETIME: Duration = Duration::from_mins(15);
 
 /// How far a read may lag behind the true routes (FAULTS 42).
 pub(super) const READ_LAG: Duration = Duration::from_secs(15);
@@ -313,10 +313,10 @@ pub(super) const REWRITE_PAUSE: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(10) };
 
 /// A route's [`REWRITE_PAUSE`] backoff is reset once the route has not been written for this long.
-pub(super) const REWRITE_MEMORY: Duration = Duration::from_secs(60);
+pub(super) const REWRITE_MEMORY: Duration = Duration::from_mins(1);
 
 /// The sliding window for counting how many times something else has changed a route.
-pub(super) const CONTENTION_WINDOW: Duration = Duration::from_secs(60);
+pub(super) const CONTENTION_WINDOW: Duration = Duration::from_mins(1);
 
 /// The interval at which EC2's rate limiter for mutating calls refills one token.
 pub(super) const BUDGET_REFILL_INTERVAL: Duration = Duration::from_millis(200);
@@ -342,7 +342,7 @@ pub(super) const REJECTION_SPAN: Duration = Duration::from_secs(4);
 pub(super) const SUSPICION_SPAN: Duration = Duration::from_secs(15);
 
 /// A series of failed requests at a quiet backend is forgotten once it has had no request for this long.
-pub(super) const QUIET_SERIES_MEMORY: Duration = Duration::from_secs(600);
+pub(super) const QUIET_SERIES_MEMORY: Duration = Duration::from_mins(10);
 
 /// A request that has not failed within this time counts as a success until it fails, because a TCP connection or a WebSocket may never end.
 pub(super) const OPEN_REQUEST_SPAN: Duration = Duration::from_secs(30);
@@ -373,7 +373,7 @@ pub(super) const READ_TIMEOUT: Duration = READ_DEADLINE.saturating_add(Duration:
 /// How long a member remembers that EC2 has reported its network interface as missing. A read that shows the interface
 /// clears this state sooner. Afterwards the member assumes that the interface exists, and its next swap tests that
 /// assumption.
-pub(super) const INTERFACE_GONE_PERIOD: Duration = Duration::from_secs(60);
+pub(super) const INTERFACE_GONE_PERIOD: Duration = Duration::from_mins(1);
 
 const _: () = {
     assert!(ms(FAST_READ_PERIOD) >= ms(READ_LAG), "reads are frequent for as long as they may lag");
@@ -389,7 +389,7 @@ const _: () = {
 
 /// How often a member sends a DryRun. DryRuns are infrequent because they use up the same EC2 rate limit as the swaps
 /// of a move.
-pub(super) const DRY_RUN_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const DRY_RUN_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Replaces [`DRY_RUN_INTERVAL`] once after a denial has ended, and while the owner waits for proof of a permission.
 pub(super) const DENIAL_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -411,7 +411,7 @@ pub(super) const ADDRESS_RETRY: Backoff =
 /// repaired host recovers without an operator. It doubles with each further refusal, to keep the VIP from bouncing
 /// between two hosts that both refuse it.
 pub(super) const REFUSAL_PENALTY: Backoff =
-    Backoff { first: Duration::from_secs(600), longest: Duration::from_secs(3_600) };
+    Backoff { first: Duration::from_mins(10), longest: Duration::from_hours(1) };
 
 /// How long a member keeps the address after the last route has moved away. The host still has to respond to packets
 /// that arrived before the move. Without the address, the kernel would drop those responses and leave the clients
@@ -477,7 +477,7 @@ pub(super) const DIRECTIONS_LAG: Duration = Duration::from_secs(1);
 pub(super) const RELAY_START_WAIT: Duration = Duration::from_secs(3);
 
 /// How long packets may still follow the old route after a move. AWS gives no bound.
-pub(super) const ROUTE_LAG_MAX: Duration = Duration::from_secs(120);
+pub(super) const ROUTE_LAG_MAX: Duration = Duration::from_mins(2);
 
 const _: () = {
     assert!(ms(PROBE_TIMEOUT) > 2 * ms(PROBE_INTERVAL), "one probe may get lost");

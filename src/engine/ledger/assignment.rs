@@ -121,7 +121,7 @@ impl Assignment {
         let before = std::mem::replace(&mut self.assignees, assignees);
         self.version = version;
         let was_zonal = std::mem::replace(&mut self.is_zonal, layout.is_some());
-        self.zones = layout.map(|layout| ungroup(&layout.zones)).unwrap_or_default();
+        self.zones = layout.map_or_default(|layout| ungroup(&layout.zones));
         self.ended = (was_zonal && !self.is_zonal).then_some((claim.term, at));
         let mut moved: BTreeMap<(&Name, &Name), Vec<Resource>> = BTreeMap::new();
         for resource in before.keys().chain(self.assignees.keys()).collect::<BTreeSet<_>>() {
@@ -142,7 +142,7 @@ impl Assignment {
             to: to.clone(),
             count: resources.len(),
             resources: resources.into_iter().take(RESOURCES_NAMED).collect(),
-            reason: reasons.get(from).map(|why| why.chars().take(REASON_CHARS).collect()).unwrap_or_default(),
+            reason: reasons.get(from).map_or_default(|why| why.chars().take(REASON_CHARS).collect()),
             term: claim.term,
             epoch: claim.epoch,
             version,

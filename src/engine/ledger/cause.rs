@@ -139,7 +139,7 @@ impl Handover {
 impl Move {
     /// Returns the cause of a switchover, or `None` for any other kind of move.
     pub fn cause(&self) -> Option<Cause> {
-        let from = self.from.as_ref().filter(|_| self.kind == Kind::Switchover)?;
+        let Self { kind: Kind::Switchover, from: Some(from), .. } = self else { return None };
         Some(self.stored_cause.unwrap_or_else(|| Cause::of_sentence(from, &self.reason)))
     }
 }

@@ -53,7 +53,7 @@ impl Choices {
 /// Logs the choices that the reports in `newer` have gained.
 pub(super) fn log_new(known: &Heard, newer: &Heard) {
     for (member, (_, report)) in newer {
-        let logged = known.get(member).map(|(_, report)| report.choices.as_slice()).unwrap_or_default();
+        let logged = known.get(member).map_or_default(|(_, report)| report.choices.as_slice());
         let fresh = report.choices.iter().take(CHOICES_MAX).filter(|choice| !logged.contains(choice));
         for proto::Choice { at, to, reason, passed_over } in fresh {
             tracing::info!(%member, at, to, reason, passed_over, "another member has chosen the target of a move");

@@ -307,7 +307,10 @@ impl Snapshot<'_> {
     /// Returns one sample for each member's relay. Only the owner exports these samples, so that summing the metric
     /// across members does not count a relay twice.
     fn relays(&self, value: fn(&Member, &RelayState) -> Option<f64>) -> Vec<Sample> {
-        let members = self.status.members.iter().filter(|_| self.engine().is_owner());
+        if !self.engine().is_owner() {
+            return Vec::new();
+        }
+        let members = self.status.members.iter();
         members
             .filter_map(|member| Some(sample([&member.name], value(member, member.relay.as_ref()?)?)))
             .collect()
@@ -315,7 +318,8 @@ impl Snapshot<'_> {
 
     /// Each assigned route, with the name of the member that serves it. Empty unless this member is the owner.
     fn assigned_routes(&self) -> impl Iterator<Item = (&Route, &str)> {
-        let routes = self.status.vips.iter().flat_map(|vip| &vip.routes).filter(|_| self.engine().is_owner());
+        let vips = if self.engine().is_owner() { self.status.vips.as_slice() } else { &[] };
+        let routes = vips.iter().flat_map(|vip| &vip.routes);
         routes.filter_map(|route| Some((route, route.member.as_deref()?)))
     }
 }

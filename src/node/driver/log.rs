@@ -307,7 +307,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     }
 
     fn move_ended(&mut self, kind: Kind) {
-        if let Some(last) = self.engine.ledger().last_move().filter(|_| kind != Kind::Renewal) {
+        if kind != Kind::Renewal
+            && let Some(last) = self.engine.ledger().last_move()
+        {
             tracing::info!(kind = kind.into_str(), reason = %last.reason, "the move has ended");
             self.adapters.metrics.moved(kind.into_str(), cause::label(last));
             self.unmeasured = Some(last.epoch);

@@ -51,7 +51,7 @@ const _: () =
 const COUNT_PAUSE_FACTOR: u32 = 20;
 
 /// How often the members' names are resolved again.
-const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
+const RESOLVE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The delay before retrying after the relay setup or a DNS lookup has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);

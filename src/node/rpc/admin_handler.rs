@@ -121,7 +121,7 @@ const EXAMINATION_TIMEOUT: Duration = Duration::from_millis(3500);
 /// How long a request waits for a switchover if it does not set `wait_ms`.
 const USUAL_WAIT: Duration = Duration::from_secs(10);
 /// The upper limit for a request's `wait_ms`. vipctl enforces the same limit.
-const LONGEST_WAIT: Duration = Duration::from_secs(3600);
+const LONGEST_WAIT: Duration = Duration::from_hours(1);
 
 fn wait(wait_ms: u64) -> Duration {
     match wait_ms {
@@ -295,7 +295,7 @@ impl AdminHandler {
 
     /// Returns a copy of this handler that acts on behalf of `who`. Delegated requests carry that identity.
     pub fn asked_by(&self, who: Option<&Principal>) -> Self {
-        Self { who: Arc::new(who.map(Who::from).unwrap_or_default()), ..self.clone() }
+        Self { who: Arc::new(who.map_or_default(Who::from)), ..self.clone() }
     }
 
     /// Sets the `Examiner` for this member. Only the first call has an effect.
@@ -404,7 +404,7 @@ impl AdminHandler {
     /// leader does not respond.
     pub async fn status(&self, local: bool) -> Result<proto::Status, Failure> {
         let mut status = self.view(local).await?;
-        for warning in self.examiner.get().map(|examiner| examiner.local_warnings()).unwrap_or_default() {
+        for warning in self.examiner.get().map_or_default(|examiner| examiner.local_warnings()) {
             status.add_problem(warning);
         }
         Ok(status)
@@ -533,7 +533,7 @@ impl AdminHandler {
         };
         let status = self.ask(Query::Status).await?;
         let is_drain = request.order() == proto::order_request::Order::Drain;
-        let elastic = routes::elastic_ips_move(&before, &request.member).filter(|_| is_drain);
+        let elastic = if is_drain { routes::elastic_ips_move(&before, &request.member) } else { None };
         let resets = last_move.iter().filter_map(|made| resets(&before, &made.to));
         let warnings = resets.chain(elastic).chain(backups::on_moves(&before, &status)).collect();
         Ok(proto::StandingOrders {
@@ -579,7 +579,7 @@ impl AdminHandler {
                 };
                 let status = before;
                 // With zonal routing, changing the owner moves no client, so do not warn about that.
-                let owner = status.owner.as_deref().filter(|_| !routes::is_zonal(&status));
+                let owner = if routes::is_zonal(&status) { None } else { status.owner.as_deref() };
                 let elastic = owner.and_then(|owner| routes::elastic_ips_move(&status, owner));
                 let backups = owner.and_then(|owner| backups::on_move(&status, owner, to.as_str()));
                 let warnings =

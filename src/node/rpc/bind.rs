@@ -123,7 +123,10 @@ pub(super) async fn required(
             }
             Err(error) => error,
         };
-        let Some(awaited) = error.awaited().filter(|_| Instant::now() < deadline) else { return Err(error) };
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
+        let Some(awaited) = error.awaited() else { return Err(error) };
         if logged.replace(awaited) != Some(awaited) {
             tracing::warn!("{error}; waiting up to {} s for {awaited}", START_TIMEOUT.as_secs());
             handler.set_port_wait(Some(format!("waits for {awaited}: it {error}")));

@@ -42,7 +42,7 @@ const HEADERS_MAX: usize = 32;
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The maximum lifetime of a connection. It applies even if the client has stopped reading responses.
-const CONNECTION_MAX: Duration = Duration::from_secs(60);
+const CONNECTION_MAX: Duration = Duration::from_mins(1);
 
 /// Serves the HTTP endpoints in `routes` until the process exits.
 pub(super) async fn serve(listener: TcpListener, routes: Router) {

@@ -140,8 +140,12 @@ impl Engine {
         let all = self.observed().into_iter().flat_map(|observed| &observed.elastic_ips);
         all.filter_map(move |(allocation, ip)| {
             let assigned = self.ledger.assignment.assignees.get(&Resource::ElasticIp(allocation.clone()));
-            let at = ip.association.as_ref().filter(|at| self.member_behind(&at.eni).is_none())?;
-            at.private_ip.filter(|_| assigned == Some(assignee))
+            let at = ip.association.as_ref()?;
+            if assigned == Some(assignee) && self.member_behind(&at.eni).is_none() {
+                at.private_ip
+            } else {
+                None
+            }
         })
     }
 
@@ -159,8 +163,8 @@ impl Engine {
             Err(why) => return Some(why.clone()),
         };
         let (observed, eni) = (self.observed()?, self.settings.eni.as_ref()?);
-        if let Some(error) =
-            observed.elastic_ip_error.as_ref().filter(|_| observed.own_elastic_ips.is_empty())
+        if observed.own_elastic_ips.is_empty()
+            && let Some(error) = &observed.elastic_ip_error
         {
             return Some(format!("it has never read the Elastic IPs: {error}"));
         }

@@ -240,8 +240,10 @@ impl Engine {
             .keys()
             .map(RouteKey::resource)
             .filter(|table| owner.denied.contains_key(table));
-        let unread =
-            self.wrong_routes().filter(|_| owner.cut_off.is_some()).map(|(route, _)| route.resource());
+        if owner.cut_off.is_none() {
+            return denied.collect();
+        }
+        let unread = self.wrong_routes().map(|(route, _)| route.resource());
         denied.chain(unread).collect()
     }
 

@@ -226,7 +226,8 @@ impl Engine {
 
     /// When the read behind [`observed`](Self::observed) began, if routes have moved since.
     pub fn outdated_read(&self) -> Option<Time> {
-        self.routes.observed.as_ref().map(|(asked, _)| *asked).filter(|_| !self.is_observed_current())
+        let (asked, _) = self.routes.observed.as_ref()?;
+        (!self.is_observed_current()).then_some(*asked)
     }
 
     /// Returns the routes that need a correction according to this member's latest read. Returns none if that read
@@ -282,9 +283,16 @@ impl Engine {
     /// Like `managed_tables`, but a table that is both listed and found by tag appears twice.
     pub(crate) fn tables_with_repeats(&self) -> impl Iterator<Item = &RouteTableId> {
         // Until the first read succeeds, take the tagged tables from the ledger, where an earlier owner recorded them.
-        let remembered = self.ledger.assignment.zones.keys().filter(|_| self.observed().is_none());
-        let found = self.observed().into_iter().flat_map(|observed| &observed.tables).chain(remembered);
-        self.settings.tunable.tables.iter().chain(found)
+        let (found, remembered) = match self.observed() {
+            Some(observed) => (Some(&observed.tables), None),
+            None => (None, Some(self.ledger.assignment.zones.keys())),
+        };
+        self.settings
+            .tunable
+            .tables
+            .iter()
+            .chain(found.into_iter().flatten())
+            .chain(remembered.into_iter().flatten())
     }
 
     /// Every managed route, in the order in which they are swapped.
@@ -351,7 +359,7 @@ impl Engine {
             let is_undecided = self.needs_first_assignment(o.assigner())
                 || self.is_new_elastic_ip(route, o)
                 || (all_fit && self.is_new_table(route));
-            self.destination(route, self.assignee_of(route)).filter(|_| !is_undecided)
+            if is_undecided { None } else { self.destination(route, self.assignee_of(route)) }
         };
         plan(
             observed,

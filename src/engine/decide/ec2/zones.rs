@@ -106,7 +106,8 @@ impl Engine {
             return configured.as_ref();
         }
         match self.zones.subnets.as_ref().and_then(|subnets| subnets.get(table)) {
-            Some(zones) => zones.first().filter(|_| zones.len() == 1),
+            Some(zones) if zones.len() == 1 => zones.first(),
+            Some(_) => None,
             None => self.ledger.assignment.zones.get(table),
         }
     }
@@ -132,7 +133,8 @@ impl Engine {
             let was_read = self.zones.subnets.as_ref().is_some_and(|subnets| subnets.contains_key(&table));
             !was_read && !self.ledger.assignment.zones.contains_key(&table)
         };
-        self.zones.error.as_ref().filter(|_| self.tables_needing_subnets().any(is_unknown))
+        let error = self.zones.error.as_ref()?;
+        self.tables_needing_subnets().any(is_unknown).then_some(error)
     }
 
     /// Explains why traffic from the clients of `table` crosses zones despite zonal routing. Returns `None` if it does

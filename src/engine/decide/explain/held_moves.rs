@@ -18,7 +18,10 @@ impl Engine {
         if self.ledger.paused.is_some() {
             let is_vip_listed = all.iter().any(|clients| clients.resources.is_empty());
             let resources = self.paused_resources(&all);
-            all.extend(self.paused_vip().filter(|_| !is_vip_listed).into_iter().chain(resources));
+            if !is_vip_listed {
+                all.extend(self.paused_vip());
+            }
+            all.extend(resources);
         }
         all
     }

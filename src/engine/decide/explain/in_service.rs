@@ -52,14 +52,18 @@ impl Engine {
         if self.is_witness(&self.settings.me) {
             return None;
         }
-        if let Some(why) = self.checkup.blind_check.as_ref().filter(|_| self.checkup.are_rows_unread) {
+        if self.checkup.are_rows_unread
+            && let Some(why) = &self.checkup.blind_check
+        {
             return Some(format!("a health check cannot look at HAProxy: {why}"));
         }
         if let Some(why) = self.wait_for_first_checks() {
             return Some(why);
         }
         // A lost part can make the member unhealthy too, but only this reason says how to retire the part.
-        if let Some(why) = self.lacks_expected_part().filter(|_| !self.health().is_unhealthy()) {
+        if !self.health().is_unhealthy()
+            && let Some(why) = self.lacks_expected_part()
+        {
             return Some(why);
         }
         match self.fitness() {

@@ -233,7 +233,10 @@ impl Addresses {
         }
         trying.refusals += 1;
         trying.again = now.time + ADDRESS_RETRY.after(trying.refusals);
-        if let Some(why) = error.filter(|_| trying.attempt == Attempt::Add && trying.refusals >= REFUSALS) {
+        if trying.attempt == Attempt::Add
+            && trying.refusals >= REFUSALS
+            && let Some(why) = error
+        {
             let before = self.refused.take();
             let lasts =
                 before.as_ref().map_or(REFUSAL_PENALTY.first, |before| match now.time.since(before.at) {
@@ -421,7 +424,8 @@ impl Engine {
     /// Returns the reason why this member cannot serve all clients, if any. Such a problem can exist even while the
     /// health checks pass.
     fn shortfall(&self) -> Option<String> {
-        let lacks_private_ips = || self.private_ip_problem().filter(|_| !self.settings.vips.is_empty());
+        let lacks_private_ips =
+            || if self.settings.vips.is_empty() { None } else { self.private_ip_problem() };
         let problem = self.why_unreachable().or_else(|| self.address_problem());
         problem.or_else(lacks_private_ips).or_else(|| self.proxy_problem())
     }
@@ -498,9 +502,11 @@ impl Engine {
 
     fn address_goal(&self, now: Now) -> AddressGoal {
         if self.has_zonal_address() {
-            return match self.stopping.map(|stopping| stopping.since).filter(|_| self.has_left_zone()) {
-                Some(since) => AddressGoal::Serve(since + self.settings.relay_limit.max(ROUTE_LAG_MAX)),
-                None => AddressGoal::HaveZonal,
+            return match self.stopping {
+                Some(stopping) if self.has_left_zone() => {
+                    AddressGoal::Serve(stopping.since + self.settings.relay_limit.max(ROUTE_LAG_MAX))
+                }
+                _ => AddressGoal::HaveZonal,
             };
         }
         if let Some(release) = &self.addresses.release {
@@ -544,8 +550,10 @@ impl Engine {
 
     /// Returns the VIPs whose routes lead to this member. The set is empty while `vip.interface` is missing.
     fn routed_vips(&self) -> BTreeSet<Vip> {
-        let observed = self.observed().filter(|_| self.without_interface.is_none());
-        let routes = observed.into_iter().flat_map(|observed| &observed.routes);
+        if self.without_interface.is_some() {
+            return BTreeSet::new();
+        }
+        let routes = self.observed().into_iter().flat_map(|observed| &observed.routes);
         routes.filter(|(_, target)| self.is_own(target)).filter_map(|(route, _)| route.vip()).collect()
     }
 
@@ -565,8 +573,10 @@ impl Engine {
         let since = before.map_or(now, |release| release.since);
         let known = before.and_then(|release| release.unrouted);
         let had_address = !self.addresses.is_empty();
-        let distrust = self.addresses.release.as_ref().and_then(|release| release.distrust);
-        let distrust = distrust.filter(|_| had_address);
+        let distrust = match &self.addresses.release {
+            Some(release) if had_address => release.distrust,
+            _ => None,
+        };
         if distrust.is_none() && had_address && !owns && before.is_some_and(|d| self.seems_rescued(d)) {
             return Some(Release { epoch, since: now, unrouted: None, had_address, distrust: Some(now) });
         }

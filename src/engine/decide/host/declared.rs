@@ -38,7 +38,8 @@ impl Engine {
         let backends = settings.tunable.required_backends.iter().cloned().map(Part::Backend);
         let elastic_ips = settings.elastic_ips.first().map(|_| Part::ElasticIps);
         let addresses = settings.vips.iter().copied().map(Part::Vip).chain(elastic_ips);
-        ports.iter().copied().map(Part::Port).chain(backends).chain(addresses.filter(|_| !ports.is_empty()))
+        let addresses = (!ports.is_empty()).then_some(addresses).into_iter().flatten();
+        ports.iter().copied().map(Part::Port).chain(backends).chain(addresses)
     }
 
     /// Judges the state of `entry`. `seen` is what the sockets or HAProxy show of its part.

@@ -29,7 +29,8 @@ pub struct OwnSockets {
 impl OwnSockets {
     /// Notes HAProxy's process. If that is new, returns the time after which the sockets have to be listed once more.
     pub fn follow(&mut self, now: Time, plan: &ProbePlan) -> Option<Duration> {
-        let process = plan.haproxy_process.filter(|_| plan.is_healthy && !plan.named_ports.is_empty());
+        let process =
+            if plan.is_healthy && !plan.named_ports.is_empty() { plan.haproxy_process } else { None };
         if process != self.process.map(|(id, _)| id) {
             (self.process, self.settled) = (process.map(|id| (id, now)), BTreeMap::new());
         }

@@ -47,7 +47,7 @@ impl Engine {
                 Some(format!("{to} cannot forward them: {why}"))
             }
             Some(_) if view.probed.get(to).is_some_and(|probed| probed.is_silent()) => {
-                let peer = self.raft.member(to).map(|member| member.peer.as_str()).unwrap_or_default();
+                let peer = self.raft.member(to).map_or_default(|member| member.peer.as_str());
                 let port = peer.rsplit(':').next().unwrap_or_default();
                 Some(format!(
                     "no packet gets through the tunnel to {to} and back: open UDP {port} between the members, and allow \
@@ -114,7 +114,8 @@ impl Engine {
         if self.routing() == Routing::Zonal {
             let connections = match self.peers.get(name) {
                 _ if *name == self.settings.me => self.relay.zonal_connections()? as u64,
-                peer => peer.filter(|_| self.relay.asks(name))?.relay.as_ref()?.open,
+                Some(peer) if self.relay.asks(name) => peer.relay.as_ref()?.open,
+                _ => return None,
             };
             return (connections > 0).then_some((connections, None));
         }
@@ -124,8 +125,10 @@ impl Engine {
             let (until, peer) = (self.relay.serves_until(now, name)?, self.peers.get(name)?);
             // If the member has stopped reporting, keep using its last connection count for as long as packets are
             // forwarded to its host.
-            let is_visited = self.relay.asks(name);
-            (peer.relay.as_ref().filter(|_| peer.reachable || is_visited)?.open, until)
+            if !peer.reachable && !self.relay.asks(name) {
+                return None;
+            }
+            (peer.relay.as_ref()?.open, until)
         };
         (connections > 0).then_some((connections, Some(until)))
     }

@@ -66,7 +66,11 @@ impl Assigner {
             epoch: claim.epoch,
             since: now,
             is_first: claim.kind == Kind::First,
-            order: moved.filter(|_| is_ordered && !assignment.is_zonal).map(|moved| moved.reason.clone()),
+            order: if is_ordered && !assignment.is_zonal {
+                moved.map(|moved| moved.reason.clone())
+            } else {
+                None
+            },
             followed: (assignment.version, assignment.assignees.clone()),
             reviewed: None,
             is_outdated: false,
@@ -367,7 +371,10 @@ impl Engine {
         let is_current = self.routes.observed_from(owning.since()).is_some() || self.read_error().is_some();
         let is_former =
             |name: &&Name| assignment.unconfirmed.get(&resource).is_some_and(|former| former.contains(*name));
-        let assignee = assignment.assignees.get(&resource).or(first.filter(|_| route.is_elastic()));
+        let assignee = match assignment.assignees.get(&resource) {
+            None if route.is_elastic() => first,
+            assigned => assigned,
+        };
         let blocked =
             assignee.filter(|assignee| self.is_read(route, owning) && self.is_undeliverable(route, assignee));
         let is_waiting = owning.swaps().is_waiting_for_ec2(&resource) || blocked.is_some();
@@ -379,12 +386,13 @@ impl Engine {
         let members = self.standings.iter().map(|(name, _)| name);
         // Ignore EC2's refusal of a member if the Elastic IP is still associated with that member. Leaving the address
         // in place needs no API call, so the refusal is no reason to move it.
-        let stays_at = shown.filter(|_| route.is_elastic() && !owning.swaps().record(route).is_accepted());
         let mut refused = owning.refused().of(self.now, &resource);
-        refused.retain(|name| Some(name) != stays_at);
+        if route.is_elastic() && !owning.swaps().record(route).is_accepted() {
+            refused.retain(|name| Some(name) != shown);
+        }
         ResourceState {
             assignee: assignee.cloned(),
-            still_at: shown.filter(is_former).filter(|_| is_open).cloned(),
+            still_at: if is_open { shown.filter(is_former).cloned() } else { None },
             refused: refused.into_iter().chain(blocked.cloned()).collect(),
             barred: members
                 .filter(|name| route.is_elastic() && !self.can_receive(route, name))
@@ -444,9 +452,9 @@ impl Engine {
 impl Engine {
     /// Whether routes are assigned to this member.
     pub fn is_assignee(&self) -> bool {
-        let tables = self.tables_with_repeats().filter(|_| !self.settings.vips.is_empty());
-        let elastic_ips = self.elastic_ips().iter().cloned().map(Resource::ElasticIp);
-        let mut resources = tables.cloned().map(Resource::Table).chain(elastic_ips);
-        resources.any(|resource| self.ledger.assignee_of(&resource) == Some(&self.settings.me))
+        let is_ours = |resource| self.ledger.assignee_of(&resource) == Some(&self.settings.me);
+        let mut tables = self.tables_with_repeats().cloned().map(Resource::Table);
+        let mut elastic_ips = self.elastic_ips().iter().cloned().map(Resource::ElasticIp);
+        (!self.settings.vips.is_empty() && tables.any(is_ours)) || elastic_ips.any(is_ours)
     }
 }

@@ -127,7 +127,7 @@ impl Engine {
         let target = self.target(now.time, to, request)?;
         let left = self.too_soon(now);
         if by == RequestedBy::Operator && !left.is_zero() {
-            let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
+            let left_ms = vipd_model::millis(left).max(1);
             return Err(Refusal::TooSoon(left_ms));
         }
         let Stage::Owning(owning) = std::mem::replace(&mut self.stage, Stage::Idle) else {

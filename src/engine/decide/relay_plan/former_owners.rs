@@ -86,7 +86,9 @@ impl FormerOwners {
                 earlier,
             }));
         }
-        if let Some((term, at)) = ledger.assignment.ended.filter(|_| !mutant::on(Mutant::ServeAfterZonal)) {
+        if let Some((term, at)) = ledger.assignment.ended
+            && !mutant::on(Mutant::ServeAfterZonal)
+        {
             let (epoch, earlier) =
                 (Epoch(ledger.assignment.version), (is_earlier(term) && !self.was_zonal).then_some(at));
             losses.extend(ledger.members.iter().map(|member| Loss {

@@ -14,7 +14,7 @@ impl Relay {
     /// reports the VIP in probe responses even if its vipd is not running.
     pub(super) fn may_hold(&self, s: &Situation<'_>, name: &Name) -> bool {
         let is_zonal = s.ledger.assignment.is_zonal;
-        let former = self.former_owners.get(name).filter(|_| !is_zonal);
+        let former = if is_zonal { None } else { self.former_owners.get(name) };
         let is_within_limit = is_zonal || former.is_some_and(|former| s.now < former.until);
         if !is_within_limit || s.raft.member(name).is_none_or(|member| member.witness) {
             return false;
@@ -32,7 +32,7 @@ impl Relay {
         let Some(probed) = self.view.probed.get(name) else { return true };
         // A response from before a move says nothing about the former owner.
         let is_current = former.is_none_or(|former| probed.heard > former.since);
-        let state = probed.state.filter(|_| is_current);
+        let state = if is_current { probed.state } else { None };
         // With zonal routing a member serves as soon as it has the VIP, which its report may show before a probe does.
         let has_address = state.is_none_or(|state| state.has_address)
             || (is_zonal && peer.is_some_and(|peer| peer.reachable && peer.has_addresses));
@@ -65,7 +65,10 @@ impl Relay {
         }
         let was_routed = self.last_routed.get(name).is_some_and(|at| *at >= probed.heard);
         // Unlike a failover, a standing is only this member's opinion, which is unreliable if it hears nobody.
-        s.standings.get(name)?.lost_since.filter(|_| was_routed && !self.view.is_isolated())
+        if !was_routed || self.view.is_isolated() {
+            return None;
+        }
+        s.standings.get(name)?.lost_since
     }
 
     /// Records who has routes now, because a member may lose its routes before this one declares it lost.

@@ -164,7 +164,7 @@ impl Relay {
     fn plan(&mut self, s: &Situation<'_>) -> RelayPlan {
         // A new owner sends no directions until it can serve clients. Until then the kernels keep their last
         // directions.
-        let claim = s.claim.filter(|_| s.serves);
+        let claim = if s.serves { s.claim } else { None };
         let wanted = self.directions(s);
         let (own, others) = self.for_each_host(s, |_, _| wanted.clone());
         self.taker = wanted.new;
@@ -176,7 +176,7 @@ impl Relay {
         RelayPlan {
             directions: own,
             claim,
-            directed: directed.filter(|_| claim.is_some()).collect(),
+            directed: if claim.is_some() { directed.collect() } else { Vec::new() },
             released: Vec::new(),
             sockets: self.sockets(s),
             // Keep the forwarding rules if the membership is not known yet. Clients may still depend on rules that the

@@ -46,8 +46,11 @@ impl Relay {
         self.last_silent.extend(silent.map(|host| (host.clone(), s.now)));
         let is_directed =
             |host: &Name| self.zonal_since.is_some_and(is_recent) || self.last_silent.contains_key(host);
-        let hosts = [(s.me.clone(), own.clone())].into_iter().chain(others).filter(|_| s.claim.is_some());
-        let (directed, released): (Vec<_>, Vec<_>) = hosts.partition(|(host, _)| is_directed(host));
+        let hosts = [(s.me.clone(), own.clone())].into_iter().chain(others);
+        let (directed, released) = match s.claim {
+            Some(_) => hosts.partition(|(host, _)| is_directed(host)),
+            None => (Vec::new(), Vec::new()),
+        };
         // Return control of a kernel to its own vipd only if that vipd reports to us. A vipd that does not report may
         // be cut off and have an outdated plan.
         let is_informed = |host: &Name| host == s.me || s.peers.get(host).is_some_and(|peer| peer.reachable);
@@ -66,7 +69,7 @@ impl Relay {
         let recent = || self.predecessors.recent(s.now, host);
         Directions {
             new: substitute.filter(|substitute| gives_way(s, host, substitute)).cloned(),
-            spare: substitute.filter(|_| !mutant::on(Mutant::Spare)).cloned(),
+            spare: if mutant::on(Mutant::Spare) { None } else { substitute.cloned() },
             holders: holders.clone(),
             // Ask the spare before bystanders, whose sockets in TIME-WAIT would swallow the packets of a reused port.
             likely: recent().chain(self.predecessors.newest(host)).chain(substitute).cloned().collect(),

@@ -253,7 +253,7 @@ impl RouteRecord {
 
     /// Called when a read shows an Elastic IP at the wrong target, `shown`.
     pub(crate) fn on_misplaced(&mut self, shown: Option<Observed>) {
-        self.misplaced_at = shown.filter(|_| self.unconfirmed.is_none());
+        self.misplaced_at = if self.unconfirmed.is_none() { shown } else { None };
     }
 
     /// Called when a read shows the wrong target. If the previous read showed the correct one, records that something
@@ -288,7 +288,7 @@ impl RouteRecord {
     }
 
     fn contradiction(&self) -> Option<(Time, Time)> {
-        self.contradicting_reads.filter(|_| self.progress() == Some(Progress::Contradicted))
+        if self.progress() == Some(Progress::Contradicted) { self.contradicting_reads } else { None }
     }
 
     /// Returns true if reads contradict an accepted swap, but all of them may have lagged.

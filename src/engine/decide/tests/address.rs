@@ -1,5 +1,6 @@
 //! The VIP on the interface. Adding it needs a permit, and removing it does not.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use std::sync::Arc;
@@ -517,7 +518,7 @@ fn ipv6_blocked_everywhere_moves_nothing() {
     w.run(secs(60));
     assert!(w.transfers().is_empty());
     w.ask(1, Some("b"), TransferMode::DryRun);
-    assert!(matches!(w.answers[..], [(_, Ok(_))]), "an operator may move it: {:?}", w.answers);
+    assert_matches!(w.answers[..], [(_, Ok(_))], "an operator may move it: {:?}", w.answers);
     w.peer("c", |_| {});
     w.until(|w| w.transfers() == [C]);
 }

@@ -1,5 +1,7 @@
 //! The declared parts: when they are expected, and what follows for `in-service` and for moves. The tests declare one port.
 
+use std::assert_matches;
+
 use super::reload::current_tunable;
 use super::world::*;
 use super::zonal::dead;
@@ -155,9 +157,7 @@ fn a_drain_avoids_a_member_that_lacks_a_part() {
         w.lists("b", list([(part.clone(), Lacking(lack))]));
         w.lists("c", list([(part.clone(), Served)]));
         w.ask(1, Some("b"), TransferMode::Do);
-        assert!(
-            matches!(&w.answers[..], [(_, Err(Refusal::Worse(_, why)))] if why.contains(&part.to_string()))
-        );
+        assert_matches!(&w.answers[..], [(_, Err(Refusal::Worse(_, why)))] if why.contains(&part.to_string()));
         w.order(2, Directive::Drain(name("a")), WhilePaused::Refuse);
         w.run(ms(100));
         assert_eq!(w.transfers(), [C], "{part}");

@@ -1,5 +1,6 @@
 //! The relay on a former owner: how long it serves its connections, and when it removes its address.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use super::world::*;
@@ -7,7 +8,7 @@ use crate::decide::*;
 use crate::ledger::{Kind, MOVES_KEPT};
 use vipd_model::*;
 
-pub(super) const LIMIT: Duration = Duration::from_secs(600);
+pub(super) const LIMIT: Duration = Duration::from_mins(10);
 
 pub(super) fn has_relay(peer: &mut Peer) {
     peer.has_addresses = true;
@@ -432,7 +433,7 @@ fn lifting_the_limit_waits_for_a_pending_one() {
     w.moves_to_b();
     w.hands.address = false;
     w.run(ms(1_100));
-    assert!(matches!(w.address_changes[..], [Effect::LimitAddress(..)]), "{:?}", w.address_changes);
+    assert_matches!(w.address_changes[..], [Effect::LimitAddress(..)]);
     w.forget();
     w.b_hands_back();
     w.run(ms(10));
@@ -448,7 +449,7 @@ fn a_timed_out_limit_is_lifted_too() {
     w.moves_to_b();
     w.hands.address = false;
     w.run(ms(1_100));
-    assert!(matches!(std::mem::take(&mut w.address_changes)[..], [Effect::LimitAddress(..)]));
+    assert_matches!(std::mem::take(&mut w.address_changes)[..], [Effect::LimitAddress(..)]);
     w.event(Event::AddressTimedOut { vip: vip(), error: "no answer".into() });
     w.forget();
     w.b_hands_back();

@@ -1,6 +1,8 @@
 //! Handovers. The *trigger* is the leadership transfer: the gate closes and the ledger records the handover before it,
 //! and the gate stays closed for the rest of the term (FENCING.md, hole 7).
 
+use std::assert_matches;
+
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::Command;
@@ -300,7 +302,7 @@ fn a_cancellation_without_a_lease_opens_nothing() {
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);
     w.jump(ms(1000));
-    assert!(matches!(answer(&w), Err(Refusal::CalledOff(..))));
+    assert_matches!(answer(&w), Err(Refusal::CalledOff(..)));
     assert!(!w.open());
 }
 
@@ -414,7 +416,7 @@ fn a_deposed_owner_starts_no_transfer() {
     assert!(!w.open() && w.transfers().is_empty());
     w.claimed_by("b", 3, &[]);
     w.end_move(true);
-    assert!(matches!(answer(&w), Ok(Answer::Moved(_))));
+    assert_matches!(answer(&w), Ok(Answer::Moved(_)));
 }
 
 #[test]
@@ -451,7 +453,7 @@ fn fault_67_transfers_are_rate_limited() {
     assert!((500..=1000).contains(&left) && Refusal::TooSoon(left).is_precondition(), "{left}");
     w.run(ms(left - 20));
     w.ask(2, Some("b"), TransferMode::Do);
-    assert!(matches!(answer(&w), Err(Refusal::TooSoon(1..=20))), "{:?}", answer(&w));
+    assert_matches!(answer(&w), Err(Refusal::TooSoon(1..=20)));
     w.ask(4, Some("b"), TransferMode::DryRun);
     assert!(answer(&w).is_ok(), "a dry run moves nothing");
     assert!(w.transfers().is_empty() && w.open());
@@ -468,9 +470,9 @@ fn fault_67_the_rate_limit_counts_cancelled_transfers() {
     w.ask(1, Some("b"), TransferMode::Do);
     w.peer("b", |p| p.reachable = false);
     w.apply_all();
-    assert!(matches!(answer(&w), Err(Refusal::CalledOff(..))), "{:?}", answer(&w));
+    assert_matches!(answer(&w), Err(Refusal::CalledOff(..)));
     w.ask(2, Some("c"), TransferMode::Do);
-    assert!(matches!(answer(&w), Err(Refusal::TooSoon(_))), "{:?}", answer(&w));
+    assert_matches!(answer(&w), Err(Refusal::TooSoon(_)));
     w.ask_by(3, None, TransferMode::Do, RequestedBy::Member);
     w.apply_all();
     assert_eq!(w.transfers(), [C]);

@@ -52,7 +52,7 @@ fn a_scheduled_event_moves_the_vip_in_time() {
     for is_cancelled in [false, true] {
         let mut w = World::steady();
         let lead = w.settings.relay_limit + secs(300);
-        let start = WallMs(w.wall().0 + u64::try_from((lead + secs(2)).as_millis()).expect("minutes"));
+        let start = WallMs(w.wall().0 + vipd_model::millis(lead + secs(2)));
         w.gets_notice(HostNotice::new(ScheduledEvent, Some(start)));
         w.run(ms(1_800));
         assert_eq!(w.transfers(), []);

@@ -55,7 +55,7 @@ fn each_problem_takes_a_member_out_of_service() {
     );
     let shows_app = |w: &mut World, is_unchecked: bool| {
         let up = ["app".to_owned()];
-        let unchecked = up.iter().filter(|_| is_unchecked).cloned().collect();
+        let unchecked = if is_unchecked { up.clone().into() } else { Default::default() };
         let backends = Backends { up: up.into(), unchecked, ..Backends::default() };
         let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
         w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));

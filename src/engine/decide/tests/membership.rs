@@ -1,5 +1,6 @@
 //! Membership changes: which ones the leader refuses, which it makes, and which it starts by itself.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use super::world::*;
@@ -124,7 +125,7 @@ fn fault_49_an_owner_without_successor_is_not_removed() {
         w.peer(who, |p| p.ineligible = Some("its source/dest check is on".into()));
     }
     request_change(&mut w, 1, MemberChange::Remove(name("a")));
-    assert!(matches!(answer(&w, 1), Some(Err(Refusal::Nobody(_)))));
+    assert_matches!(answer(&w, 1), Some(Err(Refusal::Nobody(_))));
     let mut w = World::steady();
     let (pause, force) = (Directive::Pause, WhilePaused::Move);
     w.order(1, pause, force);
@@ -206,7 +207,7 @@ fn a_promotion_must_keep_the_quorum() {
     w.event(Event::MembersChanged(Err(Refusal::Changing)));
     w.peer("b", |p| p.reachable = false);
     request_change(&mut w, 5, MemberChange::Promote(name("d")));
-    assert!(matches!(answer(&w, 5), Some(Err(Refusal::LosesQuorum(_)))), "two of four");
+    assert_matches!(answer(&w, 5), Some(Err(Refusal::LosesQuorum(_))), "two of four");
     request_change(&mut w, 6, MemberChange::Promote(name("b")));
     assert_eq!(answer(&w, 6), Some(&Err(Refusal::Votes(name("b")))));
 }
@@ -238,13 +239,13 @@ fn fault_51_duplicate_names_and_addresses_are_refused() {
     ] {
         request_change(&mut w, id, what.clone());
         assert_eq!(answer(&w, id), Some(&Err(refusal)), "{what:?}");
-        assert!(matches!(answer(&w, id), Some(Err(r)) if r.is_precondition() && !r.next().is_empty()));
+        assert_matches!(answer(&w, id), Some(Err(r)) if r.is_precondition() && !r.next().is_empty());
         assert_eq!(w.member_change, None);
     }
     // A dead member's name may be reused.
     w.peer("b", |p| p.reachable = false);
     request_change(&mut w, 11, MemberChange::Replace { old: name("b"), new: at("b", "x:7400") });
-    assert!(matches!(w.member_change, Some(Change::Replace { old: B, .. })));
+    assert_matches!(w.member_change, Some(Change::Replace { old: B, .. }));
     // The number of members is limited.
     let mut w = World::steady();
     w.raft(|v| v.nodes.extend((10..39).map(|i| (Incarnation(i), member(&format!("m{i}"), 1)))));
@@ -275,7 +276,7 @@ fn a_relocated_member_keeps_its_vote() {
         v.nodes.insert(ME, member("a", 100));
     });
     request_change(&mut w, 3, replace("a"));
-    assert!(matches!(w.member_change, Some(Change::Relocate { id: ME, .. })), "{:?}", w.answers);
+    assert_matches!(w.member_change, Some(Change::Relocate { id: ME, .. }), "{:?}", w.answers);
     assert!(w.open() && w.transfers().is_empty());
 }
 
@@ -451,7 +452,7 @@ fn fault_50_a_wiped_member_counts_for_no_quorum() {
     let mut w = World::steady();
     wipe_c(&mut w);
     request_change(&mut w, 1, MemberChange::Remove(name("b")));
-    assert!(matches!(answer(&w, 1), Some(Err(Refusal::LosesQuorum(_)))), "{:?}", w.answers);
+    assert_matches!(answer(&w, 1), Some(Err(Refusal::LosesQuorum(_))), "{:?}", w.answers);
     assert_eq!(w.member_change, None);
     // c can be removed, because the remaining voters a and b both answer.
     request_change(&mut w, 2, MemberChange::Remove(name("c")));
@@ -483,11 +484,7 @@ fn fault_86_a_deaf_member_counts_for_no_quorum() {
         w.acknowledge();
     }
     request_change(&mut w, 1, MemberChange::Remove(name("b")));
-    assert!(
-        matches!(&w.answers[..], [(_, Err(Refusal::LosesQuorum(why)))] if why.contains("c silent")),
-        "{:?}",
-        w.answers
-    );
+    assert_matches!(&w.answers[..], [(_, Err(Refusal::LosesQuorum(why)))] if why.contains("c silent"));
 }
 
 #[test]
@@ -495,7 +492,7 @@ fn a_hung_disk_counts_for_no_quorum() {
     let mut w = World::steady();
     w.peer("c", |p| p.disk = Some(DiskProblem::Stalled(secs(2))));
     request_change(&mut w, 1, MemberChange::Remove(name("b")));
-    assert!(matches!(answer(&w, 1), Some(Err(Refusal::LosesQuorum(_)))), "{:?}", w.answers);
+    assert_matches!(answer(&w, 1), Some(Err(Refusal::LosesQuorum(_))), "{:?}", w.answers);
     assert!(w.engine.has_quorum(w.now, None));
     w.run_with(&[C], secs(2));
     assert!(w.open(), "its heartbeats still grant the lease");
@@ -510,7 +507,7 @@ fn a_removal_waits_for_the_remaining_voters() {
     w.lead(5);
     w.acknowledge();
     request_change(&mut w, 1, MemberChange::Remove(name("b")));
-    assert!(matches!(answer(&w, 1), Some(Err(Refusal::LosesQuorum(_)))), "{:?}", w.answers);
+    assert_matches!(answer(&w, 1), Some(Err(Refusal::LosesQuorum(_))), "{:?}", w.answers);
     w.acknowledge_by(C);
     request_change(&mut w, 2, MemberChange::Remove(name("b")));
     assert_eq!(w.member_change, Some(Change::Remove([B].into())));

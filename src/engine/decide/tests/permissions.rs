@@ -43,8 +43,8 @@ fn dry_runs_check_one_table_a_minute() {
     w.run_by(secs(300), ms(100));
     let all = dry_runs(&w);
     assert!((4..=5).contains(&all.len()), "{all:?}");
-    assert!(all.windows(2).all(|two| two[1].0.since(two[0].0) >= secs(60)), "{all:?}");
-    assert!(all.windows(2).all(|two| two[0].1.route.id() != two[1].1.route.id()), "{all:?}");
+    assert!(all.array_windows().all(|[first, next]| next.0.since(first.0) >= secs(60)), "{all:?}");
+    assert!(all.array_windows().all(|[first, next]| first.1.route.id() != next.1.route.id()), "{all:?}");
     assert!(all.iter().all(|(_, s)| s.verb == Verb::Replace && s.eni == eni("eni-a")), "{all:?}");
     assert!(w.engine.permissions().values().all(|r| r.denied.is_none()) && w.engine.permissions().len() == 2);
 }

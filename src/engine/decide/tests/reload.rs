@@ -1,5 +1,7 @@
 //! A reload: what it changes, and what it leaves alone.
 
+use std::assert_matches;
+
 use super::world::*;
 use crate::decide::*;
 use vipd_model::*;
@@ -95,7 +97,7 @@ fn fault_61_a_reload_does_not_disturb_a_handover() {
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &["rtb-1"]);
     w.end_move(true);
-    assert!(matches!(w.answers.last(), Some((RequestId(1), Ok(Answer::Moved(_))))));
+    assert_matches!(w.answers.last(), Some((RequestId(1), Ok(Answer::Moved(_)))));
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn intents(w: &World) -> Vec<Vec<RouteKey>> {
 }
 
 fn gaps_ms(times: &[Time]) -> Vec<u128> {
-    times.windows(2).map(|p| p[1].since(p[0]).as_millis()).collect()
+    times.array_windows().map(|[first, next]| next.since(*first).as_millis()).collect()
 }
 
 #[test]

@@ -80,7 +80,7 @@ impl View<'_> {
     /// The command that makes a waiting move to `to` now. Empty if the owner would refuse every command.
     pub(super) fn end_of_wait(&self, to: &Name) -> String {
         let advice = self.engine.transfer_advice(self.now, to);
-        advice.map(|advice| command(&advice, " moves it now")).unwrap_or_default()
+        advice.map_or_default(|advice| command(&advice, " moves it now"))
     }
 }
 

@@ -16,7 +16,7 @@ impl View<'_> {
     pub(super) fn second_hosts(&self) -> Vec<SecondHost> {
         let report = |stray: &Stray| SecondHost {
             member: stray.member.clone(),
-            source: stray.source.map(|ip| ip.to_string()).unwrap_or_default(),
+            source: stray.source.map_or_default(|ip| ip.to_string()),
             is_clone: stray.kind == StrayKind::Clone,
         };
         let is_confirmed = |stray: &&Stray| matches!(stray.kind, StrayKind::Clone | StrayKind::Namesake);
@@ -101,7 +101,10 @@ impl View<'_> {
             .strays
             .iter()
             .find(|stray| stray.member == m.name && stray.kind == StrayKind::Unconfirmed)?;
-        let source = stray.source.filter(|_| !self.reports(&m.name))?;
+        if self.reports(&m.name) {
+            return None;
+        }
+        let source = stray.source?;
         let name = &m.name;
         let summary = format!(
             "{name} does not answer at {}, and reports in its name come from {source}",

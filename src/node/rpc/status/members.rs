@@ -5,14 +5,14 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{View, millis};
+use super::View;
 use crate::report::{Received, with_relay_status};
 use vipd_api::problem::Named;
 use vipd_api::proto;
 use vipd_api::report::health;
 use vipd_api::words::MemberRole;
 use vipd_engine::decide::{RelayStatus, Role};
-use vipd_model::{Health, Incarnation, Member, WallMs, cut};
+use vipd_model::{Health, Incarnation, Member, WallMs, cut, millis};
 use vipd_transport::tls::Lifetime;
 
 /// The maximum length of a member's `unfit` reason. It is sized for an IAM denial, which includes EC2's message

@@ -22,7 +22,10 @@ impl View<'_> {
     /// Returns the error from this member's failed attempt to change `route`. Returns `None` if this member is not the
     /// owner, or if the route is in sync.
     pub(super) fn swap_error(&self, vip: &proto::VipRoutes, route: &proto::Route) -> Option<&Explanation> {
-        self.engine.route_error(&key(vip, route)?).filter(|_| self.engine.is_owner() && !route.in_sync)
+        if !self.engine.is_owner() || route.in_sync {
+            return None;
+        }
+        self.engine.route_error(&key(vip, route)?)
     }
 
     /// Returns a problem if the clients of any route are not served, or might not be. `may_be_outdated` is true if the
@@ -161,9 +164,10 @@ impl View<'_> {
                 .with_remedy("stop the program that keeps changing the route");
         }
         // A move does not create a missing route.
-        let movable = key(judged.vip, judged.route)
-            .filter(|_| !matches!(judged.target, Target::Nothing | Target::Foreign));
-        let hold = movable.and_then(|key| self.engine.hold(&key.resource()));
+        let hold = match judged.target {
+            Target::Nothing | Target::Foreign => None,
+            _ => key(judged.vip, judged.route).and_then(|key| self.engine.hold(&key.resource())),
+        };
         let release = hold.as_ref().and_then(release_step);
         let Some((action, error)) = self.ec2_error(judged) else {
             return match (release, &judged.target) {
@@ -198,16 +202,16 @@ impl View<'_> {
         let outage = self.with_manual_change(outage.because_of(error), members, judged, error);
         // With zonal routing, a member can make the calls without serving any client.
         let is_zonal = self.engine.ledger().assignment.is_zonal;
-        match (release, self.engine.members().drained_caller().filter(|_| is_zonal)) {
+        match (release, self.engine.members().drained_caller()) {
             (Some(step), _) => outage.then(&step),
-            (None, Some(name)) => {
+            (None, Some(name)) if is_zonal => {
                 let resume = if self.engine.ledger().paused.is_some() { " && vipctl resume" } else { "" };
                 outage.then(&format!(
                     "{name} reaches EC2, but an operator has drained it: vipctl undrain {name}{resume}"
                 ))
             }
             // The operator need not move the VIP, because another member gets a turn within seconds.
-            (None, None) => outage,
+            (None, _) => outage,
         }
     }
 
@@ -318,9 +322,11 @@ impl View<'_> {
     /// If an EC2 error is blocking the owner, returns the failed action ("change the route" or "read the routes") and
     /// the error.
     fn ec2_error(&self, judged: &JudgedRoute<'_>) -> Option<(&'static str, &Explanation)> {
+        if !self.engine.is_owner() || judged.route.in_sync {
+            return None;
+        }
         let swap = self.swap_error(judged.vip, judged.route).map(|error| ("change the route", error));
-        let read = self.engine.read_error().filter(|_| self.engine.is_owner() && !judged.route.in_sync);
-        swap.or(read.map(|error| ("read the routes", error)))
+        swap.or(self.engine.read_error().map(|error| ("read the routes", error)))
     }
 }
 

@@ -1,13 +1,13 @@
 //! The part of `status` that shows the actual and the desired target of each route and Elastic IP.
 
-use super::{View, millis};
+use super::View;
 use vipd_api::errors;
 use vipd_api::problem::{Kind, per_resource};
 use vipd_api::proto::{self, Problem};
 use vipd_api::routes::no_routes;
 use vipd_api::words::RouteState;
 use vipd_model::route::{Destination, Explanation};
-use vipd_model::{AllocationId, Name, Observed, RouteKey, Vip};
+use vipd_model::{AllocationId, Name, Observed, RouteKey, Vip, millis};
 
 impl View<'_> {
     /// Returns the routes of every VIP. Overlay addresses come first, followed by Elastic IPs.
@@ -26,8 +26,11 @@ impl View<'_> {
         let elastic = |allocation: &AllocationId| {
             let found = self.engine.observed().and_then(|observed| observed.elastic_ips.get(allocation));
             let route = self.route(&RouteKey::Elastic { allocation: allocation.clone() });
-            let private_ip =
-                found.filter(|_| route.target.is_some()).and_then(|ip| ip.association.as_ref()?.private_ip);
+            let private_ip = if route.target.is_some() {
+                found.and_then(|ip| ip.association.as_ref()?.private_ip)
+            } else {
+                None
+            };
             proto::VipRoutes {
                 address: found.map_or_else(|| allocation.to_string(), |ip| format!("{}/32", ip.public_ip)),
                 owner: owner.clone(),
@@ -77,8 +80,11 @@ impl View<'_> {
             private_ip: None,
             is_absent,
             // The owner reads the routes again within moments of a move.
-            outdated_read_ms: (self.engine.outdated_read().filter(|_| !self.engine.is_owner()))
-                .map(|at| millis(self.now.since(at))),
+            outdated_read_ms: if self.engine.is_owner() {
+                None
+            } else {
+                self.engine.outdated_read().map(|at| millis(self.now.since(at)))
+            },
         }
     }
 

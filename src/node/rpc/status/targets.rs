@@ -82,7 +82,7 @@ impl View<'_> {
         } else if is_read {
             named(route.target.as_deref().and_then(|eni| self.engine.member_behind(&eni.parse().ok()?)))
         } else if former_assignee.is_some() {
-            named(former_assignee.filter(|_| has_swap_failed)).or(forwarder)
+            if has_swap_failed { named(former_assignee).or(forwarder) } else { forwarder }
         } else if is_assigned || ledger.is_in_sync() {
             named(ledger.assignee_of(&resource))
         } else if has_swap_failed {

@@ -167,7 +167,7 @@ impl Scene {
 
     /// Advances the time until the engine reads the routes, and delivers `result` as EC2's response.
     fn complete_read(&mut self, result: Result<ObservedRoutes, CloudError>) {
-        self.complete_read_after(Duration::from_secs(60), result);
+        self.complete_read_after(Duration::from_mins(1), result);
     }
 
     fn complete_read_after(&mut self, wait: Duration, result: Result<ObservedRoutes, CloudError>) {

@@ -197,7 +197,7 @@ async fn hole_2_a_restarted_member_withholds_its_vote() {
 async fn a_permit_holder_refuses_to_vote() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
-    let far = clock::now() + Duration::from_secs(60);
+    let far = clock::now() + Duration::from_mins(1);
     m.gate.set(Some(Permit::for_tests(Term(4), Epoch(9), far)));
     for _ in 0..2 {
         let refused = m.client.vote(m.vote(m.envelope())).await.expect_err("a vote");
@@ -286,7 +286,7 @@ async fn hole_7_only_a_transfer_overrides_a_promise() {
         ..Default::default()
     };
     let bound = m.client.append(append.clone()).await.expect("an answer").into_inner();
-    assert_eq!(bound.granted_ms, u64::try_from(LEASE.as_millis()).expect("small"));
+    assert_eq!(bound.granted_ms, vipd_model::millis(LEASE));
     let mut asked = m.vote(Envelope { from: 98, ..m.envelope() });
     asked.vote = Some(RaftVote { term: 6, voted_for: 98, committed: false });
     let answer = m.client.vote(asked.clone()).await.expect("an answer").into_inner();
@@ -419,7 +419,7 @@ async fn hole_6_a_pre_vote_predicts_the_vote() {
     };
     let sent = clock::now();
     let accepted = m.client.append(append).await.expect("an answer").into_inner();
-    assert_eq!(accepted.granted_ms, u64::try_from(LEASE.as_millis()).expect("small"));
+    assert_eq!(accepted.granted_ms, vipd_model::millis(LEASE));
     let mut rival = m.vote(Envelope { from: 98, ..m.envelope() });
     rival.vote = Some(RaftVote { term: 5, voted_for: 98, committed: false });
     let answer = m.client.pre_vote(rival.clone()).await.expect("an answer").into_inner();

@@ -179,7 +179,8 @@ impl Members<'_> {
             is_reached,
             is_full: report.is_some_and(|report| report.is_full),
             proxies_down: report
-                .and_then(|report| report.proxies_down.filter(|_| !report.has_unknown_backends)),
+                .filter(|report| !report.has_unknown_backends)
+                .and_then(|report| report.proxies_down),
             serves: member.service() <= Service::Unknown,
         }
     }

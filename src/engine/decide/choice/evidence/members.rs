@@ -222,7 +222,7 @@ impl<'a> MemberState<'a> {
     }
 
     pub fn notice_urgency(&self) -> NoticeUrgency {
-        self.notice().map(HostNotice::urgency).unwrap_or_default()
+        self.notice().map_or_default(HostNotice::urgency)
     }
 
     pub fn is_quarantined(&self) -> bool {

@@ -99,10 +99,12 @@ impl Reachability {
 
     /// Computes the next state. `is_busy` is true if HAProxy is at capacity.
     pub(crate) fn next(&self, facts: &Facts<'_>, view: &ProbeView, is_busy: bool) -> Self {
+        let has_open_port = facts.members.answers_probes(facts.me());
         // Ignore the probes if the health check fails, because the member is unhealthy already.
-        let is_judged =
-            !facts.local.health.is_unhealthy() && facts.settings.tunable.on_unreachable != OnUnreachable::Off;
-        let ports = view.own_ports.iter().filter(|_| is_judged).map(|address| address.port());
+        if facts.local.health.is_unhealthy() || facts.settings.tunable.on_unreachable == OnUnreachable::Off {
+            return Self { has_open_port, ..Self::default() };
+        }
+        let ports = view.own_ports.iter().map(|address| address.port());
         let judge = |port: u16| {
             let mut suspicion = self.next_suspicion(facts, port)?;
             if facts.now.since(suspicion.since) >= UNREACHABLE_LIMIT {
@@ -117,10 +119,7 @@ impl Reachability {
             }
             Some((port, suspicion))
         };
-        Self {
-            suspected: ports.filter_map(judge).collect(),
-            has_open_port: facts.members.answers_probes(facts.me()),
-        }
+        Self { suspected: ports.filter_map(judge).collect(), has_open_port }
     }
 
     fn next_suspicion(&self, facts: &Facts<'_>, port: u16) -> Option<Suspicion> {

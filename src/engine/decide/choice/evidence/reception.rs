@@ -40,7 +40,8 @@ impl Members<'_> {
     /// Judges what the clients of `vip` get from `member`. Pass `None` for an Elastic IP.
     pub fn reception(&self, member: &MemberState<'_>, vip: Option<Vip>) -> Reception {
         let is_reached = vip.is_none() && self.answers_for_elastic_ips(member);
-        let Some(report) = member.current_report().filter(|_| !self.has_vanished(member)) else {
+        let current = if self.has_vanished(member) { None } else { member.current_report() };
+        let Some(report) = current else {
             // The kernel of a stalled host answers probes too, so they count only if vipd is known to have exited.
             let is_stopped = member.has_exited() && !self.is_still_heard(member.name());
             let had_everything = member.last_report().is_some_and(|last| {
@@ -109,7 +110,9 @@ impl Members<'_> {
             member.is_voter && member.is_present() && is_eligible && member.access == Access::AllTables
         };
         let callers = || self.iter().filter(can_call);
-        let is_needed = callers().all(|member| member.is_drained && !member.is_me);
-        callers().next().filter(|_| is_needed).map(MemberState::name)
+        if callers().any(|member| member.is_me || !member.is_drained) {
+            return None;
+        }
+        callers().next().map(MemberState::name)
     }
 }

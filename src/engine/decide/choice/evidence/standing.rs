@@ -311,7 +311,7 @@ impl Facts<'_> {
     /// still does, and no other member could take over. If its vipd has exited, a member with a drawback counts only after
     /// the time that a restart may take.
     fn is_best_listener(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
-        let absence = record.lost_since.map(|since| self.now.since(since)).unwrap_or_default();
+        let absence = record.lost_since.map_or_default(|since| self.now.since(since));
         let may_restart = silent.has_exited() && absence < UNATTENDED_LIMIT && self.do_vips_outlast_vipd();
         let could_take_over = |other: &MemberState<'_>| {
             self.could_serve(other) && !(may_restart && self.members.why_worse(other, silent).is_some())

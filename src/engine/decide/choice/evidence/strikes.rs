@@ -63,7 +63,7 @@ impl Record {
     fn on_loss(&mut self, now: Time, min_hold: Duration, failure: Option<Failure>) {
         self.count = self.strikes(now, min_hold);
         let is_new = self.gained_at.take().is_some() || self.count == 0;
-        if let Some(failure) = failure.filter(|_| is_new) {
+        if is_new && let Some(failure) = failure {
             (self.count, self.last) = (self.count.saturating_add(1), failure);
         }
         self.lost_at = Some(now);
@@ -206,8 +206,10 @@ impl Facts<'_> {
     /// If `name` has failed lately, returns how much longer it does not get the VIP from an owner that still serves.
     pub(crate) fn hold_left(&self, name: &Name) -> Duration {
         let record = self.record(name);
-        let lost_at = record.lost_at.filter(|_| record.count > 0);
-        lost_at.map_or(Duration::ZERO, |at| self.return_wait(name).saturating_sub(self.now.since(at)))
+        match record.lost_at {
+            Some(at) if record.count > 0 => self.return_wait(name).saturating_sub(self.now.since(at)),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Returns true if `name` may have a turn. Clients are waiting, so only a failed turn or handover makes the wait longer

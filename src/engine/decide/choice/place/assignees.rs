@@ -127,8 +127,7 @@ impl Facts<'_> {
                     .as_ref()
                     .is_some_and(|assignee| is_local(assignee) && serves(members, assignee))
         };
-        let locals =
-            |table: &Resource| zones.get(table).map(|pool| pool.locals.as_slice()).unwrap_or_default();
+        let locals = |table: &Resource| zones.get(table).map_or_default(|pool| pool.locals.as_slice());
         let would_lose_clients = |table: &Resource, state: &ResourceState, name: &Name| {
             let current = state.still_at.as_ref().or(state.assignee.as_ref());
             current.is_some_and(|current| current != name && listening.contains(current))
@@ -236,7 +235,7 @@ impl Facts<'_> {
             states().filter_map(|(address, state)| Some((address.clone(), start(members, state)?.clone())));
         // With single routing, an Elastic IP returns to another member together with the VIP (`owner.rs`).
         let regain_wait = &|address: &Resource, name: &Name| {
-            self.regain_wait(address, name).filter(|_| !is_single || name == self.me())
+            if is_single && name != self.me() { None } else { self.regain_wait(address, name) }
         };
         let before = &before.collect();
         let candidates = Candidates { members, obstacle, regain_wait, owner: self.me(), before };

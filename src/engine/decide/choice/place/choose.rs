@@ -160,8 +160,9 @@ impl Source {
     }
 
     fn rank(&self, offer: &Offer<'_>, motive: Motive) -> Rank {
+        let home = if motive == Motive::Return { offer.home } else { None };
         Rank {
-            priority: Reverse(offer.home.filter(|_| motive == Motive::Return).map(|home| home.priority)),
+            priority: Reverse(home.map(|home| home.priority)),
             is_incomplete: self.service == Service::Partial && offer.drawback.lacks_expected_part(),
             wait: self.wait_for(offer, motive),
             obstacle: offer.obstacle,
@@ -180,7 +181,7 @@ impl Source {
             Motive::Failure if self.service.is_up() => offer.hold,
             Motive::Notice if !self.notice.has_only_minutes_left() => offer.hold,
             Motive::Loss => offer.regain_wait.unwrap_or_default(),
-            Motive::Return => offer.home.map(|home| home.wait).unwrap_or_default(),
+            Motive::Return => offer.home.map_or_default(|home| home.wait),
             Motive::Failure | Motive::Refusal | Motive::Departure | Motive::Notice => Duration::ZERO,
         }
     }

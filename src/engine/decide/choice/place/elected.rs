@@ -98,8 +98,10 @@ impl Facts<'_> {
     fn better_member(&self) -> Option<Pick> {
         let filter = TargetFilter::Assignee;
         let decision = self.choose_owner(&Source::serving(self.service()), &self.offers(&filter));
-        let waits = matches!(decision, Decision::Wait { .. }) && self.is_owner();
-        self.pick_among_all(&decision, &filter).ok().filter(|_| !waits)
+        if matches!(decision, Decision::Wait { .. }) && self.is_owner() {
+            return None;
+        }
+        self.pick_among_all(&decision, &filter).ok()
     }
 
     fn pick_owner(&self, owner: &Name) -> Pick {
@@ -109,7 +111,7 @@ impl Facts<'_> {
     /// Says why no other member has got the VIP that this leader has claimed. The list is empty unless `claim` is a failover.
     /// In a switchover, the previous owner has made the choice.
     pub(crate) fn passed_over_by(&self, claim: &Claim) -> Vec<String> {
-        let Some(owner) = claim.previous.as_ref().filter(|_| claim.kind == Kind::Failover) else {
+        let Claim { kind: Kind::Failover, previous: Some(owner), .. } = claim else {
             return Vec::new();
         };
         let why_not = |member: &MemberState<'_>| {
@@ -142,7 +144,10 @@ impl Facts<'_> {
     /// An election knows nothing of the clients. So if they would lose something here, this returns what that is, and a
     /// member on which they would lose nothing.
     fn fitter_member(&self, election: &Election) -> Option<(String, Pick)> {
-        let owner = self.previous_owner().filter(|_| !self.was_chosen())?;
+        if self.was_chosen() {
+            return None;
+        }
+        let owner = self.previous_owner()?;
         let why = self.why_unfit(&self.members.local, owner)?;
         if election.has_awaited_owner && owner.served_last() && self.can_own_soon(owner.name()) {
             return Some((why, self.pick_owner(owner.name())));
@@ -163,7 +168,11 @@ impl Facts<'_> {
 
     /// If this leader lacks an expected part, returns what that is, and a member that lacks none, whatever else differs there.
     fn complete_member(&self) -> Option<(String, Pick)> {
-        let (owner, local) = (self.previous_owner().filter(|_| !self.was_chosen())?, &self.members.local);
+        if self.was_chosen() {
+            return None;
+        }
+        let owner = self.previous_owner()?;
+        let local = &self.members.local;
         let ours = Some(self.members.drawback(local, owner)).filter(|ours| ours.lacks_expected_part())?;
         let completeness = |member: &MemberState<'_>| {
             if member.name() == owner.name() {

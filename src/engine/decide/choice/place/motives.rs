@@ -56,7 +56,7 @@ impl Facts<'_> {
     /// Explains why the local member is not serving clients.
     pub(crate) fn why_not_serving(&self) -> Reason {
         let (me, local) = (self.me(), &self.local);
-        let reported = self.members.local.health().filter(|_| local.address_problem.is_none());
+        let reported = if local.address_problem.is_none() { self.members.local.health() } else { None };
         match (&local.ineligible, reported.unwrap_or(local.health), &local.address_problem) {
             (Some(why), _, _) => Reason::ineligible(me, why),
             (None, Health::Unhealthy(why), _) => Cause::Health.reason(me, why),
@@ -78,7 +78,10 @@ impl Facts<'_> {
         motive: Motive,
     ) -> String {
         let state = resources.states.get(resource);
-        let order = resources.order.clone().filter(|_| matches!(resource, Resource::ElasticIp(_)));
+        let order = match resource {
+            Resource::ElasticIp(_) => resources.order.clone(),
+            Resource::Table(_) => None,
+        };
         let words = match motive {
             Motive::Failure => standings.why_not_serving(self, from),
             Motive::Departure if standings.get(from).is_some_and(|record| record.departure.is_none()) => {

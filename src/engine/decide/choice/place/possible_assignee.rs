@@ -103,10 +103,10 @@ impl Facts<'_> {
         let assignee = PossibleAssignee::of(name, record);
         let is_paused = self.is_paused() && record.stays_in_pause();
         PossibleAssignee {
-            notice: self.members.get(name).map(MemberState::notice_urgency).unwrap_or_default(),
+            notice: self.members.get(name).map_or_default(MemberState::notice_urgency),
             keep: is_paused.then_some(Keep::Paused).or(assignee.keep),
             hold: if record.has_failed { wait.unwrap_or(self.return_wait(name)) } else { Duration::ZERO },
-            return_wait: wait.filter(|_| !self.is_paused()),
+            return_wait: if self.is_paused() { None } else { wait },
             has_stalled: record.has_stalled(self.now, self.settings.tunable.min_hold),
             ..assignee
         }

@@ -111,9 +111,12 @@ impl Facts<'_> {
     /// Explains why no other member can take a route table or an Elastic IP, with one reason for each.
     pub(super) fn why_no_substitute(&self, stay: &Stay<'_>, standings: &Standings) -> String {
         list(stay, "; ", |offer, objection| {
-            let problem =
-                standings.why_not_serving(self, offer.name).filter(|_| objection == Objection::Obstacle);
-            problem.unwrap_or_else(|| self.explain_for_resource(offer, objection, None).to_string())
+            if objection == Objection::Obstacle
+                && let Some(problem) = standings.why_not_serving(self, offer.name)
+            {
+                return problem;
+            }
+            self.explain_for_resource(offer, objection, None).to_string()
         })
     }
 

@@ -93,7 +93,10 @@ impl Facts<'_> {
     fn drawback_of(&self, member: &MemberState<'_>) -> Drawback {
         let can_have_clients = self.service().is_up() && self.local.ineligible.is_none();
         let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
-        let source = owner.filter(|_| !can_have_clients).unwrap_or(&self.members.local);
+        let source = match owner {
+            Some(owner) if !can_have_clients => owner,
+            _ => &self.members.local,
+        };
         self.members.drawback(member, source)
     }
 

@@ -109,7 +109,10 @@ impl Facts<'_> {
             let reason = self.why_stranded(leads_there.or(needs_swap).unwrap_or(first), &to.name);
             return Some(turn(to, outage.filter(), reason));
         }
-        let to = self.detour(&outage).filter(|_| is_worth_a_detour)?;
+        if !is_worth_a_detour {
+            return None;
+        }
+        let to = self.detour(&outage)?;
         let why = format!("it has lost touch with a healthy member, and {} has not", to.name);
         Some(turn(to, TargetFilter::Voter, Cause::Unserved.reason(self.me(), &why)))
     }
@@ -257,7 +260,7 @@ impl Facts<'_> {
             let why = format!("{route} still leads to {to}");
             return Cause::Unserved.reason(me, &why);
         }
-        let denial = self.local.permissions.denial().filter(|_| self.members.local.is_denied(table));
+        let denial = if self.members.local.is_denied(table) { self.local.permissions.denial() } else { None };
         let why = match (denial.or_else(|| state.swap_error.map(ToString::to_string)), state.read_error) {
             (Some(error), _) => format!("{route} could not be changed: {error}"),
             (None, Some(error)) => format!("{route} could not be read: {error}"),

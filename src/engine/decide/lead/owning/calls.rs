@@ -52,10 +52,10 @@ impl Engine {
     pub(super) fn swap(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         let is_refused = self.address_problem().is_some() && (!self.serves_some() || self.has_other_vips());
         let patience = if is_refused { REFUSED_ADDRESS_WAIT } else { ADDRESS_WAIT };
-        let ready = o.move_times.address.is_some() || now.time.since(o.since) >= patience;
-        let Some(permit) = self.permit_for(o.epoch, now.time).filter(|_| ready) else {
+        if o.move_times.address.is_none() && now.time.since(o.since) < patience {
             return;
-        };
+        }
+        let Some(permit) = self.permit_for(o.epoch, now.time) else { return };
         let sent = o.swaps.send(now.time, &self.ledger.unsettled);
         out.extend(sent.into_iter().map(|swap| Effect::Swap(swap, permit)));
     }

@@ -84,7 +84,7 @@ impl Engine {
         let mine = self.ledger.claim.as_ref().filter(|c| Some(c.epoch) == self.moving);
         if let Some(claim) = mine.filter(|c| c.done) {
             let recorded = self.ledger.last_move().filter(|m| m.epoch == claim.epoch);
-            let phases = recorded.map(|m| m.phases).unwrap_or_default();
+            let phases = recorded.map_or_default(|m| m.phases);
             out.push(Effect::Report(Notice::MoveEnded { kind: claim.kind, phases }));
             self.moving = None;
         }

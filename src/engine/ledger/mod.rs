@@ -10,9 +10,8 @@
 //!   Moved      the move of E has ended: its phases and request ids
 //!   Calm       no call of an earlier claim can take effect any more
 //!
-//!   AllUpgraded   precedes the next two commands and the Elastic IPs, because 0.10 waits for it
-//!   Assign        the owner assigns route tables and Elastic IPs to members, or ends zonal routing
-//!   Confirm       a read shows that these lead to their new members
+//!   Assign     the owner assigns route tables and Elastic IPs to members, or ends zonal routing
+//!   Confirm    a read shows that these lead to their new members
 //!
 //!   Drain, Undrain, Pause, Resume    operators' orders, in force until they are taken back, also after restarts
 //! ```
@@ -110,6 +109,7 @@ pub enum Command {
         at: WallMs,
     },
     Resume,
+    /// Stored logs have this entry, and an owner of 0.11 proposes it before its first assignment. No decision depends on it.
     AllUpgraded,
     /// Replaces the current assignment, provided that its version is still `version`. A `layout` of `None` means single
     /// routing.
@@ -188,7 +188,7 @@ pub struct Ledger {
     /// even if a configuration file still lists them. Snapshots of older versions lack this field.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<Name>,
-    /// True once [`Command::AllUpgraded`] is applied.
+    /// True once [`Command::AllUpgraded`] is applied. It is part of the snapshot, and of the checksum that the members compare.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_upgraded: bool,
     #[serde(default, skip_serializing_if = "Assignment::is_unused")]

@@ -27,7 +27,7 @@ const REASON_MAX: usize = 200;
 #[derive(Debug)]
 pub(crate) struct Assigner {
     epoch: Epoch,
-    /// When the claim was applied. If this owner has to propose `AllUpgraded` first, `since` is reset at that point.
+    /// When the claim was applied.
     since: Time,
     is_first: bool,
     /// Why the Elastic IPs have to leave working assignees. Set from the request until EC2 accepts the new associations.
@@ -42,7 +42,6 @@ pub(crate) struct Assigner {
     staying: Vec<Staying>,
     /// The moves of the proposals since the last adopted assignment, by resource and target.
     proposed: BTreeMap<(Resource, Name), Rationale>,
-    upgrade: Proposal,
     assign: Proposal,
     confirm: Proposal,
 }
@@ -76,7 +75,6 @@ impl Assigner {
             is_outdated: false,
             staying: Vec::new(),
             proposed: BTreeMap::new(),
-            upgrade: Proposal::new(now),
             assign: Proposal::new(now),
             confirm: Proposal::new(now),
         }
@@ -101,7 +99,7 @@ impl Assigner {
     }
 
     pub(crate) fn proposal_failed(&mut self, now: Time, command: &Command) {
-        for proposal in [&mut self.upgrade, &mut self.assign, &mut self.confirm] {
+        for proposal in [&mut self.assign, &mut self.confirm] {
             proposal.failed(now, command);
         }
     }
@@ -198,14 +196,6 @@ impl Engine {
             return;
         }
         let assigner = owning.assigner_mut();
-        // 0.10 ignores the Elastic IPs until it has applied this entry. No later version does, so 0.12 deletes the proposal.
-        if self.wants_assignment() && !self.ledger.all_upgraded {
-            assigner.since = now.time;
-            if assigner.upgrade.is_due(now.time) {
-                out.push(assigner.upgrade.propose(now.time, Command::AllUpgraded));
-            }
-            return;
-        }
         if !self.wants_assignment() && self.ledger.assignment.is_unused() {
             return;
         }

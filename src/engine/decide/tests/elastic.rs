@@ -24,7 +24,6 @@ impl World {
         w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
         w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
         w.claimed_long_ago_by("b", 1);
-        w.apply(Term(1), &Command::AllUpgraded);
         w.run(secs(1));
         w.lead(2);
         w
@@ -146,7 +145,7 @@ fn a_silent_member_holds_no_new_elastic_ip_back() {
     w.peer("c", |peer| peer.reachable = false);
     w.lead(1);
     w.run(secs(5));
-    assert!(w.ledger.all_upgraded && !w.told(is_association).is_empty());
+    assert!(!w.told(is_association).is_empty());
 }
 
 #[test]
@@ -157,7 +156,7 @@ fn a_clusters_first_elastic_ip_waits_for_a_slow_read() {
     w.hands.look = false;
     w.lead(1);
     w.run(secs(3));
-    assert!(w.ledger.all_upgraded && w.told(is_association).is_empty());
+    assert!(w.told(is_association).is_empty());
 }
 
 /// Returns this member as the new owner after b. b still serves the Elastic IP, and its port answers the probes.
@@ -174,7 +173,6 @@ fn served_by_b_after(tenure: Duration, report: impl Fn(&mut Peer)) -> World {
     w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
     w.claimed_by("b", 1, &[]);
     w.now = w.now + tenure;
-    w.apply(Term(1), &Command::AllUpgraded);
     assign_to(&mut w, "b");
     b_reports(&mut w, report);
     b_answers(&mut w, true);
@@ -371,7 +369,6 @@ fn assigned_by_c(assignees: &[&str], health: &Health) -> World {
     w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
     w.claimed_long_ago_by("c", 1);
     w.now = w.now + secs(60);
-    w.apply(Term(1), &Command::AllUpgraded);
     assignees.iter().for_each(|who| assign_to(&mut w, who));
     b_reports(&mut w, |peer| peer.quarantined = true);
     w.peer("c", |peer| (peer.eni, peer.health) = (Some(eni("eni-c")), health.clone()));
@@ -470,7 +467,6 @@ fn an_association_never_waits_for_routes() {
     w.routes_lead_to("eni-b");
     w.associate(own_allocation(), "eni-gone", Ipv4Addr::new(10, 0, 2, 11));
     w.claimed_long_ago_by("b", 1);
-    w.apply(Term(1), &Command::AllUpgraded);
     w.peer("b", |peer| peer.health = Health::Unhealthy("connection refused".into()));
     w.lead(2);
     w.run(secs(2));
@@ -489,7 +485,6 @@ fn other_routes_do_not_prolong_an_elastic_ips_wait_for_a_read() {
         w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
         w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.claimed_long_ago_by("b", 1);
-        w.apply(Term(1), &Command::AllUpgraded);
         assign_to(&mut w, "b");
         b_reports(&mut w, |peer| peer.quarantined = true);
         w.deny.insert(table("rtb-1"));

@@ -169,7 +169,6 @@ fn an_empty_backend_waits_for_the_templates_beside_an_elastic_ip() {
 fn is_wait_over_after_a_gap(servers: &[&str], waited: Duration, gap: Duration) -> bool {
     let mut w = emptied_beside_an_elastic_ip(|_| {});
     w.claimed_by("b", 1, &[]);
-    w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
     servers.iter().for_each(|server| super::elastic::assign_to(&mut w, server));
     w.run(waited);
     w.b_serves_both();

@@ -34,8 +34,8 @@ const FORMAT_1: &[u8] = include_bytes!("format-1.tar.gz");
 
 const FORMAT_ARCHIVES: [&[u8]; 1] = [FORMAT_1];
 
-/// The commits f5e3e67, d339dee, 1a588b1, a67cbcf, 6aadd00, bfbef2f, 8427275 and 8c35137 wrote these directories.
-const ZONAL: [(&str, &[u8]); 8] = [
+/// The commits f5e3e67, d339dee, 1a588b1, a67cbcf, 6aadd00, bfbef2f, 8427275, 8c35137 and c4e0ada wrote these directories.
+const ZONAL: [(&str, &[u8]); 9] = [
     ("0.3", include_bytes!("zonal-0.3.tar.gz")),
     ("0.4", include_bytes!("zonal-0.4.tar.gz")),
     ("0.5", include_bytes!("zonal-0.5.tar.gz")),
@@ -44,6 +44,7 @@ const ZONAL: [(&str, &[u8]); 8] = [
     ("0.8", include_bytes!("zonal-0.8.tar.gz")),
     ("0.9", include_bytes!("zonal-0.9.tar.gz")),
     ("0.10", include_bytes!("zonal-0.10.tar.gz")),
+    ("0.11", include_bytes!("zonal-0.11.tar.gz")),
 ];
 
 fn unpack(archive: &[u8], to: &Path) {

@@ -23,11 +23,12 @@ mod parts;
 mod publish;
 mod reports;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 use strum::VariantArray as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -473,7 +474,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let (net, renewals) = (self.adapters.addresses.clone(), Arc::clone(&self.renewals));
         runtime::spawn(async move {
             let result = net.renew(vip).await;
-            let mut faults = renewals.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut faults = renewals.lock();
             let fault = faults.entry(vip).or_default();
             match result {
                 Err(error) if fault.failed("refused") => {

@@ -34,7 +34,7 @@ impl<T: Clone> Recent<T> {
 
 /// Tells a crowd of callers from a few.
 #[derive(Default)]
-pub(super) struct Demand(std::sync::Mutex<Time>);
+pub(super) struct Demand(parking_lot::Mutex<Time>);
 
 impl Demand {
     /// A caller is no crowd if it keeps this interval on average.
@@ -43,7 +43,7 @@ impl Demand {
 
     /// Counts a call. Returns true if calls have lately come faster than one per [`Self::INTERVAL`].
     pub(super) fn is_high(&self, now: Time) -> bool {
-        let mut booked_until = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut booked_until = self.0.lock();
         *booked_until =
             (now.max(*booked_until) + Self::INTERVAL).min(now + Self::BURST + Duration::from_secs(1));
         booked_until.since(now) > Self::BURST

@@ -3,9 +3,10 @@
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory as _};
+use vipd_cli::console;
+use vipd_cli::error::Error;
 
-use crate::error::Error;
-use crate::{Cli, render};
+use crate::Cli;
 
 /// Print a script that completes vipctl's words in your shell
 ///
@@ -21,6 +22,6 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     let mut script = Vec::new();
     clap_complete::generate(arguments.shell, &mut Cli::command(), "vipctl", &mut script);
-    render::print_bytes(&script)?;
+    console::print_bytes(&script)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,65 +1,30 @@
-//! vipctl, the command-line tool for operators. It sends a request to any member, prints the response, and reports the
-//! outcome in its exit code.
-//!
-//! Invariant: it knows a running member only through the API, so it works with the neighbouring versions.
+//! The command line of vipctl. It parses the arguments, runs the command, and turns its error into an exit code.
 //!
 //! ```text
-//! main (arguments) -> client (which member answers) -> a command (what to ask) -> render (how it looks)
-//!                                   error (cause, next step, exit code)
+//! ctl --+--> operate (status, drain, doctor, ...) --+--> client (which member answers) --+--> cli (errors, output)
+//!       +--> setup (init, install, certs) ----------'                                    |
+//!       '--> import (from keepalived) ---------------------------------------------------'
 //! ```
 
 #![warn(unreachable_pub)]
 
-mod await_termination;
-mod certs;
-mod check;
-mod client;
 mod completion;
-mod doctor;
-mod drain;
-mod drill;
-mod duration;
-mod error;
-mod fold;
-mod follow;
-mod history;
-mod iam_policy;
-mod idle;
-mod import;
-mod in_service;
-mod init;
-mod install;
 mod manual;
-mod member;
-mod new_file;
-mod order;
-mod own_certificate;
-mod pause;
-mod progress;
-mod reader;
-mod rebalance;
-mod render;
-mod report;
-mod rescue;
-mod resume;
-mod routes;
-mod status;
-mod transfer_leader;
-mod undrain;
 mod usage;
-mod watch;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::error::ErrorKind;
-use clap::{Args, Parser, Subcommand, ValueEnum};
-
-use crate::client::Client;
-use crate::error::{Error, Kind};
-
-const DEFAULT_ENDPOINT: &str = "unix:/run/vipd/admin.sock";
+use clap::{Parser, Subcommand};
+use vipd_cli::console::{self, Output};
+use vipd_cli::error::{Error, Kind};
+use vipd_cli::reader;
+use vipd_client::{Client, Global};
+use vipd_operate::{
+    await_termination, check, doctor, drain, drill, follow, history, in_service, member, pause, rebalance,
+    report, rescue, resume, routes, status, transfer_leader, undrain,
+};
+use vipd_setup::{certs, iam_policy, init, install};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -87,54 +52,6 @@ pub struct Cli {
     verb: Verb,
 }
 
-/// The options of every command.
-#[derive(Args)]
-#[command(next_help_heading = "Global options")]
-pub struct Global {
-    /// A member to ask, as http://, https:// or unix:PATH. Repeat the option to have several tried in order
-    #[arg(long = "endpoint", value_name = "URL", global = true, value_delimiter = ',')]
-    #[arg(env = "VIPCTL_ENDPOINTS", hide_env_values = true)]
-    #[arg(default_value = DEFAULT_ENDPOINT)]
-    pub endpoints: Vec<String>,
-    /// The CA that issued the members' certificates, PEM. An https:// endpoint needs --ca, --cert and --key
-    #[arg(long, value_name = "FILE", global = true, env = "VIPCTL_CA", hide_env_values = true)]
-    pub ca: Option<PathBuf>,
-    /// Your certificate, an operator's or a viewer's, PEM
-    #[arg(
-        long,
-        value_name = "FILE",
-        global = true,
-        requires = "key",
-        env = "VIPCTL_CERT",
-        hide_env_values = true
-    )]
-    pub cert: Option<PathBuf>,
-    /// Your certificate's key, PEM
-    #[arg(
-        long,
-        value_name = "FILE",
-        global = true,
-        requires = "cert",
-        env = "VIPCTL_KEY",
-        hide_env_values = true
-    )]
-    pub key: Option<PathBuf>,
-    /// The output format
-    #[arg(short, long, value_enum, default_value = "table", global = true)]
-    pub output: Output,
-    /// How long to wait for an answer, over all endpoints: 500ms, 5s, 2m
-    #[arg(long, value_name = "TIME", default_value = "5s", global = true)]
-    #[arg(value_parser = duration::parse)]
-    pub timeout: Duration,
-}
-
-/// The output format: human-readable text or JSON.
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Output {
-    Table,
-    Json,
-}
-
 #[derive(Subcommand)]
 enum Verb {
     Status(status::Arguments),
@@ -159,7 +76,7 @@ enum Verb {
     Member(member::Arguments),
     Check(check::Arguments),
     Follow(follow::Arguments),
-    Import(import::Arguments),
+    Import(vipd_import::Arguments),
     Completion(completion::Arguments),
     #[command(hide = true)]
     Manual(manual::Arguments),
@@ -186,7 +103,7 @@ pub fn main() -> ExitCode {
     match ended {
         Ok(code) => code,
         Err(error) => {
-            error.report(output);
+            console::report(&error, output);
             error.kind.exit_code()
         }
     }
@@ -218,7 +135,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
         Verb::Member(arguments) => member::run(&client()?, output, arguments).await,
         Verb::Check(arguments) => check::run(&cli.global, arguments).await,
         Verb::Follow(arguments) => reader::while_read(follow::run(&client()?, output, arguments)).await,
-        Verb::Import(arguments) => import::run(&arguments, output),
+        Verb::Import(arguments) => vipd_import::run(&arguments, output),
         Verb::Completion(arguments) => completion::run(&arguments),
         Verb::Manual(arguments) => manual::run(&arguments),
     }
@@ -239,11 +156,11 @@ fn wrong_usage(wrong: &clap::Error) -> ExitCode {
         if !wants_json && wrong.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             let _ = wrong.print();
         }
-        Error::new(Kind::Usage, "a command is missing".to_owned(), next).report(output);
+        console::report(&Error::new(Kind::Usage, "a command is missing", next), output);
     } else if let Some(error) = usage::move_by_another_name(wrong) {
-        error.report(output);
+        console::report(&error, output);
     } else if wants_json && !asked_for_help {
-        Error::new(Kind::Usage, cause_of(wrong), "see vipctl --help").report(output);
+        console::report(&Error::new(Kind::Usage, cause_of(wrong), "see vipctl --help"), output);
     } else {
         // Ignore a write error, because there is nowhere left to report it.
         let _ = wrong.print();

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory as _};
+use vipd_cli::error::{Error, Kind};
 
 use crate::Cli;
-use crate::error::{Error, Kind};
 
 /// Write the manual pages, one per command, into a directory
 #[derive(Args)]

@@ -3,11 +3,10 @@
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
-
 use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _};
+use vipd_cli::error::{Error, Kind};
 
 use crate::Cli;
-use crate::error::{Error, Kind};
 
 /// The commands that never contact a member. Their help hides the `CONNECTION_OPTIONS`.
 const LOCAL_COMMANDS: [&str; 5] = ["init", "install", "import", "certs", "completion"];

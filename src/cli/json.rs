@@ -1,0 +1,20 @@
+//! Formats a value as JSON, with a final newline.
+
+use serde::Serialize;
+
+use crate::error::Error;
+
+/// The value as indented JSON.
+pub fn pretty(value: &impl Serialize) -> Result<String, Error> {
+    finish(serde_json::to_string_pretty(value))
+}
+
+/// The value as JSON in one line.
+pub fn line(value: &impl Serialize) -> Result<String, Error> {
+    finish(serde_json::to_string(value))
+}
+
+fn finish(json: serde_json::Result<String>) -> Result<String, Error> {
+    json.map(|text| text + "\n")
+        .map_err(|error| Error::bug(format!("cannot write the answer as JSON: {error}")))
+}

@@ -1,0 +1,238 @@
+//! Generates a `vipd.toml`, with a placeholder for each missing value.
+
+use std::net::{IpAddr, SocketAddr};
+
+use crate::checks::Timings;
+use crate::elastic::ElasticIp;
+use crate::groups::Cluster;
+
+/// The placeholder for a missing value. `vipd --check` rejects it.
+pub(crate) const MARK: &str = "FILL IN";
+
+/// A key, its value and a trailing comment.
+struct Entry(&'static str, String, String);
+
+pub(crate) fn page(cluster: &Cluster) -> String {
+    let home = &cluster.home;
+    let mut page = format!(
+        "# From {} ({}). Fill in what is marked {MARK}, and check the file with vipd --check --config FILE.\n",
+        one_line(&cluster.was),
+        one_line(&cluster.at.to_string()),
+    );
+    table(
+        &mut page,
+        "",
+        vec![
+            entry("cluster", &cluster.name, "the same on every host"),
+            match cluster.hosts.own {
+                Some(own) => entry("member", &host_name(own), "this host's name in the list below"),
+                None => entry(
+                    "member",
+                    MARK,
+                    "FILL IN: this host's name in the list below; add it if it is missing",
+                ),
+            },
+        ],
+    );
+    table(&mut page, "[peer]", vec![listen(cluster, home.port)]);
+    members(&mut page, cluster);
+    let has_overlay = !cluster.vips.is_empty() || cluster.elastic_ips.is_empty();
+    let addresses = has_overlay.then(|| vips(cluster)).into_iter().chain(elastic_ips(cluster));
+    table(&mut page, "[vip]", addresses.collect());
+    if has_overlay {
+        let create_missing = Entry(
+            "create_missing",
+            "true".to_owned(),
+            "needs ec2:CreateRoute; see vipctl iam-policy".to_owned(),
+        );
+        table(&mut page, "[aws]", vec![route_tables(cluster), create_missing]);
+    }
+    table(&mut page, "[health]", health(cluster));
+    for check in &cluster.health.external {
+        let mut entries = timings(check.timings);
+        if let Some(obstacle) = &check.obstacle {
+            entries.push(entry("user", MARK, &format!("FILL IN: {obstacle} Then delete this line")));
+        }
+        table(&mut page, &format!("[health.checks.{}]", check.name), entries);
+    }
+    table(&mut page, "[policy]", policy(cluster));
+    table(&mut page, "[metrics]", vec![listen(cluster, home.metrics_port)]);
+    let file = |name: &str| format!("{}/{name}", home.folder);
+    table(
+        &mut page,
+        "[tls]",
+        vec![
+            entry("ca", &file("ca.pem"), "made by vipctl certs"),
+            entry("cert", &file("member.pem"), ""),
+            entry("key", &file("member.key"), ""),
+        ],
+    );
+    page
+}
+
+fn listen(cluster: &Cluster, port: u16) -> Entry {
+    match cluster.hosts.own {
+        Some(own) => entry("listen", &address(own, port), ""),
+        None => entry("listen", MARK, &format!("FILL IN: this host's address and port, as 10.0.1.10:{port}")),
+    }
+}
+
+fn members(page: &mut String, cluster: &Cluster) {
+    let (hosts, port) = (&cluster.hosts, cluster.home.port);
+    let own_priority =
+        || cluster.priority.map(|n| Entry("priority", n.to_string(), "this host's".to_owned()));
+    // Make the user fill in the other hosts' priorities. With the default of 100, the hosts could rank differently than
+    // in keepalived.
+    let priority_to_fill = |comment: &str| cluster.priority.map(|_| entry("priority", MARK, comment));
+    let other_priority = || priority_to_fill("FILL IN: the number in that host's keepalived.conf");
+    let missing = |what: &str, priority: Option<Entry>| {
+        let address = format!("FILL IN: its address and port, as 10.0.3.10:{port}");
+        let member = [entry("name", MARK, &format!("FILL IN: {what}")), entry("peer", MARK, &address)];
+        member.into_iter().chain(priority).collect()
+    };
+    let mut members: Vec<Vec<Entry>> = Vec::new();
+    for host in &hosts.all {
+        let mut member = vec![entry("name", &host_name(*host), ""), entry("peer", &address(*host, port), "")];
+        member.extend(if hosts.own == Some(*host) { own_priority() } else { other_priority() });
+        members.push(member);
+    }
+    if hosts.own.is_none() && !hosts.may_include_own() {
+        members.push(missing("this host", own_priority()));
+    }
+    if members.len() < 2 {
+        members.push(missing("another host", other_priority()));
+    }
+    // Add a third member, because a cluster of two loses its majority if either member fails.
+    if members.len() < 3 && hosts.may_include_own() {
+        let priority = priority_to_fill("FILL IN: the number in its keepalived.conf, or 0 for a new host");
+        members.push(missing("this host or, if it is listed above, a third host", priority));
+    } else if members.len() < 3 {
+        let comment = "below keepalived's hosts, so that a new host does not draw the VIP";
+        let priority = Entry("priority", "0".to_owned(), comment.to_owned());
+        members
+            .push(missing("a third host. With witness = true it votes and needs no HAProxy", Some(priority)));
+    }
+    page.push_str("\n# Copy this list, in this order, into every file.");
+    for member in members {
+        table(page, "[[members]]", member);
+    }
+}
+
+fn vips(cluster: &Cluster) -> Entry {
+    if cluster.vips.is_empty() {
+        let comment = "FILL IN: as 192.168.77.10/32, outside every CIDR of the VPC";
+        return Entry("addresses", list([MARK.to_owned()]), comment.to_owned());
+    }
+    let vips = cluster.vips.iter().map(|ip| format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }));
+    Entry("addresses", list(vips), "they have to be outside every CIDR of the VPC".to_owned())
+}
+
+fn elastic_ips(cluster: &Cluster) -> Option<Entry> {
+    let (mut values, mut public_ips) = (Vec::new(), String::new());
+    for ip in &cluster.elastic_ips {
+        values.push(match ip {
+            ElasticIp::Allocation(id) => id.to_string(),
+            ElasticIp::Public(_) | ElasticIp::Unknown => MARK.to_owned(),
+        });
+        if let ElasticIp::Public(ip) = ip {
+            public_ips.push_str(&format!(" {ip}"));
+        }
+    }
+    let comment = if !public_ips.is_empty() {
+        format!("FILL IN: the allocation ids, from aws ec2 describe-addresses --public-ips{public_ips}")
+    } else if cluster.elastic_ips.contains(&ElasticIp::Unknown) {
+        "FILL IN: this cluster's allocation ids, as eipalloc-0a1b2c3d; aws ec2 describe-addresses lists them"
+            .to_owned()
+    } else {
+        "from the notify script: remove those that are not the service's".to_owned()
+    };
+    (!values.is_empty()).then(|| Entry("elastic_ips", list(values), comment))
+}
+
+fn route_tables(cluster: &Cluster) -> Entry {
+    if cluster.tables.ids.is_empty() {
+        let comment = "FILL IN: the VPC's route tables, as rtb-0a1b2c3d";
+        return Entry("route_tables", list([MARK.to_owned()]), comment.to_owned());
+    }
+    let origin = one_line(&cluster.tables.origin);
+    let comment =
+        format!("from {origin}: add missing tables, and remove those that it uses only for other routes");
+    Entry("route_tables", list(cluster.tables.ids.iter().cloned()), comment)
+}
+
+fn health(cluster: &Cluster) -> Vec<Entry> {
+    let comment = "FILL IN: the path of stats socket in haproxy.cfg, as /run/haproxy/admin.sock";
+    let mut entries = vec![entry("haproxy_socket", MARK, comment)];
+    let health = &cluster.health;
+    entries.extend(health.http.iter().map(|url| entry("http", url, "")));
+    if !health.tcp.is_empty() {
+        entries.push(Entry("tcp", list(health.tcp.iter().cloned()), String::new()));
+    }
+    let mut shared = health.timings.map(timings).unwrap_or_default();
+    if let Some(Entry(_, _, comment)) = shared.first_mut() {
+        comment.push_str("keepalived's four timings also apply to the socket; vipd's defaults are faster");
+    }
+    entries.extend(shared);
+    entries
+}
+
+/// The entries for a check's timings. All four are written, because keepalived's defaults differ from vipd's.
+fn timings(Timings { interval_ms, timeout_ms, fall, rise }: Timings) -> Vec<Entry> {
+    let numbers = [("interval_ms", interval_ms), ("timeout_ms", timeout_ms), ("fall", fall), ("rise", rise)];
+    numbers.into_iter().map(|(key, value)| Entry(key, value.to_string(), String::new())).collect()
+}
+
+fn policy(cluster: &Cluster) -> Vec<Entry> {
+    let meaning = if cluster.failback {
+        "as keepalived without nopreempt: the VIP returns to the preferred host"
+    } else {
+        "as nopreempt"
+    };
+    vec![Entry("failback", cluster.failback.to_string(), format!("{meaning}; the same on every host"))]
+}
+
+fn table(page: &mut String, title: &str, entries: Vec<Entry>) {
+    if !title.is_empty() {
+        page.push_str(&format!("\n{title}\n"));
+    }
+    for Entry(key, value, comment) in entries {
+        let comment = if comment.is_empty() { comment } else { format!("  # {comment}") };
+        page.push_str(&format!("{key} = {value}{comment}\n"));
+    }
+}
+
+fn entry(key: &'static str, value: &str, comment: &str) -> Entry {
+    Entry(key, string(value), comment.to_owned())
+}
+
+fn list(values: impl IntoIterator<Item = String>) -> String {
+    let values: Vec<_> = values.into_iter().map(|value| string(&value)).collect();
+    format!("[{}]", values.join(", "))
+}
+
+/// Quotes `text` as a TOML basic string.
+fn string(text: &str) -> String {
+    let mut quoted = String::from("\"");
+    for c in text.chars() {
+        match c {
+            '"' | '\\' => quoted.extend(['\\', c]),
+            c if c.is_control() => quoted.push_str(&format!("\\u{:04X}", u32::from(c))),
+            c => quoted.push(c),
+        }
+    }
+    quoted + "\""
+}
+
+/// Makes a name such as `ip-10-0-1-10`, as EC2 does. It is the same in every host's file.
+fn host_name(ip: IpAddr) -> String {
+    format!("ip-{}", ip.to_string().replace(['.', ':'], "-"))
+}
+
+fn address(ip: IpAddr, port: u16) -> String {
+    SocketAddr::new(ip, port).to_string()
+}
+
+/// Replaces newlines and other control characters with spaces, so that `text` fits in a one-line comment.
+fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

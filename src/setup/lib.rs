@@ -1,0 +1,14 @@
+//! The commands of vipctl that set up or change a cluster. Each module is one command, with its `Arguments` and its `run`.
+//!
+//! ```text
+//!   the operator's machine                                      each host
+//!   certs (the CA) -----.
+//!   iam_policy ---------'--> init --- a bundle for each host --> install
+//! ```
+
+#![warn(unreachable_pub)]
+
+pub mod certs;
+pub mod iam_policy;
+pub mod init;
+pub mod install;

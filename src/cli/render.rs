@@ -156,6 +156,11 @@ pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) ->
     format!("{}\n", table.trim_fmt())
 }
 
+/// Joins `values` with spaces.
+pub fn words(values: &[impl ToString]) -> String {
+    values.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+}
+
 /// Formats a connection count, such as `1 connection` or `87 connections`.
 pub fn connections(count: u64) -> String {
     format!("{count} connection{}", if count == 1 { "" } else { "s" })

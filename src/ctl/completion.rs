@@ -2,11 +2,9 @@
 
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory as _};
+use clap::{Args, Command};
 use vipd_cli::console;
 use vipd_cli::error::Error;
-
-use crate::Cli;
 
 /// Print a script that completes vipctl's words in your shell
 ///
@@ -19,9 +17,9 @@ pub(crate) struct Arguments {
     shell: clap_complete::Shell,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &Arguments, mut root: Command) -> Result<ExitCode, Error> {
     let mut script = Vec::new();
-    clap_complete::generate(arguments.shell, &mut Cli::command(), "vipctl", &mut script);
+    clap_complete::generate(arguments.shell, &mut root, "vipctl", &mut script);
     console::print_bytes(&script)?;
     Ok(ExitCode::SUCCESS)
 }

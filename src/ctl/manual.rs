@@ -3,10 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory as _};
+use clap::{Args, Command};
 use vipd_cli::error::{Error, Kind};
-
-use crate::Cli;
 
 /// Write the manual pages, one per command, into a directory
 #[derive(Args)]
@@ -14,8 +12,8 @@ pub(crate) struct Arguments {
     dir: PathBuf,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
-    match clap_mangen::generate_to(Cli::command(), &arguments.dir) {
+pub(crate) fn run(arguments: &Arguments, root: Command) -> Result<ExitCode, Error> {
+    match clap_mangen::generate_to(root, &arguments.dir) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(error) => {
             let cause = format!("{}: {error}", arguments.dir.display());

@@ -6,7 +6,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _};
 use vipd_cli::error::{Error, Kind};
 
-use crate::Cli;
+use crate::arguments::Cli;
 
 /// The commands that never contact a member. Their help hides the `CONNECTION_OPTIONS`.
 const LOCAL_COMMANDS: [&str; 5] = ["init", "install", "import", "certs", "completion"];

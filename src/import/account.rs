@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::blocks::Statement;
+use crate::line::{Line, Place};
 use crate::reasons;
-use crate::source::{Line, Place};
 
 /// An entry in the report: a part of the input that could not be converted exactly, and the reason.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,6 +1,6 @@
 //! Parses lines into a tree of statements. Each statement is a list of words, optionally followed by a block in braces.
 
-use crate::source::{Line, Place};
+use crate::line::{Line, Place};
 
 /// The maximum nesting depth of blocks. keepalived's own syntax needs at most four levels.
 const DEPTH_MAX: usize = 16;

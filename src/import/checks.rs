@@ -13,8 +13,8 @@ use vipd_config::{CHECK_USER, MAX_CHECKS};
 
 use crate::account::Account;
 use crate::blocks::Statement;
+use crate::context::Context;
 use crate::effects::{Effect, Scripts, addresses_in};
-use crate::groups::Context;
 use crate::instances::entries;
 use crate::probe::{self, Probe, Target};
 use crate::{command, trackers};

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use vipd_config::bundle::METRICS_PORT;
+
 use crate::account::Account;
 use crate::blocks::Statement;
 use crate::checks::{self, Health};
+use crate::context::Context;
 use crate::elastic::{Elastic, ElasticIp};
 use crate::instances::{self, Hosts};
+use crate::line::Place;
 use crate::notify::{self, RouteTables};
-use crate::source::Place;
-use vipd_config::bundle::METRICS_PORT;
 
 /// The peer port of the first group. The port increases by 10 for each additional group on the host.
 const PORT: u16 = 7400;
@@ -54,25 +56,6 @@ pub(crate) struct Part<'a> {
     instances: Vec<&'a Statement>,
     /// The `vrrp_sync_group` block, or the `vrrp_instance` block if the instance is not in a sync group.
     head: &'a Statement,
-}
-
-/// The context for converting a group's checks and notify scripts.
-pub(crate) struct Context<'a> {
-    /// The file's top-level statements.
-    pub file: &'a [Statement],
-    /// The group's instances, followed by its `vrrp_sync_group`.
-    pub blocks: &'a [&'a Statement],
-    pub vips: &'a [IpAddr],
-    pub hosts: &'a [IpAddr],
-}
-
-impl Context<'_> {
-    /// Returns keepalived's default user for scripts. A script may override this default.
-    pub(crate) fn script_user(&self) -> &str {
-        let globals = self.file.iter().filter(|block| block.keyword() == "global_defs");
-        let user = globals.flat_map(|block| block.all(&["script_user"])).next_back();
-        user.map_or("root or keepalived_script", |statement| statement.word(1))
-    }
 }
 
 /// Returns one [`Part`] for each `vrrp_sync_group`, and one for each instance that is not in a sync group.

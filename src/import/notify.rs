@@ -6,9 +6,9 @@ use vipd_cli::keepalived::split_command;
 use crate::account::Account;
 use crate::blocks::Statement;
 use crate::command;
+use crate::context::Context;
 use crate::effects::{Effect, Scripts};
 use crate::elastic::Elastic;
-use crate::groups::Context;
 
 const KEYWORDS: [&str; 4] = ["notify", "notify_master", "notify_backup", "notify_fault"];
 

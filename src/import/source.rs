@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::account::Account;
+use crate::line::{Line, Place};
 
 /// The maximum number of files to read. Exceeding it indicates a recursive `include`.
 const FILES_MAX: usize = 256;
@@ -19,35 +20,6 @@ const EXPANDED_MAX_BYTES: usize = 8 << 20;
 /// Limits on nested parameter expansion: the number of substitutions per line, and the length of the expanded line.
 const ROUNDS_MAX: usize = 32;
 const LINE_MAX: usize = 64 * 1024;
-
-/// A file and a line in it.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Place {
-    pub file: Rc<str>,
-    pub line: usize,
-}
-
-impl std::fmt::Display for Place {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}", self.file, self.line)
-    }
-}
-
-/// A line that is not empty.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Line {
-    pub at: Place,
-    pub text: String,
-}
-
-impl Line {
-    /// Returns the start of the line as a label for the report. The rest is omitted because it may contain a password.
-    pub(crate) fn name(&self) -> String {
-        let count = if self.text.trim_start().starts_with('@') { 2 } else { 1 };
-        let start = self.text.split('=').next().unwrap_or_default();
-        start.split_whitespace().take(count).collect::<Vec<_>>().join(" ")
-    }
-}
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SourceError {

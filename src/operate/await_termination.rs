@@ -16,7 +16,7 @@ use vipd_client::{Client, gate};
 use vipd_model::route::ASSOCIATION_LAG;
 use vipd_model::{NoticeKind, NoticeUrgency};
 
-use crate::{idle, status};
+use crate::{idle, view};
 
 /// Wait until Auto Scaling terminates this host, and no client needs it any more
 ///
@@ -62,7 +62,7 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
 /// Waits until `member` has no routes and no clients. Returns false at once if every other host is leaving too.
 async fn until_idle(client: &Client, member: &str) -> Result<bool, Error> {
     loop {
-        let status = status::look(client, &mut None).await?.status;
+        let status = view::look(client, &mut None).await?.status;
         if !status.members.iter().any(|other| other.name != member && stays(other)) {
             return Ok(false);
         }

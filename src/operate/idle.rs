@@ -12,7 +12,7 @@ use vipd_cli::render;
 use vipd_client::Client;
 
 use crate::progress::Progress;
-use crate::status::{self, View};
+use crate::view::{self, View};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -36,7 +36,7 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress<Obstacle>)
     let (mut session, mut has_counted) = (None, false);
     let (mut last, mut answered, mut known) = (RelayState::default(), Instant::now(), Instant::now());
     loop {
-        match status::look(client, &mut session).await {
+        match view::look(client, &mut session).await {
             // Ignore a member's local view, because its connection count may be stale.
             Ok(View { short, status }) if short.is_some() || !status.has_quorum() => {
                 if answered.elapsed() > SILENCE_LIMIT {

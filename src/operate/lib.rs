@@ -29,4 +29,4 @@ mod idle;
 mod moves;
 mod order;
 mod progress;
-mod watch;
+mod view;

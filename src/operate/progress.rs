@@ -7,7 +7,7 @@ use vipd_api::proto::Status;
 use vipd_cli::console;
 use vipd_client::Client;
 
-use crate::status;
+use crate::view;
 
 /// The interval between progress lines when the output is a file or a pipe.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ async fn show_routes(client: &Client, progress: &mut Progress<()>) -> std::conve
     let mut session = None;
     loop {
         sleep(LOOK_INTERVAL).await;
-        let Ok(view) = status::look(client, &mut session).await else { continue };
+        let Ok(view) = view::look(client, &mut session).await else { continue };
         let routes: Vec<_> = view.status.vips.iter().flat_map(|vip| &vip.routes).collect();
         let left = routes.iter().filter(|route| !route.in_sync).count();
         if left > 0 {

@@ -7,7 +7,8 @@ use vipd_cli::console::{self, Output};
 use vipd_cli::error::Error;
 use vipd_client::Client;
 
-use crate::status;
+use crate::status::page;
+use crate::view;
 
 /// Show every VIP in every route table, and every Elastic IP: where it points, and whether that is in sync
 ///
@@ -21,10 +22,10 @@ Examples:
 pub struct Arguments {}
 
 pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
-    let view = status::look(client, &mut None).await?;
+    let view = view::look(client, &mut None).await?;
     match output {
         Output::Table => {
-            console::print(&(status::route_table(&view.status) + &status::route_errors(&view.status, &[])))?
+            console::print(&(page::route_table(&view.status) + &page::route_errors(&view.status, &[])))?
         }
         Output::Json => console::print_json(&view.status.vips)?,
     }

@@ -15,9 +15,9 @@ use vipd_cli::render::{self, Column};
 use vipd_client::Client;
 use vipd_model::WallMs;
 
-use super::Drill;
 use super::clients::{Attempt, Failure, Fate, Frontend, HELD, HELD_INTERVAL, Outcome, Seen};
 use super::signals::Signals;
+use super::steps::Drill;
 use crate::moves;
 
 /// A connection that takes this long belongs to a gap although it was answered, because its first SYN was probably lost.

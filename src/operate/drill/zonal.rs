@@ -13,9 +13,9 @@ use vipd_cli::error::{Error, Kind};
 
 use super::clients::Clients;
 use super::signals::Signals;
-use super::{Drill, LEAD_IN, LEAD_OUT, Leg, STATUS_INTERVAL, address_of, with_damage};
+use super::steps::{Drill, LEAD_IN, LEAD_OUT, Leg, STATUS_INTERVAL, address_of, with_damage};
 use crate::order::{self, Order};
-use crate::status::{self, View};
+use crate::view::{self, View};
 
 /// How long the drain request may stay pending at the leader. On ^C the drill undrains the member. This timeout is
 /// short so that a pending drain cannot take effect after that undrain.
@@ -94,7 +94,7 @@ async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>
             if assignees.len() > 1 {
                 let clients = Clients::start(&drill.frontend);
                 sleep(LEAD_OUT).await;
-                let busy = status::look(drill.client, &mut None).await?.status;
+                let busy = view::look(drill.client, &mut None).await?.status;
                 clients.finish().await;
                 assignees.retain(|name| has_traffic(&busy, name));
             }
@@ -143,7 +143,7 @@ impl Drain<'_> {
         let Err(error) = order::ask(client, self.request(Order::Drain), Some(DRAIN_WAIT)).await else {
             return Ok(());
         };
-        let view = status::look(client, &mut None).await;
+        let view = view::look(client, &mut None).await;
         let is_drained =
             view.is_ok_and(|view| member_of(&view.status, self.member).is_some_and(|member| member.drained));
         if is_drained { Ok(()) } else { Err(error) }
@@ -237,7 +237,7 @@ impl Drain<'_> {
     async fn until(&self, interval: Duration, is_wanted: impl Fn(&Status) -> bool) -> Status {
         let mut session = None;
         loop {
-            match status::look(self.drill.client, &mut session).await {
+            match view::look(self.drill.client, &mut session).await {
                 Ok(View { status, short: None }) if is_wanted(&status) => return status,
                 Ok(_) | Err(_) => sleep(interval).await,
             }

@@ -10,6 +10,7 @@ use vipd_cli::console::{self, Output};
 use vipd_cli::error::Error;
 use vipd_model::{Name, WallMs};
 
+use super::ca::KEY_ALGORITHM;
 use super::files::{CA_CERT, CA_KEY, days_left, failed, make_dir, valid_for, write_pair};
 
 pub(crate) const CA_DAYS: u32 = 3650;
@@ -45,7 +46,7 @@ pub(crate) fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Er
     // The name must be unique, because a revocation list identifies its CA by name alone, and a cluster has two CAs
     // during a rotation. The name includes the date for readability. It also includes the last bytes of the public key,
     // to distinguish two CAs created on the same day.
-    let key = KeyPair::generate_for(super::issue::KEY_ALGORITHM).map_err(|e| failed(&e))?;
+    let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(|e| failed(&e))?;
     let today: String = vipd_runtime::clock::wall().rfc3339().chars().take(10).collect();
     let mark: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
     let name = format!("vipd CA of {} ({today}, {mark})", cluster);

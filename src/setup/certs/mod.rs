@@ -1,5 +1,6 @@
 //! `vipctl certs`: a CA and certificates for groups without a PKI. These commands contact no member.
 
+pub(crate) mod ca;
 pub(crate) mod files;
 pub(crate) mod init;
 pub(crate) mod issue;

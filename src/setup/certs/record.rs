@@ -14,8 +14,8 @@ use vipd_config::bundle::Bundle;
 use vipd_model::WallMs;
 use vipd_transport::tls::{Described, Identity, Lifetime, Revoked, describe};
 
+use super::ca::CaCertificate;
 use super::files::{ISSUED, RECORD, make_dir};
-use super::issue::CaCertificate;
 
 const HEADER: &str =
     "# Written by vipctl: each certificate's holder, serial, start, end and CA. Commit this file.\n";

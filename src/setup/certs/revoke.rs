@@ -16,8 +16,8 @@ use vipd_cli::{json, new_file, render};
 use vipd_runtime::clock::wall;
 use vipd_transport::tls::{Revoked, describe, describe_lists, revoked};
 
+use super::ca::Ca;
 use super::files::{CRL, days_left, failed, moment};
-use super::issue::Ca;
 use super::record::{Certificate, Record};
 
 const ROLES: [&str; 3] = ["member", "operator", "viewer"];

@@ -9,14 +9,15 @@ use std::path::Path;
 use vipd_cli::cluster_dir;
 use vipd_cli::error::Error;
 use vipd_cli::new_file::replace;
+use vipd_cli::render::words;
 use vipd_cli::shell::shell_word;
 use vipd_config::bundle::{Blueprint, Host};
 use vipd_model::{Name, WallMs};
 
 use super::step::{self, Replace, Step};
-use super::{description, history, words};
+use super::{description, history};
+use crate::certs::ca;
 use crate::certs::files::CRL;
-use crate::certs::issue;
 
 pub(super) const FILE: &str = "apply.sh";
 
@@ -244,7 +245,7 @@ fn word(host: &Host) -> String {
 fn checksum(dir: &Path) -> Result<u32, Error> {
     let mut bytes = Vec::new();
     for file in [description::FILE, CRL, cluster_dir::LAST] {
-        bytes.extend(issue::read(&dir.join(file))?);
+        bytes.extend(ca::read(&dir.join(file))?);
     }
     let mut count = bytes.len();
     while count > 0 {

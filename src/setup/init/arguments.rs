@@ -1,12 +1,13 @@
 //! The command line of `vipctl init`.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use clap::Args;
 use vipd_model::{AllocationId, Name, RouteTableId, Routing, Vip};
 
-use super::setup::{Cidr, HostArgument};
+use super::cidr::Cidr;
 use crate::{certs, iam_policy};
 
 /// Prepare or change a cluster: a CA, a bundle for each host, and the scripts that apply them
@@ -86,6 +87,40 @@ pub struct Arguments {
     /// The directory for all files. It holds the CA's key, so keep it off the members [default: the cluster's name]
     #[arg(long, value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
+}
+
+#[derive(Clone)]
+pub(super) struct HostArgument {
+    pub name: Option<Name>,
+    pub place: Place,
+}
+
+#[derive(Clone)]
+pub(super) enum Place {
+    Address(Ipv4Addr),
+    Instance(String),
+}
+
+impl FromStr for HostArgument {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, address) =
+            text.split_once('=').map_or((None, text), |(name, address)| (Some(name), address));
+        let is_instance = address
+            .strip_prefix("i-")
+            .is_some_and(|id| !id.is_empty() && id.chars().all(|c| c.is_ascii_hexdigit()));
+        let place = match address.parse() {
+            Ok(address) => Place::Address(address),
+            Err(_) if is_instance => Place::Instance(address.to_owned()),
+            Err(_) => {
+                return Err(
+                    "write the host's private IPv4 address or its instance id, as in 10.0.1.10".to_owned()
+                );
+            }
+        };
+        Ok(Self { name: name.map(certs::issue::name).transpose()?, place })
+    }
 }
 
 pub(super) fn vip(text: &str) -> Result<Vip, String> {

@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use vipd_cli::error::{Error, Kind};
 use vipd_config::bundle::Blueprint;
 
+use super::cidr::Cidr;
 use super::discovery::{ElasticIp, Vpc};
-use super::setup::{Cidr, Setup};
+use super::setup::Setup;
 
 /// Checks the cluster's Elastic IPs, and fails if one does not exist. Returns warnings if moving an Elastic IP would
 /// disrupt its current use, or if it cannot move to one of the hosts.

@@ -10,7 +10,7 @@
 //! | `issued/` | with each new certificate |
 //! | `aws.added` | by `aws.sh` |
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use vipd_cli::cluster_dir::has_run_in;
 use vipd_cli::error::{Error, Kind};
@@ -18,14 +18,17 @@ use vipd_cli::new_file::replace;
 use vipd_config::bundle::{Blueprint, Bundle};
 use vipd_model::Name;
 
+use super::directory::{bundle_path, has_ca, read_bundle};
 use super::history::History;
 use super::keys::{Keys, OPERATOR_CERT};
 use super::pki::Pki;
 use super::setup::Setup;
-use super::{DEFAULT_CLUSTER, apply, description, revisions, script};
+use super::{apply, description, revisions, script};
+use crate::certs::ca::{self, CaCertificate};
 use crate::certs::files::{CA_CERT, CRL, make_dir};
 use crate::certs::init;
-use crate::certs::issue::{self, CaCertificate};
+
+pub(super) const DEFAULT_CLUSTER: &str = "edge";
 
 /// Returns the cluster's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
 pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
@@ -40,11 +43,7 @@ pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
             "put ca.pem back; for a new cluster, name another --dir",
         ));
     }
-    name(asked.map_or(DEFAULT_CLUSTER, Name::as_str))
-}
-
-pub(super) fn has_ca(dir: &Path) -> bool {
-    dir.join(CA_CERT).exists()
+    asked.map_or(DEFAULT_CLUSTER, Name::as_str).parse().map_err(Error::bug)
 }
 
 /// Returns the CA in `dir`. Creates the CA if it is missing.
@@ -78,7 +77,7 @@ pub(super) fn write_bundles(
 ) -> Result<(), Error> {
     let dir = pki.dir;
     let text_of =
-        |file| issue::read(&dir.join(file)).map(|bytes| vipd_config::file::decode(&bytes).into_owned());
+        |file| ca::read(&dir.join(file)).map(|bytes| vipd_config::file::decode(&bytes).into_owned());
     let first = history.first.as_ref().filter(|first| *first != blueprint);
     let revisions = revisions::update(dir, history.last.as_ref().map(|run| &run.setup.blueprint), blueprint)?;
     for host in &blueprint.hosts {
@@ -113,14 +112,6 @@ fn joining_list(pki: &Pki<'_>, name: &Name) -> Result<Option<String>, Error> {
     Ok(read_bundle(pki.dir, name).and_then(|bundle| bundle.joining_crl))
 }
 
-pub(super) fn read_bundle(dir: &Path, name: &Name) -> Option<Bundle> {
-    Bundle::read(&vipd_config::file::read(bundle_path(dir, name)).ok()?).ok()
-}
-
-fn bundle_path(dir: &Path, name: &Name) -> PathBuf {
-    dir.join(format!("{name}.bundle"))
-}
-
 pub(super) fn write_aws_scripts(
     dir: &Path,
     setup: &Setup,
@@ -149,8 +140,4 @@ fn ignore_secrets(dir: &Path) -> Result<(), Error> {
         missing.join("\n")
     );
     replace(&path, &[&before, added.as_bytes()].concat(), 0o644, None)
-}
-
-pub(super) fn name(text: &str) -> Result<Name, Error> {
-    text.parse().map_err(Error::bug)
 }

@@ -8,12 +8,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use vipd_cli::render::words;
 use vipd_config::bundle::Host;
 
 use super::discovery::{Interface, Vpc};
 use super::rules::{SecurityGroup, Source};
 use super::setup::Setup;
-use super::words;
 
 const LOOPBACK: [IpNet; 2] = [
     IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8)),

@@ -22,7 +22,7 @@ use super::pki::Pki;
 use super::progress::Progress;
 use super::setup::{Setup, add};
 use super::step::{Replace, Step};
-use super::{files, script};
+use super::{directory, script};
 use crate::certs::files::{CRL, make_dir};
 
 const FIRST: &str = "state/first.json";
@@ -121,7 +121,7 @@ impl History {
             }
         }
         let (has_run_script, is_adopted) =
-            (dir.join("aws.added").exists(), last.is_none() && files::has_ca(dir));
+            (dir.join("aws.added").exists(), last.is_none() && directory::has_ca(dir));
         Ok(Self { first, last, done, unpruned, has_run_script, is_adopted, progress })
     }
 
@@ -226,7 +226,7 @@ pub(super) fn id_of_last_run(dir: &Path) -> u32 {
 /// Reconstructs the record of the last run, for a directory written by version 0.3. The cluster is read from a bundle,
 /// because the operator may have edited `setup.json` since that run.
 fn from_bundles(dir: &Path, setup: &Setup) -> Run {
-    match setup.blueprint.hosts.iter().find_map(|host| files::read_bundle(dir, &host.name)) {
+    match setup.blueprint.hosts.iter().find_map(|host| directory::read_bundle(dir, &host.name)) {
         Some(Bundle { blueprint, crl, .. }) => Run {
             crl: crc32fast::hash(crl.as_bytes()),
             ..Run::unrecorded(dir, Setup { blueprint, ..setup.clone() })

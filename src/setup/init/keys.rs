@@ -9,15 +9,16 @@ use std::path::Path;
 use serde::Serialize;
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::new_file::replace;
+use vipd_cli::render::words;
 use vipd_config::bundle::{Blueprint, Host};
 use vipd_model::Name;
 use vipd_runtime::clock::wall;
 use vipd_transport::tls::Role;
 
+use super::directory;
 use super::history::History;
 use super::pki::Pki;
-use super::{files, words};
-use crate::certs::issue::Pair;
+use crate::certs::ca::Pair;
 use crate::certs::record::Certificate;
 
 /// The holder of `operator.pem`.
@@ -67,7 +68,7 @@ impl Renewals {
     pub(super) fn new(asked: Option<&[Name]>, dir: &Path, blueprint: &Blueprint) -> Result<Self, Error> {
         let mut all = Vec::from_iter(blueprint.hosts.iter().map(|host| host.name.clone()));
         if has_operator(dir, blueprint) {
-            all.push(files::name(OPERATOR)?);
+            all.push(OPERATOR.parse().map_err(Error::bug)?);
         }
         let Some(asked) = asked else { return Ok(Self(Vec::new())) };
         if let Some(stranger) = asked.iter().find(|name| !all.contains(name)) {
@@ -107,7 +108,7 @@ impl Keys {
         for host in &blueprint.hosts {
             keys.provide_member(pki, host, history, renewals)?;
         }
-        let operator = files::name(OPERATOR)?;
+        let operator: Name = OPERATOR.parse().map_err(Error::bug)?;
         if renewals.0.contains(&operator) && has_operator(pki.dir, blueprint) {
             keys.issue_operator(pki, &operator, Reason::Asked)?;
         } else if blueprint.has_admin_port {
@@ -228,7 +229,7 @@ fn can_be_extended(pki: &Pki<'_>, certificate: &Certificate) -> bool {
 
 /// Returns the certificate and the key in the member's bundle, if they are the member's latest.
 fn latest_from_bundle(pki: &Pki<'_>, name: &Name) -> Option<Pair> {
-    let bundle = files::read_bundle(pki.dir, name)?;
+    let bundle = directory::read_bundle(pki.dir, name)?;
     let (cert, key) = bundle.cert.zip(bundle.key)?;
     let own = Certificate::in_pem(cert.as_bytes())?;
     (own.serial == pki.latest(Role::Member, name)?.serial).then_some(Pair {

@@ -1,15 +1,18 @@
 //! `vipctl init` generates all the files that a cluster needs. It runs on the operator's machine.
 //!
 //! ```text
-//!   group.toml, arguments, EC2 --setup--> Setup --files--> CA, bundles, aws.sh
-//!                                           |
-//!                earlier runs --history--> steps, apply.sh
+//!   group.toml, arguments, EC2 --completion--> Setup --files--> CA, bundles, aws.sh
+//!                                                |
+//!                     earlier runs --history--> steps, apply.sh
 //! ```
 
 mod apply;
 mod arguments;
+mod cidr;
+mod completion;
 mod departures;
 mod description;
+mod directory;
 mod discovery;
 mod elastic;
 mod exposure;
@@ -42,22 +45,22 @@ use vipd_cli::shell::shell_word;
 use vipd_model::Name;
 
 use self::apply::Rollout;
+use self::completion::Completed;
 use self::description::Description;
+use self::directory::has_ca;
 use self::filter::Filter;
 use self::history::{History, Run};
 use self::keys::{Keys, Renewals};
 use self::page::{Page, RevokedCertificate};
-use self::setup::{Completed, Setup};
+use self::setup::Setup;
 use self::step::Step;
 use self::steps::Planner;
 use self::survey::{Survey, read_vpc, survey};
 
 pub use self::arguments::Arguments;
 
-const DEFAULT_CLUSTER: &str = "edge";
-
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
-    let dir = &directory(arguments);
+    let dir = &dir_of(arguments);
     let dir_word = &shell_word(&dir.to_string_lossy());
     let mut history = History::read(dir)?;
     let Described { completed: Completed { setup, vpc, mut warnings }, text, listed } =
@@ -150,8 +153,7 @@ struct Described {
 /// Builds the cluster's configuration from the files in `dir`, the arguments and EC2.
 fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Described, Error> {
     let file = Description::read(dir)?;
-    let named =
-        arguments.cluster.clone().or_else(|| file.as_ref().filter(|_| !files::has_ca(dir))?.cluster());
+    let named = arguments.cluster.clone().or_else(|| file.as_ref().filter(|_| !has_ca(dir))?.cluster());
     let cluster = files::cluster(dir, named.as_ref())?;
     if history.is_adopted && file.is_none() {
         check_adoption(dir, arguments)?;
@@ -174,10 +176,10 @@ fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Desc
 
 /// Returns the cluster's directory: `--dir`, or by default a directory named after the cluster. If the default directory is
 /// missing, falls back to the current directory, provided that it contains a cluster. `--cluster` disables this fallback.
-fn directory(arguments: &Arguments) -> PathBuf {
-    let usual = PathBuf::from(arguments.cluster.as_ref().map_or(DEFAULT_CLUSTER, Name::as_str));
+fn dir_of(arguments: &Arguments) -> PathBuf {
+    let usual = PathBuf::from(arguments.cluster.as_ref().map_or(files::DEFAULT_CLUSTER, Name::as_str));
     let here = Path::new(".");
-    let holds_cluster = files::has_ca(here) && has_run_in(here);
+    let holds_cluster = has_ca(here) && has_run_in(here);
     let is_here = holds_cluster && arguments.cluster.is_none() && !usual.exists();
     arguments.dir.clone().unwrap_or(if is_here { here.to_owned() } else { usual })
 }
@@ -199,8 +201,4 @@ fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
         cause,
         "name each NAME=ADDRESS, --vip, --route-table and --elastic-ip of its vipd.toml",
     ))
-}
-
-fn words(values: &[impl ToString]) -> String {
-    values.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
 }

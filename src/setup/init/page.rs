@@ -3,15 +3,14 @@
 use std::path::Path;
 
 use serde::Serialize;
-use vipd_cli::render;
+use vipd_cli::render::{self, words};
 use vipd_config::KeyChange;
 use vipd_model::{Name, Routing};
 
 use super::departures::Departure;
 use super::groups::Review;
 use super::keys::Issued;
-use super::setup::Setup;
-use super::{words, zonal};
+use super::setup::{Home, Setup};
 
 #[derive(Serialize)]
 pub(super) struct Page<'a> {
@@ -83,7 +82,7 @@ fn summary(page: &Page<'_>) -> String {
     ];
     let facts = facts.into_iter().filter(|(_, value)| !value.is_empty());
     let mut lines: Vec<String> = facts.map(|(label, value)| format!("{label:14}{value}")).collect();
-    for (table, zonal::Home { zone, member }) in &setup.homes {
+    for (table, Home { zone, member }) in &setup.homes {
         lines.push(format!("{:14}{table} is in {}, with {member}", "", render::clean(zone)));
     }
     for host in &blueprint.hosts {

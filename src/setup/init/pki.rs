@@ -9,8 +9,8 @@ use vipd_config::bundle::Blueprint;
 use vipd_model::{Name, WallMs};
 use vipd_transport::tls::{Identity, Revoked, Role};
 
+use crate::certs::ca::{Ca, CaCertificate, Pair};
 use crate::certs::files::CRL;
-use crate::certs::issue::{Ca, CaCertificate, Pair};
 use crate::certs::record::{Certificate, Record};
 use crate::certs::revoke;
 

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use ipnet::IpNet;
 use serde::Deserialize;
 
-use super::setup::Cidr;
+use super::cidr::Cidr;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -6,27 +6,18 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use vipd_cli::error::Error;
+use vipd_cli::render::words;
 use vipd_cli::shell::shell_word;
 use vipd_config::Config;
 use vipd_config::bundle::{ADMIN_PORT, Blueprint, Host};
 use vipd_config::iam::{Policies, Whereabouts};
 use vipd_model::{Name, Vip};
 
-use super::setup::{Setup, add};
-use super::words;
+use super::setup::{Setup, add, aws_name};
 use crate::iam_policy::{self, Grant};
 
 /// IAM's limit on the total size of a role's inline policies, in characters. White space does not count.
 const INLINE_POLICY_MAX: usize = 10_240;
-
-/// The longest prefix that leaves room for a VPC's id in the 64 characters of a role's name.
-const NAME_MAX: usize = 42;
-
-/// Returns the name of what belongs to the cluster in AWS. `aws.sh` appends the VPC's id, because IAM is global, and another
-/// VPC may have a cluster of the same name.
-pub(super) fn name(blueprint: &Blueprint) -> String {
-    format!("vipd-{}", blueprint.cluster).chars().take(NAME_MAX).collect()
-}
 
 /// Returns the text of `aws.sh`. The script's IAM policy also covers the `earlier` configurations, until the script is
 /// run with `--prune`. New routes initially point to `owner`.
@@ -51,7 +42,7 @@ pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -
     let named_interfaces =
         blueprint.hosts.iter().filter_map(|host| blueprint.check(&host.name).ok()?.aws.eni);
     let variables = [
-        ("name", name(blueprint)),
+        ("name", aws_name(blueprint)),
         ("vpc", setup.vpc.clone().unwrap_or_default()),
         ("hosts", addresses(false)),
         ("witnesses", addresses(true)),

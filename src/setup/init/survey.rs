@@ -3,10 +3,11 @@
 use vipd_config::bundle::Host;
 use vipd_model::Name;
 
+use super::arguments::Arguments;
 use super::discovery::Vpc;
 use super::groups::{self, Review};
+use super::script;
 use super::setup::Setup;
-use super::{Arguments, script};
 
 /// What the VPC shows of the cluster.
 pub(super) struct Survey {

@@ -2,11 +2,11 @@
 //! operator still means only the clients, so the option must never open a port to the internet.
 
 use vipd_cli::error::{Error, Kind};
+use vipd_cli::render::words;
 
 use super::discovery::Vpc;
 use super::exposure::Exposure;
 use super::setup::Setup;
-use super::words;
 
 /// Refuses `setup` unless its open rules are known to expose nothing. `last` is the configuration of the previous run.
 /// `vpc` is an `Err` with the reason if it was not read, and `dir` is quoted for a shell.

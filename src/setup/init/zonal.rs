@@ -1,20 +1,9 @@
 //! Determines which member will serve each route table under zonal routing.
 
-use serde::{Deserialize, Serialize};
 use vipd_config::bundle::Host;
-use vipd_model::Name;
 
 use super::discovery::Vpc;
-use super::setup::Setup;
-
-/// The zone that contains all subnets of a route table, and a member in that zone. `aws.sh` points the table's new
-/// routes to this member.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Home {
-    pub zone: String,
-    pub member: Name,
-}
+use super::setup::{Home, Setup};
 
 /// Fills `setup.homes`. Returns a warning for each table whose clients will cross zones.
 pub(super) fn find_homes(setup: &mut Setup, vpc: &Vpc) -> Vec<String> {

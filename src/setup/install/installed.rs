@@ -7,12 +7,14 @@ use vipd_cli::error::{Error, Kind};
 use vipd_config::bundle::{Bundle, SIGNATURE};
 use vipd_config::{Config, Document, InForce, KeyChange};
 
-use super::{SOCKET_KEY, changes};
+use super::changes;
 
 pub(super) const CONFIGURATION: &str = "/etc/vipd/vipd.toml";
 
 /// The path where `vipctl install` saves a pristine copy of the `vipd.toml` that it writes.
 pub(super) const RECORD: &str = "/etc/vipd/vipd.toml.installed";
+
+pub(super) const SOCKET_KEY: &str = "health.haproxy_socket";
 
 pub(super) struct Installed {
     /// The validated configuration, or `None` if vipd would reject the file.

@@ -26,11 +26,9 @@ use vipd_net::survey::Network;
 use vipd_transport::tls::{Credentials, Files};
 
 use self::changes::Change;
-use self::installed::{CONFIGURATION, Installed, RECORD};
+use self::installed::{CONFIGURATION, Installed, RECORD, SOCKET_KEY};
 use self::revocations::{HeldList, ListUpdate};
 use self::running::Running;
-
-const SOCKET_KEY: &str = "health.haproxy_socket";
 
 /// The path and text of a systemd drop-in for witnesses. It removes `haproxy` from the unit's supplementary groups,
 /// because that Unix group may not exist on a witness.

@@ -1,10 +1,8 @@
-//! Implements `vipctl status`. Other commands reuse its [`View`] to print parts of the status.
+//! Renders the status as text. `vipctl routes` prints a part of it.
 
 use std::collections::BTreeSet;
-use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Args;
 use vipd_api::advice::CHANGES_GO_THROUGH_INIT;
 use vipd_api::problem::{self, Names, Severity, per_resource};
 use vipd_api::proto::{Member, Move, Problem, Route, Status, VipRoutes};
@@ -12,121 +10,10 @@ use vipd_api::relay::forwarding;
 use vipd_api::routes::is_zonal;
 use vipd_api::verdict::Verdict;
 use vipd_api::words::{ClusterState, HealthState, MemberRole, RouteState};
-use vipd_cli::console::{self, Output};
-use vipd_cli::error::{Error, Kind};
 use vipd_cli::render::{self, Column, Tone, Width, clean, dash, tone};
-use vipd_client::{Client, Session};
 use vipd_model::cut;
 
-use crate::{fold, moves, watch};
-
-/// Show whether clients are served, what is wrong, and what to do
-///
-/// Each line that begins with ! is one problem, the most urgent first, next: is the step to take, and note: adds a remark. The members,
-/// the routes and the last move follow. Without a majority, the command prints the contacted member's own view and exits
-/// with 3. With -o json, no error message follows that view. With a majority, it exits with 6 if the clients are not-served
-/// or partly-served.
-///
-/// With more than 16 routes, equal routes share a row, and similar problems are counted. vipctl routes and -o json list them all.
-#[derive(Args)]
-#[command(after_help = "\
-The state of the cluster, the first that applies:
-  no-quorum  this member has no contact with a majority, so the VIP cannot move
-  moving     a move is under way
-  paused     an operator keeps the VIP where it is, until vipctl resume
-  degraded   something is wrong, although clients may still be served
-  steady     every route is right, and every member is healthy
-
-What the clients get:
-  served               every route points to a member that serves
-  partly-served        some routes point to no member that serves, or some requests fail there
-  not-served           no route points to a member that serves
-  probably-not-served  a route points to a target that seems unable to serve (in JSON: unknown, and outage_suspected)
-  unknown              vipd cannot tell, so try the VIP from a client
-
-Examples:
-  vipctl status
-  vipctl status --watch
-  vipctl status -o json | jq -r .owner
-  vipctl status -o json | jq -r '.problem_details[].key'")]
-pub struct Arguments {
-    /// Refresh twice a second until ^C. Redraws the screen on a terminal, and otherwise prints one line per change
-    #[arg(long, short)]
-    watch: bool,
-}
-
-const OUTAGE_EXIT_CODE: u8 = 6;
-
-/// The result of a status query, which may be incomplete.
-pub(crate) struct View {
-    pub status: Status,
-    /// The error that prevented fetching the cluster's status. If it is set, `status` is only one member's view.
-    pub short: Option<Error>,
-}
-
-pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
-    if arguments.watch {
-        return watch::run(client, output).await;
-    }
-    let view = look(client, &mut None).await?;
-    match output {
-        Output::Table => console::print(&page(&view.status))?,
-        Output::Json => console::print_json(&view.status)?,
-    }
-    let code = view.finish(output);
-    let is_outage = Verdict::of(&view.status).are_served() == Some(false);
-    Ok(if code == ExitCode::SUCCESS && is_outage { ExitCode::from(OUTAGE_EXIT_CODE) } else { code })
-}
-
-/// Fetches the cluster's status. If the leader does not respond, falls back to the local view of the connected member. An
-/// existing `session` is tried first, and dropped if it fails.
-pub(crate) async fn look(client: &Client, session: &mut Option<Session>) -> Result<View, Error> {
-    if let Some(mut kept) = session.take()
-        && let Ok(status) = kept.status(client.short_deadline()).await
-    {
-        *session = Some(kept);
-        return Ok(View { status, short: None });
-    }
-    let deadline = client.deadline();
-    let mut reached = client.connect(deadline).await?;
-    match reached.status(deadline).await {
-        Ok(status) => {
-            *session = Some(reached);
-            Ok(View { status, short: None })
-        }
-        Err(short) => {
-            let Some(mut status) = reached.local.take() else {
-                return Err(short);
-            };
-            let summary = format!("only {}'s own view", status.seen_by);
-            status.add_problem(Problem::new(problem::Kind::OwnViewOnly, summary).because(&short.cause));
-            Ok(View { status, short: Some(short) })
-        }
-    }
-}
-
-impl View {
-    /// Returns the exit code. If the view is incomplete, also prints the reason to standard error. JSON output omits
-    /// that message, so that a calling program receives exactly one value.
-    pub(crate) fn finish(&self, output: Output) -> ExitCode {
-        let no_quorum = || {
-            let cause = format!("{} has no majority", self.status.cluster);
-            let next = "run vipctl status on another member, to see whether only this one is cut off (RUNBOOK.md, \"No quorum\")";
-            Error::new(Kind::NoQuorum, cause, next)
-        };
-        let lacking = match &self.short {
-            Some(short) => Some(short.clone()),
-            None => (!self.status.has_quorum()).then(no_quorum),
-        };
-        let Some(lacking) = lacking else {
-            return ExitCode::SUCCESS;
-        };
-        if output == Output::Table {
-            console::report(&lacking, output);
-        }
-        lacking.kind.exit_code()
-    }
-}
+use crate::{fold, moves};
 
 /// When the status lists problems, the reason for the last move is truncated to this many characters.
 const BRIEF_REASON_MAX: usize = 80;
@@ -138,7 +25,7 @@ const ROUTE_ROWS_MAX: usize = 16;
 const ALIKE_MAX: usize = 2;
 
 /// Returns true if the cluster has too many routes to mention each one.
-pub(crate) fn is_large(status: &Status) -> bool {
+pub(super) fn is_large(status: &Status) -> bool {
     routes(status).count() > ROUTE_ROWS_MAX
 }
 
@@ -147,7 +34,7 @@ fn routes(status: &Status) -> impl Iterator<Item = (&VipRoutes, &Route)> {
 }
 
 /// Renders the whole status as human-readable text.
-pub(crate) fn page(status: &Status) -> String {
+pub(super) fn text(status: &Status) -> String {
     let width = Width::of_stdout();
     let problems = status.problem_details.clone();
     let mut page = width.paragraph("", &headline(status, width));
@@ -220,7 +107,7 @@ fn problem_lines(problems: &[Problem], folds: bool, width: Width) -> String {
 }
 
 /// Returns a key that is equal for problems that say the same of different routes.
-pub(crate) fn likeness(problem: &Problem) -> impl PartialEq {
+pub(super) fn likeness(problem: &Problem) -> impl PartialEq {
     let cause =
         if problem.cause.is_empty() { fold::wording(&problem.reason) } else { vec![problem.cause.as_str()] };
     (&problem.key, &problem.members, fold::wording(&problem.summary), cause)
@@ -284,7 +171,7 @@ fn headline(status: &Status, width: Width) -> String {
 }
 
 /// Returns the cluster's `state`, coloured by severity.
-pub(crate) fn state(state: &str) -> String {
+pub(super) fn state(state: &str) -> String {
     let colour = match ClusterState::of(state) {
         ClusterState::Steady => Tone::Good,
         ClusterState::NoQuorum => Tone::Bad,
@@ -508,7 +395,7 @@ pub(crate) mod tests {
 
     /// Returns the lines between the headline and the tables, without colours.
     fn lines(status: &Status) -> Vec<String> {
-        page(status).lines().skip(1).map(clean).take_while(|line| !line.is_empty()).collect()
+        text(status).lines().skip(1).map(clean).take_while(|line| !line.is_empty()).collect()
     }
 
     #[test]
@@ -576,7 +463,7 @@ pub(crate) mod tests {
         for (vips, tables) in [(20, 17), (1, 350)] {
             for target in targets {
                 let status = cluster(vips, tables, target);
-                let page = page(&status);
+                let page = text(&status);
                 assert!(page.lines().count() <= 40, "{page}");
                 assert!(page.lines().all(|line| clean(line).len() <= render::LINE_MAX), "{page}");
                 assert!(page.contains("m7 is silent"), "{page}");
@@ -600,7 +487,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_small_status_is_not_folded() {
-        let page = page(&cluster(4, 4, |_, _| 7));
+        let page = text(&cluster(4, 4, |_, _| 7));
         assert_eq!(
             (page.matches("points to").count(), page.matches("assigned to").count()),
             (4, 16),

@@ -14,8 +14,9 @@ use vipd_cli::{json, reader};
 use vipd_client::{Client, Session};
 use vipd_model::cut;
 
+use super::page;
 use crate::fold;
-use crate::status::{self, View};
+use crate::view::{self, View};
 
 // The interval is short enough to show a move in progress, but long enough that ten watchers put negligible load on a
 // member.
@@ -32,7 +33,7 @@ enum Screen {
 
 /// Shows the status until the user presses ^C or the output is closed. Both count as success. If the endpoint becomes
 /// unreachable, shows the error and retries.
-pub(crate) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub(super) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     reader::while_read(watch(client, output)).await
 }
 
@@ -54,7 +55,7 @@ async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
             if let Some(session) = &mut session {
                 Session::watch(session);
             }
-            status::look(client, &mut session).await
+            view::look(client, &mut session).await
         };
         let look = tokio::select! {
             look = look => look,
@@ -109,13 +110,13 @@ impl Shown {
     fn page(&mut self, look: Result<View, Error>) -> String {
         match look {
             Ok(View { status, .. }) => {
-                let page = status::page(&status);
+                let page = page::text(&status);
                 self.last = Some(status);
                 page
             }
             Err(error) => {
                 let known =
-                    self.last.as_ref().map(|status| format!("\nlast known:\n\n{}", status::page(status)));
+                    self.last.as_ref().map(|status| format!("\nlast known:\n\n{}", page::text(status)));
                 format!("{}{}", error.in_words(Width::of_stdout()), known.unwrap_or_default())
             }
         }
@@ -178,13 +179,13 @@ fn line(status: &Status) -> String {
 /// into [`LINE_MAX`].
 fn short_line(status: &Status) -> String {
     let whole = line(status);
-    if !status::is_large(status) || whole.len() <= LINE_MAX {
+    if !page::is_large(status) || whole.len() <= LINE_MAX {
         return whole;
     }
     let mut problems = status.problem_details.clone();
     problems.retain(|problem| problem.severity() != Severity::Warning);
     let mut line = summary(status);
-    for (problem, folded) in fold::alike(&problems, 1, status::likeness) {
+    for (problem, folded) in fold::alike(&problems, 1, page::likeness) {
         line.push_str(&format!("; {}", clean(&problem.statement())));
         if !folded.is_empty() {
             line.push_str(&format!(" (and {} more like this)", folded.len()));
@@ -200,7 +201,7 @@ fn summary(status: &Status) -> String {
     let well = status.members.iter().filter(|m| m.reachable && m.health() != HealthState::Unhealthy).count();
     let mut line = format!(
         "{} owner={} leader={} term={} epoch={} members={well}/{} routes={in_sync}/{}",
-        status::state(&status.state),
+        page::state(&status.state),
         dash(status.owner.as_deref().unwrap_or_default()),
         dash(status.leader.as_deref().unwrap_or_default()),
         status.term,
@@ -385,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_large_cluster_has_a_short_line() {
-        let line = short_line(&status::tests::cluster(20, 17, |_, _| 0));
+        let line = short_line(&page::tests::cluster(20, 17, |_, _| 0));
         assert!(
             line.len() <= LINE_MAX && line.ends_with("(and 19 more like this); m7 is silent\n"),
             "{line}"

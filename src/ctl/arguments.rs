@@ -1,0 +1,67 @@
+//! The root of vipctl's command line, which lists every command.
+
+use clap::{Parser, Subcommand};
+use vipd_client::Global;
+use vipd_operate::{
+    await_termination, check, doctor, drain, drill, follow, history, in_service, member, pause, rebalance,
+    report, rescue, resume, routes, status, transfer_leader, undrain,
+};
+use vipd_setup::{certs, iam_policy, init, install};
+
+use crate::{completion, manual};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  done
+  1  failed
+  2  wrong usage or configuration
+  3  no owner or no majority, or a member that answered fell silent
+  4  refused, a precondition does not hold
+  5  no endpoint reached
+
+Errors go to standard error as `error: CAUSE` and `next: NEXT`, with -o json to standard output as
+{\"error\":{\"kind\",\"cause\",\"next\"}}.
+
+Example:
+  vipctl --endpoint https://10.0.1.10:7401 --endpoint https://10.0.2.10:7401 \\
+         --ca ca.pem --cert me.pem --key me.key status";
+
+/// Inspect and operate a vipd cluster, which keeps a VIP on a healthy HAProxy
+#[derive(Parser)]
+#[command(name = "vipctl", version, long_version = vipd_api::LONG_VERSION, after_help = EXIT_CODES)]
+pub(crate) struct Cli {
+    #[command(flatten)]
+    pub global: Global,
+    #[command(subcommand)]
+    pub verb: Verb,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Verb {
+    Status(status::Arguments),
+    Routes(routes::Arguments),
+    TransferLeader(transfer_leader::Arguments),
+    Drain(drain::Arguments),
+    Undrain(undrain::Arguments),
+    Pause(pause::Arguments),
+    Resume(resume::Arguments),
+    Rebalance(rebalance::Arguments),
+    History(history::Arguments),
+    Drill(drill::Arguments),
+    Init(Box<init::Arguments>),
+    Install(install::Arguments),
+    Certs(certs::Arguments),
+    Doctor(doctor::Arguments),
+    Report(report::Arguments),
+    Rescue(rescue::Arguments),
+    IamPolicy(iam_policy::Arguments),
+    InService(in_service::Arguments),
+    AwaitTermination(await_termination::Arguments),
+    Member(member::Arguments),
+    Check(check::Arguments),
+    Follow(follow::Arguments),
+    Import(vipd_import::Arguments),
+    Completion(completion::Arguments),
+    #[command(hide = true)]
+    Manual(manual::Arguments),
+}

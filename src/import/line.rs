@@ -1,0 +1,32 @@
+//! A line of keepalived's configuration, and where it comes from.
+
+use std::rc::Rc;
+
+/// A file and a line in it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Place {
+    pub file: Rc<str>,
+    pub line: usize,
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.file, self.line)
+    }
+}
+
+/// A line that is not empty.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Line {
+    pub at: Place,
+    pub text: String,
+}
+
+impl Line {
+    /// Returns the start of the line as a label for the report. The rest is omitted because it may contain a password.
+    pub(crate) fn name(&self) -> String {
+        let count = if self.text.trim_start().starts_with('@') { 2 } else { 1 };
+        let start = self.text.split('=').next().unwrap_or_default();
+        start.split_whitespace().take(count).collect::<Vec<_>>().join(" ")
+    }
+}

@@ -1,0 +1,65 @@
+//! `vipctl status`
+
+pub(crate) mod page;
+mod watch;
+
+use std::process::ExitCode;
+
+use clap::Args;
+use vipd_api::verdict::Verdict;
+use vipd_cli::console::{self, Output};
+use vipd_cli::error::Error;
+use vipd_client::Client;
+
+use crate::view;
+
+/// Show whether clients are served, what is wrong, and what to do
+///
+/// Each line that begins with ! is one problem, the most urgent first, next: is the step to take, and note: adds a remark. The members,
+/// the routes and the last move follow. Without a majority, the command prints the contacted member's own view and exits
+/// with 3. With -o json, no error message follows that view. With a majority, it exits with 6 if the clients are not-served
+/// or partly-served.
+///
+/// With more than 16 routes, equal routes share a row, and similar problems are counted. vipctl routes and -o json list them all.
+#[derive(Args)]
+#[command(after_help = "\
+The state of the cluster, the first that applies:
+  no-quorum  this member has no contact with a majority, so the VIP cannot move
+  moving     a move is under way
+  paused     an operator keeps the VIP where it is, until vipctl resume
+  degraded   something is wrong, although clients may still be served
+  steady     every route is right, and every member is healthy
+
+What the clients get:
+  served               every route points to a member that serves
+  partly-served        some routes point to no member that serves, or some requests fail there
+  not-served           no route points to a member that serves
+  probably-not-served  a route points to a target that seems unable to serve (in JSON: unknown, and outage_suspected)
+  unknown              vipd cannot tell, so try the VIP from a client
+
+Examples:
+  vipctl status
+  vipctl status --watch
+  vipctl status -o json | jq -r .owner
+  vipctl status -o json | jq -r '.problem_details[].key'")]
+pub struct Arguments {
+    /// Refresh twice a second until ^C. Redraws the screen on a terminal, and otherwise prints one line per change
+    #[arg(long, short)]
+    watch: bool,
+}
+
+const OUTAGE_EXIT_CODE: u8 = 6;
+
+pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+    if arguments.watch {
+        return watch::run(client, output).await;
+    }
+    let view = view::look(client, &mut None).await?;
+    match output {
+        Output::Table => console::print(&page::text(&view.status))?,
+        Output::Json => console::print_json(&view.status)?,
+    }
+    let code = view.finish(output);
+    let is_outage = Verdict::of(&view.status).are_served() == Some(false);
+    Ok(if code == ExitCode::SUCCESS && is_outage { ExitCode::from(OUTAGE_EXIT_CODE) } else { code })
+}

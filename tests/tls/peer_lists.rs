@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use vipd_api::proto::{self, RevocationList};
 use vipd_testkit::random::Random;
-use vipd_transport::tls::{KEPT_MAX_MIB, ListError, describe_lists, kept_lists};
+use vipd_transport::tls::{KEPT_MAX_MIB, ListError, describe_lists};
 
 use crate::handshake::name;
 use crate::host::{Host, OWN_SERIAL, operator};
@@ -295,7 +295,7 @@ async fn the_previous_release_gets_and_gives_its_newest_list() {
     // As text, 10 would sort before 9.
     assert_eq!(host.report().revocation_lists.iter().map(|of| &of.number).collect::<Vec<_>>(), ["10"]);
     host.save();
-    let kept = kept_lists(&host.config.data_dir);
+    let kept = host.config.data_dir.join("revocation-lists.pem");
     let newest = describe_lists(&fs::read(&kept).unwrap()).unwrap();
     assert!(newest.len() == 1 && newest[0].serials == ["0d"], "{newest:?}");
 
@@ -335,7 +335,7 @@ async fn damage_in_the_data_directory_prevents_no_start() {
         forged.replace('A', "?") + &sound,
         forged.clone() + &sound,
     ] {
-        fs::write(kept_lists(&host.config.data_dir), &content).unwrap();
+        fs::write(host.config.data_dir.join("revocation-history.pem"), &content).unwrap();
         host.restart().unwrap();
         assert!(host.admits(&alice).await && !host.admits(&bob).await, "{content}");
     }

@@ -72,12 +72,11 @@ pub(super) fn known_serials(config: &Config, bundled: &str) -> BTreeSet<String> 
 
 /// Returns the serial numbers that `tls.crl` revokes, or that a list revokes which vipd has kept.
 fn installed_serials(config: &Config, bundled: &str) -> BTreeSet<String> {
-    let read = |path: &Path| vipd_config::file::read(path).unwrap_or_default();
     let new = describe_lists(bundled.as_bytes()).unwrap_or_default();
-    let mut kept = describe_lists(&read(&kept_lists(&config.data_dir))).unwrap_or_default();
+    let mut kept = kept_lists(&config.data_dir);
     // vipd also keeps the lists of a former CA, which the bundle's list does not replace.
     kept.retain(|old| new.iter().any(|list| list.issuer == old.issuer));
-    let mut all = serials(&config.tls.crl.as_deref().map(read).unwrap_or_default());
+    let mut all = config.tls.crl.as_deref().map_or_default(serials_in_file);
     all.extend(kept.into_iter().flat_map(|list| list.serials));
     all
 }
@@ -198,7 +197,7 @@ fn informed_status(status: Option<&Status>, may_be_joining: bool) -> Option<&Sta
 fn may_lock_out(revoked: &BTreeSet<String>, installed: &Path, status: Option<&Status>) -> bool {
     match status {
         Some(status) => !users_of(revoked, status).is_empty(),
-        None => !revoked.is_subset(&serials(&vipd_config::file::read(installed).unwrap_or_default())),
+        None => !revoked.is_subset(&serials_in_file(installed)),
     }
 }
 
@@ -208,13 +207,22 @@ fn users_of(serials: &BTreeSet<String>, status: &Status) -> Vec<String> {
     running.filter(|member| serials.contains(&member.certificate_serial)).map(|m| m.name.clone()).collect()
 }
 
+fn serials_in_file(path: &Path) -> BTreeSet<String> {
+    serials(&vipd_config::file::read(path).unwrap_or_default())
+}
+
 fn serials(pem: &[u8]) -> BTreeSet<String> {
     describe_lists(pem).unwrap_or_default().into_iter().flat_map(|list| list.serials).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use vipd_transport::tls::{Identity, Role};
+
     use super::*;
+    use crate::certs::ca::Ca;
+    use crate::certs::record::Certificate;
+    use crate::certs::{files, init, revoke};
 
     fn obstacle(is_incomplete: bool, versions: Option<[&str; 2]>) -> Option<String> {
         let change = Change::public("crl.pem", "");
@@ -223,6 +231,31 @@ mod tests {
         let status =
             versions.map(|versions| Status { members: versions.map(member).into(), ..Status::default() });
         held.obstacle(status.as_ref())
+    }
+
+    /// Each file is damaged at its start, and longer than a PEM file of the operator may be.
+    #[test]
+    fn a_revocation_counts_in_either_file_of_the_data_directory() {
+        let (pki, cluster) = (tempfile::tempdir().unwrap(), "edge".parse().unwrap());
+        init::create(pki.path(), &cluster, 30).unwrap();
+        let ca = Ca::read(pki.path()).unwrap();
+        let alice = Identity { cluster, role: Role::Operator, name: "alice".parse().unwrap() };
+        let alice = Certificate::in_pem(ca.issue(&alice, None).unwrap().cert.as_bytes()).unwrap();
+        revoke::extend_list(&ca, pki.path(), std::slice::from_ref(&alice)).unwrap();
+        let stricter = std::fs::read_to_string(pki.path().join(files::CRL)).unwrap();
+        let bundled = revoke::empty_list(&ca).unwrap();
+        let kept = format!("{}{}{stricter}", bundled.replace('A', "?"), "\n".repeat(1 << 20));
+
+        let text = "cluster = 'edge'\nmember = 'a'\ntls.insecure = true\npeer.listen = '10.0.1.10:7400'
+            members = [{ name = 'a', peer = '10.0.1.10:7400' }]\nvip.addresses = ['192.168.77.10/32']
+            aws.route_tables = ['rtb-0a']";
+        let mut config = Config::parse_for_another_host(text.as_bytes(), "vipd.toml").unwrap();
+        for name in ["revocation-history.pem", "revocation-lists.pem"] {
+            let data_dir = tempfile::tempdir().unwrap();
+            config.data_dir = data_dir.path().to_owned();
+            std::fs::write(config.data_dir.join(name), &kept).unwrap();
+            assert_eq!(known_serials(&config, &bundled), [alice.serial_text()].into(), "{name}");
+        }
     }
 
     #[test]

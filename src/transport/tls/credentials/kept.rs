@@ -1,5 +1,7 @@
 //! The revocation lists in a member's data directory. `node/revocations.rs` does the writing.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,28 +12,43 @@ use tokio::sync::watch;
 use super::Credentials;
 use crate::tls::error::LoadError;
 use crate::tls::lists::List;
-
-/// The file with the newest list of each CA. After a downgrade, 0.10 reads only this file, and overwrites it.
-pub fn kept_lists(data_dir: &Path) -> PathBuf {
-    data_dir.join("revocation-lists.pem")
-}
+use crate::tls::revocations::KEPT_MAX_MIB;
+use crate::tls::shown::{DescribedList, describe_lists};
 
 /// The file with all lists.
-fn all_lists(data_dir: &Path) -> PathBuf {
-    data_dir.join("revocation-history.pem")
+const HISTORY: &str = "revocation-history.pem";
+
+/// The file with the newest list of each CA. After a downgrade, 0.10 reads only this file, and overwrites it.
+const NEWEST: &str = "revocation-lists.pem";
+
+/// How much of a file [`kept_lists`] reads. vipd can write these files, so root must not trust their size. The limit is far
+/// past the size at which `status` warns.
+const READ_MAX_BYTES: u64 = (4 * KEPT_MAX_MIB as u64) << 20;
+
+/// Describes the lists that vipd has kept in `data_dir`. A missing file or a damaged list is skipped, as when vipd starts.
+pub fn kept_lists(data_dir: &Path) -> Vec<DescribedList> {
+    let lists = read(data_dir, READ_MAX_BYTES);
+    lists.iter().flat_map(|list| describe_lists(in_pem(list).as_bytes()).unwrap_or_default()).collect()
+}
+
+/// Returns the undamaged lists in the first `max_bytes` of each file.
+fn read(data_dir: &Path, max_bytes: u64) -> Vec<Arc<List>> {
+    let mut lists = Vec::new();
+    for name in [HISTORY, NEWEST] {
+        let mut text = Vec::new();
+        // After an error, `text` has what could be read.
+        let _ = File::open(data_dir.join(name)).and_then(|file| file.take(max_bytes).read_to_end(&mut text));
+        let ders = CertificateRevocationListDer::pem_slice_iter(&text).flatten();
+        lists.extend(ders.flat_map(List::parse).map(Arc::new));
+    }
+    lists
 }
 
 impl Credentials {
     /// Adds the lists that an earlier process has kept. A missing file or a damaged list adds nothing, and the other members
     /// then provide the lists again. Fails if a list revokes this member's certificate.
     pub(super) fn restore_lists(&self, data_dir: &Path) -> Result<(), LoadError> {
-        let mut kept = Vec::new();
-        for path in [all_lists(data_dir), kept_lists(data_dir)] {
-            let text = std::fs::read(path).unwrap_or_default();
-            let ders = CertificateRevocationListDer::pem_slice_iter(&text).flatten();
-            kept.extend(ders.flat_map(List::parse).map(Arc::new));
-        }
-        self.add_lists(kept)?;
+        self.add_lists(read(data_dir, u64::MAX))?;
         self.ready().material.refuse_own_revocation(&self.files)
     }
 
@@ -40,12 +57,12 @@ impl Credentials {
         let ready = self.ready();
         let revocations = ready.material.revocations();
         [
-            (all_lists(data_dir), revocations.all().map(in_pem).collect()),
-            (kept_lists(data_dir), revocations.newest().map(in_pem).collect()),
+            (data_dir.join(HISTORY), revocations.all().map(in_pem).collect()),
+            (data_dir.join(NEWEST), revocations.newest().map(in_pem).collect()),
         ]
     }
 
-    /// Returns true if the lists take more than [`crate::tls::KEPT_MAX_MIB`].
+    /// Returns true if the lists take more than [`KEPT_MAX_MIB`].
     pub fn keeps_too_many_lists(&self) -> bool {
         self.ready().material.revocations().is_over_limit()
     }

@@ -97,10 +97,9 @@ pub async fn keep(credentials: Arc<Credentials>, data_dir: PathBuf) {
 }
 
 fn save(credentials: &Credentials, directory: &Path) -> io::Result<()> {
-    for (path, text) in credentials.lists_to_keep(directory) {
-        if std::fs::read(&path).unwrap_or_default() != text.as_bytes() {
-            vipd_config::file::replace(&path, text.as_bytes())?;
-        }
+    let (path, text) = credentials.lists_to_keep(directory);
+    if std::fs::read(&path).unwrap_or_default() == text.as_bytes() {
+        return Ok(());
     }
-    Ok(())
+    vipd_config::file::replace(&path, text.as_bytes())
 }

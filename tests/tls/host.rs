@@ -57,9 +57,8 @@ impl Host {
     }
 
     pub fn save(&self) {
-        for (path, text) in self.credentials.lists_to_keep(&self.config.data_dir) {
-            fs::write(path, text).unwrap();
-        }
+        let (path, text) = self.credentials.lists_to_keep(&self.config.data_dir);
+        fs::write(path, text).unwrap();
     }
 
     pub fn restart(&mut self) -> Result<(), LoadError> {

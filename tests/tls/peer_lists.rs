@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use vipd_api::proto::{self, RevocationList};
 use vipd_testkit::random::Random;
-use vipd_transport::tls::{KEPT_MAX_MIB, ListError, describe_lists};
+use vipd_transport::tls::{KEPT_MAX_MIB, ListError, kept_lists};
 
 use crate::handshake::name;
 use crate::host::{Host, OWN_SERIAL, operator};
@@ -39,10 +39,9 @@ impl Host {
         self.take_all(vec![der])
     }
 
-    /// The numbers of the lists in the two files of the data directory: all lists, and the newest ones.
-    fn kept_counts(&self) -> [usize; 2] {
-        let files = self.credentials.lists_to_keep(&self.config.data_dir);
-        files.map(|(_, text)| text.matches("BEGIN X509 CRL").count())
+    fn kept_count(&self) -> usize {
+        let (_, text) = self.credentials.lists_to_keep(&self.config.data_dir);
+        text.matches("BEGIN X509 CRL").count()
     }
 }
 
@@ -112,8 +111,7 @@ async fn ten_years_of_daily_lists_take_little_room() {
     for year in years.chunks(365) {
         assert_eq!(host.take_all(year.iter().map(|day| der(&list_of(*day))).collect()), None);
     }
-    let [all, newest] = host.kept_counts();
-    assert!(all < 130 && newest == 1, "{all} and {newest}");
+    assert!(host.kept_count() < 130, "{}", host.kept_count());
     new_host.fetch(&host);
     for serial in [971, 2_500, 4_652] {
         assert!(!new_host.admits(&operator(&pki, serial, &pki)).await, "{serial}");
@@ -281,31 +279,37 @@ async fn a_replaced_ca_draws_no_warning_and_keeps_its_revocations() {
     assert!(!host.admits(&operator(&old, ALICE, &new)).await);
 }
 
-/// 0.10 reports no digest, asks for the newest list by its id, and keeps only that list.
 #[tokio::test]
-async fn the_previous_release_gets_and_gives_its_newest_list() {
+async fn the_lists_that_an_earlier_release_has_kept_stay_in_force() {
     let pki = Pki::new();
-    let [mut host, other] = [(); 2].map(|()| Host::new(&pki));
+    let mut host = Host::new(&pki);
     host.load(&pki.list(10, &[ALICE], None));
-    other.load(&pki.list(9, &[BOB], None));
-    host.fetch_by(&proto::Member { revocation_digest: String::new(), ..other.report() }, &other);
-    let [alice, bob] = [ALICE, BOB].map(|serial| operator(&pki, serial, &pki));
-    assert!(!host.admits(&bob).await, "its list has a lower number");
-
-    // As text, 10 would sort before 9.
-    assert_eq!(host.report().revocation_lists.iter().map(|of| &of.number).collect::<Vec<_>>(), ["10"]);
     host.save();
-    let kept = host.config.data_dir.join("revocation-lists.pem");
-    let newest = describe_lists(&fs::read(&kept).unwrap()).unwrap();
-    assert!(newest.len() == 1 && newest[0].serials == ["0d"], "{newest:?}");
-
-    // A downgrade and an upgrade lose neither release's lists.
-    fs::write(kept, pki.list(11, &[BOB + 1], None)).unwrap();
     host.config.tls.crl = None;
+    let earlier = host.config.data_dir.join("revocation-lists.pem");
+    fs::write(&earlier, pki.list(11, &[BOB], None)).unwrap();
     host.restart().unwrap();
-    for person in [alice, bob, operator(&pki, BOB + 1, &pki)] {
-        assert!(!host.admits(&person).await);
+
+    // The next save takes the list over, so that the earlier file is no longer needed.
+    host.save();
+    fs::remove_file(earlier).unwrap();
+    host.restart().unwrap();
+    for serial in [ALICE, BOB] {
+        assert!(!host.admits(&operator(&pki, serial, &pki)).await, "{serial}");
     }
+}
+
+/// As text, 10 would sort before 9.
+#[test]
+fn the_list_with_the_higher_number_replaces_an_equal_one() {
+    let pki = Pki::new();
+    let host = Host::new(&pki);
+    for number in [9, 10, 8] {
+        host.load(&pki.list(number, &[ALICE], None));
+    }
+    host.save();
+    let numbers = Vec::from_iter(kept_lists(&host.config.data_dir).into_iter().map(|list| list.number));
+    assert_eq!(numbers, [Some(10)]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::tls::shown::{DescribedList, describe_lists};
 /// The file with all lists.
 const HISTORY: &str = "revocation-history.pem";
 
-/// The file with the newest list of each CA. After a downgrade, 0.10 reads only this file, and overwrites it.
+/// The file in which releases before 0.12 keep the newest list of each CA. Before 0.11 it is the only one.
 const NEWEST: &str = "revocation-lists.pem";
 
 /// How much of a file [`kept_lists`] reads. vipd can write these files, so root must not trust their size. The limit is far
@@ -52,14 +52,9 @@ impl Credentials {
         self.ready().material.refuse_own_revocation(&self.files)
     }
 
-    /// Returns the path and the content of each file, in the order in which they have to be written.
-    pub fn lists_to_keep(&self, data_dir: &Path) -> [(PathBuf, String); 2] {
-        let ready = self.ready();
-        let revocations = ready.material.revocations();
-        [
-            (data_dir.join(HISTORY), revocations.all().map(in_pem).collect()),
-            (data_dir.join(NEWEST), revocations.newest().map(in_pem).collect()),
-        ]
+    /// Returns the path and the content of the file that keeps the lists.
+    pub fn lists_to_keep(&self, data_dir: &Path) -> (PathBuf, String) {
+        (data_dir.join(HISTORY), self.ready().material.revocations().all().map(in_pem).collect())
     }
 
     /// Returns true if the lists take more than [`KEPT_MAX_MIB`].

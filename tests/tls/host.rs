@@ -67,26 +67,18 @@ impl Host {
     }
 
     pub fn report(&self) -> proto::Member {
-        proto::Member {
-            revocation_lists: self.credentials.list_versions(),
-            revocation_digest: self.credentials.lists_digest(),
-            ..proto::Member::default()
-        }
+        proto::Member { revocation_digest: self.credentials.lists_digest(), ..proto::Member::default() }
     }
 
-    /// Fetches whatever `report` announces from `other`, as from az-b. Returns why lists were refused.
-    pub fn fetch_by(&self, report: &proto::Member, other: &Self) -> Vec<ListError> {
+    /// Fetches whatever `other` announces, as from az-b. Returns why lists were refused.
+    pub fn fetch(&self, other: &Self) -> Vec<ListError> {
         let member = name("az-b");
         let mut refused = Vec::new();
-        while let Some(offer) = self.credentials.open_offer(&member, report) {
+        while let Some(offer) = self.credentials.open_offer(&member, &other.report()) {
             let answer = other.credentials.answer(&self.credentials.next_request(&member, &offer).unwrap());
             refused.extend(self.credentials.take_lists(&member, &offer, answer).refused);
         }
         refused
-    }
-
-    pub fn fetch(&self, other: &Self) -> Vec<ListError> {
-        self.fetch_by(&other.report(), other)
     }
 
     /// The CA whose list `other` uses in vain, as far as this host is concerned.

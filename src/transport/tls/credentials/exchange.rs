@@ -1,6 +1,6 @@
 //! The revocation lists that members hand to each other. `node/revocations.rs` does the calls.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use super::Credentials;
@@ -12,26 +12,14 @@ use vipd_model::Name;
 /// How many lists a report names. A cluster has one for each CA, and two CAs during a rotation.
 const NAMED_MAX: usize = 16;
 
-/// Lists that another member has announced in its report.
+/// The lists that another member has announced in its report, by their digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Offer {
-    /// See [`RevocationListRequest::id`].
-    id: String,
-    /// Changes whenever the lists do.
-    content: String,
-}
+pub struct Offer(String);
 
 impl Offer {
-    fn all_in(report: &proto::Member) -> Vec<Self> {
-        if !report.revocation_digest.is_empty() {
-            return vec![Self { id: String::new(), content: report.revocation_digest.clone() }];
-        }
-        // A member of 0.10 has only its newest lists, and hands them out one by one.
-        let one = |version: &proto::ListVersion| Self {
-            id: version.id.clone(),
-            content: format!("{} {}", version.number, version.issued),
-        };
-        report.revocation_lists.iter().take(NAMED_MAX).map(one).collect()
+    /// Returns `None` if the member has no lists.
+    fn in_report(report: &proto::Member) -> Option<Self> {
+        (!report.revocation_digest.is_empty()).then(|| Self(report.revocation_digest.clone()))
     }
 }
 
@@ -45,27 +33,22 @@ struct Progress {
     unverified: Option<String>,
 }
 
-/// The progress with each member's latest offers. It is recorded per member, so that one member's false list does not hide the
+/// The progress with each member's latest offer. It is recorded per member, so that one member's false list does not hide the
 /// real one.
 #[derive(Default, Debug)]
-pub(super) struct Fetched(BTreeMap<Name, VecDeque<Progress>>);
+pub(super) struct Fetched(BTreeMap<Name, Progress>);
 
 impl Fetched {
     fn progress(&self, member: &Name, offer: &Offer) -> Progress {
-        let known = self.0.get(member).into_iter().flatten().find(|progress| progress.offer == *offer);
-        known.cloned().unwrap_or_else(|| Progress { offer: offer.clone(), next: Some(0), unverified: None })
-    }
-
-    fn note(&mut self, member: &Name, progress: Progress) {
-        let all = self.0.entry(member.clone()).or_default();
-        all.retain(|known| known.offer.id != progress.offer.id);
-        all.push_front(progress);
-        all.truncate(NAMED_MAX);
+        match self.0.get(member) {
+            Some(known) if known.offer == *offer => known.clone(),
+            _ => Progress { offer: offer.clone(), next: Some(0), unverified: None },
+        }
     }
 
     /// A new CA or a new `tls.crl` may settle a list that could not be verified, so it is fetched again.
     pub(super) fn on_reload(&mut self) {
-        self.0.values_mut().for_each(|all| all.retain(|progress| progress.unverified.is_none()));
+        self.0.retain(|_, progress| progress.unverified.is_none());
     }
 }
 
@@ -102,17 +85,9 @@ impl Credentials {
 
     pub fn answer(&self, request: &RevocationListRequest) -> RevocationList {
         let ready = self.ready();
-        let revocations = ready.material.revocations();
         let mut answer = RevocationList::default();
-        if !request.id.is_empty() {
-            let alike = revocations.newest().filter(|list| list.version.id == request.id);
-            answer
-                .der
-                .extend(alike.max_by_key(|list| list.age_order()).iter().flat_map(|list| list.der.iter()));
-            return answer;
-        }
         let mut bytes = 0;
-        for list in revocations.offered().skip(request.first as usize) {
+        for list in ready.material.revocations().offered().skip(request.first as usize) {
             bytes += list.der.len() as u64;
             if bytes > FILE_MAX {
                 answer.has_more = true;
@@ -126,18 +101,18 @@ impl Credentials {
 
 /// Taking lists.
 impl Credentials {
-    /// Returns an offer in the `report` of `member` that this member has not fetched whole yet.
+    /// Returns the offer in the `report` of `member`, unless this member has fetched all of it.
     pub fn open_offer(&self, member: &Name, report: &proto::Member) -> Option<Offer> {
-        Offer::all_in(report).into_iter().find(|offer| self.next_request(member, offer).is_some())
+        Offer::in_report(report).filter(|offer| self.next_request(member, offer).is_some())
     }
 
     /// Returns `None` if nothing of `offer` is left to fetch.
     pub fn next_request(&self, member: &Name, offer: &Offer) -> Option<RevocationListRequest> {
-        if offer.content == self.ready().lists_digest {
+        if offer.0 == self.ready().lists_digest {
             return None;
         }
         let first = self.fetched().progress(member, offer).next?;
-        Some(RevocationListRequest { id: offer.id.clone(), first })
+        Some(RevocationListRequest { first })
     }
 
     /// Adds the lists with which `member` has answered [`Self::next_request`], if this member can verify them, and ends the
@@ -150,7 +125,7 @@ impl Credentials {
 
         let mut refused = None;
         let mut lists = Vec::new();
-        for der in answer.page.into_iter().chain([answer.der]).filter(|der| !der.is_empty()) {
+        for der in answer.page.into_iter().filter(|der| !der.is_empty()) {
             match List::parse(der.into()) {
                 Ok(list) => lists.push(Arc::new(list)),
                 Err(why) => refused = Some(why),
@@ -171,14 +146,13 @@ impl Credentials {
                 return Taken { has_news: false, refused };
             }
         };
-        self.fetched().note(member, progress);
+        self.fetched().0.insert(member.clone(), progress);
         Taken { has_news, refused }
     }
 
     /// Returns the issuer of a list that `member` uses and this member cannot verify, so that it admits a revoked certificate.
     pub fn unverified_issuer(&self, member: &Name, report: &proto::Member) -> Option<String> {
-        let fetched = self.fetched();
-        Offer::all_in(report).iter().find_map(|offer| fetched.progress(member, offer).unverified)
+        self.fetched().progress(member, &Offer::in_report(report)?).unverified
     }
 
     pub(super) fn fetched(&self) -> MutexGuard<'_, Fetched> {

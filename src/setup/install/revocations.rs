@@ -17,7 +17,6 @@ use vipd_api::proto::{Member, Status};
 use vipd_cli::error::Error;
 use vipd_config::Config;
 use vipd_config::bundle::Bundle;
-use vipd_model::Release;
 use vipd_transport::tls::{describe_lists, kept_lists};
 
 use super::changes::{self, Change, is_blank};
@@ -29,9 +28,6 @@ const RENEWAL_TIME: Duration = Duration::from_secs(2);
 
 /// How much longer a held list waits, for example for the removal of a member to reach this host.
 const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The first release in which revocations add up. An earlier one obeys only the list with the highest number.
-const ADDS_LISTS_SINCE: &str = "0.11";
 
 const END_OF_LIST: &str = "-----END X509 CRL-----";
 
@@ -112,8 +108,6 @@ pub(super) struct HeldList {
     change: Change,
     serials: BTreeSet<String>,
     may_be_joining: bool,
-    /// Whether the list lacks a revocation of this host. A member that obeys only one list would lose that revocation.
-    is_incomplete: bool,
 }
 
 impl HeldList {
@@ -131,17 +125,15 @@ impl HeldList {
         let has_new_ca = files.iter().any(|change| Some(&change.path) == config.tls.ca.as_ref());
         let may_be_joining = bundle.joining_crl.is_some();
         let status = informed_status(running.map(Running::status), may_be_joining);
-        let has_same_ca = !has_new_ca && !is_blank(path);
-        let is_incomplete = has_same_ca && !installed_serials(config, &bundle.crl).is_subset(&serials);
         let change = if is_blank(path) {
             let joining = Change::public(path, bundle.joining_crl.as_ref()?);
             std::mem::replace(files.get_mut(place)?, joining)
-        } else if has_new_ca || !(is_incomplete || may_lock_out(&serials, path, status)) {
+        } else if has_new_ca || !may_lock_out(&serials, path, status) {
             return None;
         } else {
             files.remove(place)
         };
-        Some(Self { change, serials, may_be_joining, is_incomplete })
+        Some(Self { change, serials, may_be_joining })
     }
 
     /// Writes the list once that does no harm. Otherwise returns a warning.
@@ -166,12 +158,6 @@ impl HeldList {
     }
 
     fn obstacle(&self, status: Option<&Status>) -> Option<String> {
-        let adds_lists = |member: &Member| Release::of(&member.version) >= Release::of(ADDS_LISTS_SINCE);
-        if self.is_incomplete && !status.is_some_and(|status| status.members.iter().all(adds_lists)) {
-            return Some(format!(
-                "a member might run a version before {ADDS_LISTS_SINCE}, and would then forget the earlier ones"
-            ));
-        }
         let users = users_of(&self.serials, status?);
         if users.is_empty() {
             return None;
@@ -224,15 +210,6 @@ mod tests {
     use crate::certs::record::Certificate;
     use crate::certs::{files, init, revoke};
 
-    fn obstacle(is_incomplete: bool, versions: Option<[&str; 2]>) -> Option<String> {
-        let change = Change::public("crl.pem", "");
-        let held = HeldList { change, serials: BTreeSet::new(), may_be_joining: false, is_incomplete };
-        let member = |version: &str| Member { version: version.to_owned(), ..Member::default() };
-        let status =
-            versions.map(|versions| Status { members: versions.map(member).into(), ..Status::default() });
-        held.obstacle(status.as_ref())
-    }
-
     /// Each file is damaged at its start, and longer than a PEM file of the operator may be.
     #[test]
     fn a_revocation_counts_in_either_file_of_the_data_directory() {
@@ -264,14 +241,5 @@ mod tests {
         let status = Status { seen_by: own.name.clone(), members: vec![own], ..Status::default() };
         assert!(informed_status(Some(&status), true).is_none());
         assert!(informed_status(Some(&status), false).is_some());
-    }
-
-    #[test]
-    fn an_incomplete_list_waits_until_all_members_add_lists() {
-        assert_eq!(obstacle(true, Some(["0.11.0", "1.0.0"])), None);
-        for versions in [Some(["0.11.0", "0.10.0"]), Some(["0.11.0", ""]), None] {
-            assert!(obstacle(true, versions).unwrap().contains("before 0.11"), "{versions:?}");
-            assert_eq!(obstacle(false, versions), None);
-        }
     }
 }

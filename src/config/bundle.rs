@@ -1,7 +1,7 @@
 //! A bundle is the file that `vipctl init` creates for each host. `vipctl install` reads it on that host.
 //!
 //! ```text
-//!   vipd bundle 1 crc32=1c291ca3
+//!   vipd bundle 2 crc32=1c291ca3
 //!   { "member": "az-a", "group": { ... }, "ca": "-----BEGIN ...", ... }
 //! ```
 //!
@@ -9,8 +9,7 @@
 //! `vipd.toml` is generated from those values, and checked before it is written. The checksum detects damage. It does
 //! not prove who made the bundle.
 //!
-//! The first line has the lowest format that can hold the bundle, so that as many versions as possible can read it. A new
-//! field needs a new format for the bundles that have it, because an older `vipctl` can then say that it is too old.
+//! The first line has the format. A new field needs a new format, because an older `vipctl` can then say that it is too old.
 
 use std::net::Ipv4Addr;
 
@@ -41,12 +40,8 @@ const TLS_FILES: [(&str, &str); 4] =
 
 const MAGIC: &str = "vipd bundle ";
 
-const FIRST_FORMAT: u32 = 1;
-
-/// The format of a bundle without a key, which versions before 0.11 cannot install.
-const KEYLESS_FORMAT: u32 = 2;
-
-const NEWEST_FORMAT: u32 = KEYLESS_FORMAT;
+/// The format that is written. Format 1 differs only in that its bundles always have a key.
+const FORMAT: u32 = 2;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -123,7 +118,7 @@ pub enum BundleError {
     #[error("it is not a bundle of vipctl init")]
     Foreign,
     #[error(
-        "this vipctl is too old for it: the bundle has format {0}, and this version reads up to {NEWEST_FORMAT}"
+        "this vipctl is too old for it: the bundle has format {0}, and this version reads up to {FORMAT}"
     )]
     TooNew(u32),
     #[error("it is damaged or incomplete: its checksum is wrong")]
@@ -139,11 +134,7 @@ pub enum BundleError {
 
 impl Bundle {
     pub fn write(&self) -> Result<String, serde_json::Error> {
-        Ok(seal_as(self.format(), &serde_json::to_string_pretty(self)?))
-    }
-
-    fn format(&self) -> u32 {
-        if self.key.is_some() { FIRST_FORMAT } else { KEYLESS_FORMAT }
+        Ok(seal(&serde_json::to_string_pretty(self)?))
     }
 
     /// Parses a bundle. Tolerates what editors and terminals add: a byte order mark, UTF-16, CRLF, and surrounding blank lines.
@@ -156,15 +147,15 @@ impl Bundle {
         let (head, body) = text.split_once('\n').unwrap_or((text, ""));
         let head = head.strip_prefix(MAGIC).ok_or(BundleError::Foreign)?;
         let format = head.split(' ').next().and_then(|word| word.parse().ok()).ok_or(BundleError::Damaged)?;
-        if format > NEWEST_FORMAT {
+        if format > FORMAT {
             return Err(BundleError::TooNew(format));
         }
-        if format < FIRST_FORMAT || seal_as(format, body).trim_end() != text {
+        if format == 0 || seal_as(format, body).trim_end() != text {
             return Err(BundleError::Damaged);
         }
         let bundle: Self =
             serde_json::from_str(body).map_err(|error| BundleError::Invalid { line: error.line() + 1 })?;
-        if bundle.cert.is_some() != bundle.key.is_some() || bundle.format() > format {
+        if bundle.cert.is_some() != bundle.key.is_some() {
             return Err(BundleError::Incomplete);
         }
         bundle.blueprint.check(&bundle.member).map_err(|error| BundleError::Blueprint(Box::new(error)))?;
@@ -172,12 +163,11 @@ impl Bundle {
     }
 }
 
-/// Prepends the header line of a bundle with a key.
+/// Prepends the header line, which has the format and the checksum of `body`.
 pub fn seal(body: &str) -> String {
-    seal_as(FIRST_FORMAT, body)
+    seal_as(FORMAT, body)
 }
 
-/// Prepends the header line, which has the format and the checksum of `body`.
 fn seal_as(format: u32, body: &str) -> String {
     format!("{MAGIC}{format} crc32={:08x}\n{body}\n", crc32fast::hash(body.as_bytes()))
 }
@@ -304,16 +294,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_bundle_without_a_key_has_format_2() {
+    fn format_1_is_read_and_format_2_is_written() {
+        let bundle = Bundle::read(seal_as(1, BODY).as_bytes()).expect("a bundle");
+        let text = bundle.write().expect("a text");
+        assert!(
+            text.starts_with("vipd bundle 2 ")
+                && Bundle::read(text.as_bytes()).is_ok_and(|read| read == bundle)
+        );
+    }
+
+    #[test]
+    fn a_bundle_has_both_certificate_and_key_or_neither() {
         let with_key = Bundle::read(seal(BODY).as_bytes()).expect("a bundle");
-        let joining = Bundle { joining_crl: Some(String::new()), ..with_key.clone() };
         let keyless = Bundle { cert: None, key: None, ..with_key.clone() };
-        for (bundle, head) in [(&joining, "vipd bundle 1 "), (&keyless, "vipd bundle 2 ")] {
-            let text = bundle.write().expect("a text");
-            assert!(
-                text.starts_with(head) && Bundle::read(text.as_bytes()).is_ok_and(|read| read == *bundle)
-            );
-        }
+        assert!(Bundle::read(keyless.write().expect("a text").as_bytes()).is_ok_and(|read| read == keyless));
         let half = Bundle { key: None, ..with_key }.write().expect("a text");
         assert!(refusal(&half).contains("lacks the certificate or the key"));
     }

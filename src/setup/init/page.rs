@@ -145,10 +145,7 @@ fn key_lines(page: &Page<'_>) -> Vec<String> {
     }
     if !page.keyless.is_empty() {
         let names = words(&page.keyless);
-        lines.push(format!(
-            "{:14}for {names}: each host keeps its own. A host that still has 0.10 needs --renew",
-            "no key"
-        ));
+        lines.push(format!("{:14}for {names}: each host keeps its own", "no key"));
     }
     lines
 }

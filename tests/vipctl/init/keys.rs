@@ -49,10 +49,7 @@ async fn a_fresh_clone_changes_settings_without_the_ca_key() {
     assert!(code == 0 && !page["warnings"].to_string().contains("key"), "{page}");
     assert_eq!(short_steps(&page["next"]), [&["aws.sh"][..], &INSTALLS].concat());
     assert_eq!((&page["issued"], &page["keyless"]), (&json!([]), &json!(["az-a", "az-b", "az-c"])));
-    assert!(
-        machine.read("edge/az-a.bundle").starts_with("vipd bundle 2 ")
-            && machine.bundle("az-a").key.is_none()
-    );
+    assert!(machine.bundle("az-a").key.is_none());
 }
 
 #[tokio::test]
@@ -147,7 +144,7 @@ async fn a_second_run_still_installs_a_new_key() {
 #[tokio::test]
 async fn install_says_that_it_is_too_old_for_a_later_format() {
     let machine = Machine::with_group().await;
-    machine.edit("edge/az-a.bundle", "vipd bundle 1 ", "vipd bundle 3 ");
+    machine.edit("edge/az-a.bundle", "vipd bundle 2 ", "vipd bundle 3 ");
     let said = machine.vipctl("install edge/az-a.bundle 2>&1 || echo exit $?");
     let expected = ["this vipctl is too old", "upgrade this host's package", "exit 2"];
     assert!(expected.iter().all(|words| said.contains(words)), "{said}");

@@ -179,20 +179,21 @@ pub(crate) fn entries(path: &Path) -> Result<Vec<Revoked>, Error> {
 
 /// Signs a new revocation list and writes it to `path`, replacing the old list. The list expires with the CA.
 fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
-    // CRL numbers must increase (RFC 5280, section 5.2.3), and members take only a list with a higher one. The time
-    // orders even the lists of two copies of the directory. The old number counts too, because this clock may be behind.
+    // CRL numbers must increase (RFC 5280, section 5.2.3). Of two lists with the same entries, a member keeps the one with the
+    // higher number. The time orders even the lists of two copies of the directory. The old number counts too, because this
+    // clock may be behind.
     let old = describe_lists(&vipd_config::file::read(path).unwrap_or_default()).unwrap_or_default();
     let number = old.iter().filter_map(|list| list.number?.checked_add(1)).fold(wall().0, u64::max);
     new_file::replace(path, sign(ca, number, all)?.as_bytes(), 0o644, None)
 }
 
-/// Signs a list without entries. Its number is low, so that it replaces no list with entries on a member.
+/// Signs a list without entries. Its number is low, so that a member which has a later list does not keep this one too.
 pub(crate) fn empty_list(ca: &Ca) -> Result<String, Error> {
     sign(ca, 1, Vec::new())
 }
 
 /// Signs a list with the entries of `all` that are not the members'. Returns `None` if `all` has none of a member. The
-/// result has the lowest number, so that every other list replaces it.
+/// result has the lowest number, so that a member drops it as soon as it has the whole list.
 pub(crate) fn list_without_members(
     ca: &Ca,
     record: &Record,

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::{Config, Routing, region_of_zone};
 use vipd_model::{PORTS_MAX, SHORTENED_PORTS};
+use vipd_runtime::HostPort;
 
 /// EC2's burst limit for mutating calls, per account, region and action (see the EC2 API throttling page).
 const EC2_BURST: usize = 50;
@@ -131,10 +132,8 @@ impl Config {
     }
 
     fn warn_of_addresses(&self, all: &mut Vec<String>) {
-        let port = |address: &str| address.rsplit_once(':').and_then(|(_, p)| p.parse::<u16>().ok());
         let me = self.members.iter().find(|m| m.name == self.member);
-        let listed = me.and_then(|m| port(&m.peer));
-        if let Some(listed) = listed
+        if let Some(HostPort { port: listed, .. }) = me.and_then(|m| HostPort::parse(&m.peer))
             && self.peer_listen.port() != listed
         {
             all.push(format!(

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::AGAIN_AFTER;
 use super::judge::Probe;
-use vipd_runtime::causes;
+use vipd_runtime::{HostPort, causes};
 
 /// The maximum size of a response's status line and headers. hyper's default limit is 400 KiB.
 const MAX_HEAD: usize = 16 * 1024;
@@ -71,17 +71,11 @@ impl FromStr for Target {
         if authority.as_str().contains('@') {
             return Err(UrlError::UserInfo(text.to_owned()));
         }
-        let host = authority.host();
-        // Reject a non-numeric or empty port, which hyper's `Uri` silently ignores.
-        if host.is_empty() || (authority.port_u16().is_none() && authority.as_str() != host) {
-            return Err(malformed());
-        }
-        // Strip the brackets from an IPv6 address, because the resolver does not accept them.
-        let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
+        let HostPort { host, port } = HostPort::of_url(text).ok_or_else(malformed)?;
         let path = url.path_and_query().map_or("/", |path| path.as_str());
         Ok(Self {
-            host: bare.to_owned(),
-            port: authority.port_u16().unwrap_or(80),
+            host,
+            port,
             authority: HeaderValue::from_str(authority.as_str()).map_err(|_| malformed())?,
             path: path.parse().map_err(|_| malformed())?,
         })

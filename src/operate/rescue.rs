@@ -9,10 +9,11 @@ use vipd_api::rescue;
 use vipd_api::words::{HealthState, RouteState};
 use vipd_cli::console::{self, Output};
 use vipd_cli::error::{Error, Kind};
-use vipd_cli::shell::in_shell;
+use vipd_cli::shell::{in_shell, shell_word};
 use vipd_cli::{json, render};
 use vipd_client::Client;
 use vipd_config::region_of_zone;
+use vipd_runtime::HostPort;
 
 /// Print the commands that change the routes while the cluster cannot
 ///
@@ -195,8 +196,8 @@ const NEXT_STEP: [&str; 3] = [
 /// Builds the rescue script. The script continues after an error, so that one failing route table does not block the
 /// others. It exits with a non-zero status if any command failed.
 fn script(page: &Page<'_>) -> String {
-    let host = page.peer.rsplit_once(':').map_or(page.peer, |(host, _)| host.trim_matches(['[', ']']));
-    let over_ssh = page.host.iter().map(|command| format!("ssh {} sudo {command}", in_shell(&[host])));
+    let host = HostPort::parse(page.peer).map_or_else(|| page.peer.to_owned(), |peer| peer.host);
+    let over_ssh = page.host.iter().map(|command| format!("ssh {} sudo {command}", shell_word(&host)));
     let commands = page.aws.iter().cloned().chain(over_ssh).map(|command| format!("{command} || failed=1"));
     let head = [
         "#!/bin/sh".to_owned(),

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::HostPort;
+
 /// How long a caller waits for a lookup before it falls back to the cached result. The wait is short because a VPC's
 /// resolver responds within a few milliseconds, and connecting to a member must take no more than 500 ms in total.
 const FRESH_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
@@ -60,9 +62,9 @@ pub async fn lookup_with_port(address: &str) -> Result<Vec<SocketAddr>, Unresolv
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
     }
-    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    let (host, port) = parts.ok_or_else(|| Unresolved::new(address, "it has no port"))?;
-    Ok(lookup(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+    let HostPort { host, port } =
+        HostPort::parse(address).ok_or_else(|| Unresolved::new(address, "it has no port"))?;
+    Ok(lookup(&host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }
 
 /// Returns the names whose last lookup failed recently, including those that still have cached addresses.

@@ -11,6 +11,7 @@ pub mod change_log;
 pub mod clock;
 pub mod dns;
 pub mod fault;
+mod host_port;
 pub mod lasting_fault;
 pub mod log_limit;
 mod log_window;
@@ -21,6 +22,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use vipd_model::mutant::{self, Mutant};
+
+pub use host_port::HostPort;
 
 cfg_select! {
     vipd_sim => {

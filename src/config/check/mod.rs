@@ -13,9 +13,10 @@ use super::{
 };
 pub use cloud::region_of_zone;
 pub use tls::key_exposure;
-use values::{Checker, host_of};
+use values::Checker;
 pub use values::{check_socket_beside, reachable_address};
 use vipd_model::{Name, USUAL_PRIORITY, Vip};
+use vipd_runtime::HostPort;
 
 mod cloud;
 mod elastic;
@@ -317,9 +318,11 @@ fn not_on_a_vip(c: &mut Checker, raw: &Raw, vips: &[Vip]) {
     }
     for (key, value) in places {
         let Some(value) = value else { continue };
-        let ip = host_of(value.get_ref()).parse::<IpAddr>();
+        let text = value.get_ref();
+        let Some(address) = HostPort::of_url(text).or_else(|| HostPort::parse(text)) else { continue };
+        let ip = address.host.parse::<IpAddr>();
         if let Some(vip) = vips.iter().find(|vip| ip == Ok(vip.ip())) {
-            let reason = Reason::OnTheVip { key, value: value.get_ref().clone(), vip: vip.to_string() };
+            let reason = Reason::OnTheVip { key, value: text.clone(), vip: vip.to_string() };
             c.refuse(reason, vec![(value.span(), "this is the VIP")]);
         }
     }

@@ -11,6 +11,7 @@ use crate::raw::{Number, Word};
 use crate::reason::Reason;
 use crate::report::{Mistake, Place, Text};
 use vipd_model::ParseError;
+use vipd_runtime::HostPort;
 
 /// `sun_path` holds 108 bytes, including the terminating NUL (unix(7)).
 const MAX_SOCKET_PATH_BYTES: usize = 107;
@@ -192,8 +193,7 @@ impl Checker {
         refusal: impl FnOnce(String) -> Reason,
     ) -> Option<String> {
         let text = value.get_ref();
-        let rest = schemes.iter().find_map(|scheme| text.strip_prefix(scheme));
-        if rest.is_some_and(is_authority_and_path) {
+        if schemes.iter().any(|scheme| text.starts_with(scheme)) && is_usable_url(text) {
             return Some(text.clone());
         }
         self.refuse(refusal(text.clone()), vec![(value.span(), "this URL")]);
@@ -261,23 +261,11 @@ fn no_haproxy_socket(path: &str) -> Option<(&'static str, String)> {
 pub fn reachable_address(text: &str) -> Option<String> {
     match text.parse::<SocketAddr>() {
         Ok(a) => (!a.ip().is_unspecified() && !a.ip().is_multicast() && a.port() != 0).then(|| a.to_string()),
-        Err(_) => is_host_port(text).then(|| text.to_owned()),
+        Err(_) => {
+            let HostPort { host, port } = HostPort::parse(text)?;
+            (is_dns_name(&host) && port != 0).then(|| text.to_owned())
+        }
     }
-}
-
-/// Returns the host part of a `host:port` or a URL. Strips the brackets from an IPv6 address.
-pub(super) fn host_of(text: &str) -> &str {
-    let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
-    let authority = rest.split(['/', '?', '#']).next().unwrap_or(rest);
-    match authority.strip_prefix('[').and_then(|a| a.split_once(']')) {
-        Some((v6, _)) => v6,
-        None => authority.rsplit_once(':').map_or(authority, |(host, _)| host),
-    }
-}
-
-fn is_host_port(text: &str) -> bool {
-    let Some((host, port)) = text.rsplit_once(':') else { return false };
-    is_dns_name(host) && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
 /// Returns true if `host` is a valid host name (RFC 1123, section 2.1). A name whose last label is all digits is
@@ -293,22 +281,9 @@ fn is_dns_name(host: &str) -> bool {
     host.len() <= 253 && host.split('.').all(label) && !last.chars().all(|c| c.is_ascii_digit())
 }
 
-fn is_authority_and_path(rest: &str) -> bool {
-    let authority = rest.split(['/', '?', '#']).next().unwrap_or(rest);
-    let host = host_of(authority);
-    let bracketed = authority.starts_with('[');
-    let known = match host.parse::<IpAddr>() {
-        Ok(ip) => ip.is_ipv6() == bracketed,
-        Err(_) => !bracketed && is_dns_name(host),
-    };
-    let after = if bracketed {
-        authority.split_once(']').map_or("", |(_, a)| a)
-    } else {
-        authority.strip_prefix(host).unwrap_or("")
-    };
-    let port = match after.strip_prefix(':') {
-        Some(port) => port.parse::<u16>().is_ok_and(|port| port != 0),
-        None => after.is_empty(),
-    };
-    known && port && rest.chars().all(|c| c.is_ascii_graphic())
+fn is_usable_url(text: &str) -> bool {
+    let Some(HostPort { host, port }) = HostPort::of_url(text) else { return false };
+    (host.parse::<IpAddr>().is_ok() || is_dns_name(&host))
+        && port != 0
+        && text.chars().all(|c| c.is_ascii_graphic())
 }

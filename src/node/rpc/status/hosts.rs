@@ -9,6 +9,7 @@ use super::problems::open_port;
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{Problem, SecondHost};
 use vipd_raft::{Stray, StrayKind};
+use vipd_runtime::HostPort;
 
 impl View<'_> {
     /// Returns the duplicate hosts that the local member has seen, for its report. A duplicate host connects to us
@@ -85,7 +86,7 @@ impl View<'_> {
 
     /// Returns a problem if a wrong or unresolved address explains why `m` is unreachable.
     pub(super) fn wrong_address(&self, m: &Seen<'_>) -> Option<Problem> {
-        let (host, port) = m.agreed.peer.rsplit_once(':')?;
+        let HostPort { host, port } = HostPort::parse(&m.agreed.peer)?;
         if let Some(failure) = self.unresolved.iter().find(|failure| failure.name == host) {
             let (summary, first) = if failure.has_addresses {
                 let summary = format!("{} does not answer at its last known address, and {failure}", m.name);
@@ -110,7 +111,7 @@ impl View<'_> {
             "{name} does not answer at {}, and reports in its name come from {source}",
             m.agreed.peer
         );
-        let address = SocketAddr::new(source, port.parse().ok()?);
+        let address = SocketAddr::new(source, port);
         Some(
             Problem::new(Kind::WrongAddress, summary)
                 .with_remedy(format!(

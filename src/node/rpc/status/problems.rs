@@ -18,6 +18,7 @@ use vipd_engine::decide::{PortFinding, Staying};
 use vipd_model::route::Explanation;
 use vipd_model::{DiskProblem, Health, Name, Resource, truncate};
 use vipd_raft::DataLoss;
+use vipd_runtime::HostPort;
 use vipd_runtime::clock;
 use vipd_transport::tls::Credentials;
 
@@ -409,10 +410,10 @@ fn blind_check(m: &Seen<'_>, who: &Names) -> Option<Problem> {
 
 /// Returns the remedy for a peer port that the leader cannot reach.
 pub(super) fn open_port(peer: &str) -> String {
-    let (host, port) = peer.rsplit_once(':').unwrap_or((peer, ""));
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let target = HostPort::parse(peer)
+        .map_or_else(|| peer.to_owned(), |HostPort { host, port }| format!("{host} {port}"));
     format!(
-        "open its peer port {peer} to the other members (nc -zv {host} {port} from another member shows whether it is)"
+        "open its peer port {peer} to the other members (nc -zv {target} from another member shows whether it is)"
     )
 }
 

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use toml_edit::{Array, Value};
+
 use crate::checks::Timings;
 use crate::elastic::ElasticIp;
 use crate::groups::Cluster;
@@ -10,7 +12,11 @@ use crate::groups::Cluster;
 pub(crate) const MARK: &str = "FILL IN";
 
 /// A key, its value and a trailing comment.
-struct Entry(&'static str, String, String);
+struct Entry(&'static str, Value, String);
+
+fn entry(key: &'static str, value: impl Into<Value>, comment: &str) -> Entry {
+    Entry(key, value.into(), comment.to_owned())
+}
 
 pub(crate) fn page(cluster: &Cluster) -> String {
     let home = &cluster.home;
@@ -25,7 +31,7 @@ pub(crate) fn page(cluster: &Cluster) -> String {
         vec![
             entry("cluster", &cluster.name, "the same on every host"),
             match cluster.hosts.own {
-                Some(own) => entry("member", &host_name(own), "this host's name in the list below"),
+                Some(own) => entry("member", host_name(own), "this host's name in the list below"),
                 None => entry(
                     "member",
                     MARK,
@@ -40,11 +46,7 @@ pub(crate) fn page(cluster: &Cluster) -> String {
     let addresses = has_overlay.then(|| vips(cluster)).into_iter().chain(elastic_ips(cluster));
     table(&mut page, "[vip]", addresses.collect());
     if has_overlay {
-        let create_missing = Entry(
-            "create_missing",
-            "true".to_owned(),
-            "needs ec2:CreateRoute; see vipctl iam-policy".to_owned(),
-        );
+        let create_missing = entry("create_missing", true, "needs ec2:CreateRoute; see vipctl iam-policy");
         table(&mut page, "[aws]", vec![route_tables(cluster), create_missing]);
     }
     table(&mut page, "[health]", health(cluster));
@@ -62,9 +64,9 @@ pub(crate) fn page(cluster: &Cluster) -> String {
         &mut page,
         "[tls]",
         vec![
-            entry("ca", &file("ca.pem"), "made by vipctl certs"),
-            entry("cert", &file("member.pem"), ""),
-            entry("key", &file("member.key"), ""),
+            entry("ca", file("ca.pem"), "made by vipctl certs"),
+            entry("cert", file("member.pem"), ""),
+            entry("key", file("member.key"), ""),
         ],
     );
     page
@@ -72,15 +74,14 @@ pub(crate) fn page(cluster: &Cluster) -> String {
 
 fn listen(cluster: &Cluster, port: u16) -> Entry {
     match cluster.hosts.own {
-        Some(own) => entry("listen", &address(own, port), ""),
+        Some(own) => entry("listen", address(own, port), ""),
         None => entry("listen", MARK, &format!("FILL IN: this host's address and port, as 10.0.1.10:{port}")),
     }
 }
 
 fn members(page: &mut String, cluster: &Cluster) {
     let (hosts, port) = (&cluster.hosts, cluster.home.port);
-    let own_priority =
-        || cluster.priority.map(|n| Entry("priority", n.to_string(), "this host's".to_owned()));
+    let own_priority = || cluster.priority.map(|n| entry("priority", i64::from(n), "this host's"));
     // Make the user fill in the other hosts' priorities. With the default of 100, the hosts could rank differently than
     // in keepalived.
     let priority_to_fill = |comment: &str| cluster.priority.map(|_| entry("priority", MARK, comment));
@@ -92,7 +93,7 @@ fn members(page: &mut String, cluster: &Cluster) {
     };
     let mut members: Vec<Vec<Entry>> = Vec::new();
     for host in &hosts.all {
-        let mut member = vec![entry("name", &host_name(*host), ""), entry("peer", &address(*host, port), "")];
+        let mut member = vec![entry("name", host_name(*host), ""), entry("peer", address(*host, port), "")];
         member.extend(if hosts.own == Some(*host) { own_priority() } else { other_priority() });
         members.push(member);
     }
@@ -108,7 +109,7 @@ fn members(page: &mut String, cluster: &Cluster) {
         members.push(missing("this host or, if it is listed above, a third host", priority));
     } else if members.len() < 3 {
         let comment = "below keepalived's hosts, so that a new host does not draw the VIP";
-        let priority = Entry("priority", "0".to_owned(), comment.to_owned());
+        let priority = entry("priority", 0, comment);
         members
             .push(missing("a third host. With witness = true it votes and needs no HAProxy", Some(priority)));
     }
@@ -121,10 +122,10 @@ fn members(page: &mut String, cluster: &Cluster) {
 fn vips(cluster: &Cluster) -> Entry {
     if cluster.vips.is_empty() {
         let comment = "FILL IN: as 192.168.77.10/32, outside every CIDR of the VPC";
-        return Entry("addresses", list([MARK.to_owned()]), comment.to_owned());
+        return entry("addresses", Array::from_iter([MARK]), comment);
     }
     let vips = cluster.vips.iter().map(|ip| format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }));
-    Entry("addresses", list(vips), "they have to be outside every CIDR of the VPC".to_owned())
+    entry("addresses", Array::from_iter(vips), "they have to be outside every CIDR of the VPC")
 }
 
 fn elastic_ips(cluster: &Cluster) -> Option<Entry> {
@@ -146,18 +147,18 @@ fn elastic_ips(cluster: &Cluster) -> Option<Entry> {
     } else {
         "from the notify script: remove those that are not the service's".to_owned()
     };
-    (!values.is_empty()).then(|| Entry("elastic_ips", list(values), comment))
+    (!values.is_empty()).then(|| entry("elastic_ips", Array::from_iter(values), &comment))
 }
 
 fn route_tables(cluster: &Cluster) -> Entry {
     if cluster.tables.ids.is_empty() {
         let comment = "FILL IN: the VPC's route tables, as rtb-0a1b2c3d";
-        return Entry("route_tables", list([MARK.to_owned()]), comment.to_owned());
+        return entry("route_tables", Array::from_iter([MARK]), comment);
     }
     let origin = one_line(&cluster.tables.origin);
     let comment =
         format!("from {origin}: add missing tables, and remove those that it uses only for other routes");
-    Entry("route_tables", list(cluster.tables.ids.iter().cloned()), comment)
+    entry("route_tables", Array::from_iter(&cluster.tables.ids), &comment)
 }
 
 fn health(cluster: &Cluster) -> Vec<Entry> {
@@ -166,7 +167,7 @@ fn health(cluster: &Cluster) -> Vec<Entry> {
     let health = &cluster.health;
     entries.extend(health.http.iter().map(|url| entry("http", url, "")));
     if !health.tcp.is_empty() {
-        entries.push(Entry("tcp", list(health.tcp.iter().cloned()), String::new()));
+        entries.push(entry("tcp", Array::from_iter(&health.tcp), ""));
     }
     let mut shared = health.timings.map(timings).unwrap_or_default();
     if let Some(Entry(_, _, comment)) = shared.first_mut() {
@@ -179,7 +180,7 @@ fn health(cluster: &Cluster) -> Vec<Entry> {
 /// The entries for a check's timings. All four are written, because keepalived's defaults differ from vipd's.
 fn timings(Timings { interval_ms, timeout_ms, fall, rise }: Timings) -> Vec<Entry> {
     let numbers = [("interval_ms", interval_ms), ("timeout_ms", timeout_ms), ("fall", fall), ("rise", rise)];
-    numbers.into_iter().map(|(key, value)| Entry(key, value.to_string(), String::new())).collect()
+    numbers.into_iter().map(|(key, value)| entry(key, i64::try_from(value).unwrap_or(i64::MAX), "")).collect()
 }
 
 fn policy(cluster: &Cluster) -> Vec<Entry> {
@@ -188,7 +189,7 @@ fn policy(cluster: &Cluster) -> Vec<Entry> {
     } else {
         "as nopreempt"
     };
-    vec![Entry("failback", cluster.failback.to_string(), format!("{meaning}; the same on every host"))]
+    vec![entry("failback", cluster.failback, &format!("{meaning}; the same on every host"))]
 }
 
 fn table(page: &mut String, title: &str, entries: Vec<Entry>) {
@@ -199,28 +200,6 @@ fn table(page: &mut String, title: &str, entries: Vec<Entry>) {
         let comment = if comment.is_empty() { comment } else { format!("  # {comment}") };
         page.push_str(&format!("{key} = {value}{comment}\n"));
     }
-}
-
-fn entry(key: &'static str, value: &str, comment: &str) -> Entry {
-    Entry(key, string(value), comment.to_owned())
-}
-
-fn list(values: impl IntoIterator<Item = String>) -> String {
-    let values: Vec<_> = values.into_iter().map(|value| string(&value)).collect();
-    format!("[{}]", values.join(", "))
-}
-
-/// Quotes `text` as a TOML basic string.
-fn string(text: &str) -> String {
-    let mut quoted = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => quoted.extend(['\\', c]),
-            c if c.is_control() => quoted.push_str(&format!("\\u{:04X}", u32::from(c))),
-            c => quoted.push(c),
-        }
-    }
-    quoted + "\""
 }
 
 /// Makes a name such as `ip-10-0-1-10`, as EC2 does. It is the same in every host's file.

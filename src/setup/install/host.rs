@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use nix::unistd::Group;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use vipd_api::advice::CANNOT_START;
@@ -59,7 +60,7 @@ pub(super) fn key_group() -> Result<u32, Error> {
 }
 
 pub(super) fn group_id(name: &str) -> Option<u32> {
-    run("getent", &["group", name]).ok()?.split(':').nth(2)?.parse().ok()
+    Some(Group::from_name(name).ok()??.gid.as_raw())
 }
 
 /// Fails if HAProxy would not accept connections to the VIPs. Less serious findings are returned as warnings.

@@ -14,16 +14,23 @@ use std::time::Duration;
 use clap::Args;
 use flate2::write::GzEncoder;
 use futures_util::future::join_all;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::Request;
+use hyper::client::conn::http1;
+use hyper::header::HOST;
+use hyper_util::rt::TokioIo;
 use serde::Serialize;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;
+use tower::BoxError;
 use vipd_cli::console::{self, Output};
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::{json, new_file, render};
 use vipd_client::Global;
 use vipd_config::Config;
+use vipd_runtime::causes;
 
 use self::scrub::Scrubber;
 
@@ -204,15 +211,17 @@ async fn metrics(listen: Option<SocketAddr>) -> Result<String, String> {
             if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
         address.set_ip(loopback);
     }
-    let mut response = String::new();
-    let exchange = async {
-        let mut stream = TcpStream::connect(address).await?;
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-        stream.take(READ_MAX_BYTES).read_to_string(&mut response).await
-    };
-    let ended = timeout(PART_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    ended.map_err(|error| format!("{address} does not answer: {error}"))?;
-    Ok(response.split_once("\r\n\r\n").map_or(response.as_str(), |(_, body)| body).to_owned())
+    let response =
+        timeout(PART_TIMEOUT, get_metrics(address)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    response.map_err(|error| format!("{address} does not answer: {}", causes::describe(&*error)))
+}
+
+async fn get_metrics(address: SocketAddr) -> Result<String, BoxError> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(address).await?)).await?;
+    tokio::spawn(connection);
+    let request = Request::get("/metrics").header(HOST, address.to_string()).body(String::new())?;
+    let body = Limited::new(sender.send_request(request).await?.into_body(), READ_MAX_BYTES as usize);
+    Ok(String::from_utf8_lossy_owned(body.collect().await?.to_bytes().into()))
 }
 
 /// Scrubs `parts` and packs them into a compressed archive whose top-level directory is `name`.

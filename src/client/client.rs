@@ -7,7 +7,7 @@
 //! the chosen member.
 
 use std::error::Error as _;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use vipd_api::proto::{
     StatusRequest, TransferLeaderRequest, TransferLeaderResponse,
 };
 use vipd_cli::error::{Error, Kind};
+use vipd_runtime::causes;
 use vipd_runtime::dns::{self, Unresolved};
 use vipd_transport::tls::{Credentials, ExpectedPeer, Files};
 
@@ -410,7 +411,7 @@ async fn channel(target: &Target) -> Result<Channel, String> {
             target.endpoint.connect_with_connector(connect).await
         }
     };
-    connected.map_err(|error| match io_kind(&error) {
+    connected.map_err(|error| match causes::find(&error).map(io::Error::kind) {
         Some(ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
             let doubt = if target.name == DEFAULT_ENDPOINT { "" } else { ", or listens elsewhere" };
             format!("vipd is not running{doubt}: {}", in_full(&error))
@@ -419,32 +420,13 @@ async fn channel(target: &Target) -> Result<Channel, String> {
     })
 }
 
-/// Returns the kind of the first IO error among `error` and its sources.
-fn io_kind(error: &(dyn std::error::Error + 'static)) -> Option<ErrorKind> {
-    error.downcast_ref::<std::io::Error>().map(std::io::Error::kind).or_else(|| io_kind(error.source()?))
-}
-
 // Describes a broken connection using the source chain of `status`. Formatting `status` directly would print that chain
 // in Rust's debug syntax.
 fn why_broken(status: &tonic::Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), in_full)
 }
 
-/// Formats an error and its source chain on one line. The sources are needed because the outermost errors of tonic and
-/// hyper are vague.
-fn in_full<'a>(error: &'a (dyn std::error::Error + 'static)) -> String {
-    // Stop after eight errors, in case the chain is cyclic. tonic never builds a chain that deep.
-    let source = |error: &&'a (dyn std::error::Error + 'static)| (**error).source();
-    let chain = std::iter::successors(Some(error), source).take(8);
-    let mut said: Vec<String> = Vec::new();
-    for error in chain {
-        let text = error.to_string();
-        if !said.iter().any(|earlier| earlier.contains(&text)) {
-            said.push(text);
-        }
-    }
-    if said.len() > 1 {
-        said.retain(|text| text != "transport error");
-    }
-    said.join(": ")
+/// Formats an error with its causes. tonic's outermost message says nothing, so it is left out.
+fn in_full(error: &(dyn std::error::Error + 'static)) -> String {
+    causes::describe(error).trim_prefix("transport error: ").to_owned()
 }

@@ -12,6 +12,7 @@ use vipd_cli::duration;
 use vipd_cli::error::Error;
 use vipd_cli::render::{self, Column, Tone, dash, tone};
 use vipd_client::Client;
+use vipd_model::millis;
 
 use crate::moves;
 
@@ -212,7 +213,7 @@ async fn change(client: &Client, request: MembersRequest, wait: Duration) -> Res
     };
     let before = if is_removal { session.own_status(client.deadline()).await.ok() } else { None };
     let reset = before.and_then(|status| resets(&status, &request.member));
-    let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+    let wait_ms = millis(wait);
     let deadline = client.deadline() + wait;
     let members = session.change_members(MembersRequest { wait_ms, ..request }, deadline).await?;
     if let Some(warning) = reset {

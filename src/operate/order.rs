@@ -8,6 +8,7 @@ use vipd_cli::console::{self, Output};
 use vipd_cli::error::Error;
 use vipd_cli::render::{Tone, tone};
 use vipd_client::{Client, Session};
+use vipd_model::millis;
 
 use crate::moves;
 
@@ -42,7 +43,7 @@ pub(crate) async fn send(
     wait: Option<Duration>,
 ) -> Result<StandingOrders, Error> {
     let within = wait.unwrap_or_else(|| client.patience());
-    let wait_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+    let wait_ms = millis(within);
     let deadline = client.deadline() + wait.unwrap_or_default();
     session.order(OrderRequest { wait_ms, ..request }, deadline).await
 }

@@ -11,6 +11,7 @@ use vipd_cli::error::{Error, Kind};
 use vipd_cli::render::{self, Tone, tone};
 use vipd_cli::{duration, json};
 use vipd_client::Client;
+use vipd_model::millis;
 
 use crate::{moves, progress};
 
@@ -49,7 +50,7 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     let wait = arguments.wait.unwrap_or_else(|| progress::wait_for_routes(session.local.as_ref()));
     let request = TransferLeaderRequest {
         to: arguments.to,
-        wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+        wait_ms: millis(wait),
         dry_run: arguments.dry_run,
         force: arguments.force,
     };

@@ -11,7 +11,7 @@ use vipd_cli::console::{self, Output};
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::render;
 use vipd_client::Client;
-use vipd_model::Vip;
+use vipd_model::{Vip, millis};
 
 use super::causes::{self, Cause, Circumstances};
 use super::clients::{Clients, Failure, Frontend, Seen};
@@ -130,9 +130,9 @@ impl Drill<'_> {
         while self.frontend.try_once().await.is_err() {
             sleep(RETRY_INTERVAL).await;
         }
-        let lag_ms = u64::try_from(shown.elapsed().as_millis()).ok();
+        let lag_ms = millis(shown.elapsed());
         sleep(LEAD_OUT).await;
-        lag_ms.filter(|_| has_broken)
+        has_broken.then_some(lag_ms)
     }
 
     pub(super) async fn transfer(
@@ -140,7 +140,7 @@ impl Drill<'_> {
         to: Option<String>,
         dry_run: bool,
     ) -> Result<TransferLeaderResponse, Error> {
-        let wait_ms = u64::try_from(self.wait.as_millis()).unwrap_or(u64::MAX);
+        let wait_ms = millis(self.wait);
         let request = TransferLeaderRequest { to, wait_ms, dry_run, force: false };
         let mut session = self.client.connect(self.client.deadline()).await?;
         session.transfer_leader(request, self.client.deadline() + self.wait).await

@@ -5,11 +5,12 @@ mod kept;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, RwLock};
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::server::NoServerSessionStorage;
@@ -114,11 +115,11 @@ impl Credentials {
     /// credentials stay in use. The revocations of earlier lists stay in force.
     pub fn reload(&self) -> Result<(), LoadError> {
         let (version, mut material) = read(&self.files, &self.wanted)?;
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         material.add_lists(self.ready().material.revocations().all().cloned());
         material.refuse_own_revocation(&self.files)?;
         self.replace(Ready::new(version, material)?);
-        self.fetched().on_reload();
+        self.fetched.lock().on_reload();
         Ok(())
     }
 
@@ -135,7 +136,7 @@ impl Credentials {
 
     fn replace(&self, ready: Ready) {
         let ready = Arc::new(ready);
-        *self.ready.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&ready);
+        *self.ready.write() = Arc::clone(&ready);
         self.sessions.verify_again(&ready.material.issued);
         self.changed.send_replace(());
     }
@@ -146,7 +147,7 @@ impl Credentials {
     }
 
     fn ready(&self) -> Arc<Ready> {
-        Arc::clone(&self.ready.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.ready.read())
     }
 
     /// The identity in the certificate.

@@ -1,7 +1,7 @@
 //! The revocation lists that members hand to each other. `node/revocations.rs` does the calls.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::Credentials;
 use crate::tls::lists::{List, ListError};
@@ -111,15 +111,15 @@ impl Credentials {
         if offer.0 == self.ready().lists_digest {
             return None;
         }
-        let first = self.fetched().progress(member, offer).next?;
+        let first = self.fetched.lock().progress(member, offer).next?;
         Some(RevocationListRequest { first })
     }
 
     /// Adds the lists with which `member` has answered [`Self::next_request`], if this member can verify them, and ends the
     /// connections that they revoke.
     pub fn take_lists(&self, member: &Name, offer: &Offer, answer: RevocationList) -> Taken {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut progress = self.fetched().progress(member, offer);
+        let _changing = self.changing.lock();
+        let mut progress = self.fetched.lock().progress(member, offer);
         let count = u32::try_from(answer.page.len()).ok().filter(|count| answer.has_more && *count > 0);
         progress.next = count.and_then(|count| progress.next?.checked_add(count));
 
@@ -146,16 +146,12 @@ impl Credentials {
                 return Taken { has_news: false, refused };
             }
         };
-        self.fetched().0.insert(member.clone(), progress);
+        self.fetched.lock().0.insert(member.clone(), progress);
         Taken { has_news, refused }
     }
 
     /// Returns the issuer of a list that `member` uses and this member cannot verify, so that it admits a revoked certificate.
     pub fn unverified_issuer(&self, member: &Name, report: &proto::Member) -> Option<String> {
-        self.fetched().progress(member, &Offer::in_report(report)?).unverified
-    }
-
-    pub(super) fn fetched(&self) -> MutexGuard<'_, Fetched> {
-        self.fetched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fetched.lock().progress(member, &Offer::in_report(report)?).unverified
     }
 }

@@ -124,7 +124,8 @@ impl Config {
     /// Returns the ARN of a resource in the instance's account. If `aws.assume_role_arn` is set, the ARN uses `*` as
     /// the account ID, because the caller might know only the account that owns the route tables.
     fn own_arn(&self, at: &Whereabouts, kind: &str, id: &str) -> String {
-        self.arn(at, at.host_account.as_ref().filter(|_| self.aws.assume_role_arn.is_none()), kind, id)
+        let account = if self.aws.assume_role_arn.is_some() { None } else { at.host_account.as_ref() };
+        self.arn(at, account, kind, id)
     }
 
     /// The statements for changing routes: one for the listed tables, and one for those with the tag.

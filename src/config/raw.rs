@@ -279,8 +279,8 @@ pub fn misplaced(key: &str) -> Option<String> {
         let error = toml::from_str::<Raw>(&format!("{table}.{key:?} = 0")).err();
         error.is_none_or(|error| error.message().starts_with("invalid type"))
     };
-    let mut tables = TABLES.into_iter().filter(has_key);
-    let only = tables.next().filter(|_| tables.next().is_none())?;
+    let tables: Vec<_> = TABLES.into_iter().filter(has_key).collect();
+    let [only] = tables[..] else { return None };
     Some(format!("{key} belongs in [{only}]"))
 }
 

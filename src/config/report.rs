@@ -130,9 +130,12 @@ impl Mistake {
         let help = reason.help().map(|h| h.to_string()).unwrap_or_default();
         let (line, column) = places.first().map_or((1, 1), |(span, _)| text.position(span.start));
         let offset = places.first().and_then(|(span, _)| span.start.try_into().ok());
-        let places: Vec<Place> = places.into_iter().map(|(span, word)| (text.shorten(span), word)).collect();
-        let shown = places.iter().all(|(span, _)| text.fits_a_screen(span));
-        let labels = places.into_iter().filter(|_| shown).enumerate().map(|(i, (span, word))| {
+        let mut places: Vec<Place> =
+            places.into_iter().map(|(span, word)| (text.shorten(span), word)).collect();
+        if !places.iter().all(|(span, _)| text.fits_a_screen(span)) {
+            places.clear();
+        }
+        let labels = places.into_iter().enumerate().map(|(i, (span, word))| {
             let span = text.clamp(span);
             if i == 0 {
                 LabeledSpan::new_primary_with_span(Some(word.to_owned()), span)

@@ -178,8 +178,8 @@ impl Scripts {
                 continue;
             }
             opened.push(path.clone());
-            match text_of(&path).filter(|_| opened.len() <= FILES_MAX) {
-                Some(text) => {
+            match text_of(&path) {
+                Some(text) if opened.len() <= FILES_MAX => {
                     let files = text.lines().flat_map(|line| files_in(line, is_source(line)));
                     // Skip the script's own name, which may appear in a usage message, for example.
                     waiting.extend(files.filter(|file| !path.ends_with(file)).take(FILES_MAX));
@@ -404,7 +404,10 @@ fn is_tool(path: &str) -> bool {
 
 fn text_of(path: &str) -> Option<String> {
     // Skip relative paths, because keepalived may resolve them from a different working directory.
-    let found = std::fs::metadata(path).ok().filter(|_| path.starts_with('/'))?;
+    if !path.starts_with('/') {
+        return None;
+    }
+    let found = std::fs::metadata(path).ok()?;
     // Skip empty files too. Files in /proc report a size of zero, and reading some of them would never finish.
     if !found.is_file() || !(1..=SCRIPT_MAX_BYTES).contains(&found.len()) {
         return None;

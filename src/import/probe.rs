@@ -32,7 +32,9 @@ pub(crate) struct Target {
 pub(crate) fn recognize(words: &[String]) -> Probe {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let Some((program, arguments)) = without_redirections(&words).split_first() else { return Probe::Other };
-    if let Some(path) = program.strip_prefix("</dev/tcp/").filter(|_| arguments.is_empty()) {
+    if let Some(path) = program.strip_prefix("</dev/tcp/")
+        && arguments.is_empty()
+    {
         let target = path.split_once('/').and_then(|(host, port)| target(host, port, None));
         return target.map_or(Probe::Other, Probe::Tcp);
     }
@@ -185,6 +187,8 @@ pub(crate) fn milliseconds(seconds: &str) -> Option<u64> {
         return None;
     }
     let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
-    let digits = format!("{whole}{fraction:0<3.3}");
-    digits.parse().ok().filter(|_| !seconds.is_empty() && !fraction.contains('.'))
+    if seconds.is_empty() || fraction.contains('.') {
+        return None;
+    }
+    format!("{whole}{fraction:0<3.3}").parse().ok()
 }

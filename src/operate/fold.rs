@@ -112,7 +112,7 @@ fn leading_list(text: &str) -> (Vec<&str>, &str) {
         if !is_value(word) {
             break;
         }
-        let remark = after.find(')').filter(|_| has_remarks && after.starts_with(" ("));
+        let remark = if has_remarks && after.starts_with(" (") { after.find(')') } else { None };
         let (item, after) = text.split_at(word.len() + remark.map_or(0, |end| end + 1));
         items.push(item);
         (rest, next) = (after, after.strip_prefix(", "));

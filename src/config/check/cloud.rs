@@ -77,7 +77,7 @@ pub fn region_of_zone(text: &str) -> Option<&str> {
         text.get(*at..).is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
     })?;
     let rest = text.get(number..)?.trim_start_matches(|digit: char| digit.is_ascii_digit());
-    text.strip_suffix(rest).filter(|_| !rest.is_empty())
+    if rest.is_empty() { None } else { text.strip_suffix(rest) }
 }
 
 pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -> Option<AwsConfig> {

@@ -167,10 +167,13 @@ async fn check_host(status: &Status) -> Result<(), Error> {
 }
 
 fn steady_owner(status: &Status) -> Result<String, Error> {
-    status.owner.clone().filter(|_| status.state() == ClusterState::Steady).ok_or_else(|| {
-        let cause = format!("the cluster is {}, not steady", status.state);
-        Error::new(Kind::Refused, cause, "vipctl status says why")
-    })
+    if status.state() == ClusterState::Steady
+        && let Some(owner) = &status.owner
+    {
+        return Ok(owner.clone());
+    }
+    let cause = format!("the cluster is {}, not steady", status.state);
+    Err(Error::new(Kind::Refused, cause, "vipctl status says why"))
 }
 
 fn table(legs: &[Leg], is_elastic_ip: bool) -> String {

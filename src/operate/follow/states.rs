@@ -56,7 +56,7 @@ impl States {
 
     /// The base epoch: moves after it have not been reported yet.
     fn base(&self) -> Option<u64> {
-        self.told.filter(|_| self.has_base).map(|told| told.epoch)
+        if self.has_base { self.told.map(|told| told.epoch) } else { None }
     }
 
     /// Returns the states that the member has entered since the last report, oldest first. On the first call, or

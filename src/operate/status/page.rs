@@ -277,7 +277,9 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
     let is_named = |kinds: &[problem::Kind]| {
         problems.iter().any(|problem| kinds.contains(&problem.kind()) && problem.members.contains(&m.name))
     };
-    if let Some(ms) = m.silent_ms.filter(|_| !is_named(&[problem::Kind::Silent])) {
+    if let Some(ms) = m.silent_ms
+        && !is_named(&[problem::Kind::Silent])
+    {
         notes.push(format!("silent for {} s", ms / 1000));
     }
     let has_reason =
@@ -355,9 +357,11 @@ fn route_cells(status: &Status, route: &Route) -> Vec<String> {
     let zone = route.zone.as_ref().map_or("-".into(), |zone| tone(zone_tone, zone));
     let cells = [
         dash(target) + &private_ip,
-        match route.member.as_ref().filter(|_| !route.in_sync && is_zonal(status)) {
-            Some(assignee) => format!("{member}, assigned to {}", clean(assignee)),
-            None => member,
+        match &route.member {
+            Some(assignee) if !route.in_sync && is_zonal(status) => {
+                format!("{member}, assigned to {}", clean(assignee))
+            }
+            _ => member,
         },
         tone(route_state, &route.state),
         if route.in_sync { tone(Tone::Good, "yes") } else { tone(Tone::Bad, "no") },

@@ -153,10 +153,11 @@ impl History {
     /// Takes `listed` for the running cluster, if no earlier run is recorded and the arguments add a host to it. Without a
     /// record, `init` would otherwise assume that the new host is a member already.
     pub(super) fn adopt_if_it_grows(&mut self, dir: &Path, listed: Option<&Setup>, now: &Setup) {
-        let grows = |listed: &&Setup| {
-            !listed.blueprint.hosts.is_empty() && listed.blueprint.hosts != now.blueprint.hosts
-        };
-        if let Some(listed) = listed.filter(grows).filter(|_| self.is_adopted) {
+        if self.is_adopted
+            && let Some(listed) = listed
+            && !listed.blueprint.hosts.is_empty()
+            && listed.blueprint.hosts != now.blueprint.hosts
+        {
             self.last = Some(Run::unrecorded(dir, listed.clone()));
             self.done.clone_from(&self.last);
         }

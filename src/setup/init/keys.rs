@@ -215,7 +215,10 @@ fn reason_for_operator(pki: &Pki<'_>, name: &Name) -> Option<Reason> {
     }
     let pem = vipd_config::file::read(pki.dir.join(OPERATOR_CERT)).unwrap_or_default();
     let own = Certificate::in_pem(&pem).filter(|own| own.is_issued_by(&pki.ca));
-    let Some(own) = own.filter(|_| pki.dir.join(OPERATOR_KEY).exists()) else { return Some(Reason::Missing) };
+    let Some(own) = own else { return Some(Reason::Missing) };
+    if !pki.dir.join(OPERATOR_KEY).exists() {
+        return Some(Reason::Missing);
+    }
     if pki.is_revoked(&own) {
         return Some(Reason::Revoked);
     }

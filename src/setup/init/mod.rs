@@ -153,7 +153,8 @@ struct Described {
 /// Builds the cluster's configuration from the files in `dir`, the arguments and EC2.
 fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Described, Error> {
     let file = Description::read(dir)?;
-    let named = arguments.cluster.clone().or_else(|| file.as_ref().filter(|_| !has_ca(dir))?.cluster());
+    let in_file = if has_ca(dir) { None } else { file.as_ref().and_then(Description::cluster) };
+    let named = arguments.cluster.clone().or(in_file);
     let cluster = files::cluster(dir, named.as_ref())?;
     if history.is_adopted && file.is_none() {
         check_adoption(dir, arguments)?;

@@ -110,7 +110,10 @@ impl Setup {
     /// Returns the member that most of the cluster's routes point to. If no route points to a member, the Elastic IPs are
     /// counted instead. Returns `None` if no member has either, or if the routing is zonal, which hides the owner.
     pub(super) fn owner(&self, vpc: &Vpc) -> Option<Name> {
-        let blueprint = Some(&self.blueprint).filter(|blueprint| !blueprint.is_zonal)?;
+        let blueprint = &self.blueprint;
+        if blueprint.is_zonal {
+            return None;
+        }
         let mut targets: Vec<Ipv4Addr> = vpc
             .routes_to_hosts()
             .filter(|(vip, _)| blueprint.vips.contains(vip))

@@ -37,12 +37,10 @@ pub(super) fn survey(
     let init = format!("vipctl init --dir {dir}");
     let review = needs_review(setup, last, arguments)
         .then(|| groups::review(setup, vpc.as_ref().map_err(Clone::clone), &init));
-    let vpc = vpc.ok().filter(|_| last.is_some());
-    let is_gone = |host: &&Host| {
-        !host.is_witness && vpc.as_ref().is_some_and(|vpc| vpc.interface(host.address).is_none())
-    };
+    let (Ok(vpc), Some(_)) = (vpc, last) else { return Survey { review, owner: None, gone: Vec::new() } };
+    let is_gone = |host: &&Host| !host.is_witness && vpc.interface(host.address).is_none();
     let gone = setup.blueprint.hosts.iter().filter(is_gone).map(|host| host.name.clone()).collect();
-    Survey { review, owner: vpc.and_then(|vpc| setup.owner(&vpc)), gone }
+    Survey { review, owner: setup.owner(&vpc), gone }
 }
 
 /// Returns true if this run should review the security groups. A cluster without VIPs needs no review, because only VIP

@@ -23,7 +23,10 @@ impl Change {
     /// Returns a change that backs up the file at `path`, preserving its mode and group. The backup's name is `path`
     /// plus `suffix`. Returns `None` if the file is missing, unreadable or contains only comments.
     pub(super) fn copy_of(path: &Path, suffix: &str) -> Option<Self> {
-        let mut copy = Self::public(path, "").undoing().ok()?.filter(|_| !is_blank(path))?;
+        if is_blank(path) {
+            return None;
+        }
+        let mut copy = Self::public(path, "").undoing().ok()??;
         copy.path.as_mut_os_string().push(suffix);
         Some(copy)
     }

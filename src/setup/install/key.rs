@@ -43,8 +43,12 @@ fn keep(files: &Files) -> Result<Vec<Change>, Error> {
     let group = host::key_group()?;
     // The check of the TLS files refuses a key that cannot be read, or that others may have read.
     let is_private = std::fs::metadata(&files.key).is_ok_and(|file| key_exposure(file.mode()).is_none());
-    let key = vipd_config::file::read(&files.key).ok().filter(|_| is_private);
-    Ok(Vec::from_iter(key.map(|key| Change::key(&files.key, key, group)).filter(|change| !change.is_done())))
+    let mut changes = Vec::new();
+    if is_private && let Ok(key) = vipd_config::file::read(&files.key) {
+        changes.push(Change::key(&files.key, key, group));
+    }
+    changes.retain(|change| !change.is_done());
+    Ok(changes)
 }
 
 /// The error for a host that has no usable key after this installation.

@@ -147,7 +147,9 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
     if output == Output::Table {
         console::print(&summary(&page))?;
     }
-    if let Some(limit) = arguments.wait.filter(|_| !arguments.dry_run) {
+    if let Some(limit) = arguments.wait
+        && !arguments.dry_run
+    {
         running::wait_until_in_service(&plan.config, limit).await?;
     }
     match output {
@@ -212,7 +214,9 @@ async fn write_configuration(
     let is_written = |path: &&Path| files.iter().any(|change| change.path == *path);
     let (ca, configuration) =
         (config.tls.ca.as_deref().filter(is_written), Some(Path::new(CONFIGURATION)).filter(is_written));
-    if let Some(ca) = ca.filter(|_| !arguments.discard_edits) {
+    if let Some(ca) = ca
+        && !arguments.discard_edits
+    {
         refuse_losing_a_ca(ca, &bundle.ca)?;
     }
     // Write the backups first, so that nothing is lost even if the installation is interrupted.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 // The maximum duration. Nothing that vipctl waits for takes longer, so a larger value is assumed to be a typo.
-const LONGEST: Duration = Duration::from_secs(3600);
+const LONGEST: Duration = Duration::from_hours(1);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Wrong {
@@ -38,7 +38,7 @@ mod tests {
     fn each_unit_is_parsed() {
         assert_eq!(parse("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse("5s"), Ok(Duration::from_secs(5)));
-        assert_eq!(parse("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(parse("2m"), Ok(Duration::from_mins(2)));
         assert_eq!(parse("1h"), Ok(LONGEST));
     }
 

@@ -191,7 +191,7 @@ impl fmt::Display for KeyChange {
             let parts: Vec<String> = parts.map(|(verb, all)| format!("{verb} {}", joined(all))).collect();
             return write!(f, "{key}: {}", parts.join(", "));
         }
-        let member = key.strip_prefix("members.").and_then(|rest| rest.strip_suffix(".peer"));
+        let member = key.strip_circumfix("members.", ".peer");
         match (self.old.as_ref().map(toml_value), self.new.as_ref().map(toml_value), member) {
             (Some(old), Some(new), _) => write!(f, "{key}: {old} -> {new}"),
             (None, Some(new), Some(member)) => write!(f, "members: added {member} at {new}"),

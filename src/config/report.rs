@@ -78,7 +78,7 @@ impl ConfigError {
 }
 
 fn summary(all: &[Mistake]) -> String {
-    let first = all.first().map(ToString::to_string).unwrap_or_default();
+    let first = all.first().map_or_default(ToString::to_string);
     format!("{first} (1 of {} mistakes)", all.len())
 }
 
@@ -127,7 +127,7 @@ impl Mistake {
     /// `places` are the byte ranges to mark, each with a label. The first range must be that of the invalid value. If
     /// `places` is empty, the mistake is reported at the start of the file.
     pub(super) fn new(text: &Text, reason: Reason, places: Vec<Place>) -> Self {
-        let help = reason.help().map(|h| h.to_string()).unwrap_or_default();
+        let help = reason.help().map_or_default(|h| h.to_string());
         let (line, column) = places.first().map_or((1, 1), |(span, _)| text.position(span.start));
         let offset = places.first().and_then(|(span, _)| span.start.try_into().ok());
         let mut places: Vec<Place> =

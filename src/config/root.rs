@@ -27,7 +27,7 @@ impl Root {
     /// `None` if the file does not exist, may not be read, or is too large.
     pub fn read(&self, path: &str) -> Option<String> {
         let bytes = file::read_at_most(self.open(path).ok()?, FILE_MAX).ok()?;
-        Some(String::from_utf8_lossy(&bytes).into_owned())
+        Some(String::from_utf8_lossy_owned(bytes))
     }
 
     /// When the file was last changed, or the symbolic link that leads to it.

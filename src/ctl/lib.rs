@@ -95,9 +95,9 @@ fn wrong_usage(wrong: &clap::Error) -> ExitCode {
     let arguments: Vec<String> =
         std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let wants_json = arguments.iter().any(|a| ["-ojson", "-o=json", "--output=json"].contains(&a.as_str()))
-        || arguments.windows(2).any(
-            |pair| matches!(pair, [flag, value] if (flag == "-o" || flag == "--output") && value == "json"),
-        );
+        || arguments
+            .array_windows()
+            .any(|[flag, value]| (flag == "-o" || flag == "--output") && value == "json");
     let output = if wants_json { Output::Json } else { Output::Table };
     if let Some(next) = missing_verb(wrong) {
         if !wants_json && wrong.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
@@ -135,5 +135,5 @@ fn cause_of(wrong: &clap::Error) -> String {
     let text = wrong.to_string();
     let paragraph = text.lines().take_while(|line| !line.trim().is_empty()).map(str::trim);
     let cause = paragraph.collect::<Vec<_>>().join(" ");
-    cause.strip_prefix("error: ").unwrap_or(&cause).to_owned()
+    cause.trim_prefix("error: ").to_owned()
 }

@@ -269,7 +269,7 @@ fn other_destinations(text: &str, vips: &[IpAddr]) -> impl Iterator<Item = Strin
 
 /// Returns true if a command in the text starts or stops the unit.
 fn controls(text: &str, unit: &str) -> bool {
-    let is_unit = |word: &str| word.strip_suffix(".service").unwrap_or(word) == unit;
+    let is_unit = |word: &str| word.trim_suffix(".service") == unit;
     let is_in_variable =
         text.split('=').skip(1).any(|value| words_of(value, "._-/").next().is_some_and(is_unit));
     text.split(['\n', ';', '|', '&']).any(|command| {

@@ -142,7 +142,7 @@ fn take_vip(entry: &Statement, ip: IpAddr, prefix: u32, account: &mut Account) {
         return account.take(entry, 1);
     }
     account.take(entry, entry.words.len());
-    if options.windows(2).any(|pair| matches!(pair, [key, name] if *key == "dev" && may_be_second(name))) {
+    if options.array_windows().any(|[key, name]| *key == "dev" && may_be_second(name)) {
         account.remark(entry, options.join(" "), SECOND_INTERFACE);
     } else if !options.is_empty() && options != ["dev", "lo"] {
         account.remark(entry, options.join(" "), ON_LO);

@@ -169,7 +169,7 @@ fn health(cluster: &Cluster) -> Vec<Entry> {
     if !health.tcp.is_empty() {
         entries.push(entry("tcp", Array::from_iter(&health.tcp), ""));
     }
-    let mut shared = health.timings.map(timings).unwrap_or_default();
+    let mut shared = health.timings.map_or_default(timings);
     if let Some(Entry(_, _, comment)) = shared.first_mut() {
         comment.push_str("keepalived's four timings also apply to the socket; vipd's defaults are faster");
     }

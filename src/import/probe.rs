@@ -96,8 +96,8 @@ fn process(program: &str, arguments: &[&str]) -> Option<Probe> {
 
 /// Whether `text` is a shell substitution that reads HAProxy's pid file, such as `$(cat /run/haproxy.pid)`.
 fn is_haproxy_pid(text: &str) -> bool {
-    let between = |open: &str, close: &str| text.strip_prefix(open)?.strip_suffix(close);
-    let command = between("$(", ")").or_else(|| between("`", "`")).unwrap_or_default();
+    let command =
+        text.strip_circumfix("$(", ")").or_else(|| text.strip_circumfix("`", "`")).unwrap_or_default();
     match command.split_whitespace().collect::<Vec<_>>().as_slice() {
         [program, path] => system_program(program) == "cat" && path.ends_with("/haproxy.pid"),
         _ => false,

@@ -164,7 +164,7 @@ fn needs(group: &Cluster) -> Vec<String> {
 }
 
 fn script(External { command, obstacle, .. }: &External) -> String {
-    let mark = obstacle.as_ref().map(|obstacle| format!("# FILL IN: {obstacle}\n")).unwrap_or_default();
+    let mark = obstacle.as_ref().map_or_default(|obstacle| format!("# FILL IN: {obstacle}\n"));
     // Start the shell through `env`. With `#!/bin/sh` the process would be named after the check, so a `pgrep` in the
     // script might match the script itself.
     format!("#!/usr/bin/env sh\n{mark}{command}\n")

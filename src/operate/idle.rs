@@ -90,8 +90,7 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress<Obstacle>)
 }
 
 fn still_serves(member: &str, state: &RelayState) -> String {
-    let left =
-        state.ends_in_s.map_or(String::new(), |s| format!("; after {s} s those that are left are reset"));
+    let left = state.ends_in_s.map_or_default(|s| format!("; after {s} s those that are left are reset"));
     format!("{member} still serves {}{left}", render::connections(state.connections))
 }
 

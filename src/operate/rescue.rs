@@ -146,7 +146,7 @@ fn fit_member<'a>(status: &'a Status, name: &str) -> Result<&'a Member, Error> {
 }
 
 fn ec2(assignee: &Member, arguments: &[&str]) -> String {
-    let region = region_of_zone(&assignee.zone).map(|region| vec!["--region", region]).unwrap_or_default();
+    let region = region_of_zone(&assignee.zone).map_or_default(|region| vec!["--region", region]);
     in_shell(&[&["aws", "ec2"], arguments, &["--network-interface-id", &assignee.eni], &region].concat())
 }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -152,11 +153,11 @@ async fn a_forged_damaged_or_oversized_list_changes_nothing() {
     let real = der(&pki.list(10, &[ALICE], None));
     for forger in [Pki::new(), Pki::named("another CA")] {
         let refused = host.take(der(&forger.list(10, &[ALICE], None)));
-        assert!(matches!(refused, Some(ListError::Unverified(_))), "{refused:?}");
+        assert_matches!(refused, Some(ListError::Unverified(_)));
     }
     let oversized = der(&pki.list(10, &Vec::from_iter(ALICE..60_000), None));
     assert_eq!(host.take(oversized), Some(ListError::TooLong));
-    assert!(matches!(host.take([&real[..], b"x"].concat()), Some(ListError::Unusable(_))));
+    assert_matches!(host.take([&real[..], b"x"].concat()), Some(ListError::Unusable(_)));
     for at in 1..real.len() {
         let mut flipped = real.clone();
         flipped[at] ^= 1;

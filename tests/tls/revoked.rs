@@ -1,5 +1,6 @@
 //! Certificate revocation lists: `tls.crl`.
 
+use std::assert_matches;
 use std::fs;
 use std::sync::Arc;
 
@@ -111,7 +112,7 @@ fn fault_63_an_invalid_list_is_refused() {
     // A member whose own certificate is revoked learns that when it loads its files.
     pki.revoke(&[10], 30);
     refused("it is revoked");
-    assert!(matches!(load(), Err(LoadError::Refused { .. })));
+    assert_matches!(load(), Err(LoadError::Refused { .. }));
     fs::write(&list, good).unwrap();
     credentials.reload().unwrap();
 }

@@ -51,7 +51,7 @@ pub(super) fn health(
     HealthConfig {
         haproxy_socket: socket.and_then(|v| c.haproxy_socket(v)),
         haproxy_serving: serving.is_none_or(|flag| *flag.get_ref()),
-        required_backends: health.map(|h| required_backends(c, h)).unwrap_or_default(),
+        required_backends: health.map_or_default(|h| required_backends(c, h)),
         are_backends_given: health.is_some_and(|h| h.required_backends.is_some()),
         http: http.and_then(|v| {
             c.url(v, &["http://"], |value| Reason::NotUrl {
@@ -62,14 +62,14 @@ pub(super) fn health(
                           [health.checks.NAME] and vipctl check -- curl",
             })
         }),
-        tcp: health.map(|h| tcp(c, h)).unwrap_or_default(),
-        service_ports: health.map(|h| service_ports(c, h)).unwrap_or_default(),
+        tcp: health.map_or_default(|h| tcp(c, h)),
+        service_ports: health.map_or_default(|h| service_ports(c, h)),
         interval: Duration::from_millis(interval),
         timeout: Duration::from_millis(timeout),
         fall: count(c, "health.fall", given_fall),
         is_fall_given: given_fall.is_some(),
         rise: count(c, "health.rise", health.map_or(&None, |h| &h.rise)),
-        checks: health.map(|h| external_checks(c, h, has_socket)).unwrap_or_default(),
+        checks: health.map_or_default(|h| external_checks(c, h, has_socket)),
     }
 }
 
@@ -109,7 +109,7 @@ fn service_ports(c: &mut Checker, health: &raw::Health) -> BTreeSet<u16> {
 }
 
 fn required_backends(c: &mut Checker, health: &raw::Health) -> BTreeSet<String> {
-    let names = health.required_backends.as_ref().map(|given| given.get_ref().as_slice()).unwrap_or_default();
+    let names = health.required_backends.as_ref().map_or_default(|given| given.get_ref().as_slice());
     if let Some(excess) = names.get(REQUIRED_BACKENDS_MAX) {
         c.refuse(
             Reason::TooManyBackends { max: REQUIRED_BACKENDS_MAX },

@@ -310,7 +310,7 @@ fn not_on_a_vip(c: &mut Checker, raw: &Raw, vips: &[Vip]) {
         ("metrics.listen", inner(&raw.metrics).and_then(|t| t.listen.as_ref())),
         ("health.http", inner(&raw.health).and_then(|t| t.http.as_ref())),
     ];
-    let tcp = inner(&raw.health).map(super::raw::Health::tcp_addresses).unwrap_or_default();
+    let tcp = inner(&raw.health).map_or_default(super::raw::Health::tcp_addresses);
     places.extend(tcp.iter().map(|address| ("health.tcp", Some(address))));
     for member in &raw.members {
         places.push(("members.peer", member.get_ref().peer.as_ref()));

@@ -59,7 +59,7 @@ impl CheckCommand {
     pub(super) async fn run(&mut self, limit: Duration) -> Outcome {
         let mut output = Output::default();
         let Err(failure) = self.try_run(limit, &mut output).await else { return Outcome::Passed };
-        let line = output.first_line().map(|line| format!(": {line}")).unwrap_or_default();
+        let line = output.first_line().map_or_default(|line| format!(": {line}"));
         let reason = printable(&format!("{failure}{line}"));
         match failure {
             Failure::TimedOut(_) => Outcome::TimedOut { reason },

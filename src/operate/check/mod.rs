@@ -76,7 +76,7 @@ pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Erro
 fn socket(endpoints: &[String]) -> Result<PathBuf, Error> {
     if let [endpoint] = endpoints
         && let Some(path) = endpoint.trim().strip_prefix("unix:")
-        && let Some(socket) = check_socket_beside(Path::new(path.strip_prefix("//").unwrap_or(path)))
+        && let Some(socket) = check_socket_beside(Path::new(path.trim_prefix("//")))
     {
         return Ok(socket);
     }

@@ -154,7 +154,7 @@ fn check_options(status: &Status, arguments: &Arguments) -> Result<(), Error> {
 
 /// Refuses to run on a member's host.
 async fn check_host(status: &Status) -> Result<(), Error> {
-    let own = vipd_net::survey::network().await.map(|network| network.addresses).unwrap_or_default();
+    let own = vipd_net::survey::network().await.map_or_default(|network| network.addresses);
     let is_here = |peer: &str| peer.parse::<SocketAddr>().is_ok_and(|peer| own.contains(&peer.ip()));
     let Some(member) = status.members.iter().find(|member| !member.witness && is_here(&member.peer)) else {
         return Ok(());

@@ -105,7 +105,7 @@ async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>
         }
     };
     let in_words = |route: &Route| {
-        let zone = route.zone.as_ref().map(|zone| format!(" in {zone}")).unwrap_or_default();
+        let zone = route.zone.as_ref().map_or_default(|zone| format!(" in {zone}"));
         format!("{} for {}{zone}", route.member.as_deref().unwrap_or("nobody"), route.route_table)
     };
     let choices: Vec<String> = routes.iter().map(in_words).collect();
@@ -271,7 +271,7 @@ impl Drain<'_> {
 /// Returns the routes for the address under test.
 fn routes<'a>(drill: &Drill<'_>, status: &'a Status) -> &'a [Route] {
     let vip = status.vips.iter().find(|vip| address_of(vip) == Some(drill.frontend.address.ip()));
-    vip.map(|vip| vip.routes.as_slice()).unwrap_or_default()
+    vip.map_or_default(|vip| vip.routes.as_slice())
 }
 
 fn members<'a>(routes: impl Iterator<Item = &'a Route>) -> BTreeSet<&'a str> {

@@ -258,7 +258,7 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
         notes.push("drained".to_owned());
     }
     if let Some(relay) = m.relay.as_ref().filter(|relay| relay.connections > 0) {
-        let left = relay.ends_in_s.map_or(String::new(), |s| format!(", for {s} s at most"));
+        let left = relay.ends_in_s.map_or_default(|s| format!(", for {s} s at most"));
         let connections = render::connections(relay.connections);
         notes.push(format!("still serves {connections} from before a move{left}"));
     }
@@ -352,7 +352,7 @@ fn route_cells(status: &Status, route: &Route) -> Vec<String> {
         RouteState::Unknown => Tone::Dim,
         RouteState::Blackhole | RouteState::Missing => Tone::Bad,
     };
-    let private_ip = route.private_ip.as_ref().map_or(String::new(), |ip| format!(" {}", clean(ip)));
+    let private_ip = route.private_ip.as_ref().map_or_default(|ip| format!(" {}", clean(ip)));
     let zone_tone = if route.crosses_zones.is_some() { Tone::Warn } else { Tone::Good };
     let zone = route.zone.as_ref().map_or("-".into(), |zone| tone(zone_tone, zone));
     let cells = [

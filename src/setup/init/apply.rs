@@ -61,8 +61,7 @@ impl Task {
 
     fn text(&self) -> String {
         let step = format!("step {} {}", shell_word(&self.title), self.host);
-        let condition =
-            self.condition.as_ref().map(|condition| format!(" && {condition}")).unwrap_or_default();
+        let condition = self.condition.as_ref().map_or_default(|condition| format!(" && {condition}"));
         let commands: String =
             self.commands.iter().map(|command| format!("    {command} || stop\n")).collect();
         format!("if {}{condition}; then\n{commands}fi\n", step.trim_end())

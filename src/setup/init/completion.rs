@@ -331,7 +331,7 @@ impl Setup {
             let vip = &config.vip;
             (vip.addresses.clone(), vip.routing, config.iam_policies(&Whereabouts::default()))
         };
-        if configs.windows(2).any(|pair| pair.first().map(essence) != pair.last().map(essence)) {
+        if configs.array_windows().any(|[one, next]| essence(one) != essence(next)) {
             let index =
                 self.blueprint.hosts.iter().position(|host| !host.only.is_empty()).unwrap_or_default();
             return Err(Fault::new(
@@ -368,7 +368,7 @@ impl Setup {
     fn settings_of_one_host(&self) -> Vec<String> {
         let Blueprint { hosts, settings, .. } = &self.blueprint;
         let names_host = |key: &&str| {
-            let value = settings.get(key).map(toml_value).unwrap_or_default();
+            let value = settings.get(key).map_or_default(toml_value);
             let mut addresses =
                 value.split(|c: char| !c.is_ascii_digit() && c != '.').filter_map(|word| word.parse().ok());
             addresses.any(|address: Ipv4Addr| hosts.iter().any(|host| host.address == address))

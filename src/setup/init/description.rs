@@ -95,7 +95,7 @@ impl Description {
         // If the key itself is missing, point at its table.
         let outwards = std::iter::successors(Some(fault.key.as_str()), |key| Some(key.rsplit_once('.')?.0));
         let position = only.as_deref().into_iter().chain(outwards).find_map(|key| self.source.position(key));
-        let place = position.map(|(line, column)| format!(":{line}:{column}")).unwrap_or_default();
+        let place = position.map_or_default(|(line, column)| format!(":{line}:{column}"));
         let key: Vec<&str> = fault.key.split('.').filter(|part| part.parse::<usize>().is_err()).collect();
         let key = Some(key.join(".")).filter(|key| !fault.why.contains(key)).map(|key| key + ": ");
         let cause = format!("{}{place}: {}{}", self.path.display(), key.unwrap_or_default(), fault.why);
@@ -312,7 +312,7 @@ fn update_value(item: &mut Item, old: &[Value], new: &Value) {
     if let Some((array, added)) = item.as_array_mut().zip(added) {
         added.iter().filter_map(parse).for_each(|value| array.push(value));
     } else if let Some(mut value) = parse(new) {
-        *value.decor_mut() = item.as_value().map(|old| old.decor().clone()).unwrap_or_default();
+        *value.decor_mut() = item.as_value().map_or_default(|old| old.decor().clone());
         *item = Item::Value(value);
     }
 }

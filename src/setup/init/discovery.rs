@@ -328,7 +328,7 @@ fn describe<T: DeserializeOwned>(cli: &Cli, what: &str, filters: &[String], quer
     aws.args(cli.options());
     let output = aws.stdin(Stdio::inherit()).output().map_err(|error| failed(error.to_string()))?;
     if !output.status.success() {
-        return Err(failed(String::from_utf8_lossy(&output.stderr).into_owned()));
+        return Err(failed(String::from_utf8_lossy_owned(output.stderr)));
     }
     serde_json::from_slice(&output.stdout)
         .map_err(|error| failed(format!("its answer is not understood: {error}")))

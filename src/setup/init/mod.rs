@@ -76,7 +76,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     }
     let vpc = read_vpc(&setup, vpc, arguments);
     untracked::check(&setup, last.map(|run| &run.setup), vpc.as_ref().map_err(String::as_str), dir_word)?;
-    let filter = vpc.as_ref().map(|vpc| Filter::read(&setup, vpc, dir)).unwrap_or_default();
+    let filter = vpc.as_ref().map_or_default(|vpc| Filter::read(&setup, vpc, dir));
     let Survey { review, owner, gone } = survey(&setup, vpc, last.map(|run| &run.setup), arguments, dir_word);
     warnings.extend(review.iter().flat_map(|review| review.warnings.clone()));
     warnings.extend(filter.warnings);
@@ -103,7 +103,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     files::write_bundles(&pki, blueprint, &keys, &departures::joining(&next, &unfinished), &history)?;
     files::write_aws_scripts(dir, &run.setup, &history, owner.as_ref())?;
     history.write(dir, &run, &next)?;
-    let staying = done.map(|done| planner.staying(done, &run)).unwrap_or_default();
+    let staying = done.map_or_default(|done| planner.staying(done, &run));
     Rollout {
         blueprint,
         staying: &staying,
@@ -122,7 +122,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
         setup: &run.setup,
         security_groups: review.as_ref(),
         haproxy_filter: (!filter.lines.is_empty()).then(|| filter.lines.join("\n")),
-        changes: last.map(changes).unwrap_or_default(),
+        changes: last.map_or_default(changes),
         issued: &keys.issued,
         keyless: keys.keyless(blueprint),
         revoked_certificates: revoked.iter().flat_map(RevokedCertificate::all_of).collect(),

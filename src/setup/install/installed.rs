@@ -69,7 +69,7 @@ impl Installed {
     }
 
     pub(super) fn changes_to(&self, wanted: &Document) -> Vec<KeyChange> {
-        self.document.as_ref().map(|document| document.changes_to(wanted)).unwrap_or_default()
+        self.document.as_ref().map_or_default(|document| document.changes_to(wanted))
     }
 
     /// Returns true if the bundle would change no key.

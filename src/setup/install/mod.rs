@@ -268,7 +268,7 @@ fn check_tls_paths(config: &Config, installed: Option<&Config>) -> Result<(), Er
         let tls = config.tls.clone();
         [tls.ca, tls.cert, tls.key, tls.crl].into_iter().flatten().collect::<Vec<_>>()
     };
-    let known = installed.map(paths).unwrap_or_default();
+    let known = installed.map_or_default(paths);
     let is_usual = |path: &Path| {
         path.parent() == Some(Path::new("/etc/vipd"))
             && path
@@ -335,7 +335,7 @@ async fn document_for_this_host(
         warnings.extend(host::missing_wildcard(network));
     }
     let named = arguments.haproxy_socket.as_deref().or_else(|| document.get(SOCKET_KEY)?.as_str());
-    let path = named.map(|named| named.strip_prefix("unix@").unwrap_or(named));
+    let path = named.map(|named| named.trim_prefix("unix@"));
     let found = host::haproxy_socket(path).await?;
     let socket = named.map_or(found, str::to_owned);
     document.set(SOCKET_KEY, socket);

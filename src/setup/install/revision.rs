@@ -28,7 +28,7 @@ pub(super) fn refuse_outdated(bundle: &Bundle, changes: &[KeyChange]) -> Result<
 
 /// Returns the change that records the bundle's revision. A later revision stays, unless `is_forced` is set.
 pub(super) fn follow(bundle: &Bundle, is_forced: bool) -> Option<Change> {
-    let text = bundle.revisions.last().map(|revision| format!("{revision}\n")).unwrap_or_default();
+    let text = bundle.revisions.last().map_or_default(|revision| format!("{revision}\n"));
     let is_new = bundle.revisions.last().copied() != installed();
     (is_new && (is_forced || knows_last_change(bundle))).then(|| Change::public(PATH, &text))
 }

@@ -57,7 +57,7 @@ fn omitted_keys_have_their_defaults() {
     assert!(parse(least_and("[health]\nfall = 2")).unwrap().health.is_fall_given);
     assert_eq!(config.policy.on_quorum_loss, OnQuorumLoss::Hold);
     assert_eq!((config.policy.failback, config.policy.min_hold), (false, Duration::from_secs(10)));
-    assert_eq!(config.relay_limit, Duration::from_secs(600));
+    assert_eq!(config.relay_limit, Duration::from_mins(10));
     assert_eq!(config.metrics_listen, None);
     assert!(config.tls.insecure);
 }

@@ -6,10 +6,7 @@ use std::time::Duration;
 
 use crate::model::longer;
 use crate::{Config, Known, Proxy, Server};
-use vipd_model::{CheckIntervals, NameMap};
-
-/// How many `track` options in a row are followed.
-const TRACKING_DEPTH: usize = 4;
+use vipd_model::{CheckIntervals, NameMap, TRACKING_DEPTH};
 
 /// HAProxy ignores shorter intervals when it spreads the first checks (`SRV_CHK_INTER_THRES` in its source).
 const SPREAD_MIN: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::stat::{Origin, Proxy, Server};
+use vipd_model::TRACKING_DEPTH;
 
 /// Why a backend counts as up. The variants are ordered from the weakest to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -21,9 +22,6 @@ pub(super) enum Evidence {
     Checked,
 }
 
-/// How many `track` options in a row are followed.
-const TRACKING_DEPTH: usize = 16;
-
 /// Pairs each server with the one whose check decides its state: itself, or the last one that it tracks.
 fn with_checked<'s, 'a>(servers: &'s [Server<'a>]) -> impl Iterator<Item = (&'s Server<'a>, &'s Server<'a>)> {
     let names: BTreeSet<_> = servers.iter().filter_map(|server| server.tracked).collect();
@@ -31,7 +29,7 @@ fn with_checked<'s, 'a>(servers: &'s [Server<'a>]) -> impl Iterator<Item = (&'s 
     let tracked: BTreeMap<_, _> = all.filter(|(name, _)| names.contains(name)).collect();
     servers.iter().map(move |server| {
         let chain = std::iter::successors(Some(server), |server| tracked.get(&server.tracked?).copied());
-        (server, chain.take(TRACKING_DEPTH).last().unwrap_or(server))
+        (server, chain.take(1 + TRACKING_DEPTH).last().unwrap_or(server))
     })
 }
 

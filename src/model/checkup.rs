@@ -10,6 +10,10 @@ use super::{Health, Lack, NameMap, Part, PartState};
 /// recovered. HAProxy checks a server every two seconds by default, and vipd reads the result once a second.
 pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
 
+/// How many of HAProxy's `track` options in a row vipd follows, in the configuration and in the statistics. Real chains
+/// have one or two, so the limit only bounds the work.
+pub const TRACKING_DEPTH: usize = 16;
+
 /// How often HAProxy checks the servers of each backend. A backend is missing if HAProxy's configuration does not tell.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CheckIntervals {

@@ -30,7 +30,7 @@ mod shared_text;
 
 pub use checkup::{
     Backends, CheckIntervals, Checkup, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD,
-    Traffic,
+    TRACKING_DEPTH, Traffic,
 };
 pub use declared::{Declared, DeclaredPart, Lack, Part, PartState, SHORTENED_PORTS};
 pub use disk::{Disk, DiskProblem};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::parse;
+use vipd_model::TRACKING_DEPTH;
 
 #[test]
 fn the_slowest_check_that_shows_a_failure_counts() {
@@ -37,6 +38,14 @@ fn the_slowest_check_that_shows_a_failure_counts() {
         let intervals = parse(&format!("backend app; {lines}")).check_intervals();
         assert_eq!(intervals.failure.get("app").map(Duration::as_millis), millis, "{lines}");
     }
+}
+
+#[test]
+fn the_longest_chain_of_track_is_followed() {
+    let chain: String =
+        (0..TRACKING_DEPTH).map(|n| format!("backend b{n}; server a a:80 track b{}/a; ", n + 1)).collect();
+    let text = format!("{chain}backend b{TRACKING_DEPTH}; server a a:80 check inter 9s");
+    assert_eq!(parse(&text).check_intervals().failure.get("b0"), Some(&Duration::from_secs(9)));
 }
 
 #[test]

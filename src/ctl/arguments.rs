@@ -3,8 +3,8 @@
 use clap::{Parser, Subcommand};
 use vipd_client::Global;
 use vipd_operate::{
-    await_termination, check, doctor, drain, drill, follow, history, in_service, member, pause, rebalance,
-    report, rescue, resume, routes, status, transfer_leader, undrain,
+    await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
+    rescue, routes, status, transfer_leader,
 };
 use vipd_setup::{certs, iam_policy, init, install};
 
@@ -42,10 +42,10 @@ pub(crate) enum Verb {
     Routes(routes::Arguments),
     TransferLeader(transfer_leader::Arguments),
     Drain(drain::Arguments),
-    Undrain(undrain::Arguments),
-    Pause(pause::Arguments),
-    Resume(resume::Arguments),
-    Rebalance(rebalance::Arguments),
+    Undrain(order::Undrain),
+    Pause(order::Pause),
+    Resume(order::Resume),
+    Rebalance(order::Rebalance),
     History(history::Arguments),
     Drill(drill::Arguments),
     Init(Box<init::Arguments>),

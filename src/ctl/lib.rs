@@ -22,8 +22,8 @@ use vipd_cli::error::{Error, Kind};
 use vipd_cli::reader;
 use vipd_client::Client;
 use vipd_operate::{
-    await_termination, check, doctor, drain, drill, follow, history, in_service, member, pause, rebalance,
-    report, rescue, resume, routes, status, transfer_leader, undrain,
+    await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
+    rescue, routes, status, transfer_leader,
 };
 use vipd_setup::{certs, iam_policy, init, install};
 
@@ -64,10 +64,10 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
         Verb::Routes(_) => routes::run(&client()?, output).await,
         Verb::TransferLeader(arguments) => transfer_leader::run(&client()?, output, arguments).await,
         Verb::Drain(arguments) => drain::run(&client()?, output, arguments).await,
-        Verb::Undrain(arguments) => undrain::run(&client()?, output, arguments).await,
-        Verb::Pause(_) => pause::run(&client()?, output).await,
-        Verb::Rebalance(_) => rebalance::run(&client()?, output).await,
-        Verb::Resume(_) => resume::run(&client()?, output).await,
+        Verb::Undrain(arguments) => order::undrain(&client()?, output, &arguments).await,
+        Verb::Pause(_) => order::pause(&client()?, output).await,
+        Verb::Rebalance(_) => order::rebalance(&client()?, output).await,
+        Verb::Resume(_) => order::resume(&client()?, output).await,
         Verb::History(arguments) => history::run(&client()?, output, &arguments).await,
         Verb::Drill(arguments) => drill::run(&client()?, output, arguments).await,
         Verb::Init(arguments) => init::run(&arguments, output),

@@ -53,8 +53,7 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
         return nothing_to_do(client, output, &member).await;
     }
     let words = format!("{member} is drained: it owns nothing until vipctl undrain {member}");
-    let order = Order::Drain.into();
-    let request = OrderRequest { order, member: member.clone(), force, ..OrderRequest::default() };
+    let request = OrderRequest { force, ..order::request(Order::Drain, &member) };
     let session = client.connect(client.deadline()).await?;
     let wait = wait.unwrap_or_else(|| progress::wait_for_routes(session.local.as_ref()));
     let orders =

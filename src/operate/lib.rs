@@ -1,7 +1,8 @@
 //! The commands of vipctl that inspect or operate a running cluster. Each sends requests to a member, prints the response,
 //! and reports the outcome in its exit code.
 //!
-//! Each public module is one command, with its `Arguments` and its `run`. The private modules are what the commands share.
+//! Each public module is one command, with its `Arguments` and its `run`, except that `order` has four small ones.
+//! The private modules are what the commands share.
 
 #![warn(unreachable_pub)]
 
@@ -14,19 +15,15 @@ pub mod follow;
 pub mod history;
 pub mod in_service;
 pub mod member;
-pub mod pause;
-pub mod rebalance;
+pub mod order;
 pub mod report;
 pub mod rescue;
-pub mod resume;
 pub mod routes;
 pub mod status;
 pub mod transfer_leader;
-pub mod undrain;
 
 mod fold;
 mod idle;
 mod moves;
-mod order;
 mod progress;
 mod view;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use vipd_api::proto::{Connection, Member, Move, OrderRequest, Route, Status};
+use vipd_api::proto::{Connection, Member, Move, Route, Status};
 use vipd_api::relay::targets;
 use vipd_api::routes::elastic_ips_move;
 use vipd_cli::error::{Error, Kind};
@@ -46,7 +46,7 @@ pub(super) async fn run(
     let mut signals = Signals::catch()?;
     let drain = Drain { drill, before, member: &member };
     let Err(error) = drain.there_and_back(&mut signals, legs).await else { return Ok(()) };
-    Err(match drain.undrain().await {
+    Err(match drain.insist(Order::Undrain).await {
         Ok(()) => Error { cause: format!("{error}; {member} is undrained"), ..error },
         Err(stuck) => Error {
             kind: stuck.kind,
@@ -140,7 +140,8 @@ impl Drain<'_> {
     /// Drains the member. Returns once the cluster has accepted the drain, although the routes may still be moving.
     async fn drain(&self) -> Result<(), Error> {
         let client = self.drill.client;
-        let Err(error) = order::ask(client, self.request(Order::Drain), Some(DRAIN_WAIT)).await else {
+        let request = order::request(Order::Drain, self.member);
+        let Err(error) = order::ask(client, request, Some(DRAIN_WAIT)).await else {
             return Ok(());
         };
         let view = view::look(client, &mut None).await;
@@ -149,23 +150,15 @@ impl Drain<'_> {
         if is_drained { Ok(()) } else { Err(error) }
     }
 
-    async fn undrain(&self) -> Result<(), Error> {
-        self.insist(Order::Undrain).await
-    }
-
     /// Repeats `order` for a while, because the cluster refuses it during a handover.
     async fn insist(&self, order: Order) -> Result<(), Error> {
         let deadline = Instant::now() + ORDER_WAIT;
         loop {
-            match order::ask(self.drill.client, self.request(order), None).await {
+            match order::ask(self.drill.client, order::request(order, self.member), None).await {
                 Err(_) if Instant::now() < deadline => sleep(STATUS_INTERVAL).await,
                 outcome => return outcome.map(drop),
             }
         }
-    }
-
-    fn request(&self, order: Order) -> OrderRequest {
-        OrderRequest { order: order.into(), member: self.member.to_owned(), ..OrderRequest::default() }
     }
 
     /// Waits for the routes to leave the drained member. Returns the move's results and the cluster's status afterwards.
@@ -194,7 +187,7 @@ impl Drain<'_> {
         let (drill, member) = (self.drill, self.member);
         let clients = Clients::start(&drill.frontend);
         sleep(LEAD_IN).await;
-        self.undrain().await?;
+        self.insist(Order::Undrain).await?;
         // An Elastic IP moves back only after a rebalance.
         if drill.is_elastic_ip {
             self.insist(Order::Rebalance).await?;

@@ -17,6 +17,16 @@ pub enum Output {
     Json,
 }
 
+impl Output {
+    /// Prints a command's result to standard output: either `value` as JSON, or the page that `text` returns.
+    pub fn print(self, value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), Error> {
+        match self {
+            Output::Table => print(&text()),
+            Output::Json => print_json(value),
+        }
+    }
+}
+
 /// Prints to standard output, using colour if it is a terminal.
 pub fn print(text: &str) -> Result<(), Error> {
     let out = std::io::stdout();

@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::new_file::{create, exists};
 
@@ -88,10 +88,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
         })?;
         report.add(cluster, &path, &text);
     }
-    match output {
-        Output::Table => console::print(&report.in_words())?,
-        Output::Json => console::print_json(&report)?,
-    }
+    output.print(&report, || report.in_words())?;
     Ok(ExitCode::SUCCESS)
 }
 

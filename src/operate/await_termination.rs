@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 use vipd_api::notices::read_notice;
 use vipd_api::proto::{Member, Route, Status};
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::duration;
 use vipd_cli::error::Error;
 use vipd_cli::render::clean;
@@ -52,10 +52,8 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     };
     let idle = timeout(arguments.wait, until_idle(client, &member)).await.unwrap_or(Ok(false))?;
     let state = if idle { "no client needs it" } else { "it may still have clients" };
-    match output {
-        Output::Table => console::print(&format!("{} is being terminated, and {state}\n", clean(&member)))?,
-        Output::Json => console::print_json(&Page { member, idle })?,
-    }
+    let page = Page { member, idle };
+    output.print(&page, || format!("{} is being terminated, and {state}\n", clean(&page.member)))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use vipd_api::proto::{HistoryRequest, Move, Status};
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::error::Error;
 use vipd_cli::render::{self, Column, Tone, clean, dash, tone};
 use vipd_client::Client;
@@ -41,10 +41,7 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     for m in &mut moves {
         m.at = moves::time_ms(&m.at);
     }
-    match output {
-        Output::Table => console::print(&(seen_by(session.local.as_ref()) + &page(&moves)))?,
-        Output::Json => console::print_json(&moves)?,
-    }
+    output.print(&moves, || seen_by(session.local.as_ref()) + &page(&moves))?;
     Ok(ExitCode::SUCCESS)
 }
 

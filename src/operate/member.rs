@@ -188,18 +188,10 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
         }
     };
     let members = change(client, request, wait).await?;
-    match output {
-        Output::Table => {
-            let moved = members.last_move.as_ref().map(moves::whole_move);
-            let warnings = warnings(&members);
-            console::print(&format!(
-                "{}{}\n{warnings}",
-                moved.unwrap_or_default(),
-                tone(Tone::Good, &words)
-            ))?;
-        }
-        Output::Json => console::print_json(&members)?,
-    }
+    output.print(&members, || {
+        let moved = members.last_move.as_ref().map_or_default(moves::whole_move);
+        format!("{moved}{}\n{}", tone(Tone::Good, &words), warnings(&members))
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -264,10 +256,7 @@ async fn list(client: &Client, output: Output) -> Result<ExitCode, Error> {
         let why = "this member has no majority: the list may be old; ask another member: --endpoint URL";
         console::complain(&format!("warning: {why}\n"));
     }
-    match output {
-        Output::Table => console::print(&page(&members))?,
-        Output::Json => console::print_json(&members)?,
-    }
+    output.print(&members, || page(&members))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -7,10 +7,10 @@ use serde::Serialize;
 use vipd_api::proto::{Member, Route, Status, VipRoutes};
 use vipd_api::rescue;
 use vipd_api::words::{HealthState, RouteState};
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::error::{Error, Kind};
+use vipd_cli::render;
 use vipd_cli::shell::{in_shell, shell_word};
-use vipd_cli::{json, render};
 use vipd_client::Client;
 use vipd_config::region_of_zone;
 use vipd_runtime::HostPort;
@@ -58,7 +58,7 @@ pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
         status = session.status(deadline).await?;
     }
     let page = if status.has_quorum() { for_the_owner(&status)? } else { for_the_survivor(&status)? };
-    console::print(&if output == Output::Json { json::pretty(&page)? } else { script(&page) })?;
+    output.print(&page, || script(&page))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::error::Error;
 use vipd_client::Client;
 
@@ -23,11 +23,7 @@ pub struct Arguments {}
 
 pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let view = view::look(client, &mut None).await?;
-    match output {
-        Output::Table => {
-            console::print(&(page::route_table(&view.status) + &page::route_errors(&view.status, &[])))?
-        }
-        Output::Json => console::print_json(&view.status.vips)?,
-    }
+    let status = &view.status;
+    output.print(&status.vips, || page::route_table(status) + &page::route_errors(status, &[]))?;
     Ok(view.finish(output))
 }

@@ -7,9 +7,9 @@ use clap::Args;
 use serde::Serialize;
 use vipd_api::proto::{Move, Right, TransferLeaderRequest, TransferLeaderResponse};
 use vipd_cli::console::{self, Output};
+use vipd_cli::duration;
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::render::{self, Tone, tone};
-use vipd_cli::{duration, json};
 use vipd_client::Client;
 use vipd_model::millis;
 
@@ -60,24 +60,12 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
         let next = "see vipctl history -n 1";
         Error::new(Kind::Failed, format!("{}: answered without a move", session.endpoint), next)
     })?;
-    match output {
-        Output::Table if arguments.dry_run => {
-            console::print(&would(&last_move, &answer))?;
-        }
-        Output::Table => console::print(&moves::whole_move(&last_move))?,
-        Output::Json if arguments.dry_run => {
-            let (rights, not_asked) = (&answer.rights, &answer.not_asked);
-            console::print(&json::pretty(&Would {
-                last_move: &last_move,
-                dry_run: answer.dry_run,
-                rights,
-                not_asked,
-                warnings: &answer.warnings,
-            })?)?;
-        }
-        Output::Json => console::print_json(&last_move)?,
-    }
-    if !arguments.dry_run {
+    if arguments.dry_run {
+        let TransferLeaderResponse { dry_run, rights, not_asked, warnings, .. } = &answer;
+        let page = Would { last_move: &last_move, dry_run: *dry_run, rights, not_asked, warnings };
+        output.print(&page, || would(&page))?;
+    } else {
+        output.print(&last_move, || moves::whole_move(&last_move))?;
         console::warn(&answer.warnings);
     }
     Ok(ExitCode::SUCCESS)
@@ -94,8 +82,8 @@ struct Would<'a> {
     warnings: &'a [String],
 }
 
-fn would(m: &Move, answer: &TransferLeaderResponse) -> String {
-    let TransferLeaderResponse { rights, not_asked, warnings, .. } = answer;
+fn would(page: &Would<'_>) -> String {
+    let &Would { last_move: m, rights, not_asked, warnings, .. } = page;
     let mut text = format!("would move: {}\n", moves::move_in_words(m));
     for right in rights {
         let table = render::clean(&right.route_table);

@@ -9,7 +9,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use vipd_api::proto::{HistoryRequest, Move};
-use vipd_cli::console::{self, Output};
 use vipd_cli::error::Error;
 use vipd_cli::render::{self, Column};
 use vipd_client::Client;
@@ -119,10 +118,7 @@ pub(super) async fn run(drill: &Drill<'_>, time: Duration) -> Result<ExitCode, E
         moves,
         moves_unknown,
     };
-    match drill.output {
-        Output::Json => console::print_json(&page)?,
-        Output::Table => console::print(&(timeline(&page) + &summary(&page)))?,
-    }
+    drill.output.print(&page, || timeline(&page) + &summary(&page))?;
     Ok(if page.gaps.is_empty() && page.breaks.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

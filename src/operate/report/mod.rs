@@ -25,9 +25,9 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 use tower::BoxError;
-use vipd_cli::console::{self, Output};
+use vipd_cli::console;
 use vipd_cli::error::{Error, Kind};
-use vipd_cli::{json, new_file, render};
+use vipd_cli::{new_file, render};
 use vipd_client::Global;
 use vipd_config::Config;
 use vipd_runtime::causes;
@@ -131,13 +131,12 @@ pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Err
     }
     new_file::create(&path, &archive, 0o600)?;
     let page = Page { archive: path, incomplete };
-    console::print(&match global.output {
-        Output::Json => json::pretty(&page)?,
-        Output::Table => format!(
+    global.output.print(&page, || {
+        format!(
             "wrote {}. Look through it before you publish it: it names your hosts, addresses and AWS ids, and vipctl \
              removes only the secrets that it recognizes\n",
             render::clean(&page.archive.to_string_lossy())
-        ),
+        )
     })?;
     Ok(ExitCode::SUCCESS)
 }

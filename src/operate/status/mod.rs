@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use vipd_api::verdict::Verdict;
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::error::Error;
 use vipd_client::Client;
 
@@ -55,10 +55,7 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
         return watch::run(client, output).await;
     }
     let view = view::look(client, &mut None).await?;
-    match output {
-        Output::Table => console::print(&page::text(&view.status))?,
-        Output::Json => console::print_json(&view.status)?,
-    }
+    output.print(&view.status, || page::text(&view.status))?;
     let code = view.finish(output);
     let is_outage = Verdict::of(&view.status).are_served() == Some(false);
     Ok(if code == ExitCode::SUCCESS && is_outage { ExitCode::from(OUTAGE_EXIT_CODE) } else { code })

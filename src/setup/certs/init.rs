@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose, SanType};
 use serde::Serialize;
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::error::Error;
 use vipd_model::{Name, WallMs};
 
@@ -75,15 +75,14 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         ca,
         key: ca_key,
     };
-    match output {
-        Output::Json => console::print_json(&made)?,
-        Output::Table => console::print(&format!(
+    output.print(&made, || {
+        format!(
             "{}  the CA of cluster {}, until {}: for every member and operator\n{}  its key: keep it on no member\n",
             made.ca.display(),
             made.cluster,
             made.expires,
             made.key.display(),
-        ))?,
-    }
+        )
+    })?;
     Ok(ExitCode::SUCCESS)
 }

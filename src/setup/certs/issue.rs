@@ -110,16 +110,15 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         expires: pair.until.rfc3339(),
         days: days_left(pair.until),
     };
-    match output {
-        Output::Json => console::print_json(&issued)?,
-        Output::Table => console::print(&format!(
+    output.print(&issued, || {
+        format!(
             "{}  {}, until {}\n{}  its key: for {} alone\n",
             issued.cert.display(),
             issued.identity,
             issued.expires,
             issued.key.display(),
             issued.name,
-        ))?,
-    }
+        )
+    })?;
     Ok(ExitCode::SUCCESS)
 }

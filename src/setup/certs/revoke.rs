@@ -9,10 +9,10 @@ use clap::Args;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use serde::Serialize;
 use vipd_cli::cluster_dir::has_run_in;
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::shell::shell_word;
-use vipd_cli::{json, new_file, render};
+use vipd_cli::{new_file, render};
 use vipd_runtime::clock::wall;
 use vipd_transport::tls::{Revoked, describe, describe_lists, revoked};
 
@@ -78,7 +78,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         certificates: all.len(),
         warnings: overlooked.iter().map(warning).collect(),
     };
-    console::print(&if output == Output::Json { json::pretty(&list)? } else { summary(&list, dir) })?;
+    output.print(&list, || summary(&list, dir))?;
     Ok(ExitCode::SUCCESS)
 }
 

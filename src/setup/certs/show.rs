@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::render::{self, Column, Tone, clean, dash, tone};
 use vipd_transport::tls::{Described, DescribedList, Identity, Lifetime, describe, describe_lists};
@@ -67,10 +67,7 @@ pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     for file in &arguments.files {
         all.extend(read(file)?);
     }
-    match output {
-        Output::Json => console::print_json(&all)?,
-        Output::Table => console::print(&table(&all))?,
-    }
+    output.print(&all, || table(&all))?;
     Ok(ExitCode::SUCCESS)
 }
 

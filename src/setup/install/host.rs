@@ -165,8 +165,7 @@ pub(super) enum Unit {
 }
 
 pub(super) fn unit() -> Unit {
-    match run("systemctl", &["show", "--property=ActiveState", "--value", "vipd"]).unwrap_or_default().trim()
-    {
+    match systemctl(&["show", "--property=ActiveState", "--value", "vipd"]).unwrap_or_default().trim() {
         "active" | "reloading" => Unit::Running,
         "activating" => Unit::Starting,
         _ => Unit::Stopped,
@@ -179,9 +178,9 @@ pub(super) fn activate(verb: &'static str) -> Result<(), Error> {
         // As in the unit's own check, this variable says that vipd runs and needs nothing new from the host.
         let main_pid = (verb == "reload").then_some(("MAINPID", "0"));
         output_of(Command::new("vipd").arg("--check").envs(main_pid))?;
-        run("systemctl", &["daemon-reload"])?;
+        systemctl(&["daemon-reload"])?;
         start(verb)?;
-        run("systemctl", &["enable", "vipd"]).map(drop)
+        systemctl(&["enable", "vipd"]).map(drop)
     };
     steps().map_err(|why| {
         Error::new(
@@ -194,11 +193,10 @@ pub(super) fn activate(verb: &'static str) -> Result<(), Error> {
 
 /// Runs `systemctl VERB vipd`. Fails as soon as a new vipd says that it cannot start, which is seconds before its second try.
 fn start(verb: &'static str) -> Result<(), String> {
-    let show =
-        || run("systemctl", &["show", "--property=InvocationID,StatusText", "vipd"]).unwrap_or_default();
+    let show = || systemctl(&["show", "--property=InvocationID,StatusText", "vipd"]).unwrap_or_default();
     let before = show();
     let (done, result) = mpsc::channel();
-    std::thread::spawn(move || done.send(run("systemctl", &[verb, "vipd"])));
+    std::thread::spawn(move || done.send(systemctl(&[verb, "vipd"])));
     loop {
         match result.recv_timeout(STATUS_INTERVAL) {
             Err(RecvTimeoutError::Timeout) => {}
@@ -219,18 +217,18 @@ fn start(verb: &'static str) -> Result<(), String> {
 pub(super) fn restore(before: Unit) {
     // A vipd that could not start may not have exited yet.
     if before == Unit::Stopped || unit() != Unit::Running {
-        let _ = run("systemctl", &["stop", "vipd"]);
+        let _ = systemctl(&["stop", "vipd"]);
     }
-    let _ = run("systemctl", &["reset-failed", "vipd"]);
+    let _ = systemctl(&["reset-failed", "vipd"]);
     let _ = match before {
-        Unit::Running => run("systemctl", &["start", "vipd"]),
-        Unit::Starting => run("systemctl", &["start", "--no-block", "vipd"]),
+        Unit::Running => systemctl(&["start", "vipd"]),
+        Unit::Starting => systemctl(&["start", "--no-block", "vipd"]),
         Unit::Stopped => return,
     };
 }
 
-fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
-    output_of(Command::new(program).args(arguments))
+fn systemctl(arguments: &[&str]) -> Result<String, String> {
+    output_of(Command::new("systemctl").args(arguments))
 }
 
 /// Runs `command`, and returns its standard output or an error message.

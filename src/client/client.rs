@@ -235,9 +235,7 @@ impl Session {
         let call = self.admin.order(request);
         answer(deadline, call).await.map_err(|none| none.of_a_change(&self.endpoint))
     }
-}
 
-impl Session {
     /// The members of the cluster.
     pub async fn members(&mut self, request: MembersRequest, deadline: Instant) -> Result<Members, Error> {
         let call = self.admin.change_members(request);

@@ -18,17 +18,15 @@ pub(crate) fn error_of(endpoint: impl Display, status: &tonic::Status) -> Error 
         "" => format!("{endpoint}: {}", status.code()),
         message => format!("{endpoint}: {message}"),
     };
-    if status.code() == Code::Unavailable {
-        return Error::new(Kind::Unreachable, said, "ask another member: --endpoint URL");
-    }
-    if status.code() == Code::DeadlineExceeded {
-        return Error::new(Kind::NoQuorum, said, "see vipctl status, or allow more --timeout");
-    }
-    if status.code() == Code::Unimplemented {
-        let next = "compare vipctl --version with the version that vipctl status shows";
-        return Error::new(Kind::Failed, said, next);
-    }
-    Error::new(Kind::Failed, said, "see the member's log")
+    let (kind, next) = match status.code() {
+        Code::Unavailable => (Kind::Unreachable, "ask another member: --endpoint URL"),
+        Code::DeadlineExceeded => (Kind::NoQuorum, "see vipctl status, or allow more --timeout"),
+        Code::Unimplemented => {
+            (Kind::Failed, "compare vipctl --version with the version that vipctl status shows")
+        }
+        _ => (Kind::Failed, "see the member's log"),
+    };
+    Error::new(kind, said, next)
 }
 
 fn kind_of(text: &str) -> Kind {

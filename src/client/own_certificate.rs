@@ -7,15 +7,14 @@ use vipd_cli::cluster_dir::has_run_in;
 use vipd_cli::console;
 use vipd_cli::shell::shell_word;
 use vipd_runtime::clock;
-use vipd_transport::tls::{Credentials, Identity, Lifetime};
+use vipd_transport::tls::{Credentials, Identity};
 
 const WARNING_DAYS: i64 = 14;
 
 /// Warns only once, although a command may connect many times.
 pub(crate) fn warn_of_expiry(credentials: &Credentials, file: &Path) {
     static WARNED: Once = Once::new();
-    let (from, until) = credentials.validity();
-    let lifetime = Lifetime { from, until };
+    let lifetime = credentials.lifetime();
     let now = clock::wall();
     if lifetime.seconds_left(now) > WARNING_DAYS * 86_400 {
         return;

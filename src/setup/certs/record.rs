@@ -79,13 +79,10 @@ impl Certificate {
         let identity = fields.next()?.to_owned();
         let bytes = fields.next()?.split(':').map(|byte| u8::from_str_radix(byte, 16).ok());
         let serial = bytes.collect::<Option<_>>()?;
-        let lifetime = Lifetime { from: parse_time(fields.next()?)?, until: parse_time(fields.next()?)? };
-        Some(Self { identity, serial, lifetime, issuer: fields.next()?.to_owned() })
+        let from = WallMs::of_rfc3339(fields.next()?)?;
+        let until = WallMs::of_rfc3339(fields.next()?)?;
+        Some(Self { identity, serial, lifetime: Lifetime { from, until }, issuer: fields.next()?.to_owned() })
     }
-}
-
-fn parse_time(text: &str) -> Option<WallMs> {
-    text.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok().map(WallMs)
 }
 
 pub(crate) struct Record {

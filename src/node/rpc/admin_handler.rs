@@ -63,6 +63,11 @@ impl Failure {
         )
     }
 
+    fn unsupported(what: &str) -> Self {
+        let next = "compare vipctl --version with the version that vipctl status shows";
+        Self::new(FailureKind::Usage, format!("this vipd does not know that {what}"), next)
+    }
+
     fn stopping() -> Self {
         Self::new(FailureKind::Failed, "this member is stopping", "ask another member")
     }
@@ -130,10 +135,6 @@ fn wait(wait_ms: u64) -> Duration {
     }
 }
 
-fn while_paused(force: bool) -> WhilePaused {
-    if force { WhilePaused::Move } else { WhilePaused::Refuse }
-}
-
 fn member(text: &str) -> Result<Name, Failure> {
     text.parse().map_err(|e| {
         Failure::new(
@@ -152,11 +153,7 @@ fn ordered(request: &proto::OrderRequest) -> Result<Requested, Failure> {
         Order::Pause => Ok(Requested::Order(Directive::Pause)),
         Order::Resume => Ok(Requested::Order(Directive::Resume)),
         Order::Rebalance => Ok(Requested::Rebalance),
-        Order::Unspecified => Err(Failure::new(
-            FailureKind::Usage,
-            "this vipd does not know that order",
-            "compare vipctl --version with the version that vipctl status shows",
-        )),
+        Order::Unspecified => Err(Failure::unsupported("order")),
     }
 }
 
@@ -227,13 +224,7 @@ fn member_change(request: &proto::MembersRequest) -> Result<Option<MemberChange>
             let (old, new) = (member(&request.member)?, newcomer(request.newcomer.as_ref(), next)?);
             MemberChange::Replace { old, new }
         }
-        Change::Unspecified => {
-            return Err(Failure::new(
-                FailureKind::Usage,
-                "this vipd does not know that change of the members",
-                "compare vipctl --version with the version that vipctl status shows",
-            ));
-        }
+        Change::Unspecified => return Err(Failure::unsupported("change of the members")),
     }))
 }
 
@@ -379,14 +370,14 @@ impl AdminHandler {
 
     /// Sends a request to this member's engine. With `force`, the VIP may move even if the cluster is paused, and
     /// even to a member that would serve the clients worse.
-    async fn request(
-        &self,
-        what: Requested,
-        force: bool,
-        wait_ms: u64,
-    ) -> Result<Result<Answer, Refusal>, Failure> {
-        let (while_paused, wait) = (while_paused(force), wait(wait_ms));
-        self.ask(|reply| Query::Request { what, while_paused, is_forced: force, wait, reply }).await
+    async fn request(&self, what: Requested, force: bool, wait_ms: u64) -> Result<Answer, Undone> {
+        let while_paused = if force { WhilePaused::Move } else { WhilePaused::Refuse };
+        let wait = wait(wait_ms);
+        match self.ask(|reply| Query::Request { what, while_paused, is_forced: force, wait, reply }).await? {
+            Ok(answer) => Ok(answer),
+            Err(Refusal::NotLeader) => Err(Undone::NotLeader),
+            Err(refusal) => Err(Undone::Failed(Failure::from(&refusal))),
+        }
     }
 
     /// Delegates a request to the leader, and returns its answer.
@@ -437,8 +428,7 @@ impl AdminHandler {
     ) -> Result<proto::TransferLeaderResponse, Failure> {
         match self.transfer_here(&request).await {
             Err(Undone::NotLeader) => {}
-            Err(Undone::Failed(failure)) => return Err(failure),
-            Ok(response) => return Ok(response),
+            result => return result.map_err(Failure::from),
         }
         let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
         match self.delegate(raft::Verb::Transfer(request), deadline).await? {
@@ -463,8 +453,7 @@ impl AdminHandler {
     async fn order_at_leader(&self, request: proto::OrderRequest) -> Result<proto::StandingOrders, Failure> {
         match self.order_here(&request).await {
             Err(Undone::NotLeader) => {}
-            Err(Undone::Failed(failure)) => return Err(failure),
-            Ok(response) => return Ok(response),
+            result => return result.map_err(Failure::from),
         }
         let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
         match self.delegate(raft::Verb::Order(request), deadline).await? {
@@ -489,8 +478,7 @@ impl AdminHandler {
             // removal itself to the new leader.
             (Ok(Here::HandedOver(moved)), _) => moved,
             (Err(Undone::NotLeader), Asked::ByAnOperator) => None,
-            (Err(Undone::NotLeader), Asked::ByAMember) => return Err(Failure::no_leader()),
-            (Err(Undone::Failed(failure)), _) => return Err(failure),
+            (Err(undone), _) => return Err(undone.into()),
         };
         let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
         match self.delegate(raft::Verb::Members(request), deadline).await? {
@@ -502,13 +490,10 @@ impl AdminHandler {
     }
 
     async fn members_here(&self, request: &proto::MembersRequest) -> Result<Here, Undone> {
-        if let Some(what) = member_change(request)? {
-            let what = Requested::Members(what);
-            match self.request(what, request.force, request.wait_ms).await? {
-                Ok(Answer::Moved(epoch)) => return Ok(Here::HandedOver(self.made(epoch).await?)),
-                Ok(Answer::Kept | Answer::Would { .. }) => {}
-                Err(Refusal::NotLeader) => return Err(Undone::NotLeader),
-                Err(refusal) => return Err(Undone::Failed(Failure::from(&refusal))),
+        if let Some(change) = member_change(request)? {
+            match self.request(Requested::Members(change), request.force, request.wait_ms).await? {
+                Answer::Moved(epoch) => return Ok(Here::HandedOver(self.made(epoch).await?)),
+                Answer::Kept | Answer::Would { .. } => {}
             }
         }
         let status = self.status(request.change() != proto::members_request::Change::List).await?;
@@ -526,10 +511,8 @@ impl AdminHandler {
         // member is no longer the owner.
         let before = self.ask(Query::Status).await?;
         let last_move = match self.request(what, request.force, request.wait_ms).await? {
-            Ok(Answer::Moved(epoch)) => self.made(epoch).await?,
-            Ok(Answer::Kept | Answer::Would { .. }) => None,
-            Err(Refusal::NotLeader) => return Err(Undone::NotLeader),
-            Err(refusal) => return Err(Undone::Failed(Failure::from(&refusal))),
+            Answer::Moved(epoch) => self.made(epoch).await?,
+            Answer::Kept | Answer::Would { .. } => None,
         };
         let status = self.ask(Query::Status).await?;
         let is_drain = request.order() == proto::order_request::Order::Drain;
@@ -560,16 +543,15 @@ impl AdminHandler {
             by: RequestedBy::Operator,
         };
         let before = self.ask(Query::Status).await?;
-        let answer = self.request(what, request.force, request.wait_ms).await?;
-        match answer {
-            Ok(Answer::Moved(epoch)) => {
+        match self.request(what, request.force, request.wait_ms).await? {
+            Answer::Moved(epoch) => {
                 let last_move = self.made(epoch).await?;
                 let warnings = backups::on_moves(&before, &self.ask(Query::Status).await?);
                 Ok(proto::TransferLeaderResponse { last_move, warnings, ..Default::default() })
             }
             // The engine never returns `Kept` for a transfer request.
-            Ok(Answer::Kept) => Ok(proto::TransferLeaderResponse::default()),
-            Ok(Answer::Would { from, to }) => {
+            Answer::Kept => Ok(proto::TransferLeaderResponse::default()),
+            Answer::Would { from, to } => {
                 let would = proto::Move {
                     kind: "switchover".to_owned(),
                     from: from.map(|n| n.to_string()),
@@ -588,8 +570,6 @@ impl AdminHandler {
                 let last_move = Some(would);
                 Ok(proto::TransferLeaderResponse { last_move, dry_run: true, rights, not_asked, warnings })
             }
-            Err(Refusal::NotLeader) => Err(Undone::NotLeader),
-            Err(refusal) => Err(Undone::Failed(Failure::from(&refusal))),
         }
     }
 
@@ -601,42 +581,26 @@ impl AdminHandler {
         }
         // Keep the original caller's identity, in case this member has to delegate the rest of the request to a new
         // leader.
-        Self { who: Arc::new(delegated.who), ..self.clone() }.carry_out(delegated.verb).await
+        let handler = Self { who: Arc::new(delegated.who), ..self.clone() };
+        handler.carry_out(delegated.verb).await.unwrap_or_else(|failure| raft::Answer::Failure(failure.0))
     }
 
-    async fn carry_out(&self, verb: raft::Verb) -> raft::Answer {
-        match verb {
-            raft::Verb::Status(_) => match self.status(true).await {
-                Ok(status) => raft::Answer::Status(status),
-                Err(Failure(failure)) => raft::Answer::Failure(failure),
-            },
-            raft::Verb::Examine(_) => match self.examine().await {
-                Ok(findings) => raft::Answer::Findings(findings),
-                Err(Failure(failure)) => raft::Answer::Failure(failure),
-            },
-            raft::Verb::FindConnection(connection) => match self.find_own_connection(&connection).await {
-                Ok(holder) => raft::Answer::ConnectionHolder(holder),
-                Err(Failure(failure)) => raft::Answer::Failure(failure),
-            },
-            raft::Verb::RevocationList(request) => {
-                let answer = self.credentials.as_ref().map(|credentials| credentials.answer(&request));
-                raft::Answer::RevocationList(answer.unwrap_or_default())
+    async fn carry_out(&self, verb: raft::Verb) -> Result<raft::Answer, Failure> {
+        use raft::{Answer, Verb};
+        Ok(match verb {
+            Verb::Status(_) => Answer::Status(self.status(true).await?),
+            Verb::Examine(_) => Answer::Findings(self.examine().await?),
+            Verb::FindConnection(wanted) => {
+                Answer::ConnectionHolder(self.find_own_connection(&wanted).await?)
             }
-            raft::Verb::Transfer(request) => match self.transfer_here(&request).await {
-                Ok(response) => raft::Answer::Transfer(response),
-                Err(Undone::NotLeader) => raft::Answer::Failure(Failure::no_leader().0),
-                Err(Undone::Failed(Failure(failure))) => raft::Answer::Failure(failure),
-            },
-            raft::Verb::Order(request) => match self.order_here(&request).await {
-                Ok(orders) => raft::Answer::Orders(orders),
-                Err(Undone::NotLeader) => raft::Answer::Failure(Failure::no_leader().0),
-                Err(Undone::Failed(Failure(failure))) => raft::Answer::Failure(failure),
-            },
-            raft::Verb::Members(request) => match self.members_for(request, Asked::ByAMember).await {
-                Ok(members) => raft::Answer::Members(members),
-                Err(Failure(failure)) => raft::Answer::Failure(failure),
-            },
-        }
+            Verb::RevocationList(request) => {
+                let lists = self.credentials.as_ref().map(|credentials| credentials.answer(&request));
+                Answer::RevocationList(lists.unwrap_or_default())
+            }
+            Verb::Transfer(request) => Answer::Transfer(self.transfer_here(&request).await?),
+            Verb::Order(request) => Answer::Orders(self.order_here(&request).await?),
+            Verb::Members(request) => Answer::Members(self.members_for(request, Asked::ByAMember).await?),
+        })
     }
 }
 
@@ -664,5 +628,14 @@ enum Undone {
 impl From<Failure> for Undone {
     fn from(failure: Failure) -> Self {
         Undone::Failed(failure)
+    }
+}
+
+impl From<Undone> for Failure {
+    fn from(undone: Undone) -> Self {
+        match undone {
+            Undone::NotLeader => Failure::no_leader(),
+            Undone::Failed(failure) => failure,
+        }
     }
 }

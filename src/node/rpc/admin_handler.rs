@@ -315,21 +315,23 @@ impl AdminHandler {
     pub async fn doctor(&self) -> Result<proto::Diagnosis, Failure> {
         let consensus = self.consensus.borrow().clone();
         let Some(consensus) = consensus else { return Ok(self.examiner()?.examine_alone().await) };
-        let others = consensus.others().into_iter().map(|name| {
-            let consensus = consensus.clone();
-            async move {
-                let verb = raft::Verb::Examine(proto::ExamineRequest {});
-                match consensus.ask(&name, verb, &self.who, EXAMINATION_TIMEOUT).await {
-                    Ok(raft::Answer::Findings(answer)) => Some(answer),
-                    Ok(_) | Err(_) => None,
-                }
-            }
-        });
-        let (mine, others) = tokio::join!(self.examine(), join_all(others));
+        let verb = raft::Verb::Examine(proto::ExamineRequest {});
+        let (mine, answers) = tokio::join!(self.examine(), self.ask_others(&consensus, verb));
         let status = self.status(false).await?;
-        let all = others.into_iter().flatten().chain([mine?]);
-        let examined = all.map(|answer| (answer.member.clone(), answer)).collect();
+        let others = answers.into_iter().filter_map(|answer| match answer {
+            raft::Answer::Findings(findings) => Some(findings),
+            _ => None,
+        });
+        let examined = others.chain([mine?]).map(|findings| (findings.member.clone(), findings)).collect();
         Ok(self.examiner()?.diagnose(&status, examined))
+    }
+
+    /// Sends `verb` to all other members at once, and returns the answers that arrive in time.
+    async fn ask_others(&self, consensus: &Consensus, verb: raft::Verb) -> Vec<raft::Answer> {
+        let others = consensus.others();
+        let calls =
+            others.iter().map(|name| consensus.ask(name, verb.clone(), &self.who, EXAMINATION_TIMEOUT));
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
     async fn examine(&self) -> Result<proto::Findings, Failure> {

@@ -2,13 +2,11 @@
 
 use std::net::SocketAddr;
 
-use futures_util::future::join_all;
-
-use super::{AdminHandler, EXAMINATION_TIMEOUT, Failure, Query};
+use super::{AdminHandler, Failure, Query};
 use vipd_api::proto::{Connection, ConnectionHolder};
 use vipd_api::words::FailureKind;
-use vipd_model::{Name, truncate};
-use vipd_raft::{Answer, Consensus, Verb};
+use vipd_model::truncate;
+use vipd_raft::{Answer, Verb};
 
 impl AdminHandler {
     /// Asks every member.
@@ -16,25 +14,12 @@ impl AdminHandler {
         let own = self.find_own_connection(&connection).await?;
         let consensus = self.consensus.borrow().clone();
         let (None, Some(consensus)) = (&own.member, consensus) else { return Ok(own) };
-        let others = consensus.others();
-        let answers =
-            join_all(others.iter().map(|name| self.ask_member(&consensus, name, &connection))).await;
-        Ok(ConnectionHolder { member: answers.into_iter().flatten().next() })
-    }
-
-    async fn ask_member(
-        &self,
-        consensus: &Consensus,
-        name: &Name,
-        connection: &Connection,
-    ) -> Option<String> {
-        match consensus
-            .ask(name, Verb::FindConnection(connection.clone()), &self.who, EXAMINATION_TIMEOUT)
-            .await
-        {
-            Ok(Answer::ConnectionHolder(holder)) => holder.member,
-            Ok(_) | Err(_) => None,
-        }
+        let answers = self.ask_others(&consensus, Verb::FindConnection(connection)).await;
+        let member = answers.into_iter().find_map(|answer| match answer {
+            Answer::ConnectionHolder(holder) => holder.member,
+            _ => None,
+        });
+        Ok(ConnectionHolder { member })
     }
 
     pub(super) async fn find_own_connection(

@@ -14,5 +14,3 @@ pub mod http;
 pub mod listen;
 mod recent;
 pub mod status;
-
-pub use vipd_api::{config_drift, words};

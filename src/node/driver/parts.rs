@@ -52,9 +52,7 @@ impl Parts {
     fn due_lines(&mut self, now: Time, declared: &Declared) -> Vec<Line> {
         // A part's first line is its first known state.
         for entry in declared.iter().filter(|entry| entry.state != PartState::Unknown) {
-            if !self.states.contains_key(&entry.part) {
-                self.states.insert(entry.part.clone(), ChangeLog::default());
-            }
+            self.states.entry(entry.part.clone()).or_default();
         }
         let mut lines: Vec<Line> = Vec::new();
         for (part, log) in &mut self.states {

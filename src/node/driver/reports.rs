@@ -9,7 +9,6 @@ use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_engine::decide::{Event, Peer};
-use vipd_model::Name;
 use vipd_runtime::clock;
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
@@ -17,16 +16,12 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     pub(super) fn peers(&mut self) -> Vec<Event> {
         let now = clock::now();
         let mut changed = Vec::new();
-        let gone = |name: &&Name| !self.heard.contains_key(*name);
-        for name in self.last_reports.keys().filter(gone).cloned().collect::<Vec<_>>() {
-            // The member has exited or left the cluster. Forget its report, because another member may join under the
-            // same name.
-            if let Some(last) = self.last_reports.remove(&name) {
-                let certificate_serial = last.wire.certificate_serial.clone();
-                self.exits.insert(name.clone(), LastExit { at: now, certificate_serial });
-                changed
-                    .push(Event::Peer(name, Peer { reachable: false, has_exited: true, ..last.report.peer }));
-            }
+        // These members have exited or left the cluster. Forget their reports, because another member may join under
+        // the same name.
+        for (name, last) in self.last_reports.extract_if(.., |name, _| !self.heard.contains_key(name)) {
+            let certificate_serial = last.wire.certificate_serial.clone();
+            self.exits.insert(name.clone(), LastExit { at: now, certificate_serial });
+            changed.push(Event::Peer(name, Peer { reachable: false, has_exited: true, ..last.report.peer }));
         }
         for (name, (at, wire)) in &self.heard {
             let reachable = now.since(*at) < REPORT_TIMEOUT;

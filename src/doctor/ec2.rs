@@ -18,7 +18,7 @@ const TABLES: &str = "route-tables";
 const ENI: &str = "source-dest-check";
 const PERMISSION: &str = "permission";
 
-const FIX_NAMED: &str = "fix the named problem; vipctl iam-policy prints all that the role needs";
+pub(crate) const FIX_NAMED: &str = "fix the named problem; vipctl iam-policy prints all that the role needs";
 
 /// The responses from EC2. Errors are kept, because they are reported as findings too.
 pub struct Seen {
@@ -328,9 +328,7 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
             "set aws.eni, or switch IMDSv2 on (in a container with a hop limit of 2)",
         );
     };
-    let off = format!(
-        "aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check"
-    );
+    let off = turn_check_off(eni);
     match &seen.interface {
         None => Finding::new(
             Level::Warn,
@@ -379,6 +377,10 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
     }
 }
 
+fn turn_check_off(eni: &EniId) -> String {
+    format!("aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check")
+}
+
 fn check_is_on(setting: SourceDestCheck, eni: &EniId, off: String) -> Finding {
     let finding = |result: &str| {
         let why = format!("EC2 drops what is sent from or to the VIP{result}");
@@ -404,15 +406,16 @@ fn way_back(seen: &Seen) -> Option<Finding> {
     if !other.source_dest_check {
         return Some(Finding::ok(ENI, format!("off, on {eni} ({name}), by which this host answers")));
     }
-    Some(Finding::new(
-        Level::Fail,
-        ENI,
-        format!("the source/dest check of {eni} is on, and this host responds through it ({name})"),
-        "EC2 drops the answers that come from the VIP: clients get none from this member",
-        format!(
-            "aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check"
-        ),
-    ).blocking(Blocked::Vips))
+    Some(
+        Finding::new(
+            Level::Fail,
+            ENI,
+            format!("the source/dest check of {eni} is on, and this host responds through it ({name})"),
+            "EC2 drops the answers that come from the VIP: clients get none from this member",
+            turn_check_off(eni),
+        )
+        .blocking(Blocked::Vips),
+    )
 }
 
 /// Warns if forwarded packets and routed packets arrive on different interfaces. Forwarded packets arrive on the
@@ -448,41 +451,24 @@ fn clock(seen: &Seen) -> Finding {
             "see what keeps EC2 from answering; timedatectl",
         );
     };
-    let how = format!("EC2's clock is {ahead} s ahead of this host's");
     let service = seen.time_service.map_or("no time service is seen".to_owned(), |s| format!("{s} runs"));
-    match (ahead.unsigned_abs(), seen.time_service) {
+    let mut found = format!("EC2's clock is {ahead} s ahead of this host's; {service}");
+    let (level, why) = match ahead.unsigned_abs() {
         // This clock skew is only a warning, because vipd learns EC2's time from a response and uses it to sign later
         // requests.
-        (off, _) if off > 240 && seen.tables.is_ok() => Finding::new(
-            Level::Warn,
-            check,
-            format!("{how}; {service}; EC2 answers, since vipd signs its requests by EC2's time"),
-            "EC2 refuses the first request after each start, and the times in the log are wrong",
-            mend,
-        ),
-        (off, _) if off > 240 => Finding::new(
-            Level::Fail,
-            check,
-            format!("{how}; {service}"),
-            "EC2 refuses requests whose time is more than five minutes off",
-            mend,
-        ),
-        (off, _) if off > 5 => Finding::new(
-            Level::Warn,
-            check,
-            format!("{how}; {service}"),
-            "at five minutes EC2 refuses requests",
-            mend,
-        ),
-        (_, None) => Finding::new(
-            Level::Warn,
-            check,
-            format!("{how}; {service}"),
-            "a clock that nothing corrects drifts away",
-            mend,
-        ),
-        (_, Some(_)) => Finding::ok(check, format!("{how}; {service}")),
-    }
+        off if off > 240 && seen.tables.is_ok() => {
+            found += "; EC2 answers, since vipd signs its requests by EC2's time";
+            (
+                Level::Warn,
+                "EC2 refuses the first request after each start, and the times in the log are wrong",
+            )
+        }
+        off if off > 240 => (Level::Fail, "EC2 refuses requests whose time is more than five minutes off"),
+        off if off > 5 => (Level::Warn, "at five minutes EC2 refuses requests"),
+        _ if seen.time_service.is_none() => (Level::Warn, "a clock that nothing corrects drifts away"),
+        _ => return Finding::ok(check, found),
+    };
+    Finding::new(level, check, found, why, mend)
 }
 
 /// Builds the problem to report when EC2 denies `action`. `on` names the affected resources. The suggested fix depends
@@ -564,12 +550,11 @@ pub fn permissions(
                 let denial = denial("CreateRoute", id, &error.explain());
                 all.push(Finding::from_problem(Level::Fail, PERMISSION, &denial, "aws.create_missing is on"));
             }
-            Ok(()) => all.push(Finding::ok(PERMISSION, format!("ec2:CreateRoute is allowed on {id}"))),
-            Err(error) if error.says_route_exists() => {
-                all.push(Finding::ok(PERMISSION, format!("ec2:CreateRoute is allowed on {id}")));
-            }
             // Any other EC2 error is already reported by another finding.
-            Err(_) => {}
+            Err(error) if !error.says_route_exists() => {}
+            Ok(()) | Err(_) => {
+                all.push(Finding::ok(PERMISSION, format!("ec2:CreateRoute is allowed on {id}")))
+            }
         }
     }
     all

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
+use super::ec2::FIX_NAMED;
 use vipd_cloud::inspect::{Inspect, InterfaceAddresses};
 use vipd_cloud::private_ips::{Assigned, PAIRS_FILE, Pair};
 use vipd_config::Config;
@@ -16,8 +17,6 @@ const ALLOCATION: &str = "elastic-ip";
 const GATEWAY: &str = "internet-gateway";
 const SECONDARY: &str = "secondary-address";
 const EC2_PATH: &str = "ec2-path";
-
-const FIX_NAMED: &str = "fix the named problem; vipctl iam-policy prints all that the role needs";
 
 /// EC2's answers about one member.
 pub struct Seen {

@@ -298,6 +298,13 @@ impl fmt::Display for Names {
     }
 }
 
+/// Lists up to `max` items with commas, and counts the rest: `80, 443 and 2 more`.
+pub fn first_few(items: impl ExactSizeIterator<Item = impl ToString>, max: usize) -> String {
+    let more = items.len().saturating_sub(max);
+    let named = Names::of(items.take(max)).0.join(", ");
+    if more > 0 { format!("{named} and {more} more") } else { named }
+}
+
 /// A member, in any form that has its name.
 pub trait Named {
     fn name(&self) -> &str;

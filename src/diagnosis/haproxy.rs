@@ -21,7 +21,7 @@ pub use self::loaded::{Loaded, detection_time, loaded};
 pub use self::settings::lacking_settings;
 use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
-use vipd_api::problem::Names;
+use vipd_api::problem::{Names, first_few};
 use vipd_api::proto;
 use vipd_haproxy_cfg::Bind;
 use vipd_haproxy_cfg::files::{self, Files};
@@ -271,7 +271,8 @@ impl<'a> Listeners<'a> {
                 Some(_) | None => self.by_others(),
             };
         };
-        let ports = shown(&good.iter().filter_map(|bind| bind.ports.clone()).flatten().collect());
+        let ports: BTreeSet<u16> = good.iter().filter_map(|bind| bind.ports.clone()).flatten().collect();
+        let ports = first_few(ports.iter(), PORTS_SHOWN);
         if !bad.is_empty() {
             return self.partly(&ports, &bad);
         }
@@ -374,7 +375,7 @@ impl<'a> Listeners<'a> {
             let (lines, how) = self.lines_to_fix(&self.binds);
             (format!("no `bind` line serves it ({lines})"), how)
         };
-        let (vip, ports) = (self.vip, shown(&self.answered));
+        let (vip, ports) = (self.vip, first_few(self.answered.iter(), PORTS_SHOWN));
         Finding::new(
             Level::Warn,
             CHECK,
@@ -434,13 +435,6 @@ fn tied(bind: &Bind, deaf: &str) -> Finding {
         format!("if {deaf} is the interface of aws.eni, clients of the VIP are refused on that port"),
         "delete `interface` from the line; then systemctl reload-or-restart haproxy",
     )
-}
-
-fn shown(ports: &BTreeSet<u16>) -> String {
-    let all: Vec<_> = ports.iter().take(PORTS_SHOWN).map(u16::to_string).collect();
-    let more = ports.len().saturating_sub(PORTS_SHOWN);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    format!("{}{more}", all.join(", "))
 }
 
 fn bracketed(vip: Vip) -> String {

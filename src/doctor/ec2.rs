@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vipd_api::problem::{Kind, Names, per_resource};
+use vipd_api::problem::{Kind, Names, first_few, per_resource};
 use vipd_api::proto;
 use vipd_cloud::inspect::{EniFacts, ForeignTables, InstanceEni, Reached, TableFacts, UnmanagedTables};
 use vipd_config::{Config, SourceDestCheck};
@@ -110,12 +110,10 @@ fn are_there(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding
         ));
     }
     if let Some(first) = tables.first() {
-        let n = tables.len();
-        let ids: Vec<_> = tables.iter().take(8).map(|t| t.id.as_str()).collect();
-        let more = if n > ids.len() { format!(" and {} more", n - ids.len()) } else { String::new() };
+        let ids = first_few(tables.iter().map(|t| t.id.as_str()), 8);
         let tag = if by_tag > 0 { format!(", {by_tag} of them by tag") } else { String::new() };
         let where_ = format!("{} in {region}, account {}", first.vpc, first.owner);
-        all.push(Finding::ok(TABLES, format!("{}{more}{tag}: {where_}", ids.join(", "))));
+        all.push(Finding::ok(TABLES, format!("{ids}{tag}: {where_}")));
     }
     all
 }

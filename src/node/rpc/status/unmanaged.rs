@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::View;
 use super::members::Seen;
 use super::targets::seems_to_answer;
-use vipd_api::problem::Kind;
+use vipd_api::problem::{Kind, first_few};
 use vipd_api::proto::Problem;
 use vipd_config::Config;
 use vipd_model::route::UnmanagedRoute;
@@ -68,11 +68,7 @@ pub(super) fn problems(
 
 /// Formats `routes` as a list with entries like `rtb-0a (192.168.77.10/32 to eni-0a)`.
 fn tables(routes: &[&UnmanagedRoute]) -> String {
-    let named = routes.iter().take(NAMED_MAX);
-    let named: Vec<_> = named.map(|r| format!("{} ({} to {})", r.table, r.destination, r.target)).collect();
-    let more = routes.len().saturating_sub(NAMED_MAX);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    format!("{}{more}", named.join(", "))
+    first_few(routes.iter().map(|r| format!("{} ({} to {})", r.table, r.destination, r.target)), NAMED_MAX)
 }
 
 /// Says how to make vipd manage the tables, and when not to, in one line.

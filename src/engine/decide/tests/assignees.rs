@@ -180,6 +180,8 @@ fn an_unreported_server_is_probed_at_local_ports() {
         setup.elastic_ips = allocations().into();
     });
     (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
+    // Any entry gives the engine the ledger.
+    w.apply(Term(1), &crate::ledger::Command::Resume);
     w.event(Event::Probed(ProbeView {
         own_ports: vec![([10, 0, 0, 1], 443).into()],
         ..ProbeView::default()
@@ -240,6 +242,8 @@ fn an_unreported_server_starts_a_turn_if_heard() {
         (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
         let of_b = RouteKey::Elastic { allocation: allocations()[0].clone() };
         w.ledger.assignment.unconfirmed.insert(of_b.resource(), [name("c")].into());
+        // Any entry gives the engine the ledger.
+        w.apply(Term(1), &crate::ledger::Command::Resume);
         w.event(Event::PrivateIps(Ok(private_ips("a").into())));
         let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
         let ports =

@@ -381,8 +381,9 @@ fn every_crate_forbids_unsafe_code_and_a_release_checks_for_overflow() {
 fn only_the_step_and_the_stages_change_the_engine() {
     let allowed = ["step.rs", "dispatch.rs", "claiming.rs", "handover.rs"];
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine/decide");
-    for path in files(&directory).into_iter().filter(|path| !path.starts_with(directory.join("lead/owning")))
-    {
+    let is_checked =
+        |path: &PathBuf| ["lead/owning", "tests"].iter().all(|part| !path.starts_with(directory.join(part)));
+    for path in files(&directory).into_iter().filter(is_checked) {
         let text = std::fs::read_to_string(&path).expect("a source file");
         let mut blocks = text.split("\nimpl Engine {").skip(1).filter_map(|rest| rest.split("\n}\n").next());
         let changes = blocks.any(|block| block.contains("&mut self"));

@@ -6,6 +6,5 @@ pub(super) mod doubts;
 pub(super) mod failure_series;
 pub(super) mod held_moves;
 pub(super) mod in_service;
-pub(super) mod move_times;
 pub(super) mod new_process;
 pub(super) mod what_if;

@@ -1,11 +1,11 @@
 //! The stage of a leader that has not yet claimed the VIP in its term. The leader either claims the VIP, or hands the
 //! leadership to a better owner.
 
+use super::move_times::MoveTimes;
 use super::owning::Owning;
 use super::proposal::Proposal;
 use crate::decide::choice::place::elected::{Elected, Election};
 use crate::decide::choice::place::passed_over::Pick;
-use crate::decide::explain::move_times::MoveTimes;
 use crate::decide::{Effect, Engine, Notice, Now, RaftView, Rationale, Stage};
 use crate::ledger::{Claim, Command};
 use vipd_model::mutant::{self, Mutant};

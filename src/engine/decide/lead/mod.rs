@@ -6,6 +6,7 @@ pub(super) mod claiming;
 pub(super) mod elections;
 pub(super) mod handover;
 pub(super) mod leader_died;
+pub(super) mod move_times;
 pub(super) mod owning;
 pub(super) mod proposal;
 pub(super) mod silence;

@@ -8,12 +8,12 @@ mod records;
 use std::collections::BTreeSet;
 
 use super::assigning::Assigner;
+use super::move_times::MoveTimes;
 use super::proposal::Proposal;
 use crate::decide::choice::Facts;
 use crate::decide::choice::place::owner::{FitSince, HandoverPlan};
 use crate::decide::choice::stuck::turns::StrandedTimers;
 use crate::decide::ec2::inherited::InheritedMoves;
-use crate::decide::explain::move_times::MoveTimes;
 use crate::decide::swaps::Swaps;
 use crate::decide::swaps::record::Progress;
 use crate::decide::swaps::refusals::RefusedTargets;

@@ -543,16 +543,16 @@ pub fn permissions(
         ));
     }
     for (id, result) in create {
+        let allowed = Finding::ok(PERMISSION, format!("ec2:CreateRoute is allowed on {id}"));
         match result {
             Err(error @ CloudError::Unauthorized { .. }) => {
                 let denial = denial("CreateRoute", id, &error.explain());
                 all.push(Finding::from_problem(Level::Fail, PERMISSION, &denial, "aws.create_missing is on"));
             }
+            Ok(()) => all.push(allowed),
+            Err(error) if error.says_route_exists() => all.push(allowed),
             // Any other EC2 error is already reported by another finding.
-            Err(error) if !error.says_route_exists() => {}
-            Ok(()) | Err(_) => {
-                all.push(Finding::ok(PERMISSION, format!("ec2:CreateRoute is allowed on {id}")))
-            }
+            Err(_) => {}
         }
     }
     all

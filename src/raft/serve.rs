@@ -153,7 +153,7 @@ impl Shared {
 }
 
 impl PeerService {
-    /// Like [`admit`](Self::admit), but also checks that the sender is the leader or candidate named in `vote`.
+    /// Like [`Shared::admit`], but also checks that the sender is the leader or candidate named in `vote`.
     fn admit_from(
         &self,
         principal: &Principal,

@@ -166,7 +166,7 @@ impl Engine {
                 self.member_behind(eni).or(presumed).map_or(Target::Outside, Target::Member)
             }
             Some(_) => Target::Outside,
-            None => Target::OneOf(self.earlier_assignees(route).collect()),
+            None => Target::OneOf(self.earlier_assignees(route)),
         }
     }
 
@@ -205,11 +205,14 @@ impl Engine {
     }
 
     /// Returns the former assignees of `route`. Until the route has been read, it may lead to any of them.
-    fn earlier_assignees(&self, route: &RouteKey) -> impl Iterator<Item = &Name> + use<'_> {
+    fn earlier_assignees(&self, route: &RouteKey) -> Vec<&Name> {
         let (assignment, resource) = (&self.ledger.assignment, route.resource());
-        let follows_owner = !assignment.assignees.contains_key(&resource);
-        let owners = follows_owner.then(|| self.ledger.possibly_routed()).into_iter().flatten();
-        owners.chain(assignment.unconfirmed.get(&resource).into_iter().flatten())
+        let mut earlier = Vec::new();
+        if !assignment.assignees.contains_key(&resource) {
+            earlier.extend(self.ledger.possibly_routed());
+        }
+        earlier.extend(assignment.unconfirmed.get(&resource).into_iter().flatten());
+        earlier
     }
 }
 

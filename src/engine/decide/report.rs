@@ -196,10 +196,7 @@ impl Engine {
             fails_clients: requests.failing_backends > 0,
             reached: self.reached(),
             allowed: allowed.map(|(resource, permission)| (resource.clone(), permission.at)).collect(),
-            wrong_routes: self
-                .wrong_routes()
-                .map(|(route, target)| (route.clone(), target.clone()))
-                .collect(),
+            wrong_routes: self.wrong_routes(),
             relay: self.relay_report(now),
             leads_without_quorum: self.leads_without_quorum(now),
             healthy_peers: self.healthy_peers(),

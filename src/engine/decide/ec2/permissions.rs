@@ -243,7 +243,7 @@ impl Engine {
         if owner.cut_off.is_none() {
             return denied.collect();
         }
-        let unread = self.wrong_routes().map(|(route, _)| route.resource());
+        let unread = self.wrong_routes().into_keys().map(|route| route.resource());
         denied.chain(unread).collect()
     }
 

@@ -232,9 +232,9 @@ impl Engine {
 
     /// Returns the routes that need a correction according to this member's latest read. Returns none if that read
     /// has failed, or if routes have moved since.
-    pub(crate) fn wrong_routes(&self) -> impl Iterator<Item = (&RouteKey, &Option<EniId>)> {
+    pub(crate) fn wrong_routes(&self) -> BTreeMap<RouteKey, Option<EniId>> {
         let is_current = self.is_observed_current() && self.read_error().is_none();
-        is_current.then_some(&self.routes.wrong).into_iter().flatten()
+        if is_current { self.routes.wrong.clone() } else { BTreeMap::new() }
     }
 
     /// When the read in progress began.
@@ -283,16 +283,11 @@ impl Engine {
     /// Like `managed_tables`, but a table that is both listed and found by tag appears twice.
     pub(crate) fn tables_with_repeats(&self) -> impl Iterator<Item = &RouteTableId> {
         // Until the first read succeeds, take the tagged tables from the ledger, where an earlier owner recorded them.
-        let (found, remembered) = match self.observed() {
-            Some(observed) => (Some(&observed.tables), None),
-            None => (None, Some(self.ledger.assignment.zones.keys())),
+        let tagged: Box<dyn Iterator<Item = &RouteTableId>> = match self.observed() {
+            Some(observed) => Box::new(observed.tables.iter()),
+            None => Box::new(self.ledger.assignment.zones.keys()),
         };
-        self.settings
-            .tunable
-            .tables
-            .iter()
-            .chain(found.into_iter().flatten())
-            .chain(remembered.into_iter().flatten())
+        self.settings.tunable.tables.iter().chain(tagged)
     }
 
     /// Every managed route, in the order in which they are swapped.

@@ -30,16 +30,18 @@ impl Engine {
             entry.is_expected = is_expected || self.works_everywhere(&entry);
             entry
         };
-        self.declared_parts().map(judge).collect()
+        self.declared_parts().into_iter().map(judge).collect()
     }
 
-    fn declared_parts(&self) -> impl Iterator<Item = Part> {
-        let (settings, ports) = (&self.settings, &self.settings.tunable.service_ports);
-        let backends = settings.tunable.required_backends.iter().cloned().map(Part::Backend);
-        let elastic_ips = settings.elastic_ips.first().map(|_| Part::ElasticIps);
-        let addresses = settings.vips.iter().copied().map(Part::Vip).chain(elastic_ips);
-        let addresses = (!ports.is_empty()).then_some(addresses).into_iter().flatten();
-        ports.iter().copied().map(Part::Port).chain(backends).chain(addresses)
+    fn declared_parts(&self) -> Vec<Part> {
+        let tunable = &self.settings.tunable;
+        let mut parts: Vec<Part> = tunable.service_ports.iter().copied().map(Part::Port).collect();
+        parts.extend(tunable.required_backends.iter().cloned().map(Part::Backend));
+        if !tunable.service_ports.is_empty() {
+            parts.extend(self.settings.vips.iter().copied().map(Part::Vip));
+            parts.extend(self.settings.elastic_ips.first().map(|_| Part::ElasticIps));
+        }
+        parts
     }
 
     /// Judges the state of `entry`. `seen` is what the sockets or HAProxy show of its part.

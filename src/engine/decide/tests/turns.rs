@@ -207,9 +207,9 @@ fn a_follower_reports_only_current_wrong_routes() {
         w.peer("b", |p| p.eni = Some(eni("eni-b")));
         w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
         w.run(secs(21));
-        assert_eq!(w.engine.wrong_routes().collect::<Vec<_>>(), [(&route("rtb-2"), &Some(eni("eni-c")))]);
+        assert_eq!(w.engine.wrong_routes(), [(route("rtb-2"), Some(eni("eni-c")))].into());
         outdate(&mut w);
-        assert_eq!(w.engine.wrong_routes().count(), 0);
+        assert_eq!(w.engine.wrong_routes().len(), 0);
     }
 }
 

@@ -40,7 +40,7 @@ impl View<'_> {
             all.extend(self.routing_problems(status));
             all.extend(routes::out_of_sync(status));
         }
-        all.extend(self.why_nothing_moves());
+        all.extend(self.why_nothing_moves(members));
         all.extend(of_members);
         all.extend(without_declared_parts(&status.members));
         all.extend(differing_settings(status));
@@ -87,7 +87,7 @@ impl View<'_> {
     }
 
     /// Explains why clients stay on a member that they should leave.
-    fn why_nothing_moves(&self) -> Vec<Problem> {
+    fn why_nothing_moves(&self, members: &[Seen<'_>]) -> Vec<Problem> {
         let Some(why) = self.engine.nobody_may_own() else {
             let all = self.engine.staying(self.now).into_iter();
             return all.filter(|clients| !clients.has_own_problem).map(staying).collect();
@@ -95,8 +95,9 @@ impl View<'_> {
         let summary = "no member is allowed to own the VIP, so the routes stay as they are";
         let problem = Problem::new(Kind::NoEligibleOwner, summary);
         // The problems of the members list each one's reason.
-        match self.engine.report(self.now).aws.interface_problem {
-            Some(own) => vec![problem.because_of(&own)],
+        let me = members.iter().find(|member| member.agreed.name == self.config.member);
+        match me.and_then(|me| me.aws.interface_problem.as_ref()) {
+            Some(own) => vec![problem.because_of(own)],
             None => vec![problem.because(&why)],
         }
     }

@@ -1,7 +1,7 @@
 //! Converts the engine's [`Report`] to a message, and back.
 //!
-//! The default of each field on the wire must mean "an older member does not say". A list or a text that the configuration
-//! does not bound gets a limit here, so that the report fits.
+//! The default of each field on the wire must mean "an older member does not say". A list or a text gets a fixed limit here,
+//! so that the report fits. If it has to grow with the configuration, `raft/reports/size.rs` must count and shorten it.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

@@ -1,5 +1,5 @@
-//! How a member describes itself. [`Engine::report`] is the only such description: the other members get it, `status` and
-//! the gauges explain it, and the choice judges the local member by it as it judges the others.
+//! How a member describes itself. [`Engine::report`] is the only such description: the other members get it, and `status` and
+//! the gauges explain it. The choice judges the local member by its core, `own_state`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use serde::Serialize;
 
 use crate::error::{Error, Kind};
-use crate::render::{Tone, Width, clean, paint, tone};
+use crate::render::{self, Tone, Width, paint, tone};
 use crate::{json, reader};
 
 /// The output format: human-readable text or JSON.
@@ -73,7 +73,7 @@ pub fn complain(text: &str) {
 /// Prints each warning to standard error.
 pub fn warn(warnings: &[String]) {
     for warning in warnings {
-        complain(&format!("{} {}\n", tone(Tone::Warn, "warning:"), clean(warning)));
+        complain(&render::warning(warning));
     }
 }
 

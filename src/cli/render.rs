@@ -156,6 +156,11 @@ pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) ->
     format!("{}\n", table.trim_fmt())
 }
 
+/// Formats `text` as a warning, with a final newline.
+pub fn warning(text: &str) -> String {
+    format!("{} {}\n", tone(Tone::Warn, "warning:"), clean(text))
+}
+
 /// Joins `values` with spaces.
 pub fn words(values: &[impl ToString]) -> String {
     values.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")

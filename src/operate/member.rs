@@ -285,8 +285,7 @@ fn page(members: &Members) -> String {
 }
 
 fn warnings(members: &Members) -> String {
-    let line = |warning: &String| format!("{} {}\n", tone(Tone::Warn, "warning:"), render::clean(warning));
-    members.warnings.iter().map(line).collect()
+    members.warnings.iter().map(|warning| render::warning(warning)).collect()
 }
 
 fn row(m: &Member) -> Vec<String> {

@@ -98,7 +98,7 @@ fn would(page: &Would<'_>) -> String {
         text.push_str(&format!("  {}  EC2 was not asked yet\n", render::clean(table)));
     }
     for warning in warnings {
-        text.push_str(&format!("  {} {}\n", tone(Tone::Warn, "warning:"), render::clean(warning)));
+        text.push_str(&format!("  {}", render::warning(warning)));
     }
     text.push_str(&format!("{}\n", tone(Tone::Dim, "nothing was changed")));
     text

@@ -20,7 +20,7 @@ pub(crate) const CA_DAYS: u32 = 3650;
 #[command(after_help = "Example:\n  vipctl certs init --cluster edge --dir pki")]
 pub(crate) struct Arguments {
     /// The cluster, as in vipd.toml
-    #[arg(long, value_name = "NAME", value_parser = super::issue::name)]
+    #[arg(long, value_name = "NAME")]
     cluster: Name,
     /// The directory for the two files. If it does not exist, it is made for your user only
     #[arg(long, value_name = "DIR", default_value = ".")]

@@ -31,7 +31,6 @@ pub(crate) struct Arguments {
     #[arg(value_enum)]
     role: Which,
     /// The holder: a member's name as in vipd.toml, or a person's or program's (a-z, 0-9 and -)
-    #[arg(value_parser = name)]
     name: Name,
     /// The directory with ca.pem and ca.key
     #[arg(long, value_name = "DIR", default_value = ".")]
@@ -43,7 +42,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: Option<u32>,
     /// The cluster, if ca.pem does not name it (certs init writes it there)
-    #[arg(long, value_name = "NAME", value_parser = name)]
+    #[arg(long, value_name = "NAME")]
     cluster: Option<Name>,
 }
 
@@ -68,11 +67,6 @@ struct Issued {
     ca: PathBuf,
     expires: String,
     days: i64,
-}
-
-/// Parses a name for clap.
-pub(crate) fn name(text: &str) -> Result<Name, String> {
-    text.parse().map_err(|e: vipd_model::ParseError| e.to_string())
 }
 
 pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {

@@ -3,7 +3,7 @@
 pub(crate) mod ca;
 pub(crate) mod files;
 pub(crate) mod init;
-pub(crate) mod issue;
+mod issue;
 pub(crate) mod record;
 pub(crate) mod revoke;
 mod show;

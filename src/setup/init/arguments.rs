@@ -8,7 +8,7 @@ use clap::Args;
 use vipd_model::{AllocationId, Name, RouteTableId, Routing, Vip};
 
 use super::cidr::Cidr;
-use crate::{certs, iam_policy};
+use crate::iam_policy;
 
 /// Prepare or change a cluster: a CA, a bundle for each host, and the scripts that apply them
 ///
@@ -67,7 +67,7 @@ pub struct Arguments {
     #[arg(long, value_name = "CIDR")]
     pub(super) operators: Vec<Cidr>,
     /// Issue new keys for these members, or for admin, who holds operator.pem. The old ones stay valid [default: for all]
-    #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', value_parser = certs::issue::name)]
+    #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',')]
     pub(super) renew: Option<Vec<Name>>,
     /// The VPC, if several have hosts with these addresses
     #[arg(long, value_name = "ID", value_parser = vpc)]
@@ -82,7 +82,7 @@ pub struct Arguments {
     #[arg(long)]
     pub(super) offline: bool,
     /// The cluster's name [default: that of the directory's CA, or edge]
-    #[arg(long, value_name = "NAME", value_parser = certs::issue::name)]
+    #[arg(long, value_name = "NAME")]
     pub(super) cluster: Option<Name>,
     /// The directory for all files. It holds the CA's key, so keep it off the members [default: the cluster's name]
     #[arg(long, value_name = "DIR")]
@@ -119,7 +119,8 @@ impl FromStr for HostArgument {
                 );
             }
         };
-        Ok(Self { name: name.map(certs::issue::name).transpose()?, place })
+        let name = name.map(Name::from_str).transpose().map_err(|error| error.to_string())?;
+        Ok(Self { name, place })
     }
 }
 

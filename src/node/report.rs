@@ -62,8 +62,8 @@ pub fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
         || (&old.backends, &old.declared, &old.blockers) != (&new.backends, &new.declared, &new.blockers)
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
-        || (&old.revocation_lists, &old.revocation_digest, &old.certificate_serial)
-            != (&new.revocation_lists, &new.revocation_digest, &new.certificate_serial)
+        || (&old.revocation_digest, &old.certificate_serial)
+            != (&new.revocation_digest, &new.certificate_serial)
 }
 
 /// Writes this member's report. A time becomes an age, because the members' clocks cannot be compared.

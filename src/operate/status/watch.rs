@@ -308,7 +308,6 @@ mod tests {
             certificate_days: None,
             certificate_from: None,
             trusted_cas: String::new(),
-            revocation_lists: Vec::new(),
             revocation_digest: String::new(),
             unverified_list: None,
             too_many_lists: false,

@@ -46,7 +46,6 @@ pub(super) fn check(report: &proto::Member) -> Result<(), TooLong> {
         + backends
         + rejections
         + report.choices.len()
-        + report.revocation_lists.len()
         + report.declared.as_ref().map_or(0, |declared| declared.parts.len() + declared.more_ports.len())
         + report.blockers.iter().map(|blocker| 1 + blocker.vips.len()).sum::<usize>()
         + report.second_hosts.len()

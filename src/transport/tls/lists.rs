@@ -14,7 +14,6 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 
 use super::chain::parse_all;
 use super::material::{FILE_MAX, wall};
-use vipd_api::proto::ListVersion;
 use vipd_model::{WallMs, truncate};
 
 /// Why a list is not used.
@@ -49,6 +48,17 @@ pub(super) struct List {
     serials: Vec<Box<[u8]>>,
     /// A public key that has verified the signature. That takes milliseconds for a long list, so it is done only once.
     verified_by: OnceLock<Vec<u8>>,
+}
+
+/// Of two lists with the same id, the one with the higher number is newer.
+#[derive(Debug)]
+pub(super) struct ListVersion {
+    /// A fingerprint of the CA's name, and of the part of its certificates that the list covers.
+    pub(super) id: String,
+    /// The CRL number, in decimal.
+    number: String,
+    /// When the CA has issued the list (RFC 3339). It decides between equal numbers.
+    issued: String,
 }
 
 impl List {

@@ -118,11 +118,6 @@ impl Revocations {
         fingerprint(self.offered().map(|list| list.fingerprint.as_bytes()))
     }
 
-    /// The newest offered list of each CA and distribution point.
-    pub(super) fn newest(&self) -> impl Iterator<Item = &Arc<List>> {
-        self.current().flat_map(|series| series.newest().into_values())
-    }
-
     /// When the first CA should have issued its next list.
     pub(super) fn next_update(&self) -> Option<WallMs> {
         self.current().filter_map(Series::next_update).min()
@@ -181,7 +176,7 @@ impl Series {
         self.lists.iter().filter_map(|list| list.next_update).chain(self.file_due).max()
     }
 
-    /// The newest list for each [`vipd_api::proto::ListVersion::id`].
+    /// The newest list for each CA and distribution point.
     fn newest(&self) -> BTreeMap<&str, &Arc<List>> {
         self.lists.iter().map(|list| (list.version.id.as_str(), list)).collect()
     }

@@ -52,7 +52,6 @@ impl View<'_> {
             certificate_from: certificate.map(|of| of.from.rfc3339()),
             certificate_serial: self.credentials.map_or_default(Credentials::serial),
             trusted_cas: self.credentials.map_or_default(Credentials::trusted_cas),
-            revocation_lists: self.credentials.map_or_default(Credentials::list_versions),
             revocation_digest: self.credentials.map_or_default(Credentials::lists_digest),
             unverified_list: self.unverified_list(),
             too_many_lists: self.credentials.is_some_and(Credentials::keeps_too_many_lists),

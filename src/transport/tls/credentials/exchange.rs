@@ -9,9 +9,6 @@ use crate::tls::material::FILE_MAX;
 use vipd_api::proto::{self, RevocationList, RevocationListRequest};
 use vipd_model::Name;
 
-/// How many lists a report names. A cluster has one for each CA, and two CAs during a rotation.
-const NAMED_MAX: usize = 16;
-
 /// The lists that another member has announced in its report, by their digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Offer(String);
@@ -65,17 +62,6 @@ impl Credentials {
     /// Identifies the CAs in `tls.ca`.
     pub fn trusted_cas(&self) -> String {
         self.ready().material.trusted_cas.clone()
-    }
-
-    /// The version of each CA's newest list.
-    pub fn list_versions(&self) -> Vec<proto::ListVersion> {
-        self.ready()
-            .material
-            .revocations()
-            .newest()
-            .take(NAMED_MAX)
-            .map(|list| list.version.clone())
-            .collect()
     }
 
     /// Identifies all lists that this member offers. Empty if there are none.

@@ -80,17 +80,18 @@ pub struct DescribedList {
 /// Describes each revocation list in a PEM file. Fails if there are none.
 pub fn describe_lists(pem: &[u8]) -> Result<Vec<DescribedList>, ShowError> {
     let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, Wanted::List)?;
-    let describe = |der: &CertificateRevocationListDer<'_>| {
-        let (_, list) = CertificateRevocationList::from_der(der).map_err(|_| ShowError::Garbled)?;
-        Ok(DescribedList {
-            issuer: list.issuer().to_string(),
-            serials: list.iter_revoked_certificates().map(|one| one.raw_serial_as_string()).collect(),
-            number: list.crl_number().and_then(|number| number.try_into().ok()),
-            from: wall(list.last_update().timestamp()),
-            until: list.next_update().map(|at| wall(at.timestamp())),
-        })
-    };
-    lists.iter().map(describe).collect()
+    lists.iter().map(describe_list).collect()
+}
+
+pub(super) fn describe_list(der: &CertificateRevocationListDer<'_>) -> Result<DescribedList, ShowError> {
+    let (_, list) = CertificateRevocationList::from_der(der).map_err(|_| ShowError::Garbled)?;
+    Ok(DescribedList {
+        issuer: list.issuer().to_string(),
+        serials: list.iter_revoked_certificates().map(|one| one.raw_serial_as_string()).collect(),
+        number: list.crl_number().and_then(|number| number.try_into().ok()),
+        from: wall(list.last_update().timestamp()),
+        until: list.next_update().map(|at| wall(at.timestamp())),
+    })
 }
 
 /// A revoked certificate.

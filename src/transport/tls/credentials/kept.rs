@@ -13,7 +13,7 @@ use super::Credentials;
 use crate::tls::error::LoadError;
 use crate::tls::lists::List;
 use crate::tls::revocations::KEPT_MAX_MIB;
-use crate::tls::shown::{DescribedList, describe_lists};
+use crate::tls::shown::{DescribedList, describe_list};
 
 /// The file with all lists.
 const HISTORY: &str = "revocation-history.pem";
@@ -27,8 +27,7 @@ const READ_MAX_BYTES: u64 = (4 * KEPT_MAX_MIB as u64) << 20;
 
 /// Describes the lists that vipd has kept in `data_dir`. A missing file or a damaged list is skipped, as when vipd starts.
 pub fn kept_lists(data_dir: &Path) -> Vec<DescribedList> {
-    let lists = read(data_dir, READ_MAX_BYTES);
-    lists.iter().flat_map(|list| describe_lists(in_pem(list).as_bytes()).unwrap_or_default()).collect()
+    read(data_dir, READ_MAX_BYTES).iter().flat_map(|list| describe_list(&list.der)).collect()
 }
 
 /// Returns the undamaged lists in the first `max_bytes` of each file.

@@ -57,15 +57,11 @@ impl Lab {
         self.start_and_wait(member);
     }
 
-    /// Installs `vipd`, and stops the member. A downgrade also removes the member's relay.
+    /// Installs `vipd`, and stops the member.
     fn install_and_stop(&self, member: &str, vipd: &Path) {
         self.ok(&["install", member, vipd.to_str().unwrap()]);
         let ended = self.json(&["stop", member, "--only", "vipd"]);
         assert_eq!(ended[0]["exit_code"], 0, "{ended}");
-        let newest = programs_dir().join("vipd");
-        if vipd != newest {
-            self.exec_in(member, &[newest.to_str().unwrap(), "--remove-relay"]);
-        }
     }
 
     fn start_and_wait(&self, member: &str) {

@@ -694,6 +694,10 @@ impl World {
             self.run_until(true_now() + Duration::from_millis(100)).await;
             let routes = self.env.ec2.routes();
             has_left |= theirs.iter().any(|(route, seen)| routes[route] != *seen);
+            if has_left {
+                // The connections that begin on the owner share its losses, which is a price in LIMITS.md.
+                self.stop_comparing_clients_of(owner)?;
+            }
         }
         if has_left {
             self.env.referee.count(LEFT_SOUND_MEMBER);

@@ -68,8 +68,14 @@ fn a_suppressed_reset_starts_a_search() {
         let held = group.connect("c");
         group.suggest("a", &at_rest(&["b", "c"]));
         group.route_to("a");
-        group.assert_served(held, "c");
+        let held = group.assert_served(held, "c");
         assert_eq!(Group::counter(group.host("a"), "TcpOutRsts"), 2, "one retransmission each");
+        // A late acknowledgement of these connections would visit b too.
+        for port in held.iter().map(|stream| stream.local_addr().unwrap().port()) {
+            group.network.client.sh(&format!(
+                "nft 'table inet mute {{ chain out {{ type filter hook output priority 0; tcp sport {port} drop; }}; }}'"
+            ));
+        }
         let visits = count_visits(group.host("b"));
         group.connect("a");
         assert_eq!(visits(), 0, "other connections stay at rest");

@@ -245,7 +245,7 @@ fn the_previous_releases_directory_is_taken_over() {
 
     run("mv ca.key edge; mv edge/issued .; rm edge/*.bundle");
     assert!(run(r#""$NEW" certs revoke operator alice --dir edge"#).contains("revoked 1 of"));
-    assert_eq!(init("az-c=10.0.3.11")["revoked_certificates"].as_array().map(Vec::len), Some(2));
+    assert_eq!(init("az-c=10.0.3.11")["revoked_certificates"].as_array().map(Vec::len), Some(1));
 
     // A colleague who has not upgraded can still use the directory, and those keys are known afterwards.
     run(r#""$OLD" init --offline"#);

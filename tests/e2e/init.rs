@@ -248,7 +248,7 @@ fn the_previous_releases_directory_is_taken_over() {
     assert_eq!(init("az-c=10.0.3.11")["revoked_certificates"].as_array().map(Vec::len), Some(1));
 
     // A colleague who has not upgraded can still use the directory, and those keys are known afterwards.
-    run(r#""$OLD" init --offline"#);
+    run(r#""$OLD" init --offline --renew"#);
     let page = init("");
     assert_eq!((&page["issued"], &page["keyless"]), (&json!([]), &json!([])), "{page}");
 }

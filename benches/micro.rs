@@ -79,7 +79,7 @@ impl Member {
             margin: Duration::from_millis(10),
             election_max: LEASE,
             attempt_timeout: Duration::from_secs(1),
-            refresh_address: None,
+            address_lifetime: None,
             relay_limit: std::time::Duration::ZERO,
             tunable: Tunable {
                 routing: Default::default(),

@@ -242,6 +242,7 @@ impl Testbed {
             | Fault::Transfer
             | Fault::BareTransfer
             | Fault::Sigterm
+            | Fault::Restart
             | Fault::DaemonKilled => Ok(()),
         }
     }

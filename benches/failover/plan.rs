@@ -31,6 +31,8 @@ pub enum Fault {
     Transfer,
     /// Its daemon is stopped (SIGTERM), and HAProxy lives.
     Sigterm,
+    /// Its daemon is restarted, as by `systemctl restart`.
+    Restart,
     /// Only its daemon is killed (SIGKILL).
     DaemonKilled,
     /// Only its HAProxy is killed (SIGKILL), while no member reaches EC2.
@@ -42,7 +44,7 @@ pub enum Fault {
 
 impl Fault {
     /// The faults that are measured with routes that take effect at once.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::OwnerKilled,
         Self::HaproxyKilled,
         Self::HaproxyFrozen,
@@ -50,6 +52,7 @@ impl Fault {
         Self::OwnerFrozen,
         Self::Transfer,
         Self::Sigterm,
+        Self::Restart,
     ];
 
     /// The faults that are measured with routes that take effect late.
@@ -69,7 +72,10 @@ impl Fault {
     /// Returns true if connections are held open across the fault. That requires the owner's HAProxy to keep serving
     /// them.
     pub fn holds_connections(self) -> bool {
-        matches!(self, Self::OwnerFrozen | Self::Transfer | Self::Sigterm | Self::DaemonKilled)
+        matches!(
+            self,
+            Self::OwnerFrozen | Self::Transfer | Self::Sigterm | Self::Restart | Self::DaemonKilled
+        )
     }
 
     pub fn label(self) -> &'static str {
@@ -83,6 +89,7 @@ impl Fault {
             Self::Transfer => "planned move",
             Self::BareTransfer => "planned move, no connection open",
             Self::Sigterm => "owner's daemon stopped (SIGTERM)",
+            Self::Restart => "owner's daemon restarted",
             Self::DaemonKilled => "owner's daemon killed",
             Self::Ec2Down => "HAProxy killed while EC2 is down",
         }

@@ -18,6 +18,8 @@ use crate::plan::{CROWD, EC2_DOWN, Fault, Group, LEASE_METRIC_SPAN};
 /// The pause before each fault. It outlasts vipd's quarantine, and lets a member that has just restarted open its
 /// connections to EC2.
 const PAUSE_BEFORE_FAULT: Duration = Duration::from_secs(1);
+/// By this time after a restart, another member has taken over if it is going to.
+const RESTART_TAKES: Duration = Duration::from_secs(4);
 const LEASE_READ_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of one run.
@@ -82,7 +84,13 @@ impl Run {
         let since_ns = boot_ns();
         daemons.inject(bed, fault, &from)?;
         let ec2_back_ns = (fault == Fault::Ec2Down).then(|| restore_ec2(bed)).transpose()?;
-        let to = bed.wait_for_move(&client, &from, group.linger())?;
+        let to = if fault == Fault::Restart {
+            // The VIP need not move, so the run lasts until the daemons have settled.
+            std::thread::sleep(RESTART_TAKES + group.linger());
+            Some(daemons.ready(bed)?)
+        } else {
+            bed.wait_for_move(&client, &from, group.linger())?
+        };
         let load = client.load.clone();
         let samples = client.end()?;
         let held = match (open, &to) {

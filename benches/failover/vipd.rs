@@ -52,10 +52,11 @@ impl Daemons for Vipd {
             Fault::Transfer | Fault::BareTransfer => {
                 vipctl(bed, &["transfer-leader", "--wait", "10s"]).map(drop)
             }
-            Fault::Sigterm => bed.control_program(owner, Program::Vipd, |target| Request::Stop {
-                target,
-                wait_ms: STOP_WAIT_MS,
-            }),
+            Fault::Sigterm => stop(bed, owner, false),
+            Fault::Restart => {
+                stop(bed, owner, true)?;
+                bed.control_program(owner, Program::Vipd, Request::Start)
+            }
         }
     }
 
@@ -71,6 +72,7 @@ impl Daemons for Vipd {
             | Fault::Ec2Down
             | Fault::HaproxyFrozen
             | Fault::ZoneCut
+            | Fault::Restart
             | Fault::Transfer
             | Fault::BareTransfer => Ok(()),
         }
@@ -108,6 +110,11 @@ impl Daemons for Vipd {
     fn restarts(&self) -> usize {
         0
     }
+}
+
+fn stop(bed: &Testbed, member: &str, for_restart: bool) -> anyhow::Result<()> {
+    let request = |target| Request::Stop { target, wait_ms: STOP_WAIT_MS, for_restart };
+    bed.control_program(member, Program::Vipd, request)
 }
 
 /// Waits until the group is steady, and returns the owner.

@@ -148,6 +148,12 @@ mutants! {
     DisplaceForeignIp,
     /// An Elastic IP leaves a member whose vipd is silent or stops, although its HAProxy serves.
     KeepElasticIp,
+    /// The members elect another owner while the owner restarts.
+    AwaitOwner,
+    /// A member loses its route tables while it restarts.
+    AwaitAssignee,
+    /// The members wait for a restart although the service ports no longer answer.
+    AwaitClosedPorts,
     /// `status` judges the clients although the member may have missed a move.
     MissedMove,
     /// A resource stays assigned to a member that EC2 refuses as the target.

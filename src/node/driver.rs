@@ -171,8 +171,6 @@ pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
 /// The engine's settings.
 pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Settings {
     let lifetime = config.vip.lifetime_s;
-    // Refresh after a third of the lifetime, so that the address survives even if two refreshes are late.
-    let third = Duration::from_millis(u64::from(lifetime) * 1000 / 3);
     Settings {
         me: config.member.clone(),
         my_incarnation: me,
@@ -183,16 +181,12 @@ pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Set
         margin: config.timing.margin(),
         election_max: config.timing.election_max,
         attempt_timeout: config.aws.attempt_timeout,
-        refresh_address: (lifetime > 0).then(|| third.min(REFRESH_INTERVAL_MAX)),
+        address_lifetime: (lifetime > 0).then(|| Duration::from_secs(lifetime.into())),
         // Disable the relay on a witness, which never owns the VIP and has no client connections.
         relay_limit: if config.is_witness() { Duration::ZERO } else { config.relay_limit },
         tunable: tunable(config, local_host),
     }
 }
-
-/// The maximum interval between two refreshes of the address's lifetime. The lifetime counts from the last refresh. If
-/// vipd freezes, the address therefore stays for at least `lifetime_s` minus this interval.
-const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Returns this member's description from the configuration file. If no zone is configured, uses the zone from IMDS.
 fn own(config: &Config, local_host: &LocalHost) -> Member {
@@ -453,6 +447,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 let consensus = self.adapters.consensus.clone();
                 runtime::spawn(async move { consensus.campaign(term, after).await });
             }
+            Effect::HoldElections(holds) => self.adapters.consensus.hold_elections(holds),
             Effect::Change(change) => self.change(change),
             Effect::Answer(id, answer) => self.answer(id, answer),
             Effect::Report(notice) => self.report(notice),
@@ -598,6 +593,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     fn stop(&self, what: Stop) -> Event {
         if !self.engine.is_stopping() {
             match what {
+                Stop::Restart => tracing::info!("stopping for a restart"),
                 Stop::Daemon => tracing::info!("stopping"),
                 Stop::Host => {
                     tracing::info!("stopping with the host: vipd stays until its last clients are gone")

@@ -54,7 +54,8 @@ pub fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
     };
     let state = |m: &proto::Member| {
         let has_connections = m.relay.as_ref().is_some_and(|relay| relay.connections > 0);
-        (m.vip_local, m.has_other_vips, m.quarantined, m.stopping, m.host_stopping, has_connections)
+        let phase = (m.quarantined, m.restarting, m.stopping, m.host_stopping);
+        (m.vip_local, m.has_other_vips, phase, has_connections)
     };
     (fitness(old), state(old)) != (fitness(new), state(new))
         || (&old.health, &old.not_eligible, &old.cloud_error, &old.routing)
@@ -76,6 +77,7 @@ pub fn write(report: &Report) -> proto::Member {
         haproxy_absent: matches!(peer.health, Health::Absent(_)),
         applied: peer.applied,
         quarantined: peer.quarantined,
+        restarting: peer.is_restarting,
         stopping: peer.is_stopping,
         host_stopping: peer.is_host_stopping,
         leads_without_quorum: peer.leads_without_quorum,
@@ -145,6 +147,7 @@ fn read(wire: &proto::Member, at: Time, is_reachable: bool) -> Report {
         health: read_health(wire),
         applied: wire.applied,
         quarantined: wire.quarantined,
+        is_restarting: wire.restarting,
         is_stopping: wire.stopping,
         is_host_stopping: wire.host_stopping,
         leads_without_quorum: wire.leads_without_quorum,
@@ -313,6 +316,7 @@ fn write_contact((member, contact): (&Name, &Contact)) -> proto::Contact {
         closed_ports: contact.ports.closed.iter().map(u32::from).collect(),
         unanswered_ports: contact.ports.unanswered.iter().map(u32::from).collect(),
         haproxy_answers: contact.haproxy_answers,
+        awaited: contact.is_awaited,
     }
 }
 
@@ -327,6 +331,7 @@ fn read_contact(wire: &proto::Contact) -> Option<(Name, Contact)> {
             unanswered: read_ports(&wire.unanswered_ports),
         },
         haproxy_answers: wire.haproxy_answers,
+        is_awaited: wire.awaited,
     };
     Some((wire.member.parse().ok()?, contact))
 }

@@ -2,7 +2,7 @@
 //! next send an append or request votes.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -27,6 +27,8 @@ pub(super) struct Contacts {
     /// When each incarnation last acknowledged an append.
     answers: Mutex<BTreeMap<Incarnation, Time>>,
     elections: Mutex<Elections>,
+    /// True while the engine waits for the owner's restart.
+    holds_elections: AtomicBool,
     /// The latest term in which the leader asked this member to take over the leadership.
     asked_in: AtomicU64,
     /// A term and a deadline. Until the deadline, this member sends no appends in that term.
@@ -43,6 +45,7 @@ impl Contacts {
             led_since: AtomicU64::new(u64::MAX),
             answers: Mutex::default(),
             elections: Mutex::new(Elections::new(election_min)),
+            holds_elections: AtomicBool::new(false),
             asked_in: AtomicU64::new(0),
             silence: Mutex::default(),
         }
@@ -66,7 +69,12 @@ impl Contacts {
     }
 
     pub(super) fn may_ask_for_election(&self, voters_sync: Duration) -> bool {
-        self.elections.lock().may_ask(clock::now(), voters_sync)
+        !self.holds_elections.load(Ordering::Relaxed)
+            && self.elections.lock().may_ask(clock::now(), voters_sync)
+    }
+
+    pub(super) fn hold_elections(&self, holds: bool) {
+        self.holds_elections.store(holds, Ordering::Relaxed);
     }
 
     pub(super) fn fall_silent(&self, term: Term, until: Time) {

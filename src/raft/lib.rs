@@ -503,6 +503,11 @@ impl Consensus {
         self.shared.contacts.fall_silent(term, until);
     }
 
+    /// While `holds` is true, this member starts no election. It still votes, and takes over in a transfer.
+    pub fn hold_elections(&self, holds: bool) {
+        self.shared.contacts.hold_elections(holds);
+    }
+
     /// Starts a campaign because the leader of `term` has exited. `after` is the delay before the first vote request.
     pub async fn campaign(&self, term: Term, after: Duration) {
         self.shared.campaign(term, after).await;

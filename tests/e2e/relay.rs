@@ -31,6 +31,10 @@ fn a_transfer_resets_no_connection() {
     let left = status.member(&first).relay.as_ref().unwrap().ends_in_s.unwrap();
     assert!((580..=600).contains(&left), "{left}");
     assert!(status.state == "steady" && status.warnings.is_empty(), "{status:?}");
+    let way_back = Some(format!("vipctl transfer-leader --to {first}"));
+    lab.wait_for_status(to, "the way back", |s| {
+        s.member(&first).relay.as_ref().unwrap().keep_with == way_back
+    });
     lab.gauge_is(to, &format!("vipd_relayed_connections{{member=\"{first}\"}}"), Some("200"));
     assert!(lab.has_address(&first));
 

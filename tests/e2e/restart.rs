@@ -1,6 +1,95 @@
-//! The whole cluster restarts (FAULTS 10).
+//! vipd restarts on one member after the other, or on all at once (FAULTS 10).
 
-use crate::harness::lab::Lab;
+use crate::harness::clients::{Expect as _, end_later};
+use crate::harness::lab::{Lab, MEMBERS};
+use crate::harness::moves::owner_last;
+use crate::harness::status::others;
+
+const CLIENTS: usize = 20;
+
+impl Lab {
+    /// Stops vipd as `systemctl restart` does, once the others would wait for it.
+    pub fn stop_for_restart(&self, member: &str) {
+        self.wait_for_all_probes();
+        let ended = self.json(&["stop", member, "--only", "vipd", "--for-restart"]);
+        assert_eq!(ended[0]["exit_code"], 0, "{ended}");
+    }
+
+    fn restart(&self, member: &str) {
+        self.stop_for_restart(member);
+        self.ok(&["start", member, "--only", "vipd"]);
+        let (code, said) = self.vipctl_json(member, &["in-service", "--all", "--wait", "30s"]);
+        assert_eq!(code, 0, "{said}");
+    }
+}
+
+/// The owner also forwards to a former owner, whose connections have to outlast both restarts.
+#[test]
+fn a_restart_moves_nobody() {
+    let lab = Lab::up("restarts");
+    let former = lab.relay_is_ready();
+    let owner = others(&former)[0];
+    let earlier = lab.clients(CLIENTS);
+    lab.move_to(owner);
+    lab.wait_for_relayed_connections(owner, &former, CLIENTS);
+    let (clients, load, since_ns) = (lab.clients(CLIENTS), lab.load(owner), lab.now_ns());
+    for member in owner_last(owner) {
+        lab.restart(member);
+    }
+    assert_eq!(lab.steady(), owner);
+    lab.wait_for_relayed_connections(owner, &former, CLIENTS);
+    assert_eq!(lab.swaps_since(since_ns).len(), 0);
+    end_later(earlier).assert_none_broke("restarts after a move");
+    end_later(clients).assert_none_broke("restarts");
+    load.end(&lab, owner).assert_none_failed("restarts", owner);
+    lab.assert_fenced();
+}
+
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn a_restart_moves_no_zone_and_no_elastic_ip() {
+    let (lab, owner) = Lab::zonal("restartzones", &["--elastic-ips", "3"]);
+    let (held, since_ns) = (MEMBERS.map(|zone| lab.hold_connections_from(zone)), lab.now_ns());
+    for member in MEMBERS {
+        lab.restart(member);
+    }
+    assert_eq!(lab.wait_for_zonal_service(), owner);
+    assert_eq!(lab.swaps_since(since_ns).len(), 0);
+    held.into_iter().for_each(|clients| end_later(clients).assert_none_broke("restarts"));
+}
+
+/// The new process waits for EC2 before its engine runs.
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn a_restart_needs_no_ec2() {
+    let lab = Lab::up("restartnoec2");
+    let owner = lab.relay_is_ready();
+    let (term, load) = (lab.status(&owner).unwrap().term, lab.load(&owner));
+    lab.ok(&["ec2", "hang"]);
+    lab.stop_for_restart(&owner);
+    lab.ok(&["start", &owner, "--only", "vipd"]);
+    lab.wait_for_status(&owner, "an election", |s| s.term > term && s.leader.is_some());
+    let log = lab.vipd_log(others(&owner)[0]);
+    assert!(!log.contains("no longer waiting"), "{log}");
+    assert_eq!(lab.status(&owner).unwrap().owner, Some(owner.clone()));
+    load.end(&lab, &owner).assert_none_failed("a restart without EC2", &owner);
+}
+
+#[test]
+#[ignore = "release: it waits for ten seconds"]
+fn a_restart_that_never_ends_fails_no_request() {
+    let lab = Lab::up("restartnever");
+    let owner = lab.relay_is_ready();
+    let load = lab.load(&owner);
+    lab.stop_for_restart(&owner);
+    let (code, status) = lab.vipctl_json(others(&owner)[0], &["status"]);
+    assert_eq!((code, &status["verdict"]), (0, &"served".into()), "{status}");
+    assert!(status.to_string().contains(&format!("vipd restarts on {owner}")), "{status}");
+    lab.wait_for_log(others(&owner)[0], "its vipd is not back in time");
+    let next = lab.wait_for_takeover_from(&owner);
+    load.end(&lab, &next).assert_none_failed("a restart that never ends", &next);
+    lab.assert_fenced();
+}
 
 #[test]
 fn fault_10_a_full_restart_moves_nothing() {

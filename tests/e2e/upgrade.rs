@@ -57,10 +57,10 @@ impl Lab {
         self.start_and_wait(member);
     }
 
-    /// Installs `vipd`, and stops the member.
+    /// Installs `vipd`, and stops the member with the signal of this version's unit.
     fn install_and_stop(&self, member: &str, vipd: &Path) {
         self.ok(&["install", member, vipd.to_str().unwrap()]);
-        let ended = self.json(&["stop", member, "--only", "vipd"]);
+        let ended = self.json(&["stop", member, "--only", "vipd", "--for-restart"]);
         assert_eq!(ended[0]["exit_code"], 0, "{ended}");
     }
 

@@ -157,7 +157,11 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::KeepElasticIp | Mutant::MissedMove | Mutant::NextTarget | Mutant::LateAssociation => {
             unreachable!("{mutant:?} has a plan in `harm_case`")
         }
-        Mutant::CheckInterval | Mutant::OnBackups => {
+        Mutant::CheckInterval
+        | Mutant::AwaitOwner
+        | Mutant::AwaitAssignee
+        | Mutant::AwaitClosedPorts
+        | Mutant::OnBackups => {
             unreachable!("{mutant:?} has a cell in `routine_case`")
         }
         Mutant::OwnerKeepsLimit => {
@@ -228,6 +232,11 @@ fn routine_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     let cell = routine::cell(match mutant {
         Mutant::CheckInterval => {
             "slow checks: an Elastic IP / a required backend stops for all / the servers are checked every six seconds"
+        }
+        Mutant::AwaitOwner => "single routing / restart vipd on az-a / all is well",
+        Mutant::AwaitAssignee => "zonal routing / restart vipd on az-b / all is well",
+        Mutant::AwaitClosedPorts => {
+            "restarts: single routing / HAProxy crashes on az-a / az-a restarts a vipd that does not come back"
         }
         Mutant::OnBackups => "backups: single routing / drain and undrain az-a / az-b runs on backup servers",
         _ => return None,

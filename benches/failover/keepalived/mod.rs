@@ -192,6 +192,10 @@ impl Daemons for Keepalived {
             }
             Fault::Transfer | Fault::BareTransfer => self.drain(bed, owner, "1"),
             Fault::Sigterm => self.stop(bed, owner),
+            Fault::Restart => {
+                self.stop(bed, owner)?;
+                self.spawn(bed, owner)
+            }
         }
     }
 
@@ -205,7 +209,7 @@ impl Daemons for Keepalived {
                 self.spawn(bed, owner)
             }
             Fault::Transfer | Fault::BareTransfer => self.drain(bed, owner, "0"),
-            Fault::HaproxyKilled | Fault::Ec2Down | Fault::HaproxyFrozen => Ok(()),
+            Fault::HaproxyKilled | Fault::Ec2Down | Fault::HaproxyFrozen | Fault::Restart => Ok(()),
         }
     }
 

@@ -56,6 +56,9 @@ pub enum Verb {
         /// Seconds to wait for each process.
         #[arg(long, default_value_t = 15)]
         wait: u64,
+        /// Stop vipd as systemctl restart does (SIGINT), so that it keeps its clients.
+        #[arg(long)]
+        for_restart: bool,
     },
     /// Shut a host down as systemd does: tell vipd (SIGPWR), wait for it, stop HAProxy, and drop the host's packets.
     ShutDown {

@@ -63,6 +63,8 @@ pub enum Request {
         target: Target,
         /// How long to wait for each process.
         wait_ms: u64,
+        /// Sends vipd the signal for a restart instead.
+        for_restart: bool,
     },
     /// Simulates a shutdown of the member's host: stops its programs, and then drops its packets.
     ShutDown {

@@ -169,8 +169,9 @@ impl Daemon {
             Request::Start(target) => self.start(&target).await,
             Request::Install { member, vipd } => self.install(member, vipd).await,
             Request::Kill(target) => self.kill(&target).await,
-            Request::Stop { target, wait_ms } => {
-                self.stop(&target, Signal::TERM, Duration::from_millis(wait_ms)).await
+            Request::Stop { target, wait_ms, for_restart } => {
+                let signal = if for_restart { Signal::INT } else { Signal::TERM };
+                self.stop(&target, signal, Duration::from_millis(wait_ms)).await
             }
             Request::ShutDown { member } => self.shut_down(&member).await,
             Request::Freeze(target) => {

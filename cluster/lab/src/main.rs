@@ -66,8 +66,8 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Verb::Start(whom) => Request::Start(target(whom)),
         Verb::Install { member, vipd } => Request::Install { member, vipd: absolute(vipd)? },
         Verb::Kill(whom) => Request::Kill(target(whom)),
-        Verb::Stop { whom, wait } => {
-            Request::Stop { target: target(whom), wait_ms: wait.saturating_mul(1_000) }
+        Verb::Stop { whom, wait, for_restart } => {
+            Request::Stop { target: target(whom), wait_ms: wait.saturating_mul(1_000), for_restart }
         }
         Verb::ShutDown { member } => Request::ShutDown { member },
         Verb::Freeze(whom) => Request::Freeze(target(whom)),

@@ -108,7 +108,7 @@ pub async fn run(
     daemon.serve(queues, host, found, unmanaged, &mut stop).await
 }
 
-/// The signals that stop vipd: SIGTERM, SIGINT and SIGPWR. SIGPWR also indicates that the host is shutting down.
+/// The signals that stop vipd: SIGTERM, SIGINT for a restart, and SIGPWR if the host is shutting down.
 pub struct StopSignals {
     power: Signal,
     terminate: Signal,
@@ -131,7 +131,7 @@ impl StopSignals {
             biased;
             _ = self.power.recv() => Stop::Host,
             _ = self.terminate.recv() => Stop::Daemon,
-            _ = self.interrupt.recv() => Stop::Daemon,
+            _ = self.interrupt.recv() => Stop::Restart,
         }
     }
 
@@ -316,8 +316,13 @@ impl Daemon {
         // This cannot fail, because nothing else sets `place`.
         let _ = doctor.place.set(Place { cloud: cloud.clone(), eni: local_host.eni.clone() });
         // Start Raft and check the VIPs concurrently, so that a slow EC2 does not prevent this member from voting.
-        let (consensus, ()) =
-            tokio::try_join!(async { Ok(starting.start().await?) }, place::vips_are_outside(config, &cloud))?;
+        let start = async {
+            let consensus = starting.start().await?;
+            // An owner that restarts must not lead before its engine runs, or nobody would notice a fault of its HAProxy.
+            consensus.hold_elections(true);
+            Ok(consensus)
+        };
+        let (consensus, ()) = tokio::try_join!(start, place::vips_are_outside(config, &cloud))?;
         let handler = self.handler.clone();
         consensus.set_delegation_handler(Box::new(move |passed| {
             let handler = handler.clone();
@@ -416,6 +421,7 @@ impl Daemon {
         ));
         let relay::Started { plan, view, rest: relay } = relay::start(&self.config, &consensus, &self.gate)?;
         let (probe_plan, probes) = start_probes(&self.config)?;
+        consensus.hold_elections(false);
         let (stop_tx, stop) = watch::channel(None);
         let (health, interface) = (doctor.health.clone(), addresses.watch_interface());
         // `health` is cloned from the doctor's receiver, which was created at startup. The driver therefore also

@@ -66,8 +66,7 @@ fn outside<'a>(
 }
 
 /// The timeout for reading the route tables at startup, regardless of `aws.attempt_timeout_ms`. It is short because the
-/// engine starts only after this read. If this member is elected during the read, the VIP has no owner until the engine
-/// starts.
+/// engine starts only after this read, and the member starts no election until then.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fails if a VIP lies inside the VPC, according to the `local` routes of the route tables. If the tables cannot be

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use super::choice::evidence::strikes::LedgerChange;
 use super::fence::lease::Lease;
 use super::lead::claiming::Claiming;
+use super::lead::restart::Restart;
 use super::lead::stop::Stopping;
 use super::operator::membership::Next;
 use super::swaps::plan::in_sync;
 use super::{
-    Effect, Engine, Event, Notice, Now, Peer, RaftView, Request, Requested, Role, Stage, TransferMode,
+    Effect, Engine, Event, Notice, Now, Peer, RaftView, Request, Requested, Role, Stage, Stop, TransferMode,
     Tunable,
 };
 use crate::ledger::Ledger;
@@ -55,7 +56,7 @@ impl Engine {
             Event::InterfaceGone(gone) => self.without_interface = gone,
             Event::PrivateIps(found) => self.private_ips.on_found(found, &self.settings.elastic_ips),
             Event::Probed(view) => self.contacts.on_probed(view),
-            Event::Stopping(what) => self.stopping = Some(Stopping::on_signal(self.stopping, now.time, what)),
+            Event::Stopping(what) => self.on_stop_signal(now.time, what),
             Event::HostNotices(all) => self.host_notices.on_read(all),
             Event::ZonesRead(result) => self.zones.on_read(now.time, result),
             Event::Configured(tunable) => self.on_configured(now, tunable),
@@ -65,6 +66,16 @@ impl Engine {
             Event::LeaderDied { term } => self.on_leader_died(term, out),
             Event::Requested(request) => self.on_requested(now, &request, out),
             Event::MembersChanged(outcome) => self.changing.on_ended(now, outcome, out),
+        }
+    }
+
+    /// A stop outranks a restart, whichever signal comes first.
+    pub(super) fn on_stop_signal(&mut self, now: Time, what: Stop) {
+        if what > Stop::Restart {
+            self.restart = None;
+            self.stopping = Some(Stopping::on_signal(self.stopping, now, what));
+        } else if self.stopping.is_none() {
+            self.restart.get_or_insert(Restart::Announced(now));
         }
     }
 
@@ -173,6 +184,9 @@ impl Engine {
         let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
         if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
             self.routes.read_by(now.time);
+        }
+        if peer.announces_restart(self.peers.get(&name)) {
+            self.other_restarts.begin(&name, now.time, self.raft.term, out);
         }
         if let Some(before) = self.peers.get(&name) {
             peer.declared.fill_in(&before.declared);

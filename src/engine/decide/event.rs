@@ -137,6 +137,8 @@ pub enum Effect {
         term: Term,
         after: Duration,
     },
+    /// While this is true, start no election, because the owner restarts.
+    HoldElections(bool),
     /// Change the membership, one change at a time. `Event::MembersChanged` reports the result.
     Change(Change),
     Answer(RequestId, Result<Answer, Refusal>),

@@ -79,6 +79,7 @@ impl Engine {
             can_receive_elastic_ips: self.can_receive_elastic_ips(name),
             knows_private_ips: self.elastic_ips().iter().any(|ip| self.private_ip(name, ip).is_some()),
             contact: self.contact_with(name),
+            is_awaited: self.is_awaited(name),
             refuses_probes: self.contacts.view().refusing.contains(name),
         }
     }

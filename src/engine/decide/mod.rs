@@ -29,7 +29,7 @@
 //!
 //! | directory | its job |
 //! |---|---|
-//! | `lead/` | the stages above, and the end of a leadership |
+//! | `lead/` | the stages above, the end of a leadership, and restarts |
 //! | `operator/` | orders, and changes of the members |
 //! | `host/` | whether this host can serve, and its addresses |
 //! | `peers/` | what is known of the other members |
@@ -84,6 +84,7 @@ pub use host::own_sockets::OwnSockets;
 pub use host::relay_status::RelayStatus;
 pub use host::streak::Tally;
 pub use lead::elections::Elections;
+pub use lead::restart::{NoRestart, WaitEnd};
 pub use lead::stop::{Exit, Stop};
 pub use notice::Notice;
 pub use operator::membership::{Change, MemberChange};
@@ -119,6 +120,7 @@ use host::shared_failure::Outdone;
 use lead::claiming::Claiming;
 use lead::handover::{HandingOver, Transfers};
 use lead::owning::Owning;
+use lead::restart::{OtherRestarts, Restart};
 use lead::silence::Silence;
 use lead::stop::Stopping;
 use operator::membership::Changing;
@@ -185,6 +187,8 @@ pub struct Engine {
     zones: Zones,
     private_ips: PrivateIps,
     stopping: Option<Stopping>,
+    restart: Option<Restart>,
+    other_restarts: OtherRestarts,
     host_notices: HostNotices,
 }
 
@@ -248,6 +252,8 @@ impl Engine {
             zones: Zones::default(),
             private_ips: PrivateIps::default(),
             stopping: None,
+            restart: None,
+            other_restarts: OtherRestarts::default(),
             host_notices: HostNotices::default(),
         }
     }
@@ -281,6 +287,9 @@ impl Engine {
 
     /// Returns a permit to change routes, if this member is the owner and may act.
     fn permit(&self, now: Time) -> Option<Permit> {
+        if self.restart == Some(Restart::Confirmed) {
+            return None;
+        }
         let epoch = match &self.stage {
             Stage::Owning(owning) => owning.epoch(),
             Stage::HandingOver(_) | Stage::Transferred { .. } => self.ledger.claim.as_ref()?.epoch,

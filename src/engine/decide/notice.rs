@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Change, Rationale, Refusal};
+use super::{Change, NoRestart, Rationale, Refusal, WaitEnd};
 use crate::ledger::{Kind, Phases};
 use vipd_model::route::Swap;
 use vipd_model::{Epoch, HostNotice, Name, Release, Resource, RouteKey, Routing, Term, Vip};
@@ -106,6 +106,11 @@ pub enum Notice {
     TooOld(Name, Release),
     /// AWS's most urgent notice for this host has changed.
     Host(Option<HostNotice>),
+    /// This member was told to restart, but stops as it does for good.
+    NoRestart(NoRestart),
+    /// Another member restarts, and this one waits for it.
+    RestartAwaited(Name),
+    RestartWaitEnded(Name, WaitEnd),
     /// This member is shutting down, but cannot hand over until the current move to member `to` has finished.
     StopWaits {
         to: Name,

@@ -95,6 +95,8 @@ pub struct Peer {
     pub private_ips: BTreeMap<AllocationId, Ipv4Addr>,
     /// True if the peer's vipd is shutting down.
     pub is_stopping: bool,
+    /// True if the peer's vipd is about to restart, and keeps its clients (`lead/restart.rs`).
+    pub is_restarting: bool,
     /// How long the other members may take to detect a health check failure after this peer has detected it
     /// ([`vipd_model::Checkup::spread`]).
     pub failure_spread: Duration,
@@ -201,6 +203,7 @@ impl Engine {
             leads_without_quorum: self.leads_without_quorum(now),
             healthy_peers: self.healthy_peers(),
             contacts: self.contacts(),
+            is_restarting: self.restart.is_some(),
             ..self.own_state()
         };
         let forwarding = Forwarding {
@@ -324,12 +327,12 @@ impl Report {
 impl Peer {
     /// Returns true if the peer is unhealthy, or has fallen silent without having been told to stop.
     pub(super) fn is_failing(&self) -> bool {
-        self.health.is_unhealthy() || (!self.reachable && !self.is_stopping)
+        self.health.is_unhealthy() || (!self.reachable && !self.is_stopping && !self.is_restarting)
     }
 
     /// Returns true if the peer's vipd is stopping, or has stopped or crashed. That explains its silence.
     pub(super) fn is_gone(&self) -> bool {
-        self.has_exited || self.is_stopping
+        self.has_exited || self.is_stopping || self.is_restarting
     }
 
     /// Returns true if the peer is unhealthy because no other member can connect to its service port.

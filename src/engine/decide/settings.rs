@@ -21,8 +21,8 @@ pub struct Settings {
     pub margin: Duration,
     pub election_max: Duration,
     pub attempt_timeout: Duration,
-    /// How often the owner renews the address's kernel lifetime; `None` if the address has no lifetime.
-    pub refresh_address: Option<Duration>,
+    /// `vip.lifetime_s`; `None` if the address has no lifetime.
+    pub address_lifetime: Option<Duration>,
     /// How long a former owner serves its connections; zero switches the relay off.
     pub relay_limit: Duration,
     pub tunable: Tunable,

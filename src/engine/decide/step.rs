@@ -5,10 +5,11 @@
 
 use super::choice::evidence::standing::Standings;
 use super::ec2::zones::Zones;
+use super::lead::restart::Restart;
 use super::lead::stop::STOP_REQUEST;
 use super::relay_plan::Situation;
 use super::timing::{BUSY_TICK, RELEASE_READ_DELAY, REST_TICK};
-use super::{Answer, Effect, Engine, Event, Notice, Now, Peer, Refusal, RequestId, Stage};
+use super::{Answer, Effect, Engine, Event, Exit, Notice, Now, Peer, Refusal, RequestId, Stage, Stop};
 use vipd_model::{Incarnation, Name, Routing, Time};
 
 impl Engine {
@@ -48,6 +49,7 @@ impl Engine {
             self.lease_end = Some(deadline);
             self.standings.on_lease_renewed(now.time, deadline);
         }
+        self.follow_restart(&mut out);
         // Compute the permit last, but put its effect first, because the gate must be open before this step's swaps are
         // sent.
         let permit = self.permit(now.time);
@@ -91,6 +93,8 @@ impl Engine {
             && self.routes.have_rested(self.now)
             && self.raft.leader.is_some()
             && self.stopping.is_none()
+            && self.restart.is_none()
+            && self.other_restarts.is_empty()
             && !self.health().is_unhealthy()
             && !self.reachability.is_suspecting()
             && self.peers.values().all(is_sound)
@@ -103,6 +107,7 @@ impl Engine {
         if self.ledger.assignment.may_have_elastic_ip(&self.settings.me) {
             self.had_elastic_ip = Some(now.time);
         }
+        self.await_restarts(out);
         self.judge_members(is_heartbeat, is_report, out);
         // Do the leader's work. Apply operators' orders before advancing `self.stage`, so that a handover started by a
         // drain makes progress in this same step.
@@ -132,6 +137,30 @@ impl Engine {
         self.schedule_read(now, out);
         self.schedule_zone_read(now.time, out);
         self.schedule_dry_run(now.time, out);
+    }
+
+    fn follow_restart(&mut self, out: &mut Vec<Effect>) {
+        if let Some(Restart::Announced(since)) = self.restart {
+            match self.next_restart(since) {
+                Ok(next) => self.restart = Some(next),
+                Err(why) => {
+                    out.push(Effect::Report(Notice::NoRestart(why)));
+                    self.on_stop_signal(self.now, Stop::Daemon);
+                }
+            }
+        }
+        if self.restart == Some(Restart::Confirmed) {
+            out.push(Effect::Exit(Exit::Restart));
+        }
+    }
+
+    fn await_restarts(&mut self, out: &mut Vec<Effect>) {
+        self.other_restarts.end(self.ended_waits(), out);
+        let is_released = self.other_restarts.hold_elections(self.should_hold_elections(), out);
+        let leader = self.raft.leader_name().and_then(|leader| self.peers.get(leader));
+        if is_released && leader.is_some_and(|leader| leader.has_exited) {
+            self.on_leader_died(self.raft.term, out);
+        }
     }
 
     fn follow_declared(&mut self, out: &mut Vec<Effect>) {

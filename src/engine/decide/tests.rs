@@ -34,6 +34,7 @@ mod reception;
 mod reload;
 mod repairs;
 mod rest;
+mod restart;
 mod shared_failure;
 mod silence;
 mod standing;

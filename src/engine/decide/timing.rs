@@ -172,6 +172,17 @@ const _: () = {
     assert!(ms(MOVE_LIMIT) + ms(PROPOSAL_WAIT) < ms(STOP_DEADLINE), "a stopping owner sees its move end");
 };
 
+// Restarts
+
+/// How long the members wait for a vipd that restarts. No health check runs on its host meanwhile.
+pub const RESTART_WAIT: Duration = Duration::from_secs(10);
+
+/// How long a restarting member waits for the others to confirm that, and for a move to end.
+pub(super) const RESTART_CONFIRMATION: Duration = REPORT_DEADLINE.saturating_mul(2);
+
+/// With a shorter `vip.lifetime_s`, the VIP could expire before the failover that follows a restart which never ends.
+pub(super) const LIFETIME_FOR_RESTART: Duration = RESTART_WAIT.saturating_add(MOVE_LIMIT);
+
 // Zonal routing
 
 /// If zonal routing is configured, the cluster's first owner waits up to this long for the first assignment before it
@@ -406,6 +417,10 @@ pub(super) const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The backoff before retrying an address change that had no effect. It doubles each time the kernel returns an error.
 pub(super) const ADDRESS_RETRY: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
+
+/// The maximum interval between two refreshes of the address's lifetime. The lifetime counts from the last refresh. If
+/// vipd freezes, the address therefore stays for at least `lifetime_s` minus this interval.
+pub(super) const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// How long a member counts as unhealthy after the kernel has refused to add the address. The penalty expires so that a
 /// repaired host recovers without an operator. It doubles with each further refusal, to keep the VIP from bouncing

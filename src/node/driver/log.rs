@@ -6,7 +6,7 @@ use super::Driver;
 use vipd_api::verdict::Verdict;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
-use vipd_engine::decide::{Change, Exit, Notice, Rationale, Refusal, Waits};
+use vipd_engine::decide::{Change, Exit, NoRestart, Notice, Rationale, Refusal, WaitEnd, Waits};
 use vipd_engine::ledger::{Kind, Phases, cause};
 use vipd_model::route::{Outcome, Swap};
 use vipd_model::{Checkup, EniId, Health, Member, Name, Observed, Resource, RouteKey, UPGRADE_ADVICE};
@@ -73,6 +73,7 @@ pub(super) fn swap_ended(swap: &Swap, outcome: &Outcome) {
 pub(super) fn exit(exit: Exit) {
     match exit {
         Exit::Complete => {}
+        Exit::Restart => tracing::info!("the other members wait for the restart, and the clients stay here"),
         Exit::AllHostsStop => tracing::info!("every host is going down, so vipd waits for no other member"),
         Exit::WithAddress => {
             tracing::warn!(
@@ -84,6 +85,16 @@ pub(super) fn exit(exit: Exit) {
              HAProxy and the address serve them until another member has moved them"
         ),
     }
+}
+
+fn wait_ended(member: &Name, why: WaitEnd) {
+    let reason = match why {
+        WaitEnd::Back => return tracing::info!(%member, "the member has restarted"),
+        WaitEnd::Withdrawn => "it is unhealthy, or hands its clients over",
+        WaitEnd::PortsClosed => "its service ports do not answer",
+        WaitEnd::Overdue => "its vipd is not back in time",
+    };
+    tracing::warn!(%member, reason, "no longer waiting for the member's restart");
 }
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
@@ -291,6 +302,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 tracing::warn!(%notice, "AWS has a notice for this host, which moves no clients yet")
             }
             Notice::Host(None) => tracing::info!("AWS has no notice for this host any more"),
+            Notice::NoRestart(NoRestart::NoClients) => {}
+            Notice::NoRestart(reason) => tracing::warn!(%reason, "the restart hands the clients over"),
+            Notice::RestartAwaited(member) => tracing::info!(%member, "the member restarts: waiting for it"),
+            Notice::RestartWaitEnded(member, why) => wait_ended(&member, why),
             Notice::StopWaits { to } => tracing::info!(%to, "a move is under way: waiting for its end"),
             Notice::StopHandover(Ok(())) => tracing::info!("handed over"),
             Notice::StopHandover(Err(Refusal::NotLeader)) => {}

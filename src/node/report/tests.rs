@@ -169,6 +169,7 @@ fn random_report(dice: &mut Dice) -> Report {
         routing: dice.pick(&[None, Some(Routing::Single), Some(Routing::Zonal)]),
         zone_id: dice.maybe(Dice::text),
         private_ips: aws.elastic_ips.iter().map(|ip| (ip.clone(), dice.like("10.0.1.#"))).collect(),
+        is_restarting: dice.flag(),
         is_stopping: dice.flag(),
         failure_spread: dice.span(),
         is_host_stopping: dice.flag(),
@@ -247,6 +248,7 @@ fn random_wrong_route(dice: &mut Dice) -> (RouteKey, Option<EniId>) {
 
 fn random_contact(dice: &mut Dice) -> Contact {
     Contact {
+        is_awaited: dice.flag(),
         is_missed: dice.flag(),
         serves: dice.maybe(Dice::flag),
         has_failed: dice.flag(),

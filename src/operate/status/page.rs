@@ -258,9 +258,10 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
         notes.push("drained".to_owned());
     }
     if let Some(relay) = m.relay.as_ref().filter(|relay| relay.connections > 0) {
-        let left = relay.ends_in_s.map_or_default(|s| format!(", for {s} s at most"));
+        let left = relay.ends_in_s.map_or_default(|s| format!("; what is left in {s} s is reset"));
         let connections = render::connections(relay.connections);
         notes.push(format!("still serves {connections} from before a move{left}"));
+        notes.extend(relay.keep_with.as_ref().map(|command| format!("to prevent that reset: {command}")));
     }
     if let Some(to) = forwarding(m) {
         notes.push(format!("clients' packets enter here, and are forwarded to {to}"));

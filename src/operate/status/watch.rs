@@ -271,6 +271,7 @@ mod tests {
             configured_health: Vec::new(),
             vip_interface: String::new(),
             private_ips: Vec::new(),
+            restarting: false,
             stopping: false,
             name: "az-a".to_owned(),
             zone: "eu-west-1a".to_owned(),

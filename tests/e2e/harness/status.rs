@@ -80,6 +80,7 @@ pub struct Relay {
     pub problem: String,
     pub connections: usize,
     pub ends_in_s: Option<u64>,
+    pub keep_with: Option<String>,
     pub has_traffic: bool,
     pub forwards_to: Option<String>,
     pub route_lag_ms: Option<u64>,

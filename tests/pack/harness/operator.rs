@@ -26,7 +26,7 @@ esac
 
 /// The operator's machine, which is a client too.
 pub struct Operator<'a> {
-    vpc: &'a Vpc,
+    pub vpc: &'a Vpc,
     home: PathBuf,
 }
 

@@ -49,9 +49,13 @@ impl Vpc {
         serde_json::from_str(&self.ok(verb)).unwrap()
     }
 
+    pub fn namespace(&self, who: &str) -> String {
+        format!("{}-{who}", self.name)
+    }
+
     /// Runs `work` on a new thread on the host `client`, which is not a member.
     pub fn on_client<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        let ns = format!("/run/netns/{}-client", self.name);
+        let ns = format!("/run/netns/{}", self.namespace("client"));
         std::thread::scope(|scope| {
             let inside = scope.spawn(move || {
                 let file = std::fs::File::open(&ns).unwrap();

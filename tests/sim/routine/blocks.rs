@@ -53,6 +53,7 @@ pub enum Topic {
     Hiccups,
     Backups,
     Rules,
+    Restarts,
 }
 
 impl Topic {
@@ -72,6 +73,7 @@ impl Topic {
             Self::Hiccups => "hiccups",
             Self::Backups => "backups",
             Self::Rules => "rules",
+            Self::Restarts => "restarts",
         };
         format!("{topic}: {}", cluster.name)
     }
@@ -102,6 +104,7 @@ impl Block {
             hiccups(),
             backups(),
             rules(),
+            restarts(),
         ];
         topics.into_iter().flatten().collect()
     }
@@ -125,13 +128,14 @@ fn in_both_orders(change: Change) -> [Action; 2] {
 
 fn routine() -> Vec<Block> {
     use Change::*;
-    let on_one_host = [Action::Drain, Action::Restart, Action::Kill, Action::Reboot];
+    let on_one_host = [Action::Drain, Action::Restart, Action::Stop, Action::Kill, Action::Reboot];
     let changes =
         [Reload, AddPort, RemovePort, AddBackend, RemoveBackend, AddTable, AddDeniedTable, RemoveTable];
     let mut actions =
         vec![Action::None, Action::Pause, Action::Transfer(None), Action::Transfer(Some(STANDBY))];
     actions.extend(on_one_host.into_iter().flat_map(|action| [OWNER, STANDBY].map(action)));
-    actions.extend(ORDERS.map(Action::RestartAll));
+    actions.push(Action::RestartAll(Order::OwnerLast));
+    actions.extend(ORDERS.map(Action::StopAll));
     actions.extend(changes.into_iter().flat_map(in_both_orders));
     [SINGLE, ZONAL, ELASTIC_IP, WITNESS]
         .map(|cluster| Block::new(Topic::Routine, cluster, &actions, &HARMLESS_STATES))
@@ -140,8 +144,12 @@ fn routine() -> Vec<Block> {
 
 /// Routine work harms nobody where every member has a table and an Elastic IP.
 fn maintenance() -> Vec<Block> {
-    let on_one_host = [Action::Drain, Action::Restart, Action::Kill, Action::Reboot];
-    let mut actions = vec![Action::Transfer(None), Action::RestartAll(Order::OwnerFirst)];
+    let on_one_host = [Action::Drain, Action::Restart, Action::Stop, Action::Kill, Action::Reboot];
+    let mut actions = vec![
+        Action::Transfer(None),
+        Action::RestartAll(Order::OwnerFirst),
+        Action::StopAll(Order::OwnerFirst),
+    ];
     actions.extend(on_one_host.into_iter().flat_map(|action| [OWNER, STANDBY].map(action)));
     let states = [State::Well, State::BackendMore(STANDBY), State::Drained];
     vec![Block::new(Topic::Maintenance, ZONAL_ELASTIC_IPS, &actions, &states)]
@@ -163,7 +171,7 @@ fn targets() -> Vec<Block> {
 /// Every standby is broken, so the clients stay on az-a or return to it.
 fn returns() -> Vec<Block> {
     let few = [Action::Reboot(OWNER), Action::Fault(Fault::Stall), Action::Fault(Fault::HaproxyCrash)];
-    let all = [few, [Action::Fault(Fault::PowerLoss), Action::Drain(OWNER), Action::Restart(OWNER)]].concat();
+    let all = [few, [Action::Fault(Fault::PowerLoss), Action::Drain(OWNER), Action::Stop(OWNER)]].concat();
     let states = Flaw::ALL.map(State::BadStandbys);
     vec![
         Block::new(Topic::Returns, SINGLE, &all, &states),
@@ -202,7 +210,7 @@ fn rollouts() -> Vec<Block> {
 
 /// Work on one member does not move the clients of another.
 fn bystanders() -> Vec<Block> {
-    let on_one_host = [Action::Drain, Action::Restart, Action::Kill, Action::Reboot];
+    let on_one_host = [Action::Drain, Action::Stop, Action::Kill, Action::Reboot];
     let actions = on_one_host.map(|action| [STANDBY, THIRD].map(action)).concat();
     vec![
         Block::new(Topic::Bystanders, SINGLE, &actions, &[State::NewTableDenied]),
@@ -213,7 +221,7 @@ fn bystanders() -> Vec<Block> {
 /// Clients leave an empty backend once, and only for one that has servers.
 fn backends() -> Vec<Block> {
     let actions =
-        [Action::None, Action::Drain(OWNER), Action::Reboot(OWNER), Action::RestartAll(Order::OwnerLast)];
+        [Action::None, Action::Drain(OWNER), Action::Reboot(OWNER), Action::StopAll(Order::OwnerLast)];
     let alike = [State::EmptyEverywhere, State::Redirects];
     let emptied = [Action::Fault(Fault::EmptyBackend)];
     let blocks = |cluster| {
@@ -229,7 +237,7 @@ fn backends() -> Vec<Block> {
 fn firewall() -> Vec<Block> {
     let actions = [
         Action::Drain(OWNER),
-        Action::RestartAll(Order::OwnerLast),
+        Action::StopAll(Order::OwnerLast),
         Action::Fault(Fault::RequiredBackend),
         Action::Fault(Fault::HaproxyCrash),
         Action::Notice(Notice::Spot),
@@ -269,4 +277,40 @@ fn rules() -> Vec<Block> {
     [SINGLE, ZONAL_ELASTIC_IPS]
         .map(|cluster| Block::new(Topic::Rules, cluster, &actions, &[State::Well]))
         .into()
+}
+
+/// Whatever happens during a restart moves only the clients that it would have moved anyway.
+fn restarts() -> Vec<Block> {
+    use Fault::*;
+    let faults = [HaproxyCrash, PowerLoss, RequiredBackend, UndeclaredBackend, PortLoss, SharedDeploy];
+    let mut anywhere = vec![Action::None, Action::Pause, Action::Transfer(None)];
+    anywhere.extend([OWNER, STANDBY].map(Action::Drain));
+    anywhere.extend(faults.map(Action::Fault));
+    anywhere.extend(
+        [Change::Reload, Change::AddBackend].map(|change| Action::Rollout(change, Order::OwnerFirst)),
+    );
+    // These need the vipd of the member that does not restart.
+    let on_one_host = [Action::Restart, Action::Stop, Action::Kill, Action::Reboot];
+    let beside_owner = [&anywhere[..], &on_one_host.map(|action| action(STANDBY))].concat();
+    let mut beside_standby = [&anywhere[..], &on_one_host.map(|action| action(OWNER))].concat();
+    beside_standby
+        .extend([Action::Notice(Notice::Spot), Action::Rollout(Change::AddTable, Order::OwnerFirst)]);
+    let lasting = [State::Paused, State::HasPredecessor];
+    let blocks = |cluster| {
+        [
+            Block::new(Topic::Restarts, cluster, &beside_owner, &[State::Restarting(OWNER)]),
+            Block::new(Topic::Restarts, cluster, &beside_standby, &[State::Restarting(STANDBY)]),
+            Block::new(Topic::Restarts, cluster, &[OWNER, STANDBY].map(Action::Restart), &lasting),
+            Block::new(
+                Topic::Restarts,
+                cluster,
+                &[Action::None, Action::Fault(HaproxyCrash)],
+                &[State::NotBack(OWNER), State::NotBack(STANDBY)],
+            ),
+        ]
+    };
+    let mut all: Vec<Block> = [SINGLE, ELASTIC_IP, ZONAL_ELASTIC_IPS].into_iter().flat_map(blocks).collect();
+    // Blocks with the same columns stand together.
+    all.sort_by_key(|block| format!("{:?}", block.states));
+    all
 }

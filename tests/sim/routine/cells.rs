@@ -123,6 +123,13 @@ pub enum State {
     /// The member has lost the real servers of the required backend, and has a backup.
     OnBackups(usize),
     StandbysOnBackups,
+    /// The member's vipd has exited for a restart, and comes back two seconds into the action.
+    Restarting(usize),
+    /// As `Restarting`, but vipd does not come back.
+    NotBack(usize),
+    Paused,
+    /// az-a has got the VIP from az-b, which still serves connections.
+    HasPredecessor,
 }
 
 impl State {
@@ -140,7 +147,13 @@ impl State {
                 | Self::Separated
                 | Self::EmptyEverywhere
                 | Self::ProbesShutOut
+                | Self::HasPredecessor
         )
+    }
+
+    /// Returns true if the member in `seat` hands its clients over even in a restart, because nobody can vouch for it.
+    pub fn prevents_restart_of(self, seat: usize) -> bool {
+        seat == STANDBY && matches!(self, Self::NoHaproxy | Self::PortClosed | Self::PortReported)
     }
 
     /// Returns true if the state gives `vipctl in-service --all` no reason to fail.
@@ -190,6 +203,10 @@ impl fmt::Display for State {
             Self::SlowChecks => return f.write_str("the servers are checked every six seconds"),
             Self::OnBackups(seat) => (seat, "runs on backup servers"),
             Self::StandbysOnBackups => return f.write_str("each standby runs on backup servers"),
+            Self::Restarting(seat) => (seat, "restarts its vipd"),
+            Self::NotBack(seat) => (seat, "restarts a vipd that does not come back"),
+            Self::Paused => return f.write_str("the cluster is paused"),
+            Self::HasPredecessor => (STANDBY, "still serves connections from before a move"),
             Self::Separated => (STANDBY, "has the VIP, and az-a the Elastic IP"),
         };
         write!(f, "{} {words}", name(seat))
@@ -290,10 +307,14 @@ pub enum Action {
     Transfer(Option<usize>),
     /// A pause, and a resume.
     Pause,
+    /// `systemctl restart vipd`.
     Restart(usize),
+    RestartAll(Order),
+    /// `systemctl stop vipd`, and a start two seconds later.
+    Stop(usize),
     /// vipd is killed, and its unit starts it again.
     Kill(usize),
-    RestartAll(Order),
+    StopAll(Order),
     Reboot(usize),
     Rollout(Change, Order),
     /// One host after another boots a new image, for as long as `vipctl in-service --all` passes.
@@ -311,6 +332,7 @@ impl fmt::Display for Action {
             Self::Transfer(Some(seat)) => return write!(f, "transfer to {}", name(seat)),
             Self::Drain(seat) => return write!(f, "drain and undrain {}", name(seat)),
             Self::Restart(seat) => return write!(f, "restart vipd on {}", name(seat)),
+            Self::Stop(seat) => return write!(f, "stop and start vipd on {}", name(seat)),
             Self::Kill(seat) => return write!(f, "kill vipd on {}", name(seat)),
             Self::Reboot(seat) => return write!(f, "reboot {}", name(seat)),
             Self::Fault(Fault::Stall) => return f.write_str("vipd stalls on az-a"),
@@ -331,6 +353,7 @@ impl fmt::Display for Action {
             Self::NewImage(Some(flaw), order) => return write!(f, "an image that {flaw}, {order}"),
             Self::NewImage(None, order) => ("a sound image", order),
             Self::RestartAll(order) => ("restart every vipd", order),
+            Self::StopAll(order) => ("stop and start every vipd", order),
             Self::Rollout(Change::Reload, order) => ("reload HAProxy", order),
             Self::Rollout(Change::AddPort, order) => ("add a port", order),
             Self::Rollout(Change::RemovePort, order) => ("remove a port", order),
@@ -428,7 +451,7 @@ impl Cell {
             && self.action == Action::Reboot(OWNER)
             && self.state == State::Denied(STANDBY);
         let forgets_denial =
-            self.action == Action::RestartAll(Order::OwnerFirst) && self.state == State::Denied(OWNER);
+            self.action == Action::StopAll(Order::OwnerFirst) && self.state == State::Denied(OWNER);
         match harm {
             Harm::Lacks(Benefit::NoCanary) if may_move_clients => Some(
                 "Clients leave a working HAProxy for one that sends requests to a broken server. That server passes its checks, so vipd sees no drawback.",

@@ -278,8 +278,10 @@ fn moves_away(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u3
         Action::Drain(seat) | Action::Reboot(seat) => u32::from(seat == server),
         Action::Transfer(_) => u32::from(!is_zonal),
         _ if key.is_elastic() => 0,
-        Action::Restart(seat) | Action::Kill(seat) => u32::from(seat == server),
-        Action::RestartAll(_) => 3 - cell.cluster.witnesses as u32,
+        Action::Stop(seat) | Action::Kill(seat) => u32::from(seat == server),
+        Action::Restart(seat) => u32::from(seat == server && cell.state.prevents_restart_of(seat)),
+        Action::RestartAll(_) => u32::from(cell.state.prevents_restart_of(server)),
+        Action::StopAll(_) => 3 - cell.cluster.witnesses as u32,
         // Only another owner can serve the new table's clients.
         Action::Rollout(Change::AddTable, _) => u32::from(cell.state == State::NoEc2(OWNER) && !is_zonal),
         Action::None | Action::Pause | Action::Rollout(..) => 0,
@@ -293,15 +295,16 @@ fn needed_moves(cell: Cell, key: &RouteKey, route: &Route, is_refused: bool) -> 
     let has_left_elastic_ip = cell.cluster.elastic_ips > 0
         && matches!(
             cell.action,
-            Action::Restart(_)
+            Action::Stop(_)
                 | Action::Kill(_)
-                | Action::RestartAll(_)
+                | Action::StopAll(_)
                 | Action::Rollout(..)
                 | Action::Fault(Fault::Stall)
         );
     let is_away = away > 0 || (is_zonal && cell.state == State::Restarted);
     let has_home = !key.is_elastic() && (is_zonal || has_left_elastic_ip);
-    away + u32::from(is_away && (has_home || route.has_regained))
+    let is_given_up = cell.state == State::NotBack(route.first_server) && !key.is_elastic();
+    away.max(u32::from(is_given_up)) + u32::from(is_away && (has_home || route.has_regained))
 }
 
 impl World {

@@ -154,6 +154,13 @@ impl Operator<'_> {
         let world = &mut *self.world;
         match self.cell.state {
             State::Well | State::PortMissing | State::Restarted | State::Redirects => {}
+            State::Restarting(_) | State::NotBack(_) => {}
+            State::Paused => ensure(self.order(Command::Pause, OWNER).await, "the pause is refused")?,
+            State::HasPredecessor => {
+                ensure(self.transfer(Some(STANDBY)).await, "az-b does not become the owner")?;
+                self.wait(STEP).await;
+                ensure(self.transfer(Some(OWNER)).await, "az-a does not become the owner again")?;
+            }
             State::NoHaproxy => world.seats[STANDBY].set_health(Health::Absent("no such socket".to_owned())),
             State::PortClosed | State::PortReported => {
                 world.env.firewalls.close(STANDBY, [Source::Clients, Source::Member(0), Source::Member(2)]);
@@ -201,7 +208,7 @@ impl Operator<'_> {
             State::Separated => {
                 self.fail_api(OWNER)?;
                 self.wait(STEP).await;
-                self.restart(OWNER).await?;
+                self.restart(OWNER, Stop::Daemon).await?;
             }
         }
         if matches!(self.cell.state, State::PortClosed | State::PortReported | State::NoHaproxy) {
@@ -212,10 +219,17 @@ impl Operator<'_> {
         self.wait(if matches!(self.cell.state, State::NoEc2(_)) { LEARNING_OF_EC2 } else { LEARNING }).await;
         self.wait(self.wait_on_empty_standby()).await;
         if self.cell.state == State::Restarted {
-            self.restart(STANDBY).await?;
+            self.restart(STANDBY, Stop::Daemon).await?;
             self.wait(CHECK_INTERVAL).await;
         }
-        self.check_state()
+        self.check_state()?;
+        if let State::Restarting(seat) | State::NotBack(seat) = self.cell.state {
+            self.stop(seat, Stop::Restart).await?;
+        }
+        if let State::Restarting(seat) = self.cell.state {
+            self.world.schedule.add(true_now() + RESTART, Act::Start { seat });
+        }
+        Ok(())
     }
 
     fn lose_real_servers(&mut self, seat: usize) {
@@ -268,12 +282,14 @@ impl Operator<'_> {
                 self.wait(STEP).await;
                 is_accepted &= self.order(Command::Resume, OWNER).await;
             }
-            Action::Restart(seat) => self.restart(seat).await?,
+            Action::Restart(seat) => self.restart(seat, Stop::Restart).await?,
+            Action::RestartAll(order) => self.restart_all(order, Stop::Restart).await?,
+            Action::Stop(seat) => self.restart(seat, Stop::Daemon).await?,
             Action::Kill(seat) => {
                 self.world.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None });
                 self.start_after(RESTART, seat).await;
             }
-            Action::RestartAll(order) => self.restart_all(order).await?,
+            Action::StopAll(order) => self.restart_all(order, Stop::Daemon).await?,
             Action::Reboot(seat) => {
                 self.shut_down(seat).await?;
                 self.start_after(REBOOT, seat).await;
@@ -363,8 +379,8 @@ impl Operator<'_> {
         }
     }
 
-    async fn restart(&mut self, seat: usize) -> Result<(), BrokenProperty> {
-        self.stop(seat, Stop::Daemon).await?;
+    async fn restart(&mut self, seat: usize, what: Stop) -> Result<(), BrokenProperty> {
+        self.stop(seat, what).await?;
         self.start_after(RESTART, seat).await;
         Ok(())
     }
@@ -376,6 +392,7 @@ impl Operator<'_> {
     }
 
     fn cut_power(&mut self, seat: usize) {
+        self.world.schedule.cancel_start(seat);
         self.world.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
     }
 
@@ -389,7 +406,7 @@ impl Operator<'_> {
             self.wait(CHECK_INTERVAL).await;
         }
         // Cancel the automatic restart that the world has scheduled.
-        self.world.schedule.clear();
+        self.world.schedule.cancel_start(seat);
         Ok(())
     }
 

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use super::cells::{Action, Cell, Flaw, State};
 
-const NAMES: [&str; 38] = [
+const NAMES: [&str; 42] = [
     "single routing / no action / az-a has one more backend down",
     "a witness / pause and resume / az-a is at maxconn",
     "single routing / transfer to az-b / az-b has a closed port",
-    "zonal routing / restart vipd on az-b / az-a has no path to EC2",
-    "an Elastic IP / restart every vipd, az-a first / all is well",
+    "zonal routing / stop and start vipd on az-b / az-a has no path to EC2",
+    "an Elastic IP / stop and start every vipd, az-a first / all is well",
     "single routing / reload HAProxy, az-a last / az-b has not started HAProxy",
     "zonal routing / add a port, az-a first / az-b is drained",
     "an Elastic IP / remove a port, az-a first / az-b has just restarted",
@@ -43,6 +43,10 @@ const NAMES: [&str; 38] = [
     "hiccups: an Elastic IP / HAProxy restarts on az-a / all is well",
     "hiccups: an Elastic IP / HAProxy keeps stalling on az-a / all is well",
     "backups: single routing / drain and undrain az-a / az-b runs on backup servers",
+    "an Elastic IP / restart every vipd, az-a last / all is well",
+    "zonal routing / restart vipd on az-b / all is well",
+    "restarts: single routing / restart vipd on az-a / az-b still serves connections from before a move",
+    "restarts: single routing / HAProxy crashes on az-a / az-a restarts a vipd that does not come back",
     "rules: single routing / a reload loses the rules of az-a / all is well",
 ];
 

@@ -110,6 +110,10 @@ pub enum Act {
     Terminate {
         seat: usize,
     },
+    /// `systemctl restart vipd`.
+    Restart {
+        seat: usize,
+    },
     RouteByHand {
         table: usize,
         seat: usize,
@@ -183,6 +187,7 @@ impl Act {
             Act::Order { what: OrderKind::Drain(_), .. } => "drain",
             Act::Order { what: OrderKind::Pause, .. } => "pause",
             Act::Terminate { .. } => "SIGTERM",
+            Act::Restart { .. } => "restart",
             Act::RouteByHand { .. } => "route changed by hand",
             Act::StepWall { .. } => "wall clock stepped",
             Act::DeleteAddress { .. } => "address deleted",
@@ -267,6 +272,7 @@ pub const KINDS: &[&str] = &[
     "drain",
     "pause",
     "SIGTERM",
+    "restart",
     "route changed by hand",
     "address deleted",
     "wall clock stepped",
@@ -339,6 +345,10 @@ impl Schedule {
         self.acts.first_key_value().map(|((at, _), _)| *at)
     }
 
+    pub fn cancel_start(&mut self, seat: usize) {
+        self.acts.retain(|_, act| !matches!(act, Act::Start { seat: of } if *of == seat));
+    }
+
     pub fn clear(&mut self) {
         self.acts.clear();
     }
@@ -377,7 +387,7 @@ pub fn control_plane(rng: &mut SmallRng, seats: usize, from: Duration, to: Durat
             true
         }
         Act::Start { .. } | Act::Terminate { .. } | Act::Freeze { .. } | Act::Thaw { .. } => true,
-        Act::EndFalsely { .. } | Act::ResetLifelines => true,
+        Act::Restart { .. } | Act::EndFalsely { .. } | Act::ResetLifelines => true,
         Act::Disk { .. } | Act::Wipe { .. } => true,
         Act::Ec2(_) | Act::LoseEc2 { .. } | Act::FindEc2 { .. } => true,
         _ => false,
@@ -441,7 +451,7 @@ fn unsaved(rng: &mut SmallRng) -> Unsaved {
 fn add_random_fault(rng: &mut SmallRng, seats: usize, at: Duration, wiped: &mut bool, s: &mut Schedule) {
     let seat = rng.random_range(0..seats);
     let other = (seat + rng.random_range(1..seats)) % seats;
-    match rng.random_range(0..31) {
+    match rng.random_range(0..33) {
         0..=3 => {
             let profile = (rng.random_range(0..3) == 0).then(|| Profile::ALL[rng.random_range(0..3)]);
             s.add(at, Act::Crash { seat, unsaved: unsaved(rng), profile });
@@ -540,6 +550,12 @@ fn add_random_fault(rng: &mut SmallRng, seats: usize, at: Duration, wiped: &mut 
         29 => {
             s.add(at, Act::CutFromOwner { seat });
             s.add(at + ms(rng, 50, 3_000), Act::HealWires);
+        }
+        30 | 31 => {
+            s.add(at, Act::Restart { seat });
+            if rng.random_range(0..3) == 0 {
+                s.add(at + ms(rng, 0, 500), Act::Restart { seat: other });
+            }
         }
         _ if rng.random_range(0..3) == 0 => s.add(at, Act::RestartAll { unsaved: unsaved(rng) }),
         _ => s.add(at, Act::DeleteAddress { seat }),

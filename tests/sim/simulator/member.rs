@@ -376,7 +376,7 @@ impl Seat {
     /// Tells the daemon to stop. The daemon hands over first.
     pub fn stop(&self, what: Stop) {
         if let Some(process) = &self.process {
-            process.stop.send_replace(Some(what));
+            process.stop.send_modify(|stop| *stop = (*stop).max(Some(what)));
         }
     }
 

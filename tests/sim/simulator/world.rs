@@ -561,6 +561,7 @@ impl World {
             Act::Transfer { via, to } => self.transfer(via, to),
             Act::Order { via, what } => self.order(via, what),
             Act::Terminate { seat } => self.seats[seat].stop(Stop::Daemon),
+            Act::Restart { seat } => self.seats[seat].stop(Stop::Restart),
             Act::RouteByHand { table, seat } => {
                 let (route, target) =
                     (self.route(table, seat), eni(seat).parse::<EniId>().expect("an ENI's id"));
@@ -606,6 +607,7 @@ impl World {
             | Act::StepWall { seat, .. }
             | Act::Transfer { via: seat, .. }
             | Act::Order { via: seat, .. }
+            | Act::Restart { seat }
             | Act::Terminate { seat } => self.seats[*seat].process.is_some(),
             Act::CrashOwner { .. }
             | Act::CrashOthers { .. }

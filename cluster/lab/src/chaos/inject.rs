@@ -75,7 +75,7 @@ impl Injection<'_> {
             Kind::VipdKilled => lab(vec![Request::Kill(vipd())], vec![Request::Start(vipd())]),
             Kind::VipdFrozen => lab(vec![Request::Freeze(vipd())], vec![Request::Continue(vipd())]),
             Kind::VipdStopped => lab(
-                vec![Request::Stop { target: vipd(), wait_ms: STOP_WAIT_MS }],
+                vec![Request::Stop { target: vipd(), wait_ms: STOP_WAIT_MS, for_restart: false }],
                 vec![Request::Start(vipd())],
             ),
             Kind::HaproxyKilled => lab(vec![Request::Kill(haproxy())], vec![Request::Start(haproxy())]),

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::decide::timing::{
-    ADDRESS_LINGER, ADDRESS_RETRY, ADDRESS_TIMEOUT, CLOSE_WAIT, QUORUM_WAIT, READ_LAG, REFUSAL_PENALTY,
-    ROUTE_LAG_MAX, on_slewed_clock,
+    ADDRESS_LINGER, ADDRESS_RETRY, ADDRESS_TIMEOUT, CLOSE_WAIT, QUORUM_WAIT, READ_LAG, REFRESH_INTERVAL_MAX,
+    REFUSAL_PENALTY, ROUTE_LAG_MAX, on_slewed_clock,
 };
 use crate::decide::{Effect, Engine, Notice, Now, Permit, Settings, Stage};
 use vipd_model::mutant::{self, Mutant};
@@ -290,7 +290,7 @@ impl Addresses {
                 // Set an expiry only if `vip.lifetime_s` is not configured. With that setting, the address already
                 // expires soon after vipd stops renewing it.
                 self.renew(now, s, settings, out);
-                if settings.refresh_address.is_none() {
+                if settings.address_lifetime.is_none() {
                     self.limit(now, *until, out);
                 }
             }
@@ -372,8 +372,10 @@ impl Addresses {
         if mutant::on(Mutant::RenewAtStart) {
             self.refreshed.get_or_insert(now.time);
         }
-        let is_old = |every: Duration| self.refreshed.is_none_or(|at| now.time.since(at) >= every);
-        let due = !self.present.is_empty() && settings.refresh_address.is_some_and(is_old);
+        let Some(lifetime) = settings.address_lifetime else { return false };
+        // Refresh after a third of the lifetime, so that the address survives even if two refreshes are late.
+        let interval = (lifetime / 3).min(REFRESH_INTERVAL_MAX);
+        let due = !self.present.is_empty() && self.refreshed.is_none_or(|at| now.time.since(at) >= interval);
         if due {
             self.refreshed = Some(now.time);
         }
@@ -481,7 +483,7 @@ impl Engine {
     /// Whether every VIP on this host is known to expire, either after `vip.lifetime_s` or at the relay's limit.
     pub(crate) fn has_limited_addresses(&self) -> bool {
         let is_limited = |vip| self.addresses.life.get(vip) == Some(&Life::Limited);
-        self.settings.refresh_address.is_some() || self.addresses.present.iter().all(is_limited)
+        self.settings.address_lifetime.is_some() || self.addresses.present.iter().all(is_limited)
     }
 
     /// Returns true if zonal routing requires the address on this member, whether or not it is the owner. It is enough

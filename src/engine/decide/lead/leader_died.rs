@@ -10,9 +10,13 @@ use vipd_model::Term;
 
 impl Engine {
     /// Asks for votes after a delay that depends on this member's rank among the followers. A member that must not own
-    /// the VIP, or whose HAProxy is unhealthy, waits for its election timeout instead.
+    /// the VIP, or whose HAProxy is unhealthy, waits for its election timeout instead. While the leader only restarts,
+    /// nobody asks.
     pub(crate) fn on_leader_died(&self, term: Term, out: &mut Vec<Effect>) {
         let follows = term == self.raft.term && self.raft.role == Role::Follower;
+        if self.other_restarts.holds_elections() {
+            return;
+        }
         let is_member = self.raft.member(&self.settings.me).is_some();
         if !follows || !is_member || self.ineligible().is_some() || self.serves_nobody() {
             return;

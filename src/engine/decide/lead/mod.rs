@@ -9,5 +9,6 @@ pub(super) mod leader_died;
 pub(super) mod move_times;
 pub(super) mod owning;
 pub(super) mod proposal;
+pub(super) mod restart;
 pub(super) mod silence;
 pub(super) mod stop;

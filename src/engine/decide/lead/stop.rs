@@ -21,6 +21,8 @@ pub(crate) const STOP_REQUEST: RequestId = RequestId(u64::MAX);
 /// What is about to stop.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stop {
+    /// vipd, which will be started again at once (`restart.rs`).
+    Restart,
     Daemon,
     Host,
 }
@@ -29,6 +31,8 @@ pub enum Stop {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
     Complete,
+    /// The other members wait for the next process.
+    Restart,
     AllHostsStop,
     /// The deadline has passed. The routes have moved, but the address is still on the interface.
     WithAddress,

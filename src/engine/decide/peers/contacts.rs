@@ -34,6 +34,8 @@ pub struct Contact {
     /// Whether the other member's HAProxy answers on the connections that its kernel accepts. `None` if it is not being
     /// asked, or if the result is not clear yet.
     pub haproxy_answers: Option<bool>,
+    /// True while the observer waits for the other member's vipd to restart.
+    pub is_awaited: bool,
 }
 
 /// The results of probing one member's service ports.
@@ -194,6 +196,7 @@ impl Engine {
             has_failed: answer.is_some_and(|report| self.shows_failure(report)),
             ports: self.contacts.view.ports.get(name).copied().unwrap_or_default(),
             haproxy_answers: self.contacts.view.haproxy_answers.get(name).copied(),
+            is_awaited: self.other_restarts.has(name),
         }
     }
 
@@ -231,10 +234,12 @@ impl Engine {
             let is_stopping = report.is_some_and(|report| report.is_stopping);
             // A new leader may leave the clients on the HAProxy of an owner whose vipd has exited.
             let has_clients = self.ledger.owner() == Some(name) && report.is_some_and(Peer::is_gone);
-            Some((
-                name.clone(),
-                (ports, is_stopping || has_clients || self.contacts.asked_about(name).is_some()),
-            ))
+            // Without a leader, only the probes notice soon that a host is lost.
+            let is_unwatched = self.other_restarts.has(name)
+                || (self.other_restarts.holds_elections() && self.ledger.assignment.has_member(name));
+            let is_urgent =
+                is_stopping || has_clients || is_unwatched || self.contacts.asked_about(name).is_some();
+            Some((name.clone(), (ports, is_urgent)))
         });
         let targets: BTreeMap<_, _> = targets.collect();
         ProbePlan {

@@ -86,10 +86,13 @@ impl Engine {
     /// Returns true if this member is part of a quorum. A leader needs a valid lease. A follower needs a recent append
     /// from the leader, and that leader must not have reported losing its quorum. `leader_heard` is when the last
     /// append arrived. Raft's `leader` field alone is not enough: after a restart it comes from the stored vote, and
-    /// may name a dead member.
+    /// may name a dead member. A majority that waits for its leader's restart is a quorum too.
     pub fn has_quorum(&self, now: Time, leader_heard: Option<Time>) -> bool {
         if self.raft.role == Role::Leader {
             return self.has_lease(now) && !self.depends_on_hung_disk();
+        }
+        if self.other_restarts.holds_elections() {
+            return self.is_majority(|name| self.is_reachable(name) || self.is_awaited(name));
         }
         let patience = self.settings.election_max * LEADER_SILENCE_TIMEOUTS;
         let hears_leader =

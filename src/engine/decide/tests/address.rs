@@ -336,7 +336,7 @@ fn fault_87_a_refused_address_overrides_min_hold() {
 
 /// Returns true if an owner with `vip.lifetime_s` is unhealthy after its next address changes end with `ends`.
 fn is_unhealthy_after(present: &[Vip], ends: &[&Event]) -> bool {
-    let mut w = World::steady_with(|s| s.refresh_address = Some(secs(1)));
+    let mut w = World::steady_with(|s| s.address_lifetime = Some(secs(3)));
     w.hands.address = false;
     w.set_addresses(present);
     for end in ends {
@@ -408,7 +408,7 @@ fn repeated_refusals_double_the_penalty() {
 
 #[test]
 fn an_address_on_a_renamed_interface_is_renewed() {
-    let mut w = World::steady_with(|s| s.refresh_address = Some(secs(1)));
+    let mut w = World::steady_with(|s| s.address_lifetime = Some(secs(3)));
     w.peer("b", |p| p.reachable = false);
     w.peer("c", |p| p.reachable = false);
     w.event(Event::InterfaceGone(Some("its interface vip0 is gone".into())));
@@ -583,7 +583,7 @@ fn release_keeps_the_address_during_a_handover() {
 /// most a second apart, the address therefore outlasts a freeze of vipd by at least N-1 s.
 #[test]
 fn the_lifetime_is_refreshed_every_second() {
-    let mut w = World::steady_with(|s| s.refresh_address = Some(secs(1)));
+    let mut w = World::steady_with(|s| s.address_lifetime = Some(secs(3)));
     w.run(secs(2));
     for _ in 0..60 {
         w.forget();
@@ -595,15 +595,15 @@ fn the_lifetime_is_refreshed_every_second() {
 #[test]
 fn fault_88_hold_renews_but_adds_no_address() {
     let is_renewal = |effect: &Effect| matches!(effect, Effect::RenewAddress(_));
-    let mut w = World::steady_with(|s| s.refresh_address = Some(secs(2)));
+    let mut w = World::steady_with(|s| s.address_lifetime = Some(secs(6)));
     w.forget();
     w.run(secs(20));
-    assert_eq!((w.told(is_add).len(), w.told(is_renewal).len()), (10, 0));
+    assert_eq!((w.told(is_add).len(), w.told(is_renewal).len()), (20, 0));
     w.hands.acknowledge = false;
     w.run(secs(1));
     w.forget();
     w.run(secs(20));
-    assert_eq!((w.told(is_add).len(), w.told(is_renewal).len()), (0, 10), "adding an address needs a lease");
+    assert_eq!((w.told(is_add).len(), w.told(is_renewal).len()), (0, 20), "adding an address needs a lease");
     w.routes_lead_to("eni-b");
     w.run(secs(10));
     w.set_addresses(&[]);
@@ -635,7 +635,7 @@ fn a_restarted_owner_restores_a_routed_address() {
 /// Most of the address's lifetime may have passed during the restart.
 #[test]
 fn a_restarted_owner_renews_its_address_at_once() {
-    let mut w = World::restarted(|s| s.refresh_address = Some(secs(1)));
+    let mut w = World::restarted(|s| s.address_lifetime = Some(secs(3)));
     w.claimed_by("a", 1, &[]);
     w.set_addresses(&[vip()]);
     assert_eq!(w.told(|effect| matches!(effect, Effect::RenewAddress(_))), [w.now]);

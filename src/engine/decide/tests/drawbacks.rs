@@ -313,7 +313,7 @@ fn in_service_needs_a_reachable_port() {
 
 #[test]
 fn a_leader_does_not_wait_for_an_expiring_vip() {
-    let w = World::with(|setup| (setup.members[2].witness, setup.refresh_address) = (true, Some(secs(1))));
+    let w = World::with(|setup| (setup.members[2].witness, setup.address_lifetime) = (true, Some(secs(3))));
     let mut w = World::elected_in(w, Drawback::Full, exited);
     w.run(secs(1));
     assert_eq!(w.claims(), 1);

@@ -534,7 +534,7 @@ fn vipd_may_exit_once_the_address_is_limited() {
     w.run(ms(530));
     assert!(w.engine.may_end_with_address(w.now));
 
-    let mut w = owner_with(|s| s.refresh_address = Some(secs(1)));
+    let mut w = owner_with(|s| s.address_lifetime = Some(secs(3)));
     w.moves_to_b();
     w.run(secs(2));
     assert!(w.engine.may_end_with_address(w.now) && limits(&w).is_empty(), "it has a shorter lifetime");

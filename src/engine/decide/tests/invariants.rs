@@ -85,7 +85,13 @@ impl World {
                 }
                 // Only one membership change may be in progress at a time.
                 Effect::Change(change) => assert_eq!(self.member_change.replace(change.clone()), None),
+                Effect::Exit(Exit::Restart) => {
+                    assert_eq!(self.gate, None, "the gate closes before a restart")
+                }
                 Effect::Exit(_) => assert!(self.engine.is_stopping(), "an exit without a signal"),
+                Effect::HoldElections(holds) => {
+                    assert!(!holds || self.ledger.owner() != Some(&self.settings.me), "it waits for itself");
+                }
                 Effect::ReadZones | Effect::Probe(_) | Effect::Announce | Effect::Report(_) => {}
             }
         }

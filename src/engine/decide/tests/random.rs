@@ -57,7 +57,7 @@ impl Chaos {
             if release {
                 s.tunable.on_quorum_loss = OnQuorumLoss::Release;
             }
-            s.refresh_address = refresh.then(|| ms(500));
+            s.address_lifetime = refresh.then(|| ms(1500));
             s.members[0].witness = witness;
             if no_eni {
                 s.eni = None;
@@ -489,6 +489,7 @@ fn kind_of(effect: &Effect) -> &'static str {
         Effect::Report(Notice::HandingOver { why, .. }) if why.reason.starts_with("failback") => "failback",
         Effect::LimitAddress(..) => "limit address",
         Effect::Relay(_) | Effect::Probe(_) | Effect::Announce => "relay",
+        Effect::HoldElections(_) => "hold elections",
         Effect::RestoreAddress(_) => "restore address",
         Effect::FallSilent { .. } => "fall silent",
         Effect::Report(_) => "story",

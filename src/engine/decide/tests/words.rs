@@ -127,7 +127,7 @@ fn settings() -> Settings {
         margin: ms(10),
         election_max: ms(200),
         attempt_timeout: ms(1000),
-        refresh_address: None,
+        address_lifetime: None,
         relay_limit: Duration::ZERO,
         tunable: Tunable {
             own: member("a", 100),

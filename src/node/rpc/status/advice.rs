@@ -77,6 +77,18 @@ impl View<'_> {
         self.engine.way_out(self.now, &key(judged.vip, judged.route)?.resource(), &assignee.name, refuges)
     }
 
+    /// The command that returns the VIP to the former owner `to`, which then keeps its open connections. `None` if that would
+    /// overrule an operator, serve the clients worse, or reset the connections of an Elastic IP.
+    pub(super) fn way_back(&self, to: &Name) -> Option<String> {
+        let assignment = &self.engine.ledger().assignment;
+        if !self.engine.is_owner() || assignment.may_have_elastic_ip(&self.config.member) {
+            return None;
+        }
+        let advice = self.engine.transfer_advice(self.now, to)?;
+        (advice.force == Force::NotNeeded && advice.steps == [Step::TransferTo(to.clone())])
+            .then(|| command(&advice, ""))
+    }
+
     /// The command that makes a waiting move to `to` now. Empty if the owner would refuse every command.
     pub(super) fn end_of_wait(&self, to: &Name) -> String {
         let advice = self.engine.transfer_advice(self.now, to);

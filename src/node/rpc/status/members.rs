@@ -178,6 +178,9 @@ impl<'a> View<'a> {
         if self.engine.watches_relay_of(name) {
             entry.relay = Some(with_relay_status(entry.relay.unwrap_or_default(), &m.forwarding, self.now));
         }
+        if let Some(relay) = entry.relay.as_mut().filter(|relay| relay.ends_in_s.is_some()) {
+            relay.keep_with = self.way_back(name);
+        }
         if self.engine.is_owner() {
             entry.resets_connections = Some(self.engine.resets_connections(name).unwrap_or_default());
         }

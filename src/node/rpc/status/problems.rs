@@ -14,6 +14,7 @@ use vipd_api::proto::{self, Problem};
 use vipd_api::report::health;
 use vipd_api::{relay, routes};
 use vipd_config::OnQuorumLoss;
+use vipd_engine::decide::timing::RESTART_WAIT;
 use vipd_engine::decide::{PortFinding, Staying};
 use vipd_model::route::Explanation;
 use vipd_model::{DiskProblem, Health, Name, Resource, truncate};
@@ -212,6 +213,7 @@ impl View<'_> {
         if !m.is_reachable {
             return match self.wrong_address(m) {
                 _ if self.is_outside() => None,
+                _ if self.engine.is_awaited(&m.agreed.name) => Some(restarting(who)),
                 Some(problem) => Some(problem),
                 None if !self.reports(&m.name) => Some(self.silence(m, who)),
                 None if m.peer.ineligible.is_some() => Some(may_not_own()),
@@ -352,6 +354,12 @@ fn staying(Staying { on, resources, why, .. }: Staying) -> Problem {
     let subject = if resources.is_empty() { "the VIP".to_owned() } else { ids.to_string() };
     let summary = format!("{subject} {} on {on}", ids.pick("stays", "stay"));
     Problem::new(Kind::ClientsStay, summary).because(&why).of_members([on]).of_resources(resources)
+}
+
+fn restarting(who: &Names) -> Problem {
+    let remedy =
+        format!("wait: the clients stay, unless vipd is not back within {} s", RESTART_WAIT.as_secs());
+    Problem::new(Kind::Silent, format!("vipd restarts on {who}")).with_remedy(remedy)
 }
 
 pub(super) fn not_healthy(m: &Seen<'_>, who: &Names) -> Problem {

@@ -97,7 +97,7 @@ impl Scene {
             margin: config.timing.margin(),
             election_max: config.timing.election_max,
             attempt_timeout: Duration::from_secs(1),
-            refresh_address: None,
+            address_lifetime: None,
             relay_limit: std::time::Duration::ZERO,
             tunable: Tunable {
                 routing: Default::default(),

@@ -5,6 +5,8 @@ use std::time::Duration;
 use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::simulated::true_now;
 
+use vipd_engine::decide::Stop;
+
 use super::{Operator, REBOOT, REPORTS, STEP, secs};
 use crate::checks::BrokenProperty;
 use crate::routine::cells::{Change, Flaw, Order};
@@ -44,7 +46,7 @@ impl Operator<'_> {
         }
     }
 
-    pub(super) async fn restart_all(&mut self, order: Order) -> Result<(), BrokenProperty> {
+    pub(super) async fn restart_all(&mut self, order: Order, what: Stop) -> Result<(), BrokenProperty> {
         for seat in order.hosts() {
             if self.cell.state.is_sound() {
                 self.expect_open_gate().await;
@@ -52,7 +54,7 @@ impl Operator<'_> {
                 // The operator knows of the state, and goes on even if the gate fails.
                 let _ = self.await_gate(STEP).await;
             }
-            self.restart(seat).await?;
+            self.restart(seat, what).await?;
         }
         self.expect_open_gate().await;
         Ok(())

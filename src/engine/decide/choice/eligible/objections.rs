@@ -144,7 +144,7 @@ fn why_no_owner(member: &MemberState<'_>) -> Option<Refusal> {
     }
     why_no_leader(member).or_else(|| match member.ineligibility() {
         Some(why) => Some(Refusal::Ineligible(name(), why.to_owned())),
-        None => member.is_stopping().then(|| Refusal::Stopping(name())),
+        None => (member.is_stopping() || member.is_restarting()).then(|| Refusal::Stopping(name())),
     })
 }
 

@@ -58,6 +58,8 @@ pub struct MemberState<'a> {
     pub contact: Contact,
     /// True if the member's kernel refuses the local member's probes, which shows that the host runs.
     pub refuses_probes: bool,
+    /// True while the cluster waits for the member's vipd to restart.
+    pub is_awaited: bool,
 }
 
 /// A member's report. The local one is boxed, because a `Peer` is much larger than the rest of a `MemberState`.
@@ -231,6 +233,10 @@ impl<'a> MemberState<'a> {
 
     pub fn is_stopping(&self) -> bool {
         self.last_report().is_some_and(|report| report.is_stopping)
+    }
+
+    pub fn is_restarting(&self) -> bool {
+        self.last_report().is_some_and(|report| report.is_restarting)
     }
 
     /// Returns true if the member's vipd is stopping, or has stopped or crashed, as opposed to having fallen silent.

@@ -48,7 +48,7 @@ impl Members<'_> {
                 let has_trouble = last.are_all_proxies_down || last.is_full || last.fails_clients;
                 !has_trouble && last.declared.lost().next().is_none()
             });
-            return if is_reached && is_stopped && had_everything {
+            return if (member.is_awaited || (is_reached && is_stopped)) && had_everything {
                 Reception::Served
             } else {
                 Reception::Silent

@@ -3,8 +3,9 @@
 //!
 //! Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
 //! loss of a follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps
-//! its resources in four cases:
+//! its resources in five cases:
 //!
+//! - **Its vipd restarts** (`lead/restart.rs`).
 //! - **Another member can still reach it.** Only a link has failed, so we use the health status that the other member
 //!   passes on.
 //! - **The leader's own links are poor.** It may not learn that the others reach the member (`poor_links.rs`).
@@ -30,6 +31,7 @@ use crate::decide::timing::{
     OWNER_RESTART_WAIT, OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING, STALL_MEMORY, UNATTENDED_LIMIT,
 };
 use crate::ledger::{Cause, Kind};
+use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Health, Name, Routing, Time};
 
 /// What a member is good for in the assignment. The best comes first.
@@ -321,7 +323,7 @@ impl Facts<'_> {
 
     /// Returns false with `vip.lifetime_s`. A host without vipd then soon loses the VIPs, which the probes cannot see.
     pub(crate) fn do_vips_outlast_vipd(&self) -> bool {
-        self.settings.refresh_address.is_none()
+        self.settings.address_lifetime.is_none()
     }
 
     /// Returns true if the HAProxy of `member`, whose vipd has been away for `absence`, seems to go on serving. Without
@@ -427,6 +429,7 @@ impl Facts<'_> {
     fn presence(&self, record: &StandingRecord, member: &MemberState<'_>, watched: Duration) -> Presence {
         match member.last_report() {
             _ if member.is_me => Presence::Present,
+            _ if member.is_awaited && !mutant::on(Mutant::AwaitAssignee) => Presence::InDoubt,
             _ if self.raft.role == Role::Leader => self.presence_of_follower(record, member, watched),
             Some(report) if report.reachable => Presence::Present,
             Some(_) => Presence::Lost,
@@ -449,7 +452,8 @@ impl Facts<'_> {
         let is_unasked = member.acknowledged.is_none();
         let is_replaced_owner = is_unasked && self.has_failed_as_owner(member.name());
         // Allow extra time for the member's first report, because the whole cluster may have just started.
-        let is_starting = member.report.is_none() && (is_heard || watched < OWNER_WAIT);
+        let may_start = watched < OWNER_WAIT && !self.members.has_vanished(member);
+        let is_starting = member.report.is_none() && (is_heard || may_start);
         let is_overdue = watched >= timeout && !is_starting;
         if is_heard && reports {
             Presence::Present

@@ -1,0 +1,180 @@
+//! A restart of vipd: when the member keeps its clients, and how long the others wait for it.
+
+use super::world::*;
+use crate::decide::timing::{RESTART_CONFIRMATION, RESTART_WAIT};
+use crate::decide::*;
+use vipd_model::*;
+
+fn open_ports() -> Ports {
+    Ports { open: [80].into_iter().collect(), ..Ports::default() }
+}
+
+impl World {
+    /// `who` reports that it reaches this member's port, and whether it waits for this member.
+    fn is_probed_by(&mut self, who: &str, is_awaited: bool) {
+        let contact = Contact { ports: open_ports(), is_awaited, ..Contact::default() };
+        self.peer(who, |peer| peer.contacts = [(name("a"), contact)].into());
+    }
+
+    fn probes_b(&mut self, ports: Ports) {
+        self.event(Event::Probed(ProbeView { ports: [(name("b"), ports)].into(), ..ProbeView::default() }));
+    }
+
+    fn has_restarted(&self) -> bool {
+        !self.told(|effect| *effect == Effect::Exit(Exit::Restart)).is_empty()
+    }
+
+    fn hands_over_because(&self, why: NoRestart) -> bool {
+        self.stories(|notice| *notice == Notice::NoRestart(why)) == 1 && self.engine.is_stopping()
+    }
+
+    fn holds_elections(&self) -> bool {
+        let hold = |(_, effect): &(Time, Effect)| match effect {
+            Effect::HoldElections(holds) => Some(*holds),
+            _ => None,
+        };
+        self.past_effects.iter().rev().find_map(hold).unwrap_or_default()
+    }
+
+    fn campaigns(&self) -> usize {
+        self.told(|effect| matches!(effect, Effect::Campaign { .. })).len()
+    }
+}
+
+fn probed_owner(change: impl FnOnce(&mut Setup)) -> World {
+    let mut w = World::steady_with(change);
+    w.is_probed_by("b", false);
+    w.is_probed_by("c", false);
+    w
+}
+
+/// This member follows the owner b, whose vipd has exited for a restart.
+fn waiting_for_b() -> World {
+    let mut w = World::new();
+    w.follow(1, Some(B));
+    w.claimed_by("b", 1, &[]);
+    w.probes_b(open_ports());
+    w.peer("b", |peer| peer.is_restarting = true);
+    w.peer("b", |peer| (peer.is_restarting, peer.reachable, peer.has_exited) = (true, false, true));
+    w.event(Event::LeaderDied { term: Term(1) });
+    assert!(w.holds_elections() && w.campaigns() == 0);
+    w
+}
+
+#[test]
+fn an_owner_exits_once_all_others_wait() {
+    let mut w = probed_owner(|_| {});
+    w.event(Event::Stopping(Stop::Restart));
+    assert!(w.engine.report(w.now).peer.is_restarting);
+    w.is_probed_by("b", true);
+    assert!(w.open() && !w.has_restarted(), "c would hold an election");
+    w.is_probed_by("c", true);
+    assert!(!w.open() && w.has_restarted());
+    assert_eq!((w.transfers(), w.present.len()), (vec![], 1));
+}
+
+#[test]
+fn an_owner_hands_over_unless_all_confirm() {
+    let mut w = probed_owner(|_| {});
+    w.event(Event::Stopping(Stop::Restart));
+    w.is_probed_by("b", true);
+    w.run(RESTART_CONFIRMATION);
+    assert!(w.hands_over_because(NoRestart::Unconfirmed) && !w.engine.report(w.now).peer.is_restarting);
+    w.until(|w| w.transfers() == [B]);
+}
+
+#[test]
+fn an_owner_hands_over_at_once_if_waiting_is_unsafe() {
+    let mut unhealthy = probed_owner(|_| {});
+    unhealthy.unhealthy();
+    for (mut w, why) in [
+        (unhealthy, NoRestart::Unfit),
+        (World::steady(), NoRestart::Unprobed),
+        (probed_owner(|s| s.address_lifetime = Some(secs(14))), NoRestart::AddressExpires),
+        (probed_owner(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release), NoRestart::AddressExpires),
+    ] {
+        w.event(Event::Stopping(Stop::Restart));
+        assert!(w.hands_over_because(why), "{why}");
+    }
+    let mut w = probed_owner(|s| s.address_lifetime = Some(secs(15)));
+    w.event(Event::Stopping(Stop::Restart));
+    assert!(!w.engine.is_stopping(), "the address outlasts the wait");
+}
+
+#[test]
+fn an_owner_with_a_wrong_route_hands_over() {
+    let mut w = World::failed_over();
+    w.hands.swap = false;
+    w.is_probed_by("b", true);
+    w.is_probed_by("c", true);
+    w.event(Event::Stopping(Stop::Restart));
+    w.run(RESTART_CONFIRMATION);
+    assert!(w.hands_over_because(NoRestart::Unsettled) && !w.has_restarted());
+}
+
+#[test]
+fn a_stop_outranks_a_restart() {
+    for signals in [[Stop::Restart, Stop::Daemon], [Stop::Daemon, Stop::Restart]] {
+        let mut w = probed_owner(|_| {});
+        for what in signals {
+            w.event(Event::Stopping(what));
+        }
+        w.is_probed_by("b", true);
+        w.is_probed_by("c", true);
+        w.until(|w| w.transfers() == [B]);
+        assert!(!w.has_restarted());
+    }
+}
+
+#[test]
+fn a_standby_restarts_without_a_wait() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    assert!(w.event(Event::Stopping(Stop::Restart)).contains(&Effect::Exit(Exit::Complete)));
+}
+
+#[test]
+fn the_wait_ends_when_the_owner_leads_again() {
+    let mut w = waiting_for_b();
+    w.peer("b", |_| {});
+    assert!(w.holds_elections() && w.engine.has_quorum(w.now, None), "b has not been elected yet");
+    w.follow(2, Some(B));
+    assert!(!w.holds_elections() && w.campaigns() == 0);
+}
+
+#[test]
+fn the_wait_ends_after_ten_seconds() {
+    let mut w = waiting_for_b();
+    w.run(RESTART_WAIT - ms(10));
+    assert!(w.holds_elections());
+    w.run(ms(10));
+    assert!(!w.holds_elections() && w.campaigns() == 1);
+}
+
+#[test]
+fn the_wait_ends_for_good_when_the_ports_close() {
+    let mut w = waiting_for_b();
+    w.probes_b(Ports { closed: open_ports().open, ..Ports::default() });
+    assert!(!w.holds_elections() && w.campaigns() == 1);
+    w.probes_b(open_ports());
+    assert!(!w.holds_elections());
+}
+
+#[test]
+fn the_wait_ends_if_the_new_process_is_unhealthy() {
+    let mut w = waiting_for_b();
+    w.peer("b", |peer| peer.health = Health::Unhealthy("frozen".into()));
+    assert!(!w.holds_elections());
+}
+
+#[test]
+fn a_member_learns_of_the_wait_from_another() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    let contact = Contact { is_awaited: true, ..Contact::default() };
+    w.peer("c", |peer| peer.contacts = [(name("b"), contact)].into());
+    assert!(w.holds_elections());
+    assert!(!w.engine.contact_with(&name("b")).is_awaited, "the two would keep each other waiting");
+    w.peer("c", |_| {});
+    assert!(!w.holds_elections());
+}

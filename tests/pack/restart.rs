@@ -1,0 +1,55 @@
+//! `systemctl restart vipd` on booted hosts, under load.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use vip_lab::load::held::{Clients, Plan};
+
+use crate::harness::booted::Booted;
+use crate::harness::cluster::under_load;
+use crate::harness::operator::edit_and_apply;
+use crate::harness::tools::{BOUND, holds, text, until};
+use crate::harness::traffic::SERVICE;
+
+const RELAY_LIMIT: Duration = Duration::from_secs(5);
+
+fn status(host: &Booted) -> Value {
+    serde_json::from_str(&text(&host.run(&["vipctl", "status", "-o", "json"]).stdout)).unwrap()
+}
+
+/// The security groups track connections, so a move would break the pool at once.
+#[test]
+#[ignore = "release: it boots four hosts"]
+fn restarts_keep_a_pool_beyond_the_relay_limit() {
+    under_load("restart", "10.0.3.10", |operator, hosts| {
+        // The new limit needs a restart too.
+        edit_and_apply(operator, &format!("$ a [relay]\\nlimit_s = {}", RELAY_LIMIT.as_secs()));
+        assert_eq!(status(&hosts[1])["owner"], "az-a");
+        operator.vpc.ok(&["security-groups", "track"]);
+        let client = operator.vpc.namespace("client");
+        let plan = Plan { target: SERVICE.parse().unwrap(), count: 10, every: Duration::from_millis(250) };
+        let pool = Clients::open(move || vip_lab::ns::enter(&client), plan).unwrap();
+        let last_move = status(&hosts[1])["last_move"].clone();
+        for host in hosts[..3].iter().rev() {
+            host.ok(&["sh", "-ec", "systemctl restart vipd; vipctl in-service --all --wait 1m"]);
+        }
+        std::thread::sleep(RELAY_LIMIT * 2);
+        let seen = pool.end().unwrap();
+        assert!(seen.broken.is_empty() && seen.hung == 0, "{seen:?}");
+        assert_eq!(status(&hosts[1])["last_move"], last_move);
+    });
+}
+
+#[test]
+#[ignore = "release: it boots four hosts"]
+fn a_restart_with_a_refused_file_fails_no_request() {
+    under_load("refused", "10.0.3.10", |_, hosts| {
+        hosts[0].ok(&["sh", "-ec", "vipctl in-service --all --wait 1m; echo nonsense >>/etc/vipd/vipd.toml"]);
+        assert!(!hosts[0].run(&["systemctl", "restart", "vipd"]).status.success());
+        assert_eq!(status(&hosts[1])["owner"], "az-a", "the others wait");
+        until("another member takes over", BOUND * 2, || {
+            let status = status(&hosts[1]);
+            holds(status["owner"] != "az-a" && status["last_move"]["in_sync"] == true, || status.to_string())
+        });
+    });
+}

@@ -69,28 +69,21 @@ impl Addresses {
     }
 
     /// Removes `vip` from `interface`, which may differ from the configured interface. Returns whether the address was
-    /// there. Its connections are reset first, unless the address `is_moving` to another interface.
-    pub async fn remove_from(interface: &str, vip: Vip, is_moving: bool) -> Result<bool, NetError> {
-        let is_there = ask(|handle| async move {
-            let index = find_interface(&handle, interface).await?;
-            Ok(!list(&handle, index, &[vip]).await?.is_empty())
-        });
-        if !is_moving && is_there.await.unwrap_or(false) {
+    /// there. Its connections are reset first.
+    pub async fn remove_from(interface: &str, vip: Vip) -> Result<bool, NetError> {
+        if is_on(interface, vip).await {
             close_connections(vip).await;
         }
-        ask(|handle| async move {
-            let index = match find_interface(&handle, interface).await {
-                Err(NetError::NoInterface(_)) => return Ok(false),
-                found => found?,
-            };
-            let found = list(&handle, index, &[vip]).await?;
-            let was_there = !found.is_empty();
-            for (_, entry) in found {
-                remove(&handle, entry).await?;
-            }
-            Ok(was_there)
-        })
-        .await
+        remove_entries(interface, vip).await
+    }
+
+    /// Moves `vip` from `former` to the configured interface, if it is there. Clients may be using the address, so it is added
+    /// first. Returns whether it was there.
+    pub async fn take_from(&self, former: &str, vip: Vip) -> Result<bool, NetError> {
+        if is_on(former, vip).await {
+            self.restore(vip).await?;
+        }
+        remove_entries(former, vip).await
     }
 
     /// Whether the interface exists. Without it every `add` fails (FAULTS 75).
@@ -169,6 +162,31 @@ impl Addresses {
         })
         .await
     }
+}
+
+async fn is_on(interface: &str, vip: Vip) -> bool {
+    let listed = ask(|handle| async move {
+        let index = find_interface(&handle, interface).await?;
+        list(&handle, index, &[vip]).await
+    });
+    listed.await.is_ok_and(|entries| !entries.is_empty())
+}
+
+/// Returns whether `interface` had `vip`.
+async fn remove_entries(interface: &str, vip: Vip) -> Result<bool, NetError> {
+    ask(|handle| async move {
+        let index = match find_interface(&handle, interface).await {
+            Err(NetError::NoInterface(_)) => return Ok(false),
+            found => found?,
+        };
+        let found = list(&handle, index, &[vip]).await?;
+        let was_there = !found.is_empty();
+        for (_, entry) in found {
+            remove(&handle, entry).await?;
+        }
+        Ok(was_there)
+    })
+    .await
 }
 
 impl Interface for Addresses {

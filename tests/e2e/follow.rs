@@ -62,6 +62,23 @@ fn follow_prints_each_state_change() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn a_restart_changes_no_state() {
+    let lab = Lab::up("followrestart");
+    let owner = lab.relay_is_ready();
+    let members = [owner.as_str(), others(&owner)[0]];
+    let followers = members.map(|member| Follower::start(&lab, member));
+    followers[0].wait_for_states(&["MASTER"]);
+    followers[1].wait_for_states(&["BACKUP"]);
+    members.into_iter().for_each(|member| lab.restart(member));
+    lab.assert_nothing_moves(&lab.status(&owner).unwrap());
+    for follower in followers {
+        let printed = std::fs::read_to_string(&follower.log).unwrap();
+        assert_eq!(printed.lines().count(), 1, "{printed}");
+    }
+}
+
+#[test]
 #[ignore = "release: it waits for a cut-off member's next read of the routes"]
 fn only_a_replaced_owner_leaves_master() {
     let lab = Lab::up("followcut");

@@ -9,13 +9,13 @@ const CLIENTS: usize = 20;
 
 impl Lab {
     /// Stops vipd as `systemctl restart` does, once the others would wait for it.
-    pub fn stop_for_restart(&self, member: &str) {
+    fn stop_for_restart(&self, member: &str) {
         self.wait_for_all_probes();
         let ended = self.json(&["stop", member, "--only", "vipd", "--for-restart"]);
         assert_eq!(ended[0]["exit_code"], 0, "{ended}");
     }
 
-    fn restart(&self, member: &str) {
+    pub fn restart(&self, member: &str) {
         self.stop_for_restart(member);
         self.ok(&["start", member, "--only", "vipd"]);
         let (code, said) = self.vipctl_json(member, &["in-service", "--all", "--wait", "30s"]);
@@ -58,13 +58,14 @@ fn a_restart_moves_no_zone_and_no_elastic_ip() {
     held.into_iter().for_each(|clients| end_later(clients).assert_none_broke("restarts"));
 }
 
-/// The new process waits for EC2 before its engine runs.
+/// The new process waits for EC2 before its engine runs, so only its start can put the VIP on the new interface in time.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
-fn a_restart_needs_no_ec2() {
+fn a_restart_with_new_settings_needs_no_ec2() {
     let lab = Lab::up("restartnoec2");
     let owner = lab.relay_is_ready();
     let (term, load) = (lab.status(&owner).unwrap().term, lab.load(&owner));
+    lab.ok(&["config", "--set", "vip.interface=lo", "--set", "relay.limit_s=0"]);
     lab.ok(&["ec2", "hang"]);
     lab.stop_for_restart(&owner);
     lab.ok(&["start", &owner, "--only", "vipd"]);
@@ -83,7 +84,7 @@ fn a_restart_that_never_ends_fails_no_request() {
     let load = lab.load(&owner);
     lab.stop_for_restart(&owner);
     let (code, status) = lab.vipctl_json(others(&owner)[0], &["status"]);
-    assert_eq!((code, &status["verdict"]), (0, &"served".into()), "{status}");
+    assert_eq!((code, &status["clients"]), (0, &"served".into()), "{status}");
     assert!(status.to_string().contains(&format!("vipd restarts on {owner}")), "{status}");
     lab.wait_for_log(others(&owner)[0], "its vipd is not back in time");
     let next = lab.wait_for_takeover_from(&owner);

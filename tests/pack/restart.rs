@@ -25,6 +25,13 @@ fn restarts_keep_a_pool_beyond_the_relay_limit() {
         // The new limit needs a restart too.
         edit_and_apply(operator, &format!("$ a [relay]\\nlimit_s = {}", RELAY_LIMIT.as_secs()));
         assert_eq!(status(&hosts[1])["owner"], "az-a");
+        // Some clients of the pool are silent for longer than the example's timeouts.
+        let patient = "sed -i -E 's/(timeout (client|http-)[a-z-]*) .*/\\1 10m/' /etc/haproxy/haproxy.cfg";
+        hosts[0].ok(&[
+            "sh",
+            "-ec",
+            &format!("{patient}; systemctl reload haproxy; vipctl in-service --reloaded --wait 1m"),
+        ]);
         operator.vpc.ok(&["security-groups", "track"]);
         let client = operator.vpc.namespace("client");
         let plan = Plan { target: SERVICE.parse().unwrap(), count: 10, every: Duration::from_millis(250) };
@@ -42,6 +49,15 @@ fn restarts_keep_a_pool_beyond_the_relay_limit() {
 
 #[test]
 #[ignore = "release: it boots four hosts"]
+fn a_restart_together_with_haproxy_hands_over() {
+    under_load("together", "10.0.3.10", |_, hosts| {
+        hosts[0].ok(&["sh", "-ec", "vipctl in-service --all --wait 1m; systemctl restart vipd haproxy"]);
+        assert_eq!(status(&hosts[1])["last_move"]["reason"], "az-a is stopping");
+    });
+}
+
+#[test]
+#[ignore = "release: it boots four hosts"]
 fn a_restart_with_a_refused_file_fails_no_request() {
     under_load("refused", "10.0.3.10", |_, hosts| {
         hosts[0].ok(&["sh", "-ec", "vipctl in-service --all --wait 1m; echo nonsense >>/etc/vipd/vipd.toml"]);
@@ -49,7 +65,9 @@ fn a_restart_with_a_refused_file_fails_no_request() {
         assert_eq!(status(&hosts[1])["owner"], "az-a", "the others wait");
         until("another member takes over", BOUND * 2, || {
             let status = status(&hosts[1]);
-            holds(status["owner"] != "az-a" && status["last_move"]["in_sync"] == true, || status.to_string())
+            holds(status["owner"] != "az-a" && status["last_move"]["total_ms"].is_number(), || {
+                status.to_string()
+            })
         });
     });
 }

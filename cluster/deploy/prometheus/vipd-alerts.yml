@@ -338,7 +338,7 @@ groups:
           description: "vipctl history shows why each time."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved"
       - alert: VipdAssignmentFlapping
-        # Drains count too. A rolling restart of three members makes up to 12: each gives its routes to two others, and gets them back.
+        # Drains count too. A rolling reboot of three members makes up to 12: each gives its routes to two others, and gets them back.
         expr: round(sum by (job) (increase(vipd_reassignments_total[1h]))) > 12
         labels: {severity: warning}
         annotations:

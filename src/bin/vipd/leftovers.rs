@@ -13,16 +13,21 @@ use vipd_model::Vip;
 
 const FILE: &str = "addresses";
 
-/// Removes the addresses that are listed in `FILE` but no longer configured, and updates `FILE`. A failure does not
-/// stop vipd.
-pub async fn remove(config: &Config) {
+/// Removes the addresses that are listed in `FILE` but no longer configured, and updates `FILE`. If only
+/// `vip.interface` has changed, an address moves there. A failure does not stop vipd.
+pub async fn remove(config: &Config, addresses: &Addresses) {
     let path = config.data_dir.join(FILE);
     let before = tokio::fs::read_to_string(&path).await.unwrap_or_default();
     let mut managed: Vec<(Vip, &str)> =
         config.vip.addresses.iter().map(|vip| (*vip, config.vip.interface.as_str())).collect();
     let left: Vec<_> = before.lines().filter_map(entry).filter(|entry| !managed.contains(entry)).collect();
     for (vip, interface) in left {
-        match Addresses::remove_from(interface, vip, config.vip.addresses.contains(&vip)).await {
+        let removed = if config.vip.addresses.contains(&vip) {
+            addresses.take_from(interface, vip).await
+        } else {
+            Addresses::remove_from(interface, vip).await
+        };
+        match removed {
             Ok(true) => tracing::info!(%vip, interface, "address removed: it has left the configuration"),
             Ok(false) => {}
             Err(error) => {

@@ -273,7 +273,7 @@ impl Daemon {
         let vip = &self.config.vip;
         let (addresses, present) =
             Addresses::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await?;
-        leftovers::remove(&self.config).await;
+        leftovers::remove(&self.config, &addresses).await;
         let loops = LoopGuard::set(vip.addresses.clone());
         let doctor = Arc::new(Doctor {
             in_force: self.in_force.subscribe(),

@@ -160,7 +160,7 @@ async fn record(config: &Config, ips: &[Ipv4Addr], pairs: &mut Vec<Pair>) {
 async fn remove(pair: &Pair) -> bool {
     let Pair { allocation, address, interface } = pair;
     let Some(address) = host_address(address) else { return true };
-    match Addresses::remove_from(interface, address, false).await {
+    match Addresses::remove_from(interface, address).await {
         Ok(true) => {
             tracing::info!(%address, %allocation, "address removed: its Elastic IP has left the configuration")
         }

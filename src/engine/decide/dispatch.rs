@@ -192,7 +192,7 @@ impl Engine {
             peer.declared.fill_in(&before.declared);
             // A vipd that has just started may not have discovered HAProxy's ports yet. Keep probing the ports from its
             // previous report, in case that vipd exits again.
-            if peer.quarantined && peer.service_ports.is_empty() {
+            if (peer.quarantined || self.other_restarts.has(&name)) && peer.service_ports.is_empty() {
                 peer.service_ports.clone_from(&before.service_ports);
             }
         }

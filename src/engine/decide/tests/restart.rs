@@ -143,6 +143,14 @@ fn the_wait_ends_when_the_owner_leads_again() {
 }
 
 #[test]
+fn the_probes_go_on_until_the_new_process_lists_its_ports() {
+    let (mut w, port) = (waiting_for_b(), "10.0.2.10:80".parse().unwrap());
+    w.peer("b", |peer| (peer.is_restarting, peer.service_ports) = (true, vec![port]));
+    w.peer("b", |_| {});
+    assert_eq!(w.engine.probe_plan().targets[&name("b")], (vec![port], true));
+}
+
+#[test]
 fn the_wait_ends_after_ten_seconds() {
     let mut w = waiting_for_b();
     w.run(RESTART_WAIT - ms(10));

@@ -78,7 +78,7 @@ impl View<'_> {
     }
 
     /// The command that returns the VIP to the former owner `to`, which then keeps its open connections. `None` if that would
-    /// overrule an operator, serve the clients worse, or reset the connections of an Elastic IP.
+    /// overrule a drain or a pause, serve the clients worse, or reset the connections of an Elastic IP.
     pub(super) fn way_back(&self, to: &Name) -> Option<String> {
         let assignment = &self.engine.ledger().assignment;
         if !self.engine.is_owner() || assignment.may_have_elastic_ip(&self.config.member) {

@@ -113,8 +113,8 @@ impl Daemons for Vipd {
 }
 
 fn stop(bed: &Testbed, member: &str, for_restart: bool) -> anyhow::Result<()> {
-    let request = |target| Request::Stop { target, wait_ms: STOP_WAIT_MS, for_restart };
-    bed.control_program(member, Program::Vipd, request)
+    let target = Target { member: member.into(), only: Some(Program::Vipd) };
+    bed.ask(&Request::Stop { target, wait_ms: STOP_WAIT_MS, for_restart }).map(drop)
 }
 
 /// Waits until the group is steady, and returns the owner.

@@ -33,6 +33,16 @@ impl InForce {
     }
 }
 
+impl Config {
+    /// Returns true if a member that restarts with `newer` could go on serving all clients that it has now.
+    pub fn is_continued_by(&self, newer: &Self) -> bool {
+        self.vip.addresses.iter().all(|vip| newer.vip.addresses.contains(vip))
+            && self.vip.elastic_ips.iter().all(|ip| newer.vip.elastic_ips.contains(ip))
+            && self.aws.eni == newer.aws.eni
+            && self.is_witness() == newer.is_witness()
+    }
+}
+
 /// Returns the configuration after a reload, and the changed keys that need a restart. `newer` is destructured without
 /// `..`, so adding a field to `Config` is a compile error until this function handles it.
 fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {

@@ -1,7 +1,7 @@
 //! vipd restarts on one member after the other, or on all at once (FAULTS 10).
 
 use crate::harness::clients::{Expect as _, end_later};
-use crate::harness::lab::{Lab, MEMBERS};
+use crate::harness::lab::{Lab, MEMBERS, VIP};
 use crate::harness::moves::owner_last;
 use crate::harness::status::others;
 
@@ -74,6 +74,21 @@ fn a_restart_with_new_settings_needs_no_ec2() {
     assert!(!log.contains("no longer waiting"), "{log}");
     assert_eq!(lab.status(&owner).unwrap().owner, Some(owner.clone()));
     load.end(&lab, &owner).assert_none_failed("a restart without EC2", &owner);
+}
+
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn a_restart_with_a_mistyped_vip_hands_over() {
+    let lab = Lab::up("restarttypo");
+    let owner = lab.relay_is_ready();
+    let (load, file) = (lab.load(&owner), lab.dir.join(&owner).join("vipd.toml"));
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(VIP, "192.168.77.19")).unwrap();
+    lab.stop_for_restart(&owner);
+    lab.ok(&["start", &owner, "--only", "vipd"]);
+    lab.wait_for_log(&owner, "vipd.toml drops an address");
+    let next = lab.status(others(&owner)[0]).unwrap().owner.unwrap();
+    assert_ne!(next, owner);
+    load.end(&lab, &next).assert_none_failed("a mistyped VIP", &next);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -100,12 +100,12 @@ pub async fn run(
     };
     daemon.consensus.send_replace(Some(found.consensus.clone()));
     let unmanaged = daemon.watch_ec2(&found, Arc::clone(&host.doctor)).await;
-    tokio::spawn(daemon.watch_files(path, log, &found).run(
+    tokio::spawn(daemon.watch_files(path.clone(), log, &found).run(
         hangup,
         is_reload_pending,
         daemon.systemd.clone(),
     ));
-    daemon.serve(queues, host, found, unmanaged, &mut stop).await
+    daemon.serve(queues, host, found, unmanaged, &path, &mut stop).await
 }
 
 /// The signals that stop vipd: SIGTERM, SIGINT for a restart, and SIGPWR if the host is shutting down.
@@ -409,6 +409,7 @@ impl Daemon {
         Host { addresses, present, loops, doctor }: Host,
         Found { local_host, cloud, consensus }: Found,
         unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
+        path: &Path,
         signals: &mut StopSignals,
     ) -> anyhow::Result<()> {
         let (raft_ended, abandoned) = (tokio::spawn(consensus.watch()), consensus.abandoned());
@@ -439,7 +440,7 @@ impl Daemon {
         };
         let adapters = Adapters {
             credentials: self.transport.credentials().cloned(),
-            config: InForce::new(self.config),
+            config: InForce::new(Arc::clone(&self.config)),
             gate: self.gate,
             metrics: self.metrics,
             pulse: self.pulse,
@@ -462,6 +463,8 @@ impl Daemon {
             what = signals.received() => what,
         };
         self.systemd.stopping().await;
+        let what =
+            if what == Stop::Restart { reload::restart_or_stop(&self.config, path).await } else { what };
         stop_tx.send_replace(Some(what));
         let ended = loop {
             tokio::select! {

@@ -6,17 +6,22 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 
 use vipd_config::{Config, InForce};
+use vipd_engine::decide::Stop;
 use vipd_node::systemd::Systemd;
 use vipd_transport::tls::Credentials;
 use vipd_vpc::ec2::Ec2;
 
 use super::log::Filter;
+
+/// A hung file system must not delay a restart.
+const RESTART_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Holds the components that a reload has to update.
 pub struct Reloader {
@@ -88,6 +93,20 @@ pub async fn too_early(systemd: &Systemd) -> bool {
     );
     systemd.ready().await;
     true
+}
+
+/// Turns a restart into a stop if the next process would abandon clients. A file that cannot be read changes nothing: it may
+/// be meant for a newer vipd, and the clients are served even if no process comes back.
+pub async fn restart_or_stop(running: &Config, path: &Path) -> Stop {
+    match tokio::time::timeout(RESTART_READ_TIMEOUT, read(path)).await {
+        Ok(Ok(newer)) if !running.is_continued_by(&newer) => {
+            tracing::warn!(
+                "the restart hands the clients over, because vipd.toml drops an address, or changes aws.eni or witness"
+            );
+            Stop::Daemon
+        }
+        _ => Stop::Restart,
+    }
 }
 
 /// Reads the file on another thread, so that a hung file system does not block the heartbeats.

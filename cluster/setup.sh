@@ -11,6 +11,8 @@
 #              not run here
 #   firewalls  firewalld and ufw, unpacked from Debian's packages, because they must not filter this machine's packets;
 #              only their libraries and the program dbus-daemon are installed
+#   openssh    sshd and sudo for the booted hosts, unpacked from Debian's packages, because no sshd must run here; only
+#              their libraries and the client are installed
 #   cargo-deny checks the dependencies against deny.toml; it is built from source, which takes a few minutes
 #   cargo-fuzz runs the fuzz targets; it is built from source too
 #   mdbook     builds the manual's site; it is built from source too
@@ -133,6 +135,21 @@ setup_promtool() {
     dir="$(mktemp -d)"
     setup_unpack "$dir" prometheus prometheus-blackbox-exporter
     install -D -m 755 -t "$bin" "$dir"/usr/bin/{promtool,prometheus,prometheus-blackbox-exporter}
+    rm -rf "$dir"
+}
+
+# tests/pack/harness/operator.rs unpacks the result on each booted host.
+setup_openssh() {
+    local archive dir
+    archive="$(setup_tools_dir)/openssh.tar"
+    setup_packages openssh-client libwrap0
+    if [[ -f "$archive" ]]; then return 0; fi
+    echo "setup: unpacking Debian's packages of sshd and sudo into $archive" >&2
+    dir="$(mktemp -d)"
+    setup_unpack "$dir" openssh-server sudo
+    mkdir -p "$(setup_tools_dir)"
+    tar -C "$dir" --owner=0 --group=0 --exclude=usr/share -cf "$archive.part" usr
+    mv "$archive.part" "$archive"
     rm -rf "$dir"
 }
 
@@ -313,7 +330,7 @@ setup() {
     local packages=() own=() name
     for name in "$@"; do
         case "$name" in
-        moto | awscli | linters | promtool | firewalls | cargo-deny | cargo-fuzz | mdbook | debian-13 | newest-haproxy | released) own+=("$name") ;;
+        moto | awscli | linters | promtool | firewalls | openssh | cargo-deny | cargo-fuzz | mdbook | debian-13 | newest-haproxy | released) own+=("$name") ;;
         *) packages+=("$name") ;;
         esac
     done

@@ -72,7 +72,7 @@ impl Difference {
     pub fn remedy(&self, is_set_up_by_init: bool) -> &'static str {
         match self.what {
             _ if is_set_up_by_init => {
-                "write the wanted value into group.toml, then run vipctl init and all of its steps"
+                "write the wanted value into group.toml, then run vipctl init and apply.sh"
             }
             Setting::Tables | Setting::Routing | Setting::Policy | Setting::Health => {
                 "make it the same in every vipd.toml, then systemctl reload vipd there"

@@ -58,7 +58,13 @@ pub struct Reply {
 impl Remote {
     /// Logs in with the command in `SSH`, or with `ssh`.
     pub async fn log_in(address: impl Display) -> Result<Self, NoLogin> {
-        Self::log_in_with(&variable().unwrap_or_else(|| "ssh".to_owned()), address).await
+        let Self { ssh, address } = Self::untried(address);
+        Self::log_in_with(&ssh, address).await
+    }
+
+    /// Stands for a host in advice. Only a login shows that a command is safe from a terminal.
+    pub fn untried(address: impl Display) -> Self {
+        Self { ssh: variable().unwrap_or_else(|| "ssh".to_owned()), address: address.to_string() }
     }
 
     /// A terminal would echo the standard input, which may be a key, and would never pass its end on. ssh opens one under
@@ -68,6 +74,13 @@ impl Remote {
         for ssh in [ssh.to_owned(), format!("{ssh} -T")] {
             let remote = Self { ssh, address: address.to_string() };
             let reply = remote.call(&["test", "!", "-t", "0"], &[], Stdio::piped()).await?;
+            // Behind a jump host, the cause precedes a line that only says that the connection is closed.
+            if let Some(line) =
+                reply.stderr.lines().rfind(|line| SIGNS_OF_DOWN.iter().any(|sign| line.contains(sign)))
+                && !reply.is_ok()
+            {
+                return Err(NoLogin::Down(line.trim().to_owned()));
+            }
             why = reply.complaint().to_owned();
             match reply.code {
                 Some(0) => return Ok(remote),
@@ -76,8 +89,7 @@ impl Remote {
                 _ => break,
             }
         }
-        let is_down = SIGNS_OF_DOWN.iter().any(|sign| why.contains(sign));
-        Err(if is_down { NoLogin::Down(why) } else { NoLogin::Denied(why) })
+        Err(NoLogin::Denied(why))
     }
 
     /// Runs `words` under `sudo`, with `input` as the standard input. No shell interprets a word.
@@ -204,6 +216,10 @@ mod tests {
             Remote::log_in_with(&format!("echo '{message}' >&2; exit 255; :"), "10.0.1.10").await.unwrap_err()
         };
         assert!(matches!(fails("port 22: Connection timed out").await, NoLogin::Down(_)));
+        assert!(matches!(
+            fails("connect failed: No route to host\nConnection closed").await,
+            NoLogin::Down(_)
+        ));
         assert!(matches!(fails("Permission denied (publickey).").await, NoLogin::Denied(_)));
     }
 

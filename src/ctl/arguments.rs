@@ -6,7 +6,7 @@ use vipd_operate::{
     await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
     rescue, routes, status, transfer_leader,
 };
-use vipd_setup::{certs, iam_policy, init, install};
+use vipd_setup::{apply, certs, iam_policy, init, install};
 
 use crate::{completion, manual};
 
@@ -49,6 +49,7 @@ pub(crate) enum Verb {
     History(history::Arguments),
     Drill(drill::Arguments),
     Init(Box<init::Arguments>),
+    Apply(apply::Arguments),
     Install(install::Arguments),
     Certs(certs::Arguments),
     Doctor(doctor::Arguments),

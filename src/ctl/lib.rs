@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! ctl --+--> operate (status, drain, doctor, ...) --+--> client (which member answers) --+--> cli (errors, output)
-//!       +--> setup (init, install, certs) ----------'                                    |
+//!       +--> setup (init, apply, install, certs) ---'                                    |
 //!       '--> import (from keepalived) ---------------------------------------------------'
 //! ```
 
@@ -25,7 +25,7 @@ use vipd_operate::{
     await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
     rescue, routes, status, transfer_leader,
 };
-use vipd_setup::{certs, iam_policy, init, install};
+use vipd_setup::{apply, certs, iam_policy, init, install};
 
 use crate::arguments::{Cli, Verb};
 
@@ -71,6 +71,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
         Verb::History(arguments) => history::run(&client()?, output, &arguments).await,
         Verb::Drill(arguments) => drill::run(&client()?, output, arguments).await,
         Verb::Init(arguments) => init::run(&arguments, output),
+        Verb::Apply(arguments) => apply::run(&arguments, output).await,
         Verb::Install(arguments) => install::run(&arguments, output).await,
         Verb::Certs(arguments) => certs::run(&arguments, output),
         Verb::Doctor(arguments) => doctor::run(&cli.global, &arguments).await,

@@ -9,7 +9,7 @@ use vipd_cli::error::{Error, Kind};
 use crate::arguments::Cli;
 
 /// The commands that never contact a member. Their help hides the `CONNECTION_OPTIONS`.
-const LOCAL_COMMANDS: [&str; 5] = ["init", "install", "import", "certs", "completion"];
+const LOCAL_COMMANDS: [&str; 6] = ["init", "apply", "install", "import", "certs", "completion"];
 const CONNECTION_OPTIONS: [&str; 5] = ["endpoints", "ca", "cert", "key", "timeout"];
 
 /// The commands as `vipctl --help` lists them.
@@ -19,7 +19,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
         "Move the VIP, or keep it in place",
         &["transfer-leader", "drain", "undrain", "pause", "resume", "rebalance", "drill", "rescue"],
     ),
-    ("Set up or change a cluster", &["init", "install", "member", "certs", "iam-policy", "import"]),
+    ("Set up or change a cluster", &["init", "apply", "install", "member", "certs", "iam-policy", "import"]),
     ("Run beside vipd", &["check", "follow", "await-termination"]),
     ("Other commands", &["completion", "help"]),
 ];

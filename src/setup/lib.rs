@@ -1,13 +1,14 @@
 //! The commands of vipctl that set up or change a cluster. Each module is one command, with its `Arguments` and its `run`.
 //!
 //! ```text
-//!   the operator's machine                                      each host
+//!   the operator's machine                                                       each host
 //!   certs (the CA) -----.
-//!   iam_policy ---------'--> init --- a bundle for each host --> install
+//!   iam_policy ---------'--> init --- a bundle for each host --> apply -- ssh --> install
 //! ```
 
 #![warn(unreachable_pub)]
 
+pub mod apply;
 pub mod certs;
 pub mod iam_policy;
 pub mod init;

@@ -121,7 +121,7 @@ fn install_overwrites_nothing_unasked() {
     let script = "ip link add eth0 type veth peer name other; ip address add 10.0.3.10/24 dev eth0
         ip link set eth0 up; ip link set other up; ip route add default via 10.0.3.1; groupadd --force haproxy
         cd /root; vipctl init 10.0.1.10 10.0.2.10 --witness 10.0.3.10 --offline --vip 192.168.77.10 --route-table rtb-0a
-        rm edge/state/pending.json; vipctl install edge/host-3.bundle; rm /etc/vipd/vipd.toml.installed";
+        vipctl install edge/host-3.bundle; rm /etc/vipd/vipd.toml.installed";
     host.ok(&["sh", "-ec", script]);
     let install = |before: &str| {
         let script = format!(
@@ -133,11 +133,7 @@ fn install_overwrites_nothing_unasked() {
     let (code, said) = install("sed -i s/rtb-0a/rtb-0b/ edge/group.toml");
     assert!(code == Some(0) && said.contains("added \"rtb-0b\", removed \"rtb-0a\""), "{said}");
     for (before, words) in [
-        (
-            "vipctl certs init --cluster edge --dir new; cat new/ca.pem >>/etc/vipd/ca.pem",
-            "more than the bundle's CA",
-        ),
-        ("cp edge/ca.pem /etc/vipd; echo '[vip' >>/etc/vipd/vipd.toml", "edits on this host cannot be read"),
+        ("echo '[vip' >>/etc/vipd/vipd.toml", "edits on this host cannot be read"),
         ("printf '[tls]\\ncrl = \"/etc/motd\"\\n' >>edge/group.toml", "vipctl writes no such file"),
     ] {
         let (code, said) = install(before);

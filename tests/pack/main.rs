@@ -14,7 +14,7 @@
 //!   several_clusters  several clusters on one host
 //!   manual_setup      three booted hosts in the lab's VPC, set up by the steps of docs/INSTALL.md
 //!   init_and_install  the same hosts, set up by the README's commands: vipctl init and apply.sh
-//!   apply             a new port without the CA's key, and a replaced host, under load
+//!   apply             a new port without the CA's key, replaced hosts and a revocation, over OpenSSH and under load
 //!   restart           systemctl restart on every member, under load
 //!   revocation        a stolen key, two copies that revoke, and a new CA
 //!   maintenance       later tasks, under load: changes of group.toml, members, revocation and removal

@@ -26,10 +26,9 @@ const PUBLIC: &str = "203.0.113.10";
 /// The pause between requests to the Elastic IP. It is long because each request starts two processes.
 const PUBLIC_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs `init`, and then each step that it prints. Returns the output of the steps.
+/// Runs `init`, and then each command that a dry run of `apply.sh` prints. Returns their output.
 fn init_and_take_steps(operator: &Operator<'_>) -> String {
-    let page: Value = serde_json::from_str(&operator.ok("vipctl init -o json")).unwrap();
-    page["next"].as_array().unwrap().iter().map(|step| operator.ok(step.as_str().unwrap())).collect()
+    operator.ok("vipctl init && sh edge/apply.sh --dry-run >steps && sh -e steps")
 }
 
 fn tables_and_checks_need_no_restart(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
@@ -147,7 +146,7 @@ fn all_members_are_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
         operator.ok(&format!("vipctl certs revoke member {member} --dir edge"));
     }
     let said = init_and_apply(operator, "");
-    assert_eq!(said.matches("are not in force yet").count(), 2, "{said}");
+    assert_eq!(said.matches("are not in force yet").count(), 3, "{said}");
     for host in &hosts[..3] {
         until("the list has spread", BOUND, || {
             let list = host.ok(&["cat", "/var/lib/vipd/revocation-history.pem"]);
@@ -205,7 +204,6 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     hosts.truncate(2);
     hosts.push(boot(vpc, "az-c"));
     operator.set_ssh_hosts(hosts);
-    operator.ok(&documented_command("docs/MAINTENANCE.md", "sh edge/aws.sh"));
     operator
         .ok(&documented_command("docs/MAINTENANCE.md", "vipctl certs revoke member").replace("az-c", "az-d"));
     init_and_apply(operator, "");

@@ -85,6 +85,11 @@ fn a_script_replaces_the_ca(operator: &Operator<'_>, hosts: &[Booted]) {
             operator.ok(&format!("{ssh} {last_command}"));
         }
     }
+    let refusal = "would take it away from a running member";
+    operator.assert_refused(&hosts[0], "vipctl init --renew && sh edge/apply.sh", refusal);
+    let forced =
+        "ssh 10.0.1.10 sudo vipctl install --replace-all --discard-edits --roll-back - < edge/az-a.bundle";
+    operator.assert_refused(&hosts[0], forced, refusal);
     operator.ok("cp -r pki2/. edge");
     init_and_apply(operator, "");
     assert_eq!(certificate(&hosts[0]), operator.ok("cat pki2/az-a.pem"));

@@ -81,14 +81,17 @@ impl Machine {
         std::fs::write(self.0.path().join(command), format!("echo '{answer}'\n")).unwrap();
     }
 
-    /// Runs `init`, and marks its steps as done for later runs.
+    /// Runs `init`, and records that AWS has what it needs, as `aws.sh --prune` does.
     async fn init(&self, arguments: &[&[&str]]) -> (i32, Value) {
         let result = self.init_without_steps(arguments).await;
-        // Change the directory as `aws.sh --prune` does.
         let dir = self.0.path().join("edge");
-        let _ = std::fs::remove_file(dir.join("state/pending.json"));
-        let _ = std::fs::remove_file(dir.join("state/unpruned.json"));
-        let _ = std::fs::File::options().create(true).append(true).open(dir.join("aws.added"));
+        if let Ok(script) = std::fs::read_to_string(dir.join("aws.sh")) {
+            let id = script.lines().find_map(|line| line.strip_prefix("needs_id=")).unwrap();
+            let added = std::fs::read_to_string(dir.join("aws.added")).unwrap_or_default();
+            let kept = added.lines().filter(|line| !line.starts_with("vpc-pr")).flat_map(|line| [line, "\n"]);
+            std::fs::write(dir.join("aws.added"), format!("{}vpc-pruned {id}\n", String::from_iter(kept)))
+                .unwrap();
+        }
         result
     }
 
@@ -180,19 +183,15 @@ async fn a_rerun_keeps_the_keys_or_adds_members() {
     assert!(!first.write().unwrap().contains(ca_key.lines().nth(2).unwrap()));
 
     let (_, page) = machine.init(&[]).await;
-    let install = "ssh 10.0.1.10 sudo vipctl install --replace-all --wait 2m - < edge/host-1.bundle";
-    assert_eq!(page["next"][0], install);
+    assert_eq!(page["next"], json!(["sh edge/apply.sh"]));
     assert!(first.key.is_some() && machine.bundle("host-1") == first);
 
     let (_, page) = machine.init(&[&["lb-4=10.0.4.10", "--offline"]]).await;
-    assert!(
-        page["next"][2].to_string().contains("vipctl member add lb-4 --peer 10.0.4.10:7400 && "),
-        "{page}"
-    );
+    assert_eq!(page["issued"], json!([{"role": "member", "name": "lb-4", "reason": "new"}]));
     assert_eq!(machine.bundle("lb-4").blueprint.hosts.len(), 4);
     assert_eq!(std::fs::read_dir(machine.0.path().join("edge/issued")).unwrap().count(), 3 + 1);
     let (_, page) = machine.init(&[&["--operators", "10.0.9.0/24"]]).await;
-    assert_eq!(page["next"][2], install);
+    assert_eq!(page["changes"][0]["key"], "setup.operators");
     assert_eq!(machine.init(&[&["lb-5=10.0.4.10", "--offline"]]).await.0, 4);
     assert_eq!(machine.init(&[&["--cluster", "other", "--dir", "edge"]]).await.0, 4);
 }
@@ -204,7 +203,10 @@ async fn a_manual_cluster_only_gets_new_certificates() {
     assert!(vipctl(&[], &["certs", "init", "--cluster", "old", "--dir", &dir]).await.status.success());
     assert!(machine.refusal(&[&HOSTS, &["--dir", "pki"]]).await.contains("--route-table"));
     let (_, page) = machine.init(&[&HOSTS, &["--dir", "pki"], &OFFLINE[1..]]).await;
-    assert_eq!(page["next"][0], "ssh 10.0.1.10 sudo vipctl install --replace - < pki/az-a.bundle");
+    assert!(
+        machine.read("pki/aws.added").starts_with("vpc-pruned "),
+        "a running cluster needs nothing of AWS"
+    );
     assert_eq!(page["group"]["cluster"], "old");
     assert!(!machine.read("pki/group.toml").contains("create_missing"), "its role lacks that permission");
 }
@@ -223,11 +225,8 @@ async fn only_a_new_cluster_gets_create_missing() {
     }
 }
 
-/// Returns the warnings, except the one that the owner is unknown. Every VPC without a route to the VIP causes that
-/// one.
 fn warnings_about_aws(page: &Value) -> Vec<&str> {
-    let warnings = page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str);
-    warnings.filter(|warning| !warning.contains("Install the owner last")).collect()
+    page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str).collect()
 }
 
 #[tokio::test]
@@ -237,11 +236,9 @@ async fn zonal_routing_reports_cross_zone_tables() {
     assert!(machine.refusal(&[&HOSTS, &["--routing", "local"]]).await.contains("single or zonal"));
     let (code, page) = machine.init(&[&HOSTS, zonal]).await;
     assert!(code == 0 && page["warnings"].to_string().contains("zones are not known"), "{page}");
-    for (zones, words) in [
-        ("ab", "are in eu-west-1a and eu-west-1b"),
-        ("d", "no member in eu-west-1d"),
-        ("b", "[\"Install the owner last"),
-    ] {
+    for (zones, words) in
+        [("ab", "are in eu-west-1a and eu-west-1b"), ("d", "no member in eu-west-1d"), ("b", "[]")]
+    {
         let subnet = |zone| json!({"SubnetId": format!("subnet-{zone}"), "AvailabilityZone": format!("eu-west-1{zone}")});
         machine.set_answer("describe-subnets", &zones.chars().map(subnet).collect());
         let (_, page) = machine.init(&[zonal]).await;
@@ -255,7 +252,7 @@ async fn zonal_routing_reports_cross_zone_tables() {
         machine.script().contains("ec2:DescribeSubnets") && machine.script().contains("rtb-0a=10.0.2.10")
     );
     let (_, page) = machine.init(&[&["--routing", "single"]]).await;
-    assert!(page["homes"].is_null() && page["next"][1].to_string().contains("--replace-all"), "{page}");
+    assert!(page["homes"].is_null() && page["changes"][0]["key"] == "vip.routing", "{page}");
     assert_eq!(machine.configuration("az-a").vip.routing.into_str(), "single");
 }
 

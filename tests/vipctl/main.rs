@@ -559,13 +559,15 @@ async fn every_verb_has_an_example_and_says_what_its_arguments_are() {
         "follow",
         "import",
         "init",
+        "apply",
         "install",
         "completion",
     ];
     // What reaches a member is tested against one that does not answer, verb by verb.
     let alone = |verb: &&&str| {
         verb.starts_with("certs")
-            || ["check", "follow", "import", "init", "install", "completion", "report"].contains(verb)
+            || ["check", "follow", "import", "init", "apply", "install", "completion", "report"]
+                .contains(verb)
     };
     let to_a_member: Vec<&str> = verbs.iter().filter(|verb| !alone(verb)).copied().collect();
     let tested = TO_A_MEMBER.map(|words| words[..if words[0] == "member" { 2 } else { 1 }].join(" "));

@@ -5,7 +5,7 @@ use std::path::Path;
 use rcgen::CertificateParams;
 use time::OffsetDateTime;
 use vipd_cli::error::{Error, Kind};
-use vipd_cli::new_file::{create, exists};
+use vipd_cli::new_file::{create, exists, replace};
 use vipd_model::WallMs;
 
 /// The file names of the CA's certificate and key.
@@ -22,7 +22,7 @@ pub(crate) const ISSUED: &str = "issued";
 pub(crate) const RECORD: &str = "issued.list";
 
 /// Certificates are backdated by one hour, because a member's clock may be behind this host's.
-const BACKDATED_MS: u64 = 3_600_000;
+pub(super) const BACKDATED_MS: u64 = 3_600_000;
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
 
@@ -61,19 +61,63 @@ pub(crate) fn failed(error: &rcgen::Error) -> Error {
 /// Writes both a key and its certificate, or neither. Fails if either file exists, because an overwritten key cannot be
 /// recovered, and every member that relies on it would need a new key.
 pub(crate) fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> Result<(), Error> {
+    // The certificate waits under this name until the key is whole. So the file shows that an interrupted run has left the
+    // key, which nobody has used.
+    let waiting = cert.0.with_added_extension("new");
+    if waiting.exists() && !cert.0.exists() {
+        let _ = std::fs::remove_file(key.0);
+    }
     for (path, _) in [key, cert] {
         if path.symlink_metadata().is_ok() {
             return Err(exists(path));
         }
     }
-    create(key.0, key.1, 0o600)?;
-    create(cert.0, cert.1, 0o644).inspect_err(|_| {
-        // Deleting the key is safe: this run has just created it, and its certificate was not written.
-        let _ = std::fs::remove_file(key.0);
+    replace(&waiting, cert.1.as_bytes(), 0o644, None)?;
+    create(key.0, key.1, 0o600).inspect_err(|_| drop(std::fs::remove_file(&waiting)))?;
+    std::fs::rename(&waiting, cert.0).map_err(|error| {
+        Error::new(
+            Kind::Failed,
+            format!("{} cannot be written: {error}", cert.0.display()),
+            "run the command again",
+        )
     })
 }
 
-/// Creates a directory for keys. Only the current user can access the directory.
+/// Creates a directory for keys, and makes git ignore them. A directory with other files is the user's, and stays as it is.
+pub(crate) fn make_key_dir(dir: &Path) -> Result<(), Error> {
+    make_dir(dir)?;
+    let mut files = dir.read_dir().into_iter().flatten().flatten();
+    if files.all(|file| file.file_name().as_encoded_bytes().starts_with(b".tmp")) {
+        ignore_secrets(dir)
+    } else {
+        Ok(())
+    }
+}
+
+/// Makes git ignore the files that contain a key, and those that are useless without them. An interrupted write leaves a
+/// temporary file behind.
+pub(crate) fn ignore_secrets(dir: &Path) -> Result<(), Error> {
+    let comment =
+        "# Never commit a key. A bundle or a temporary file may contain one, and apply.sh needs the bundles.";
+    add_lines(&dir.join(".gitignore"), comment, &["*.key", "*.bundle", ".tmp*", "operator.pem", "apply.sh"])
+}
+
+/// Appends those of `lines` that the file at `path` lacks, below `comment`.
+pub(crate) fn add_lines(path: &Path, comment: &str, lines: &[&str]) -> Result<(), Error> {
+    let before = vipd_config::file::read(path).unwrap_or_default();
+    let text = String::from_utf8_lossy(&before);
+    let missing = Vec::from_iter(
+        lines.iter().copied().filter(|wanted| !text.lines().any(|line| line.trim() == *wanted)),
+    );
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let separator = if before.is_empty() { "" } else { "\n" };
+    let added = format!("{separator}{comment}\n{}\n", missing.join("\n"));
+    replace(path, &[&before, added.as_bytes()].concat(), 0o644, None)
+}
+
+/// Creates a directory that only the current user can access.
 pub(crate) fn make_dir(dir: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt as _;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);

@@ -11,7 +11,7 @@ use vipd_cli::error::Error;
 use vipd_model::{Name, WallMs};
 
 use super::ca::KEY_ALGORITHM;
-use super::files::{CA_CERT, CA_KEY, days_left, failed, make_dir, valid_for, write_pair};
+use super::files::{CA_CERT, CA_KEY, days_left, failed, make_key_dir, valid_for, write_pair};
 
 pub(crate) const CA_DAYS: u32 = 3650;
 
@@ -59,7 +59,7 @@ pub(crate) fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Er
     let until = valid_for(&mut params, days, WallMs(u64::MAX));
     let certificate = params.self_signed(&key).map_err(|e| failed(&e))?;
 
-    make_dir(dir)?;
+    make_key_dir(dir)?;
     let (ca, ca_key) = (dir.join(CA_CERT), dir.join(CA_KEY));
     write_pair((&ca_key, &key.serialize_pem()), (&ca, &certificate.pem()))?;
     Ok(until)

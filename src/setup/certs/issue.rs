@@ -12,7 +12,7 @@ use vipd_model::Name;
 use vipd_transport::tls::{Identity, Role};
 
 use super::ca::Ca;
-use super::files::{CA_CERT, days_left, make_dir, write_pair};
+use super::files::{CA_CERT, RECORD, days_left, make_key_dir, write_pair};
 use super::record::Record;
 
 /// Issue a certificate and its key
@@ -85,7 +85,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         Role::Operator | Role::Viewer => format!("{}-{}", role.into_str(), identity.name),
     };
     let out = arguments.out.as_ref().unwrap_or(&arguments.dir);
-    make_dir(out)?;
+    make_key_dir(out)?;
     let (cert, key_file) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
     write_pair((&key_file, &pair.key), (&cert, &pair.cert))?;
     let record = Record::read(&arguments.dir, &ca.certificate);
@@ -106,12 +106,14 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     };
     output.print(&issued, || {
         format!(
-            "{}  {}, until {}\n{}  its key: for {} alone\n",
+            "{}  {}, until {}\n{}  its key: for {} alone\n\
+             next: if {} is in version control, commit it now. Another copy of the directory cannot revoke this certificate without it\n",
             issued.cert.display(),
             issued.identity,
             issued.expires,
             issued.key.display(),
             issued.name,
+            arguments.dir.join(RECORD).display(),
         )
     })?;
     Ok(ExitCode::SUCCESS)

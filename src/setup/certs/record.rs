@@ -15,7 +15,7 @@ use vipd_model::WallMs;
 use vipd_transport::tls::{Described, Identity, Lifetime, Revoked, describe};
 
 use super::ca::CaCertificate;
-use super::files::{ISSUED, RECORD, make_dir};
+use super::files::{BACKDATED_MS, ISSUED, RECORD, make_dir};
 
 const HEADER: &str =
     "# Written by vipctl: each certificate's holder, serial, start, end and CA. Commit this file.\n";
@@ -58,7 +58,12 @@ impl Certificate {
 
     /// Returns the serial number as `vipctl certs show` and `vipctl status` print it.
     pub(crate) fn serial_text(&self) -> String {
-        Vec::from_iter(self.serial.iter().map(|byte| format!("{byte:02x}"))).join(":")
+        serial_text(&self.serial)
+    }
+
+    /// Returns when vipctl has issued the certificate.
+    pub(crate) fn issued_at(&self) -> WallMs {
+        WallMs(self.lifetime.from.0.saturating_add(BACKDATED_MS))
     }
 
     pub(crate) fn is_issued_by(&self, ca: &CaCertificate) -> bool {
@@ -83,6 +88,10 @@ impl Certificate {
         let until = WallMs::of_rfc3339(fields.next()?)?;
         Some(Self { identity, serial, lifetime: Lifetime { from, until }, issuer: fields.next()?.to_owned() })
     }
+}
+
+pub(crate) fn serial_text(serial: &[u8]) -> String {
+    Vec::from_iter(serial.iter().map(|byte| format!("{byte:02x}"))).join(":")
 }
 
 pub(crate) struct Record {
@@ -141,7 +150,11 @@ impl Record {
 
     pub(crate) fn write(&self) -> Result<(), Error> {
         let lines: String = self.foreign.iter().chain(&self.certificates).map(Certificate::line).collect();
-        new_file::replace(&self.dir.join(RECORD), format!("{HEADER}{lines}").as_bytes(), 0o644, None)
+        let (path, text) = (self.dir.join(RECORD), format!("{HEADER}{lines}"));
+        if std::fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
+            return Ok(());
+        }
+        new_file::replace(&path, text.as_bytes(), 0o644, None)
     }
 }
 

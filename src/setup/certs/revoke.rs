@@ -69,8 +69,12 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     };
     let overlooked: BTreeSet<String> =
         record.certificates().iter().filter(is_overlooked).filter_map(Certificate::holder).collect();
-    let warning =
-        |holder| format!("{holder} has other certificates that stay valid: vipctl certs revoke {holder}");
+    let dir_word = shell_word(&dir.to_string_lossy());
+    let warning = |holder| {
+        format!(
+            "{holder} has other certificates that stay valid: vipctl certs revoke {holder} --dir {dir_word}"
+        )
+    };
     let list = List {
         crl: dir.join(CRL),
         cluster: ca.certificate.cluster.as_ref().map(ToString::to_string),
@@ -78,7 +82,7 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         certificates: all.len(),
         warnings: overlooked.iter().map(warning).collect(),
     };
-    output.print(&list, || summary(&list, dir))?;
+    output.print(&list, || summary(&list, &leaves, dir))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -95,16 +99,25 @@ pub(crate) fn extend_list(ca: &Ca, dir: &Path, leaves: &[Certificate]) -> Result
     Ok(all)
 }
 
-fn summary(list: &List, dir: &Path) -> String {
+fn summary(list: &List, leaves: &[Certificate], dir: &Path) -> String {
     let holders: BTreeSet<&String> = list.revoked.iter().collect();
-    let count = |who: &String| list.revoked.iter().filter(|other| *other == who).count();
-    let mut lines: Vec<String> =
-        holders.into_iter().map(|who| format!("revoked {} of {who}", count(who))).collect();
+    let mut lines = Vec::new();
+    for who in holders {
+        let own = Vec::from_iter(leaves.iter().filter(|leaf| leaf.identity == *who));
+        lines.push(format!("revoked {} of {who}", own.len()));
+        lines.extend(own.iter().map(|leaf| {
+            let (from, until) = (leaf.lifetime.from.rfc3339(), leaf.lifetime.until.rfc3339());
+            format!("  valid from {from} until {until}, serial {}", leaf.serial_text())
+        }));
+    }
+    if !leaves.is_empty() {
+        lines.push("If a colleague has issued a later certificate, pull, and revoke again".to_owned());
+    }
     lines.extend(list.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.push(format!("certificates in {}: {}", list.crl.display(), list.certificates));
     if has_run_in(dir) {
         let dir = shell_word(&dir.to_string_lossy());
-        lines.push(format!("next: vipctl init --dir {dir}, and then sh {dir}/apply.sh"));
+        lines.push(format!("next: vipctl init --dir {dir} && sh {dir}/apply.sh"));
         if list.revoked.iter().any(|identity| identity.contains("/member/")) {
             lines.push(
                 "That sends the member's host a new key. If an intruder may be there, follow SECURITY.md, \"If a member's key is stolen\""

@@ -14,8 +14,8 @@ use crate::iam_policy;
 ///
 /// Run it on your own machine, not on a member. It changes nothing in AWS. With the AWS CLI and credentials it finds
 /// the hosts' zones and the VPC's route tables, proposes a VIP, and checks the security groups. It writes the result to
-/// group.toml. To change the cluster, edit that file or name further values, and run it again: it prints the steps that
-/// are needed, and writes them into apply.sh. It needs ca.key only to issue or revoke a key: for a host that joins or
+/// group.toml. To change the cluster, edit that file or name further values, and run it again: it says what has
+/// changed, and apply.sh puts that in force. It needs ca.key only to issue or revoke a key: for a host that joins or
 /// leaves, for a certificate that is revoked or about to expire, and for --renew.
 #[derive(Args)]
 #[command(after_help = "\

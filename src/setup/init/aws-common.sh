@@ -9,6 +9,12 @@ is_among() {
     case " $* " in *" $word "*) [ -n "$word" ] ;; *) return 1 ;; esac
 }
 
+# forget_state FILE: deletes the line of aws.added by which vipctl apply knows that AWS is prepared.
+forget_state() {
+    grep -v '^vpc-pr' "$1" >"$1.new" || [ $? = 1 ]
+    mv "$1.new" "$1"
+}
+
 # tagged_routes VPC VIP...: prints the routes that vipd has created by itself, as aws.added would list them.
 tagged_routes() {
     within=$1

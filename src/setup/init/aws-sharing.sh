@@ -3,9 +3,16 @@
 
 tab=$(printf '\t')
 
+# list_all ARGUMENTS: runs aws ec2, and includes the instances that services such as EKS and ECS manage. EC2 hides those by
+# default. An AWS CLI from before April 2026 refuses the option by name.
+list_all() {
+    { refusal=$(aws ec2 "$@" --include-managed-resources 2>&1 >&3); } 3>&1 && return
+    case $refusal in *--include-managed-resources*) aws ec2 "$@" ;; *) fail "$refusal" ;; esac
+}
+
 # others_in GROUP: prints the interfaces in a security group that belong to no member.
 others_in() {
-    rows=$(aws ec2 describe-network-interfaces --filters "Name=group-id,Values=$1" \
+    rows=$(list_all describe-network-interfaces --filters "Name=group-id,Values=$1" \
         --query 'NetworkInterfaces[].[NetworkInterfaceId,Attachment.InstanceId,PrivateIpAddress]') || return
     echo "$rows" | while read -r eni instance address; do
         if [ -z "$eni" ] || is_among "$eni" $members; then continue; fi
@@ -28,7 +35,7 @@ profiles_of() {
 others_with() {
     arns=$(profiles_of "$1") || return
     [ -n "$arns" ] || return 0
-    rows=$(aws ec2 describe-instances --filters Name=instance-state-name,Values=pending,running,stopping,stopped \
+    rows=$(list_all describe-instances --filters Name=instance-state-name,Values=pending,running,stopping,stopped \
         --query 'Reservations[].Instances[].[InstanceId,IamInstanceProfile.Arn,PrivateIpAddress]') || return
     echo "$rows" | while read -r instance arn address; do
         if is_among "$arn" $arns && ! is_among "$instance" $members; then echo "$instance ($address)"; fi

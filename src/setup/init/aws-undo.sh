@@ -87,6 +87,7 @@ if [ -z "$mode" ]; then
     [ "$answer" = yes ] || fail "nothing was removed. To go on without this question, add --yes"
 fi
 
+forget_state "$added"
 removed=0 failed=0
 while read -r thing; do
     # It is no error if the thing is gone already.

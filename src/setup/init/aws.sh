@@ -1,10 +1,14 @@
+dir=$(dirname "$0") needed='' changes=0
+# What the earlier configurations need counts only until --prune has run.
+if grep -qsxF "vpc-pruned $needs_id" "$dir/aws.added"; then
+    former_hosts='' former_witnesses='' former_vips='' policy_until_pruned='' grants_until_pruned=''
+fi
 case $* in
 -h | --help) exec sed -En '2,/^set /s/^# ?//p' "$0" ;;
 --prune) prunes=yes ;;
 '') prunes='' policy=${policy_until_pruned:-$policy} grants=${grants_until_pruned:-$grants} ;;
 *) fail "the only option is --prune" ;;
 esac
-dir=$(dirname "$0") needed='' changes=0
 trust='{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":{"Service":"ec2.amazonaws.com"},"Action":"sts:AssumeRole"}]}'
 
 # aws-undo.sh must look in the same account and region, or it would take everything for gone already.
@@ -113,7 +117,7 @@ give_addresses() {
 # refuse_public GROUP NETWORK: fails if a rule for NETWORK, which is everywhere, would open an interface to the internet.
 refuse_public() {
     case $2 in *:*) is_public=Ipv6Addresses ;; *) is_public='Association || PrivateIpAddresses[?Association]' ;; esac
-    exposed=$(aws ec2 describe-network-interfaces --filters "Name=group-id,Values=$1" \
+    exposed=$(list_all describe-network-interfaces --filters "Name=group-id,Values=$1" \
         --query "NetworkInterfaces[?$is_public].NetworkInterfaceId")
     [ -z "$exposed" ] || fail "a rule for $2 in $1 opens $exposed to the internet: delete untracked from group.toml, and run vipctl init"
 }
@@ -163,7 +167,6 @@ for host in $witnesses; do
 done
 
 # A host that is about to leave counts as a member until --prune has run.
-[ -f "$dir/state/unpruned.json" ] || former_hosts='' former_witnesses=''
 for host in $former_hosts $former_witnesses; do
     found=$(interface "$host")
     [ "$found" != None ] || continue
@@ -184,6 +187,7 @@ for network in $untracked; do for group in $groups; do refuse_public "$group" "$
 
 # The changes begin here.
 touch "$dir/aws.added" || fail "nothing was changed, because aws-undo.sh could not undo it"
+forget_state "$dir/aws.added"
 record "account $account"
 [ -z "$region" ] || record "region $region"
 [ -z "$creating_tag" ] || record "vpc $vpc"
@@ -262,12 +266,15 @@ if [ -n "$prunes" ] && [ -n "$has_tag" ]; then
     done <"$dir/aws.added"
 fi
 
-# The missing files tell vipctl init how far its steps have been carried out.
-if [ -n "$prunes" ]; then
-    printf %s "$needed" | sh "$dir/aws-undo.sh" --except-stdin
-    rm -f "$dir/state/unpruned.json"
+[ -z "$prunes" ] || printf %s "$needed" | sh "$dir/aws-undo.sh" --except-stdin
+
+# vipctl apply reads this line. The things of a missing host are not left over, because its successor may need them.
+left_over=$([ -n "$gone" ] || grep -Ev '^(account|region|vpc|host|untracked)' "$dir/aws.added" | grep -vxF "$needed" || true)
+if [ -n "$prunes" ] || [ -z "$left_over$former_hosts$former_witnesses$former_vips$policy_until_pruned" ]; then
+    record "vpc-pruned $needs_id"
+else
+    record "vpc-prepared $needs_id"
 fi
-rm -f "$dir/state/pending.json"
 for host in $gone; do
     echo "warning: $vpc has no network interface with the address $host: run this again once that host exists" >&2
 done

@@ -11,7 +11,7 @@ use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::shell::shell_word;
 use vipd_config::bundle::{Host, PEER_PORT};
-use vipd_config::{ConfigError, Document, Mistake, Reason, Source, misplaced, toml_value};
+use vipd_config::{ConfigError, Document, KeyChange, Mistake, Reason, Source, misplaced, toml_value};
 use vipd_model::{Name, Routing};
 
 use super::fault::Fault;
@@ -115,8 +115,13 @@ pub(super) fn text(setup: &Setup) -> String {
     format!("{HEADER}\n{}", document(setup))
 }
 
+/// Returns the keys of `group.toml` that differ.
+pub(super) fn changes(old: &Setup, new: &Setup) -> Vec<KeyChange> {
+    document(old).changes_to(&document(new))
+}
+
 /// Converts `setup` to the keys and values of `group.toml`.
-pub(super) fn document(setup: &Setup) -> Document {
+fn document(setup: &Setup) -> Document {
     let blueprint = &setup.blueprint;
     let entry = |host: &Host| {
         let mut entry = blueprint.entry(host);

@@ -14,6 +14,10 @@ use vipd_model::{AllocationId, RouteTableId, Vip};
 
 use super::rules::{GroupReference, SecurityGroup};
 
+/// Without this option, EC2 hides the instances that services such as EKS and ECS manage. An AWS CLI from before April 2026
+/// refuses it by name.
+const INCLUDE_MANAGED: &str = "--include-managed-resources";
+
 /// Optional overrides for the AWS CLI's default region and profile.
 #[derive(Clone)]
 pub(super) struct Cli {
@@ -234,7 +238,11 @@ impl Vpc {
     /// Reads all interfaces that have one of these security groups, also those of other instances than the hosts.
     pub(super) fn interfaces_in(&self, groups: &BTreeSet<&str>) -> Result<Vec<Interface>, Error> {
         let filter = format!("Name=group-id,Values={}", Vec::from_iter(groups.iter().copied()).join(","));
-        describe(&self.cli, "network-interfaces", &[filter], "NetworkInterfaces")
+        let list = |words: &[String]| describe(&self.cli, "network-interfaces", words, "NetworkInterfaces");
+        match list(&[filter.clone(), INCLUDE_MANAGED.to_owned()]) {
+            Err(error) if error.cause.contains(INCLUDE_MANAGED) => list(&[filter]),
+            listed => listed,
+        }
     }
 
     /// Looks up `allocations` in EC2. Allocations that do not exist are omitted from the result.

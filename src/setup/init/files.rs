@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `ca.pem`, `ca.key`, `crl.pem` | once; `vipctl certs` uses them too. The list grows when a host leaves |
 //! | `group.toml` | once. The operator edits it, and options add to it |
-//! | `.gitignore` | once. Each run adds the lines that it lacks |
+//! | `.gitignore`, `.gitattributes` | once. Each run adds the lines that they lack |
 //! | `apply.sh`, `aws.sh`, `aws-undo.sh`, `NAME.bundle`, `issued.list`, `revisions`, `state/` | by each run |
 //! | `operator.pem`, `operator.key` | if they are missing, revoked, or past half of their lifetime |
 //! | `issued/` | with each new certificate |
@@ -15,17 +15,17 @@ use std::path::Path;
 use vipd_cli::cluster_dir::has_run_in;
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::new_file::replace;
+use vipd_cli::shell::shell_word;
 use vipd_config::bundle::{Blueprint, Bundle};
 use vipd_model::Name;
 
-use super::directory::{bundle_path, has_ca, read_bundle};
-use super::history::History;
-use super::keys::{Keys, OPERATOR_CERT};
+use super::directory::{APPLY_SCRIPT, AWS_SCRIPT, bundle_path, has_ca, read_bundle};
+use super::history::Run;
+use super::keys::Keys;
 use super::pki::Pki;
-use super::setup::Setup;
-use super::{apply, description, revisions, script};
+use super::{description, script};
 use crate::certs::ca::{self, CaCertificate};
-use crate::certs::files::{CA_CERT, CRL, make_dir};
+use crate::certs::files::{CA_CERT, CRL, add_lines, ignore_secrets, make_dir};
 use crate::certs::init;
 
 pub(super) const DEFAULT_CLUSTER: &str = "edge";
@@ -46,11 +46,19 @@ pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
     asked.map_or(DEFAULT_CLUSTER, Name::as_str).parse().map_err(Error::bug)
 }
 
-/// Returns the CA in `dir`. Creates the CA if it is missing.
-pub(super) fn pki<'a>(dir: &'a Path, cluster: &Name) -> Result<Pki<'a>, Error> {
+/// Returns the CA in `dir`. Creates the CA if it is missing. `description` is the text of `group.toml`.
+pub(super) fn pki(dir: &Path, cluster: &Name, description: &str) -> Result<Pki, Error> {
+    make_dir(dir)?;
     // The keys are ignored before they exist, so that no interrupted run can leave one exposed.
     ignore_secrets(dir)?;
+    add_lines(
+        &dir.join(".gitattributes"),
+        "# A shell cannot read a script with CRLF.",
+        &["* text=auto eol=lf"],
+    )?;
     if !has_ca(dir) {
+        // A CA without this file would pass for that of a running cluster.
+        write_description(dir, description)?;
         init::create(dir, cluster, init::CA_DAYS)?;
     }
     Pki::open(dir, cluster)
@@ -67,77 +75,71 @@ pub(super) fn write_description(dir: &Path, text: &str) -> Result<(), Error> {
     replace(&path, text.as_bytes(), 0o644, None)
 }
 
-/// Writes a bundle for each host, and deletes those of former hosts. `joining` are the hosts that may not have joined yet.
+/// Writes a bundle for each host, and deletes those of former hosts. `first` is the oldest known configuration.
 pub(super) fn write_bundles(
-    pki: &Pki<'_>,
-    blueprint: &Blueprint,
+    pki: &Pki,
+    run: &Run,
     keys: &Keys,
-    joining: &[Name],
-    history: &History,
+    first: Option<&Blueprint>,
+    revisions: &[u32],
 ) -> Result<(), Error> {
-    let dir = pki.dir;
-    let text_of =
-        |file| ca::read(&dir.join(file)).map(|bytes| vipd_config::file::decode(&bytes).into_owned());
-    let first = history.first.as_ref().filter(|first| *first != blueprint);
-    let revisions = revisions::update(dir, history.last.as_ref().map(|run| &run.setup.blueprint), blueprint)?;
+    let (dir, blueprint) = (&pki.dir, &run.setup.blueprint);
+    let (ca, crl) = (pem(dir, CA_CERT)?, pem(dir, CRL)?);
+    let first = first.filter(|first| *first != blueprint);
     for host in &blueprint.hosts {
         let pair = keys.bundled.get(&host.name);
         let bundle = Bundle {
             member: host.name.clone(),
             blueprint: blueprint.clone(),
             earlier: first.filter(|first| first.host(&host.name).is_some()).cloned(),
-            revisions: revisions.clone(),
-            ca: text_of(CA_CERT)?,
-            crl: text_of(CRL)?,
-            joining_crl: if joining.contains(&host.name) { joining_list(pki, &host.name)? } else { None },
+            revisions: revisions.to_vec(),
+            ca: ca.clone(),
+            crl: crl.clone(),
+            // A bundle without a key cannot start a new host.
+            joining_crl: if pair.is_some() { joining_list(pki, &host.name, &crl)? } else { None },
             cert: pair.map(|pair| pair.cert.clone()),
             key: pair.map(|pair| pair.key.clone()),
         };
-        let text = bundle.write().map_err(Error::bug)?;
-        replace(&bundle_path(dir, &host.name), text.as_bytes(), 0o600, None)?;
+        write_bundle(dir, &bundle)?;
     }
-    let earlier = history.earlier().into_iter().flat_map(|setup| &setup.blueprint.hosts);
-    for host in earlier.filter(|host| blueprint.host(&host.name).is_none()) {
+    for former in run.departures.iter().flatten().filter(|former| blueprint.host(&former.name).is_none()) {
         // Ignore errors, because an earlier run may already have deleted the bundle.
-        let _ = std::fs::remove_file(bundle_path(dir, &host.name));
+        let _ = std::fs::remove_file(bundle_path(dir, &former.name));
     }
     Ok(())
 }
 
-/// Without `ca.key`, the host keeps the list that it got together with its key.
-fn joining_list(pki: &Pki<'_>, name: &Name) -> Result<Option<String>, Error> {
+pub(super) fn write_bundle(dir: &Path, bundle: &Bundle) -> Result<(), Error> {
+    replace(&bundle_path(dir, &bundle.member), bundle.write().map_err(Error::bug)?.as_bytes(), 0o600, None)
+}
+
+/// Reads a PEM file of `dir`. The hosts compare bytes, so the line ends must not depend on the checkout.
+pub(super) fn pem(dir: &Path, file: &str) -> Result<String, Error> {
+    Ok(vipd_config::file::decode(&ca::read(&dir.join(file))?).replace('\r', ""))
+}
+
+/// Without `ca.key`, a new host starts with the list that it got together with its key.
+fn joining_list(pki: &Pki, name: &Name, crl: &str) -> Result<Option<String>, Error> {
     if pki.can_sign() {
         return pki.joining_list();
     }
-    Ok(read_bundle(pki.dir, name).and_then(|bundle| bundle.joining_crl))
+    Ok(read_bundle(&pki.dir, name).map(|old| old.joining_crl.unwrap_or(old.crl)).filter(|list| list != crl))
 }
 
-pub(super) fn write_aws_scripts(
-    dir: &Path,
-    setup: &Setup,
-    history: &History,
-    owner: Option<&Name>,
-) -> Result<(), Error> {
-    let earlier = history.earlier();
-    replace(&dir.join("aws-undo.sh"), script::undo(setup, &earlier)?.as_bytes(), 0o755, None)?;
-    replace(&dir.join("aws.sh"), script::prepare(setup, &earlier, owner)?.as_bytes(), 0o755, None)
-}
-
-/// Makes git ignore the files that contain a key, and those that are useless without them.
-fn ignore_secrets(dir: &Path) -> Result<(), Error> {
-    let path = dir.join(".gitignore");
-    let before = vipd_config::file::read(&path).unwrap_or_default();
-    let text = String::from_utf8_lossy(&before);
-    let mut missing = vec!["*.key", "*.bundle", OPERATOR_CERT, apply::FILE];
-    missing.retain(|pattern| !text.lines().any(|line| line.trim() == *pattern));
-    if missing.is_empty() {
-        return Ok(());
-    }
-    make_dir(dir)?;
-    let separator = if before.is_empty() { "" } else { "\n" };
-    let added = format!(
-        "{separator}# Never commit a key. A bundle may contain one, and apply.sh needs the bundles.\n{}\n",
-        missing.join("\n")
+pub(super) fn write_scripts(dir: &Path, run: &Run, owner: Option<&Name>) -> Result<(), Error> {
+    let own = std::env::current_exe().unwrap_or_default();
+    let apply = format!(
+        "#!/bin/sh\n\
+         # Puts this directory in force. For the options, add --help.\n\
+         vipctl={}\n\
+         [ -x \"$vipctl\" ] || vipctl=vipctl\n\
+         exec \"$vipctl\" apply --dir=\"$(dirname -- \"$0\")\" \"$@\"\n",
+        shell_word(&own.to_string_lossy())
     );
-    replace(&path, &[&before, added.as_bytes()].concat(), 0o644, None)
+    let undo = script::undo(&run.setup, &run.earlier)?;
+    let prepare = script::prepare(&run.setup, &run.earlier, owner)?;
+    for (file, text) in [("aws-undo.sh", undo), (AWS_SCRIPT, prepare), (APPLY_SCRIPT, apply)] {
+        replace(&dir.join(file), text.as_bytes(), 0o755, None)?;
+    }
+    Ok(())
 }

@@ -49,7 +49,7 @@ impl Filter {
             Vec::new()
         });
         let listed = groups_within(&own_networks(setup), group_ids(setup.blueprint.hosts.iter(), vpc), vpc);
-        let added = vipd_config::file::read_to_string(dir.join("aws.added")).unwrap_or_default();
+        let added = vipd_config::file::read_to_string(dir.join(super::added::FILE)).unwrap_or_default();
         let mut ports_by_sources = BTreeMap::<BTreeSet<Source>, Vec<u16>>::new();
         for port in &setup.ports {
             let sources = groups.iter().flat_map(|group| group.sources(*port, &added));

@@ -2,6 +2,7 @@
 //!
 //! `init` cannot see whether a key has reached its host. So a bundle keeps its key for as long as that is the member's
 //! latest. Any other bundle has none, as in a fresh clone of the directory, and `vipctl install` keeps the host's key.
+//! If that is not the latest, `apply` issues another.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,7 +24,7 @@ use crate::certs::record::Certificate;
 
 /// The holder of `operator.pem`.
 const OPERATOR: &str = "admin";
-pub(super) const OPERATOR_CERT: &str = "operator.pem";
+const OPERATOR_CERT: &str = "operator.pem";
 const OPERATOR_KEY: &str = "operator.key";
 
 /// Why a holder gets a new key.
@@ -34,7 +35,7 @@ pub(super) enum Reason {
     Revoked,
     Asked,
     Expiring,
-    /// The holder may lack the key of its certificate, and this copy of the directory does not have it.
+    /// This copy of the directory lacks the operator's key.
     Missing,
     /// The directory knows no certificate of the holder.
     Unknown,
@@ -99,7 +100,7 @@ pub(super) struct Keys {
 impl Keys {
     /// Issues the keys that are needed. Call this after the hosts that leave have been revoked.
     pub(super) fn provide(
-        pki: &mut Pki<'_>,
+        pki: &mut Pki,
         blueprint: &Blueprint,
         history: &History,
         renewals: &Renewals,
@@ -109,7 +110,7 @@ impl Keys {
             keys.provide_member(pki, host, history, renewals)?;
         }
         let operator: Name = OPERATOR.parse().map_err(Error::bug)?;
-        if renewals.0.contains(&operator) && has_operator(pki.dir, blueprint) {
+        if renewals.0.contains(&operator) && has_operator(&pki.dir, blueprint) {
             keys.issue_operator(pki, &operator, Reason::Asked)?;
         } else if blueprint.has_admin_port {
             keys.provide_operator(pki, &operator)?;
@@ -131,16 +132,16 @@ impl Keys {
 
     fn provide_member(
         &mut self,
-        pki: &mut Pki<'_>,
+        pki: &mut Pki,
         host: &Host,
         history: &History,
         renewals: &Renewals,
     ) -> Result<(), Error> {
         let name = &host.name;
         let mut pair = latest_from_bundle(pki, name);
-        match reason_for_member(pki, host, history, renewals, pair.is_some()) {
+        match reason_for_member(pki, host, history, renewals) {
             // The host may well work with the key that it has, so these do not stop a run without `ca.key`.
-            Some(reason @ (Reason::Expiring | Reason::Missing | Reason::Unknown)) if !pki.can_sign() => {
+            Some(reason @ (Reason::Expiring | Reason::Unknown)) if !pki.can_sign() => {
                 self.warn(name, reason);
             }
             Some(reason) => pair = Some(self.issue(pki, Role::Member, name, reason)?),
@@ -151,7 +152,7 @@ impl Keys {
     }
 
     /// No host depends on `operator.pem`, so it never stops a run without `ca.key`.
-    fn provide_operator(&mut self, pki: &mut Pki<'_>, name: &Name) -> Result<(), Error> {
+    fn provide_operator(&mut self, pki: &mut Pki, name: &Name) -> Result<(), Error> {
         match reason_for_operator(pki, name) {
             Some(reason) if pki.can_sign() => self.issue_operator(pki, name, reason)?,
             // A colleague's clone never has the file, and the colleague may have a certificate of their own.
@@ -161,13 +162,15 @@ impl Keys {
         Ok(())
     }
 
-    fn issue_operator(&mut self, pki: &mut Pki<'_>, name: &Name, reason: Reason) -> Result<(), Error> {
+    fn issue_operator(&mut self, pki: &mut Pki, name: &Name, reason: Reason) -> Result<(), Error> {
         let pair = self.issue(pki, Role::Operator, name, reason)?;
+        // After an interruption, the old certificate beside the new key would pass for a pair.
+        let _ = std::fs::remove_file(pki.dir.join(OPERATOR_CERT));
         replace(&pki.dir.join(OPERATOR_KEY), pair.key.as_bytes(), 0o600, None)?;
         replace(&pki.dir.join(OPERATOR_CERT), pair.cert.as_bytes(), 0o644, None)
     }
 
-    fn issue(&mut self, pki: &mut Pki<'_>, role: Role, name: &Name, reason: Reason) -> Result<Pair, Error> {
+    fn issue(&mut self, pki: &mut Pki, role: Role, name: &Name, reason: Reason) -> Result<Pair, Error> {
         let pair = pki.issue(role, name, &format!("{name} needs a key, because {}", reason.text()))?;
         self.issued.push(Issued { role: role.into_str(), name: name.clone(), reason });
         Ok(pair)
@@ -185,13 +188,7 @@ fn has_operator(dir: &Path, blueprint: &Blueprint) -> bool {
     blueprint.has_admin_port || dir.join(OPERATOR_CERT).exists()
 }
 
-fn reason_for_member(
-    pki: &Pki<'_>,
-    host: &Host,
-    history: &History,
-    renewals: &Renewals,
-    is_key_at_hand: bool,
-) -> Option<Reason> {
+fn reason_for_member(pki: &Pki, host: &Host, history: &History, renewals: &Renewals) -> Option<Reason> {
     if history.is_new(host) {
         return Some(Reason::New);
     }
@@ -202,14 +199,11 @@ fn reason_for_member(
     if pki.is_revoked(latest) {
         return Some(Reason::Revoked);
     }
-    if latest.lifetime.warning(wall()).is_some() && can_be_extended(pki, latest) {
-        return Some(Reason::Expiring);
-    }
-    (!is_key_at_hand && history.awaits_key(host)).then_some(Reason::Missing)
+    (latest.lifetime.warning(wall()).is_some() && can_be_extended(pki, latest)).then_some(Reason::Expiring)
 }
 
 /// The certificate stays for half of its lifetime. Each new one would be one more key that opens the cluster.
-fn reason_for_operator(pki: &Pki<'_>, name: &Name) -> Option<Reason> {
+fn reason_for_operator(pki: &Pki, name: &Name) -> Option<Reason> {
     if pki.latest(Role::Operator, name).is_none() {
         return Some(Reason::New);
     }
@@ -226,13 +220,13 @@ fn reason_for_operator(pki: &Pki<'_>, name: &Name) -> Option<Reason> {
     (is_old && can_be_extended(pki, &own)).then_some(Reason::Expiring)
 }
 
-fn can_be_extended(pki: &Pki<'_>, certificate: &Certificate) -> bool {
+fn can_be_extended(pki: &Pki, certificate: &Certificate) -> bool {
     certificate.lifetime.until < pki.ca.lifetime.until
 }
 
 /// Returns the certificate and the key in the member's bundle, if they are the member's latest.
-fn latest_from_bundle(pki: &Pki<'_>, name: &Name) -> Option<Pair> {
-    let bundle = directory::read_bundle(pki.dir, name)?;
+pub(super) fn latest_from_bundle(pki: &Pki, name: &Name) -> Option<Pair> {
+    let bundle = directory::read_bundle(&pki.dir, name)?;
     let (cert, key) = bundle.cert.zip(bundle.key)?;
     let own = Certificate::in_pem(cert.as_bytes())?;
     (own.serial == pki.latest(Role::Member, name)?.serial).then_some(Pair {

@@ -1,18 +1,18 @@
 //! `vipctl init` generates all the files that a cluster needs. It runs on the operator's machine.
 //!
 //! ```text
-//!   group.toml, arguments, EC2 --completion--> Setup --files--> CA, bundles, aws.sh
+//!   group.toml, arguments, EC2 --completion--> Setup --files--> CA, bundles, aws.sh, apply.sh
 //!                                                |
-//!                     earlier runs --history--> steps, apply.sh
+//!                    the last run --history--> what has changed, and which hosts leave
 //! ```
 
-mod apply;
+pub(crate) mod added;
 mod arguments;
 mod cidr;
 mod completion;
-mod departures;
+pub(crate) mod departures;
 mod description;
-mod directory;
+pub(crate) mod directory;
 mod discovery;
 mod elastic;
 mod exposure;
@@ -24,121 +24,85 @@ mod history;
 mod keys;
 mod page;
 mod pki;
-mod progress;
 mod revisions;
 mod rules;
 mod script;
 mod setup;
-mod step;
-mod steps;
 mod survey;
+mod takeover;
 mod untracked;
 mod zonal;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
-use vipd_cli::cluster_dir::has_run_in;
-use vipd_cli::console::{self, Output};
+use vipd_cli::console::Output;
 use vipd_cli::error::{Error, Kind};
 use vipd_cli::shell::shell_word;
-use vipd_model::Name;
 
-use self::apply::Rollout;
 use self::completion::Completed;
+use self::departures::Departures;
 use self::description::Description;
-use self::directory::has_ca;
+use self::directory::{APPLY_SCRIPT, has_ca};
 use self::filter::Filter;
-use self::history::{History, Run};
+use self::history::History;
 use self::keys::{Keys, Renewals};
 use self::page::{Page, RevokedCertificate};
 use self::setup::Setup;
-use self::step::Step;
-use self::steps::Planner;
 use self::survey::{Survey, read_vpc, survey};
 
 pub use self::arguments::Arguments;
 
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
-    let dir = &dir_of(arguments);
+    let dir = &directory::find(arguments.dir.as_deref(), arguments.cluster.as_ref());
     let dir_word = &shell_word(&dir.to_string_lossy());
     let mut history = History::read(dir)?;
     let Described { completed: Completed { setup, vpc, mut warnings }, text, listed } =
         describe(dir, &history, arguments)?;
     let renewals = Renewals::new(arguments.renew.as_deref(), dir, &setup.blueprint)?;
-    history.adopt_if_it_grows(dir, listed.as_ref(), &setup);
-    if let Some(listed) = &listed {
-        history.note_lost(&listed.blueprint, &setup.blueprint);
-    }
-    let (last, done) = (history.last.as_ref(), history.done.as_ref());
-    if let Some(done) = done {
-        steps::check(&done.setup.blueprint, &setup.blueprint)?;
-    }
+    history.compare(dir, listed.as_ref(), &setup);
+    departures::check(&history, &setup.blueprint)?;
+    let last = history.last.as_ref().map(|run| &run.setup);
     let vpc = read_vpc(&setup, vpc, arguments);
-    untracked::check(&setup, last.map(|run| &run.setup), vpc.as_ref().map_err(String::as_str), dir_word)?;
+    untracked::check(&setup, last, vpc.as_ref().map_err(String::as_str), dir_word)?;
     let filter = vpc.as_ref().map_or_default(|vpc| Filter::read(&setup, vpc, dir));
-    let Survey { review, owner, gone } = survey(&setup, vpc, last.map(|run| &run.setup), arguments, dir_word);
-    warnings.extend(review.iter().flat_map(|review| review.warnings.clone()));
-    warnings.extend(filter.warnings);
-    warnings.extend(script::warnings(&setup));
+    let Survey { review, owner, warnings: of_vpc } = survey(&setup, vpc, last, arguments, dir_word);
+    warnings.extend([of_vpc, filter.warnings, script::warnings(&setup)].concat());
 
-    let mut pki = files::pki(dir, &setup.blueprint.cluster)?;
-    let departures = last.map(|last| departures::revoke(&mut pki, last, &setup.blueprint)).transpose()?;
-    let (revoked, unknown): (Vec<_>, Vec<_>) =
-        departures.into_iter().flatten().partition(|departure| departure.is_known);
-    warnings.extend(unknown.iter().map(|departure| departure.warning(dir_word)));
+    // Each file is written before any file that relies on it, so that the same command can repeat an interrupted run.
+    let mut pki = files::pki(dir, &setup.blueprint.cluster, &text)?;
+    let departures = Departures::revoke(&mut pki, &history, &setup.blueprint, dir_word)?;
     let keys = Keys::provide(&mut pki, &setup.blueprint, &history, &renewals)?;
-    warnings.extend(keys.warnings.iter().cloned());
-
-    let run = Run::new(&pki, setup);
-    let blueprint = &run.setup.blueprint;
-    let planner = Planner { history: &history, owner: owner.as_ref(), gone: &gone };
-    let (next, next_if_done) = (planner.between(done, &run), planner.between(last, &run));
-    let unfinished = history.reminders(&next);
-    if let Some(done) = done {
-        warnings.extend(planner.warnings(&done.setup.blueprint, blueprint, &next));
-    }
-    pki.write_record()?;
+    warnings.extend([departures.warnings, keys.warnings.clone(), pki.overlooked(dir_word)].concat());
+    let changes = last.map_or_default(|last| description::changes(last, &setup));
+    let run = history.next(dir, setup, departures.all);
+    added::update(dir, history.provided.as_ref())?;
     files::write_description(dir, &text)?;
-    files::write_bundles(&pki, blueprint, &keys, &departures::joining(&next, &unfinished), &history)?;
-    files::write_aws_scripts(dir, &run.setup, &history, owner.as_ref())?;
-    history.write(dir, &run, &next)?;
-    let staying = done.map_or_default(|done| planner.staying(done, &run));
-    Rollout {
-        blueprint,
-        staying: &staying,
-        revocations: &run.revocations,
-        gone: &gone,
-        unfinished: &unfinished,
-        next: &next,
-    }
-    .write(dir)?;
+    let revisions = revisions::update(dir, last.is_none() || !changes.is_empty(), &run.setup)?;
+    files::write_bundles(&pki, &run, &keys, history.first.as_ref(), &revisions)?;
+    pki.write_record()?;
+    files::write_scripts(dir, &run, owner.as_ref())?;
+    history.write(dir, &run)?;
 
-    let commands = |steps: &[Step]| steps.iter().map(|step| step.command(dir_word)).collect();
-    let changes =
-        |last: &Run| description::document(&last.setup).changes_to(&description::document(&run.setup));
+    let apply = format!("sh {}", shell_word(&dir.join(APPLY_SCRIPT).to_string_lossy()));
     let page = Page {
         dir,
         setup: &run.setup,
         security_groups: review.as_ref(),
         haproxy_filter: (!filter.lines.is_empty()).then(|| filter.lines.join("\n")),
-        changes: last.map_or_default(changes),
+        is_repetition: changes.is_empty()
+            && keys.issued.is_empty()
+            && history.last.as_ref().is_some_and(|last| last.crl == run.crl),
+        changes,
         issued: &keys.issued,
-        keyless: keys.keyless(blueprint),
-        revoked_certificates: revoked.iter().flat_map(RevokedCertificate::all_of).collect(),
-        revoked: revoked.into_iter().map(|departure| departure.host.name).collect(),
+        keyless: keys.keyless(&run.setup.blueprint),
+        revoked_certificates: departures.revoked.iter().flat_map(RevokedCertificate::all_of).collect(),
+        revoked: departures.revoked.into_iter().map(|(name, _)| name).collect(),
         warnings,
-        if_unfinished: commands(&unfinished),
-        next: commands(&next),
-        next_if_done: (next_if_done != next).then(|| commands(&next_if_done)),
-        apply: format!("sh {dir_word}/{}", apply::FILE),
-        is_repetition: keys.issued.is_empty()
-            && last.zip(done).is_some_and(|(last, done)| run.repeats(last) && run.repeats(done)),
+        next: [&apply],
+        apply: &apply,
     };
-    match output {
-        Output::Json => console::print_json(&page)?,
-        Output::Table => console::print(&page.text())?,
-    }
+    output.print(&page, || page.text())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -173,16 +137,6 @@ fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Desc
         None => description::text(&completed.setup),
     };
     Ok(Described { completed, text, listed })
-}
-
-/// Returns the cluster's directory: `--dir`, or by default a directory named after the cluster. If the default directory is
-/// missing, falls back to the current directory, provided that it contains a cluster. `--cluster` disables this fallback.
-fn dir_of(arguments: &Arguments) -> PathBuf {
-    let usual = PathBuf::from(arguments.cluster.as_ref().map_or(files::DEFAULT_CLUSTER, Name::as_str));
-    let here = Path::new(".");
-    let holds_cluster = has_ca(here) && has_run_in(here);
-    let is_here = holds_cluster && arguments.cluster.is_none() && !usual.exists();
-    arguments.dir.clone().unwrap_or(if is_here { here.to_owned() } else { usual })
 }
 
 /// Checks that the arguments specify the routes or Elastic IPs explicitly. This is required when `init` adopts a

@@ -1,4 +1,4 @@
-//! What `vipctl init` prints: the cluster, the warnings and the next steps.
+//! What `vipctl init` prints: the cluster, what has changed, the warnings and the next command.
 
 use std::path::Path;
 
@@ -7,10 +7,10 @@ use vipd_cli::render::{self, words};
 use vipd_config::KeyChange;
 use vipd_model::{Name, Routing};
 
-use super::departures::Departure;
 use super::groups::Review;
 use super::keys::Issued;
 use super::setup::{Home, Setup};
+use crate::certs::record::Certificate;
 
 #[derive(Serialize)]
 pub(super) struct Page<'a> {
@@ -34,15 +34,10 @@ pub(super) struct Page<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub revoked_certificates: Vec<RevokedCertificate>,
     pub warnings: Vec<String>,
-    /// Steps from earlier runs that must be complete before `next`. The operator may already have done them.
-    pub if_unfinished: Vec<String>,
-    pub next: Vec<String>,
-    /// An alternative to `next` that omits the previous run's steps. If `aws.sh` has not run since then, `next` repeats
-    /// those steps, although the operator may have done them by other means. `None` if it would equal `next`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub next_if_done: Option<Vec<String>>,
-    /// The command that takes the steps of `if_unfinished` and `next`.
-    pub apply: String,
+    /// The commands to run, which is only `apply`.
+    pub next: [&'a str; 1],
+    /// The command that puts the directory in force.
+    pub apply: &'a str,
     #[serde(skip)]
     pub is_repetition: bool,
 }
@@ -55,9 +50,9 @@ pub(super) struct RevokedCertificate {
 }
 
 impl RevokedCertificate {
-    pub(super) fn all_of(departure: &Departure) -> impl Iterator<Item = Self> {
-        departure.revoked.iter().map(|certificate| Self {
-            member: departure.host.name.clone(),
+    pub(super) fn all_of((member, revoked): &(Name, Vec<Certificate>)) -> impl Iterator<Item = Self> {
+        revoked.iter().map(|certificate| Self {
+            member: member.clone(),
             serial: certificate.serial_text(),
             valid_from: certificate.lifetime.from.rfc3339(),
         })
@@ -138,7 +133,7 @@ fn key_lines(page: &Page<'_>) -> Vec<String> {
         }
     }
     if !page.revoked.is_empty() {
-        lines.push(format!("{:14}the steps put that in force", ""));
+        lines.push(format!("{:14}apply.sh puts that in force", ""));
     }
     for Issued { role, name, reason } in page.issued {
         lines.push(format!("{:14}for the {role} {name}, because {}", "new key", reason.text()));
@@ -151,25 +146,10 @@ fn key_lines(page: &Page<'_>) -> Vec<String> {
 }
 
 fn instructions(page: &Page<'_>) -> String {
-    let section = |title: &str, steps: &[String]| {
-        let lines: Vec<String> = steps.iter().map(|step| format!("  {}\n", render::clean(step))).collect();
-        if lines.is_empty() { String::new() } else { format!("\n{title}:\n{}", lines.concat()) }
-    };
-    let repetition = "The cluster is as in the last run. The steps only apply a change that a host has missed. For new \
-                      certificates, add --renew.\n";
-    let next = format!(
-        "next, in this order; read the scripts, and let {} take these steps",
-        render::clean(&page.apply)
-    );
-    [
-        if page.is_repetition { repetition } else { "" }.to_owned(),
-        section("first, if you have not finished these steps of an earlier run; apply.sh includes them", &page.if_unfinished),
-        section(&next, &page.next),
-        section(
-            "aws.sh has not run since the last vipctl init, so the steps above include that run's. If you have carried \
-             those out in another way, take these instead",
-            page.next_if_done.as_deref().unwrap_or_default(),
-        ),
-    ]
-    .concat()
+    let repetition = "Nothing has changed since the last run. For new certificates, add --renew.\n";
+    format!(
+        "{}\nnext, put this in force; with --dry-run, the command only prints its steps:\n  {}\n",
+        if page.is_repetition { repetition } else { "" },
+        render::clean(page.apply)
+    )
 }

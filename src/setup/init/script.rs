@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::path::Path;
 
-use ipnet::IpNet;
 use vipd_cli::error::Error;
 use vipd_cli::render::words;
 use vipd_cli::shell::shell_word;
@@ -13,6 +13,7 @@ use vipd_config::bundle::{ADMIN_PORT, Blueprint, Host};
 use vipd_config::iam::{Policies, Whereabouts};
 use vipd_model::{Name, Vip};
 
+use super::directory::AWS_SCRIPT;
 use super::setup::{Setup, add, aws_name};
 use crate::iam_policy::{self, Grant};
 
@@ -21,7 +22,7 @@ const INLINE_POLICY_MAX: usize = 10_240;
 
 /// Returns the text of `aws.sh`. The script's IAM policy also covers the `earlier` configurations, until the script is
 /// run with `--prune`. New routes initially point to `owner`.
-pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Result<String, Error> {
+pub(super) fn prepare(setup: &Setup, earlier: &[Setup], owner: Option<&Name>) -> Result<String, Error> {
     let blueprint = &setup.blueprint;
     let mut hosts: Vec<&Host> = blueprint.hosts.iter().collect();
     hosts.sort_by_key(|host| Some(&host.name) != owner);
@@ -43,6 +44,7 @@ pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -
         blueprint.hosts.iter().filter_map(|host| blueprint.check(&host.name).ok()?.aws.eni);
     let variables = [
         ("name", aws_name(blueprint)),
+        ("needs_id", id(setup).to_string()),
         ("vpc", setup.vpc.clone().unwrap_or_default()),
         ("hosts", addresses(false)),
         ("witnesses", addresses(true)),
@@ -76,7 +78,7 @@ pub(super) fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -
 }
 
 /// Returns the text of `aws-undo.sh`.
-pub(super) fn undo(setup: &Setup, earlier: &[&Setup]) -> Result<String, Error> {
+pub(super) fn undo(setup: &Setup, earlier: &[Setup]) -> Result<String, Error> {
     let variables = [
         ("vips", words(&[setup.blueprint.vips.clone(), former_vips(&setup.blueprint, earlier)].concat())),
         ("creating_tag", creating_tag(&configuration(setup)?)),
@@ -99,7 +101,7 @@ fn head(setup: &Setup, purpose: &str, variables: &[(&str, String)]) -> String {
 }
 
 /// Returns the addresses of the hosts, or of the witnesses, that only the `earlier` configurations have.
-fn former_hosts(blueprint: &Blueprint, earlier: &[&Setup], are_witnesses: bool) -> Vec<Ipv4Addr> {
+fn former_hosts(blueprint: &Blueprint, earlier: &[Setup], are_witnesses: bool) -> Vec<Ipv4Addr> {
     let mut addresses = BTreeSet::new();
     for old in earlier.iter().flat_map(|setup| &setup.blueprint.hosts) {
         if old.is_witness == are_witnesses && !blueprint.hosts.iter().any(|host| host.address == old.address)
@@ -110,7 +112,7 @@ fn former_hosts(blueprint: &Blueprint, earlier: &[&Setup], are_witnesses: bool) 
     Vec::from_iter(addresses)
 }
 
-fn former_vips(blueprint: &Blueprint, earlier: &[&Setup]) -> Vec<Vip> {
+fn former_vips(blueprint: &Blueprint, earlier: &[Setup]) -> Vec<Vip> {
     let all: BTreeSet<Vip> = earlier.iter().flat_map(|setup| &setup.blueprint.vips).copied().collect();
     all.into_iter().filter(|vip| !blueprint.vips.contains(vip)).collect()
 }
@@ -165,7 +167,7 @@ fn policies(setup: &Setup, config: &Config) -> Policies {
 
 /// Returns `config` plus the route tables and Elastic IPs of the `earlier` configurations. Hosts keep managing those
 /// resources until they are reinstalled.
-fn widened(config: &Config, earlier: &[&Setup]) -> Config {
+fn widened(config: &Config, earlier: &[Setup]) -> Config {
     let mut wide = config.clone();
     for old in earlier.iter().filter_map(|setup| configuration(setup).ok()) {
         add(&mut wide.aws.route_tables, &old.aws.route_tables);
@@ -175,37 +177,35 @@ fn widened(config: &Config, earlier: &[&Setup]) -> Config {
     wide
 }
 
-/// An item that `aws.sh` has to set up in AWS.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Need {
-    Host {
-        address: Ipv4Addr,
-        is_witness: bool,
-    },
-    Vip(Vip),
-    Port(u16),
-    Clients(IpNet),
-    Operators(IpNet, u16),
-    /// An IAM permission. Route tables and Elastic IPs need no variant of their own, because the permissions name them.
-    Permission(Grant),
-}
-
 /// Returns true if the `aws.sh` generated for `one` also provides everything that `other` needs.
 pub(super) fn covers(one: &Setup, other: &Setup) -> bool {
     needs(other).is_subset(&needs(one))
 }
 
-fn needs(setup: &Setup) -> BTreeSet<Need> {
+/// Identifies what `setup` needs of AWS.
+pub(super) fn id(setup: &Setup) -> u32 {
+    crc32fast::hash(Vec::from_iter(needs(setup)).join("\n").as_bytes())
+}
+
+/// Returns true if `dir` has the `aws.sh` for `setup`, with line ends that a shell can read.
+pub(super) fn is_written(dir: &Path, setup: &Setup) -> bool {
+    let script = vipd_config::file::read_to_string(dir.join(AWS_SCRIPT)).unwrap_or_default();
+    script.contains(&format!("\nneeds_id={}\n", id(setup)))
+}
+
+/// Returns the items that `aws.sh` has to set up. The permissions name the route tables and the Elastic IPs.
+fn needs(setup: &Setup) -> BTreeSet<String> {
     let blueprint = &setup.blueprint;
-    let host = |host: &Host| Need::Host { address: host.address, is_witness: host.is_witness };
-    let mut needs: BTreeSet<Need> = blueprint.hosts.iter().map(host).collect();
-    needs.extend(blueprint.vips.iter().copied().map(Need::Vip));
-    needs.extend(setup.ports.iter().copied().map(Need::Port));
-    needs.extend(setup.admitted().into_iter().map(Need::Clients));
+    let host = |host: &Host| format!("{} {}", if host.is_witness { "witness" } else { "host" }, host.address);
+    let mut needs: BTreeSet<String> = blueprint.hosts.iter().map(host).collect();
+    needs.insert(format!("peers {}", blueprint.peer_port()));
+    needs.extend(blueprint.vips.iter().map(|vip| format!("vip {vip}")));
+    needs.extend(setup.ports.iter().map(|port| format!("port {port}")));
+    needs.extend(setup.admitted().iter().map(|network| format!("clients {network}")));
     if let Ok(config) = configuration(setup) {
-        needs.extend(setup.operators.iter().map(|cidr| Need::Operators(cidr.0, admin_port(&config))));
+        needs.extend(setup.operators.iter().map(|cidr| format!("operators {cidr} {}", admin_port(&config))));
         let policies = iam_policy::texts(&policies(setup, &config)).unwrap_or_default();
-        needs.extend(iam_policy::grants(&policies).into_iter().map(Need::Permission));
+        needs.extend(iam_policy::grants(&policies).iter().map(Grant::line));
     }
     needs
 }

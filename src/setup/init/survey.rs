@@ -12,10 +12,9 @@ use super::setup::Setup;
 /// What the VPC shows of the cluster.
 pub(super) struct Survey {
     pub review: Option<Review>,
-    /// The member that the routes of a running cluster point to.
+    /// The member that the routes of a running cluster point to. New routes start there.
     pub owner: Option<Name>,
-    /// The members whose instance no longer exists.
-    pub gone: Vec<Name>,
+    pub warnings: Vec<String>,
 }
 
 /// Reads the VPC, unless `vpc` has it already. Otherwise returns the reason: most clusters can be set up without it.
@@ -37,10 +36,16 @@ pub(super) fn survey(
     let init = format!("vipctl init --dir {dir}");
     let review = needs_review(setup, last, arguments)
         .then(|| groups::review(setup, vpc.as_ref().map_err(Clone::clone), &init));
-    let (Ok(vpc), Some(_)) = (vpc, last) else { return Survey { review, owner: None, gone: Vec::new() } };
-    let is_gone = |host: &&Host| !host.is_witness && vpc.interface(host.address).is_none();
-    let gone = setup.blueprint.hosts.iter().filter(is_gone).map(|host| host.name.clone()).collect();
-    Survey { review, owner: setup.owner(&vpc), gone }
+    let mut warnings = review.as_ref().map_or_default(|review| review.warnings.clone());
+    let (Ok(vpc), Some(_)) = (vpc, last) else { return Survey { review, owner: None, warnings } };
+    for Host { name, address, is_witness, .. } in &setup.blueprint.hosts {
+        if !is_witness && vpc.interface(*address).is_none() {
+            warnings.push(format!(
+                "EC2 no longer knows the host of {name}, so apply.sh needs --skip {name}. For its successor: {init} {name}=ADDRESS"
+            ));
+        }
+    }
+    Survey { review, owner: setup.owner(&vpc), warnings }
 }
 
 /// Returns true if this run should review the security groups. A cluster without VIPs needs no review, because only VIP

@@ -9,10 +9,10 @@ use vipd_config::{Config, Document, InForce, KeyChange};
 
 use super::changes;
 
-pub(super) const CONFIGURATION: &str = "/etc/vipd/vipd.toml";
+pub(crate) const CONFIGURATION: &str = "/etc/vipd/vipd.toml";
 
 /// The path where `vipctl install` saves a pristine copy of the `vipd.toml` that it writes.
-pub(super) const RECORD: &str = "/etc/vipd/vipd.toml.installed";
+pub(crate) const RECORD: &str = "/etc/vipd/vipd.toml.installed";
 
 pub(super) const SOCKET_KEY: &str = "health.haproxy_socket";
 

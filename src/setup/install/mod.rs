@@ -23,11 +23,12 @@ use vipd_cli::{duration, render};
 use vipd_config::bundle::{self, Bundle, BundleError};
 use vipd_config::{Config, Document, KeyChange};
 use vipd_net::survey::Network;
-use vipd_transport::tls::{Credentials, Files};
+use vipd_transport::tls::{Credentials, Files, describe};
 
 use self::changes::Change;
-use self::installed::{CONFIGURATION, Installed, RECORD, SOCKET_KEY};
-use self::revocations::{HeldList, ListUpdate};
+pub(crate) use self::installed::{CONFIGURATION, RECORD};
+use self::installed::{Installed, SOCKET_KEY};
+use self::revocations::ListUpdate;
 use self::running::Running;
 
 /// The path and text of a systemd drop-in for witnesses. It removes `haproxy` from the unit's supplementary groups,
@@ -86,6 +87,8 @@ struct Page {
     written: Vec<PathBuf>,
     /// `start`, `reload` or `restart`.
     action: &'static str,
+    /// Whether this host has a change that the bundle does not know.
+    outdated: bool,
     warnings: Vec<String>,
 }
 
@@ -110,6 +113,7 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
             keep_configuration(&bundle, installed, config, arguments, &mut page)?
         }
         _ => {
+            refuse_losing_a_ca(&bundle, installed.as_ref(), running.as_ref())?;
             let plan =
                 write_configuration(&bundle, installed.as_ref(), arguments, &network, &mut page).await?;
             // vipd defers reloads until it has joined a cluster. Until then, only a restart applies changed files.
@@ -117,30 +121,32 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
             Plan { needs_restart: plan.needs_restart || is_stale, ..plan }
         }
     };
+    let mut revision = None;
     if installed.as_ref().is_none_or(|installed| arguments.replace_all || installed.has_settings_of(&bundle))
     {
         let is_forced = arguments.roll_back || installed.is_none();
-        plan.files.extend(revision::follow(&bundle, is_forced));
+        revision = revision::follow(&bundle, is_forced);
     }
     page.warnings.extend(host::undeclared_backends(&bundle, &plan.config.health).await);
-    page.warnings.extend(
-        running.iter().flat_map(|running| revocations::overlooked(&bundle, &plan.config, running.status())),
-    );
+    page.outdated = installed.is_some() && !revision::knows_last_change(&bundle);
     let verb = if was_running && !plan.needs_restart { "reload" } else { "restart" };
     page.action = if was_running { verb } else { "start" };
-    page.written = plan.files.iter().map(|change| change.path.clone()).collect();
     if !arguments.dry_run {
-        let held = HeldList::take(&bundle, &plan.config, running.as_ref(), &mut plan.files);
+        page.warnings.extend(revocations::hold_back(
+            &bundle,
+            &plan.config,
+            running.as_ref(),
+            &mut plan.files,
+        ));
+    }
+    page.written = plan.files.iter().chain(&revision).map(|change| change.path.clone()).collect();
+    if !arguments.dry_run {
         if let (Some(running), Some(limit), "restart") = (&running, arguments.wait, verb) {
             running.wait_for_all_votes(limit).await?;
         }
         changes::apply(&plan.files, || host::activate(verb)).inspect_err(|_| host::restore(unit))?;
-        if let Some(held) = held
-            && let Some(warning) = held.release(&plan.config).await?
-        {
-            page.written.retain(|path| Some(path) != plan.config.tls.crl.as_ref());
-            page.warnings.push(warning);
-        }
+        // The revision comes last. After an interruption, it shows `apply` that vipd may not have loaded the other files.
+        changes::apply(revision.as_slice(), || Ok(()))?;
     }
     // Print text now, but JSON only after the wait. JSON output must be a single value, and that value is an error if
     // the wait fails.
@@ -214,11 +220,6 @@ async fn write_configuration(
     let is_written = |path: &&Path| files.iter().any(|change| change.path == *path);
     let (ca, configuration) =
         (config.tls.ca.as_deref().filter(is_written), Some(Path::new(CONFIGURATION)).filter(is_written));
-    if let Some(ca) = ca
-        && !arguments.discard_edits
-    {
-        refuse_losing_a_ca(ca, &bundle.ca)?;
-    }
     // Write the backups first, so that nothing is lost even if the installation is interrupted.
     let mut copies = Vec::from_iter(ca.and_then(|ca| Change::copy_of(ca, ".old")));
     if let Some(installed) = installed {
@@ -247,17 +248,29 @@ fn refuse_overwriting(files: &[Change], arguments: &Arguments) -> Result<(), Err
     Err(Error::new(Kind::Refused, cause, next))
 }
 
-/// Fails if the file at `path` contains another CA in addition to the bundled CA, as it does during a CA rotation.
-fn refuse_losing_a_ca(path: &Path, bundled: &str) -> Result<(), Error> {
-    let installed = vipd_config::file::read_to_string(path).unwrap_or_default();
-    if !installed.contains(bundled.trim()) || installed.trim() == bundled.trim() {
+/// Fails if a member that votes would lose a CA. That would cut the member off, or bring a replaced CA back.
+fn refuse_losing_a_ca(
+    bundle: &Bundle,
+    installed: Option<&Installed>,
+    running: Option<&Running>,
+) -> Result<(), Error> {
+    let path = installed.and_then(|installed| installed.config.as_ref()?.tls.ca.as_ref());
+    let Some(path) = path.filter(|_| running.is_some_and(Running::is_voter)) else { return Ok(()) };
+    let bundled = describe(bundle.ca.as_bytes()).unwrap_or_default();
+    let trusted = describe(&vipd_config::file::read(path).unwrap_or_default()).unwrap_or_default();
+    let Some(lost) = trusted.iter().find(|ca| !bundled.iter().any(|kept| kept.public_key == ca.public_key))
+    else {
         return Ok(());
-    }
-    let cause = format!("{} has more than the bundle's CA, and the rest would be lost", path.display());
+    };
     Err(Error::new(
         Kind::Refused,
-        cause,
-        "append the rest to ca.pem in the directory of vipctl init, or add --discard-edits",
+        format!(
+            "{} has the CA {}, and the bundle would take it away from a running member",
+            path.display(),
+            lost.subject
+        ),
+        "get the newest copy of the cluster's directory, or append that CA to its ca.pem. If this host has missed a new \
+         CA, stop its vipd first. Nothing was changed",
     ))
 }
 

@@ -33,7 +33,7 @@ pub(super) fn follow(bundle: &Bundle, is_forced: bool) -> Option<Change> {
     (is_new && (is_forced || knows_last_change(bundle))).then(|| Change::public(PATH, &text))
 }
 
-fn knows_last_change(bundle: &Bundle) -> bool {
+pub(super) fn knows_last_change(bundle: &Bundle) -> bool {
     installed().is_none_or(|revision| bundle.revisions.contains(&revision))
 }
 

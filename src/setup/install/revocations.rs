@@ -1,33 +1,21 @@
 //! Decides which revocation list an installation writes, and when.
 //!
 //! A list spreads from one member to all others, and ends the connections of the certificates on it. So `install` holds a
-//! list back while a running member still uses one of those certificates. The step that ends the last such use then writes it.
+//! list back while a running member still uses one of those certificates. `apply` installs the host again afterwards.
 //!
 //! A bundle from an outdated copy of the directory lacks revocations that the host has. `tls.crl` then gets the lists of
 //! both, and vipd refuses the certificates on either.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
 use vipd_api::problem::Names;
-use vipd_api::proto::{Member, Status};
-use vipd_cli::error::Error;
 use vipd_config::Config;
 use vipd_config::bundle::Bundle;
 use vipd_transport::tls::{describe_lists, kept_lists};
 
-use super::changes::{self, Change, is_blank};
-use super::host;
-use super::running::{POLL_INTERVAL, Running};
-
-/// How long the members need to learn of a new certificate, and to replace their connections.
-const RENEWAL_TIME: Duration = Duration::from_secs(2);
-
-/// How much longer a held list waits, for example for the removal of a member to reach this host.
-const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
+use super::changes::{Change, is_blank};
+use super::running::Running;
 
 const END_OF_LIST: &str = "-----END X509 CRL-----";
 
@@ -77,120 +65,42 @@ fn installed_serials(config: &Config, bundled: &str) -> BTreeSet<String> {
     all
 }
 
-/// Returns a warning for each host that leaves the cluster with a certificate that no list revokes. `init` revokes only
-/// the certificates that its copy of the directory knows, whereas the cluster knows which one the host has used.
-pub(super) fn overlooked(bundle: &Bundle, config: &Config, status: &Status) -> Vec<String> {
-    let revoked = known_serials(config, &bundle.crl);
-    let is_valid = |member: &&Member| {
-        !member.certificate_serial.is_empty() && !revoked.contains(&member.certificate_serial)
+/// Takes the bundle's list out of `files`, unless it is known to lock nobody out. Returns a warning in that case. A new host
+/// gets the bundle's list for joining instead, and fetches the others' lists once it has joined.
+pub(super) fn hold_back(
+    bundle: &Bundle,
+    config: &Config,
+    running: Option<&Running>,
+    files: &mut Vec<Change>,
+) -> Option<String> {
+    let path = config.tls.crl.as_deref()?;
+    let place = files.iter().position(|change| change.path == path)?;
+    if is_blank(path) {
+        *files.get_mut(place)? = Change::public(path, bundle.joining_crl.as_ref()?);
+        return None;
+    }
+    // A new CA needs its own list at once.
+    if files.iter().any(|change| Some(&change.path) == config.tls.ca.as_ref()) {
+        return None;
+    }
+    let revoked = serials(bundle.crl.as_bytes());
+    // Without a majority, a silent member may be the one whose vote is needed.
+    let why = match running.filter(|running| running.is_voter() && running.status().has_quorum()) {
+        Some(running) => {
+            let members = running.status().members.iter().filter(|member| member.reachable);
+            let users = Vec::from_iter(members.filter(|member| revoked.contains(&member.certificate_serial)));
+            if users.is_empty() {
+                return None;
+            }
+            format!("they would lock out {}", Names::of(users.iter().map(|member| &member.name)))
+        }
+        None if revoked.is_subset(&serials_in_file(path)) => return None,
+        None => "only a member with a majority can tell whom they would lock out".to_owned(),
     };
-    let leaving = status.members.iter().filter(|member| leaves(member, bundle)).filter(is_valid);
-    leaving
-        .map(|Member { name, peer, certificate_serial, .. }| {
-            format!(
-                "the key of {name} at {peer} stays valid: the bundle lacks that host, but does not revoke its certificate \
-                 {certificate_serial}. If the host leaves, run vipctl certs revoke in a copy of the directory that has \
-                 that serial in issued.list, or replace the CA"
-            )
-        })
-        .collect()
-}
-
-fn leaves(member: &Member, bundle: &Bundle) -> bool {
-    match bundle.blueprint.hosts.iter().find(|host| host.name.as_str() == member.name) {
-        Some(host) => member.peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip() != host.address),
-        None => true,
-    }
-}
-
-/// A bundle's list that is written only after the other files are in force.
-pub(super) struct HeldList {
-    change: Change,
-    serials: BTreeSet<String>,
-    may_be_joining: bool,
-}
-
-impl HeldList {
-    /// Takes the list out of `files`, unless it is known to lock nobody out. A new host gets the list for joining instead.
-    pub(super) fn take(
-        bundle: &Bundle,
-        config: &Config,
-        running: Option<&Running>,
-        files: &mut Vec<Change>,
-    ) -> Option<Self> {
-        let path = config.tls.crl.as_deref()?;
-        let place = files.iter().position(|change| change.path == path)?;
-        let serials = serials(bundle.crl.as_bytes());
-        // A new CA needs its own list at once.
-        let has_new_ca = files.iter().any(|change| Some(&change.path) == config.tls.ca.as_ref());
-        let may_be_joining = bundle.joining_crl.is_some();
-        let status = informed_status(running.map(Running::status), may_be_joining);
-        let change = if is_blank(path) {
-            let joining = Change::public(path, bundle.joining_crl.as_ref()?);
-            std::mem::replace(files.get_mut(place)?, joining)
-        } else if has_new_ca || !may_lock_out(&serials, path, status) {
-            return None;
-        } else {
-            files.remove(place)
-        };
-        Some(Self { change, serials, may_be_joining })
-    }
-
-    /// Writes the list once that does no harm. Otherwise returns a warning.
-    pub(super) async fn release(self, config: &Config) -> Result<Option<String>, Error> {
-        sleep(RENEWAL_TIME).await;
-        let deadline = Instant::now() + NEWS_TIMEOUT;
-        loop {
-            let running = Running::find(Some(config)).await;
-            let status = informed_status(running.as_ref().map(Running::status), self.may_be_joining);
-            if status.is_none() && self.may_be_joining {
-                // The host takes the lists from the other members when it has joined.
-                return Ok(None);
-            }
-            let Some(obstacle) = self.obstacle(status) else {
-                return changes::apply(&[self.change], || host::activate("reload")).map(|()| None);
-            };
-            if Instant::now() >= deadline {
-                return Ok(Some(format!("the new revocations are not in force yet, because {obstacle}")));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    fn obstacle(&self, status: Option<&Status>) -> Option<String> {
-        let users = users_of(&self.serials, status?);
-        if users.is_empty() {
-            return None;
-        }
-        Some(format!(
-            "they would lock out {}. The steps of vipctl init put them in force with the last new certificate. To do that \
-             now, copy crl.pem to {}",
-            Names::of(&users),
-            self.change.path.display()
-        ))
-    }
-}
-
-/// Returns `status`, unless it comes from a host that has yet to join. That host has not heard from the members, so it
-/// would conclude that none of them uses a revoked certificate.
-fn informed_status(status: Option<&Status>, may_be_joining: bool) -> Option<&Status> {
-    let status = status?;
-    let votes = status.members.iter().any(|member| member.name == status.seen_by && member.voter);
-    (!may_be_joining || (votes && status.has_quorum())).then_some(status)
-}
-
-/// A vipd that does not run cannot tell who uses a certificate, so every new entry counts then.
-fn may_lock_out(revoked: &BTreeSet<String>, installed: &Path, status: Option<&Status>) -> bool {
-    match status {
-        Some(status) => !users_of(revoked, status).is_empty(),
-        None => !revoked.is_subset(&serials_in_file(installed)),
-    }
-}
-
-/// Returns the running members whose certificate is among `serials`.
-fn users_of(serials: &BTreeSet<String>, status: &Status) -> Vec<String> {
-    let running = status.members.iter().filter(|member| member.reachable);
-    running.filter(|member| serials.contains(&member.certificate_serial)).map(|m| m.name.clone()).collect()
+    files.remove(place);
+    Some(format!(
+        "the new revocations are not in force yet, because {why}. A later installation puts them in force"
+    ))
 }
 
 fn serials_in_file(path: &Path) -> BTreeSet<String> {
@@ -233,13 +143,5 @@ mod tests {
             std::fs::write(config.data_dir.join(name), &kept).unwrap();
             assert_eq!(known_serials(&config, &bundled), [alice.serial_text()].into(), "{name}");
         }
-    }
-
-    #[test]
-    fn a_host_that_has_yet_to_join_knows_no_users() {
-        let own = Member { name: "az-c".to_owned(), ..Member::default() };
-        let status = Status { seen_by: own.name.clone(), members: vec![own], ..Status::default() };
-        assert!(informed_status(Some(&status), true).is_none());
-        assert!(informed_status(Some(&status), false).is_some());
     }
 }

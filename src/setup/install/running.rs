@@ -11,7 +11,7 @@ use vipd_client::{Client, Global};
 use vipd_config::Config;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a member must stay in service before the installation counts as successful. The delay is needed because
 /// `systemctl reload` returns before new health checks have a result.
@@ -33,6 +33,11 @@ impl Running {
     /// Returns true if an earlier reload found configuration changes that require a restart.
     pub(super) fn awaits_restart(&self) -> bool {
         self.status.members.iter().any(|m| m.name == self.status.seen_by && !m.restart_for.is_empty())
+    }
+
+    /// Returns true if the cluster has made this member a voter. Any other host has not heard from the members.
+    pub(super) fn is_voter(&self) -> bool {
+        self.status.members.iter().any(|member| member.name == self.status.seen_by && member.voter)
     }
 
     pub(super) fn status(&self) -> &Status {

@@ -86,6 +86,16 @@ pub fn remove_cluster(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
 /// Sets up az-a, az-b and `third`, and asserts that no request fails during `tasks`. az-a is the owner. `tasks` also gets
 /// a spare host in zone d.
 pub fn under_load(name: &str, third: &str, tasks: impl FnOnce(&Operator<'_>, &[Booted])) {
+    under_load_after(name, third, |_, _| (), tasks);
+}
+
+/// Like [`under_load`], but calls `prepare` before the set-up.
+pub fn under_load_after(
+    name: &str,
+    third: &str,
+    prepare: impl FnOnce(&Operator<'_>, &[Booted]),
+    tasks: impl FnOnce(&Operator<'_>, &[Booted]),
+) {
     let vpc = Vpc::up_with(name, &["--zones", "4"]);
     let hosts = std::thread::scope(|scope| {
         let vpc = &vpc;
@@ -94,6 +104,7 @@ pub fn under_load(name: &str, third: &str, tasks: impl FnOnce(&Operator<'_>, &[B
             .map(|host| host.join().unwrap())
     });
     let operator = Operator::new(&vpc, &hosts);
+    prepare(&operator, &hosts);
     let (over, seen) = (AtomicBool::new(false), Mutex::default());
     let listener = vpc.on_client(|| TcpListener::bind(APPLICATION).unwrap());
     listener.set_nonblocking(true).unwrap();

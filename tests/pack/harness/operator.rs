@@ -1,4 +1,4 @@
-//! The operator's machine, which has vipctl, the AWS CLI and a stand-in for `ssh`.
+//! The operator's machine, which has vipctl, the AWS CLI and OpenSSH or a stand-in for it.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -24,6 +24,24 @@ describe-route-tables | describe-network-interfaces | describe-subnets | describ
 esac
 "#;
 
+/// Starts sshd on a hardened host. Only ec2-user may log in, and the login prints a greeting.
+const SSHD: &str = r#"
+tar -C / --keep-directory-symlink -xf /root/openssh.tar
+getent passwd sshd || useradd --system sshd
+useradd -p '*' -m -s /bin/bash ec2-user
+echo 'echo Welcome; echo Authorized use only >&2' >/home/ec2-user/.bashrc
+printf 'Defaults env_reset,use_pty,!fqdn,!pam_session,!pam_setcred,!pam_acct_mgmt,umask=0077\nec2-user ALL=(ALL) NOPASSWD:ALL\n' >/etc/sudoers
+mkdir -p /run/sshd
+ssh-keygen -qt ed25519 -N '' -f /run/host-key
+systemd-run /usr/sbin/sshd -D -f /dev/null -h /run/host-key -o AuthorizedKeysFile=/etc/ssh/operator.pub -o PermitRootLogin=no
+until ss -Hltn 'sport = 22' | grep -q .; do sleep 0.1; done
+"#;
+
+/// The operator's `ssh_config`. People force a terminal for sudo's sake, and SETUP.md advises the shared connection.
+const SSH_CONFIG: &str =
+    "User ec2-user\nIdentityFile HOME/id\nUserKnownHostsFile HOME/known\nStrictHostKeyChecking accept-new
+RequestTTY force\nControlMaster auto\nControlPath HOME/%h\nControlPersist 20s\n";
+
 /// The operator's machine, which is a client too.
 pub struct Operator<'a> {
     pub vpc: &'a Vpc,
@@ -47,9 +65,22 @@ impl<'a> Operator<'a> {
         let entries: String = hosts.iter().zip(1..).map(entry).collect();
         let enter = "exec nsenter --target $pid --mount --uts --ipc --net --pid --root --wd env -i PATH=/usr/sbin:/usr/bin";
         let ssh = format!(
-            "#!/bin/sh\ncase $1 in\n{entries}esac\n[ $2 = sudo ] && shift 2 && {enter} sh -c \"$*\"\n"
+            "#!/bin/sh\ncase $1 in\n{entries}*) echo No route to host >&2; exit 255 ;;\nesac\nshift; [ $1 != sudo ] || shift; {enter} sh -c \"$*\"\n"
         );
         self.put_program("ssh", &ssh);
+    }
+
+    /// Replaces the stand-in with OpenSSH and sudo.
+    pub fn use_openssh(&self, hosts: &[Booted]) {
+        self.ok("ssh-keygen -qt ed25519 -N '' -f id");
+        for host in hosts {
+            host.put("/root/openssh.tar", &std::fs::read(tool("openssh")).unwrap());
+            host.put("/etc/ssh/operator.pub", &std::fs::read(self.home.join("id.pub")).unwrap());
+            host.ok(&["timeout", "30", "sh", "-ec", SSHD]);
+        }
+        std::fs::write(self.home.join("config"), SSH_CONFIG.replace("HOME", self.home.to_str().unwrap()))
+            .unwrap();
+        self.put_program("ssh", "#!/bin/sh\nexec /usr/bin/ssh -F ~/config \"$@\"\n");
     }
 
     fn put_program(&self, name: &str, script: &str) {
@@ -97,7 +128,9 @@ impl<'a> Operator<'a> {
 /// Runs `init` with these arguments, and then `apply.sh`. Returns the output of the script.
 pub fn init_and_apply(operator: &Operator<'_>, arguments: &str) -> String {
     operator.ok(&format!("vipctl init {arguments}"));
-    operator.ok("sh edge/apply.sh")
+    let said = operator.ok("sh edge/apply.sh 2>&1");
+    assert!(!said.contains("PRIVATE KEY"), "a key is printed");
+    said
 }
 
 pub fn edit_and_apply(operator: &Operator<'_>, script: &str) -> String {

@@ -1,259 +1,367 @@
-//! `apply.sh`, with a stand-in for `ssh` that logs its calls.
+//! `apply.sh`, with a stand-in for `ssh` that answers from files. The choice of the steps is tested against a model in
+//! `src/setup/apply/tests`, and against real hosts in `tests/pack`.
+
+use vipd_transport::tls::describe;
 
 use super::changes::{AZ_C, AZ_D, NAMED};
 use super::*;
 
-/// Fails for the addresses in `$DOWN`, and answers `member list` from the file `members`. Like `ssh`, it reads its input.
+/// A host answers a dry run with the file `dry-ADDRESS`, which an installation deletes, or else reports no difference. The
+/// file `fails-ADDRESS` has ssh's own complaint. `log` gets the commands that change something.
 const SSH: &str = r#"
-input=$(head -c 11)
-echo "$*${input:+ < $input}" >>log
-case " ${DOWN:-} " in *" $1 "*) exit 255 ;; esac
-case $* in *'member list') cat members ;; esac
+host=$1; shift
+[ ! -e "fails-$host" ] || { cat "fails-$host" >&2; exit 255; }
+echo Welcome
+case $* in
+test*) ;;
+*grep*) [ ! -e "foreign-$host" ] ;;
+*--discard-edits*--dry-run*) cat "discarding-$host" ;;
+*--dry-run*) cat "dry-$host" 2>/dev/null || echo '{"changes":[],"discarded":[],"written":[],"action":"reload","warnings":[],"outdated":false}' ;;
+*status*) cat status ;;
+*) input=$(head -c 11); echo "$host $*${input:+ < $input}" >>log; [ ! -e refuses ] || exit 4; rm -f "dry-$host" ;;
+esac
 "#;
-
-const MEMBERS: &str =
-    "az-a  voter  100  -  10.0.1.10:7400  -  0  1\naz-b  voter  100  -  10.0.2.10:7400  -  0  2\n";
-const AZ_C_VOTES: &str = "az-c  voter  100  -  10.0.3.10:7400  -  0  3\n";
-const AZ_D_VOTES: &str = "az-d  voter  100  -  10.0.4.10:7400  -  0  4\n";
 
 struct Outcome {
     code: i32,
     said: String,
-    /// The calls of `ssh`, except those of `member list`.
     calls: Vec<String>,
 }
 
 impl Outcome {
-    /// Returns each call as `HOST WORD`, such as `1.10 install`.
-    fn short(&self) -> Vec<String> {
-        let shorten = |call: &String| {
-            let call =
-                call.replace("10.0.", "").replace(" sudo", "").replace(" vipctl", "").replace(" member", "");
-            let verb = if call.contains("--dry-run") { "try" } else { call.split(' ').nth(1).unwrap() };
-            format!("{} {verb}", call.split(' ').next().unwrap())
-        };
-        self.calls.iter().map(shorten).collect()
+    /// Returns the end of the advice, from `start` on.
+    fn advice(&self, start: &str) -> &str {
+        let next = self.said.lines().find(|line| line.starts_with("next: ")).expect(&self.said);
+        &next[next.find(start).expect(next)..]
     }
 }
 
 impl Machine {
-    /// Runs `line` with `$SSH` set. `third` is the line of the cluster's third member in `member list`.
-    fn run_with_ssh(&self, line: &str, third: &str) -> Outcome {
-        std::fs::write(self.0.path().join("my ssh"), SSH).unwrap();
-        std::fs::write(self.0.path().join("members"), format!("{MEMBERS}{third}")).unwrap();
+    fn write(&self, file: &str, text: &impl ToString) {
+        std::fs::write(self.0.path().join(file), text.to_string()).unwrap();
+    }
+
+    /// Makes the cluster consist of the hosts in `dir`, in service and with their bundles' keys. az-a is the owner.
+    fn set_cluster(&self, dir: &str) {
+        let member = |name: &str| {
+            let bundle = Bundle::read(self.read(&format!("{dir}/{name}.bundle")).as_bytes()).unwrap();
+            let certificate = describe(bundle.cert.unwrap().as_bytes()).unwrap().remove(0);
+            let host = bundle.blueprint.host(&bundle.member).unwrap();
+            let member = vipd_api::proto::Member {
+                name: name.to_owned(),
+                peer: format!("{}:7400", host.address),
+                voter: true,
+                reachable: true,
+                not_in_service: Some(String::new()),
+                certificate_serial: certificate.serial,
+                certificate_from: Some(certificate.from.rfc3339()),
+                ..Default::default()
+            };
+            serde_json::to_value(member).unwrap()
+        };
+        let members = ["az-a", "az-b", "az-c"].map(member);
+        self.write("status", &json!({"cluster": "edge", "owner": "az-a", "members": members}));
+    }
+
+    /// Makes the host report that it lacks `file` of `/etc/vipd`. A host with 0.11 does not say whether the bundle is outdated.
+    fn set_lacking(&self, host: &str, file: &str) {
+        let written = [format!("/etc/vipd/{file}")];
+        let page =
+            json!({"changes": [], "discarded": [], "written": written, "action": "reload", "warnings": []});
+        self.write(&format!("dry-{host}"), &page);
+    }
+
+    fn silence_az_c(&self) {
+        let mut status: Value = serde_json::from_str(&self.read("status")).unwrap();
+        status["members"][2]["reachable"] = json!(false);
+        self.write("status", &status);
+    }
+
+    fn set_refusal(&self, host: &str, next: &str) {
+        let error = json!({"error": {"kind": "refused", "cause": "it is refused", "next": next}});
+        self.write(&format!("dry-{host}"), &error);
+        self.write(&format!("discarding-{host}"), &error);
+    }
+
+    /// Runs `line` with `$SSH` set.
+    fn run_with_ssh(&self, line: &str) -> Outcome {
+        self.write("my ssh", &SSH);
+        self.write("line", &line);
         let said = self.shell(&format!(
-            ": >log; export SSH=\"sh 'my ssh'\"; code=0; echo input | {line} 2>&1 || code=$?; echo; echo $code"
+            "ln -sf {} bin; : >log; : >calls; export SSH=\"sh 'my ssh'\"; code=0; echo input | sh line 2>&1 || code=$?; echo; echo $code",
+            env!("CARGO_BIN_EXE_vipctl")
         ));
         let (said, code) = said.trim_end().rsplit_once('\n').unwrap();
-        let calls = self
-            .read("log")
-            .lines()
-            .filter(|call| !call.ends_with("member list"))
-            .map(str::to_owned)
-            .collect();
+        let calls = self.read("log").lines().map(str::to_owned).collect();
         Outcome { code: code.parse().unwrap(), said: said.to_owned(), calls }
     }
 
-    fn apply(&self, third: &str) -> Outcome {
-        let outcome = self.run_with_ssh("sh edge/apply.sh", third);
-        assert_eq!(outcome.code, 0, "{}", outcome.said);
-        outcome
+    async fn running() -> Self {
+        let machine = Self::with_group().await;
+        machine.set_cluster("edge");
+        machine
     }
 
-    async fn applied() -> Self {
-        let machine = Self::new();
-        machine.init_without_steps(&[&NAMED, &OFFLINE]).await;
-        machine.apply("");
-        machine
+    /// Returns the calls of `aws.sh` that `apply.sh` would make.
+    pub(super) fn aws_steps(&self) -> Vec<String> {
+        self.set_cluster("edge");
+        let outcome = self.run_with_ssh("sh edge/apply.sh --dry-run");
+        assert_eq!(outcome.code, 0, "{}", outcome.said);
+        let steps =
+            outcome.said.lines().filter_map(|line| line.strip_prefix("sh edge/")?.split("    #").next());
+        steps.map(str::to_owned).collect()
     }
 }
 
+fn install(host: &str) -> String {
+    format!("{host} sudo vipctl install --replace-all --wait 2m - < vipd bundle")
+}
+
 #[tokio::test]
-async fn the_script_takes_the_printed_steps() {
+async fn the_dry_run_prints_the_commands_of_the_real_run() {
     let machine = Machine::new();
     let dir = "it's $(touch x) a dir";
     let (_, page) = machine.init_without_steps(&[&NAMED, &OFFLINE, &["--dir", dir]]).await;
-    let outcome = machine.run_with_ssh(page["apply"].as_str().unwrap(), "");
-    let printed = page["next"].as_array().unwrap()[1..].iter().map(|step| {
-        let step = step.as_str().unwrap().strip_prefix("ssh ").unwrap();
-        step.split_once(" < ").map_or(step.to_owned(), |(command, _)| format!("{command} < vipd bundle"))
-    });
-    assert_eq!((outcome.code, &outcome.calls), (0, &Vec::from_iter(printed)), "{}", outcome.said);
-    assert!(outcome.said.starts_with("[1/5] prepare AWS\n") && outcome.said.contains("[3/5] install az-b\n"));
-    assert!(machine.0.path().join(dir).join("aws.added").exists() && !machine.0.path().join("x").exists());
+    let apply = page["apply"].as_str().unwrap();
+    assert_eq!(page["next"], json!([apply]));
+    machine.set_cluster(dir);
+    let outdate = || HOSTS.iter().for_each(|host| machine.set_lacking(host, "vipd.toml"));
+    outdate();
+    let files = || machine.shell("find it* -type f -exec cksum {} + | sort");
+    let before = files();
+    let dry = machine.run_with_ssh(&format!("{apply} --dry-run"));
+    assert!(dry.code == 0 && dry.calls.is_empty() && machine.read("calls").is_empty(), "{}", dry.said);
+    assert_eq!(files(), before);
+
+    let owner_last = [HOSTS[1], HOSTS[2], HOSTS[0]].map(install);
+    let real = machine.run_with_ssh(apply);
+    assert!(real.code == 0 && real.calls == owner_last, "{}", real.said);
+    assert!(
+        real.said.starts_with("[1] prepare AWS\n") && real.said.contains("All steps are done"),
+        "{}",
+        real.said
+    );
+    outdate();
+    let typed = machine.run_with_ssh(&dry.said);
+    assert!(typed.calls == owner_last && typed.said.contains("AWS is prepared"), "{}", typed.said);
+    assert!(!machine.0.path().join("x").exists());
 }
 
 #[tokio::test]
-async fn a_failure_stops_the_script_and_names_the_way_on() {
-    let machine = Machine::applied().await;
+async fn a_change_of_settings_does_not_call_aws() {
+    let machine = Machine::running().await;
     machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
-    let outcome = machine.run_with_ssh("DOWN=10.0.2.10 sh edge/apply.sh", "");
-    assert_eq!((outcome.code, outcome.short()), (1, vec!["1.10 install".into(), "2.10 install".into()]));
-    for words in ["step 2 of 3 has failed", "run this again: sh edge/apply.sh\n", "add --skip az-b"] {
-        assert!(outcome.said.contains(words), "{}", outcome.said);
+    machine.set_lacking(HOSTS[1], "vipd.toml");
+    let outcome = machine.run_with_ssh("sh edge/apply.sh -o json 2>/dev/null");
+    let page: Value = serde_json::from_str(&outcome.said).unwrap();
+    let step = "sh 'my ssh' 10.0.2.10 sudo vipctl install --replace-all --wait 2m - < edge/az-b.bundle";
+    assert_eq!((&page["steps"], machine.read("calls")), (&json!([step]), String::new()));
+}
+
+#[tokio::test]
+async fn a_failed_step_stops_the_run_and_names_what_is_missing() {
+    let machine = Machine::running().await;
+    HOSTS.iter().for_each(|host| machine.set_lacking(host, "crl.pem"));
+    machine.write("refuses", &"");
+    let outcome = machine.run_with_ssh("sh edge/apply.sh");
+    assert_eq!((outcome.code, outcome.calls.len()), (1, 1), "{}", outcome.said);
+    assert!(
+        outcome.said.contains("Not in force: the revocation list on az-a, az-b, az-c"),
+        "{}",
+        outcome.said
+    );
+    machine.shell("rm refuses");
+    assert_eq!(machine.run_with_ssh(&format!("unset SSH; {}", outcome.advice("SSH="))).code, 0);
+}
+
+/// Version 0.11 exits with 0 when it holds a list back.
+#[tokio::test]
+async fn a_step_without_an_effect_is_no_success() {
+    let machine = Machine::running().await;
+    machine.set_lacking(HOSTS[1], "crl.pem");
+    let outcome = machine.run_with_ssh("echo 'exit 0' >bin/rm; chmod +x bin/rm; sh edge/apply.sh");
+    assert!(outcome.code == 1 && outcome.said.contains("has had no effect"), "{}", outcome.said);
+    assert!(outcome.advice("sudo").starts_with("sudo tee /etc/vipd/crl.pem < edge/crl.pem && "));
+}
+
+#[tokio::test]
+async fn only_a_host_that_seems_down_gets_the_advice_to_skip_it() {
+    let machine = Machine::running().await;
+    machine.set_lacking(HOSTS[1], "vipd.toml");
+    machine.write("fails-10.0.1.10", &"ec2-user@10.0.1.10: Permission denied (publickey).");
+    let denied = machine.run_with_ssh("sh edge/apply.sh");
+    assert!(denied.code == 1 && denied.calls.is_empty(), "{}", denied.said);
+    assert!(denied.said.contains("set SSH") && !denied.said.contains("--skip"), "{}", denied.said);
+
+    machine.write("fails-10.0.1.10", &"ssh: connect to host 10.0.1.10 port 22: Connection timed out");
+    let down = machine.run_with_ssh("sh edge/apply.sh");
+    let skipping = machine.run_with_ssh(down.advice("SSH="));
+    assert!(skipping.code == 0 && skipping.calls == [install(HOSTS[1])], "{}", skipping.said);
+    assert!(skipping.said.contains("except on az-a"), "{}", skipping.said);
+}
+
+#[tokio::test]
+async fn an_advised_option_comes_with_its_whole_command() {
+    for (next, option) in [
+        ("make the same edits, or add --discard-edits. Nothing was changed", "--discard-edits"),
+        ("install with --haproxy-socket /run/h.sock: stats socket", "--haproxy-socket /run/h.sock"),
+    ] {
+        let machine = Machine::running().await;
+        machine.set_refusal(HOSTS[1], next);
+        let refused = machine.run_with_ssh("sh edge/apply.sh");
+        assert!(refused.code == 1 && refused.calls.is_empty(), "{}", refused.said);
+        let typed = machine.run_with_ssh(refused.advice("sh 'my ssh'"));
+        let call = format!("10.0.2.10 sudo vipctl install --replace-all {option} - < vipd bundle");
+        assert!(typed.code == 0 && typed.calls == [call], "{}", typed.said);
     }
-    let refused = machine.run_with_ssh("SSH=false sh edge/apply.sh", "");
-    assert!(refused.code == 1 && !refused.said.contains("--skip"), "{}", refused.said);
-    assert_eq!(machine.apply("").calls.len(), 3);
 }
 
 #[tokio::test]
-async fn another_member_is_asked_in_place_of_a_skipped_one() {
-    let machine = Machine::applied().await;
-    machine.vipctl("init --offline az-d=10.0.4.10");
-    let outcome = machine.run_with_ssh("DOWN=10.0.1.10 sh edge/apply.sh --skip az-a", AZ_C_VOTES);
-    let expected = ["2.10 try", "4.10 install", "2.10 add", "2.10 promote", "2.10 install", "3.10 install"];
-    assert!(outcome.code == 0 && outcome.short() == expected, "{}", outcome.said);
-    assert!(outcome.said.contains("skipped: install az-a"), "{}", outcome.said);
+async fn a_running_host_with_0_11_gets_no_other_ca() {
+    let machine = Machine::running().await;
+    machine.set_lacking(HOSTS[2], "ca.pem");
+    let outcome = machine.run_with_ssh("sh edge/apply.sh");
+    assert!(
+        outcome.code == 1 && outcome.calls.is_empty() && outcome.said.contains("another CA"),
+        "{}",
+        outcome.said
+    );
 }
 
 #[tokio::test]
-async fn bad_options_and_outdated_steps_run_nothing() {
-    let machine = Machine::applied().await;
-    machine.vipctl("init --offline az-d=10.0.4.10");
-    let refusal = |options: &str, words: &str| {
-        let outcome = machine.run_with_ssh(&format!("sh edge/apply.sh {options}"), "");
+async fn only_a_takeover_leaves_further_settings_on_a_host() {
+    for (record, new, code) in [
+        ("vipd.toml.installed", json!(null), 0),
+        ("vipd.toml.old", json!(null), 1),
+        ("vipd.toml.installed", json!(5), 1),
+    ] {
+        let machine = Machine::running().await;
+        machine.set_refusal(HOSTS[1], "add --discard-edits");
+        let page = json!({
+            "changes": [{"key": "health.fall", "old": 7, "new": new}],
+            "discarded": [{"key": "health.fall", "old": null, "new": 7}],
+            "written": ["/etc/vipd/vipd.toml", "/etc/vipd/member.key", format!("/etc/vipd/{record}")],
+            "action": "reload", "warnings": [],
+        });
+        machine.write("discarding-10.0.2.10", &page);
+        let outcome = machine.run_with_ssh("sh edge/apply.sh");
+        let calls = &["10.0.2.10 sudo vipctl install --replace --wait 2m - < vipd bundle"][code..];
+        assert!(outcome.code == i32::try_from(code).unwrap() && outcome.calls == calls, "{}", outcome.said);
+    }
+}
+
+#[tokio::test]
+async fn a_clone_issues_the_key_that_a_host_has_missed() {
+    let machine = Machine::running().await;
+    machine.vipctl("init --offline --renew az-c");
+    machine.shell("rm edge/*.bundle; mv edge/ca.key .");
+    machine.vipctl("init --offline");
+    let outcome = machine.run_with_ssh("sh edge/apply.sh");
+    assert!(outcome.code == 1 && outcome.said.contains("the newest certificate of az-c"), "{}", outcome.said);
+
+    let outcome = machine.run_with_ssh("mv ca.key edge; sh edge/apply.sh");
+    assert_eq!(
+        ["az-a", "az-c"].map(|name| machine.bundle(name).key.is_some()),
+        [false, true],
+        "{}",
+        outcome.said
+    );
+    assert_eq!(machine.read("edge/issued.list").matches("/az-c ").count(), 3);
+}
+
+#[tokio::test]
+async fn bad_options_and_a_changed_directory_run_nothing() {
+    let machine = Machine::running().await;
+    machine.set_lacking(HOSTS[1], "vipd.toml");
+    let refusal = |line: &str, words: &str| {
+        let outcome = machine.run_with_ssh(line);
         assert!(
             outcome.code == 2 && outcome.calls.is_empty() && outcome.said.contains(words),
-            "{}",
+            "{line}: {}",
             outcome.said
         );
     };
-    refusal("--skip", "needs the name of a host");
-    refusal("--skip 'az-a az-b'", "name one of az-a az-b az-c az-d");
-    refusal("--skip=az-d", "it joins the cluster");
-    refusal("--skip az-a --skip az-b --skip az-c", "every member that stays");
-    refusal("az-a", "the only option");
-    machine.edit("edge/group.toml", "rtb-0a", "rtb-0b");
-    refusal("", "has changed since vipctl init");
-}
-
-#[tokio::test]
-async fn a_second_run_repeats_no_change_of_the_members() {
-    let machine = Machine::applied().await;
-    machine.plan(AZ_C, AZ_D).await;
-    let all = [
-        "1.10 try",
-        "1.10 drain",
-        "4.10 install",
-        "1.10 replace",
-        "3.10 systemctl",
-        "1.10 install",
-        "2.10 install",
-    ];
-    assert_eq!(machine.apply(AZ_C_VOTES).short(), all);
-    let without = |verbs: &[&str]| {
-        Vec::from_iter(all.into_iter().filter(|call| !verbs.iter().any(|verb| call.ends_with(verb))))
-    };
-    assert_eq!(machine.apply(&AZ_C_VOTES.replace(" 0 ", " silent ")).short(), without(&["drain"]));
-    assert_eq!(machine.apply(AZ_D_VOTES).short(), without(&["drain", "replace"]));
-    assert_eq!(machine.plan("", "").await["if_unfinished"], json!([]));
-}
-
-#[tokio::test]
-async fn a_join_that_has_failed_survives_further_runs_of_init() {
-    let machine = Machine::applied().await;
-    machine.vipctl("init --offline az-d=10.0.4.10");
-    assert_eq!(machine.run_with_ssh("DOWN=10.0.4.10 sh edge/apply.sh", AZ_C_VOTES).code, 1);
-    machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
-    machine.plan("fall = 7", "fall = 6").await;
-    assert!(machine.bundle("az-d").key.is_some());
-    assert_eq!(machine.apply(AZ_C_VOTES).short()[1..4], ["4.10 install", "1.10 add", "1.10 promote"]);
-}
-
-#[tokio::test]
-async fn a_member_leaves_although_its_first_successor_never_joins() {
-    let machine = Machine::applied().await;
-    machine.plan(AZ_C, AZ_D).await;
-    assert_eq!(machine.run_with_ssh("DOWN=10.0.4.10 sh edge/apply.sh", AZ_C_VOTES).code, 1);
-    machine.plan("10.0.4.10", "10.0.5.10").await;
-    let calls = machine.apply(AZ_C_VOTES).short();
-    assert_eq!(
-        calls[1..6],
-        ["1.10 drain", "1.10 remove", "3.10 systemctl", "5.10 install", "1.10 replace"],
-        "{calls:?}"
-    );
-}
-
-#[tokio::test]
-async fn a_replacement_that_is_taken_back_ends_the_drain() {
-    let machine = Machine::applied().await;
-    machine.plan(AZ_C, AZ_D).await;
-    assert_eq!(machine.run_with_ssh("DOWN=10.0.4.10 sh edge/apply.sh", AZ_C_VOTES).code, 1);
-    machine.plan(AZ_D, AZ_C).await;
-    let calls = machine.apply(AZ_C_VOTES).short();
-    assert!(calls.contains(&"1.10 undrain".into()) && !calls.contains(&"1.10 remove".into()), "{calls:?}");
-}
-
-/// Git has no bundles, so the colleague's clone lacks the key that az-c has missed.
-#[tokio::test]
-async fn a_clone_gives_a_skipped_host_the_key_that_it_has_missed() {
-    for (options, has_key) in [("--skip az-c", true), ("", false)] {
-        let machine = Machine::applied().await;
-        machine.vipctl("init --offline --renew az-c");
-        assert_eq!(machine.run_with_ssh(&format!("sh edge/apply.sh {options}"), "").code, 0);
-        machine.shell("rm edge/*.bundle");
+    refusal("sh edge/apply.sh --skip az-x", "name one of az-a az-b az-c");
+    refusal("sh edge/apply.sh --skip az-a --skip az-b --skip az-c", "az-a cannot be skipped");
+    refusal("vipctl apply --dir nowhere", "is not a directory of vipctl init");
+    for change in [
+        "sed -i s/rtb-0a/rtb-0b/ edge/group.toml",
+        "vipctl certs revoke member az-a --dir edge",
+        "echo 7 >>edge/revisions",
+        "sed -i 's/$/\r/' edge/aws.sh",
+        "vipctl certs issue member az-b --dir edge",
+    ] {
+        refusal(&format!("{change} && sh edge/apply.sh"), "next: run vipctl init --dir edge");
         machine.vipctl("init --offline");
-        assert_eq!(
-            ["az-a", "az-c"].map(|name| machine.bundle(name).key.is_some()),
-            [false, has_key],
-            "{options}"
-        );
     }
-}
-
-/// The rebuilt az-a is installed first, and has no vipd that could answer before that.
-#[tokio::test]
-async fn a_host_that_is_rebuilt_at_its_address_is_not_asked() {
-    let machine = Machine::applied().await;
-    machine.vipctl("certs revoke member az-a --dir edge");
     machine.vipctl("init --offline az-d=10.0.4.10");
-    assert_eq!(machine.apply(AZ_C_VOTES).short()[..3], ["2.10 try", "4.10 install", "2.10 add"]);
+    refusal("sh edge/apply.sh --skip=az-d", "az-d cannot be skipped");
 }
 
-/// The operator has taken the steps of a replacement by hand, except for the last one.
 #[tokio::test]
-async fn finished_steps_of_an_earlier_run_are_not_repeated() {
-    let machine = Machine::applied().await;
+async fn a_leaver_with_an_unknown_certificate_gets_a_warning_or_stops_the_run() {
+    let machine = Machine::running().await;
+    let serial = describe(machine.bundle("az-c").cert.unwrap().as_bytes()).unwrap().remove(0).serial;
+    machine.edit("status", &serial, "01:02");
     machine.plan(AZ_C, AZ_D).await;
-    machine.shell("sh edge/aws.sh");
-    assert_ne!(machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await["if_unfinished"], json!([]));
-    assert_eq!(
-        machine.apply(AZ_D_VOTES).short(),
-        ["1.10 try", "1.10 install", "2.10 install", "4.10 install"]
+    let outcome = machine.run_with_ssh("sh edge/apply.sh --dry-run");
+    assert!(
+        outcome.code == 1 && outcome.said.contains("does not know it or its certificate"),
+        "{}",
+        outcome.said
     );
+
+    machine.silence_az_c();
+    let outcome = machine.run_with_ssh("sh edge/apply.sh --dry-run");
+    assert!(outcome.said.contains("the key of az-c at 10.0.3.10:7400 stays valid"), "{}", outcome.said);
+    assert!(outcome.code == 0 && outcome.said.contains("member remove az-c"), "{}", outcome.said);
 }
 
-/// The join was done by hand, so this copy cannot know whether a colleague has removed az-d since.
 #[tokio::test]
-async fn a_member_can_refuse_an_outdated_copy_before_an_earlier_join() {
-    let machine = Machine::applied().await;
+async fn a_former_host_is_stopped_unless_it_is_another_clusters() {
+    let machine = Machine::running().await;
     machine.vipctl("init --offline az-d=10.0.4.10");
     machine.shell("sh edge/aws.sh");
-    machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
-    assert_eq!(machine.apply(AZ_C_VOTES).short()[..2], ["1.10 try", "4.10 install"]);
+    machine.plan(&format!("[[members]]\n{AZ_D}:7400\""), "").await;
+    let stops = || {
+        machine.run_with_ssh("sh edge/apply.sh --dry-run").said.contains("10.0.4.10 sudo systemctl disable")
+    };
+    assert!(stops());
+    machine.write("foreign-10.0.4.10", &"");
+    assert!(!stops());
+
+    let outcome = machine.run_with_ssh("rm foreign-*; touch refuses; sh edge/apply.sh");
+    assert!(outcome.code == 0 && outcome.said.contains("Terminate that host, or repeat"), "{}", outcome.said);
 }
 
+/// `git commit -a` has left `pending.json` and `unpruned.json` out, so only the steps in `last.json` show the change.
 #[tokio::test]
-async fn an_interrupted_set_up_reaches_all_hosts_before_it_waits() {
-    let machine = Machine::new();
-    machine.init_without_steps(&[&NAMED, &OFFLINE]).await;
-    assert_eq!(machine.run_with_ssh("DOWN=10.0.2.10 sh edge/apply.sh", "").code, 1);
-    machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
-    let waits = Vec::from_iter(machine.apply("").calls.iter().map(|call| call.contains("--wait")));
-    assert_eq!(waits, [false, false, false, true, true, true]);
-}
-
-#[tokio::test]
-async fn all_members_can_be_exchanged_at_once() {
-    let machine = Machine::applied().await;
-    machine.shell("sed -i 's/az-/lb-/; s/\\.10:7400/.11:7400/' edge/group.toml");
-    machine.plan("", "").await;
-    let calls = machine.apply(AZ_C_VOTES).short();
+async fn a_change_that_0_11_has_begun_is_finished() {
+    let machine = Machine::running().await;
+    machine.plan(AZ_C, AZ_D).await;
+    let mut last: Value = serde_json::from_str(&machine.read("edge/state/last.json")).unwrap();
+    let old = json!({"name": "az-c", "address": "10.0.3.10", "is_witness": false});
+    last = json!({"setup": last["setup"], "crl": 0, "steps": ["Prepare", {"Drain": {"via": "10.0.1.10", "old": old}}, "Prune"]});
+    machine.write("edge/state/last.json", &last);
+    machine.shell("echo planned 1 >edge/state/progress; sed -i /^vpc-pr/d edge/aws.added");
+    assert_eq!(machine.run_with_ssh("sh edge/apply.sh").code, 2, "init has to come first");
+    let said = machine.run_with_ssh("vipctl init --offline && sh edge/apply.sh --dry-run").said;
+    let at = |words: &str| said.find(words).expect(&said);
     assert!(
-        calls[..2] == ["1.11 install", "1.10 add"] && calls[9..11] == ["1.11 drain", "1.11 remove"],
-        "{calls:?}"
+        [at("aws.sh  "), at("member add az-d"), at("member remove az-c"), at("aws.sh --prune")].is_sorted(),
+        "{said}"
     );
+    machine.shell("test ! -e edge/state/progress");
+}
+
+#[tokio::test]
+async fn a_finished_directory_of_0_11_needs_nothing_of_aws() {
+    let machine = Machine::with_group().await;
+    let last: Value = serde_json::from_str(&machine.read("edge/state/last.json")).unwrap();
+    machine.write("edge/state/last.json", &json!({"setup": last["setup"], "crl": 0, "steps": ["Prepare"]}));
+    machine.shell("echo finished 1 >edge/state/progress; sed -i /^vpc-pr/d edge/aws.added");
+    machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
+    assert_eq!(machine.aws_steps(), [""; 0]);
 }
 
 #[tokio::test]
@@ -264,24 +372,27 @@ async fn the_manuals_steps_for_a_stolen_key_revoke_first() {
     for role in ["", "--witness "] {
         let machine = Machine::new();
         machine.vipctl(&format!("init {} {role}{} {}", NAMED[..2].join(" "), NAMED[2], OFFLINE.join(" ")));
-        machine.apply("");
-        let stolen = vipd_transport::tls::describe(machine.bundle("az-c").cert.unwrap().as_bytes()).unwrap();
-        let mut calls = Vec::new();
+        machine.set_cluster("edge");
+        machine.silence_az_c();
+        machine.write("fails-10.0.3.10", &"No route to host");
+        machine.set_lacking("10.0.4.10", "member.key");
+        let stolen = describe(machine.bundle("az-c").cert.unwrap().as_bytes()).unwrap();
+        let (mut calls, mut said) = (Vec::new(), String::new());
         for line in section.lines().filter_map(|line| line.trim_start().strip_prefix("$ ")) {
             let line = line.replace("vipctl init ", &format!("vipctl init --offline {role}"));
-            let line = match line.split_once(' ').unwrap() {
-                ("vipctl", rest) => format!("{} {rest}", env!("CARGO_BIN_EXE_vipctl")),
-                ("ssh", rest) => format!("sh 'my ssh' {rest}"),
-                _ => line.clone(),
-            };
-            let outcome = machine.run_with_ssh(&line, AZ_C_VOTES);
+            let line = line.replace("ssh ", "sh 'my ssh' ").replace("apply.sh", "apply.sh --dry-run");
+            let outcome = machine.run_with_ssh(&line);
             assert_eq!(outcome.code, 0, "{line}: {}", outcome.said);
             let list = vipd_transport::tls::describe_lists(machine.read("edge/crl.pem").as_bytes()).unwrap();
             assert!(list[0].serials.contains(&stolen[0].serial), "{line}");
             calls.extend(outcome.calls);
+            said = outcome.said;
         }
         assert!(calls[0].ends_with("/etc/vipd/crl.pem < -----BEGIN "), "{calls:?}");
-        assert!(calls.iter().any(|call| call.contains("member replace az-c --peer 10.0.4.10")), "{calls:?}");
-        assert!(!calls.iter().any(|call| call.starts_with("10.0.3.10")), "{calls:?}");
+        assert!(said.contains(&format!("member replace az-c --peer 10.0.4.10:7400 {role}")), "{said}");
+        assert!(
+            said.contains("10.0.4.10 sudo vipctl install") && !said.contains("10.0.3.10 sudo vipctl"),
+            "{said}"
+        );
     }
 }

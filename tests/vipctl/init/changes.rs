@@ -1,4 +1,4 @@
-//! Changing a cluster: edits of `group.toml`, and the steps that `init` prints for them.
+//! Changing a cluster: edits of `group.toml`, and what they ask of AWS.
 
 use super::*;
 
@@ -28,7 +28,7 @@ impl Machine {
         page
     }
 
-    /// Edits `group.toml` and runs `init`, but none of its steps.
+    /// Edits `group.toml` and runs `init`, but not `aws.sh`.
     pub(super) async fn plan(&self, old: &str, new: &str) -> Value {
         self.edit("edge/group.toml", old, new);
         let (code, page) = self.init_without_steps(&[&["--offline"]]).await;
@@ -36,13 +36,11 @@ impl Machine {
         page
     }
 
-    /// Runs a command that must succeed, with stand-ins for the AWS CLI and `ssh`. `ssh` fails for the host 10.0.3.10.
+    /// Runs a command that must succeed, with a stand-in for the AWS CLI.
     pub(super) fn shell(&self, line: &str) -> String {
-        let script = format!(
-            "mkdir -p bin; printf %s \"$1\" >bin/aws; printf %s \"$2\" >bin/ssh; chmod +x bin/*; {line}"
-        );
+        let script = format!("mkdir -p bin; printf %s \"$1\" >bin/aws; chmod +x bin/aws; {line}");
         let mut shell = std::process::Command::new("/bin/sh");
-        shell.args(["-ec", &script, "sh", AWS, "#!/bin/sh\n[ $1 != 10.0.3.10 ]"]).current_dir(self.0.path());
+        shell.args(["-ec", &script, "sh", AWS]).current_dir(self.0.path());
         let output = shell.env("PATH", "bin:/usr/bin:/bin").output().unwrap();
         assert!(output.status.success(), "{line}: {}", text(&output.stderr));
         text(&output.stdout).to_owned()
@@ -75,29 +73,6 @@ esac
 pub(super) const AZ_C: &str = "name = \"az-c\"\npeer = \"10.0.3.10";
 pub(super) const AZ_D: &str = "name = \"az-d\"\npeer = \"10.0.4.10";
 
-/// Returns the steps without the words that most of them share. Omits the dry run on a single host.
-pub(super) fn short_steps(steps: &Value) -> Vec<String> {
-    let noise = [
-        " --or-add",
-        " --if-present",
-        " sudo vipctl",
-        "ssh 10.0.",
-        " --wait 2m",
-        " - <",
-        "sh edge/",
-        "edge/",
-        ".bundle",
-    ];
-    let shorten = |step: &Value| {
-        noise.iter().fold(step.as_str().unwrap().to_owned(), |step, noise| step.replace(noise, ""))
-    };
-    let steps = steps.as_array().unwrap().iter().map(shorten);
-    steps.filter(|step| step.matches("--dry-run").count() != 1).collect()
-}
-
-pub(super) const INSTALLS: [&str; 3] =
-    ["1.10 install --replace-all az-a", "2.10 install --replace-all az-b", "3.10 install --replace-all az-c"];
-
 #[tokio::test]
 async fn group_toml_keeps_any_key_and_comment() {
     let machine = Machine::with_group().await;
@@ -110,7 +85,7 @@ async fn group_toml_keeps_any_key_and_comment() {
     let page = machine
         .edit_and_init("[vip]", "[health]\nhttp = 'http://127.0.0.1/' # ü\n[health.checks.disk]\n\n[vip]")
         .await;
-    assert_eq!(short_steps(&page["next"]), INSTALLS);
+    assert!(page["changes"].to_string().contains("health.http"), "{page}");
     let (a, b) = (machine.configuration("az-a"), machine.configuration("az-b"));
     assert_eq!(
         (a.health.http.as_deref(), a.health.checks.len(), a.members[1].priority),
@@ -170,63 +145,48 @@ async fn an_invalid_group_toml_changes_nothing() {
 #[tokio::test]
 async fn aws_is_extended_first_and_pruned_last() {
     let machine = Machine::with_group().await;
-    let page = machine.edit_and_init("rtb-0a", "rtb-0b").await;
-    assert_eq!(short_steps(&page["next"]), [&["aws.sh"][..], &INSTALLS, &["aws.sh --prune"]].concat());
+    let page = machine.plan("rtb-0a", "rtb-0b").await;
+    assert_eq!(machine.aws_steps(), ["aws.sh", "aws.sh --prune"]);
     assert_eq!(page["changes"], json!([{"key": "aws.route_tables", "old": ["rtb-0a"], "new": ["rtb-0b"]}]));
-    assert!(!page["warnings"].to_string().contains("restarts"), "{page}");
     let script = machine.script();
     let (until_pruned, exact) = script.split_once("\npolicy=").unwrap();
     assert!(until_pruned.contains("route-table/rtb-0a") && until_pruned.contains("route-table/rtb-0b"));
     assert!(!exact.contains("rtb-0a") && exact.contains("route-table/rtb-0b"));
 
-    let page =
-        machine.edit_and_init("[vip]", "[setup]\nports = [80, 443]\nclients = ['10.0.0.0/16']\n[vip]").await;
-    assert_eq!(short_steps(&page["next"]), [&["aws.sh"][..], &INSTALLS].concat());
-    let page = machine.edit_and_init("80, ", "").await;
-    assert_eq!(short_steps(&page["next"]), [&INSTALLS[..], &["aws.sh --prune"]].concat());
+    machine.shell("sh edge/aws.sh --prune");
+    machine.plan("[vip]", "[setup]\nports = [80, 443]\nclients = ['10.0.0.0/16']\n[vip]").await;
+    assert_eq!(machine.aws_steps(), ["aws.sh"]);
+    machine.shell("sh edge/aws.sh");
+    assert_eq!(machine.aws_steps(), [""; 0]);
+    machine.plan("80, ", "").await;
+    machine.shell("sh edge/aws.sh");
+    assert_eq!(machine.aws_steps(), ["aws.sh --prune"]);
     let bundle = vipd_config::bundle::Bundle::read(machine.read("edge/az-a.bundle").as_bytes()).unwrap();
     assert_eq!(bundle.blueprint.check(&bundle.member).unwrap().health.service_ports, [443].into());
 }
 
 #[tokio::test]
-async fn members_are_replaced_added_and_removed() {
+async fn a_replaced_host_loses_its_key_and_its_bundle() {
     let machine = Machine::with_group().await;
     let (_, page) = machine.init(&[&["az-a=10.0.1.11", "--offline"]]).await;
-    let replace =
-        ["aws.sh", "1.11 install --replace-all az-a && 2.10 member replace az-a --peer 10.0.1.11:7400"];
-    assert_eq!(short_steps(&page["next"]), [&replace[..], &INSTALLS[1..], &["aws.sh --prune"]].concat());
     assert_eq!(page["revoked"], json!(["az-a"]));
-    assert!(!page["warnings"].to_string().contains("restarts"), "{page}");
-
-    let steps = short_steps(&machine.edit_and_init(AZ_C, AZ_D).await["next"]);
-    assert!(steps.len() == 6 && steps[1].starts_with("1.11 drain az-c"), "{steps:?}");
-    let replace =
-        "4.10 install --replace-all az-d && 1.11 member replace az-c az-d --peer 10.0.4.10:7400 && ";
-    assert!(steps[2].starts_with(replace), "{steps:?}");
+    assert_eq!(machine.edit_and_init(AZ_C, AZ_D).await["revoked"], json!(["az-c"]));
     assert!(!machine.0.path().join("edge/az-c.bundle").exists());
-}
-
-#[tokio::test]
-async fn removal_steps_tolerate_a_dead_member() {
-    let machine = Machine::with_group().await;
-    machine.init(&[&["az-d=10.0.4.10", "--offline"]]).await;
-    let page = machine.edit_and_init(&format!("[[members]]\n{AZ_C}:7400\""), "").await;
-    let remove = page["next"][2].as_str().unwrap();
-    assert!(remove.contains("member remove az-c") && remove.contains("disable --now vipd"), "{page}");
-    assert_eq!(machine.shell(remove), "stop az-c if it still runs\n");
 }
 
 #[tokio::test]
 async fn an_impossible_change_is_refused() {
     let machine = Machine::with_group().await;
-    let bundle = machine.read("edge/az-a.bundle");
-    for (script, words) in
-        [("s/:7400/:7500/", "peer port cannot change"), ("s/az-c/az-x/", "keep the name az-c")]
-    {
+    let (bundle, list) = (machine.read("edge/az-a.bundle"), machine.read("edge/crl.pem"));
+    for (script, words) in [
+        ("s/:7400/:7500/", "peer port cannot change"),
+        ("s/az-c/az-x/", "keep the name az-c"),
+        ("'s/az-/lb-/; s/.10:/.11:/'", "no host with HAProxy stays"),
+    ] {
         machine.shell(&format!("sed -i.good {script} edge/group.toml"));
         let (code, page) = machine.init(&[&["--offline"]]).await;
         assert!(code == 4 && page["error"].to_string().contains(words), "{page}");
-        assert_eq!(machine.read("edge/az-a.bundle"), bundle);
+        assert_eq!((&machine.read("edge/az-a.bundle"), &machine.read("edge/crl.pem")), (&bundle, &list));
         machine.shell("mv edge/group.toml.good edge/group.toml");
     }
     machine.shell("sed -i s/:7400/:7500/ edge/group.toml; rm -r edge/state");
@@ -246,31 +206,42 @@ async fn pruning_spares_possibly_tagged_tables() {
 }
 
 #[tokio::test]
-async fn unfinished_steps_are_remembered() {
-    let machine = Machine::with_group().await;
-    machine.edit("edge/group.toml", "rtb-0a", "rtb-0b");
-    let replacement = short_steps(&machine.plan(AZ_C, AZ_D).await["next"]);
-    machine.shell("sh edge/aws.sh");
-    for (old, new) in [("[vip]", "[health]\nfall = 7\n[vip]"), ("fall = 7", "fall = 6"), ("", "")] {
-        let page = machine.plan(old, new).await;
-        assert_eq!(short_steps(&page["if_unfinished"]), replacement[1..3]);
-        assert_eq!(short_steps(&page["next"]).last().unwrap(), "aws.sh --prune");
-        assert!(machine.script().contains("route-table/rtb-0a"), "the hosts may still need that table");
-        machine.shell("sh edge/aws.sh");
-    }
-    machine.shell("sh edge/aws.sh --prune");
-    let page = machine.plan("", "").await;
-    assert!(page["if_unfinished"] == json!([]) && !page["next"].to_string().contains("aws.sh"), "{page}");
+async fn names_and_the_port_can_change_before_the_first_set_up() {
+    let machine = Machine::new();
+    machine.init_without_steps(&[&NAMED, &OFFLINE]).await;
+    machine.shell("sed -i 's/az-/lb-/; s/:7400/:7500/' edge/group.toml");
+    assert_eq!(machine.plan("", "").await["issued"].as_array().map(Vec::len), Some(3));
 }
 
 #[tokio::test]
-async fn a_second_run_still_applies_an_edit() {
+async fn aws_keeps_a_former_table_until_it_is_pruned() {
     let machine = Machine::with_group().await;
-    machine.edit_and_init("[vip]", "[setup]\nports = [80]\nclients = ['10.0.0.0/16']\n[vip]").await;
-    machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
-    assert_eq!(short_steps(&machine.plan("", "").await["next"]), INSTALLS);
-    let page = machine.plan("10.0.0.0/16", "10.1.0.0/16").await;
-    assert_eq!(short_steps(&page["if_unfinished"]), INSTALLS);
+    machine.plan("rtb-0a", "rtb-0b").await;
+    let has_former =
+        || machine.shell(": >calls; sh edge/aws.sh >/dev/null; cat calls").contains("route-table/rtb-0a");
+    for (old, new) in [("[vip]", "[health]\nfall = 7\n[vip]"), ("", "")] {
+        machine.plan(old, new).await;
+        assert!(has_former(), "the hosts may still need that table");
+        assert_eq!(machine.aws_steps(), ["aws.sh --prune"]);
+    }
+    machine.shell("sh edge/aws.sh --prune");
+    assert!(!has_former());
+    machine.plan("", "").await;
+    assert!(!machine.script().contains("rtb-0a") && machine.aws_steps().is_empty());
+}
+
+#[tokio::test]
+async fn aws_counts_as_unprepared_unless_its_record_is_certain() {
+    for doubt in [
+        "! FAILS=put-role-policy sh edge/aws.sh",
+        "sh edge/aws-undo.sh --yes",
+        "echo vpc-pruned 1 >>edge/aws.added",
+        "rm edge/aws.added",
+    ] {
+        let machine = Machine::with_group().await;
+        machine.shell(&format!("sh edge/aws.sh; {doubt}"));
+        assert_eq!(machine.aws_steps(), ["aws.sh"], "{doubt}");
+    }
 }
 
 #[tokio::test]
@@ -285,11 +256,11 @@ async fn only_a_run_without_a_change_mentions_renew() {
 }
 
 #[tokio::test]
-async fn the_owner_is_installed_last() {
+async fn new_routes_start_at_the_owner() {
     let machine = Machine::new().with_vpcs(&["vpc-1"], "abc", "192.168.77.10/32");
     let first = [
-        "i-0a",
         "i-0b",
+        "i-0a",
         "i-0c",
         "--vip=192.168.77.10",
         "--port=80,443",
@@ -299,44 +270,10 @@ async fn the_owner_is_installed_last() {
     let (_, page) = machine.init(&[&first]).await;
     assert_eq!(page["ports"], json!([80, 443]), "{page}");
     let (_, page) = machine.init(&[&["--vip=192.168.77.11"]]).await;
-    assert_eq!(short_steps(&page["next"]), ["aws.sh", INSTALLS[1], INSTALLS[2], INSTALLS[0]]);
+    assert!(machine.script().contains("\nhosts='10.0.1.10 10.0.2.10 10.0.3.10'\n"), "{}", machine.script());
     assert_eq!(page["warnings"], json!([]), "the group's own route is no surprise");
-    let page = machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
-    assert!(page["warnings"].to_string().contains("Install the owner last"), "offline: {page}");
-    let (_, page) = machine.init(&[]).await;
-    assert_eq!(
-        short_steps(&page["next"]),
-        [INSTALLS[1], INSTALLS[2], INSTALLS[0]],
-        "a reload can move the VIP too"
-    );
     assert!(machine.read("calls").lines().all(|call| call.ends_with("--region eu-west-1 --profile ops")));
     assert!(machine.script().contains("export AWS_PROFILE=ops\n"));
-}
-
-#[tokio::test]
-async fn skipped_steps_are_printed_again() {
-    let machine = Machine::new();
-    let (_, first) = machine.init_without_steps(&[&NAMED, &OFFLINE]).await;
-    machine.edit("edge/group.toml", "rtb-0a", "rtb-0b");
-    let (_, second) = machine.init(&[&["--offline"]]).await;
-    assert_eq!(second["next"], first["next"]);
-    assert_eq!(short_steps(&second["next_if_done"])[2..5], INSTALLS);
-
-    let (_, table) = machine.init_without_steps(&[&["--offline", "--route-table=rtb-0c"]]).await;
-    let (_, port) = machine.init(&[&["--offline", "--port=443", "--clients=10.0.0.0/16"]]).await;
-    assert!(table["next_if_done"].is_null() && port["next"] == table["next"], "{port}");
-}
-
-#[tokio::test]
-async fn a_revocation_combines_with_another_change() {
-    let machine = Machine::with_group().await;
-    let dir = machine.0.path().join("edge").display().to_string();
-    assert!(vipctl(&[], &["certs", "revoke", "member", "az-c", "--dir", &dir]).await.status.success());
-    let (_, page) = machine.init(&[&["--offline", "--port=443", "--clients=10.0.0.0/16"]]).await;
-    let revoked_first = [INSTALLS[2], INSTALLS[0], INSTALLS[1]];
-    assert_eq!(short_steps(&page["next"])[1..], revoked_first);
-    assert!(page["next"][2].to_string().contains("--wait"), "{page}");
-    assert_eq!(short_steps(&machine.init(&[]).await.1["next"]), revoked_first);
 }
 
 #[tokio::test]
@@ -344,23 +281,20 @@ async fn a_version_0_3_directory_still_works() {
     let machine = Machine::with_group().await;
     machine.revert_to_0_3();
     let (_, page) = machine.init(&[&["az-c=10.0.3.11", "--offline"]]).await;
-    assert!(page["next"].to_string().contains("member replace az-c --peer 10.0.3.11"), "{page}");
+    assert_eq!(page["revoked"], json!(["az-c"]), "{page}");
     assert!(machine.read("edge/group.toml").contains("10.0.2.10"));
     machine.shell("test ! -e edge/setup.json");
 }
 
-/// Hosts that version 0.3 installed are compared with their own `group.toml` before the IAM policy changes.
+/// Hosts that version 0.3 installed have no record of their installation.
 #[tokio::test]
-async fn old_hosts_get_a_dry_run_first() {
+async fn old_hosts_are_compared_with_the_first_configuration() {
     let machine = Machine::with_group().await;
     let installed = machine.bundle("az-a").blueprint;
     machine.revert_to_0_3();
     machine.init_without_steps(&[]).await;
-    let steps = short_steps(&machine.plan("rtb-0a", "rtb-0c").await["next"]);
-    assert_eq!(steps[..2], [&INSTALLS.join(" && ").replace("-all", "-all --dry-run"), "aws.sh"]);
-    machine.shell("sh edge/aws.sh");
-    let page = machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
-    assert_eq!(short_steps(&page["next"])[..3], INSTALLS);
+    machine.plan("rtb-0a", "rtb-0c").await;
+    machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
     assert_eq!(machine.bundle("az-a").earlier, Some(installed));
 }
 
@@ -390,7 +324,6 @@ async fn required_backends_reach_every_bundle() {
     for names in ["shop", "api,shop"] {
         let (code, page) = machine.init(&[&["--offline", "--required-backend", names]]).await;
         assert_eq!(code, 0, "{page}");
-        assert_eq!(short_steps(&page["next"]), INSTALLS);
     }
     assert_eq!(Vec::from_iter(machine.configuration("az-c").health.required_backends), ["api", "shop"]);
 

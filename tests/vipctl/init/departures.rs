@@ -2,7 +2,7 @@
 
 use vipd_transport::tls::{describe, describe_lists, revoked};
 
-use super::changes::{AZ_C, AZ_D, INSTALLS, short_steps};
+use super::changes::{AZ_C, AZ_D};
 use super::*;
 
 fn revokes(list: &str, bundle: &Bundle) -> bool {
@@ -22,7 +22,7 @@ impl Machine {
 }
 
 #[tokio::test]
-async fn a_removed_member_is_revoked_after_it_has_left() {
+async fn a_removed_member_loses_all_its_certificates() {
     let machine = Machine::with_group().await;
     let (first, staying) = (machine.bundle("az-c"), machine.bundle("az-a"));
     machine.init(&[&["az-d=10.0.4.10", "--offline", "--renew"]]).await;
@@ -32,8 +32,7 @@ async fn a_removed_member_is_revoked_after_it_has_left() {
         assert!(machine.revokes(carrier, &first) && machine.revokes(carrier, &second), "{carrier}");
         assert!(!machine.revokes(carrier, &staying), "az-a may still use its first certificate");
     }
-    let steps = short_steps(&page["next"]);
-    assert!(steps[1].contains("member remove az-c") && steps[2..4] == INSTALLS[..2], "{steps:?}");
+    assert_eq!(page["revoked"], json!(["az-c"]));
 }
 
 #[tokio::test]
@@ -48,7 +47,6 @@ async fn a_successor_does_not_bring_the_list_in() {
             let joining = machine.bundle(successor).joining_crl.expect(successor);
             assert!(machine.revokes("az-a", &old) && !revokes(&joining, &old), "{successor}");
             assert!(number(&joining) < number(&old.crl));
-            assert_eq!(machine.bundle("az-a").joining_crl, None, "only a host that joins needs that list");
             machine.shell(step);
             machine.plan("", "").await;
             assert!(!machine.revokes("az-a", &installed), "{successor} may be using that certificate");

@@ -1,6 +1,6 @@
 //! The cluster's directory over time: shared by a team, outdated, or out of step with the hosts.
 
-use super::changes::{AZ_C, AZ_D, INSTALLS, NAMED, short_steps};
+use super::changes::{AZ_C, NAMED};
 use super::*;
 
 #[tokio::test]
@@ -17,7 +17,30 @@ async fn git_ignores_every_file_with_a_key() {
     assert!(with_keys.lines().count() == 5 && with_keys.lines().all(is_ignored), "{with_keys}");
 }
 
-/// The steps try the change on a host before they change AWS.
+#[tokio::test]
+async fn git_takes_no_key_from_a_directory_that_vipctl_makes() {
+    let machine = Machine::with_group().await;
+    machine.vipctl("certs init --cluster edge --dir pki2");
+    machine.vipctl("certs issue operator carol --dir edge --out people");
+    let staged = machine.shell("cp edge/ca.key edge/.tmpAb12Cd; git init -q .; git add -A; git ls-files");
+    assert!(staged.contains("pki2/ca.pem") && staged.contains("people/operator-carol.pem"), "{staged}");
+    assert_eq!(machine.shell("git grep --cached -l 'PRIVATE KEY' || true"), "");
+    machine.vipctl("certs issue operator dave --dir edge --out .");
+    machine.shell("test ! -e .gitignore");
+}
+
+#[tokio::test]
+async fn a_checkout_with_crlf_gives_the_same_files() {
+    let machine = Machine::with_group().await;
+    machine.shell("sh edge/aws.sh");
+    assert!(machine.read("edge/.gitattributes").contains("* text=auto eol=lf\n"));
+    let files = || machine.shell("cd edge; cat *.bundle *.sh aws.added");
+    let before = files();
+    machine.shell("cd edge; sed -i 's/$/\r/' *.sh *.pem *.toml aws.added issued.list revisions state/*");
+    assert_eq!(machine.plan("", "").await["changes"], json!([]));
+    assert!(files() == before && machine.aws_steps().is_empty());
+}
+
 #[tokio::test]
 async fn each_change_is_a_new_revision() {
     let machine = Machine::with_group().await;
@@ -25,13 +48,11 @@ async fn each_change_is_a_new_revision() {
     let first = revisions();
     machine.edit_and_init("", "").await;
     assert_eq!(revisions(), first);
-    let page = machine.edit_and_init("rtb-0a", "rtb-0b").await;
-    assert!(
-        page["next"][0].to_string().contains("--dry-run") && page["next"][1] == "sh edge/aws.sh",
-        "{page}"
-    );
+    machine.edit_and_init("rtb-0a", "rtb-0b").await;
     machine.edit_and_init("rtb-0b", "rtb-0a").await;
     assert!(revisions().len() == 3 && revisions()[0] == first[0] && revisions()[2] != first[0]);
+    machine.init(&[&["--offline", "--clients=10.1.0.0/16"]]).await;
+    assert_eq!(revisions().len(), 4, "a change that concerns only AWS counts too");
 }
 
 #[tokio::test]
@@ -52,49 +73,27 @@ async fn deleted_members_can_join_again() {
         let machine = Machine::with_group().await;
         machine.shell(&format!("sed -i '/^\\[\\[members/{{N;/az-[ab]/{{N;d}}}}' edge/group.toml; {forget}"));
         let (_, page) = machine.init(&[&["az-a=10.0.1.10", "az-b=10.0.2.11", "--offline"]]).await;
-        let steps = short_steps(&page["next"]);
-        let joins = |step: &String, name: &str| step.contains("3.10 member") && step.contains(name);
-        assert!(steps[0] == "aws.sh" && joins(&steps[1], "az-a") && joins(&steps[2], "az-b"), "{steps:?}");
-        assert_eq!(steps[3], INSTALLS[2]);
+        let new = ["az-a", "az-b"].map(|name| json!({"role": "member", "name": name, "reason": "new"}));
+        assert_eq!(page["issued"], json!(new), "{forget}");
     }
 }
 
 #[tokio::test]
-async fn the_survivor_learns_of_returning_members() {
-    let machine = Machine::with_group().await;
-    machine.shell("sed -i '/^\\[\\[members/{N;/az-[ab]/{N;d}}' edge/group.toml");
-    let (_, page) = machine.init(&[&["az-a=10.0.1.10", "az-b=10.0.2.10", "--offline"]]).await;
-    assert_eq!(short_steps(&page["next"]).last().unwrap(), INSTALLS[2], "{page}");
-}
-
-#[tokio::test]
-async fn new_hosts_at_the_old_addresses_are_prepared() {
+async fn new_hosts_at_the_old_addresses_get_new_keys() {
     let machine = Machine::with_group().await;
     machine.shell("sed -i '/^\\[\\[members/{N;/az-[ab]/{N;d}}' edge/group.toml");
     let (_, page) = machine.init_without_steps(&[&["az-a=10.0.1.10", "az-b=10.0.2.10", "--offline"]]).await;
-    assert_eq!(short_steps(&page["next"])[0], "aws.sh", "{page}");
     assert_eq!(page["revoked"], json!(["az-a", "az-b"]));
-    assert_eq!(machine.plan("", "").await["next"], page["next"], "a second run forgets nothing");
+    assert_eq!(machine.plan("", "").await["issued"], json!([]), "a second run keeps them");
 }
 
 #[tokio::test]
-async fn removing_a_member_cancels_its_addition() {
-    let machine = Machine::with_group().await;
-    let init = format!("{} init --offline az-d=10.0.4.10", env!("CARGO_BIN_EXE_vipctl"));
-    let said = machine.shell(&format!("{init}; sh edge/aws.sh"));
-    assert!(said.contains("members: added az-d"), "{said}");
-    let page = machine.plan(&format!("[[members]]\n{AZ_D}:7400\""), "").await;
-    assert_eq!(page["if_unfinished"], json!([]));
-}
-
-#[tokio::test]
-async fn the_steps_leave_a_terminated_member_out() {
+async fn a_terminated_member_gets_a_warning() {
     let machine = Machine::new();
     machine.init(&[&NAMED, &OFFLINE]).await;
     let machine = machine.with_vpcs(&["vpc-1"], "ab", "192.168.77.10/32");
     let (_, page) = machine.init(&[&["--route-table=rtb-0b"]]).await;
-    assert_eq!(short_steps(&page["next"])[..3], ["aws.sh", INSTALLS[1], INSTALLS[0]], "{page}");
-    assert!(page["warnings"].to_string().contains("vipctl init az-c=ADDRESS"), "{page}");
+    assert!(page["warnings"].to_string().contains("vipctl init --dir edge az-c=ADDRESS"), "{page}");
     assert!(machine.read("edge/group.toml").contains(AZ_C));
 }
 

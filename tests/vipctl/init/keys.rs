@@ -1,6 +1,6 @@
 //! When `init` issues a key, and when it needs `ca.key`.
 
-use super::changes::{AZ_C, AZ_D, INSTALLS, NAMED, short_steps};
+use super::changes::{AZ_C, AZ_D, NAMED};
 use super::*;
 
 impl Machine {
@@ -47,7 +47,6 @@ async fn a_fresh_clone_changes_settings_without_the_ca_key() {
     machine.remove_ignored_files();
     let (code, page) = machine.init(&[&["--offline", "--route-table=rtb-0b"]]).await;
     assert!(code == 0 && !page["warnings"].to_string().contains("key"), "{page}");
-    assert_eq!(short_steps(&page["next"]), [&["aws.sh"][..], &INSTALLS].concat());
     assert_eq!((&page["issued"], &page["keyless"]), (&json!([]), &json!(["az-a", "az-b", "az-c"])));
     assert!(machine.bundle("az-a").key.is_none());
 }
@@ -60,15 +59,6 @@ async fn runs_before_the_first_install_keep_the_keys() {
     machine.shell("mv edge/ca.key .");
     machine.plan("rtb-0a", "rtb-0b").await;
     assert!(first.is_some() && machine.bundle("az-a").key == first);
-
-    machine.remove_ignored_files();
-    let page = machine.plan("", "").await;
-    // By the next run, apply.sh may have noted that no host is waiting for a key.
-    for words in ["without a usable ca.key, az-a gets no new key", "vipctl init --renew az-a"] {
-        assert!(page["warnings"].to_string().contains(words), "{page}");
-    }
-    machine.shell("mv ca.key edge");
-    assert_eq!(machine.issued_by(&[]).await, ["az-a missing", "az-b missing", "az-c missing"]);
 }
 
 #[tokio::test]
@@ -132,13 +122,41 @@ async fn a_colleagues_renewal_takes_the_old_key_out_of_the_bundle() {
     assert_eq!(machine.edit_and_init("", "").await["keyless"], json!(["az-b"]));
 }
 
-/// The change itself needs no installation.
+/// A directory in the place of a file makes `init` fail at that file, as a full disk would.
 #[tokio::test]
-async fn a_second_run_still_installs_a_new_key() {
+async fn a_failed_run_can_be_repeated() {
+    for file in ["ca.pem.new", "az-b.bundle", "issued/", "aws.sh", "state/"] {
+        for is_first in [true, false] {
+            let machine = Machine::new();
+            let mut arguments = [&NAMED[..], &OFFLINE].concat();
+            if !is_first {
+                machine.init(&[&arguments]).await;
+                machine.vipctl("certs revoke member az-b --dir edge");
+                arguments = vec!["--offline"];
+            }
+            if !is_first && ["ca.pem.new", "state/"].contains(&file) {
+                continue;
+            }
+            let (make, path) = file.strip_suffix('/').map_or(("mkdir", file), |path| ("ln -s nowhere", path));
+            machine.shell(&format!("mkdir -p edge; cd edge; rm -rf {path}; {make} {path}"));
+            assert_ne!(machine.init_without_steps(&[&arguments]).await.0, 0, "{file}");
+            machine.shell(&format!("rm -r edge/{path}"));
+            assert_eq!(machine.init_without_steps(&[&arguments]).await.0, 0, "{file}");
+            assert!(
+                machine.bundle("az-b").key.is_some() && machine.configuration("az-b").aws.create_missing,
+                "{file}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_an_interrupted_run_has_left_is_replaced() {
     let machine = Machine::new();
-    machine.init(&[&NAMED, &OFFLINE, &["--port=80", "--clients=10.0.0.0/16"]]).await;
-    machine.init_without_steps(&[&["--offline", "--clients=10.1.0.0/16", "--renew=az-b"]]).await;
-    assert_eq!(short_steps(&machine.plan("", "").await["next"]), ["aws.sh", INSTALLS[1]]);
+    machine.shell("mkdir edge; touch edge/ca.key");
+    assert_eq!(machine.init(&[&NAMED, &OFFLINE]).await.0, 4, "any other key is never overwritten");
+    machine.shell("touch edge/ca.pem.new");
+    assert_eq!(machine.init(&[&NAMED, &OFFLINE]).await.0, 0);
 }
 
 #[tokio::test]

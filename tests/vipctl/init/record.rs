@@ -75,3 +75,20 @@ async fn a_record_may_be_larger_than_other_files() {
     std::fs::write(machine.0.path().join("edge/issued.list"), record).unwrap();
     assert!(machine.vipctl("certs revoke member az-c --dir edge").contains("revoked 1 of"));
 }
+
+#[tokio::test]
+async fn a_certificate_that_a_revocation_has_missed_gets_a_warning() {
+    let machine = Machine::with_group().await;
+    machine.vipctl("certs issue operator carol --dir edge --out first");
+    machine.shell("cp -a edge other");
+    assert!(machine.vipctl("certs issue operator carol --dir other --out second").contains("commit"));
+    assert!(machine.vipctl("certs revoke operator carol --dir edge").contains("\n  valid from 20"));
+    machine.vipctl("certs issue operator carol --dir edge --out third");
+    let warnings = async || machine.plan("", "").await["warnings"].to_string();
+    assert!(!warnings().await.contains("carol"), "a later certificate is meant to be valid");
+
+    machine.shell("tail -n 1 other/issued.list | sed -E 's/ 2[0-9]{3}-/ 2020-/' >>edge/issued.list");
+    assert!(warnings().await.contains("run vipctl certs revoke operator carol --dir edge"));
+    machine.vipctl("certs revoke operator carol --dir edge");
+    assert!(!warnings().await.contains("carol"));
+}

@@ -49,6 +49,24 @@ async fn sharing_is_refused_until_it_is_accepted() {
 }
 
 #[tokio::test]
+async fn a_managed_neighbour_counts_and_an_older_cli_still_works() {
+    let option = "--include-managed-resources";
+    let older = format!("*{option}*) echo 'Unknown options: {option}' >&2; exit 252 ;;");
+    for patterns in [GROUP, ROLE] {
+        let hidden = patterns
+            .replace("id*)", &format!("id*{option}*)"))
+            .replace("name*)", &format!("name*{option}*)"));
+        for patterns in [hidden, format!("{older} {patterns}")] {
+            let machine = Machine::new();
+            machine.init_without_steps(&[&NAMED, &OFFLINE]).await;
+            machine.answer(&patterns);
+            let said = machine.shell("! sh edge/aws.sh 2>&1");
+            assert!(said.contains("i-9 (10.0.1.99)"), "{patterns}: {said}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_policy_follows_the_members_interfaces() {
     let machine = Machine::new();
     machine.init(&[&NAMED, &["--offline", "--elastic-ip=eipalloc-01", "--witness=w=10.0.5.10"]]).await;

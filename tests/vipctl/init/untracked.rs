@@ -32,6 +32,11 @@ fn add_public_neighbour(machine: &Machine) {
     add_neighbour(machine, "PrivateIpAddresses", &json!([{"Association": {"PublicIp": "198.51.100.9"}}]));
 }
 
+/// `apply` runs `aws.sh` whenever this line has changed.
+fn needs_id(machine: &Machine) -> String {
+    machine.script().lines().find(|line| line.starts_with("needs_id=")).unwrap().to_owned()
+}
+
 fn delete_the_key(machine: &Machine) {
     let path = machine.0.path().join("edge/group.toml");
     let text = std::fs::read_to_string(&path).unwrap();
@@ -46,9 +51,10 @@ async fn untracked_is_offered_but_not_default() {
     assert_eq!(page["security_groups"]["offer"]["commands"], json!(["vipctl init --dir edge --untracked"]));
     assert!(page["haproxy_filter"].is_null() && machine.script().contains("\nuntracked=''\n"), "{page}");
 
+    let tracked = needs_id(&machine);
     let (code, page) = machine.init(&[&["--untracked"]]).await;
+    assert_ne!(needs_id(&machine), tracked);
     assert!(code == 0 && page["security_groups"]["tracks_clients"] == false, "{page}");
-    assert!(page["next"].to_string().contains("sh edge/aws.sh"), "{page}");
     assert!(machine.script().contains("\nclients=10.0.0.0/16\nuntracked=0.0.0.0/0\n"));
 }
 
@@ -123,9 +129,10 @@ async fn every_later_run_checks_again() {
     let (code, page) = machine.init(&[]).await;
     assert!(code == 4 && page.to_string().contains("delete untracked from edge/group.toml"), "{page}");
 
+    let untracked = needs_id(&machine);
     delete_the_key(&machine);
     let (code, page) = machine.init(&[]).await;
-    assert!(code == 0 && page["next"].to_string().contains("aws.sh --prune"), "{page}");
+    assert!(code == 0 && needs_id(&machine) != untracked, "{page}");
 }
 
 /// `aws.sh` has to remove the untracked rule before the hosts get an Elastic IP.
@@ -137,9 +144,31 @@ async fn the_rule_goes_before_an_elastic_ip() {
     assert_eq!(machine.init(&elastic_ip).await.0, 4);
 
     delete_the_key(&machine);
-    let (code, page) = machine.init(&elastic_ip).await;
-    let steps = page["next"].as_array().unwrap();
-    let closes = steps.iter().position(|step| step == "sh edge/aws.sh");
-    let installs = steps.iter().position(|step| step.to_string().contains("--wait"));
-    assert!(code == 0 && closes.is_some() && closes < installs, "{page}");
+    let (code, page) = machine.init_without_steps(&elastic_ip).await;
+    assert!(
+        code == 0 && !machine.read("edge/aws.added").contains(&needs_id(&machine)["needs_id=".len()..]),
+        "{page}"
+    );
+    assert!(machine.script().contains("\nuntracked=''\n"));
+}
+
+#[tokio::test]
+async fn a_managed_neighbour_is_seen_and_an_older_cli_still_works() {
+    let option = "--include-managed-resources";
+    for answer in [
+        format!("case $* in *{option}*) ;; *) echo []; exit ;; esac"),
+        format!("case $* in *{option}*) echo 'Unknown options: {option}' >&2; exit 252 ;; esac"),
+    ] {
+        let machine = private_vpc();
+        add_public_neighbour(&machine);
+        std::fs::write(
+            machine.0.path().join("neighbours"),
+            format!("{answer}\n{}", machine.read("neighbours")),
+        )
+        .unwrap();
+        assert!(
+            machine.refusal(&[&HOSTS, &UNTRACKED]).await.contains("eni-0f has a public address"),
+            "{answer}"
+        );
+    }
 }

@@ -191,6 +191,7 @@ impl Member {
                 | Effect::Transfer(_)
                 | Effect::FallSilent { .. }
                 | Effect::Campaign { .. }
+                | Effect::HoldElections(_)
                 | Effect::Change(_)
                 | Effect::Answer(..)
                 | Effect::Report(_)

@@ -105,7 +105,7 @@ pub(super) async fn find_cluster(shared: &Shared, log_is_empty: bool) -> Result<
     while shared.store.group().is_none() {
         match ask_all(shared).await {
             Search::Cluster(group) => {
-                tracing::info!(%group, "a cluster answers: this member asks to join");
+                tracing::info!(group = %abridged(group), "a cluster answers: this member asks to join");
                 shared.store.set_group(group).await?;
             }
             Search::AllEmpty(members) if shared.is_first() => {
@@ -122,6 +122,11 @@ pub(super) async fn find_cluster(shared: &Shared, log_is_empty: bool) -> Result<
         runtime::sleep(ASK_INTERVAL).await;
     }
     Ok(Found::Member)
+}
+
+/// The journal gets only the start of a cluster's id, because the id is also a key.
+fn abridged(group: GroupId) -> String {
+    format!("{group}").chars().take(8).collect()
 }
 
 /// Logs `words` as the reason why there is no cluster yet, unless the reason is unchanged.
@@ -217,7 +222,7 @@ async fn found(shared: &Shared, founding: Founding) -> Result<Found, StoreError>
     fault!(wait "form.agreed");
     shared.store.set_group(founding.group).await?;
     fault!(wait "form.founded");
-    tracing::info!(group = %founding.group, members = founding.members.len(), "the cluster is founded");
+    tracing::info!(group = %abridged(founding.group), members = founding.members.len(), "the cluster is founded");
     let node = |name: &Name| {
         let listed = shared.members.iter().find(|m| m.name == *name);
         listed.map_or_else(|| Node { name: name.to_string(), ..Node::default() }, Node::from)

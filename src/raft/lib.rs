@@ -536,6 +536,11 @@ impl Consensus {
         self.shared.waits.borrow().clone()
     }
 
+    /// The cluster's random id. It is the key of the checksum of `haproxy.cfg`, so a status must not show it.
+    pub fn cluster_id(&self) -> Option<vipd_model::GroupId> {
+        self.shared.store.group()
+    }
+
     /// Returns why this member's ledger stays different from the leader's.
     pub fn ledger_problem(&self) -> Option<String> {
         if self.raft.is_leader() { None } else { self.shared.rebuild.failure() }

@@ -34,11 +34,6 @@ pub const GO_BACK: &str = "go back to the old haproxy.cfg on that host, and relo
 pub const IF_MAINTENANCE: &str =
     "if the 5xx is a maintenance page, go on with vipctl in-service --all --votes for as long as it is shown";
 
-/// Says that HAProxy is older than the file or directory at `path`.
-pub fn not_loaded(path: &str) -> String {
-    format!("HAProxy does not run its files: {path} has changed since its process started")
-}
-
 /// The note below the advice of `status` and `doctor` in a cluster that `vipctl init` has set up.
 pub const CHANGES_GO_THROUGH_INIT: &str =
     "change settings and members in group.toml, and run vipctl init; do not edit vipd.toml on the hosts";

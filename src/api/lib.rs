@@ -8,6 +8,7 @@ pub mod advice;
 pub mod backups;
 pub mod config_drift;
 pub mod errors;
+pub mod haproxy_cfg;
 pub mod notices;
 pub mod problem;
 pub mod relay;

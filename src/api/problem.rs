@@ -74,6 +74,8 @@ words! {
         PortUnbound,
         NoMetrics,
         NoticesUnread,
+        HaproxyCfgUnloaded,
+        HaproxyCfgDiffers,
         #[default] Other
     }
 }
@@ -117,7 +119,9 @@ impl Kind {
             | Self::ProbesFail
             | Self::PortUnbound
             | Self::NoMetrics
-            | Self::NoticesUnread => Severity::Warning,
+            | Self::NoticesUnread
+            | Self::HaproxyCfgUnloaded
+            | Self::HaproxyCfgDiffers => Severity::Warning,
             _ => Severity::Error,
         }
     }

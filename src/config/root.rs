@@ -32,8 +32,12 @@ impl Root {
 
     /// When the file was last changed, or the symbolic link that leads to it.
     pub fn changed(&self, path: &str) -> Option<SystemTime> {
-        let link = file::Version::of_metadata(&self.0.join(path).symlink_metadata().ok()?)?;
-        Some(self.version(path)?.changed.max(link.changed))
+        Some(self.version(path)?.changed.max(self.link_changed(path)?))
+    }
+
+    /// Like [`Self::changed`], but does not follow a symbolic link.
+    pub fn link_changed(&self, path: &str) -> Option<SystemTime> {
+        Some(file::Version::of_metadata(&self.0.join(path).symlink_metadata().ok()?)?.changed)
     }
 
     pub fn version(&self, path: &str) -> Option<file::Version> {

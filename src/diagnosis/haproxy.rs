@@ -17,11 +17,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 pub use self::foreign_ports::foreign_ports;
-pub use self::loaded::{Loaded, detection_time, loaded};
+pub use self::loaded::{Inspection, Loaded, describe, detection_time, inspect, remedy, unknown_under_unit};
 pub use self::settings::lacking_settings;
 use super::finding::{Blocked, Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
-use vipd_api::problem::{Names, first_few};
+use vipd_api::problem::first_few;
 use vipd_api::proto;
 use vipd_haproxy_cfg::Bind;
 use vipd_haproxy_cfg::files::{self, Files};
@@ -49,17 +49,12 @@ pub fn bind_for_ports(
     vips: &[Vip],
     service_ports: &BTreeSet<u16>,
 ) -> Vec<Finding> {
-    let Files { config, unread, is_too_large, .. } = &*files::read(root);
-    if *is_too_large {
-        return vec![too_large(unread)];
-    }
+    let Files { config, unread, .. } = &*files::read(root);
     let judge = |vip: &Vip| {
         let listeners = Listeners::new(*vip, vips, config.binds(), network);
         let is_refused = listeners.is_refused(service_ports, unread.is_empty());
-        let mut found = listeners.judge(binds_foreign_addresses(root, *vip), service_ports, is_refused);
-        if !unread.is_empty() {
-            found.finding = format!("{}; vipd has not read {}", found.finding, Names::of(unread));
-        }
+        let nonlocal_bind = binds_foreign_addresses(root, *vip);
+        let found = listeners.judge(nonlocal_bind, service_ports, is_refused, unread.is_empty());
         if is_refused { found.blocking(Blocked::Address(*vip)) } else { found }
     };
     vips.iter().map(judge).collect()
@@ -95,17 +90,6 @@ pub fn service_file(root: &Root) -> service::File {
         }
     }
     service::File { binds, check_intervals: files.check_intervals.clone() }
-}
-
-fn too_large(unread: &[String]) -> Finding {
-    let limit = format!("{} MiB in {} files", files::BYTES_MAX >> 20, files::FILES_MAX);
-    Finding::new(
-        Level::Warn,
-        CHECK,
-        format!("vipd has not read {}, because its limit is {limit}", Names::of(unread)),
-        "the bind lines and the check intervals are not known",
-        "set health.service_ports, and see with ss -ltn that HAProxy listens on a wildcard address",
-    )
 }
 
 /// Returns true if `bind` has a declared port, or if no port is declared.
@@ -251,7 +235,13 @@ impl<'a> Listeners<'a> {
     }
 
     /// Returns the finding for this VIP. `nonlocal_bind` is true if the `ip_nonlocal_bind` sysctl is set.
-    fn judge(mut self, nonlocal_bind: bool, service_ports: &BTreeSet<u16>, is_refused: bool) -> Finding {
+    fn judge(
+        mut self,
+        nonlocal_bind: bool,
+        service_ports: &BTreeSet<u16>,
+        is_refused: bool,
+        are_all_files_read: bool,
+    ) -> Finding {
         let vip = self.vip;
         if !nonlocal_bind && let Some(bind) = self.binds.iter().find(|bind| self.needs_the_vip(bind)) {
             return cannot_bind(vip, bind);
@@ -268,7 +258,8 @@ impl<'a> Listeners<'a> {
         let Some(first) = good.first() else {
             return match self.serving().find(|socket| socket.address.ip() == vip.ip()) {
                 Some(socket) if self.binds.is_empty() && !nonlocal_bind => bound_here(vip, socket.address),
-                Some(_) | None => self.by_others(),
+                Some(_) | None if are_all_files_read => self.by_others(),
+                Some(_) | None => self.by_unread_lines(),
             };
         };
         let ports: BTreeSet<u16> = good.iter().filter_map(|bind| bind.ports.clone()).flatten().collect();
@@ -364,6 +355,15 @@ impl<'a> Listeners<'a> {
         }
         let (lines, how) = self.lines_to_fix(&self.binds);
         Finding::new(Level::Fail, CHECK, format!("nobody listens for {vip}: {lines}"), why, how)
+    }
+
+    /// The `bind` lines of the sockets may be in a file that vipd has not read. The check `haproxy-files` warns of that.
+    fn by_unread_lines(&self) -> Finding {
+        let (vip, ports) = (self.vip, first_few(self.answered.iter(), PORTS_SHOWN));
+        Finding::ok(
+            CHECK,
+            format!("{vip} would be answered on port {ports}, by HAProxy or by another program"),
+        )
     }
 
     /// Warns that some sockets listen for the VIP, but none of them matches the ports of a `bind` line.

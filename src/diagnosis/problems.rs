@@ -80,6 +80,8 @@ fn meaning(kind: Kind) -> (Subject, &'static str, Level, &'static str) {
         Kind::Unhealthy | Kind::SecondHaproxy | Kind::HaproxyBusy | Kind::ProxiesDown | Kind::FrontendFails
         | Kind::HaproxyDelays | Kind::BackupsOnly => (Members, "haproxy", Warn, AFFECTS_CLIENTS),
         Kind::PortUnbound | Kind::BackendUnchecked => (Members, "declared", Warn, AFFECTS_CLIENTS),
+        Kind::HaproxyCfgUnloaded => (UnexaminedMembers, "haproxy-files", Warn, "clients get the old configuration there"),
+        Kind::HaproxyCfgDiffers => (Members, "haproxy-checksum", Warn, "a host that has missed a file passes every health check"),
         Kind::PortClosed => (Members, "service-ports", Warn, AFFECTS_CLIENTS),
         Kind::CannotAnswer | Kind::ProbesFail | Kind::PermissionDenied | Kind::Disk | Kind::CertificateExpires
         | Kind::NoMetrics | Kind::NoticesUnread => (UnexaminedMembers, "status", Warn, AFFECTS_FAILOVER),

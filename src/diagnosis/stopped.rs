@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::finding::{Finding, Level};
 use super::host::Root;
-use super::{certificate, host_prerequisites, own_ports};
+use super::{certificate, haproxy, host_prerequisites, own_ports};
 use vipd_api::proto;
 use vipd_config::{Config, ConfigError};
 use vipd_net::survey::{self, Network};
@@ -52,6 +52,7 @@ pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
     all.push(own_ports::ephemeral(&root, &own_ports::addresses(&config)));
     if !config.is_witness() {
         all.extend(host_prerequisites(&root, &network, &config, &[]));
+        all.extend(haproxy::inspect(&root, &config.health, None).loaded.finding());
     }
     let findings = all.into_iter().map(|finding| finding.of(config.member.as_str())).collect();
     Some(proto::Diagnosis {

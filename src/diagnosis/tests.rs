@@ -4,6 +4,7 @@ mod bind_lines;
 mod cluster;
 mod health;
 mod host;
+mod loaded;
 mod own_ports;
 mod service_ports;
 mod settings;

@@ -19,6 +19,7 @@
 mod blockers;
 pub mod ec2;
 pub mod elastic;
+mod haproxy_cfg;
 #[cfg(test)]
 mod tests;
 
@@ -32,7 +33,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
 use self::blockers::Checks;
-use vipd_api::advice::not_loaded;
 use vipd_api::problem::Kind;
 use vipd_api::proto;
 use vipd_api::report;
@@ -41,15 +41,13 @@ use vipd_cloud::inspect::{Inspect, UnmanagedTables};
 use vipd_config::iam::{Policies, Whereabouts};
 use vipd_config::{Config, InForce, SourceDestCheck};
 use vipd_diagnosis::finding::{Finding, Level};
-use vipd_diagnosis::haproxy::{self, Loaded};
 use vipd_diagnosis::host::Root;
 use vipd_diagnosis::{address, cluster, disk, health, host, of_the_host, own_ports, service_ports};
 use vipd_engine::decide::Event;
-use vipd_health::UnknownStart;
 use vipd_model::route::{CloudError, Stamp, Swap, Verb};
-use vipd_model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Time, Vip, millis};
+use vipd_model::{Checkup, EniId, GroupId, Resource, RouteKey, RouteTableId, Time, Vip, millis};
 use vipd_net::survey::{self, Network};
-use vipd_node::rpc::admin_handler::Examiner;
+use vipd_node::rpc::admin_handler::{CannotTell, Examiner};
 use vipd_runtime::clock;
 
 /// The maximum number of tables that one examination checks with a DryRun. The limit leaves about half of EC2's burst
@@ -93,6 +91,10 @@ pub struct Doctor {
     pub notices_problem: watch::Sender<Option<String>>,
     /// The findings that go into this member's report (`blockers.rs`).
     pub blockers: watch::Sender<Vec<proto::Blocker>>,
+    /// What this member's report says of HAProxy's files (`haproxy_cfg.rs`).
+    pub haproxy_cfg: watch::Sender<Option<proto::HaproxyCfg>>,
+    /// The key of their checksum. Set once this member has found its cluster.
+    pub cluster_id: OnceLock<GroupId>,
     /// Makes the daemon read its interface at once, so that it knows what an examination has seen.
     pub read_interface: Arc<Notify>,
 }
@@ -360,26 +362,13 @@ impl Doctor {
         // Run the host checks and the EC2 checks concurrently, because either may be slow and the requesting member has
         // a timeout.
         let proposal = vipd_health::propose_backends(&config.health);
-        let (mut all, proposal, loaded, of_ec2) =
+        let (mut all, proposal, (loaded, _), of_ec2) =
             tokio::join!(of_host, proposal, self.loaded(), self.of_ec2_in_time(&status, &mut me));
         all.extend(health_findings);
-        all.extend(loaded.and_then(|loaded| loaded.ok()?.finding()));
+        all.extend(loaded.finding());
         all.extend(proposal.as_deref().map(health::undeclared_backends));
         all.extend(of_ec2);
         all
-    }
-
-    /// Whether HAProxy runs its files. Returns `None` without a runtime socket.
-    async fn loaded(&self) -> Option<Result<Loaded, UnknownStart>> {
-        let (config, root) = (self.config(), self.root.clone());
-        Some(match vipd_health::start_time(config.health.haproxy_socket.as_deref()?).await {
-            Ok(started) => {
-                let loaded =
-                    tokio::task::spawn_blocking(move || haproxy::loaded(&root, &config.health, started));
-                Ok(loaded.await.unwrap_or(Loaded::Unknown))
-            }
-            Err(unknown) => Err(unknown),
-        })
     }
 
     async fn of_ec2_in_time(&self, status: &proto::Status, me: &mut proto::Member) -> Vec<Finding> {
@@ -512,26 +501,8 @@ impl Examiner for Doctor {
         })
     }
 
-    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, &'static str>> {
-        Box::pin(async move {
-            if self.config().is_witness() {
-                return Ok(proto::HaproxyFiles::default());
-            }
-            let problem = match self.loaded().await.ok_or("health.haproxy_socket is not set")? {
-                Ok(Loaded::Yes) => String::new(),
-                Ok(Loaded::No(path)) => not_loaded(&path),
-                Err(UnknownStart::NoResponse) => "HAProxy does not answer on its runtime socket".to_owned(),
-                Ok(Loaded::Unknown) => {
-                    return Err("it finds none on this host that name health.haproxy_socket");
-                }
-                Err(UnknownStart::NotReported) => return Err("HAProxy is older than 2.4"),
-            };
-            let (config, root) = (self.config(), self.root.clone());
-            let detection =
-                tokio::task::spawn_blocking(move || haproxy::detection_time(&root, &config.health));
-            let detection_ms = millis(detection.await.unwrap_or(Duration::MAX));
-            Ok(proto::HaproxyFiles { problem, detection_ms })
-        })
+    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, CannotTell>> {
+        Box::pin(self.vouch_for_files())
     }
 
     fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts> {

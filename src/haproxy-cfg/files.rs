@@ -2,8 +2,8 @@
 //!
 //! All of that runs without vipd's real-time priority, because a large file would keep the processor from HAProxy.
 
-use std::collections::VecDeque;
-use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::collections::{BTreeSet, VecDeque};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -11,6 +11,8 @@ use std::time::SystemTime;
 use parking_lot::Mutex;
 
 use crate::Config;
+use crate::digest::{Digest, Hasher};
+use crate::doubt::{Doubt, closed_part};
 use crate::launch::{self, Launch};
 use crate::parser::Parser;
 use vipd_config::file::Version;
@@ -32,14 +34,30 @@ const HAPROXYS_MAX: usize = 16;
 /// this many lines.
 const LINES_PER_PRIORITY_CHECK: usize = 10_000;
 
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
 #[derive(Default)]
 pub struct Files {
     pub config: Config,
     pub check_intervals: CheckIntervals,
+    /// `None` unless all files were read.
+    pub digest: Option<Digest>,
     /// The files that were not read.
     pub unread: Vec<String>,
+    /// Those of them that vipd may not open, without their leading slash.
+    denied: Vec<String>,
     /// No file was read, because they exceed a limit. A part of them would lead to wrong conclusions.
-    pub is_too_large: bool,
+    is_too_large: bool,
+    /// A read has failed that may succeed the next time, even if no file changes.
+    has_passing_error: bool,
+}
+
+/// The files that vipd knows HAProxy is started with. Only a file that is missing or no ordinary file may be unread.
+pub struct KnownFiles {
+    pub files: Arc<Files>,
+    pub names_socket: bool,
+    /// Which of the files and directories has changed last, and when.
+    pub last_change: Option<(SystemTime, String)>,
 }
 
 /// A result, with all that it depends on.
@@ -58,19 +76,45 @@ pub fn read_beside(root: &Root, socket: Option<&Path>) -> Arc<Files> {
     background::run(|| read_once(root, launch_beside(root, socket))).unwrap_or_default()
 }
 
-/// Returns which of that HAProxy's files and directories has changed last, and when. Returns `None` if vipd sees none of them.
-pub fn last_change(root: &Root, socket: Option<&Path>) -> Option<(SystemTime, String)> {
-    let find = || {
+/// Like [`read_beside`], but fails unless vipd knows that HAProxy is started with these files, and may read them all.
+pub fn inspect(root: &Root, socket: Option<&Path>) -> Result<KnownFiles, Doubt> {
+    let inspect = || {
         let launch = launch_beside(root, socket);
-        // These may be the package's files, beside an HAProxy that runs others.
-        let read = read_once(root, launch.clone());
-        if read.unread.is_empty() && !has_socket(root, &read.config, socket) {
-            return None;
+        let files = read_once(root, launch.clone());
+        if let Some(doubt) = doubt(root, &launch, &files) {
+            return Err(doubt);
         }
-        let Launch { files, arguments, .. } = launch;
-        arguments.iter().chain(&files).filter_map(|path| Some((root.changed(path)?, Root::shown(path)))).max()
+        let paths = launch.arguments.iter().chain(&launch.files);
+        let last_change = paths.filter_map(|path| Some((changed(root, path)?, Root::shown(path)))).max();
+        Ok(KnownFiles { names_socket: has_socket(root, &files.config, socket), last_change, files })
     };
-    background::run(find).ok()?
+    // A host that has no thread to spare is no reason to give up on the gate.
+    background::run(inspect).unwrap_or_else(|_| inspect())
+}
+
+/// Returns the doubt that vipd would have under its unit, which hides HAProxy's process. This bypasses the kept results, because
+/// the calling thread may have other permissions than the one that has read them.
+pub fn doubt_under_unit(root: &Root) -> Option<Doubt> {
+    let launch = launch::of_unit(root);
+    let files = parse(root, &launch, &versions(root, &launch));
+    doubt(root, &launch, &files).or_else(|| (!files.unread.is_empty()).then_some(Doubt::Unread(files.unread)))
+}
+
+fn doubt(root: &Root, launch: &Launch, files: &Files) -> Option<Doubt> {
+    let mut closed = BTreeSet::from_iter(files.denied.iter().map(|file| closed_part(root, file)));
+    match &launch.doubt {
+        // Name all that is closed at once, so that one command mends it.
+        Some(Doubt::Closed(of_unit)) => closed.extend(of_unit.iter().cloned()),
+        Some(doubt) => return Some(doubt.clone()),
+        None if files.is_too_large => return Some(Doubt::TooLarge),
+        None => {}
+    }
+    (!closed.is_empty()).then(|| Doubt::Closed(Vec::from_iter(closed)))
+}
+
+/// A missing file may have been deleted as late as its directory has changed.
+fn changed(root: &Root, path: &str) -> Option<SystemTime> {
+    root.changed(path).or_else(|| root.changed(Path::new(path).parent()?.to_str()?))
 }
 
 fn launch_beside(root: &Root, socket: Option<&Path>) -> Launch {
@@ -91,19 +135,15 @@ fn has_socket(root: &Root, config: &Config, socket: Option<&Path>) -> bool {
 
 /// Parses the files, unless they are unchanged. Callers wait for each other, so that a large file is parsed only once.
 fn read_once(root: &Root, launch: Launch) -> Arc<Files> {
-    let versions: Vec<_> = launch.files.iter().take(FILES_MAX).map(|file| root.version(file)).collect();
+    let versions = versions(root, &launch);
     let mut recent = RECENT.lock();
     if let Some((.., files)) = recent.iter().find(|(known, of, _)| *known == launch && *of == versions) {
         return Arc::clone(files);
     }
     // The former result goes first, so that the new one can reuse its memory.
     recent.retain(|(known, ..)| known.arguments != launch.arguments);
-    let bytes: u64 = versions.iter().flatten().map(|version| version.bytes).sum();
-    let files = Arc::new(parse(root, &launch, bytes > BYTES_MAX || launch.files.len() > FILES_MAX));
-    // A file that exists but was not read may be readable the next time.
-    let missing = versions.iter().filter(|version| version.is_none()).count();
-    let is_final = files.is_too_large || files.unread.len() == missing;
-    if is_final && versions.iter().flatten().all(|version| version.is_settled()) {
+    let files = Arc::new(parse(root, &launch, &versions));
+    if !files.has_passing_error && versions.iter().flatten().all(|version| version.is_settled()) {
         if recent.len() == RECENT_MAX {
             recent.pop_front();
         }
@@ -112,26 +152,44 @@ fn read_once(root: &Root, launch: Launch) -> Arc<Files> {
     files
 }
 
-fn parse(root: &Root, launch: &Launch, is_too_large: bool) -> Files {
+fn versions(root: &Root, launch: &Launch) -> Vec<Option<Version>> {
+    launch.files.iter().take(FILES_MAX).map(|file| root.version(file)).collect()
+}
+
+fn parse(root: &Root, launch: &Launch, versions: &[Option<Version>]) -> Files {
+    let bytes: u64 = versions.iter().flatten().map(|version| version.bytes).sum();
+    if bytes > BYTES_MAX || launch.files.len() > FILES_MAX {
+        let unread = launch.files.iter().map(|file| Root::shown(file)).collect();
+        return Files { unread, is_too_large: true, ..Files::default() };
+    }
     let mut parser = Parser::new(launch.variables.clone());
-    let mut unread = Vec::new();
+    let mut hasher = Hasher::new();
+    let mut files = Files::default();
     for file in &launch.files {
-        if is_too_large || parse_file(&mut parser, root, file).is_err() {
-            parser.skip_file();
-            unread.push(Root::shown(file));
+        let Err(error) = parse_file(&mut parser, &mut hasher, root, file) else { continue };
+        parser.skip_file();
+        files.unread.push(Root::shown(file));
+        match error.kind() {
+            ErrorKind::NotFound => {}
+            ErrorKind::PermissionDenied => files.denied.push(file.clone()),
+            _ => files.has_passing_error = true,
         }
     }
     let config = parser.finish();
-    Files { check_intervals: config.check_intervals(), config, unread, is_too_large }
+    let digest = files.unread.is_empty().then(|| hasher.finish());
+    Files { check_intervals: config.check_intervals(), config, digest, ..files }
 }
 
-fn parse_file(parser: &mut Parser, root: &Root, file: &str) -> io::Result<()> {
+fn parse_file(parser: &mut Parser, hasher: &mut Hasher, root: &Root, file: &str) -> io::Result<()> {
     let shown = Root::shown(file);
     for (index, line) in BufReader::new(root.open(file)?.take(BYTES_MAX)).split(b'\n').enumerate() {
         if index % LINES_PER_PRIORITY_CHECK == 0 {
             background::lower_priority();
         }
-        parser.line(&shown, index + 1, &String::from_utf8_lossy(&line?));
+        let line = line?;
+        let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&line);
+        hasher.line(line);
+        parser.line(&shown, index + 1, &String::from_utf8_lossy(line));
     }
     Ok(())
 }

@@ -3,12 +3,15 @@
 //! Invariant: what the files do not tell is unknown, and never a guess. The parser evaluates no `.if`, and resolves no host name.
 //!
 //! ```text
-//!   launch --paths, variables--> files --lines--> words --> parser --> Config --> intervals
+//!   unit --> launch --paths, variables--> files --lines--> words --> parser --> Config --> intervals
+//!                                                                '--> digest
 //! ```
 
 #![warn(unreachable_pub)]
 
 mod bind;
+mod digest;
+mod doubt;
 pub mod files;
 mod intervals;
 mod launch;
@@ -19,9 +22,12 @@ mod section;
 mod server;
 #[cfg(test)]
 mod tests;
+mod unit;
 mod words;
 
 pub use self::bind::Bind;
+pub use self::digest::Digest;
+pub use self::doubt::Doubt;
 pub use self::model::{Config, Frontend, Known, Proxy, Settings};
 pub use self::rules::{Fallback, Page};
 pub use self::server::Server;

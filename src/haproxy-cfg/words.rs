@@ -53,6 +53,31 @@ pub(crate) fn split(line: &str, variables: &Variables) -> Vec<String> {
     words
 }
 
+/// Like [`split`], but leaves the quotes, escapes and variables in the words.
+pub(crate) fn as_written(mut line: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        line = line.trim_ascii();
+        let (word, rest) = line.split_at(first_word_length(line));
+        line = rest;
+        (!word.is_empty()).then_some(word)
+    })
+}
+
+fn first_word_length(text: &[u8]) -> usize {
+    let mut quote = None;
+    let mut bytes = text.iter().copied().enumerate();
+    while let Some((index, byte)) = bytes.next() {
+        match (byte, quote) {
+            (b'#' | b' ' | b'\t' | b'\r', None) => return index,
+            (b'"' | b'\'', None) => quote = Some(byte),
+            (_, Some(open)) if byte == open => quote = None,
+            (b'\\', None | Some(b'"')) => _ = bytes.next(),
+            _ => {}
+        }
+    }
+    text.len()
+}
+
 /// Splits the text after a `$` into the reference, with its braces, and the rest.
 fn split_reference(text: &str) -> (&str, &str) {
     let end = if text.starts_with('{') {

@@ -98,6 +98,8 @@ pub struct Adapters<C, N> {
     pub unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
     /// The findings of `doctor` because of which clients get no answer from this member.
     pub blockers: watch::Receiver<Vec<proto::Blocker>>,
+    /// What this member knows of HAProxy's files.
+    pub haproxy_cfg: watch::Receiver<Option<proto::HaproxyCfg>>,
     /// Publishes the current term and epoch, so that code outside the driver can attach them to its EC2 requests.
     pub stamp: watch::Sender<Stamp>,
     /// The driver's event queue. Spawned tasks send their results here.
@@ -394,6 +396,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             credentials: self.adapters.credentials.as_deref(),
             unmanaged: &self.adapters.unmanaged,
             blockers: &self.adapters.blockers,
+            haproxy_cfg: &self.adapters.haproxy_cfg,
         }
     }
 

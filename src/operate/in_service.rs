@@ -34,7 +34,8 @@ pub struct Arguments {
     /// Ask only whether the member votes, even if it cannot serve
     #[arg(long)]
     votes: bool,
-    /// Also wait until the asked member's HAProxy is newer than its files, and has shown that it still serves its clients
+    /// Also wait until the asked member's HAProxy is newer than its files, and has shown that it still serves its clients.
+    /// Exits 2 if vipd does not know those files, or may not read them
     #[arg(long)]
     reloaded: bool,
     /// How long to keep retrying, including the time for vipd to start: 500ms, 30s, 5m

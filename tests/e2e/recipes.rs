@@ -467,11 +467,38 @@ fn the_gate_stops_at_a_refused_file() {
     let doctor_warns =
         || lab.vipctl_json(&site.first_owner, &["doctor"]).1.to_string().contains("haproxy-files");
     assert!(doctor_warns());
+    lab.gauge_is(standby, "vipd_haproxy_cfg_loaded", Some("0"));
+    let warnings = [
+        format!("HAProxy on {standby} does not run its files"),
+        format!("{standby} has another haproxy.cfg"),
+    ];
+    lab.wait_for_status(&site.first_owner, "both warnings, and nothing else", |status| {
+        warnings.iter().all(|warning| status.warnings.concat().contains(warning))
+            && (status.state.as_str(), status.clients.as_str()) == ("steady", "served")
+    });
     site.assert_in_service();
 
     write_config(&lab, standby, sound);
     run_on(&lab, standby, blocks(RELOAD, "console")[0], &reload_command(standby));
     assert!(!doctor_warns());
+    lab.gauge_is(standby, "vipd_haproxy_cfg_loaded", Some("1"));
+    lab.wait_for_status(&site.first_owner, "no warning", |status| status.warnings.is_empty());
+}
+
+/// No command prompts the member to look at its files.
+#[test]
+#[ignore = "release: it waits for the members' next look at their files"]
+fn status_notices_a_file_that_was_not_reloaded() {
+    let lab = lab("rcpstale");
+    let sound = recipe(FAILED_SERVERS);
+    let site = Site::start(&lab, sound);
+    let standby = others(&site.first_owner)[0];
+    std::fs::write(lab.dir.join(standby).join("haproxy.cfg"), "").unwrap();
+    until("status warns", Duration::from_secs(30) + BOUND, || {
+        let warnings = lab.status(&site.first_owner)?.warnings.concat();
+        holds(warnings.contains("does not run its files"), || warnings)
+    });
+    assert_eq!(lab.steady(), site.first_owner);
 }
 
 #[test]

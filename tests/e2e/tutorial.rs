@@ -21,11 +21,12 @@ fn commands() -> Vec<(&'static str, Vec<&'static str>)> {
     commands
 }
 
-/// Removes what differs from run to run: numbers other than 0, bars, the columns' widths, and the choice of az-b or
+/// Removes what differs from run to run: numbers other than 0, checksums, bars, the columns' widths, and the choice of az-b or
 /// az-c.
 fn normalize(line: &str) -> String {
     let word = |word: &str| match word {
         _ if word != "0" && word.starts_with(|c: char| c.is_ascii_digit()) => "N".to_owned(),
+        _ if word.len() == 8 && word.chars().all(|c| c.is_ascii_hexdigit()) => "N".to_owned(),
         _ => word.replace("az-c", "az-b"),
     };
     line.replace(['█', '▏'], "").split_whitespace().map(word).collect::<Vec<_>>().join(" ")

@@ -29,6 +29,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
+mod haproxy_files;
 mod harness;
 
 mod admin_group;

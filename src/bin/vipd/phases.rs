@@ -100,6 +100,9 @@ pub async fn run(
     };
     daemon.consensus.send_replace(Some(found.consensus.clone()));
     let unmanaged = daemon.watch_ec2(&found, Arc::clone(&host.doctor)).await;
+    if !daemon.config.is_witness() {
+        tokio::spawn(Arc::clone(&host.doctor).watch_haproxy_cfg());
+    }
     tokio::spawn(daemon.watch_files(path.clone(), log, &found).run(
         hangup,
         is_reload_pending,
@@ -291,6 +294,8 @@ impl Daemon {
             metrics_problem,
             notices_problem: watch::Sender::default(),
             blockers: watch::Sender::default(),
+            haproxy_cfg: watch::Sender::default(),
+            cluster_id: OnceLock::new(),
             read_interface: Arc::default(),
         });
         self.handler.set_examiner(Arc::clone(&doctor) as _);
@@ -323,6 +328,9 @@ impl Daemon {
             Ok(consensus)
         };
         let (consensus, ()) = tokio::try_join!(start, place::vips_are_outside(config, &cloud))?;
+        if let Some(id) = consensus.cluster_id() {
+            doctor.cluster_id.get_or_init(|| id);
+        }
         let handler = self.handler.clone();
         consensus.set_delegation_handler(Box::new(move |passed| {
             let handler = handler.clone();
@@ -454,6 +462,7 @@ impl Daemon {
             addresses,
             unmanaged,
             blockers: doctor.blockers.subscribe(),
+            haproxy_cfg: doctor.haproxy_cfg.subscribe(),
         };
         let mut running = tokio::spawn(Driver::new(adapters, engine, self.readiness).run(inputs));
         let what = tokio::select! {

@@ -9,6 +9,10 @@ fn web_host(more: &str, sockets: &[&str]) -> Host {
     haproxy_host(&format!("frontend web\n  bind *:80\n{more}\n"), &[&["0.0.0.0:80"], sockets].concat())
 }
 
+fn files_finding(host: &Host) -> Option<crate::finding::Finding> {
+    haproxy::inspect(&host.root(), &super::settings::health(), None).loaded.finding()
+}
+
 #[test]
 fn harmless_lines_are_ok() {
     let cases: &[(&str, &[&str])] = &[
@@ -119,11 +123,12 @@ fn only_a_vip_without_any_declared_port_is_blocked() {
 }
 
 #[test]
-fn an_unread_file_is_named_and_proves_no_outage() {
+fn an_unread_file_proves_no_outage() {
     let host = haproxy_host("bind 10.0.1.10:81", &["10.0.1.10:81", "0.0.0.0:80"])
         .with("proc/7/cmdline", "haproxy\0-f\0/etc/haproxy/haproxy.cfg\0-f\0/srv/more\0");
     let found = check_bind(&host);
-    assert!(found.level == Level::Warn && found.finding.ends_with("has not read /srv/more"), "{found:?}");
+    assert!(found.level == Level::Ok && found.blocks.is_none(), "{found:?}");
+    assert!(files_finding(&host).unwrap().finding.contains("has not read /srv/more"));
     let host = host.with("srv/more/README", "");
     assert!(check_bind(&host).blocks.is_some(), "the directory has no file for HAProxy");
 }
@@ -133,12 +138,16 @@ fn a_large_file_is_read_whole_or_not_at_all() {
     let check = |mebibytes: usize| {
         let comments = format!("#{}\n", " ".repeat(1022)).repeat(mebibytes << 10);
         let text = format!("listen stats\n bind 10.0.1.10:81\n{comments}frontend web\n bind *:80\n");
-        check_bind(&haproxy_host(&text, &["10.0.1.10:81", "0.0.0.0:80"]))
+        let host = haproxy_host(&text, &["10.0.1.10:81", "0.0.0.0:80"])
+            .with("proc/7/cmdline", "haproxy\0-f\0/etc/haproxy/haproxy.cfg\0");
+        (check_bind(&host), files_finding(&host))
     };
-    let whole = check(3);
-    assert!(whole.blocks.is_none() && !whole.finding.contains("has not read"), "{whole:?}");
-    let unread = check(64);
-    assert!(unread.blocks.is_none() && unread.finding.contains("its limit is 64 MiB"), "{unread:?}");
+    let (whole, of_files) = check(3);
+    assert!(whole.blocks.is_none() && whole.finding.contains("binds 10.0.1.10:81"), "{whole:?}");
+    assert_eq!(of_files, None);
+    let (unread, of_files) = check(64);
+    assert!(unread.level == Level::Ok && unread.blocks.is_none(), "{unread:?}");
+    assert!(of_files.unwrap().finding.contains("its limit is 64 MiB"));
 }
 
 #[test]

@@ -38,6 +38,10 @@ impl Host {
         self
     }
 
+    pub(super) fn path(&self, path: &str) -> std::path::PathBuf {
+        self.0.path().join(path)
+    }
+
     pub(super) fn root(&self) -> Root {
         Root::new(self.0.path())
     }
@@ -88,9 +92,11 @@ fn fault_84_sockets_replace_a_missing_configuration() {
     let any = of(&["0.0.0.0:443", "0.0.0.0:80", "0.0.0.0:22"]);
     assert_eq!(
         (any.level, any.finding.contains("port 80, 443, by")),
-        (Level::Warn, true),
-        "the sockets may belong to another program: {any:?}"
+        (Level::Ok, true),
+        "the check haproxy-files warns of the missing file: {any:?}"
     );
+    let without_lines = check_bind(&haproxy_host("", &["0.0.0.0:443"]));
+    assert_eq!(without_lines.level, Level::Warn, "the socket may be another program's: {without_lines:?}");
     let vip = of(&["192.168.77.10:443"]);
     assert_eq!(vip.level, Level::Warn, "the socket may be transparent: {vip:?}");
 }
@@ -214,6 +220,7 @@ fn a_drop_in_overrides_the_configuration_path() {
 #[test]
 fn the_unit_names_a_stopped_haproxys_configuration() {
     let unit = "[Service]\nEnvironment=\"CONFIG=/etc/haproxy/haproxy.cfg\" \"CFGDIR=/etc/haproxy/conf.d\"\n\
+                EnvironmentFile=-/etc/default/haproxy\n\
                 ExecStart=/usr/sbin/haproxy -Ws -f $CONFIG -f ${CFGDIR} -p /run/haproxy.pid\n";
     let host = Host::new()
         .with("usr/lib/systemd/system/haproxy.service", unit)

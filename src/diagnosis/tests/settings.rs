@@ -1,13 +1,11 @@
-//! Tests the advice on HAProxy's settings, and the check of whether HAProxy runs its files.
+//! Tests the advice on HAProxy's settings.
 
-use std::time::{Duration, UNIX_EPOCH};
+use super::host::haproxy_host;
+use crate::haproxy;
 
-use super::host::{Host, haproxy_host};
-use crate::haproxy::{self, Loaded};
+pub(super) const EXAMPLE: &str = include_str!("../../../cluster/deploy/haproxy/haproxy.cfg");
 
-const EXAMPLE: &str = include_str!("../../../cluster/deploy/haproxy/haproxy.cfg");
-
-fn health() -> vipd_config::HealthConfig {
+pub(super) fn health() -> vipd_config::HealthConfig {
     let health = "haproxy_socket = \"/run/haproxy/admin.sock\"\nrequired_backends = [\"application\"]";
     super::config(&format!("route_tables = [\"rtb-0a\"]\n[health]\n{health}")).health
 }
@@ -64,16 +62,4 @@ fn only_a_lacking_setting_is_named() {
         lacking(&format!("{without_reject}\nlisten db\n mode tcp\n bind :1 ssl\n option tcpka"), "0"),
         ""
     );
-}
-
-#[test]
-fn haproxy_has_to_be_newer_than_its_files() {
-    let loaded = |host: &Host, started| haproxy::loaded(&host.root(), &health(), started);
-    let (before, later) = (UNIX_EPOCH, UNIX_EPOCH + Duration::from_secs(1 << 40));
-    let host = haproxy_host(EXAMPLE, &[]);
-    assert_eq!(loaded(&host, before), Loaded::No("/etc/haproxy/haproxy.cfg".to_owned()));
-    assert_eq!(loaded(&host, later), Loaded::Yes);
-    assert_eq!(loaded(&Host::new(), before), Loaded::Unknown);
-    let of_another_haproxy = haproxy_host(&EXAMPLE.replace("admin.sock", "other.sock"), &[]);
-    assert_eq!(loaded(&of_another_haproxy, later), Loaded::Unknown);
 }

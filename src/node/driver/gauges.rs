@@ -102,6 +102,12 @@ const ROWS: &[Row] = &[
         read: Always(|s| s.report.peer.is_full.into()),
     },
     Row {
+        name: "vipd_haproxy_cfg_loaded",
+        help: "0 where a configuration file of HAProxy has changed since its process started, as after a refused reload; absent if \
+               vipd cannot tell",
+        read: IfKnown(|s| s.view.haproxy_cfg.borrow().as_ref()?.loaded.map(f64::from)),
+    },
+    Row {
         name: "vipd_haproxy_proxies_down",
         help: "Frontends that accept no connection, and backends without a server that is up",
         read: Always(|s| s.report.peer.proxies_down.unwrap_or(0).into()),

@@ -157,6 +157,18 @@ fn ordered(request: &proto::OrderRequest) -> Result<Requested, Failure> {
     }
 }
 
+/// Why a member cannot tell whether HAProxy runs its files, and how to change that.
+pub struct CannotTell {
+    pub why: String,
+    pub remedy: String,
+}
+
+impl CannotTell {
+    pub fn new(why: &str, remedy: &str) -> Self {
+        Self { why: why.to_owned(), remedy: remedy.to_owned() }
+    }
+}
+
 /// Runs diagnostic checks on this member and its environment. Implemented by the `doctor` module.
 pub trait Examiner: Send + Sync + 'static {
     /// The smallest AWS policies that this member's configuration needs. `status` is this member's own view.
@@ -171,8 +183,8 @@ pub trait Examiner: Send + Sync + 'static {
     /// Examines this member when it is not in a cluster. The diagnosis includes what the member is waiting for.
     fn examine_alone(&self) -> BoxFuture<'_, proto::Diagnosis>;
 
-    /// Tells whether HAProxy is newer than its files. The error says why this host cannot tell.
-    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, &'static str>>;
+    /// Tells whether HAProxy is newer than its files.
+    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, CannotTell>>;
 
     /// Lists the ports on which this member would answer clients.
     fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts>;
@@ -344,9 +356,10 @@ impl AdminHandler {
     }
 
     pub async fn haproxy_files(&self) -> Result<proto::HaproxyFiles, Failure> {
-        self.examiner()?.haproxy_files().await.map_err(|why| {
-            let cause = format!("vipd cannot tell whether HAProxy runs its files, because {why}");
-            let next = "read in HAProxy's log whether the reload has worked, wait ten seconds, and leave out --reloaded";
+        self.examiner()?.haproxy_files().await.map_err(|CannotTell { why, remedy }| {
+            let cause = format!("vipd cannot tell whether HAProxy runs its files: {why}");
+            let next =
+                format!("{remedy}. Until then, wait ten seconds after a reload, and leave out --reloaded");
             Failure::new(FailureKind::Usage, cause, next)
         })
     }

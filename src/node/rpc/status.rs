@@ -89,6 +89,8 @@ pub struct View<'a> {
     pub unmanaged: &'a watch::Receiver<Vec<UnmanagedRoute>>,
     /// The findings of `doctor` because of which clients get no answer from this member.
     pub blockers: &'a watch::Receiver<Vec<proto::Blocker>>,
+    /// What this member knows of HAProxy's files.
+    pub haproxy_cfg: &'a watch::Receiver<Option<proto::HaproxyCfg>>,
 }
 
 /// What the clients get.

@@ -181,7 +181,7 @@ pub(super) fn state(state: &str) -> String {
 }
 
 fn member_table(status: &Status, problems: &[Problem], width: Width) -> String {
-    let columns = [
+    let mut columns = vec![
         Column::left("MEMBER"),
         Column::left("ZONE"),
         Column::left("ROLE"),
@@ -193,7 +193,14 @@ fn member_table(status: &Status, problems: &[Problem], width: Width) -> String {
         Column::left("ENI"),
         Column::left("VERSION"),
     ];
-    let mut table = render::table(&columns, status.members.iter().map(|m| member_row(status, m)));
+    let mut rows = Vec::from_iter(status.members.iter().map(|m| member_row(status, m)));
+    if status.members.iter().any(|m| m.haproxy_checksum().is_some()) {
+        columns.push(Column::left("HAPROXY.CFG"));
+        for (row, member) in rows.iter_mut().zip(&status.members) {
+            row.push(dash(member.haproxy_checksum().unwrap_or_default()));
+        }
+    }
+    let mut table = render::table(&columns, rows);
     for member in &status.members {
         for note in notes(member, problems) {
             table.push_str(
@@ -493,6 +500,18 @@ pub(crate) mod tests {
             "{table}"
         );
         assert!(rows[1].starts_with("192.168.77.10/32 and 19 more") && rows[1].ends_with(" 20"), "{table}");
+    }
+
+    #[test]
+    fn a_known_checksum_gets_a_column() {
+        let mut status = cluster(1, 1, |_, table| table);
+        assert!(!text(&status).contains("HAPROXY.CFG"));
+        status.members[1].haproxy_cfg =
+            Some(vipd_api::proto::HaproxyCfg { checksum: "5e1f09ab".into(), ..Default::default() });
+        let table = member_table(&status, &[], Width::of_stdout());
+        let last =
+            table.lines().take(3).map(|line| clean(line).split_whitespace().last().unwrap().to_owned());
+        assert_eq!(Vec::from_iter(last), ["HAPROXY.CFG", "-", "5e1f09ab"], "{table}");
     }
 
     #[test]

@@ -87,6 +87,9 @@ fn fits(report: &proto::Member) -> bool {
 /// These only improve another member's journal and advice.
 fn drop_explanations(mine: &mut proto::Member) {
     mine.choices.clear();
+    if let Some(cfg) = &mut mine.haproxy_cfg {
+        cfg.changed.clear();
+    }
     if let Some(rejections) = &mut mine.rejections {
         (rejections.turning_away, rejections.broken) = Default::default();
     }

@@ -7,6 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use nix::unistd::Group;
+use rustix::thread::{Gid, Uid, set_thread_gid, set_thread_groups, set_thread_uid};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use vipd_api::advice::CANNOT_START;
@@ -24,6 +25,12 @@ const SOCKET_WAIT: Duration = Duration::from_secs(2);
 
 /// How often systemd is asked about a vipd that is starting.
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The Unix groups in vipd.service.
+const UNIT_GROUPS: [&str; 3] = ["haproxy", "vipd-tls", "vipd-view"];
+
+/// The id of a user and a group that own no file, like the unit's dynamic user.
+const NOBODY: u32 = 65_534;
 
 /// Checks that the bundle is for this host, and that this process may install it.
 pub(super) async fn check(bundle: &Bundle) -> Result<Network, Error> {
@@ -67,7 +74,10 @@ pub(super) fn group_id(name: &str) -> Option<u32> {
 pub(super) fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Error> {
     let root = Root::new("/");
     let mut warnings = Vec::new();
-    for found in haproxy::bind(&root, network, vips).into_iter().chain(host::rp_filter(&root, vips)) {
+    let files = as_vipd(|| haproxy::unknown_under_unit(&root)).flatten();
+    for found in
+        haproxy::bind(&root, network, vips).into_iter().chain(files).chain(host::rp_filter(&root, vips))
+    {
         match found.level {
             Level::Fail => return Err(Error::new(Kind::Refused, found.finding, found.mend)),
             Level::Warn => warnings.push(format!("{}: {}", found.finding, found.mend)),
@@ -75,6 +85,19 @@ pub(super) fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<Strin
         }
     }
     Ok(warnings)
+}
+
+/// Runs `work` on a thread that has the permissions of vipd's unit, because root may read any file. Returns `None` if the kernel
+/// refuses that.
+fn as_vipd<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
+    let groups = Vec::from_iter(UNIT_GROUPS.into_iter().filter_map(group_id).map(Gid::from_raw));
+    let run = || {
+        set_thread_groups(&groups).ok()?;
+        set_thread_gid(Gid::from_raw(NOBODY)).ok()?;
+        set_thread_uid(Uid::from_raw(NOBODY)).ok()?;
+        Some(work())
+    };
+    std::thread::scope(|scope| scope.spawn(run).join().ok()?)
 }
 
 /// Returns a warning if HAProxy does not bind a wildcard address. This is not an error, because HAProxy may explicitly

@@ -599,6 +599,7 @@ impl Daemon {
             probes: probe_plan,
             unmanaged: watch::channel(Vec::new()).1,
             blockers: watch::channel(Vec::new()).1,
+            haproxy_cfg: watch::channel(None).1,
             stamp,
             events: seen_tx,
         };

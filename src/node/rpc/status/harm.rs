@@ -128,6 +128,8 @@ fn harm(problem: &Problem, member: &Seen<'_>, vip: &proto::VipRoutes) -> Option<
         | Kind::TunnelBroken
         | Kind::NoMetrics
         | Kind::NoticesUnread
+        | Kind::HaproxyCfgUnloaded
+        | Kind::HaproxyCfgDiffers
         | Kind::Other => return None,
     };
     Some(Harm { verdict, clause, problem: problem.clone() })

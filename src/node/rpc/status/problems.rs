@@ -12,7 +12,7 @@ use vipd_api::config_drift::{Difference, differences, differing_cas};
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
 use vipd_api::report::health;
-use vipd_api::{relay, routes};
+use vipd_api::{haproxy_cfg, relay, routes};
 use vipd_config::OnQuorumLoss;
 use vipd_engine::decide::timing::RESTART_WAIT;
 use vipd_engine::decide::{PortFinding, Staying};
@@ -64,6 +64,7 @@ impl View<'_> {
         let ca = self.credentials.and_then(Credentials::ca_lifetime);
         all.extend(per_member(members, |m, _| expiry(m, ca, status.set_up_by_init)));
         all.extend(differing_cas(&status.members));
+        all.extend(haproxy_cfg::problems(&status.members));
         all.extend(self.engine.size_warning().map(|warning| Problem::new(Kind::SmallGroup, warning)));
         // Warn only about tables that belong to a zone. For any other table, cross-zone traffic is expected.
         all.extend(routes::crossing(status, |route| route.zone.is_some()));

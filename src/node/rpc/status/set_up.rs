@@ -31,6 +31,7 @@ impl View<'_> {
             not_in_service: Some(self.not_in_service().unwrap_or_default()),
             ledger_problem: self.ledger_problem.clone().unwrap_or_default(),
             blockers: self.blockers.borrow().clone(),
+            haproxy_cfg: self.haproxy_cfg.borrow().clone(),
             second_hosts: self.second_hosts(),
             unresolved: texts(&self.unresolved),
 

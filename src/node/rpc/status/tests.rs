@@ -74,6 +74,7 @@ struct Scene {
     exits: BTreeMap<Name, LastExit>,
     unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
     blockers: watch::Receiver<Vec<proto::Blocker>>,
+    haproxy_cfg: watch::Receiver<Option<proto::HaproxyCfg>>,
 }
 
 impl Scene {
@@ -129,6 +130,7 @@ impl Scene {
             exits: BTreeMap::new(),
             unmanaged,
             blockers: watch::channel(Vec::new()).1,
+            haproxy_cfg: watch::channel(None).1,
         };
         scene.form_group();
         scene
@@ -211,6 +213,7 @@ impl Scene {
             credentials: None,
             unmanaged: &self.unmanaged,
             blockers: &self.blockers,
+            haproxy_cfg: &self.haproxy_cfg,
         }
     }
 }
@@ -256,6 +259,16 @@ fn fault_66_no_report_can_inflate_the_status() {
             }),
         ),
         ("its file", with(&|m| m.config_refused = text(most))),
+        (
+            "a file of HAProxy",
+            with(&|m| {
+                m.haproxy_cfg = Some(proto::HaproxyCfg {
+                    loaded: Some(false),
+                    changed: text(most),
+                    ..Default::default()
+                });
+            }),
+        ),
         ("what takes a restart", with(&|m| m.restart_for = list(1020))),
         ("a certificate's end", with(&|m| m.certificate_expires = Some(text(most)))),
         (

@@ -1,0 +1,116 @@
+//! The warnings about the members' `haproxy.cfg`. No decision reads them.
+
+use crate::problem::{Kind, Names, per_member};
+use crate::proto::{Member, Problem};
+
+/// What follows if HAProxy does not run its files, and the remedy.
+pub const MAY_NOT_START: &str = "if HAProxy has refused the file in a reload, it will not start again";
+pub const RELOAD: &str = "systemctl reload haproxy there, unless a tool has applied the change at run time. If journalctl -u \
+                          haproxy then shows that HAProxy has refused the file, go back to the old haproxy.cfg, and reload again";
+
+/// Says that HAProxy is older than the file or directory at `path`.
+pub fn not_loaded(path: &str) -> String {
+    format!("HAProxy does not run its files: {}", changed(path))
+}
+
+fn changed(path: &str) -> String {
+    format!("{} has changed since its process started", if path.is_empty() { "a file" } else { path })
+}
+
+impl Member {
+    /// Returns `None` if the member does not know its files, or does not say.
+    pub fn haproxy_checksum(&self) -> Option<&str> {
+        let checksum = self.haproxy_cfg.as_ref()?.checksum.as_str();
+        (!checksum.is_empty()).then_some(checksum)
+    }
+}
+
+pub fn problems(members: &[Member]) -> Vec<Problem> {
+    let mut all = per_member(members, unloaded);
+    all.extend(odd_one_out(members));
+    all
+}
+
+fn unloaded(member: &Member, who: &Names) -> Option<Problem> {
+    let cfg = member.haproxy_cfg.as_ref()?;
+    if !member.reachable || cfg.loaded != Some(false) {
+        return None;
+    }
+    let problem = Problem::new(Kind::HaproxyCfgUnloaded, format!("HAProxy on {who} does not run its files"));
+    Some(problem.because(&changed(&cfg.changed)).with_remedy(RELOAD).with_remark(MAY_NOT_START))
+}
+
+/// Warns of a member that differs while all the others agree. Any other pattern may be a site with a file for each host or zone.
+/// So may two members that differ, and so may a pattern of which a part is unknown.
+fn odd_one_out(members: &[Member]) -> Option<Problem> {
+    let serving = members.iter().filter(|member| !member.witness);
+    let all: Vec<(&str, &str)> = serving
+        .map(|member| Some((member.name.as_str(), member.haproxy_checksum()?)))
+        .collect::<Option<_>>()?;
+    let usual = all.iter().map(|(_, checksum)| *checksum).find(|usual| {
+        let count = all.iter().filter(|(_, checksum)| checksum == usual).count();
+        count >= 2 && count + 1 == all.len()
+    })?;
+    let (odd, _) = all.iter().find(|(_, checksum)| *checksum != usual)?;
+    let others = Names::of(all.iter().map(|(name, _)| name).filter(|name| *name != odd));
+    let summary =
+        format!("{odd} has another haproxy.cfg than {others}, so a move may change what clients get");
+    let problem = Problem::new(Kind::HaproxyCfgDiffers, summary)
+        .of_members([odd])
+        .with_remedy("give every member the current file: vipctl rollout haproxy FILE")
+        .with_remark("the difference is expected during a rollout");
+    Some(problem)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::problem::Severity;
+    use crate::proto::HaproxyCfg;
+
+    /// Each letter is a member's checksum. `w` is a witness, `?` does not know its files, and `o` is an older member.
+    fn members(letters: &str) -> Vec<Member> {
+        let member = |(index, letter): (usize, char)| Member {
+            name: index.to_string(),
+            reachable: true,
+            witness: letter == 'w',
+            haproxy_cfg: (!"wo".contains(letter)).then(|| HaproxyCfg {
+                checksum: letter.to_string().replace('?', ""),
+                ..HaproxyCfg::default()
+            }),
+            ..Member::default()
+        };
+        letters.chars().enumerate().map(member).collect()
+    }
+
+    #[test]
+    fn only_a_single_differing_member_is_named() {
+        for (letters, odd) in [("AAB", "2"), ("BAA", "0"), ("AABAA", "2"), ("AwBA", "2")] {
+            let [problem] = &problems(&members(letters))[..] else { panic!("{letters}") };
+            assert_eq!(
+                (&problem.members[..], problem.severity()),
+                (&[odd.to_owned()][..], Severity::Warning)
+            );
+        }
+        for letters in
+            ["", "A", "AAA", "ABC", "AB", "ABw", "AABB", "AABC", "AAo", "AA?", "Aoo", "A??", "AAB?"]
+        {
+            assert_eq!(problems(&members(letters)), [], "{letters}");
+        }
+    }
+
+    #[test]
+    fn unloaded_files_are_a_warning_while_the_member_reports() {
+        let mut members = members("AAA");
+        for cfg in members.iter_mut().filter_map(|member| member.haproxy_cfg.as_mut()) {
+            (cfg.loaded, cfg.changed) = (Some(false), "/a.cfg".to_owned());
+        }
+        members[0].reachable = false;
+        let [problem] = &problems(&members)[..] else { panic!("not one problem") };
+        assert_eq!(problem.severity(), Severity::Warning);
+        assert_eq!(
+            problem.statement(),
+            "HAProxy on 1 and 2 does not run its files: /a.cfg has changed since its process started"
+        );
+    }
+}

@@ -27,7 +27,8 @@ fn the_gate_vouches_only_for_known_files() {
         assert_gate(standby, "chmod 640 /etc/haproxy/haproxy.cfg", 2, remedy);
         let doctor = text(&standby.run(&["vipctl", "doctor", "-o", "json"]).stdout);
         assert!(doctor.matches(remedy).count() == 1 && !doctor.contains("bind *:PORT"), "{doctor}");
-        let install = operator.ok("ssh 10.0.3.10 sudo vipctl install - < edge/az-c.bundle");
+        let install =
+            operator.ok("ssh 10.0.3.10 sudo vipctl install --replace-all --dry-run - < edge/az-c.bundle");
         assert_eq!(install.matches(remedy).count(), 1, "{install}");
         assert_gate(standby, remedy, 0, "in service");
 

@@ -26,4 +26,5 @@ mod fold;
 mod idle;
 mod moves;
 mod progress;
+mod signals;
 mod view;

@@ -2,7 +2,6 @@
 
 mod causes;
 mod clients;
-mod signals;
 mod single;
 mod steps;
 mod watch;
@@ -212,4 +211,8 @@ fn table(legs: &[Leg], is_elastic_ip: bool) -> String {
         text += &format!("{}\n", cause.explanation);
     }
     text
+}
+
+fn interrupted() -> Error {
+    Error::new(Kind::Failed, "the drill was interrupted", "vipctl routes shows where the clients are served")
 }

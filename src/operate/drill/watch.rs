@@ -15,9 +15,9 @@ use vipd_client::Client;
 use vipd_model::WallMs;
 
 use super::clients::{Attempt, Failure, Fate, Frontend, HELD, HELD_INTERVAL, Outcome, Seen};
-use super::signals::Signals;
 use super::steps::Drill;
 use crate::moves;
+use crate::signals::Signals;
 
 /// A connection that takes this long belongs to a gap although it was answered, because its first SYN was probably lost.
 const SYN_RETRANSMISSION: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ impl Clock {
 
 pub(super) async fn run(drill: &Drill<'_>, time: Duration) -> Result<ExitCode, Error> {
     let (known, _) = history(drill.client).await?;
-    let mut signals = Signals::catch()?;
+    let mut signals = Signals::catch(super::interrupted())?;
     let (stop, stopped) = watch::channel(());
     let clock = Clock::start();
     let attempts = tokio::spawn(drill.frontend.clone().open_connections(stopped.clone()));

@@ -12,9 +12,9 @@ use vipd_api::routes::elastic_ips_move;
 use vipd_cli::error::{Error, Kind};
 
 use super::clients::Clients;
-use super::signals::Signals;
 use super::steps::{Drill, LEAD_IN, LEAD_OUT, Leg, STATUS_INTERVAL, address_of, with_damage};
 use crate::order::{self, Order};
+use crate::signals::Signals;
 use crate::view::{self, View};
 
 /// How long the drain request may stay pending at the leader. On ^C the drill undrains the member. This timeout is
@@ -43,7 +43,7 @@ pub(super) async fn run(
     let resets: Vec<String> = resets.chain(elastic_ips_move(before, &member)).collect();
     drill.check_resets(before, &member, &resets)?;
 
-    let mut signals = Signals::catch()?;
+    let mut signals = Signals::catch(super::interrupted())?;
     let drain = Drain { drill, before, member: &member };
     let Err(error) = drain.there_and_back(&mut signals, legs).await else { return Ok(()) };
     Err(match drain.insist(Order::Undrain).await {

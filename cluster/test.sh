@@ -26,7 +26,7 @@ source cluster/scripts/targets.sh
 # A test may use only the tools of its own tier (tests/common/tool.rs).
 DEFAULT_TOOLS=(haproxy iproute2 nftables ethtool ca-certificates util-linux procps curl jq python3 systemd systemd-container
     dpkg-dev promtool awscli)
-RELEASE_TOOLS=("${DEFAULT_TOOLS[@]}" moto rpm firewalls keepalived openssh)
+RELEASE_TOOLS=("${DEFAULT_TOOLS[@]}" moto rpm firewalls keepalived openssh released)
 
 step_tools() {
     if ((EUID != 0)); then

@@ -4,7 +4,7 @@ use clap::{Parser, Subcommand};
 use vipd_client::Global;
 use vipd_operate::{
     await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
-    rescue, routes, status, transfer_leader,
+    rescue, rollout, routes, status, transfer_leader,
 };
 use vipd_setup::{apply, certs, iam_policy, init, install};
 
@@ -34,6 +34,9 @@ pub(crate) struct Cli {
     pub global: Global,
     #[command(subcommand)]
     pub verb: Verb,
+    /// Neither `--endpoint` nor its variable is given.
+    #[arg(skip)]
+    pub has_default_endpoint: bool,
 }
 
 #[derive(Subcommand)]
@@ -50,6 +53,7 @@ pub(crate) enum Verb {
     Drill(drill::Arguments),
     Init(Box<init::Arguments>),
     Apply(apply::Arguments),
+    Rollout(rollout::Arguments),
     Install(install::Arguments),
     Certs(certs::Arguments),
     Doctor(doctor::Arguments),
@@ -65,4 +69,24 @@ pub(crate) enum Verb {
     Completion(completion::Arguments),
     #[command(hide = true)]
     Manual(manual::Arguments),
+}
+
+impl Verb {
+    /// Returns false for a command that asks no member, or that is only about this host's.
+    pub(crate) fn can_ask_any_member(&self) -> bool {
+        !matches!(
+            self,
+            Self::Init(_)
+                | Self::Apply(_)
+                | Self::Install(_)
+                | Self::Certs(_)
+                | Self::Import(_)
+                | Self::Completion(_)
+                | Self::Manual(_)
+                | Self::Report(_)
+                | Self::Check(_)
+                | Self::Follow(_)
+                | Self::AwaitTermination(_)
+        )
+    }
 }

@@ -23,8 +23,9 @@ use vipd_cli::reader;
 use vipd_client::Client;
 use vipd_operate::{
     await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
-    rescue, routes, status, transfer_leader,
+    rescue, rollout, routes, status, transfer_leader,
 };
+use vipd_setup::init::access::Access;
 use vipd_setup::{apply, certs, iam_policy, init, install};
 
 use crate::arguments::{Cli, Verb};
@@ -56,7 +57,20 @@ pub fn main() -> ExitCode {
     }
 }
 
-async fn run(cli: Cli) -> Result<ExitCode, Error> {
+/// Runs the command. If no endpoint is named, the directory of `vipctl init` may supply the members and the credentials.
+async fn run(mut cli: Cli) -> Result<ExitCode, Error> {
+    let access =
+        if cli.has_default_endpoint && cli.verb.can_ask_any_member() { Access::find() } else { None };
+    let advice = access.as_ref().and_then(|access| access.fill(&mut cli.global).err());
+    // A rollout reaches the directory's hosts over SSH.
+    let needs_port = !matches!(cli.verb, Verb::Rollout(_));
+    dispatch(cli, access.as_ref()).await.map_err(|error| match advice {
+        Some(next) if needs_port && error.kind == Kind::Unreachable => Error { next, ..error },
+        _ => error,
+    })
+}
+
+async fn dispatch(cli: Cli, access: Option<&Access>) -> Result<ExitCode, Error> {
     let output = cli.global.output;
     let client = || Client::new(&cli.global);
     match cli.verb {
@@ -72,6 +86,9 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
         Verb::Drill(arguments) => drill::run(&client()?, output, arguments).await,
         Verb::Init(arguments) => init::run(&arguments, output),
         Verb::Apply(arguments) => apply::run(&arguments, output).await,
+        Verb::Rollout(arguments) => {
+            rollout::run(&cli.global, access.map(|access| &access.blueprint), &arguments).await
+        }
         Verb::Install(arguments) => install::run(&arguments, output).await,
         Verb::Certs(arguments) => certs::run(&arguments, output),
         Verb::Doctor(arguments) => doctor::run(&cli.global, &arguments).await,

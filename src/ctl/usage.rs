@@ -3,6 +3,7 @@
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
+use clap::parser::ValueSource;
 use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _};
 use vipd_cli::error::{Error, Kind};
 
@@ -19,7 +20,10 @@ const GROUPS: [(&str, &[&str]); 5] = [
         "Move the VIP, or keep it in place",
         &["transfer-leader", "drain", "undrain", "pause", "resume", "rebalance", "drill", "rescue"],
     ),
-    ("Set up or change a cluster", &["init", "apply", "install", "member", "certs", "iam-policy", "import"]),
+    (
+        "Set up or change a cluster",
+        &["init", "apply", "rollout", "install", "member", "certs", "iam-policy", "import"],
+    ),
     ("Run beside vipd", &["check", "follow", "await-termination"]),
     ("Other commands", &["completion", "help"]),
 ];
@@ -32,7 +36,11 @@ The runbook is /usr/share/doc/vipd/docs/RUNBOOK.md.";
 pub(crate) fn parse() -> Result<Cli, clap::Error> {
     let mut root = command();
     let matches = root.try_get_matches_from_mut(std::env::args_os())?;
-    Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))
+    let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
+    Ok(Cli {
+        has_default_endpoint: matches.value_source("endpoints") == Some(ValueSource::DefaultValue),
+        ..cli
+    })
 }
 
 /// Builds the argument parser. Every command accepts all global options, but `LOCAL_COMMANDS` ignore the connection

@@ -18,6 +18,7 @@ pub mod member;
 pub mod order;
 pub mod report;
 pub mod rescue;
+pub mod rollout;
 pub mod routes;
 pub mod status;
 pub mod transfer_leader;

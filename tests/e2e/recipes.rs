@@ -448,7 +448,7 @@ fn a_reload_fails_no_request() {
     let owner = site.first_owner.as_str();
     write_config(&lab, owner, &replaced(recipe(FAILED_SERVERS), SERVERS[0].1, SERVERS[1].1));
     let reload = reload_command(owner);
-    site.assert_harmless("a reload", || run_on(&lab, owner, blocks(RELOAD, "console")[0], &reload));
+    site.assert_harmless("a reload", || run_on(&lab, owner, blocks(RELOAD, "console")[1], &reload));
     site.wait_for_answer(8080, "green");
 }
 
@@ -479,7 +479,7 @@ fn the_gate_stops_at_a_refused_file() {
     site.assert_in_service();
 
     write_config(&lab, standby, sound);
-    run_on(&lab, standby, blocks(RELOAD, "console")[0], &reload_command(standby));
+    run_on(&lab, standby, blocks(RELOAD, "console")[1], &reload_command(standby));
     assert!(!doctor_warns());
     lab.gauge_is(standby, "vipd_haproxy_cfg_loaded", Some("1"));
     lab.wait_for_status(&site.first_owner, "no warning", |status| status.warnings.is_empty());
@@ -608,7 +608,7 @@ fn a_restart_after_a_drain_fails_no_request() {
     let owner = lab.steady();
     lab.wait_until_moves_keep_connections(&owner);
     let load = lab.load(&owner);
-    let [drain, _, undrain] = Vec::from_iter(blocks("Work on a host", "console")[0].lines())[..] else {
+    let [drain, _, undrain] = Vec::from_iter(blocks("Work on a host", "console")[1].lines())[..] else {
         panic!()
     };
     run_on(&lab, &owner, drain, "false");

@@ -15,6 +15,7 @@
 //!   manual_setup      three booted hosts in the lab's VPC, set up by the steps of docs/INSTALL.md
 //!   init_and_install  the same hosts, set up by the README's commands: vipctl init and apply.sh
 //!   apply             a new port without the CA's key, replaced hosts and a revocation, over OpenSSH and under load
+//!   rollout           an upgrade, good and bad files of HAProxy, and reboots, over OpenSSH and under load
 //!   restart           systemctl restart on every member, under load
 //!   revocation        a stolen key, two copies that revoke, and a new CA
 //!   maintenance       later tasks, under load: changes of group.toml, members, revocation and removal
@@ -44,6 +45,7 @@ mod notify_unit;
 mod recovery;
 mod restart;
 mod revocation;
+mod rollout;
 mod rpm_and_archive;
 mod sd_notify;
 mod several_clusters;

@@ -17,6 +17,7 @@ mod directory;
 mod filter;
 mod keys;
 mod record;
+mod rollout;
 mod sharing;
 mod undo;
 mod untracked;

@@ -560,12 +560,17 @@ async fn every_verb_has_an_example_and_says_what_its_arguments_are() {
         "import",
         "init",
         "apply",
+        "rollout",
+        "rollout haproxy",
+        "rollout package",
+        "rollout run",
         "install",
         "completion",
     ];
     // What reaches a member is tested against one that does not answer, verb by verb.
     let alone = |verb: &&&str| {
         verb.starts_with("certs")
+            || verb.starts_with("rollout")
             || ["check", "follow", "import", "init", "apply", "install", "completion", "report"]
                 .contains(verb)
     };

@@ -24,8 +24,8 @@ use crate::certs::record::Certificate;
 
 /// The holder of `operator.pem`.
 const OPERATOR: &str = "admin";
-const OPERATOR_CERT: &str = "operator.pem";
-const OPERATOR_KEY: &str = "operator.key";
+pub(super) const OPERATOR_CERT: &str = "operator.pem";
+pub(super) const OPERATOR_KEY: &str = "operator.key";
 
 /// Why a holder gets a new key.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]

@@ -6,6 +6,7 @@
 //!                    the last run --history--> what has changed, and which hosts leave
 //! ```
 
+pub mod access;
 pub(crate) mod added;
 mod arguments;
 mod cidr;

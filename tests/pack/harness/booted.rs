@@ -30,7 +30,10 @@ rm -rf "$0"/root/etc/systemd/system/*.wants
 # Otherwise each installation of the package would index all manual pages of this machine.
 rm -f "$0/root/var/lib/man-db/auto-update"
 printf '[Unit]\nDescription=Nothing by itself\n' >"$0/root/etc/systemd/system/nothing.target"
-exec systemd-nspawn --quiet --directory="$0/root" "$@" --register=no --keep-unit --boot systemd.unit=nothing.target
+# nspawn exits with 133 when the host reboots.
+until systemd-nspawn --quiet --directory="$0/root" "$@" --register=no --keep-unit --boot systemd.unit=nothing.target; do
+    [ $? = 133 ] && [ -e "$0.reboots" ] || exit
+done
 "#;
 
 pub struct Booted {
@@ -83,7 +86,16 @@ impl Booted {
 
     /// Returns the PID of the host's systemd, as seen from outside the container.
     pub fn init(&self) -> u32 {
-        self.init
+        if self.reboots_mark().exists() { find_init(self.nspawn.id()).unwrap_or_default() } else { self.init }
+    }
+
+    /// From now on, the host comes up again after a reboot.
+    pub fn allow_reboots(&self) {
+        std::fs::write(self.reboots_mark(), "").unwrap();
+    }
+
+    fn reboots_mark(&self) -> PathBuf {
+        self.dir.path().with_added_extension("reboots")
     }
 
     /// Runs `systemctl reboot`, and returns when the host is down. It does not come up again.
@@ -103,7 +115,7 @@ impl Booted {
         let mut enter = Command::new("nsenter");
         enter.args([
             "--target",
-            &self.init.to_string(),
+            &self.init().to_string(),
             "--mount",
             "--uts",
             "--ipc",
@@ -152,9 +164,10 @@ impl Booted {
     /// Returns the PID of the unit's main process, as seen from outside the container.
     pub fn main_pid(&self, unit: &str) -> Option<u32> {
         let inside = self.show(unit, "MainPID");
+        let init = self.init();
         processes()
             .into_iter()
-            .find(|p| p.ns_pid.len() == 2 && p.ns_pid[1] == inside && is_descendant(p.pid, self.init))
+            .find(|p| p.ns_pid.len() == 2 && p.ns_pid[1] == inside && is_descendant(p.pid, init))
             .map(|p| p.pid)
     }
 
@@ -169,7 +182,9 @@ impl Booted {
 
 impl Drop for Booted {
     fn drop(&mut self) {
-        if let Some(init) = Pid::from_raw(self.init.cast_signed()) {
+        let init = self.init();
+        let _ = std::fs::remove_file(self.reboots_mark());
+        if let Some(init) = Pid::from_raw(init.cast_signed()) {
             let _ = kill_process(init, Signal::KILL);
         }
         let _ = self.nspawn.kill();

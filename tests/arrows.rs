@@ -53,7 +53,7 @@ fn the_judgement_is_pure() {
     let impure = ["std::time::Instant", "SystemTime", "std::fs", "std::thread", "async ", ".await"];
     let mut wrong = Vec::new();
     for source in sources().iter().filter(|s| ["engine", "model"].contains(&s.module.as_str())) {
-        for word in impure.iter().filter(|w| source.code.replace(".await_", "").contains(**w)) {
+        for word in impure.iter().filter(|w| source.code.contains(**w)) {
             wrong.push(format!("{} names {word}", source.path.display()));
         }
     }

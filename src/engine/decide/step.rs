@@ -107,7 +107,7 @@ impl Engine {
         if self.ledger.assignment.may_have_elastic_ip(&self.settings.me) {
             self.had_elastic_ip = Some(now.time);
         }
-        self.await_restarts(out);
+        self.follow_other_restarts(out);
         self.judge_members(is_heartbeat, is_report, out);
         // Do the leader's work. Apply operators' orders before advancing `self.stage`, so that a handover started by a
         // drain makes progress in this same step.
@@ -154,7 +154,7 @@ impl Engine {
         }
     }
 
-    fn await_restarts(&mut self, out: &mut Vec<Effect>) {
+    fn follow_other_restarts(&mut self, out: &mut Vec<Effect>) {
         self.other_restarts.end(self.ended_waits(), out);
         let is_released = self.other_restarts.hold_elections(self.should_hold_elections(), out);
         let leader = self.raft.leader_name().and_then(|leader| self.peers.get(leader));

@@ -250,7 +250,9 @@ async fn newcomer(shared: &Shared, member: &Member) -> Result<Result<Incarnation
     }
     match GroupId::from_bytes(&there.group) {
         Some(group) if Some(group) == shared.store.group() => Ok(Ok(id)),
-        Some(group) => Err(another(format!("{} of another cluster (id {group})", there.member))),
+        Some(group) => {
+            Err(another(format!("{} of another cluster (id {:.8})", there.member, group.to_string())))
+        }
         None => Ok(Err("it has not found this cluster yet".to_owned())),
     }
 }

@@ -120,6 +120,11 @@ impl Action for Command {
     async fn change(&mut self, cluster: &mut Cluster, host: &Host) -> Result<String, Error> {
         let drains = self.drains && !host.is_witness;
         let was_drained = cluster.status.is_drained(&host.name);
+        // Without a skipped member, the gate has checked this.
+        if cluster.has_skipped && !host.is_witness && !cluster.status.has_successor_of(&host.name) {
+            let next = "undrain or repair another member, and run the command again";
+            return Err(host.error(Kind::Refused, "no other member could take over its clients", next));
+        }
         let ends_drain = drains && !was_drained;
         let undrain = ["undrain", host.name.as_str()];
         let drain_note = if ends_drain {
@@ -129,14 +134,12 @@ impl Action for Command {
         };
         if drains {
             cluster.page.set(host, State::Unfinished, format!("the command has not run{drain_note}"));
-            if let Err(error) = host.vipctl_aloud(&["drain", host.name.as_str(), "--until-idle"]).await {
+            if let Err(error) = drain(cluster, host).await {
                 if !ends_drain || host.vipctl_aloud(&undrain).await.is_ok() {
                     cluster.page.set(host, State::Unchanged, "the drain has failed");
                 }
                 return Err(error);
             }
-            // The drain may have taken minutes, in which another member can have failed.
-            gate::others(cluster, host).await?;
         }
         let boot = host.script(&BOOT, &[], &[]).await?.get("boot");
         cluster.page.set(
@@ -170,6 +173,12 @@ impl Action for Command {
             result.to_owned()
         })
     }
+}
+
+async fn drain(cluster: &Cluster, host: &Host) -> Result<(), Error> {
+    host.vipctl_aloud(&["drain", host.name.as_str(), "--until-idle"]).await?;
+    // The drain may have taken minutes, in which another member can have failed.
+    gate::others(cluster, host).await
 }
 
 /// Waits until the member is in service, and its host is not about to shut down. Returns true if the host has rebooted.

@@ -151,7 +151,8 @@ impl Action for Haproxy<'_> {
         // If all hosts have the file, the operator may have finished an interrupted rollout by hand, long ago.
         let is_under_way = !found.iter().all(|facts| facts.is_true("is_new"));
         for (host, facts) in cluster.hosts.iter().zip(found) {
-            let was_changed = is_under_way && facts.is_true("is_new") && facts.is_true("is_marked");
+            let is_unfinished = is_under_way || facts.is_true("is_recent");
+            let was_changed = is_unfinished && facts.is_true("is_new") && facts.is_true("is_marked");
             self.targets.insert(host.name.clone(), facts);
             if was_changed {
                 self.changed.push(host.clone());

@@ -12,6 +12,9 @@ MARK=/run/vipctl-rollout
 
 is_marked() { [ "$(cat "$MARK" 2>/dev/null)" = "$(cksum <"$received")" ]; }
 
+# An older mark may belong to a rollout that the operator has finished by hand.
+is_recent() { [ -n "$(find "$MARK" -mmin -60 2>/dev/null)" ]; }
+
 # Lists HAProxy's processes in the host's network.
 processes() {
     grep -lsx haproxy /proc/[0-9]*/comm | cut -d/ -f3 | while read -r pid; do
@@ -138,14 +141,18 @@ check)
     fact is_mounted "$is_mounted"
     if cmp -s "$received" "$path"; then fact is_new yes; fi
     if is_marked; then fact is_marked yes; fi
+    if is_recent; then fact is_recent yes; fi
     ;;
 install)
     if cmp -s "$received" "$path"; then
         # A certificate or a map may have changed. vipd notices a refused reload only if the file is newer than HAProxy.
         touch "$path"
     else
-        rm -f "$MARK"
-        cp -a --remove-destination "$path" "$path.old"
+        # The file of an interrupted rollout is unproven, so it must not replace the one to go back to.
+        if ! is_recent || [ "$(cat "$MARK")" != "$(cksum <"$path")" ]; then
+            rm -f "$MARK"
+            cp -a --remove-destination "$path" "$path.old"
+        fi
         cksum <"$received" >"$MARK"
         put "$received"
     fi

@@ -70,10 +70,7 @@ impl Action for Package {
     const WITNESS_TURN: WitnessTurn = WitnessTurn::AfterOwner;
 
     async fn check(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
-        if let Some(name) = cluster.status.missed_voter() {
-            let cause = format!("a restart of vipd would cost the majority, because {name} is down");
-            return Err(Error::new(Kind::Refused, cause, format!("bring {name} back, or replace it")));
-        }
+        check_majority(cluster)?;
         cluster.page.heading("checking the package on each host");
         let found = cluster.check(&SCRIPT, &["check", self.format], &self.content).await?;
         self.version = found.first().map_or_default(|facts| facts.get("version"));
@@ -95,6 +92,7 @@ impl Action for Package {
         // The installation may have taken minutes, and a restart is safe only while the others are in service.
         gate::others(cluster, host).await?;
         cluster.look().await?;
+        check_majority(cluster)?;
         let was_owner = cluster.status.is_owner(&host.name);
         let mut detail = "it has the new package, and vipd may have been restarted".to_owned();
         if was_owner {
@@ -109,6 +107,13 @@ impl Action for Package {
         }
         Ok(format!("it runs vipd {}", self.version))
     }
+}
+
+/// The gate does not watch a skipped member.
+fn check_majority(cluster: &Cluster) -> Result<(), Error> {
+    let Some(name) = cluster.status.missed_voter() else { return Ok(()) };
+    let cause = format!("a restart of vipd would cost the majority, because {name} is down");
+    Err(Error::new(Kind::Refused, cause, format!("bring {name} back, or replace it")))
 }
 
 /// Makes `host` the owner again. Otherwise `relay.limit_s` would reset the connections that it has kept.

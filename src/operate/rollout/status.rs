@@ -20,6 +20,9 @@ pub(super) struct Member {
     pub witness: bool,
     pub reachable: bool,
     pub drained: bool,
+    #[serde(default)]
+    pub quarantined: bool,
+    pub not_in_service: Option<String>,
     pub backends: Option<Backends>,
     pub rejections: Option<Rejections>,
 }
@@ -59,18 +62,30 @@ impl Status {
         rejections.is_some_and(|rejections| !rejections.broken_by_reload.is_empty())
     }
 
+    /// Returns true if a member other than `name` could take its clients.
+    pub(super) fn has_successor_of(&self, name: &Name) -> bool {
+        let mut others = self.members.iter().filter(|member| member.name != *name && !member.witness);
+        others.any(|member| {
+            member.reachable && !member.drained && member.not_in_service.as_deref().is_none_or(str::is_empty)
+        })
+    }
+
     /// Returns a voter that is down, if the cluster therefore cannot tolerate the loss of another one.
     pub(super) fn missed_voter(&self) -> Option<&Name> {
         let voters = Vec::from_iter(self.members.iter().filter(|member| member.voter));
-        let running = voters.iter().filter(|member| member.reachable).count();
+        let running = voters.iter().filter(|member| member.votes()).count();
         if running.saturating_sub(1) > voters.len() / 2 {
             return None;
         }
-        voters.into_iter().find(|member| !member.reachable).map(|member| &member.name)
+        voters.into_iter().find(|member| !member.votes()).map(|member| &member.name)
     }
 }
 
 impl Member {
+    fn votes(&self) -> bool {
+        self.reachable && !self.quarantined
+    }
+
     /// Returns the host in `peer`.
     pub(super) fn address(&self) -> &str {
         self.peer.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']))

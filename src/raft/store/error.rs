@@ -33,7 +33,7 @@ pub enum StoreError {
         damage: Damage,
     },
     /// The cluster id cannot be changed, because the log already holds entries from the cluster `other`.
-    #[error("this data directory belongs to another cluster (id {other})")]
+    #[error("this data directory belongs to another cluster (id {:.8})", other.to_string())]
     OtherGroup { other: GroupId },
     /// The appended entry does not directly follow the last entry in the log. openraft never sends such an entry.
     #[error("entry {found} does not follow {last:?}")]

@@ -334,10 +334,36 @@ async fn a_failed_installation_restarts_nothing() {
 async fn a_member_that_fails_meanwhile_stops_the_restart_and_the_command() {
     let site = Site::new().await;
     site.put("az-c in-service", "refuse 4 'not in service'");
-    for arguments in [&["package", "vipd.deb"][..], &["run", "--drain", "true"]] {
-        let rollout = site.roll(arguments).await;
-        rollout.assert_fails(1, "az-c: not in service");
-        assert_eq!(rollout.steps(&["restart", "command"]), "");
+    let package = site.roll(&["package", "vipd.deb"]).await;
+    package.assert_fails(1, "az-c: not in service");
+    assert_eq!(package.steps(&["restart"]), "");
+    let run = site.roll(&["run", "--drain", "true"]).await;
+    run.assert_fails(4, "az-c: not in service");
+    assert_eq!(run.steps(&["drain", "command", "undrain"]), "az-a drain, az-a undrain");
+}
+
+#[tokio::test]
+async fn a_skip_excuses_neither_the_last_successor_nor_the_majority() {
+    let site = Site::new().await;
+    site.set_status("status", |status| {
+        status.members[0].drained = true;
+        status.members[2].not_in_service = Some("it has just started".to_owned());
+        status.members[2].quarantined = true;
+    });
+    let run = site.roll(&["run", "true", "--skip", "az-c", "--skip", "az-a"]).await;
+    run.assert_fails(4, "no other member could take over");
+    site.roll(&["package", "vipd.deb", "--skip", "az-c"]).await.assert_fails(4, "cost the majority");
+}
+
+#[tokio::test]
+async fn an_interruption_on_the_last_host_is_taken_back_within_an_hour() {
+    for (age, restored) in [("", 0), ("fact is_recent yes", 3)] {
+        let site = Site::new().await;
+        for member in ["az-a", "az-b", "az-c"] {
+            site.put(&format!("{member} check"), &format!("fact is_new yes; fact is_marked yes; {age}"));
+        }
+        let rollout = site.roll(&["haproxy", "new.cfg", "--try", "test $MEMBER != az-b"]).await;
+        assert_eq!(rollout.steps(&["restore"]).matches("restore").count(), restored);
     }
 }
 

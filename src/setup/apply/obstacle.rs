@@ -163,10 +163,9 @@ impl Advice<'_> {
 
     fn login(&self, host: &Host, why: &NoLogin) -> String {
         let member = self.seen.member(host).filter(|member| member.voter);
-        let seems_down = matches!(why, NoLogin::Down(_)) || member.is_some_and(|member| !member.reachable);
         match why {
             NoLogin::Lost(_) => format!("run {}", self.again()),
-            _ if seems_down && member.is_some() => {
+            _ if member.is_some_and(|member| !member.reachable) => {
                 format!("if {} is down, run {}", host.name, self.without(host))
             }
             _ => format!("check that host; {SET_SSH}. Then run {}", self.again()),

@@ -1,6 +1,7 @@
 //! Reads `aws.added`, in which `aws.sh` lists what AWS has. One line says for which needs the script has last run to its
 //! end. The script deletes that line before its first change, so a missing line never hides work.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use vipd_cli::error::Error;
@@ -33,6 +34,12 @@ pub(super) fn read(dir: &Path, setup: &Setup) -> Aws {
         [line] if line.strip_prefix(PREPARED) == Some(&id) => Aws::Unpruned,
         _ => Aws::Unprepared,
     }
+}
+
+/// The hosts for which `aws.sh` has prepared AWS.
+pub(super) fn hosts(dir: &Path) -> Vec<Ipv4Addr> {
+    let text = vipd_config::file::read_to_string(dir.join(FILE)).unwrap_or_default();
+    text.lines().filter_map(|line| line.strip_prefix("host ")?.parse().ok()).collect()
 }
 
 /// Gives the file the line ends that a shell expects. `provided` is a configuration that AWS is known to serve, although

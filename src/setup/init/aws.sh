@@ -246,10 +246,8 @@ for table in $tables; do
     done
 done
 
-if [ -n "$prunes" ] && [ -n "$gone" ]; then
-    echo "warning: nothing is removed while a host is missing, because its successor may need it" >&2
-    prunes=''
-fi
+# The successor of a missing host may need its role and its interface's settings. Routes and rules that nobody needs still go.
+[ -z "$gone" ] || need "$(grep -Ev '^(route|rule|account|region|vpc|host|untracked)' "$dir/aws.added")"
 
 if [ -n "$prunes" ] && [ -n "$creating_tag" ]; then
     created=$(tagged_routes "$vpc" $former_vips)
@@ -268,8 +266,8 @@ fi
 
 [ -z "$prunes" ] || printf %s "$needed" | sh "$dir/aws-undo.sh" --except-stdin
 
-# vipctl apply reads this line. The things of a missing host are not left over, because its successor may need them.
-left_over=$([ -n "$gone" ] || grep -Ev '^(account|region|vpc|host|untracked)' "$dir/aws.added" | grep -vxF "$needed" || true)
+# vipctl apply reads this line.
+left_over=$(grep -Ev '^(account|region|vpc|host|untracked)' "$dir/aws.added" | grep -vxF "$needed" || true)
 if [ -n "$prunes" ] || [ -z "$left_over$former_hosts$former_witnesses$former_vips$policy_until_pruned" ]; then
     record "vpc-pruned $needs_id"
 else

@@ -4,6 +4,7 @@
 //! The earlier certificates of a member that stays are never revoked, because `init` cannot know which one it uses.
 
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use vipd_cli::error::{Error, Kind};
@@ -11,6 +12,7 @@ use vipd_config::bundle::{Blueprint, Host};
 use vipd_model::Name;
 use vipd_transport::tls::Role;
 
+use super::added;
 use super::history::History;
 use super::pki::Pki;
 use crate::certs::record::Certificate;
@@ -80,14 +82,20 @@ impl Departures {
 
 /// Refuses a change that no running cluster can make, before a key is revoked for it. `apply` checks the same against
 /// the real members, because `init` does not know whether the last run has reached the hosts.
-pub(super) fn check(history: &History, new: &Blueprint) -> Result<(), Error> {
+pub(super) fn check(dir: &Path, history: &History, new: &Blueprint) -> Result<(), Error> {
     let Some(old) = history.last.as_ref().map(|last| &last.setup.blueprint) else { return Ok(()) };
     let refuse = |cause: String, next: String| {
         let otherwise = "If the hosts already run as group.toml says, or have never formed a cluster, delete state/ and any setup.json";
         Err(Error::new(Kind::Refused, cause, format!("{next}. {otherwise}")))
     };
-    if new.hosts.iter().all(|host| host.is_witness || old.hosts.iter().all(|old| old.address != host.address))
-    {
+    // Several runs of `init` may come before one `apply.sh`, so a host has to be known to AWS too.
+    let prepared = added::hosts(dir);
+    let stays = |host: &Host| {
+        !host.is_witness
+            && old.hosts.iter().any(|old| old.address == host.address)
+            && (prepared.is_empty() || prepared.contains(&host.address))
+    };
+    if !new.hosts.iter().any(stays) {
         return refuse(
             "no host with HAProxy stays, and new hosts can join only through a member that they list"
                 .to_owned(),

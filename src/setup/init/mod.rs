@@ -62,7 +62,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
         describe(dir, &history, arguments)?;
     let renewals = Renewals::new(arguments.renew.as_deref(), dir, &setup.blueprint)?;
     history.compare(dir, listed.as_ref(), &setup);
-    departures::check(&history, &setup.blueprint)?;
+    departures::check(dir, &history, &setup.blueprint)?;
     let last = history.last.as_ref().map(|run| &run.setup);
     let vpc = read_vpc(&setup, vpc, arguments);
     untracked::check(&setup, last, vpc.as_ref().map_err(String::as_str), dir_word)?;

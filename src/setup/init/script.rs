@@ -200,6 +200,8 @@ fn needs(setup: &Setup) -> BTreeSet<String> {
     let mut needs: BTreeSet<String> = blueprint.hosts.iter().map(host).collect();
     needs.insert(format!("peers {}", blueprint.peer_port()));
     needs.extend(blueprint.vips.iter().map(|vip| format!("vip {vip}")));
+    let interfaces = blueprint.hosts.iter().filter_map(|host| blueprint.check(&host.name).ok()?.aws.eni);
+    needs.extend(interfaces.map(|eni| format!("interface {eni}")));
     needs.extend(setup.ports.iter().map(|port| format!("port {port}")));
     needs.extend(setup.admitted().iter().map(|network| format!("clients {network}")));
     if let Ok(config) = configuration(setup) {

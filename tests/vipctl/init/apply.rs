@@ -193,11 +193,16 @@ async fn only_a_host_that_seems_down_gets_the_advice_to_skip_it() {
     assert!(denied.code == 1 && denied.calls.is_empty(), "{}", denied.said);
     assert!(denied.said.contains("set SSH") && !denied.said.contains("--skip"), "{}", denied.said);
 
-    machine.write("fails-10.0.1.10", &"ssh: connect to host 10.0.1.10 port 22: Connection timed out");
+    std::fs::remove_file(machine.0.path().join("fails-10.0.1.10")).unwrap();
+    machine.write("fails-10.0.3.10", &"ssh: connect to host 10.0.3.10 port 22: Connection timed out");
+    let shut_out = machine.run_with_ssh("sh edge/apply.sh");
+    assert!(shut_out.said.contains("set SSH") && !shut_out.said.contains("--skip"), "{}", shut_out.said);
+
+    machine.silence_az_c();
     let down = machine.run_with_ssh("sh edge/apply.sh");
     let skipping = machine.run_with_ssh(down.advice("SSH="));
     assert!(skipping.code == 0 && skipping.calls == [install(HOSTS[1])], "{}", skipping.said);
-    assert!(skipping.said.contains("except on az-a"), "{}", skipping.said);
+    assert!(skipping.said.contains("except on az-c"), "{}", skipping.said);
 }
 
 #[tokio::test]

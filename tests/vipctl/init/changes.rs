@@ -194,6 +194,27 @@ async fn an_impossible_change_is_refused() {
 }
 
 #[tokio::test]
+async fn two_runs_cannot_exchange_all_hosts_either() {
+    let machine = Machine::new();
+    machine.init(&[&NAMED, &OFFLINE]).await;
+    machine.shell("sh edge/aws.sh; sed -i -E 's/(10.0.[12]).10:/\\1.11:/' edge/group.toml");
+    assert_eq!(machine.init(&[&["--offline"]]).await.0, 0);
+    machine.shell("sed -i 's/10.0.3.10:/10.0.3.11:/' edge/group.toml");
+    let (code, page) = machine.init(&[&["--offline"]]).await;
+    assert!(code == 4 && page["error"].to_string().contains("no host with HAProxy stays"), "{page}");
+}
+
+#[tokio::test]
+async fn a_named_interface_is_a_need_of_aws() {
+    let machine = Machine::new();
+    machine.init(&[&NAMED, &OFFLINE]).await;
+    let id = || machine.script().lines().find(|line| line.starts_with("needs_id=")).unwrap().to_owned();
+    let before = id();
+    machine.plan("name = \"az-b\"", "name = \"az-b\"\nonly.aws.eni = \"eni-0b\"").await;
+    assert_ne!(id(), before);
+}
+
+#[tokio::test]
 async fn pruning_spares_possibly_tagged_tables() {
     let machine = Machine::new();
     machine.init(&[&NAMED, &OFFLINE, &["--vip=192.168.77.11"]]).await;

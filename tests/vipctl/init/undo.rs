@@ -60,16 +60,20 @@ async fn undo_keeps_preexisting_routes_and_policies() {
     assert!(calls.contains("revoke-security-group") && !calls.contains("delete-"), "{calls}");
 }
 
-/// A mistyped host stops the whole script. A host that was terminated later stops only the pruning.
+/// A mistyped host stops the whole script. A host that was terminated later keeps what its successor may need.
 #[tokio::test]
-async fn a_missing_host_stops_setup_or_pruning() {
+async fn a_missing_host_stops_setup_but_keeps_no_port_open() {
     let machine = Machine::with_group().await;
     let said = machine.shell("GONE=10.0.1.10 sh edge/aws.sh 2>&1 || echo failed");
     assert!(said.contains("with the address 10.0.1.10\nfailed"), "{said}");
-    machine.shell("sh edge/aws.sh");
+    let rule = "rule sg-1 IpProtocol=tcp,FromPort=81,ToPort=81,IpRanges=[{CidrIp=0.0.0.0/0}]";
+    machine.shell(&format!("sh edge/aws.sh; echo '{rule}' >>edge/aws.added"));
+    machine.shell("GONE=10.0.1.10 sh edge/aws.sh 2>&1");
+    assert!(machine.read("edge/aws.added").contains("vpc-prepared"));
     let said = machine.shell("GONE=10.0.1.10 sh edge/aws.sh --prune 2>&1");
-    assert!(said.contains("nothing is removed") && said.contains("AWS is prepared"), "{said}");
-    assert!(!said.contains("removed the exemption"), "{said}");
+    let removed = Vec::from_iter(said.lines().filter(|line| line.starts_with("removed")));
+    assert_eq!(removed, [format!("removed {rule}")], "{said}");
+    assert!(machine.read("edge/aws.added").contains("vpc-pruned"));
 }
 
 #[tokio::test]

@@ -44,7 +44,15 @@ struct Plan<'a> {
 
 impl Plan<'_> {
     fn choose(&self) -> Choice {
-        self.check_hosts()?;
+        if let Err(obstacle) = self.check_hosts() {
+            // A revocation must not wait for a host that is down either.
+            let may_revoke = self.seen.view().is_some() && self.check_members().is_ok();
+            return if may_revoke && let Some(step) = self.install_list() {
+                Ok(Some(step))
+            } else {
+                Err(obstacle)
+            };
+        }
         self.check_members()?;
         if let Some(step) = self.renew().or_else(|| self.prepare()) {
             return Ok(Some(step));

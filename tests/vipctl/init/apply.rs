@@ -185,6 +185,17 @@ async fn a_step_without_an_effect_is_no_success() {
 }
 
 #[tokio::test]
+async fn a_revocation_does_not_wait_for_a_host_that_is_down() {
+    let machine = Machine::running().await;
+    machine.set_lacking(HOSTS[1], "crl.pem");
+    machine.write("fails-10.0.3.10", &"ssh: connect to host 10.0.3.10 port 22: Connection timed out");
+    machine.silence_az_c();
+    let outcome = machine.run_with_ssh("sh edge/apply.sh");
+    assert!(outcome.code == 1 && outcome.said.contains("--skip az-c"), "{}", outcome.said);
+    assert!(matches!(&outcome.calls[..], [call] if call.starts_with(HOSTS[1])), "{:?}", outcome.calls);
+}
+
+#[tokio::test]
 async fn only_a_host_that_seems_down_gets_the_advice_to_skip_it() {
     let machine = Machine::running().await;
     machine.set_lacking(HOSTS[1], "vipd.toml");

@@ -88,9 +88,10 @@ fn bind(lab: &Lab, who: &str, ip: &str, port: u16) -> UdpSocket {
 
 /// Sends 100 bytes from a client to a VIP on a member, and 10 bytes back.
 fn exchange(lab: &Lab, client: &str, member: &str, vip: &str) {
-    let server = bind(lab, member, vip, 9000);
+    // A fixed port may still be open in a child that another test has just forked.
+    let server = bind(lab, member, vip, 0);
     let client = bind(lab, client, if vip == VIP { "0.0.0.0" } else { "::" }, 0);
-    client.send_to(&[0; 100], (vip, 9000)).unwrap();
+    client.send_to(&[0; 100], server.local_addr().unwrap()).unwrap();
     let (_, sender) = server.recv_from(&mut [0; 100]).unwrap();
     server.send_to(&[0; 10], sender).unwrap();
     client.recv(&mut [0; 10]).unwrap();

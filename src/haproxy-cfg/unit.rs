@@ -70,7 +70,7 @@ struct Sources<'a> {
     root: &'a Root,
     closed: Vec<String>,
     unread: Vec<String>,
-    /// Of the files that set arguments or variables, the one that was written last.
+    /// The most recently written file among those that set arguments or variables.
     newest: Option<(SystemTime, String)>,
 }
 

@@ -24,7 +24,7 @@ const ATTEMPT_WAIT: Duration = Duration::from_secs(10);
 /// The pause before another attempt, which matters if ssh fails at once.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Who has to be in service.
+/// The members that have to be in service.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     Member,
